@@ -8,8 +8,8 @@ use raftcache_client::shared::clock::{Instant, now};
 use super::shared::{Shared, Tally};
 use super::workload::{Op, Workload};
 
-/// Longest sleep of a caller that has nothing to do: it must notice the end.
-const NAP: Duration = Duration::from_millis(50);
+/// How long after the end of a run a lane that still waits is broken off.
+const GRACE: Duration = Duration::from_millis(50);
 
 /// Between two attempts to connect anew.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
@@ -50,7 +50,7 @@ pub trait Lane: Send {
     }
 
     /// Waits for an answer to an operation under way. If the wait is broken off, nothing is lost,
-    /// unless there is only one slot: then it is never broken off.
+    /// unless there is only one slot: then only the end of the run breaks it off.
     fn next(&mut self) -> impl Future<Output = anyhow::Result<Answered>> + Send;
 
     /// An answer that is there already.
@@ -165,27 +165,21 @@ impl Driver<'_> {
 
     /// One turn; false if there will be nothing more to do.
     async fn turn(&mut self, lane: &mut impl Lane) -> anyhow::Result<bool> {
-        let timeout = self.shared.give_up_at.max(now()) + NAP;
-        match tokio::time::timeout_at(timeout, self.start(lane)).await {
-            Ok(started) => started?,
-            // It takes no more requests.
-            Err(_) => return Ok(false),
-        }
-        let nap = now() + NAP;
-        if self.free.len() == self.began.len() {
-            // Only at a rate is there ever nothing under way.
-            if !self.over {
-                tokio::time::sleep_until(self.due.map_or(nap, |due| due.min(nap))).await;
+        self.start(lane).await?;
+        let shared = self.shared;
+        // Only at a rate is there ever nothing under way.
+        let idle = self.free.len() == self.began.len();
+        let answered = match self.due {
+            None if idle => return Ok(false),
+            Some(due) if idle => {
+                shared.sleep_until(due).await;
+                return Ok(true);
             }
-            return Ok(!self.over);
-        }
-        let until = match self.due {
-            Some(due) if !self.free.is_empty() => due,
-            _ => self.shared.give_up_at.max(now()) + NAP,
-        };
-        let answered = tokio::select! { biased;
-            answered = lane.next() => answered?,
-            () = tokio::time::sleep_until(until) => return Ok(now() < self.shared.give_up_at),
+            Some(due) if !self.free.is_empty() => tokio::select! { biased;
+                answered = lane.next() => answered?,
+                () = shared.sleep_until(due) => return Ok(true),
+            },
+            _ => lane.next().await?,
         };
         self.answered(answered)?;
         while let Some(answered) = lane.ready()? {
@@ -205,14 +199,18 @@ pub async fn drive(
     let (began, free) = (vec![None; slots], (0..slots).collect());
     let tally = Tally::default();
     let mut driver = Driver { shared, workload, began, free, due: None, over: false, tally };
-    while !shared.stopped() {
-        match driver.turn(&mut lane).await {
-            Ok(true) => {}
-            Ok(false) => break,
-            Err(error) if driver.recover(&mut lane, &error).await => {}
-            Err(_) => break,
+    let turns = async {
+        while !shared.stopped() {
+            match driver.turn(&mut lane).await {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) if driver.recover(&mut lane, &error).await => {}
+                Err(_) => break,
+            }
         }
-    }
+    };
+    // One timer for the whole run, not one an operation. What it breaks off is counted below.
+    let _ended = tokio::time::timeout_at(shared.give_up_at + GRACE, turns).await;
     let Driver { began, due, mut tally, .. } = driver;
     for began in began.into_iter().chain([due]).flatten() {
         shared.unanswered(&mut tally, began);
@@ -239,10 +237,13 @@ pub async fn fill(
         if free.len() == slots {
             return Ok(());
         }
-        let (slot, outcome) = lane.next().await?;
-        if let Outcome::Failed(failure) = outcome {
-            anyhow::bail!("cannot fill the keys: {failure}");
+        let mut answered = Some(lane.next().await?);
+        while let Some((slot, outcome)) = answered {
+            if let Outcome::Failed(failure) = outcome {
+                anyhow::bail!("cannot fill the keys: {failure}");
+            }
+            free.push(slot);
+            answered = lane.ready()?;
         }
-        free.push(slot);
     }
 }

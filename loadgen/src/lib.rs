@@ -4,10 +4,11 @@
 //! Closed loop: each caller sends its next operation when the last one was answered, so the system
 //! is asked as fast as it answers, and latencies are those at that throughput. At a rate, operations
 //! fall due whether or not earlier ones were answered, and a latency counts from then: a stall shows
-//! in all that fell due meanwhile ([`shared::Pace`]). A timer wakes up to 1 ms late, which counts as
-//! well.
+//! in all that fell due meanwhile ([`shared::Pace`]). The [`timer`] wakes about 0.1 ms late, which
+//! counts as well.
 #![forbid(unsafe_code)]
 
+pub mod cpu;
 pub mod drive;
 pub mod facts;
 pub mod keys;
@@ -18,6 +19,7 @@ pub mod report;
 pub mod shared;
 #[cfg(test)]
 mod testing;
+pub mod timer;
 pub mod workload;
 
 pub use options::{Options, Sizes, System, Target, Via};
@@ -38,6 +40,7 @@ use self::drive::{Lane, Single};
 use self::lanes::{etcd, grpc, http, resp, resp_cluster, smart};
 use self::report::Sample;
 use self::shared::{Shared, Tally};
+use self::timer::Timer;
 use self::workload::Workload;
 
 /// Operations under way on one connection while keys are filled in.
@@ -54,6 +57,8 @@ type Worker = JoinHandle<Option<anyhow::Result<Tally>>>;
 /// Measures every target in turn. Progress goes to standard error once a second.
 pub async fn run(options: Options) -> anyhow::Result<Report> {
     options.check()?;
+    // A wrong process id is reported before any load.
+    cpu::used(&options.pids)?;
     let mut runs = Vec::new();
     for target in &options.targets {
         if options.targets.len() > 1 {
@@ -67,14 +72,17 @@ pub async fn run(options: Options) -> anyhow::Result<Report> {
 
 async fn one(target: &Target, options: &Options) -> anyhow::Result<Run> {
     let facts = facts::ask(target).await;
-    if options.reads > 0.0 {
+    if options.fill && options.reads > 0.0 {
         let (lanes, slots) = fillers(options, target.via);
-        let filling = Options { callers: lanes * slots, connections: lanes, ..options.clone() };
+        let filling =
+            Options { callers: lanes * slots, connections: lanes, rate: None, ..options.clone() };
         load(target, &filling, Work::Fill).await?;
     }
     let (mut workers, shared) = load(target, options, Work::Measure).await?;
     tokio::time::sleep_until(shared.measure_from).await;
+    let cpu_before = cpu::used(&options.pids)?;
     let samples = watch(&shared).await;
+    let cpu = cpu::used(&options.pids)?.saturating_sub(cpu_before);
     // At a rate, what was due is still waited for.
     while now() < shared.give_up_at && !workers.iter().all(JoinHandle::is_finished) {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -89,6 +97,7 @@ async fn one(target: &Target, options: &Options) -> anyhow::Result<Run> {
         target,
         facts,
         elapsed,
+        cpu: (!options.pids.is_empty()).then_some(cpu),
         latencies,
         missed: 0,
         errors: 0,
@@ -134,7 +143,7 @@ async fn load(
         options.callers / lanes + usize::from(lane < options.callers % lanes)
     };
     let streams = options.connections.min(options.callers);
-    let mut crew = Crew::new(options, work);
+    let mut crew = Crew::new(options, work)?;
     match (target.system, target.via) {
         (System::Etcd, _) | (_, Via::Unary) => {
             let mut channels = Vec::new();
@@ -207,20 +216,23 @@ struct Crew<'a> {
     options: &'a Options,
     work: Work,
     shared: Arc<Shared>,
+    /// At a rate, until the run begins.
+    timer: Option<Timer>,
     lanes: u64,
     workers: Vec<Worker>,
 }
 
 impl<'a> Crew<'a> {
-    fn new(options: &'a Options, work: Work) -> Self {
+    fn new(options: &'a Options, work: Work) -> anyhow::Result<Self> {
         let shared = Arc::new(Shared::new(options, DRAIN));
-        Crew { options, work, shared, lanes: 0, workers: Vec::new() }
+        let timer = options.rate.map(|_| Timer::start()).transpose()?;
+        Ok(Crew { options, work, shared, timer, lanes: 0, workers: Vec::new() })
     }
 
     /// Connections are there: time begins now. Nobody works yet.
     fn begin(&mut self) {
         assert!(self.workers.is_empty(), "time begins before the work");
-        self.shared = Arc::new(Shared::new(self.options, DRAIN));
+        self.shared = Arc::new(Shared::new(self.options, DRAIN).with_timer(self.timer.take()));
     }
 
     /// Begins with connections that are there; `slots` says how many operations each takes at once.

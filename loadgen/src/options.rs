@@ -172,6 +172,10 @@ pub struct Options {
     pub duration: Duration,
     /// Same seed, same operations.
     pub seed: u64,
+    /// Whether every key is set before a load that reads.
+    pub fill: bool,
+    /// Processes of the target whose processor time is measured.
+    pub pids: Vec<u32>,
 }
 
 impl Options {
@@ -189,6 +193,7 @@ impl Options {
             ensure!(target.addrs.iter().all(|addr| addr.contains(':')), "--addr: HOST:PORT,...");
         }
         ensure!(!self.targets.is_empty(), "--target: at least one");
+        ensure!(self.pids.is_empty() || self.targets.len() == 1, "--pids: not with --compare");
         ensure!((0.0..=1.0).contains(&self.reads), "--reads: 0 to 1");
         ensure!((1..=100_000).contains(&self.callers), "--callers: 1..=100000");
         ensure!((1..=10_000).contains(&self.connections), "--connections: 1..=10000");
@@ -256,6 +261,8 @@ mod tests {
             warmup: Duration::ZERO,
             duration: Duration::from_secs(1),
             seed: 1,
+            fill: true,
+            pids: Vec::new(),
         };
         good.check().unwrap();
         let named = |options: Options, name: &str| {
@@ -267,6 +274,8 @@ mod tests {
         named(Options { rate: Some(0.0), ..good.clone() }, "--rate");
         named(Options { callers: 0, ..good.clone() }, "--callers");
         named(Options { keys: 0, ..good.clone() }, "--keys");
+        let targets = vec![good.targets[0].clone(); 2];
+        named(Options { targets, pids: vec![1], ..good.clone() }, "--pids");
         let mut wrong = good.clone();
         wrong.targets[0].via = Via::Http;
         named(wrong, "--via");

@@ -3,8 +3,8 @@
 use anyhow::anyhow;
 use plotters::chart::{ChartBuilder, SeriesLabelPosition};
 use plotters::prelude::{
-    BLACK, Color as _, DrawingArea, IntoDrawingArea as _, IntoLogRange as _, LineSeries, Palette,
-    Palette99, PathElement, SVGBackend, WHITE,
+    BLACK, BindKeyPoints as _, Color as _, DrawingArea, IntoDrawingArea as _, IntoLogRange as _,
+    LineSeries, Palette, Palette99, PathElement, SVGBackend, WHITE,
 };
 
 use super::report::{Report, Run};
@@ -13,29 +13,31 @@ use super::report::{Report, Run};
 const SIZE: (u32, u32) = (1200, 520);
 /// Points of a curve of latencies: each tenth of a decade of what is left to the maximum.
 const STEPS: i32 = 40;
+/// Ticks of the axis of percentiles, as one operation in so many that is slower.
+const TICKS: [f64; 5] = [2.0, 10.0, 100.0, 1e3, 1e4];
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
 
-/// SVG of a report.
+/// SVG of a report that was measured at `date`.
 ///
 /// # Errors
 /// If the library that draws says so.
-pub fn svg(report: &Report) -> anyhow::Result<String> {
+pub fn svg(report: &Report, date: &str) -> anyhow::Result<String> {
     let mut text = String::new();
     {
         let root = SVGBackend::with_string(&mut text, SIZE).into_drawing_area();
-        draw(&root, report).map_err(|error| anyhow!("cannot draw: {error}"))?;
+        draw(&root, report, date).map_err(|error| anyhow!("cannot draw: {error}"))?;
     }
     Ok(text)
 }
 
 type Drawn = Result<(), Box<dyn std::error::Error>>;
 
-fn draw(root: &Area<'_>, report: &Report) -> Drawn {
+fn draw(root: &Area<'_>, report: &Report, date: &str) -> Drawn {
     root.fill(&WHITE)?;
     let load = report.to_string();
-    let title = load.lines().next().unwrap_or_default();
-    let body = root.titled(title, ("sans-serif", 16))?;
+    let title = format!("{}; {date}", load.lines().next().unwrap_or_default());
+    let body = root.titled(&title, ("sans-serif", 16))?;
     let (left, right) = body.split_horizontally(SIZE.0 / 2);
     latencies(&left, &report.runs)?;
     throughput(&right, &report.runs)?;
@@ -53,9 +55,14 @@ fn curve(run: &Run) -> Vec<(f64, f64)> {
         .collect()
 }
 
+fn legend(run: &Run) -> String {
+    let (name, facts) = (run.target.name(), &run.facts);
+    format!("{name} {}, {}, copies: {}", facts.version, facts.durability.name(), facts.copies)
+}
+
 fn percentile(one_in: f64) -> String {
     match one_in.log10().round() as i32 {
-        0 => "fastest".to_owned(),
+        0 => "p50".to_owned(),
         1 => "p90".to_owned(),
         nines => {
             format!("p99{}", if nines > 2 { "." } else { "" })
@@ -70,17 +77,18 @@ fn latencies(area: &Area<'_>, runs: &[Run]) -> Drawn {
     let low = values().fold(f64::INFINITY, f64::min).clamp(0.001, 1_000.0);
     let high = values().fold(low * 10.0, f64::max);
     let mut chart = ChartBuilder::on(area)
-        .caption("latency by percentile, ms", ("sans-serif", 15))
+        .caption("latency by percentile", ("sans-serif", 15))
         .margin(10)
-        .x_label_area_size(30)
-        .y_label_area_size(55)
+        .x_label_area_size(45)
+        .y_label_area_size(70)
         .build_cartesian_2d(
-            (1f64..10f64.powf(f64::from(STEPS) / 10.0)).log_scale(),
+            (1f64..10f64.powf(f64::from(STEPS) / 10.0)).log_scale().with_key_points(TICKS.to_vec()),
             (low * 0.8..high * 1.25).log_scale(),
         )?;
     chart
         .configure_mesh()
-        .x_labels(5)
+        .x_desc("percentile")
+        .y_desc("latency, ms")
         .x_label_formatter(&|x| percentile(*x))
         .y_label_formatter(&|y| format!("{}", (y * 1_000.0).round() / 1_000.0))
         .light_line_style(WHITE)
@@ -89,7 +97,7 @@ fn latencies(area: &Area<'_>, runs: &[Run]) -> Drawn {
         let style = Palette99::pick(i).stroke_width(2);
         chart
             .draw_series(LineSeries::new(curve, style))?
-            .label(run.target.name())
+            .label(legend(run))
             .legend(move |(x, y)| PathElement::new([(x, y), (x + 16, y)], style));
     }
     chart
@@ -106,15 +114,17 @@ fn throughput(area: &Area<'_>, runs: &[Run]) -> Drawn {
     let end = samples().map(|sample| sample.at_s).fold(1.0, f64::max);
     let most = samples().map(|sample| sample.rate).fold(1.0, f64::max);
     let mut chart = ChartBuilder::on(area)
-        .caption("operations a second, over seconds", ("sans-serif", 15))
+        .caption("throughput over time", ("sans-serif", 15))
         .margin(10)
-        .x_label_area_size(30)
-        .y_label_area_size(65)
+        .x_label_area_size(45)
+        .y_label_area_size(80)
         .build_cartesian_2d(0f64..end, 0f64..most * 1.1)?;
     chart
         .configure_mesh()
         .light_line_style(WHITE)
-        .x_label_formatter(&|x| format!("{x:.0}"))
+        .x_desc("seconds")
+        .y_desc("operations a second")
+        .x_label_formatter(&|x| format!("{x:.1}"))
         .y_label_formatter(&|y| format!("{y:.0}"))
         .draw()?;
     for (i, run) in runs.iter().enumerate() {
@@ -122,7 +132,7 @@ fn throughput(area: &Area<'_>, runs: &[Run]) -> Drawn {
         let style = Palette99::pick(i).stroke_width(2);
         chart
             .draw_series(LineSeries::new(points, style))?
-            .label(run.target.name())
+            .label(legend(run))
             .legend(move |(x, y)| PathElement::new([(x, y), (x + 16, y)], style));
     }
     chart
@@ -138,6 +148,8 @@ fn throughput(area: &Area<'_>, runs: &[Run]) -> Drawn {
 mod tests {
     use super::*;
     use crate::testing::{options, run};
+
+    const DATE: &str = "2026-01-02";
 
     /// Every element that is opened is closed, in order.
     fn well_formed(svg: &str) {
@@ -159,10 +171,10 @@ mod tests {
     #[test]
     fn the_picture_names_every_target_and_is_well_formed() {
         let runs = vec![run("raftcache/smart=a:1", 5_000), run("redis=b:2", 900)];
-        let svg = svg(&Report { options: options(), runs }).unwrap();
+        let svg = svg(&Report { options: options(), runs }, DATE).unwrap();
         assert!(svg.starts_with("<svg"), "{}", &svg[..80]);
         well_formed(&svg);
-        for text in ["raftcache/smart", "redis", "p99", "operations a second"] {
+        for text in ["raftcache/smart", "redis 1.0, memory", "p50", "p99", "latency, ms", DATE] {
             assert!(svg.contains(text), "{text}");
         }
         assert!(svg.matches("<polyline").count() >= 4, "a curve of each in both");
@@ -171,12 +183,12 @@ mod tests {
     #[test]
     fn a_run_without_an_answer_can_be_drawn() {
         let empty = Report { options: options(), runs: vec![run("redis=b:2", 0)] };
-        well_formed(&svg(&empty).unwrap());
+        well_formed(&svg(&empty, DATE).unwrap());
     }
 
     #[test]
     fn percentiles_are_named() {
-        let names: Vec<String> = [1.0, 10.0, 100.0, 1e3, 1e4].map(percentile).into();
-        assert_eq!(names, ["fastest", "p90", "p99", "p99.9", "p99.99"]);
+        let names: Vec<String> = TICKS.map(percentile).into();
+        assert_eq!(names, ["p50", "p90", "p99", "p99.9", "p99.99"]);
     }
 }

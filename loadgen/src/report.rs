@@ -30,6 +30,8 @@ pub struct Run {
     pub facts: Facts,
     /// Time measured.
     pub elapsed: Duration,
+    /// Processor time of the target's processes while measuring, if they were named.
+    pub cpu: Option<Duration>,
     /// Latencies of successful operations, microseconds. At a rate, from the time they were due.
     pub latencies: Histogram<u64>,
     /// Of the successful ones, reads that found nothing.
@@ -59,6 +61,12 @@ impl Run {
     /// Successful operations a second.
     pub fn rate(&self) -> f64 {
         self.latencies.len() as f64 / self.elapsed.as_secs_f64()
+    }
+
+    /// Processor time of the target for each successful operation, microseconds.
+    pub fn cpu_us_per_operation(&self) -> Option<f64> {
+        let cpu = self.cpu.filter(|_| !self.latencies.is_empty())?;
+        Some(cpu.as_micros() as f64 / self.latencies.len() as f64)
     }
 
     /// Latency at a quantile, milliseconds.
@@ -96,6 +104,7 @@ impl Run {
             "seconds": self.elapsed.as_secs_f64(),
             "operations": self.latencies.len(),
             "operations_per_second": self.rate(),
+            "cpu_us_per_operation": self.cpu_us_per_operation(),
             "missed": self.missed,
             "errors": self.errors,
             "unsent": self.unsent,
@@ -158,12 +167,13 @@ impl Report {
 /// Share of operations that may find nothing before it is told.
 const MISSED_PERCENT_MAX: f64 = 0.1;
 
-const HEAD: [&str; 12] = [
+const HEAD: [&str; 13] = [
     "target",
     "version",
     "copies",
     "durability",
     "op/s",
+    "CPU us/op",
     "p50 ms",
     "p90 ms",
     "p99 ms",
@@ -202,6 +212,7 @@ impl fmt::Display for Report {
                 run.facts.copies.to_string(),
                 run.facts.durability.name().to_owned(),
                 format!("{:.0}", run.rate()),
+                run.cpu_us_per_operation().map_or_else(|| "-".to_owned(), |us| format!("{us:.2}")),
                 format!("{:.2}", run.ms(0.5)),
                 format!("{:.2}", run.ms(0.9)),
                 format!("{:.2}", run.ms(0.99)),
@@ -281,5 +292,16 @@ mod tests {
         let json = Report { options: options(), runs: two }.to_json();
         assert_eq!(json["runs"].as_array().unwrap().len(), 2);
         assert!(!json["warnings"].as_array().unwrap().is_empty());
+    }
+
+    #[test]
+    fn processor_time_is_divided_by_the_operations() {
+        let cpu = Some(Duration::from_micros(1_250));
+        let runs = vec![Run { cpu, ..run("redis=b:2", 100) }];
+        let report = Report { options: options(), runs };
+        assert_eq!(report.to_json()["cpu_us_per_operation"], 12.5);
+        assert!(report.to_string().contains("| 12.50 "), "{report}");
+        assert_eq!(Run { cpu, ..run("redis=b:2", 0) }.cpu_us_per_operation(), None);
+        assert_eq!(run("redis=b:2", 100).cpu_us_per_operation(), None);
     }
 }

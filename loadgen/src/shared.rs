@@ -8,6 +8,7 @@ use raftcache_client::shared::clock::{Instant, now};
 
 use super::drive::Outcome;
 use super::options::Options;
+use super::timer::Timer;
 
 /// In a closed loop: who has waited so long for an answer when the run ends has got none. A hang would
 /// not be seen at all otherwise, because what is never answered is never measured.
@@ -81,6 +82,7 @@ pub struct Shared {
     pub measure_until: Instant,
     /// Nobody waits for an answer longer.
     pub give_up_at: Instant,
+    timer: Option<Timer>,
     stop: AtomicBool,
     pub(super) done: AtomicU64,
     pub(super) errors: AtomicU64,
@@ -97,9 +99,23 @@ impl Shared {
             measure_from: from,
             measure_until: until,
             give_up_at: if options.rate.is_some() { until + drain } else { until },
+            timer: None,
             stop: AtomicBool::new(false),
             done: AtomicU64::new(0),
             errors: AtomicU64::new(0),
+        }
+    }
+
+    /// Callers wait on `timer`. Without one they wait on tokio's, which a test can pause.
+    pub fn with_timer(self, timer: Option<Timer>) -> Self {
+        Shared { timer, ..self }
+    }
+
+    /// Waits for a moment that [`Pace::take`] gave.
+    pub async fn sleep_until(&self, due: Instant) {
+        match &self.timer {
+            Some(timer) => timer.sleep_until(due).await,
+            None => tokio::time::sleep_until(due).await,
         }
     }
 

@@ -26,6 +26,8 @@ pub fn options() -> Options {
         warmup: Duration::ZERO,
         duration: Duration::from_secs(10),
         seed: 1,
+        fill: true,
+        pids: Vec::new(),
     }
 }
 
@@ -46,6 +48,7 @@ pub fn run(target: &str, operations: u64) -> Run {
         target,
         facts,
         elapsed: Duration::from_secs(10),
+        cpu: None,
         latencies: Tally::default().latencies,
         missed: 0,
         errors: 0,

@@ -6,6 +6,11 @@ use raftcache_client::shared::random::Random;
 use super::keys::Keys;
 use super::options::{Options, Sizes};
 
+/// Decimal digits of the largest `u64`.
+pub(crate) const DIGITS_MAX: usize = 20;
+/// Zeros pad the number in a key, so that all keys are of one length.
+const KEY_DIGITS_MIN: usize = 12;
+
 /// One operation. A read has no value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Op {
@@ -28,7 +33,22 @@ pub struct Workload {
 
 /// Name of a key.
 pub fn key(number: u64) -> Bytes {
-    Bytes::from(format!("key-{number:012}"))
+    let mut room = [b'0'; DIGITS_MAX];
+    let digits = decimal(number, &mut room).len().max(KEY_DIGITS_MIN);
+    Bytes::from([b"key-".as_slice(), &room[DIGITS_MAX - digits..]].concat())
+}
+
+/// Writes `number` at the end of `room` and returns its digits; cheaper than `format!`.
+pub(crate) fn decimal(mut number: u64, room: &mut [u8; DIGITS_MAX]) -> &[u8] {
+    let mut first = DIGITS_MAX;
+    loop {
+        first -= 1;
+        room[first] = b'0' + (number % 10) as u8;
+        number /= 10;
+        if number == 0 {
+            return &room[first..];
+        }
+    }
 }
 
 impl Workload {
@@ -83,5 +103,13 @@ mod tests {
         assert!(ops.iter().all(|op| *op == again.draw()), "same seed, same operations");
         let mut other = Workload::new(&options, 4);
         assert!(ops.iter().any(|op| *op != other.draw()), "callers do not draw alike");
+    }
+
+    #[test]
+    fn numbers_are_written_as_format_writes_them() {
+        for number in [0, 9, 10, 123_456, 1_000_000_000_000, u64::MAX] {
+            assert_eq!(decimal(number, &mut [0; DIGITS_MAX]), number.to_string().as_bytes());
+            assert_eq!(key(number), Bytes::from(format!("key-{number:012}")));
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! `raftcache bench`: arguments of the load generator.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -7,8 +8,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use raftcache_loadgen::keys::Distribution;
 use raftcache_loadgen::{Options, Sizes, System, Target, Via, plot};
+use tokio::runtime::{Builder, Runtime};
 
 use super::ports::{self, Port};
+use super::render;
+use crate::types::clock::{Clock as _, SystemClock};
 
 /// Closed loop unless a rate is given: each caller sends its next operation when the last one was
 /// answered.
@@ -64,6 +68,15 @@ pub struct Args {
     /// Same seed, same operations
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
+    /// Do not set every key before a load that reads: the keys are there already
+    #[arg(long)]
+    no_fill: bool,
+    /// Server processes on this machine (Linux): show their CPU microseconds an operation
+    #[arg(long, value_name = "PID,...", value_delimiter = ',', conflicts_with = "compare")]
+    pids: Vec<u32>,
+    /// Threads of the load generator; one a core unless given
+    #[arg(long, value_name = "N")]
+    threads: Option<NonZeroUsize>,
     /// Result as JSON
     #[arg(long)]
     json: bool,
@@ -123,20 +136,30 @@ fn options(args: Args) -> Options {
         warmup: Duration::from_secs(args.warmup),
         duration: Duration::from_secs(args.duration),
         seed: args.seed,
+        fill: !args.no_fill,
+        pids: args.pids,
+    }
+}
+
+fn runtime(threads: Option<NonZeroUsize>) -> std::io::Result<Runtime> {
+    match threads.map(NonZeroUsize::get) {
+        Some(1) => Builder::new_current_thread().enable_all().build(),
+        Some(threads) => Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
+        None => Builder::new_multi_thread().enable_all().build(),
     }
 }
 
 /// Measures and prints. Exit code 1 if an operation failed.
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (json, picture) = (args.json, args.plot.clone());
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = runtime(args.threads)?;
     let options = options(args);
     for target in options.targets.iter().filter(|target| target.system == System::Raftcache) {
         runtime.block_on(ports::check(&target.addrs, port_of(target.via)))?;
     }
     let report = runtime.block_on(raftcache_loadgen::run(options))?;
     if let Some(path) = picture {
-        std::fs::write(&path, plot::svg(&report)?)
+        std::fs::write(&path, plot::svg(&report, &render::utc(SystemClock.wall_ms()))?)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     if json {

@@ -150,7 +150,10 @@ impl Lane for RespCluster {
             *turn += 1;
             let count = nodes.len();
             for i in 0..count {
-                if let Poll::Ready(reply) = nodes[(*turn + i) % count].1.poll(cx) {
+                let connection = &mut nodes[(*turn + i) % count].1;
+                if !connection.is_idle()
+                    && let Poll::Ready(reply) = connection.poll(cx)
+                {
                     return Poll::Ready(reply);
                 }
             }

@@ -1,6 +1,7 @@
 //! A connection of RESP2, with commands under way and replies in their order.
 
 use std::collections::VecDeque;
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -13,6 +14,7 @@ use tokio::net::TcpStream;
 
 use crate::drive::Outcome;
 use crate::options::authority;
+use crate::workload::{DIGITS_MAX, decimal};
 
 /// Room for what one read may bring, bytes.
 const READ_BYTES: usize = 16 * 1024;
@@ -39,13 +41,24 @@ impl Connection {
 
     /// Puts a command into the buffer; `flush` sends it.
     pub fn put(&mut self, slot: usize, words: &[&[u8]]) {
-        self.written.put_slice(format!("*{}\r\n", words.len()).as_bytes());
+        self.put_length(b'*', words.len());
         for word in words {
-            self.written.put_slice(format!("${}\r\n", word.len()).as_bytes());
+            self.put_length(b'$', word.len());
             self.written.put_slice(word);
             self.written.put_slice(b"\r\n");
         }
         self.under_way.push_back(slot);
+    }
+
+    fn put_length(&mut self, kind: u8, length: usize) {
+        self.written.put_u8(kind);
+        self.written.put_slice(decimal(length as u64, &mut [0; DIGITS_MAX]));
+        self.written.put_slice(b"\r\n");
+    }
+
+    /// Whether no command waits for its reply.
+    pub fn is_idle(&self) -> bool {
+        self.under_way.is_empty()
     }
 
     /// Sends what was put. Replies are read meanwhile: a server may take no more before some of its
@@ -66,8 +79,8 @@ impl Connection {
 
     /// Takes what has come.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<anyhow::Result<()>> {
-        let mut room = [0; READ_BYTES];
-        let mut room = ReadBuf::new(&mut room);
+        let mut room = [MaybeUninit::<u8>::uninit(); READ_BYTES];
+        let mut room = ReadBuf::uninit(&mut room);
         std::task::ready!(Pin::new(&mut self.socket).poll_read(cx, &mut room))?;
         if room.filled().is_empty() {
             return Poll::Ready(Err(anyhow::anyhow!("the connection was closed")));
