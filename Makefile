@@ -1,5 +1,5 @@
 # raftcache. `make help` lists the targets. Only cargo is needed (and curl for start-cluster, python3
-# besides for bench-table and bench-compare, a C++ compiler for fuzz, cargo-llvm-cov for cover, perf for
+# besides for bench-table, -compare and -long, a C++ compiler for fuzz, cargo-llvm-cov for cover, perf for
 # profile, and a Docker engine for image, up and down). Names that other projects use lead to ours.
 
 SHELL := /bin/bash
@@ -42,6 +42,8 @@ PROFILE_S ?= 10
 PARTITION_TIME ?= 60s
 PARTITION_ON ?=
 PARTITION_PORT ?= 18080
+# More flags for bench-compare and bench-long, such as `--rows 4-7 --no-write`; `--help` lists them.
+BENCH_FLAGS ?=
 LINT = $(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 # Where cargo puts the binary of $(PROFILE); sets `binary`.
 BUILD = $(CARGO) build --profile $(PROFILE) --locked; \
@@ -51,7 +53,7 @@ BUILD = $(CARGO) build --profile $(PROFILE) --locked; \
 ALIVE = alive() { kill -0 "$$1" 2>/dev/null && [[ "$$(ps -p "$$1" -o args=)" == *"$(RUN_DIR)/node$$2.toml"* ]]; }
 
 .PHONY: help build run run-local stop-local test test-unit test-chaos mutants test-partition demo-membership fuzz fmt lint verify cover \
-	start-cluster stop-cluster image docker up down bench bench-load bench-table bench-compare profile
+	start-cluster stop-cluster image docker up down bench bench-instructions bench-load bench-table bench-compare bench-long profile
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 18
@@ -282,6 +284,13 @@ bench-table: ## Measure the table of docs/performance.md (three processes, memor
 	@$(CARGO) build --release --locked
 	benches/table.sh
 
-bench-compare: ## Put the same load on raftcache, etcd and Redis, and show one table
+bench-compare: ## Measure beside etcd and Redis Cluster (as root: installs them); writes docs/performance.md
 	@$(BUILD)
-	BINARY="$$binary" benches/compare.sh
+	exec python3 -m benches.compare --binary "$$binary" --rows compare $(BENCH_FLAGS)
+
+bench-instructions: ## Count the instructions of parse, apply, encode and look-up; wants valgrind
+	$(CARGO) test --workspace --locked --bench instructions
+
+bench-long: ## The same for the disk, tail latency, failover, many keys and snapshots
+	@$(BUILD)
+	exec python3 -m benches.compare --binary "$$binary" --rows long $(BENCH_FLAGS)

@@ -12,9 +12,12 @@ mod shard;
 use std::hint::black_box;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use raftcache::codec::log_record::{decode_batch, encode_batch};
+use raftcache::codec::resp::encode::{Output, Protocol};
+use raftcache::codec::resp::parse::{Parser, RequestLimits};
+use raftcache::codec::resp::value::RespValue;
 use raftcache::core::machine::{Machine, MachineConfig};
 use raftcache::core::slot_set::SlotSet;
 use raftcache::types::{Batch, Expiry, Write};
@@ -66,6 +69,28 @@ fn codec(c: &mut Criterion) {
             b.iter(|| decode_batch(bytes.clone()).expect("it was just encoded"))
         });
     }
+    group.finish();
+}
+
+fn resp(c: &mut Criterion) {
+    let mut group = c.benchmark_group("resp");
+    group.throughput(Throughput::Elements(64));
+    let gets = b"*2\r\n$3\r\nGET\r\n$16\r\nkey-000000000001\r\n".repeat(64);
+    let mut parser = Parser::new(RequestLimits::default());
+    group.bench_function("parse 64 gets", |b| {
+        b.iter(|| {
+            let mut input = BytesMut::from(&gets[..]);
+            std::iter::from_fn(|| parser.next(&mut input).unwrap()).count()
+        })
+    });
+    let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
+    group.bench_function("encode 64 values", |b| {
+        b.iter(|| {
+            let mut output = Output::default();
+            (0..64).for_each(|_| output.put(RespValue::Bulk(value.clone()), Protocol::default()));
+            output
+        })
+    });
     group.finish();
 }
 
@@ -154,5 +179,5 @@ fn batcher(c: &mut Criterion) {
     runtime.block_on(cluster.shutdown());
 }
 
-criterion_group!(benches, codec, apply, snapshot, batcher);
+criterion_group!(benches, codec, resp, apply, snapshot, batcher);
 criterion_main!(benches);

@@ -1,0 +1,111 @@
+"""Measures raftcache beside etcd and Redis Cluster, and writes the tables of docs/performance.md.
+
+The exit code is 1 if an operation failed or a row ended with an error. A missed target is only reported.
+"""
+
+import argparse
+import datetime
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+from . import document, machine, report
+from .bench import Bench
+from .figures import sides
+from .rows import ROWS, SUITES, WITHOUT_PEER
+
+
+def rows(text):
+    if text in SUITES:
+        return SUITES[text]
+    chosen = set()
+    for part in text.split(","):
+        first, _, last = part.partition("-")
+        chosen.update(range(int(first), int(last or first) + 1))
+    if not chosen or not chosen <= ROWS.keys():
+        raise ValueError(text)
+    return sorted(chosen)
+
+
+def positive(text):
+    if int(text) < 1:
+        raise ValueError(text)
+    return int(text)
+
+
+def path(text):
+    return Path(text).absolute()
+
+
+def arguments():
+    parser = argparse.ArgumentParser(prog="python3 -m benches.compare", description=__doc__)
+    add, target = parser.add_argument, document.ROOT / "target"
+    add("--binary", type=path, default=target / "release/raftcache", help="server and load generator")
+    add("--against", type=path, metavar="BINARY", help="another build of the server as the peer; writes nothing")
+    add("--rows", type=rows, default="compare", help="compare (default), long, or numbers such as 1,4-7")
+    add("--rounds", type=positive, default=3, help="runs of each side (3)")
+    add("--seconds", type=positive, default=3, help="of a run, after a second of warm-up (3)")
+    add("--keys", type=positive, default=100_000, help="(100000); rows 12 and 15 take 10 and 100 times as many")
+    add("--kills", type=positive, default=20, help="of a leader in row 11 (20)")
+    add("--threads", type=positive, default=max(1, machine.CORES // 2), help="of the generator (half the cores)")
+    add("--data-dir", type=path, default=target, help="a directory on the disk to measure (target)")
+    add("--no-write", action="store_true", help="only print")
+    return parser.parse_args()
+
+
+def measure(options, row, server):
+    """Lines that were measured before a problem are kept."""
+    result = {"lines": [], "problem": None, "broken": False}
+    with Bench(options, server) as bench:
+        try:
+            for line in ROWS[row](bench):
+                result["lines"].append(line)
+                medians = " / ".join(report.number(side["median"]) for side in sides(line))
+                print(f"row {row}: {line['work']}: {medians} {line['unit']}", file=sys.stderr)
+        except (machine.LeftOut, RuntimeError, OSError, subprocess.TimeoutExpired) as error:
+            print(f"row {row}: {error}", file=sys.stderr)
+            result.update(problem=str(error).partition("\n")[0], broken=not isinstance(error, machine.LeftOut))
+    result["conditions"] = [
+        f"{datetime.date.today()}, {machine.describe()}; the load generator runs on the same machine",
+        f"{options.rounds} x {options.seconds} s a side, generator threads: {options.threads}; "
+        f"{options.keys:,} uniform keys and values of 64 bytes unless said",
+        *sorted(bench.systems),
+    ]
+    return result
+
+
+def measure_against(options, row):
+    """The targets do not apply. A row that has no peer runs whole for one build, then for the other."""
+    result = measure(options, row, options.binary)
+    if row in WITHOUT_PEER:
+        other = measure(options, row, options.against)
+        peers = {line["work"]: {**line["ours"], "name": "other build"} for line in other["lines"]}
+        for line in result["lines"]:
+            line["peer"] = peers.get(line["work"])
+        result.update({field: result[field] or other[field] for field in ("problem", "broken")})
+    for line in result["lines"]:
+        line["target"] = None
+    return result
+
+
+def main():
+    options = arguments()
+    # Unwinds, so that the clusters are stopped.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    options.data_dir.mkdir(parents=True, exist_ok=True)
+    results = {}
+    for row in options.rows:
+        if options.against:
+            results[row] = measure_against(options, row)
+        else:
+            results[row] = measure(options, row, options.binary)
+            if results[row]["lines"] and not options.no_write:
+                document.update(row, results[row])
+    print(report.markdown(results))
+    failed = any(side["failed"] for _, line in report.lines(results) for side in sides(line))
+    return int(failed or any(result["broken"] for result in results.values()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,240 @@
+"""Clusters of local processes. Each is a context manager that leaves no process and no file behind."""
+
+import base64
+import binascii
+import json
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+from . import machine
+from .protocols import http, resp
+
+START_TIMEOUT_S = 120
+WORKER_THREADS = (machine.CORES + 2) // 3
+
+
+def addresses(ports):
+    return ",".join(f"127.0.0.1:{port}" for port in ports)
+
+
+def version(program):
+    return re.search(r"\d+\.\d+\.\d+", machine.output(program, "--version"))[0]
+
+
+class Cluster:
+    """A subclass has a `name`, and the methods `command`, `ready`, `target` and `describe`."""
+
+    size = 3
+
+    def __init__(self, parent):
+        self.parent = parent
+        self.directory = None
+        self.processes = {}
+        self.filled_keys = 0
+
+    def __enter__(self):
+        self.directory = Path(tempfile.mkdtemp(prefix="bench-", dir=self.parent))
+        try:
+            for node in range(self.size):
+                self.start(node)
+            self.form()
+            self.wait(self.ready)
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_):
+        for node in self.processes:
+            self.stop(node, signal.SIGKILL)
+        shutil.rmtree(self.directory)
+
+    def form(self):
+        """Joins nodes that do not find each other by themselves."""
+
+    def start(self, node):
+        with open(self.directory / f"{node}.log", "ab") as log:
+            self.processes[node] = subprocess.Popen(
+                list(map(str, self.command(node))),
+                cwd=self.directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+            )
+
+    def stop(self, node, how):
+        self.processes[node].send_signal(how)
+        self.processes[node].wait(START_TIMEOUT_S)
+
+    def restart(self, node):
+        self.start(node)
+        self.wait(self.ready)
+
+    def pids(self):
+        return [process.pid for process in self.processes.values()]
+
+    def wait(self, condition):
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while time.monotonic() < deadline and all(p.poll() is None for p in self.processes.values()):
+            try:
+                if condition():
+                    return
+            except OSError:
+                pass  # A node does not listen or serve yet.
+            time.sleep(0.1)
+        logs = "\n".join(log.read_text()[-600:] for log in sorted(self.directory.glob("*.log")))
+        raise RuntimeError(f"{self.name} is not ready; its logs end with:\n{logs}")
+
+
+class Raftcache(Cluster):
+    def __init__(self, parent, binary, reads="quorum", durability="memory", shards=6, settings=()):
+        super().__init__(parent)
+        self.name = "raftcache"
+        self.binary, self.reads, self.durability = binary, reads, durability
+        self.shards, self.settings = shards, settings
+        self.ports = {listener: machine.free_ports(3) for listener in ("grpc", "http", "peer", "resp")}
+
+    def with_binary(self, binary):
+        other = Raftcache(self.parent, binary, self.reads, self.durability, self.shards, self.settings)
+        other.name = "other build"
+        return other
+
+    def command(self, node):
+        return [
+            self.binary, "serve", "--node-id", node + 1, "--zone", f"zone{node}",
+            "--durability", self.durability, "--data-dir", self.directory / f"data{node}",
+            "--expected-nodes", 3, "--seeds", addresses(self.ports["peer"]),
+            *(f"--{listener}=127.0.0.1:{ports[node]}" for listener, ports in self.ports.items()),
+            f"--set=runtime.worker_threads={WORKER_THREADS}",
+            f"--set=cluster.shards={self.shards}",
+            f"--set=cluster.linearizable_reads={self.reads}",
+            *(f"--set={setting}" for setting in self.settings),
+        ]
+
+    def ready(self):
+        for port in self.ports["http"]:
+            http(port, "/ready")
+        return True
+
+    def form(self):
+        # A leader that moves during a run makes cluster clients fail with MOVED.
+        self.wait(self.balanced)
+
+    def balanced(self):
+        led = [sum(self.metric(node, "raftcache_shard_leader").values()) for node in range(self.size)]
+        return sum(led) == self.shards and max(led) - min(led) <= 1
+
+    def metric(self, node, name):
+        """Values by the text of their labels."""
+        found = re.findall(rf"^{name}{{(.*)}} (\S+)$", http(self.ports["http"][node], "/metrics"), re.M)
+        return {labels: float(value) for labels, value in found}
+
+    def target(self, via):
+        return ["--via", via, "--addr", addresses(self.ports["resp" if "resp" in via else "grpc"])]
+
+    def leader(self, key):
+        slot = binascii.crc_hqx(key.encode(), 0) % 16384
+        for first, last, leader, *_ in resp(self.ports["resp"][0], "CLUSTER SLOTS"):
+            if first <= slot <= last:
+                return self.ports["resp"].index(leader[1])
+        raise RuntimeError(f"slot {slot} has no leader")
+
+    def write(self, node, key):
+        http(self.ports["http"][node], f"/cache/{key}", "PUT", {"value": "value"})
+
+    def lease_ms(self):
+        """As src/raft/settings.rs has it: three quarters of half of election_max, 750 ms at most."""
+        configuration = machine.output(*self.command(0), "--print-config")
+        found = re.search(r'election_max = "(\d+)(ms|s)"', configuration)
+        if not found:
+            raise RuntimeError("the configuration has no election_max")
+        return 0.75 * min(int(found[1]) * (1 if found[2] == "ms" else 1000) / 2, 1000)
+
+    def describe(self):
+        disk = "" if self.durability == "memory" else f" on {machine.file_system(self.parent)}"
+        return (
+            f"{self.name} {version(self.binary)}: {self.durability}{disk}, a write waits for 2 of 3 replicas, "
+            f"shards: {self.shards}, worker threads a node: {WORKER_THREADS}"
+        )
+
+
+class Etcd(Cluster):
+    name = "etcd"
+
+    def __init__(self, parent):
+        machine.require("etcd")
+        super().__init__(parent)
+        self.ports = machine.free_ports(3)
+        self.peers = [f"http://127.0.0.1:{port}" for port in machine.free_ports(3)]
+
+    def command(self, node):
+        client, peer = f"http://127.0.0.1:{self.ports[node]}", self.peers[node]
+        return [
+            "etcd", "--name", f"e{node}", "--data-dir", f"data{node}",
+            "--logger", "zap", "--log-level", "error", "--quota-backend-bytes", 8 * 2**30,
+            "--listen-client-urls", client, "--advertise-client-urls", client,
+            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+            "--initial-cluster", ",".join(f"e{i}={url}" for i, url in enumerate(self.peers)),
+        ]
+
+    def ready(self):
+        return all("true" in http(port, "/health") for port in self.ports)
+
+    def target(self, _via):
+        return ["--target", "etcd", "--addr", addresses(self.ports)]
+
+    def leader(self, _key):
+        for node, port in enumerate(self.ports):
+            status = json.loads(http(port, "/v3/maintenance/status", "POST", {}))
+            if status.get("leader") == status["header"]["member_id"]:
+                return node
+        raise RuntimeError("etcd has no leader")
+
+    def write(self, node, key):
+        encoded = base64.b64encode(key.encode()).decode()
+        http(self.ports[node], "/v3/kv/put", "POST", {"key": encoded, "value": encoded})
+
+    def describe(self):
+        disk = machine.file_system(self.parent)
+        return f"etcd {version('etcd')}: flushed to {disk}, a write waits for 2 of 3 members, linearizable reads"
+
+
+class RedisCluster(Cluster):
+    name = "Redis Cluster"
+    size = 6
+
+    def __init__(self, parent):
+        machine.require("redis-server")
+        machine.require("redis-cli")
+        super().__init__(parent)
+        self.ports = machine.free_ports(self.size)
+
+    def command(self, node):
+        return [
+            "redis-server", "--bind", "127.0.0.1", "--port", self.ports[node],
+            "--save", "", "--appendonly", "no", "--dbfilename", f"{node}.rdb",
+            "--cluster-enabled", "yes", "--cluster-config-file", f"{node}.conf",
+            "--repl-diskless-sync-delay", 0,
+            # With the default limit, large values can make a master drop its replica.
+            "--client-output-buffer-limit", "replica", "2gb", 0, 0,
+        ]
+
+    def form(self):
+        self.wait(lambda: all(resp(port, "PING") for port in self.ports))
+        nodes = addresses(self.ports).split(",")
+        machine.output("redis-cli", "--cluster", "create", *nodes, "--cluster-replicas", 1, "--cluster-yes")
+
+    def ready(self):
+        replicas = sum("state=online" in resp(port, "INFO replication") for port in self.ports)
+        return replicas == 3 and all("cluster_state:ok" in resp(port, "CLUSTER INFO") for port in self.ports)
+
+    def target(self, _via):
+        return ["--target", "redis-cluster", "--addr", addresses(self.ports[:3])]
+
+    def describe(self):
+        return (
+            f"Redis Cluster {version('redis-server')}: memory, 3 masters and 3 asynchronous replicas, "
+            "a write waits for no replica"
+        )

@@ -1,0 +1,86 @@
+"""Results as Markdown. `results` maps the number of a row to what was measured for it."""
+
+from .figures import ratio, sides, verdict
+
+BUDGET_COLUMNS = ["SET P1", "GET P1", "SET P16", "GET P16"]
+
+
+def number(value):
+    if value is None:
+        return "-"
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def lines(results):
+    return [(row, line) for row, result in sorted(results.items()) for line in result["lines"]]
+
+
+def conditions(results):
+    """Dates, machines and systems, each with the rows that it applies to."""
+    rows_of = {}
+    for row, result in sorted(results.items()):
+        for text in result["conditions"]:
+            rows_of.setdefault(text, []).append(str(row))
+    return [
+        text if len(rows) == len(results) else f"{text} (row {', '.join(rows)})" for text, rows in rows_of.items()
+    ]
+
+
+def _table(head, rows):
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [head, ["---"] * len(head), *rows])
+
+
+def _figure(side, unit):
+    spread = f" ({number(side['min'])}-{number(side['max'])})" if side["min"] != side["max"] else ""
+    return f"{number(side['median'])} {unit}{spread}"
+
+
+def _cells(row, line):
+    peer, unit, target = line["peer"], line["unit"], line["target"]
+    if target and not target.endswith("x"):
+        target = f"{target} {unit}"
+    return [
+        str(row),
+        line["work"],
+        _figure(line["ours"], unit),
+        f"{peer['name']}: {_figure(peer, unit)}" if peer else "-",
+        "-" if ratio(line) is None else f"{ratio(line):.2f}x",
+        target or "-",
+        verdict(line),
+        " / ".join(number(side["cpu_us"]) for side in sides(line)),
+        " / ".join(str(side["failed"]) for side in sides(line)),
+    ]
+
+
+def _problems(results):
+    for row, result in sorted(results.items()):
+        if result["problem"]:
+            yield f"**Row {row} is not complete:** {result['problem']}"
+    for row, line in lines(results):
+        for side in sides(line):
+            where = f"**Row {row}, {line['work']}, {side['name']}:**"
+            if side["failed"]:
+                yield f"{where} {side['failed']} operations failed: {side['error'] or 'due and never sent'}"
+            if side["missed"]:
+                yield f"{where} {side['missed']} reads found nothing"
+
+
+def _budget(results):
+    ours, peers = {}, {}
+    for _, line in lines(results):
+        if line["budget"]:
+            (reads, column), peer = line["budget"], line["peer"]
+            ours.setdefault(f"raftcache, {reads}", {})[column] = line["ours"]["cpu_us"]
+            name = f"{peer['name']}, {reads}" if peer["name"] == "other build" else peer["name"]
+            peers.setdefault(name, {})[column] = peer["cpu_us"]
+    rows = [[name, *(number(us.get(column)) for column in BUDGET_COLUMNS)] for name, us in (ours | peers).items()]
+    title = "Microseconds of CPU an operation, summed over all server processes (P: operations in flight a client):"
+    return [title, _table(["", *BUDGET_COLUMNS], rows)] if rows else []
+
+
+def markdown(results):
+    head = ["row", "work", "raftcache", "peer", "ratio", "target", "holds", "CPU us/op", "failed"]
+    table = _table(head, [_cells(row, line) for row, line in lines(results)])
+    key = "Figures are medians, with the lowest and highest in brackets. The last two columns are raftcache / peer."
+    notes = "\n".join(f"- {note}" for note in [*_problems(results), *conditions(results)])
+    return "\n\n".join([table, key, notes, *_budget(results)])
