@@ -347,6 +347,12 @@ impl NodeInfo {
     }
 }
 
+/// The owner of each run of slots. Runs are few: what is looked up or sorted for each slot instead takes a millisecond,
+/// on every node at each step of a migration.
+pub(super) fn owners_of_runs(owners: &[ShardId]) -> impl Iterator<Item = &ShardId> {
+    owners.chunk_by(|owner, next| owner == next).map(|run| &run[0])
+}
+
 impl RoutingTable {
     /// Owner of `slot`; `None` before the shards are placed.
     pub fn owner(&self, slot: Slot) -> Option<ShardId> {
@@ -381,7 +387,7 @@ impl RoutingTable {
         whole(&self.slots)
             && whole(&self.target)
             && self.alarms.is_consistent()
-            && self.slots.iter().chain(&self.target).all(known)
+            && owners_of_runs(&self.slots).chain(owners_of_runs(&self.target)).all(known)
             && self.migrations.values().all(|moving| known(&moving.from) && known(&moving.to))
     }
 

@@ -10,7 +10,7 @@ use super::{ClusterMachine, ClusterReply};
 use crate::core::machine::VERSION_EPOCH_MAX;
 use crate::core::placement::next_of;
 use crate::core::ring;
-use crate::core::table::{Migration, Phase, RoutingTable, ShardPlacement};
+use crate::core::table::{Migration, Phase, RoutingTable, ShardPlacement, owners_of_runs};
 use crate::types::limits::{MIGRATIONS_MAX, SHARDS_MAX};
 use crate::types::probe::{Probe, reached};
 use crate::types::{Generation, MigrationId, NodeId, ShardId, Slot, SlotSet};
@@ -318,7 +318,7 @@ impl ClusterMachine {
         if table.target == table.slots {
             table.target.clear();
         }
-        let owners: BTreeSet<ShardId> = table.slots.iter().copied().collect();
+        let owners: BTreeSet<ShardId> = owners_of_runs(&table.slots).copied().collect();
         let is_over = |(shard, placement): (&ShardId, &ShardPlacement)| {
             (placement.leaves && !owners.contains(shard)).then_some(*shard)
         };
@@ -380,7 +380,8 @@ impl RoutingTable {
     /// turns: the controller would refuse most of those that ask at once.
     pub fn turns_before(&self, shard: ShardId) -> Option<usize> {
         let all = self.slots.iter().zip(&self.target).filter(|(owner, to)| owner != to);
-        let givers: BTreeSet<ShardId> = all.map(|(owner, _)| *owner).collect();
+        let owners: Vec<ShardId> = all.map(|(owner, _)| *owner).collect();
+        let givers: BTreeSet<ShardId> = owners_of_runs(&owners).copied().collect();
         let at = givers.iter().position(|giver| *giver == shard)?;
         let next = usize::try_from(self.last_migration.0).unwrap_or(0) % givers.len();
         let turn = (at + givers.len() - next) % givers.len();
