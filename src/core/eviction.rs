@@ -1,11 +1,6 @@
 //! Which cache entry goes when there is no room. The order is replicated state: it changes only
 //! inside apply, and every replica chooses the same victim (INV-3).
 
-use std::hash::{BuildHasher, Hasher};
-
-use lru::LruCache;
-
-use super::digest::mix;
 use super::keyspace::EntryId;
 
 /// An eviction policy over slab ids. Marks are what a policy remembers of an entry; the ids differ
@@ -29,10 +24,30 @@ pub trait Eviction {
 
 /// Least recently used. The mark is the policy's tick at the entry's last promotion, so the order
 /// of marks is the order of recency.
+///
+/// A doubly linked list whose nodes are found by slab id: a hash table in between cost two more cache misses a
+/// promotion (docs/adr/0027). A property test holds it against the crate `lru`.
 pub struct Lru {
-    marks: LruCache<EntryId, u64, IdHashing>,
+    /// By slab id, in chunks: growing never moves them.
+    links: Vec<Box<[Link]>>,
+    oldest: EntryId,
+    newest: EntryId,
+    len: usize,
     /// Insertions and promotions so far.
     tick: u64,
+}
+
+/// Links in one chunk.
+const CHUNK: usize = 1024;
+/// The end of the list. No entry has this id.
+const END: EntryId = EntryId::MAX;
+
+#[derive(Clone, Copy, Default)]
+struct Link {
+    /// 0: the entry is not in the list. Invariant: grows from `older` to `newer`.
+    mark: u64,
+    older: EntryId,
+    newer: EntryId,
 }
 
 impl Lru {
@@ -43,7 +58,7 @@ impl Lru {
 
     /// An empty order that goes on counting from `tick`.
     pub fn at_tick(tick: u64) -> Self {
-        Lru { marks: LruCache::unbounded_with_hasher(IdHashing), tick }
+        Lru { links: Vec::new(), oldest: END, newest: END, len: 0, tick }
     }
 
     /// Insertions and promotions so far.
@@ -53,7 +68,37 @@ impl Lru {
 
     /// Entries, most recent first.
     pub fn by_recency(&self) -> impl Iterator<Item = (EntryId, u64)> {
-        self.marks.iter().map(|(id, mark)| (*id, *mark))
+        let at = |id| Some((id, self.link(id)?));
+        std::iter::successors(at(self.newest), move |(_, link)| at(link.older))
+            .map(|(id, link)| (id, link.mark))
+    }
+
+    /// Loads an entry's link into the processor's cache.
+    pub fn prefetch(&self, id: EntryId) {
+        std::hint::black_box(self.link(id));
+    }
+
+    fn link(&self, id: EntryId) -> Option<Link> {
+        let link = self.links.get(id as usize / CHUNK)?[id as usize % CHUNK];
+        (link.mark > 0).then_some(link)
+    }
+
+    fn link_mut(&mut self, id: EntryId) -> &mut Link {
+        &mut self.links[id as usize / CHUNK][id as usize % CHUNK]
+    }
+
+    fn push_newest(&mut self, id: EntryId, mark: u64) {
+        assert!(self.link(id).is_none(), "an entry is taken in once");
+        while self.links.len() <= id as usize / CHUNK {
+            self.links.push(vec![Link::default(); CHUNK].into());
+        }
+        let older = std::mem::replace(&mut self.newest, id);
+        *self.link_mut(id) = Link { mark, older, newer: END };
+        match older {
+            END => self.oldest = id,
+            older => self.link_mut(older).newer = id,
+        }
+        self.len += 1;
     }
 }
 
@@ -65,77 +110,55 @@ impl Default for Lru {
 
 impl std::fmt::Debug for Lru {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Lru({} entries at tick {})", self.marks.len(), self.tick)
+        write!(f, "Lru({} entries at tick {})", self.len, self.tick)
     }
 }
 
 impl Eviction for Lru {
     fn insert(&mut self, id: EntryId) -> u64 {
         self.tick += 1;
-        let old = self.marks.put(id, self.tick);
-        assert!(old.is_none(), "an entry is taken in once");
+        self.push_newest(id, self.tick);
         self.tick
     }
 
     fn touch(&mut self, id: EntryId) -> (u64, u64) {
-        self.tick += 1;
-        let mark = self.marks.get_mut(&id).expect("every entry has a mark");
-        (std::mem::replace(mark, self.tick), self.tick)
+        (self.remove(id), self.insert(id))
     }
 
     /// Only if its last promotion is older than a quarter of the capacity's worth of promotions:
     /// an entry that recent is far from the cold end.
     fn wants_touch(&self, id: EntryId) -> bool {
-        self.tick - self.export(id) > self.marks.len() as u64 / 4
+        self.tick - self.export(id) > self.len as u64 / 4
     }
 
     fn remove(&mut self, id: EntryId) -> u64 {
-        self.marks.pop(&id).expect("every entry has a mark")
+        let Link { mark, older, newer } = std::mem::take(self.link_mut(id));
+        assert!(mark > 0, "every entry has a mark");
+        match older {
+            END => self.oldest = newer,
+            older => self.link_mut(older).newer = newer,
+        }
+        match newer {
+            END => self.newest = older,
+            newer => self.link_mut(newer).older = older,
+        }
+        self.len -= 1;
+        mark
     }
 
     fn victim(&self) -> Option<EntryId> {
-        self.marks.peek_lru().map(|(id, _)| *id)
+        (self.oldest != END).then_some(self.oldest)
     }
 
     fn export(&self, id: EntryId) -> u64 {
-        *self.marks.peek(&id).expect("every entry has a mark")
+        self.link(id).expect("every entry has a mark").mark
     }
 
     fn import(&mut self, id: EntryId, mark: u64) {
         assert!(mark <= self.tick, "marks are ticks of the past");
-        let newest = self.marks.peek_mru().map_or(0, |(_, mark)| *mark);
+        let newest = self.link(self.newest).map_or(0, |link| link.mark);
         assert!(mark > newest, "entries are imported in the order of their marks");
-        self.marks.put(id, mark);
-    }
-}
-
-/// Hashes slab ids: they are small and ours, so one multiplication is enough.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct IdHashing;
-
-impl BuildHasher for IdHashing {
-    type Hasher = IdHasher;
-
-    fn build_hasher(&self) -> IdHasher {
-        IdHasher(0)
-    }
-}
-
-/// See `IdHashing`.
-#[derive(Clone, Copy, Debug)]
-pub struct IdHasher(u64);
-
-impl Hasher for IdHasher {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write_u32(&mut self, id: u32) {
-        self.0 = u64::from(id).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(26);
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = bytes.iter().fold(self.0, |hash, byte| mix(hash ^ u64::from(*byte)));
+        self.push_newest(id, mark);
     }
 }
 
@@ -161,6 +184,28 @@ mod tests {
         assert_eq!(order.victim(), Some(3));
         assert_eq!(order.remove(3), 2);
         assert_eq!(order.victim(), Some(9));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn the_order_is_that_of_the_crate_lru(
+            steps in proptest::collection::vec((0..24_u32, proptest::bool::ANY), 0..300),
+        ) {
+            let (mut order, mut oracle) = (Lru::new(), lru::LruCache::unbounded());
+            for (number, removes) in steps {
+                // Over several chunks.
+                let id = number * 200;
+                let next = order.tick() + 1;
+                match oracle.pop(&id) {
+                    Some(mark) if removes => assert_eq!(order.remove(id), mark),
+                    Some(mark) => assert_eq!(order.touch(id), (mark, *oracle.get_or_insert(id, || next))),
+                    None => assert_eq!(order.insert(id), *oracle.get_or_insert(id, || next)),
+                }
+                assert!(order.by_recency().eq(oracle.iter().map(|(id, mark)| (*id, *mark))));
+                assert_eq!(order.victim(), oracle.peek_lru().map(|(id, _)| *id));
+                assert_eq!(order.len, oracle.len());
+            }
+        }
     }
 
     #[test]

@@ -284,6 +284,11 @@ impl Keyspace {
         self.index[table(hash)].find(spread(hash), same).copied()
     }
 
+    /// The first entry that `find` would compare with a key of this hash. Reads the index alone.
+    pub fn candidate(&self, hash: u32) -> Option<EntryId> {
+        self.index[table(hash)].find(spread(hash), |_| true).copied()
+    }
+
     /// Collects the entries whose key has this hash, oldest version first: the index's own order
     /// is not the same on every replica.
     pub fn find_hash(&self, hash: u32, found: &mut Vec<EntryId>) {

@@ -6,6 +6,7 @@
 mod commands;
 mod export;
 mod outgoing;
+mod prefetch;
 mod read;
 mod refill;
 mod scan;
@@ -237,6 +238,7 @@ impl Machine {
         for hash in &batch.touches {
             self.touch(*hash);
         }
+        self.prefetch_writes(&batch.writes);
         replies.reserve(batch.writes.len());
         for write in &batch.writes {
             let version = self.version + 1;

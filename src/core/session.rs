@@ -176,7 +176,7 @@ impl Session {
     /// Slots move together, but a request that is sent again may be parted in another way. A part that
     /// meets another one in a slot was applied at least there.
     pub fn look(&self, sequence: u64, part: u16, slots: &Slots, born_ms: Option<u64>) -> Seen {
-        let first = self.replies.partition_point(|reply| reply.sequence < sequence);
+        let first = self.place((sequence, 0));
         let mut met = false;
         for known in self.replies.range(first..).take_while(|reply| reply.sequence == sequence) {
             if known.part == part && known.slots == *slots {
@@ -251,7 +251,7 @@ impl Session {
             self.forgotten_below = self.forgotten_below.max(new.sequence.saturating_add(1));
             return false;
         }
-        let at = self.replies.partition_point(|known| known.name() < new.name());
+        let at = self.place(new.name());
         if self.replies.len() == self.replies.capacity() {
             // No more than is counted, also after a copy, which has no room to spare.
             let places = (self.replies.len() + 1).next_power_of_two();
@@ -276,8 +276,17 @@ impl Session {
 
     /// The reply of this name.
     pub fn reply(&self, name: (u64, u16)) -> Option<&Remembered> {
-        let at = self.replies.binary_search_by_key(&name, Remembered::name).ok()?;
-        self.replies.get(at)
+        self.replies.get(self.place(name)).filter(|known| known.name() == name)
+    }
+
+    /// How many replies come before this name. Nearly always it is the newest, and a search would miss the cache at
+    /// every step.
+    fn place(&self, name: (u64, u16)) -> usize {
+        match self.replies.back().map(Remembered::name) {
+            Some(last) if last < name => self.replies.len(),
+            Some(last) if last == name => self.replies.len() - 1,
+            _ => self.replies.partition_point(|known| known.name() < name),
+        }
     }
 
     /// Adds a reply of a snapshot; false if it is out of order or one too many.

@@ -353,7 +353,8 @@ fn of_reply(id: u128, known: &Remembered, heavy: Option<u64>) -> u64 {
         Reply::Refused(Refusal::NotOwner { epoch }) => (8, epoch.0, 0),
         Reply::Refused(Refusal::SessionExpired) => (9, 0, 0),
         other => {
-            let mut bytes = BytesMut::new();
+            // Enough for the replies to a short pipeline.
+            let mut bytes = BytesMut::with_capacity(256);
             put_reply(&mut bytes, other);
             (10, xxh3_64(&bytes), heavy.unwrap_or(0))
         }

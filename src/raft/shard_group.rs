@@ -249,7 +249,8 @@ impl ShardGroup {
         loop {
             match self.look(queries, began_ms) {
                 Ok(found) => return Ok(found),
-                Err(Due(due_ms)) => self.tick(due_ms, deadline).await?,
+                // Boxed: every read would carry its size.
+                Err(Due(due_ms)) => Box::pin(self.tick(due_ms, deadline)).await?,
             }
         }
     }
@@ -370,6 +371,7 @@ fn answer(
     touches: &Touches,
 ) -> Result<(Vec<Answer>, bool), Due> {
     let (mut answers, mut shows_time) = (Vec::with_capacity(queries.len()), false);
+    machine.prefetch(queries.iter().filter_map(Query::key));
     for query in queries {
         let answer = machine.read(query, now_ms)?;
         if answer.hit() == Some(true)
