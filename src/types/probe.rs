@@ -113,6 +113,10 @@ pub use counted::{at, reached, take};
 mod counted {
     use std::cell::RefCell;
     use std::collections::BTreeMap;
+    use std::fs::File;
+    use std::path::PathBuf;
+    use std::sync::LazyLock;
+    use std::time::Duration;
 
     use super::Probe;
 
@@ -129,6 +133,20 @@ mod counted {
         let next = NEXT.with_borrow_mut(|next| next.take_if(|(wanted, _)| *wanted == probe));
         if let Some((_, action)) = next {
             action();
+        }
+        wait_at_failpoint(probe);
+    }
+
+    /// For tests of processes, which name a directory in `FAILPOINTS_OF_RAFTCACHE`. While it has a file named like the
+    /// state, the thread stands still; it writes into the file to say so.
+    fn wait_at_failpoint(probe: Probe) {
+        static DIRECTORY: LazyLock<Option<PathBuf>> =
+            LazyLock::new(|| std::env::var_os("FAILPOINTS_OF_RAFTCACHE").map(PathBuf::from));
+        let Some(path) = DIRECTORY.as_ref().map(|dir| dir.join(format!("{probe:?}"))) else {
+            return;
+        };
+        while File::options().write(true).open(&path).and_then(|file| file.set_len(1)).is_ok() {
+            std::thread::sleep(Duration::from_millis(2));
         }
     }
 

@@ -22,6 +22,7 @@ mod kill;
 mod load;
 mod logs;
 mod mount;
+mod move_steps;
 mod moves;
 mod nodes;
 mod orders;

@@ -20,7 +20,7 @@ fn json(cluster: &ProcessCluster, args: &[&str]) -> Value {
 }
 
 /// Whether slots are on their way, and whether some still shall be.
-fn moving(cluster: &ProcessCluster) -> (bool, bool) {
+pub fn moving(cluster: &ProcessCluster) -> (bool, bool) {
     let page = json(cluster, &["migrations"]);
     let migrations = page["migrations"].as_array().unwrap();
     (!migrations.is_empty(), !migrations.is_empty() || page["left"] != 0)

@@ -34,6 +34,7 @@ impl Process {
         let child = Command::new(env!("CARGO_BIN_EXE_raftcache"))
             .args(args)
             .env_clear()
+            .env("FAILPOINTS_OF_RAFTCACHE", dir)
             .stdin(Stdio::null())
             .stdout(append(&out))
             .stderr(append(&err))
