@@ -121,6 +121,7 @@ impl<G: LocalGroup> Service<G> {
                 measures: Measures::new(&metrics),
                 options,
                 status: parts.status,
+                long_scan: tokio::sync::Mutex::default(),
             },
             control: parts.control,
             backing_up: Arc::default(),

@@ -23,6 +23,10 @@ use crate::types::{
 /// Longest pause before shards are asked anew whose slots were on their way.
 const MOVED_PAUSE: Duration = Duration::from_millis(10);
 
+/// A scan of more keys than this takes a millisecond and more, and its keys are copied before it is known whether they
+/// have room. A node runs one such at a time: a crowd of them would stand between other requests and their answers.
+const SHORT_SCAN_KEYS_MAX: u32 = 256;
+
 /// These slots by the shard that owns them.
 fn by_owner(table: &RoutingTable, among: &SlotSet) -> BTreeMap<ShardId, SlotSet> {
     let mut parts: BTreeMap<ShardId, SlotSet> = BTreeMap::new();
@@ -64,6 +68,11 @@ impl<G: LocalGroup> Shards<G> {
             return Ok(Response::Scanned { cursor: 0, keys: Vec::new() });
         };
         let mut count = request.count;
+        // Whoever finds the turn taken gets a short page, and goes on by its cursor.
+        let turn = (count > SHORT_SCAN_KEYS_MAX).then(|| self.long_scan.try_lock().ok()).flatten();
+        if turn.is_none() {
+            count = count.min(SHORT_SCAN_KEYS_MAX);
+        }
         loop {
             let (seen, table) = (self.router.seen(), self.placed(caller.deadline).await?);
             let among = (slot_of_position(first).0..).take_while(|slot| *slot < SLOTS).map(Slot);

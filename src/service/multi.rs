@@ -40,7 +40,9 @@ impl<G: LocalGroup> Shards<G> {
         }
         let room = caller.room.within(self.options.limits.reads_reply_size_max);
         let caller = Caller { room, ..caller };
-        let parts = parts.into_values().map(|part| self.part(part, consistency, caller.clone()));
+        let parts = parts
+            .into_iter()
+            .map(|(shard, part)| self.part(shard, part, consistency, caller.clone()));
         for (at, result) in join_all(parts).await.into_iter().flatten() {
             results[at] = Some(result);
         }
@@ -80,22 +82,41 @@ impl<G: LocalGroup> Shards<G> {
         }
     }
 
-    /// What belongs to one shard. Reads alone go each its own way; with a write among them all go
+    /// What belongs to one shard. Reads alone need no entry; with a write among them all go
     /// through the log as one, in order and under the one request id.
     fn part(
         &self,
+        shard: ShardId,
         part: Vec<(usize, TransactionStep)>,
         consistency: Consistency,
         caller: Caller,
     ) -> BoxFuture<'_, Results> {
         if part.iter().all(|(_, step)| matches!(step, TransactionStep::Read(_))) {
-            let reads = part.into_iter().map(move |(at, step)| {
-                let caller = caller.clone();
-                async move { (at, self.alone(step, consistency, caller).await) }
-            });
-            return join_all(reads).boxed();
+            return self.reads(shard, part, consistency, caller).boxed();
         }
         self.writes(part, consistency, caller).boxed()
+    }
+
+    /// Together where this node serves them. Else each goes its own way, and they meet again in a frame.
+    async fn reads(
+        &self,
+        shard: ShardId,
+        part: Vec<(usize, TransactionStep)>,
+        consistency: Consistency,
+        caller: Caller,
+    ) -> Results {
+        let queries = part.iter().filter_map(|(_, step)| match step {
+            TransactionStep::Read(query) => Some(query.clone()),
+            TransactionStep::Write(_) => None,
+        });
+        let queries = queries.collect();
+        if let Some(results) = self.read_here(shard, queries, consistency, &caller).await {
+            return part.iter().map(|(at, _)| *at).zip(results).collect();
+        }
+        let alone = |(at, step)| {
+            self.alone(step, consistency, caller.clone()).map(move |result| (at, result))
+        };
+        join_all(part.into_iter().map(alone)).await
     }
 
     /// All as one; what touches more of large values than one entry may, or answers more of them than there

@@ -22,8 +22,8 @@ use crate::core::table::RoutingTable;
 use crate::types::clock::{Instant, now};
 use crate::types::error::RETRY_AFTER;
 use crate::types::{
-    Asker, Command, Consistency, Error, GetOrFill, GroupId, Named, NodeId, Once, Query, Reason,
-    Room, Sent, ShardAnswer, ShardOp, Slot, Write,
+    Answer, Asker, Command, Consistency, Error, GetOrFill, GroupId, Named, NodeId, Once, Query,
+    Reason, Room, Sent, ShardAnswer, ShardId, ShardOp, Slot, Write,
 };
 
 /// What is told of a shard elsewhere, of whose nodes no majority is connected: at least as long as the
@@ -39,6 +39,8 @@ pub(super) struct Shards<G> {
     pub(super) measures: Measures,
     pub(super) options: Options,
     pub(super) status: Arc<dyn StatusSource>,
+    /// Held by a scan of many keys while shards are asked, so a tokio lock: see `fan_out`.
+    pub(super) long_scan: tokio::sync::Mutex<()>,
 }
 
 /// Whose operation it is.
@@ -155,7 +157,7 @@ impl<G: LocalGroup> Shards<G> {
             match self.after(&mut run, &at, target, error) {
                 Next::Answer(error) => return Err(self.measures.refused(error)),
                 Next::Follow(leader) => run.hint = Some(leader),
-                Next::Pause => self.pause(&mut run, &at, target, believed).await,
+                Next::Pause => Box::pin(self.pause(&mut run, &at, target, believed)).await,
             }
             self.measures.retried.inc();
         }
@@ -226,12 +228,8 @@ impl<G: LocalGroup> Shards<G> {
             ShardOp::Read { query, consistency } => {
                 let is_part = matches!(query, Query::GetRange(_));
                 let (answers, freshness) = local.read(vec![query], consistency, *deadline).await?;
-                let mut answer = answers.into_iter().next().ok_or_else(none)?;
-                room.take(answer.payload_bytes())?;
-                if is_part {
-                    // It would keep the whole value alive for as long as its client does not take it.
-                    answer.detach();
-                }
+                let answer = answers.into_iter().next().ok_or_else(none)?;
+                let answer = values::read(room, answer, is_part)?;
                 ShardAnswer::Read { answer, freshness }
             }
             ShardOp::GetOrFill(ask) => {
@@ -244,12 +242,41 @@ impl<G: LocalGroup> Shards<G> {
         Ok(answer)
     }
 
+    /// Reads keys of one shard together, if this node's replica serves them: one barrier or look at the lease for all.
+    /// `None` if they must go by `run`, each by itself, which knows what follows a failure. A read may be done twice.
+    pub(super) async fn read_here(
+        &self,
+        shard: ShardId,
+        queries: Vec<Query>,
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Option<Vec<Result<ShardAnswer, Error>>> {
+        let local = self.router.registry().get(GroupId::of_shard(shard))?;
+        let serves = consistency.any_replica() || local.leader() == Some(self.node);
+        if !serves || now() >= caller.deadline {
+            return None;
+        }
+        let has_part = queries.iter().any(|query| matches!(query, Query::GetRange(_)));
+        let read = local.read(queries, consistency, caller.deadline);
+        let (answers, freshness) = read.await.ok()?;
+        if answers.iter().any(|answer| matches!(answer, Answer::NotOwner(_))) {
+            return None;
+        }
+        let result = |answer| {
+            let answer = values::read(&caller.room, answer, has_part)?;
+            self.measures.read(std::slice::from_ref(&answer));
+            ShardAnswer::Read { answer, freshness }.into_result()
+        };
+        Some(answers.into_iter().map(result).collect())
+    }
+
     /// Room for what a write will answer, before it is begun.
     async fn ahead(&self, local: &G, write: &Write, caller: &Caller) -> Result<Ahead, Error> {
         if !values::shows_any(write) || values::may_be_done(write) {
             return Ahead::take(&caller.room, 0);
         }
-        let lengths = values::lengths(local, std::slice::from_ref(write), caller.deadline).await;
+        let lengths =
+            Box::pin(values::lengths(local, std::slice::from_ref(write), caller.deadline)).await;
         let bytes = lengths.into_iter().sum();
         match values::too_long(write, bytes) {
             Some(error) => Err(error),

@@ -115,6 +115,19 @@ impl Drop for Ahead {
     }
 }
 
+/// Takes room for what a read found. A part of a value is copied: it would keep the whole alive for as long as its
+/// client does not take it.
+///
+/// # Errors
+/// If there is no room.
+pub(super) fn read(room: &Room, mut answer: Answer, is_part: bool) -> Result<Answer, Error> {
+    room.take(answer.payload_bytes())?;
+    if is_part {
+        answer.detach();
+    }
+    Ok(answer)
+}
+
 /// What a reader, or who is to fill a key, was found. One that got the right to fill must hear of it.
 ///
 /// # Errors

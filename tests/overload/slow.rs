@@ -3,9 +3,12 @@
 //!
 //! Every connection is to one node. Its memory is looked at when it has stopped growing. Each kind of client has
 //! a cluster of its own: an allocator keeps what it was given once.
+//!
+//! With `RAFTCACHE_SLOW_READERS_S` they stay for so many seconds; else what others see is mostly their arrival.
 
 use std::time::Duration;
 
+use raftcache::types::clock::now;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -46,6 +49,12 @@ fn command(words: &[&str]) -> Vec<u8> {
         out.extend(format!("${}\r\n{word}\r\n", word.len()).into_bytes());
     }
     out
+}
+
+/// How long the slow readers stay.
+fn at_least() -> Duration {
+    let seconds = std::env::var("RAFTCACHE_SLOW_READERS_S").ok();
+    Duration::from_secs(seconds.map_or(0, |seconds| seconds.parse().unwrap()))
 }
 
 fn key(at: usize) -> String {
@@ -165,6 +174,7 @@ async fn slow_readers_cost_no_more_than_the_budgets() {
         std::fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
         let refused = "raftcache_requests_refused_total{limit=\"";
         let refused_before = metric(&cluster, 0, refused).await;
+        let began = now();
         let polite = Polite::start(&cluster);
         let addr = (kind.to)(&cluster);
         let mut held: Vec<TcpStream> = Vec::new();
@@ -177,6 +187,7 @@ async fn slow_readers_cost_no_more_than_the_budgets() {
         }
         polite.calls(CALLS).await;
         steady(&mut cluster).await;
+        tokio::time::sleep_until(began + at_least()).await;
         let (seen, failed) = polite.stop().await;
         let most = memory(&mut cluster, 0, "VmHWM");
         let refused = metric(&cluster, 0, refused).await - refused_before;
@@ -184,7 +195,8 @@ async fn slow_readers_cost_no_more_than_the_budgets() {
             metric(&cluster, 0, "raftcache_budget_used_bytes{budget=\"replies\"}").await;
         println!(
             "{}: {:.0} MiB at the highest, {:.0} MiB before; {:.0} of {:.0} MiB of replies are held; \
-             {refused} refused; {} ordinary calls, {failed} failed, p50 {:.1} ms, p99 {:.1} ms ({:.1} ms before)",
+             {refused} refused; {} ordinary calls, {failed} failed, p50 {:.1} ms, p99 {:.1} ms ({:.1} ms before), \
+             longest {:.1} ms",
             kind.name,
             most as f64 / MIB,
             base as f64 / MIB,
@@ -194,6 +206,7 @@ async fn slow_readers_cost_no_more_than_the_budgets() {
             ms(&seen, 0.5),
             ms(&seen, 0.99),
             ms(&calm, 0.99),
+            ms(&seen, 1.0),
         );
         if most > limit {
             let (most, limit) = (most as f64 / MIB, limit as f64 / MIB);

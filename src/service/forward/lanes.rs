@@ -62,6 +62,11 @@ impl Outgoing {
         matches!(self.operation, ShardOp::Write(_))
     }
 
+    /// Whether its answer is known to be long.
+    fn is_long(&self) -> bool {
+        self.ahead.as_ref().is_some_and(|ahead| ahead.bytes() > SHORT_BYTES_MAX)
+    }
+
     /// Positions it takes of those that a frame has.
     pub(super) fn positions(&self) -> usize {
         match &self.operation {
@@ -181,8 +186,9 @@ impl std::fmt::Debug for Links {
     }
 }
 
-/// The group, and `ShardOp::consistency`.
-type LaneId = (GroupId, Option<Consistency>);
+/// The group, `ShardOp::consistency`, and whether it is for reads whose values turned out long: no other read waits
+/// behind those.
+type LaneId = (GroupId, Option<Consistency>, bool);
 
 #[derive(Debug)]
 struct Lane {
@@ -196,6 +202,8 @@ struct Lane {
 /// Bytes of values that a frame may answer before anybody has taken room for them: nobody knows how long
 /// values are before the other node has looked. What is longer goes again, with room.
 pub(super) const ANSWERS_FREE_BYTES: usize = 256 * 1024;
+/// An answer up to here is short: it waits for no long ones.
+const SHORT_BYTES_MAX: usize = 16 * 1024;
 /// Bytes of values that a frame is to answer, not counting the one that crosses the line.
 const ANSWERS_BYTES_MAX: usize = 512 * 1024;
 /// Bytes of long values that are asked of a node at once, beside one frame of each lane: on their way they take
@@ -275,7 +283,7 @@ impl Lanes {
     }
 
     fn accept(&mut self, outgoing: Outgoing) -> LaneId {
-        let id = (outgoing.group, outgoing.operation.consistency());
+        let id = (outgoing.group, outgoing.operation.consistency(), false);
         let (links, queue_max) = (&self.links, self.links.limits.queue_operations_max);
         let lane = self.lanes.entry(id).or_insert_with(|| Lane::new(links));
         if lane.queued.len() >= queue_max {
@@ -293,7 +301,7 @@ impl Lanes {
     fn launch(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
         while lane.in_flight < self.links.raft.batches_in_flight {
-            let next_is_long = lane.queued.front().is_some_and(|next| next.ahead.is_some());
+            let next_is_long = lane.queued.front().is_some_and(Outgoing::is_long);
             if next_is_long && lane.in_flight > 0 && self.long_bytes >= LONG_IN_FLIGHT_BYTES_MAX {
                 self.held_back.insert(id);
                 break;
@@ -313,7 +321,7 @@ impl Lanes {
         }
     }
 
-    /// Hands the answers of a frame back. What was left out goes again, first: a read is read again, a write
+    /// Hands the answers of a frame back. What was left out goes again: a read is read again, a write
     /// is begun then, or gets its remembered reply.
     fn land(&mut self, landed: Landed) {
         let Landed { lane: id, sent, answer, .. } = landed;
@@ -346,15 +354,21 @@ impl Lanes {
         let again: Vec<Outgoing> = again
             .filter_map(|(at, (outgoing, bytes))| outgoing.left_out(bytes, (at as u64) < left.done))
             .collect();
-        for outgoing in again.into_iter().rev() {
-            lane.queued.push_front(outgoing);
+        // Writes keep their order, and a short read that stood behind a long one goes first.
+        let (long, first): (Vec<_>, Vec<_>) =
+            again.into_iter().partition(|outgoing| outgoing.is_long() && !outgoing.is_write());
+        first.into_iter().rev().for_each(|outgoing| lane.queued.push_front(outgoing));
+        if !long.is_empty() {
+            let id = (id.0, id.1, true);
+            self.lanes.entry(id).or_insert_with(|| Lane::new(&self.links)).queued.extend(long);
+            self.held_back.insert(id);
         }
     }
 
     /// The answers in a frame, one for each operation of a prefix of those asked, and what was left out.
     fn answers(
         &self,
-        (_, consistency): LaneId,
+        (_, consistency, _): LaneId,
         shard: ShardId,
         asked: usize,
         answer: Result<Bytes, transport::Error>,
@@ -413,6 +427,8 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
             bytes += outgoing.held.bytes;
             match &outgoing.ahead {
                 Some(ahead) => known = known.saturating_add(ahead.bytes()),
+                // What is that long is left out in any case: all learn their lengths by one frame.
+                None if lane.answer_bytes >= ANSWERS_FREE_BYTES => {}
                 None => guessed = guessed.saturating_add(lane.answer_bytes),
             }
             taken.push(outgoing);
