@@ -18,8 +18,12 @@ pub fn run_until_signal<F>(
 where
     F: Future<Output = anyhow::Result<()>>,
 {
-    let runtime =
-        task::runtime(None, settings.worker_threads).context("cannot start the runtime")?;
+    let runtime = match settings.worker_threads {
+        // Nobody to steal work from: this scheduler spares the atomics and wake-ups that are there for it.
+        1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
+        workers => task::runtime(None, workers),
+    };
+    let runtime = runtime.context("cannot start the runtime")?;
     runtime.block_on(async {
         watchdog::watch_process(settings.watchdog()).context("cannot start the watchdog")?;
         let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;

@@ -1,6 +1,7 @@
 //! What every front end does around a call: deadline, count, time, trace, and an answer even if it panics.
 //! No semantics.
 
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -131,8 +132,8 @@ impl<S: Execute> FrontEnd<S> {
             outcome: CANCELLED,
         };
         // A panic must cost neither the other streams of the connection nor the caller its answer.
-        let guarded = task::guarded("request", self.execute(kind, checked, call, room));
-        let result = guarded.await.unwrap_or_else(|| {
+        let execute = pin!(self.execute(kind, checked, call, room));
+        let result = task::guarded("request", execute).await.unwrap_or_else(|| {
             Err(Reason::Internal { detail: "the request's task panicked".to_owned() }.into())
         });
         running.outcome = match &result {
@@ -163,11 +164,11 @@ impl<S: Execute> FrontEnd<S> {
         let (span, trace) = span(kind, trace);
         let room = room.clone();
         let request = Request { operation, request_id, arrived, deadline, trace, room };
-        let execute = async {
+        let execute = pin!(async {
             let result = self.service.execute(request).await;
             tracing::debug!(error = result.as_ref().err().map(tracing::field::display), "answered");
             result
-        };
+        });
         execute.instrument(span).await
     }
 }

@@ -93,6 +93,10 @@ impl AsyncWrite for Corked {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let [one] = parts {
+            // `send` is cheaper than `writev`, which passes through the layer of files.
+            return self.poll_write(cx, one);
+        }
         std::task::ready!(self.gather(parts.iter().map(|part| part.len()).sum(), cx));
         Pin::new(&mut self.socket).poll_write_vectored(cx, parts)
     }

@@ -97,8 +97,12 @@ pub async fn restarted<F: Future<Output = ()>>(name: &'static str, mut make: imp
 }
 
 /// Wraps a task's future: a panic is logged and counted, and yields `None`.
-pub async fn guarded<F: Future>(name: &'static str, future: F) -> Option<F::Output> {
-    match AssertUnwindSafe(future).catch_unwind().await {
+pub fn guarded<F: Future>(
+    name: &'static str,
+    future: F,
+) -> impl Future<Output = Option<F::Output>> {
+    // No `async fn`: that would hold `future` twice, and each request would copy both.
+    AssertUnwindSafe(future).catch_unwind().map(move |caught| match caught {
         Ok(output) => Some(output),
         Err(panic) => {
             // The hook, where there is one, has counted it.
@@ -109,7 +113,7 @@ pub async fn guarded<F: Future>(name: &'static str, future: F) -> Option<F::Outp
             tracing::error!(task = name, message, "task panicked");
             None
         }
-    }
+    })
 }
 
 /// Spawns `future` on the current runtime. The handle yields `None` if it panicked.

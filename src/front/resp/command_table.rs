@@ -92,7 +92,8 @@ pub fn position(name: &[u8]) -> Option<usize> {
     let lower = lower.get_mut(..name.len())?;
     lower.copy_from_slice(name);
     lower.make_ascii_lowercase();
-    COMMANDS.binary_search_by(|command| command.name.as_bytes().cmp(lower)).ok()
+    // Byte by byte: most names differ in their first, and a call of `memcmp` costs more than that.
+    COMMANDS.binary_search_by(|command| command.name.as_bytes().iter().cmp(lower.iter())).ok()
 }
 
 /// The command of this name; the case does not matter.
@@ -124,7 +125,9 @@ impl Command {
     /// # Errors
     /// As Redis says it, if there is no such subcommand.
     pub fn named(&'static self, args: &[Bytes]) -> Result<&'static Command, RespValue> {
-        let Some(word) = args.get(1).filter(|_| self.subcommands().next().is_some()) else {
+        // A command with a key is none, which spares `GET` and `SET` the search.
+        let is_container = || self.first_key == 0 && self.subcommands().next().is_some();
+        let Some(word) = args.get(1).filter(|_| is_container()) else {
             return Ok(self);
         };
         let named =

@@ -355,7 +355,8 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
     ) -> Result<Response, Error> {
         let kind = operation.kind();
         let call = Call { deadline, ..self.call() };
-        let run = self.resp.front.run(kind, Ok((operation, None)), call, room);
+        // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
+        let run = std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, room));
         let result = self.outlet.during(run).await;
         // What follows has waited for this, not for the node.
         self.waited = Duration::ZERO;
