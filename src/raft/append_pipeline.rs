@@ -10,16 +10,28 @@ use futures_util::{Stream, StreamExt};
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 
+use super::entry_codec::entry_bytes;
 use super::machine::StateMachine;
 use super::network::{PeerNetwork, Rpc};
 use super::types::{LogId, TypeConfig};
+use crate::types::clock::{Instant, now};
 
 /// A commit index that advanced waits this long for entries to travel with. openraft asks for an
 /// append of its own for it as soon as the stream is polled, which would double the frames of a
 /// busy group; followers need it only for stale reads.
 const COMMIT_WAIT: Duration = Duration::from_millis(10);
 
+/// A follower that answered when the entry was committed already is not needed for the majority. Its next append waits
+/// this long and carries all entries since: an append costs both nodes the same however many it holds. If another
+/// follower fails, a write waits this much longer, once (docs/adr/0028).
+const SPARE_WAIT: Duration = Duration::from_millis(5);
+/// Only after an append of at most so many bytes and entries: a follower that catches up never waits.
+const SPARE_BYTES_MAX: u64 = 32 * 1024;
+const SPARE_ENTRIES_MAX: usize = 64;
+
 struct Sent {
+    /// It carried entries, but few.
+    is_small: bool,
     prev: Option<LogId>,
     last: Option<LogId>,
     response: Rpc<AppendEntriesResponse<TypeConfig>>,
@@ -35,6 +47,8 @@ pub(super) struct AppendPipeline<'s, S, M> {
     matched: Option<LogId>,
     /// Last index sent whose successors are waited for before openraft is asked for more.
     lull: Option<u64>,
+    /// See `SPARE_WAIT`.
+    spare_until: Option<Instant>,
 }
 
 impl<'s, S, M> AppendPipeline<'s, S, M>
@@ -51,6 +65,7 @@ where
             soft_ttl,
             matched: None,
             lull: None,
+            spare_until: None,
         }
     }
 
@@ -59,6 +74,8 @@ where
         let stream = futures_util::stream::unfold(Some(self), |state| async move {
             let mut pipeline = state?;
             let sent = pipeline.next().await?;
+            let is_spare = sent.is_small && sent.last <= pipeline.network.context.log.committed();
+            pipeline.spare_until = is_spare.then(|| now() + SPARE_WAIT);
             let judged = pipeline.judge(&sent);
             let response = match judged.and(sent.response) {
                 Ok(response) => response,
@@ -80,9 +97,12 @@ where
         let last = request.entries.last().map(|e| e.log_id).or(prev);
         // Heartbeats, and commit indices that waited, need no wait after them.
         self.lull = request.entries.last().map(|entry| entry.log_id.index);
+        let is_small = (1..=SPARE_ENTRIES_MAX).contains(&request.entries.len())
+            && request.entries.iter().map(entry_bytes).sum::<u64>() <= SPARE_BYTES_MAX;
         let response = self.network.send_append(&request, self.soft_ttl);
-        self.in_flight
-            .push_back(Box::pin(async move { Sent { prev, last, response: response.await } }));
+        self.in_flight.push_back(Box::pin(async move {
+            Sent { is_small, prev, last, response: response.await }
+        }));
     }
 
     /// The answer as openraft may see it. A request that overtook the one before it on the network
@@ -121,6 +141,12 @@ where
 
     /// Next answer; `None` when the input has ended and everything is answered.
     async fn next(&mut self) -> Option<Sent> {
+        if let Some(until) = self.spare_until {
+            if let Ok(Some(sent)) = tokio::time::timeout_at(until, self.in_flight.next()).await {
+                return Some(sent);
+            }
+            tokio::time::sleep_until(until).await;
+        }
         loop {
             let room = self.in_flight.len() < self.network.context.appends_in_flight.max(1);
             if let Some(sent) = self.lull.filter(|_| room && self.input.is_some()) {

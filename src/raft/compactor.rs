@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Raft;
+use openraft::async_runtime::WatchReceiver as _;
 
 use super::builds::Builds;
 use super::machine::StateMachine;
@@ -20,6 +21,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a snapshot that could not be written: the disk must change first.
 const GIVEN_UP_PAUSE: Duration = Duration::from_secs(2);
 
+/// See `kept`.
+const PURGE_STEP_BYTES: u64 = 256 * 1024;
 /// Longest until the log is looked at again although nothing was appended.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -44,6 +47,13 @@ fn kept_max(snapshot_log_bytes: u64, live: u64) -> u64 {
 /// its leader's. More than a leader's bound, so that equal replicas meet the leader's first.
 pub fn follower_max(snapshot_log_bytes: u64, live: u64) -> u64 {
     3 * budget(snapshot_log_bytes, live)
+}
+
+/// Bytes of log that stay when it is purged, for followers that are a little behind. A log in memory alone is purged in
+/// small steps: the next entries then take the memory that was freed, before it has gone back to the system.
+fn kept(threshold: u64, is_durable: bool) -> u64 {
+    let step = if is_durable { u64::MAX } else { PURGE_STEP_BYTES };
+    threshold - step.min(threshold / 2)
 }
 
 /// Runs until dropped.
@@ -81,6 +91,16 @@ pub async fn run<M: StateMachine>(
             next_look = bytes + threshold / 8;
             continue;
         }
+        let kept = kept(threshold, log.is_durable());
+        // What the last snapshot covers goes without another one.
+        let last = raft.data_metrics().borrow_watched().snapshot.map(|id| id.index);
+        if let Some(candidate) = log.purge_candidate(kept).filter(|index| Some(*index) <= last) {
+            let unneeded = context.unneeded_index().unwrap_or(u64::MAX);
+            if raft.trigger().purge_log(candidate.min(unneeded)).await.is_err() {
+                return;
+            }
+            continue;
+        }
         if raft.trigger().snapshot().await.is_err() {
             return;
         }
@@ -102,8 +122,7 @@ pub async fn run<M: StateMachine>(
                 continue;
             }
         };
-        // Keep half as much log as starts a snapshot, for followers that are a little behind.
-        if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(threshold / 2)) {
+        if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(kept)) {
             let unneeded = context.unneeded_index().unwrap_or(u64::MAX);
             if raft.trigger().purge_log(candidate.min(snapshot).min(unneeded)).await.is_err() {
                 return;

@@ -6,10 +6,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::entry_codec::{
-    decode_entry, get_log_id, get_log_id_option, get_vote, put_log_id, put_log_id_option,
-    put_payload, put_vote,
+    decode_entry, get_log_id, get_log_id_option, get_vote, payload_parts, put_log_id,
+    put_log_id_option, put_vote,
 };
 use super::types::{Entry, LogId, TypeConfig, term_of};
+use crate::transport::Pieces;
 use crate::types::ReplicaId;
 use crate::types::limits::APPEND_BYTES_MAX;
 use crate::types::wire::{self, Error};
@@ -108,8 +109,11 @@ pub fn encode_append(
     target: ReplicaId,
     request: &AppendEntriesRequest<TypeConfig>,
     extras: AppendExtras,
-) -> Bytes {
-    let payload: usize = request.entries.iter().map(|e| 24 + entry_len(e)).sum();
+) -> Pieces {
+    /// A longer entry is sent from where the log has it.
+    const COPIED_BYTES_MAX: usize = 2 * 1024;
+    let payload: usize =
+        request.entries.iter().map(|e| 24 + entry_len(e).min(COPIED_BYTES_MAX)).sum();
     let mut out = BytesMut::with_capacity(160 + payload);
     out.put_u64_le(target.0);
     put_vote(&mut out, &request.vote);
@@ -133,15 +137,21 @@ pub fn encode_append(
         }
     }
     wire::put_varint(&mut out, request.entries.len() as u64);
+    let mut pieces = Pieces::default();
     for entry in &request.entries {
         put_log_id(&mut out, &entry.log_id);
-        let at = out.len();
-        out.put_u32_le(0);
-        put_payload(&mut out, entry);
-        let len = u32::try_from(out.len() - at - 4).expect("an entry is far below 4 GiB");
-        out[at..at + 4].copy_from_slice(&len.to_le_bytes());
+        let (tag, rest) = payload_parts(entry);
+        out.put_u32_le(u32::try_from(1 + rest.len()).expect("an entry is far below 4 GiB"));
+        out.put_u8(tag);
+        if rest.len() <= COPIED_BYTES_MAX {
+            out.put_slice(&rest);
+        } else {
+            pieces.push(out.split().freeze());
+            pieces.push(rest);
+        }
     }
-    out.freeze()
+    pieces.push(out.freeze());
+    pieces
 }
 
 fn entry_len(entry: &Entry) -> usize {
@@ -315,7 +325,8 @@ mod tests {
         for n in [0, 1, 5, 40] {
             let sent = request(n);
             let (got, got_extras) =
-                decode_append(encode_append(ReplicaId(2), &sent, extras).slice(8..)).unwrap();
+                decode_append(encode_append(ReplicaId(2), &sent, extras).joined().slice(8..))
+                    .unwrap();
             assert_eq!(got.entries, sent.entries);
             assert_eq!(
                 (got.vote, got.prev_log_id, got.leader_commit),
@@ -362,7 +373,7 @@ mod tests {
             acknowledged: Some(log_id(3, 8)),
             checkpoint: None,
         };
-        let bytes = encode_append(ReplicaId(2), &request, extras);
+        let bytes = encode_append(ReplicaId(2), &request, extras).joined();
         let (words, rest) = bytes[bytes.len() - 62..].split_at(40);
         let numbers = |bytes: &[u8]| -> Vec<u64> {
             bytes.chunks(8).map(|word| u64::from_le_bytes(word.try_into().unwrap())).collect()
@@ -402,7 +413,7 @@ mod tests {
              01 04ad02 03000000 016162",
             "00".repeat(40)
         );
-        let bytes = encode_append(ReplicaId(2), &request, extras);
+        let bytes = encode_append(ReplicaId(2), &request, extras).joined();
         assert_eq!(wire::hex(&bytes), golden.replace(' ', ""));
 
         let ask = VoteRequest::<TypeConfig>::new(vote, last);
@@ -416,7 +427,8 @@ mod tests {
 
     #[test]
     fn a_cut_frame_is_an_error() {
-        let whole = encode_append(ReplicaId(2), &request(5), AppendExtras::default()).slice(8..);
+        let whole =
+            encode_append(ReplicaId(2), &request(5), AppendExtras::default()).joined().slice(8..);
         for len in 0..whole.len() {
             assert!(decode_append(whole.slice(..len)).is_err(), "cut at {len}");
         }
@@ -426,7 +438,7 @@ mod tests {
     fn log_ids_of_an_append_follow_each_other_and_its_leader() {
         let decode = |request: &AppendEntriesRequest<TypeConfig>| {
             let extras = AppendExtras::default();
-            decode_append(encode_append(ReplicaId(2), request, extras).slice(8..))
+            decode_append(encode_append(ReplicaId(2), request, extras).joined().slice(8..))
         };
         assert!(decode(&request(3)).is_ok());
         for (at, odd) in

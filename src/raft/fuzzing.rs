@@ -70,7 +70,7 @@ pub fn sound() -> Vec<Vec<u8>> {
         acknowledged: prev_log_id,
         checkpoint: Some((4, 5)),
     };
-    let append = encode_append(ReplicaId(9), &request, extras).slice(ADDRESS_BYTES..);
+    let append = encode_append(ReplicaId(9), &request, extras).joined().slice(ADDRESS_BYTES..);
     let meta = SnapshotMeta {
         last_log_id: prev_log_id,
         last_membership: StoredMembership::new(Some(log_id(1, 1)), membership()),
@@ -122,7 +122,7 @@ fn rare<T: Serialize + DeserializeOwned>(body: &Bytes) -> bool {
 fn append(body: Bytes) -> bool {
     let get = |bytes| decode_append(bytes).ok();
     let put = |(request, extras): &(AppendEntriesRequest<TypeConfig>, AppendExtras)| {
-        encode_append(ReplicaId(9), request, *extras).slice(ADDRESS_BYTES..)
+        encode_append(ReplicaId(9), request, *extras).joined().slice(ADDRESS_BYTES..)
     };
     settles(get(body), put, get)
 }

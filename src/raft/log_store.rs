@@ -103,6 +103,11 @@ impl LogStore {
         state.vote.is_none() && state.entries.is_empty() && state.purged.is_none()
     }
 
+    /// False in `memory` durability.
+    pub fn is_durable(&self) -> bool {
+        self.shared.wal.is_some()
+    }
+
     /// Bytes of entries in memory.
     pub fn bytes(&self) -> u64 {
         self.shared.state.lock().bytes
@@ -172,14 +177,15 @@ impl LogStore {
     /// Highest index to purge so that at most `bytes_max` bytes of entries remain.
     pub fn purge_candidate(&self, bytes_max: u64) -> Option<u64> {
         let state = self.shared.state.lock();
-        let mut kept = 0;
-        for entry in state.entries.iter().rev() {
-            kept += entry_bytes(entry);
-            if kept > bytes_max {
-                return Some(entry.log_id.index);
+        let (mut kept, mut last) = (state.bytes, None);
+        for entry in &state.entries {
+            if kept <= bytes_max {
+                break;
             }
+            kept -= entry_bytes(entry);
+            last = Some(entry.log_id.index);
         }
-        None
+        last
     }
 
     fn submit(&self, op: WalOp, done: wal::Done) {

@@ -319,7 +319,7 @@ impl<M: StateMachine> PeerNetwork<M> {
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let extras = self.extras(term);
         let sent_at = now();
-        let call = self.context.transport.call(
+        let call = self.context.transport.call_vectored(
             self.node,
             self.context.group,
             FrameKind::Append,

@@ -140,6 +140,8 @@ struct Inner<M: StateMachine> {
     leads_term: AtomicU64,
     /// Term up to which there is no lease: the leadership was handed over.
     handed_over: AtomicU64,
+    /// Whom to ask first whether this replica leads. Held for moments.
+    fastest: parking_lot::Mutex<confirm::Fastest>,
     /// What became of the snapshots built here.
     builds: Arc<Builds>,
     /// What a disk with little space asks of this replica.
@@ -214,6 +216,7 @@ impl<M: StateMachine> Replica<M> {
             known,
             leads_term: AtomicU64::new(0),
             handed_over: AtomicU64::new(0),
+            fastest: parking_lot::Mutex::default(),
             builds,
             pressure: DiskPressure::default(),
             elections: ElectionTimer::new(),

@@ -154,7 +154,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         let writer = sealed.map_err(|error| self.not_written(&error))?;
         let snapshot = SnapshotOf::<M> {
             meta: transfer.meta.0,
-            snapshot: SnapshotData::Received { writer, machine },
+            snapshot: SnapshotData::Received { writer: Box::new(writer), machine },
         };
         self.installs.store(true, Ordering::Release);
         let response = raft.install_full_snapshot(transfer.vote, snapshot).await;

@@ -8,6 +8,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::RwLock;
+use prometheus::Histogram;
 use serde::{Deserialize, Serialize};
 
 use super::builds::Builds;
@@ -46,18 +47,19 @@ pub type SharedMachine<M> = Arc<RwLock<AppliedMachine<M>>>;
 #[derive(Serialize, Deserialize)]
 pub struct StoredMeta(pub SnapshotMeta);
 
-/// A snapshot on its way in or out.
+/// A snapshot on its way in or out. All is boxed: every command within openraft is as large as this, and is copied
+/// several times for each entry.
 pub enum SnapshotData<M: StateMachine> {
     /// On disk, to be sent or restored from.
-    File(SnapshotFile),
+    File(Box<SnapshotFile>),
     /// A build that was given up, or one that is only begun when somebody needs it: there is no file.
     Nothing,
     /// On its way to the disk since it was asked for.
-    Begun(Walk),
+    Begun(Box<Walk>),
     /// Received and checked, to be installed.
     Received {
         /// Sealed, not yet published file.
-        writer: SnapshotWriter,
+        writer: Box<SnapshotWriter>,
         /// The machine it holds.
         machine: Box<M>,
     },
@@ -192,7 +194,7 @@ impl<M: StateMachine> StateStore<M> {
                 let restorer = self.shared.read().machine.restorer();
                 let (files, at) = (Arc::clone(&self.files), (self.key, self.life));
                 let meta = encode_meta(meta);
-                self.files.offload(move || restore_file(&files, at, meta, file, restorer)).await
+                self.files.offload(move || restore_file(&files, at, meta, *file, restorer)).await
             }
         }
     }
@@ -200,7 +202,9 @@ impl<M: StateMachine> StateStore<M> {
     /// To be called between applies: what it walks is the state exactly at `applied`.
     fn builder(&self, walks: bool) -> SnapshotBuilder<M> {
         let mut state = self.shared.write();
+        let steps = self.counted.as_ref().map(|metrics| metrics.snapshot_step_seconds.clone());
         if walks {
+            let _timed = steps.as_ref().map(Histogram::start_timer);
             state.machine.snapshot_begin();
         }
         let meta =
@@ -216,6 +220,7 @@ impl<M: StateMachine> StateStore<M> {
             installs: state.installs,
             installing: Arc::clone(&self.installing),
             walks,
+            steps,
         }
     }
 
@@ -238,7 +243,7 @@ impl<M: StateMachine> StateStore<M> {
             }
         };
         self.walk = Some(walk.clone());
-        Some(Snapshot { meta: walk.meta.clone(), snapshot: SnapshotData::Begun(walk) })
+        Some(Snapshot { meta: walk.meta.clone(), snapshot: SnapshotData::Begun(Box::new(walk)) })
     }
 
     /// openraft ends the replica for good after such an error; if it is the disk's and not the
@@ -381,7 +386,7 @@ pub async fn current_snapshot<M: StateMachine>(
         return Ok(None);
     };
     let meta = stored_meta(key, &file)?;
-    Ok(Some(Snapshot { meta, snapshot: SnapshotData::File(file) }))
+    Ok(Some(Snapshot { meta, snapshot: SnapshotData::File(Box::new(file)) }))
 }
 
 /// The file of a snapshot, and of which state it is. One that was only begun is waited for; another may have been written
@@ -392,7 +397,7 @@ pub(super) async fn stored<M: StateMachine>(
     snapshot: SnapshotOf<M>,
 ) -> Result<(SnapshotMeta, SnapshotFile), io::Error> {
     let walk = match snapshot.snapshot {
-        SnapshotData::File(file) => return Ok((snapshot.meta, file)),
+        SnapshotData::File(file) => return Ok((snapshot.meta, *file)),
         SnapshotData::Begun(walk) => walk,
         SnapshotData::Received { .. } | SnapshotData::Nothing => {
             return Err(io::Error::other("only stored snapshots are sent"));
@@ -401,7 +406,7 @@ pub(super) async fn stored<M: StateMachine>(
     walk.written().await?;
     let current = current_snapshot::<M>(files, key).await?;
     match current.map(|current| (current.meta, current.snapshot)) {
-        Some((meta, SnapshotData::File(file))) => Ok((meta, file)),
+        Some((meta, SnapshotData::File(file))) => Ok((meta, *file)),
         _ => Err(io::Error::other("the snapshot is gone")),
     }
 }
@@ -479,6 +484,8 @@ pub struct SnapshotBuilder<M: StateMachine> {
     installing: Arc<tokio::sync::Mutex<()>>,
     /// Else it only promises.
     walks: bool,
+    /// Seconds for which a step keeps the machine from its group.
+    steps: Option<Histogram>,
 }
 
 impl<M: StateMachine> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
@@ -512,6 +519,7 @@ impl<M: StateMachine> SnapshotBuilder<M> {
         let dropped = {
             let mut state = self.shared.write();
             if state.installs == self.installs {
+                let _timed = self.steps.as_ref().map(Histogram::start_timer);
                 state.machine.snapshot_end();
             }
             state.machine.take_dropped()
@@ -534,6 +542,7 @@ impl<M: StateMachine> SnapshotBuilder<M> {
                 if state.installs != self.installs {
                     return Ok(());
                 }
+                let _timed = self.steps.as_ref().map(Histogram::start_timer);
                 state.machine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES)
             };
             let Some(chunk) = chunk else { break };

@@ -21,6 +21,10 @@ use crate::types::limits::{
 use crate::types::metrics::Metrics;
 use crate::types::{LogKey, limits};
 
+/// After a batch, commit indexes wait this long for an append to be written with. By themselves they would cost a
+/// wake-up and a write for each entry.
+const LINGER: std::time::Duration = std::time::Duration::from_millis(5);
+
 /// Work for the flusher.
 pub(super) enum Item {
     /// Change a log.
@@ -33,6 +37,8 @@ pub(super) enum Item {
 struct Queue {
     items: VecDeque<Item>,
     closing: bool,
+    /// The flusher wakes by itself within `LINGER`.
+    lingers: bool,
     /// Set by the first failure of the device; every later change fails with it.
     broken: Option<Error>,
 }
@@ -62,8 +68,11 @@ impl Shared {
             let mut queue = self.queue.lock();
             match queue.refusal() {
                 None => {
+                    let wakes = item.is_urgent() || !queue.lingers;
                     queue.items.push_back(item);
-                    self.wake.notify_one();
+                    if wakes {
+                        self.wake.notify_one();
+                    }
                     return;
                 }
                 Some(error) => (item, error),
@@ -135,6 +144,11 @@ impl Queue {
 }
 
 impl Item {
+    /// Whether it must be flushed before it is acknowledged. A commit index is a hint, and nobody waits for it.
+    fn is_urgent(&self) -> bool {
+        !matches!(self, Item::Change { op: WalOp::Committed(_), .. })
+    }
+
     fn bytes(&self) -> usize {
         match self {
             Item::Change { op: WalOp::Append(records), .. } => {
@@ -224,6 +238,12 @@ impl<E: Engine> Flusher<E> {
     /// Waits for work. An empty batch means a flush is due; `None` the end.
     fn wait(&mut self) -> Option<Vec<Item>> {
         let mut queue = self.shared.queue.lock();
+        if !queue.closing && !queue.items.iter().any(Item::is_urgent) {
+            let left = self.flush_by.map_or(LINGER, |by| by.saturating_duration_since(now()));
+            queue.lingers = true;
+            self.shared.wake.wait_for(&mut queue, left.min(LINGER));
+            queue.lingers = false;
+        }
         loop {
             if !queue.items.is_empty() {
                 return Some(queue.take());
@@ -250,10 +270,10 @@ impl<E: Engine> Flusher<E> {
         // Changes of one log that stand together become one packed value.
         let mut waiting: BTreeMap<LogKey, Vec<WalOp>> = BTreeMap::new();
         for item in items {
+            plan.urgent |= item.is_urgent();
             match item {
                 Item::Change { key, op, done } => {
                     plan.records += 1;
-                    plan.urgent |= !matches!(op, WalOp::Committed(_));
                     waiting.entry(key).or_default().push(op);
                     plan.due.push((key, done, Ok(())));
                 }
@@ -264,7 +284,6 @@ impl<E: Engine> Flusher<E> {
                     plan.manifest.push((key, 0));
                     plan.changes.push(Change::Remove { log: key });
                     plan.due.push((key, done, Ok(())));
-                    plan.urgent = true;
                 }
             }
         }

@@ -91,24 +91,26 @@ pub struct Frame {
     pub kind: u8,
     /// What it is.
     pub status: Status,
-    /// At most `FRAME_BYTES_MAX` bytes.
+    /// At most `FRAME_BYTES_MAX` bytes, together with `rest`.
     pub payload: Bytes,
+    /// More of the payload, sent from where it lies. Empty in a frame that was read.
+    pub rest: Vec<Bytes>,
 }
 
 impl Frame {
     /// An answer to the request of that id.
     pub fn answer(id: u64, status: Status, payload: Bytes) -> Self {
-        Frame { id, group: GroupId(0), kind: 0, status, payload }
+        Frame { id, group: GroupId(0), kind: 0, status, payload, rest: Vec::new() }
     }
 
     /// Bytes that it takes on the wire.
     pub fn size_bytes(&self) -> usize {
-        HEAD_BYTES + self.payload.len()
+        HEAD_BYTES + self.payload.len() + self.rest.iter().map(Bytes::len).sum::<usize>()
     }
 
     /// Appends all but the payload.
     pub fn put_head(&self, out: &mut BytesMut) {
-        let len = u32::try_from(self.payload.len()).expect("at most FRAME_BYTES_MAX");
+        let len = u32::try_from(self.size_bytes() - HEAD_BYTES).expect("at most FRAME_BYTES_MAX");
         out.put_u32_le(len);
         out.put_u32_le(self.group.0);
         out.put_u64_le(self.id);
@@ -129,7 +131,7 @@ impl Frame {
         let (group, id, kind) = (GroupId(head.get_u32_le()), head.get_u64_le(), head.get_u8());
         let tag = head.get_u8();
         let status = Status::from_tag(tag).ok_or_else(|| invalid(format!("status {tag}")))?;
-        Ok((Frame { id, group, kind, status, payload: Bytes::new() }, len))
+        Ok((Frame { id, group, kind, status, payload: Bytes::new(), rest: Vec::new() }, len))
     }
 }
 
@@ -151,7 +153,14 @@ mod tests {
 
         let payload = Bytes::from_static(b"ab");
         let kind = FrameKind::Forward.tag();
-        let frame = Frame { id: 300, group: GroupId(7), kind, status: Status::Failed, payload };
+        let frame = Frame {
+            id: 300,
+            group: GroupId(7),
+            kind,
+            status: Status::Failed,
+            payload,
+            rest: Vec::new(),
+        };
         let mut head = BytesMut::new();
         frame.put_head(&mut head);
         assert_eq!(hex(&head), "02000000 07000000 2c01000000000000 06 03".replace(' ', ""));

@@ -122,12 +122,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         self.unsent_bytes += frame.size_bytes();
         self.has_sent |= frame.status != Status::Keepalive;
         frame.put_head(&mut self.gathered);
-        if frame.payload.len() <= COPIED_BYTES_MAX {
-            self.gathered.put_slice(&frame.payload);
-            return;
+        for piece in std::iter::once(frame.payload).chain(frame.rest) {
+            if piece.len() <= COPIED_BYTES_MAX {
+                self.gathered.put_slice(&piece);
+                continue;
+            }
+            if !self.gathered.is_empty() {
+                self.pieces.push_back(self.gathered.split().freeze());
+            }
+            self.pieces.push_back(piece);
         }
-        self.pieces.push_back(self.gathered.split().freeze());
-        self.pieces.push_back(frame.payload);
     }
 
     /// Bytes queued that the peer has not taken.
@@ -150,7 +154,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
             }
             let count = self.pieces.len().min(PIECES_MAX);
             let stream = Pin::new(&mut self.stream);
-            let written = stream.poll_write_vectored(cx, &slices[..count])?;
+            let written = match &slices[..count] {
+                // `send` is cheaper than `writev`, which passes through the layer of files.
+                [one] => stream.poll_write(cx, one)?,
+                several => stream.poll_write_vectored(cx, several)?,
+            };
             if std::mem::replace(&mut self.is_blocked, written.is_pending()) && written.is_ready() {
                 // It reads again.
                 self.heard_at = now();
@@ -214,7 +222,7 @@ mod tests {
 
     fn frame(id: u64, len: usize) -> Frame {
         let payload = Bytes::from(vec![id as u8; len]);
-        Frame { id, group: GroupId(3), kind: 1, status: Status::Request, payload }
+        Frame { id, group: GroupId(3), kind: 1, status: Status::Request, payload, rest: Vec::new() }
     }
 
     async fn next(socket: &mut FrameSocket<DuplexStream>, frames: &mut VecDeque<Frame>) -> bool {

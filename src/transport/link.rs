@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::frame::{Frame, Status};
 use super::transport_options::PeerOptions;
-use super::{Error, FrameKind};
+use super::{Error, FrameKind, Pieces};
 use crate::types::clock::Instant;
 use crate::types::limits::FRAME_BYTES_MAX;
 use crate::types::{GroupId, NodeId};
@@ -104,7 +104,7 @@ impl Link {
         self: &Arc<Self>,
         group: GroupId,
         kind: FrameKind,
-        payload: Bytes,
+        payload: Pieces,
         deadline: Instant,
     ) -> BoxFuture<'static, Answer> {
         match self.enqueue(group, kind, payload) {
@@ -117,14 +117,14 @@ impl Link {
         &self,
         group: GroupId,
         kind: FrameKind,
-        payload: Bytes,
+        payload: Pieces,
     ) -> Result<(u64, oneshot::Receiver<Answer>), Error> {
-        if payload.len() > FRAME_BYTES_MAX {
+        if payload.size_bytes() > FRAME_BYTES_MAX {
             return Err(Error::Refused {
                 peer: self.peer,
                 detail: format!(
                     "a frame of {} bytes is over the limit of {FRAME_BYTES_MAX}",
-                    payload.len()
+                    payload.size_bytes()
                 ),
             });
         }
@@ -133,7 +133,8 @@ impl Link {
             return Err(self.unreachable(detail));
         }
         let id = state.next_id;
-        let frame = Frame { id, group, kind: kind.tag(), status: Status::Request, payload };
+        let Pieces { first: payload, rest } = payload;
+        let frame = Frame { id, group, kind: kind.tag(), status: Status::Request, payload, rest };
         if state.queue.len() >= self.queue_frames_max
             || state.queue_bytes + frame.size_bytes() > self.queue_bytes_max
         {

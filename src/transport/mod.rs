@@ -83,6 +83,41 @@ impl FrameKind {
     }
 }
 
+/// A payload whose parts lie in several places.
+#[derive(Debug, Default)]
+pub struct Pieces {
+    /// Apart from the others: one piece takes no allocation.
+    first: Bytes,
+    rest: Vec<Bytes>,
+}
+
+impl From<Bytes> for Pieces {
+    fn from(first: Bytes) -> Self {
+        Pieces { first, rest: Vec::new() }
+    }
+}
+
+impl Pieces {
+    /// Appends one.
+    pub fn push(&mut self, piece: Bytes) {
+        if self.first.is_empty() { self.first = piece } else { self.rest.push(piece) }
+    }
+
+    /// Bytes of all together.
+    pub fn size_bytes(&self) -> usize {
+        self.first.len() + self.rest.iter().map(Bytes::len).sum::<usize>()
+    }
+
+    /// All in one, copied if there are several.
+    pub fn joined(mut self) -> Bytes {
+        if self.rest.is_empty() {
+            return self.first;
+        }
+        self.rest.insert(0, self.first);
+        self.rest.concat().into()
+    }
+}
+
 /// Why a call to a peer failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Error {
@@ -156,6 +191,18 @@ pub trait Transport: Send + Sync + Debug + 'static {
         payload: Bytes,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Bytes, Error>>;
+
+    /// The same for a payload in pieces, which a socket takes without a copy. The peer gets it in one.
+    fn call_vectored(
+        &self,
+        to: NodeId,
+        group: GroupId,
+        kind: FrameKind,
+        payload: Pieces,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Bytes, Error>> {
+        self.call(to, group, kind, payload.joined(), deadline)
+    }
 
     /// The node knows its cluster, from now on and for ever: peers hear of it. A network that has one
     /// cluster only need not care.

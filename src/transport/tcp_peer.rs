@@ -13,7 +13,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::dial::Dialer;
 use super::link::Link;
 use super::transport_options::PeerOptions;
-use super::{Error, FrameKind, Transport};
+use super::{Error, FrameKind, Pieces, Transport};
 use crate::types::clock::Instant;
 use crate::types::metrics::Metrics;
 use crate::types::task::spawn;
@@ -70,6 +70,17 @@ impl Transport for TcpTransport {
         payload: Bytes,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Bytes, Error>> {
+        self.call_vectored(to, group, kind, payload.into(), deadline)
+    }
+
+    fn call_vectored(
+        &self,
+        to: NodeId,
+        group: GroupId,
+        kind: FrameKind,
+        payload: Pieces,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Bytes, Error>> {
         let peers = self.peers.read();
         let Some(peer) = peers.get(&to) else {
             let detail = "no address is known".to_owned();
@@ -112,7 +123,7 @@ impl Transport for TcpTransport {
     ) -> BoxFuture<'static, Result<Bytes, Error>> {
         let unknown = NodeId(0);
         let link = Link::new(unknown, &self.dialer.options);
-        let answer = link.call(GroupId::CONTROLLER, kind, payload, deadline);
+        let answer = link.call(GroupId::CONTROLLER, kind, payload.into(), deadline);
         let dialer = self.dialer.clone();
         let address = address.to_owned();
         async move {

@@ -383,7 +383,14 @@ async fn raw(address: SocketAddr, hello: Hello, frame: Frame) -> Option<Frame> {
 async fn malformed_input_ends_its_own_connection_only() {
     let node = node(echo()).await;
     let hello = Hello { protocol: PROTOCOL_VERSION, node: 9, cluster_id: 0 };
-    let frame = |kind: u8, status| Frame { id: 5, group: G, kind, status, payload: Bytes::new() };
+    let frame = |kind: u8, status| Frame {
+        id: 5,
+        group: G,
+        kind,
+        status,
+        payload: Bytes::new(),
+        rest: Vec::new(),
+    };
     let vote = FrameKind::Vote.tag();
     let answer = raw(node.address, hello, frame(vote, Status::Request)).await.unwrap();
     assert_eq!((answer.id, answer.status), (5, Status::Answer));

@@ -83,6 +83,8 @@ pub struct Metrics {
     pub alarms_active: IntGaugeVec,
     /// Operations in one Raft entry.
     pub batch_writes: Histogram,
+    /// Seconds for which one step of a snapshot stops its group.
+    pub snapshot_step_seconds: Histogram,
     /// Seconds of one flush of the write-ahead log.
     pub flush_seconds: Histogram,
     /// Log records in one flush.
@@ -329,6 +331,7 @@ impl Metrics {
             ),
             alarms_active: r.gauges("alarms_active", "Alarms nobody has acknowledged", &["kind"]),
             batch_writes: r.sizes("batch_writes", "Operations in one Raft entry"),
+            snapshot_step_seconds: r.latency("snapshot_step_seconds", "Seconds of one step"),
             flush_seconds: r.latency("wal_flush_seconds", "Seconds of one flush"),
             flush_records: r.sizes("wal_flush_records", "Log records in one flush"),
             replicas_shortened: r.gauge(

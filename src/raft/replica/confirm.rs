@@ -9,13 +9,18 @@
 //! after the read had begun: so the later leader was elected after that, and has acknowledged nothing the read lacks.
 //! What the old leader itself acknowledged it has applied, in this life (`leads_term`), and what its predecessors did
 //! is applied with the first entry of its own term.
+//!
+//! Any majority will do. So once a heartbeat all voters are asked, and in between only those that answered first then.
+//! If they are slow or say no, the others are asked as well.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
+use tokio::time::timeout_at;
 
 use super::{Replica, StateMachine};
 use crate::raft::entry_codec::encode_vote;
@@ -30,6 +35,17 @@ use crate::types::{Error, NodeId, ReplicaId};
 /// The answers of a voter.
 const YES: &[u8] = &[1];
 const NO: &[u8] = &[0];
+
+/// How long the voters that were asked first may take until the others are asked too.
+const HEDGE_AFTER: Duration = Duration::from_millis(4);
+
+/// The majority that answered first when all were asked last.
+#[derive(Debug, Default)]
+pub(super) struct Fastest {
+    /// When that was, in heartbeats of the node's clock: its groups choose together, and then share their frames.
+    beat: u128,
+    voters: BTreeSet<ReplicaId>,
+}
 
 /// Who votes: the halves of a change of members, or one set.
 struct Voters {
@@ -69,17 +85,30 @@ impl<M: StateMachine> Replica<M> {
                 context.transport.call(*node, context.group, FrameKind::Confirm, frame, until);
             async move { (replica, call.await) }
         };
-        let mut answers: FuturesUnordered<_> = voters.others.iter().map(ask).collect();
+        let beat = u128::from(self.clock().boot_us()) / inner.settings.heartbeat.as_micros();
+        let (first, mut spared): (Vec<_>, Vec<_>) = {
+            let fastest = inner.fastest.lock();
+            voters
+                .others
+                .iter()
+                .partition(|(id, _)| fastest.beat != beat || fastest.voters.contains(id))
+        };
+        let mut answers: FuturesUnordered<_> = first.into_iter().map(ask).collect();
         let mut confirmed = BTreeSet::from([inner.key.replica]);
         while since(&voters.halves, |id| confirmed.contains(id).then_some(asked)).is_none() {
-            match answers.next().await {
+            let answer = match spared.is_empty() {
+                true => answers.next().await,
+                false => timeout_at(asked + HEDGE_AFTER, answers.next()).await.ok().flatten(),
+            };
+            match answer {
                 Some((replica, Ok(answer))) if *answer == *YES => {
                     confirmed.insert(replica);
                 }
-                Some(_) => {}
-                None => return false,
+                None if spared.is_empty() => return false,
+                _ => answers.extend(spared.drain(..).map(ask)),
             }
         }
+        *inner.fastest.lock() = Fastest { beat, voters: confirmed };
         true
     }
 

@@ -53,7 +53,8 @@ impl<M: StateMachine> Replica<M> {
             FrameKind::Confirm => {
                 decode_vote(payload).map(|vote| self.confirms(&vote)).map_err(refuse)
             }
-            FrameKind::Snapshot => self.inner.receiver.handle(raft, payload).await,
+            // Boxed: every frame would carry its size.
+            FrameKind::Snapshot => Box::pin(self.inner.receiver.handle(raft, payload)).await,
             other => Err(Refusal(format!("{other:?} is not a Raft frame"))),
         }
     }

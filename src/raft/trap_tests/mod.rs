@@ -14,3 +14,4 @@ mod replication;
 mod restart;
 mod shortened;
 mod snapshot;
+mod spare;
