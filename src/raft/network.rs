@@ -40,7 +40,7 @@ use super::state_store::{SnapshotData, SnapshotOf, stored};
 use super::types::{LogId, ReplicaNode, TypeConfig, Vote, term_of};
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::transport::{self, FrameKind, SharedTransport};
-use crate::types::clock::{Instant, now};
+use crate::types::clock::now;
 use crate::types::units::time::millis;
 use crate::types::{GroupId, LogKey, NodeId, ReplicaId, wire};
 
@@ -89,8 +89,9 @@ struct Said {
     shortened: bool,
     /// What it acknowledged, in all of its lives.
     acknowledged: Acknowledged,
-    /// When the newest append was sent that it acknowledged, and the term of its leader.
-    acked: Option<(u64, Instant)>,
+    /// Of the newest append that it acknowledged: the term, and when it was sent, in microseconds of the boot clock.
+    /// That clock counts through a suspend, as the promises of the others do.
+    acked: Option<(u64, u64)>,
     /// Index of the snapshot that it is sent, or was sent and is still behind since: it needs the log from there.
     catches_up_from: Option<u64>,
 }
@@ -185,7 +186,7 @@ impl NetworkContext {
     /// going by the answers. openraft's `last_quorum_acked` may be of a later one that nobody got: it takes an
     /// answer for one to every append behind it that holds nothing more.
     pub(super) fn quorum_age(&self, term: u64) -> Option<Duration> {
-        let at = now();
+        let at = self.clock.boot_us();
         let followers = self.heard.lock();
         let acked = |id: &ReplicaId| match followers.get(id) {
             _ if *id == self.own => Some(at),
@@ -193,7 +194,7 @@ impl NetworkContext {
             None => None,
         };
         let newest = self.clock.with_voters(|halves| since(halves, acked))?;
-        Some(at.saturating_duration_since(newest))
+        Some(Duration::from_micros(at.saturating_sub(newest)))
     }
 
     /// The same in milliseconds; rounded up, as what is bounded by it is old.
@@ -354,7 +355,7 @@ impl<M: StateMachine> PeerNetwork<M> {
                     AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
                 }
                 if response.is_success() && !said.shortened {
-                    said.acked = said.acked.max(Some((term, sent_at)));
+                    said.acked = said.acked.max(Some((term, asked_us)));
                 }
                 said.shortened
             };

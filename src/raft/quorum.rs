@@ -184,12 +184,12 @@ fn majority(heard: &BTreeMap<ReplicaId, Instant>, role: &Role, at: Instant) -> O
 }
 
 /// Since when a majority of each half was heard of, by when each voter was.
-pub(super) fn since(
+pub(super) fn since<T: Ord + Copy>(
     halves: &[BTreeSet<ReplicaId>],
-    heard: impl Fn(&ReplicaId) -> Option<Instant>,
-) -> Option<Instant> {
+    heard: impl Fn(&ReplicaId) -> Option<T>,
+) -> Option<T> {
     let of_half = |half: &BTreeSet<ReplicaId>| {
-        let mut times: Vec<Option<Instant>> = half.iter().map(&heard).collect();
+        let mut times: Vec<Option<T>> = half.iter().map(&heard).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         times.get(half.len() / 2).copied().flatten()
     };
