@@ -14,3 +14,6 @@ pub mod slot;
 pub mod task;
 #[cfg(feature = "cork")]
 pub mod yield_once;
+
+// For `claim`, which a test compiles over the atomics of a model checker instead.
+use std::sync::atomic;
