@@ -39,6 +39,10 @@ struct Inner {
     filter: Option<Filter>,
     delay: Range<Duration>,
     drop_probability: f64,
+    /// What frames from and to a node take instead of `delay`.
+    slow: BTreeMap<NodeId, Range<Duration>>,
+    /// How much later than a frame its copy arrives, while frames are duplicated.
+    duplicates: Option<Range<Duration>>,
     reorder: bool,
     panics: u64,
 }
@@ -77,6 +81,8 @@ impl SimNetwork {
             filter: None,
             delay: Duration::from_micros(200)..Duration::from_millis(2),
             drop_probability: 0.0,
+            slow: BTreeMap::new(),
+            duplicates: None,
             reorder: false,
             panics: 0,
         };
@@ -135,10 +141,12 @@ impl SimNetwork {
         self.inner.lock().cuts.insert((from, to));
     }
 
-    /// Ends partitions, cuts and the filter, and loses nothing more; delays stay.
+    /// Ends partitions, cuts, slow links, duplicates and the filter, and loses nothing more; `set_delay` stays.
     pub fn heal(&self) {
         let mut inner = self.inner.lock();
         inner.cuts.clear();
+        inner.slow.clear();
+        inner.duplicates = None;
         inner.filter = None;
         inner.drop_probability = 0.0;
     }
@@ -146,6 +154,17 @@ impl SimNetwork {
     /// Time each frame takes one way, drawn evenly. An empty range means its start.
     pub fn set_delay(&self, delay: Range<Duration>) {
         self.inner.lock().delay = delay;
+    }
+
+    /// Time each frame from and to `node` takes, instead of what all others take.
+    pub fn set_slow(&self, node: NodeId, delay: Range<Duration>) {
+        self.inner.lock().slow.insert(node, delay);
+    }
+
+    /// Every frame arrives a second time, this much later. Forwarded operations do not: without a request id they
+    /// rely on their connection to deliver them at most once.
+    pub fn set_duplicates(&self, later: Range<Duration>) {
+        self.inner.lock().duplicates = Some(later);
     }
 
     /// Share of frames, and of answers, that are lost: 0 to 1.
@@ -206,13 +225,24 @@ impl SimNetwork {
         let link = Arc::clone(
             inner.links.entry((from, to)).or_insert_with(|| SimLink::open(self.clone(), from, to)),
         );
+        let copy_after = inner.copy_after(from, to, kind);
         drop(inner);
-        link.send(Parcel { group, kind, payload, answer: sender }, fate, reorder);
+        let parcel = Parcel { group, kind, payload, answer: sender };
+        if let (Fate::Arrives(arrival), Some(later)) = (&fate, copy_after) {
+            link.send_copy(&parcel, *arrival + later);
+        }
+        link.send(parcel, fate, reorder);
         Ok(answer)
     }
 }
 
 impl Inner {
+    fn copy_after(&mut self, from: NodeId, to: NodeId, kind: FrameKind) -> Option<Duration> {
+        let forwarded = matches!(kind, FrameKind::Forward | FrameKind::Control);
+        let later = self.duplicates.as_ref().filter(|_| !forwarded)?;
+        Some(self.random.get_mut(&(from, to))?.duration(later))
+    }
+
     fn fate(&mut self, from: NodeId, to: NodeId, kind: FrameKind) -> Fate {
         let random = self
             .random
@@ -220,7 +250,8 @@ impl Inner {
             .or_insert_with(|| Random::new(self.seed ^ (from.0 << 32) ^ to.0));
         // Always two draws, so that a fault does not shift what comes after it.
         let lost = random.unit() < self.drop_probability;
-        let delay = random.duration(&self.delay);
+        let slow = self.slow.get(&from).or_else(|| self.slow.get(&to));
+        let delay = random.duration(slow.unwrap_or(&self.delay));
         let passes = !self.cuts.contains(&(from, to))
             && self.filter.as_ref().is_none_or(|filter| filter(from, to, kind));
         if lost || !passes { Fate::Lost } else { Fate::Arrives(now() + delay) }

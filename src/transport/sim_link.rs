@@ -11,13 +11,13 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use raftcache_client::shared::task::spawn;
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::sim::{Fate, SimNetwork};
 use super::{Error, FrameKind, Refusal};
 use crate::types::clock::{Instant, now};
-use crate::types::task::spawn;
 use crate::types::{GroupId, NodeId};
 
 /// What a handler's future ends with; `Err` is its panic.
@@ -61,7 +61,8 @@ impl SimLink {
             broken: CancellationToken::new(),
         });
         let served = Arc::clone(&link);
-        // Ends when the link is reset; everything it holds is dropped then.
+        // Ends when the link is reset; everything it holds is dropped then. It is no task of the
+        // sender: frames travel on while that is paused.
         drop(spawn("simulated link", async move {
             tokio::select! {
                 biased;
@@ -91,6 +92,15 @@ impl SimLink {
         }
         drop(state);
         self.changed.notify_one();
+    }
+
+    /// Lets a copy of a frame arrive, whatever was sent since. Nobody waits for its answer.
+    pub(super) fn send_copy(&self, of: &Parcel, arrival: Instant) {
+        let (payload, answer) = (of.payload.clone(), oneshot::channel().0);
+        let mut state = self.state.lock();
+        state.sent += 1;
+        let key = (arrival, state.sent);
+        state.in_flight.insert(key, Parcel { group: of.group, kind: of.kind, payload, answer });
     }
 
     /// Breaks the connection: who waits for an answer hears so, who works on one is dropped.
