@@ -425,6 +425,13 @@ impl Batcher {
     ) {
         #[cfg(test)]
         self.panic_if_asked(1);
+        #[cfg(debug_assertions)]
+        let touches = if taken_out(Safeguard::LoggedTouches) {
+            self.replica.tamper(|machine| machine.touch_unlogged(&touches));
+            Vec::new()
+        } else {
+            touches
+        };
         self.proposed_at = now();
         self.opening = stamp.opens.then_some(stamp.term);
         let batch = Batch { stamp_ms: stamp.at_ms, clock: stamp.news, touches, writes };

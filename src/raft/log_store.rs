@@ -334,6 +334,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.shared.grew.notify_one();
         }
         self.shared.appended.notify_waiters();
+        if taken_out(Safeguard::FlushFirst) {
+            self.submit_unawaited(WalOp::Append(records));
+            callback.io_completed(Ok(()));
+            return Ok(());
+        }
         // Persist, then acknowledge: the callback runs after the flush.
         let done: wal::Done =
             Box::new(move |result| callback.io_completed(result.map_err(io_error)));

@@ -234,32 +234,33 @@ impl<M: StateMachine> Replica<M> {
     fn spawn_tasks(&self, known: watch::Sender<Known>) {
         let inner = &self.inner;
         let (this, cancel) = (Arc::downgrade(inner), inner.cancel.clone());
-        inner.tasks.spawn(async move {
+        inner.tasks.spawn(task::inherited("leader watch", async move {
             let watch = task::restarted("leader watch", || watch_known(&this, &known));
             cancel.run_until_cancelled(watch).await;
-        });
+        }));
         let (this, guard) = (Arc::downgrade(inner), inner.guard_until);
         let cancel = inner.cancel.clone();
-        inner.tasks.spawn(task::guarded("restart guard", async move {
+        let keep_still = task::guarded("restart guard", async move {
             if let Some(until) = guard {
                 cancel.run_until_cancelled(tokio::time::sleep_until(until)).await;
             }
             if let Some(inner) = this.upgrade() {
                 Replica { inner }.let_campaign();
             }
-        }));
+        });
+        inner.tasks.spawn(task::inherited("restart guard", keep_still));
         let cancel = inner.cancel.clone();
         let (raft, context, machine) =
             (inner.raft.clone(), inner.context.clone(), Arc::clone(&inner.machine));
         let (log_bytes, builds) = (inner.settings.snapshot_log_size, Arc::clone(&inner.builds));
-        inner.tasks.spawn(async move {
+        inner.tasks.spawn(task::inherited("compactor", async move {
             let compact = || {
                 let (raft, context, machine) =
                     (raft.clone(), context.clone(), Arc::clone(&machine));
                 compactor::run(raft, context, machine, log_bytes, Arc::clone(&builds))
             };
             cancel.run_until_cancelled(task::restarted("compactor", compact)).await;
-        });
+        }));
     }
 
     /// Whose log this is.

@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 use super::barrier::Barrier;
 use super::batcher::{BatchQueue, Batcher};
 use super::fill_tokens::FillTokens;
+use super::mutant::{Safeguard, taken_out};
 use super::replica::{Chunks, Replica, ReplicaDeps, StartError};
 use super::touches::Touches;
 use crate::core::machine::{Due, Machine, MachineConfig, SHOWN_BEHIND_MS_MAX};
@@ -83,15 +84,15 @@ impl ShardGroup {
         let barrier = Arc::new(Barrier::new(replica.settings(), &metrics));
         let (cancel, tasks) = (CancellationToken::new(), TaskTracker::new());
         let stop = cancel.clone();
-        tasks.spawn(async move {
+        tasks.spawn(task::inherited("batcher", async move {
             stop.run_until_cancelled(batcher.run()).await;
-        });
+        }));
         let (stop, reads, served) = (cancel.clone(), Arc::clone(&barrier), replica.clone());
         let counted = Arc::clone(&metrics);
-        tasks.spawn(async move {
+        tasks.spawn(task::inherited("read barrier", async move {
             let serve = || Arc::clone(&reads).run(served.clone(), Arc::clone(&counted));
             stop.run_until_cancelled(task::restarted("read barrier", serve)).await;
-        });
+        }));
         let ticked = Mutex::new(None);
         let fill_answers = metrics.fill_answers.clone();
         let inner = Inner {
@@ -221,7 +222,7 @@ impl ShardGroup {
         let (answers, freshness) = self.look(queries, began_ms).ok()?;
         // Looked at afterwards: the machine may have been paused since it was read, or before.
         let leased = replica.leased_term() == Some(leader.term) && freshness.term == leader.term;
-        leased.then(|| {
+        (leased || taken_out(Safeguard::LeaseAfterRead)).then(|| {
             reached(Probe::LeaseRead);
             (answers, freshness)
         })

@@ -18,13 +18,21 @@ pub mod reply;
 pub mod reply_record;
 pub mod room;
 pub mod section;
+pub mod sim_process;
 pub mod slot_set;
 pub mod units;
 pub mod watch;
 pub mod watchdog;
 pub mod wire;
 
-pub use raftcache_client::shared::{backoff, claim, random, task};
+/// The client's helpers for tasks, with a `spawn` whose tasks a simulation can pause.
+pub mod task {
+    pub use raftcache_client::shared::task::*;
+
+    pub use super::sim_process::{inherited, spawn};
+}
+
+pub use raftcache_client::shared::{backoff, claim, random};
 
 pub use commands::{
     Append, Command, Condition, CopyKey, Delete, Expire, ExpireCondition, Expiry, Fill, FillAnswer,

@@ -46,6 +46,16 @@ pub enum Safeguard {
     SnapshotReplies,
     /// A group serves the slots alone that it owns.
     OwnedSlots,
+    /// The lease is looked at after the read; that the replica took itself for the leader before is not enough.
+    LeaseAfterRead,
+    /// A voter confirms a leader by the vote in its log, not by what a watch has published of it.
+    ConfirmedByVote,
+    /// Reads change the order of eviction through the log, not at the leader alone.
+    LoggedTouches,
+    /// A change of members asks for a majority of all new voters.
+    NewMajority,
+    /// An append is acknowledged after its flush.
+    FlushFirst,
 }
 
 /// Always false in a release build.

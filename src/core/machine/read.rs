@@ -279,6 +279,12 @@ impl Machine {
         found.map(|id| self.keyspace.damage(id)).is_some()
     }
 
+    /// Changes the order of eviction behind the log's back: for tests.
+    #[cfg(debug_assertions)]
+    pub fn touch_unlogged(&mut self, hashes: &[u32]) {
+        hashes.iter().for_each(|hash| self.touch(*hash));
+    }
+
     /// Counters and gauges.
     pub fn stats(&self) -> MachineStats {
         MachineStats {

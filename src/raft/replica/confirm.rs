@@ -109,6 +109,10 @@ impl<M: StateMachine> Replica<M> {
 
     /// Answers a leader that asks whether it still is one.
     pub(super) fn confirms(&self, leader: &Vote) -> Bytes {
-        Bytes::from_static(if self.inner.log.holds_vote(leader) { YES } else { NO })
+        let holds = match taken_out(Safeguard::ConfirmedByVote) {
+            true => self.leader().is_some_and(|seen| seen.term == leader.leader_id.term),
+            false => self.inner.log.holds_vote(leader),
+        };
+        Bytes::from_static(if holds { YES } else { NO })
     }
 }

@@ -15,6 +15,7 @@ use openraft::{EntryPayload, Membership};
 
 use super::{Replica, StateMachine};
 use crate::core::membership::{LogPosition, Members, Replacement, Seen, Step};
+use crate::raft::mutant::{Safeguard, taken_out};
 use crate::raft::types::{LogId, ReplicaNode, StoredMembership, TypeConfig, term_of};
 use crate::types::clock::{Instant, now};
 use crate::types::probe::{Probe, reached};
@@ -165,8 +166,14 @@ impl<M: StateMachine> Replica<M> {
     ) -> Result<(), Error> {
         let nodes: BTreeMap<ReplicaId, ReplicaNode> =
             members.nodes.iter().map(|(id, node)| (*id, ReplicaNode { node: *node })).collect();
-        let next = Membership::new(members.voters.clone(), nodes)
-            .map_err(|error| Error::Refused(error.to_string()))?;
+        let mut voters = members.voters.clone();
+        if taken_out(Safeguard::NewMajority)
+            && let [_, new] = &mut voters[..]
+        {
+            new.retain(|id| *id == self.inner.key.replica);
+        }
+        let next =
+            Membership::new(voters, nodes).map_err(|error| Error::Refused(error.to_string()))?;
         let conditions = [
             Precondition::LastMembershipLogId { last_membership_log_id: Some(seen.entry) },
             Precondition::CommittedLeaderId { committed_leader_id: seen.leader },
