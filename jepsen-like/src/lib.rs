@@ -24,6 +24,7 @@ pub mod demo;
 pub mod history;
 pub mod nemesis;
 pub mod nodes;
+pub mod redis_py;
 pub mod report;
 pub mod run;
 mod shards;

@@ -71,8 +71,8 @@ struct RunArgs {
     workload: Several<Kind>,
     /// What happens to the nodes, in turn: names with commas, `all` or `none`. By default all, and nothing where
     /// only --addr is given. `shards` (they come, are split and go) goes beside the others, on any cluster. On a cluster that
-    /// is started here there are `slow` (links), `throttle` (a node gets a tenth of its time), `damage` (bits flip in the files
-    /// of a node) and, alone, `nodes` (they come, are drained, die, get new disks and go).
+    /// is started here there are `slow` and `lossy` (links), `throttle` (a node gets a tenth of its time), `damage` (to the
+    /// files of a node), `disk` (full), `slow-disk`, `clock` and, alone, `nodes` (they come, are drained, die, get new disks and go).
     #[arg(long, value_parser = nemeses)]
     nemesis: Option<Several<Nemesis>>,
     /// How long a fault stands.
@@ -96,6 +96,9 @@ struct RunArgs {
     /// Clients do not try again.
     #[arg(long)]
     no_retries: bool,
+    /// redis-py does the workload `counter` too, on keys of its own.
+    #[arg(long)]
+    redis_py: bool,
     /// `resp.readonly_staleness` of the nodes, or more.
     #[arg(long, default_value = "5s", value_parser = duration)]
     readonly_staleness: Duration,
@@ -200,6 +203,7 @@ impl RunArgs {
             seed: self.seed.unwrap_or_else(|| u64::from(rand::random::<u32>())),
             deadline: self.deadline,
             retries: !self.no_retries,
+            redis_py: self.redis_py,
             staleness: self.readonly_staleness,
             check: self.limit,
             out: self.out.clone(),
@@ -340,8 +344,8 @@ mod tests {
         );
         assert!(rate("0").is_err() && rate("NaN").is_err() && rate("20").is_ok());
         let wrong = several::<Nemesis>("kill,rain").unwrap_err();
-        let known =
-            "kill, restart, pause, partition, slow, throttle, damage, disk, clock, nodes, shards";
+        let known = "kill, restart, pause, partition, slow, lossy, throttle, damage, disk, \
+                     slow-disk, clock, nodes, shards";
         assert!(wrong.ends_with(&format!("there are {known}, all and none")), "{wrong}");
         let run =
             |args: &[&str]| Cli::try_parse_from([&["raftcache-jepsen", "run"], args].concat());

@@ -7,7 +7,7 @@ use raftcache_client::shared::clock::{Instant, now};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::cluster::{Cluster, Cuts};
+use crate::cluster::{Cluster, Cuts, Damage, Impairment};
 use crate::nodes::{STEPS, perform};
 use crate::shards;
 use crate::workloads::caller::Book;
@@ -25,12 +25,16 @@ pub enum Nemesis {
     Partition,
     /// What a node sends and is sent comes late.
     Slow,
+    /// The links of a node lose packets, and some of its connections break.
+    Lossy,
     /// A node gets a tenth of its time, in pieces.
     Throttle,
-    /// Bits flip in the files of a node that was killed; then it starts again.
+    /// Bits flip in the files of a node that was killed, or the files lose their ends; then it starts again.
     Damage,
     /// A node cannot write to its disk.
     Disk,
+    /// Each flush of a node's logs takes long; needs strace.
+    SlowDisk,
     /// The wall clock of a node jumps, and jumps back; needs libfaketime.
     Clock,
     /// Nodes come, are drained, die, get new disks and go.
@@ -58,9 +62,11 @@ impl fmt::Display for Nemesis {
             Nemesis::Pause => "pause",
             Nemesis::Partition => "partition",
             Nemesis::Slow => "slow",
+            Nemesis::Lossy => "lossy",
             Nemesis::Throttle => "throttle",
             Nemesis::Damage => "damage",
             Nemesis::Disk => "disk",
+            Nemesis::SlowDisk => "slow-disk",
             Nemesis::Clock => "clock",
             Nemesis::Nodes => "nodes",
             Nemesis::Shards => "shards",
@@ -84,6 +90,9 @@ const THROTTLED: (Duration, Duration) = (Duration::from_millis(90), Duration::fr
 
 /// How far a clock jumps, seconds. Sessions of clients end after 600.
 const OFF_S: [i64; 6] = [-3_600, -660, -5, 5, 660, 3_600];
+
+/// How long a slow flush takes, milliseconds: less than a heartbeat, more, and more than an election time-out.
+const FLUSH_MS: [u64; 3] = [50, 400, 2_000];
 
 /// How long nodes may take to recover before the next fault comes.
 const RECOVERS: Duration = Duration::from_secs(60);
@@ -126,6 +135,20 @@ async fn throttle(cluster: &mut Cluster, at: usize, until: Instant) -> anyhow::R
         tokio::time::sleep(THROTTLED.1).await;
     }
     Ok(())
+}
+
+/// Answers what was held up, to stand behind the node's name.
+async fn slow_disk(
+    cluster: &Cluster,
+    at: usize,
+    timing: Timing,
+    random: &mut SmallRng,
+) -> anyhow::Result<String> {
+    let delay = Duration::from_millis(FLUSH_MS[random.random_range(0..FLUSH_MS.len())]);
+    let slow = cluster.slow_disk(at, delay)?;
+    tokio::time::sleep(timing.fault).await;
+    let flushes = tokio::task::block_in_place(|| slow.end())?;
+    Ok(format!(", {flushes} flushes of {delay:?}"))
 }
 
 /// Faults of these kinds in turn, and shards that change meanwhile, until the time is over. They are noted in the history.
@@ -186,10 +209,14 @@ async fn in_turn(
                 target = text;
                 cluster.cut(&cuts)
             }
-            Nemesis::Slow => cluster.slow(at),
-            Nemesis::Damage => cluster
-                .damage(at, &mut random)
-                .map(|files| target = format!("{target}, bits of {files} files")),
+            Nemesis::Slow => cluster.impair(at, Impairment::Slow),
+            Nemesis::Lossy => cluster.impair(at, Impairment::Lossy),
+            Nemesis::Damage => {
+                let (how, what) =
+                    [(Damage::Flip, "bits"), (Damage::Truncate, "ends")][random.random_range(0..2)];
+                let files = cluster.damage(at, how, &mut random);
+                files.map(|files| target = format!("{target}, {what} of {files} files"))
+            }
             Nemesis::Disk => cluster.fill_disk(at),
             Nemesis::Clock => {
                 let off_s = OFF_S[random.random_range(0..OFF_S.len())];
@@ -197,11 +224,12 @@ async fn in_turn(
                 cluster.set_clock(at, off_s)
             }
             // It is done while it stands, and the others are told by themselves.
-            Nemesis::Throttle | Nemesis::Nodes | Nemesis::Shards => Ok(()),
+            Nemesis::Throttle | Nemesis::SlowDisk | Nemesis::Nodes | Nemesis::Shards => Ok(()),
         })?;
         eprintln!("{:>6.1} s  {kind}: {target}", from_us as f64 / 1e6);
         match kind {
             Nemesis::Throttle => throttle(cluster, at, now() + timing.fault).await?,
+            Nemesis::SlowDisk => target += &slow_disk(cluster, at, timing, &mut random).await?,
             _ => tokio::time::sleep(timing.fault).await,
         }
         tokio::task::block_in_place(|| cluster.heal())?;

@@ -18,6 +18,7 @@ use crate::check::{self, Judgement};
 use crate::cluster::{Cluster, Node, Table};
 use crate::history::{Facts, History, Line};
 use crate::nemesis::{self, Nemesis, Timing};
+use crate::redis_py::RedisPy;
 use crate::wire::{Grpc, Http, Resp, Wire};
 use crate::workloads::caller::{Book, Pace};
 use crate::workloads::{Caller, Kind};
@@ -43,6 +44,8 @@ pub struct Plan {
     pub deadline: Duration,
     /// Whether clients try again under their request ids.
     pub retries: bool,
+    /// Whether redis-py works beside them.
+    pub redis_py: bool,
     /// At least `resp.readonly_staleness` of the nodes.
     pub staleness: Duration,
     /// Longest search for an order, for each workload.
@@ -152,6 +155,8 @@ async fn work(
     client: &Client,
     book: &Arc<Book>,
 ) -> anyhow::Result<()> {
+    let python =
+        plan.redis_py.then(|| RedisPy::start(name, nodes, plan.deadline, book)).transpose()?;
     let ends = now() + plan.time;
     let processes = (plan.workloads.len() * plan.processes).max(1);
     let pause = Duration::from_secs_f64(processes as f64 / plan.rate);
@@ -191,7 +196,9 @@ async fn work(
     };
     let read = tokio::time::timeout(LAST, all).await.context("the last reads take too long");
     working.iter().for_each(tokio::task::JoinHandle::abort);
-    faults.and(whole).and(ready).and(read.flatten())
+    let foreign =
+        tokio::task::block_in_place(|| python.map_or(Ok(()), |python| python.finish(book)));
+    faults.and(whole).and(ready).and(read.flatten()).and(foreign)
 }
 
 /// Protocols take turns, and so do nodes.

@@ -4,6 +4,7 @@ mod command;
 mod compose;
 mod processes;
 mod proxy;
+mod slow_disk;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +17,9 @@ use raftcache_client::shared::slot::slot_of;
 use rand::rngs::SmallRng;
 
 pub use compose::Compose;
-pub use processes::{Processes, Shape};
+pub use processes::{Damage, Processes, Shape};
+pub use proxy::Impairment;
+pub use slow_disk::SlowDisk;
 
 use crate::wire;
 
@@ -124,11 +127,11 @@ impl Cluster {
         }
     }
 
-    /// What a node sends to others and hears from them comes late from now on.
-    pub fn slow(&mut self, at: usize) -> anyhow::Result<()> {
+    /// The links between a node and the others are impaired from now on.
+    pub fn impair(&mut self, at: usize, how: Impairment) -> anyhow::Result<()> {
         match self {
             Cluster::Processes(processes) => {
-                processes.slow(Some(at));
+                processes.impair(Some((at, how)));
                 Ok(())
             }
             Cluster::Compose(_) | Cluster::Addresses(_) => nothing_can_be_done(),
@@ -143,6 +146,14 @@ impl Cluster {
         }
     }
 
+    /// Each flush of a node's logs takes `delay` longer.
+    pub fn slow_disk(&self, at: usize, delay: Duration) -> anyhow::Result<SlowDisk> {
+        match self {
+            Cluster::Processes(processes) => processes.slow_disk(at, delay),
+            Cluster::Compose(_) | Cluster::Addresses(_) => nothing_can_be_done(),
+        }
+    }
+
     /// The wall clock of a node is so many seconds off.
     pub fn set_clock(&mut self, at: usize, off_s: i64) -> anyhow::Result<()> {
         match self {
@@ -151,10 +162,15 @@ impl Cluster {
         }
     }
 
-    /// Kills a node and flips bits in its logs and snapshots. Answers in how many files.
-    pub fn damage(&mut self, at: usize, random: &mut SmallRng) -> anyhow::Result<usize> {
+    /// Kills a node and damages its logs and snapshots. Answers in how many files.
+    pub fn damage(
+        &mut self,
+        at: usize,
+        how: Damage,
+        random: &mut SmallRng,
+    ) -> anyhow::Result<usize> {
         match self {
-            Cluster::Processes(processes) => processes.damage(at, random),
+            Cluster::Processes(processes) => processes.damage(at, how, random),
             Cluster::Compose(_) | Cluster::Addresses(_) => nothing_can_be_done(),
         }
     }

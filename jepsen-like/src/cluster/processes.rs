@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use rand::RngExt as _;
@@ -12,7 +13,7 @@ use rand::rngs::SmallRng;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
 use super::proxy::Proxy;
-use super::{Cuts, Node};
+use super::{Cuts, Impairment, Node, SlowDisk};
 
 /// Shape of a cluster.
 #[derive(Clone, Debug)]
@@ -67,6 +68,23 @@ const SERVE: &str = "trap '' XFSZ; exec \"$0\" \"$@\"";
 const DAMAGED_MIN: u64 = 4 * 1024;
 /// Bits that flip in a file.
 const FLIPPED: usize = 3;
+
+/// What is done to a file.
+#[derive(Clone, Copy, Debug)]
+pub enum Damage {
+    /// A few bits flip.
+    Flip,
+    /// It loses its end.
+    Truncate,
+}
+
+/// Cuts into what was written, not only into the zeros that a log allocates ahead: in half of the cases into its last
+/// records, which looks like a torn write.
+fn truncate(path: &Path, random: &mut SmallRng) -> std::io::Result<()> {
+    let last = std::fs::read(path)?.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
+    let shortest = if random.random() { last.saturating_sub(512) } else { 0 };
+    File::options().write(true).open(path)?.set_len(random.random_range(shortest..=last))
+}
 
 fn flip_bits(path: &Path, length: u64, random: &mut SmallRng) -> std::io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
@@ -279,8 +297,13 @@ impl Processes {
         Ok(std::fs::remove_dir_all(&self.members[at].data)?)
     }
 
-    /// Kills a node and flips some bits in each of its larger files, which are logs and snapshots. Answers in how many.
-    pub(super) fn damage(&mut self, at: usize, random: &mut SmallRng) -> anyhow::Result<usize> {
+    /// Kills a node and damages each of its larger files, which are logs and snapshots. Answers in how many.
+    pub(super) fn damage(
+        &mut self,
+        at: usize,
+        how: Damage,
+        random: &mut SmallRng,
+    ) -> anyhow::Result<usize> {
         self.kill(at)?;
         let (mut damaged, mut left) = (0, vec![self.members[at].data.clone()]);
         while let Some(dir) = left.pop() {
@@ -291,7 +314,10 @@ impl Processes {
                     // What was set aside is read by nobody.
                     left.extend((entry.file_name() != "set-aside").then(|| entry.path()));
                 } else if length >= DAMAGED_MIN {
-                    flip_bits(&entry.path(), length, random)?;
+                    match how {
+                        Damage::Flip => flip_bits(&entry.path(), length, random)?,
+                        Damage::Truncate => truncate(&entry.path(), random)?,
+                    }
                     damaged += 1;
                 }
             }
@@ -319,8 +345,12 @@ impl Processes {
         Ok(())
     }
 
-    pub(super) fn slow(&self, node: Option<usize>) {
-        self.proxy.slow(node);
+    pub(super) fn slow_disk(&self, at: usize, delay: Duration) -> anyhow::Result<SlowDisk> {
+        SlowDisk::begin(self.process(at)?, delay, self.members[at].log.with_extension("strace"))
+    }
+
+    pub(super) fn impair(&self, node: Option<(usize, Impairment)>) {
+        self.proxy.impair(node);
     }
 
     pub(super) fn pause(&mut self, at: usize, still: bool) -> anyhow::Result<()> {
@@ -335,7 +365,7 @@ impl Processes {
 
     pub(super) fn heal(&mut self) -> anyhow::Result<()> {
         self.cut(&Cuts::new());
-        self.slow(None);
+        self.impair(None);
         for at in 0..self.members.len() {
             self.set_clock(at, 0)?;
             if self.members[at].spare {

@@ -1,4 +1,4 @@
-//! What nodes send each other passes through here, so that any link can be cut in either direction, or slow.
+//! What nodes send each other passes through here, so that any link can be cut in either direction, slow or lossy.
 //!
 //! Each node tells the others the address of its proxy. Who connects to it is seen by whose process has the
 //! other end of the connection, which Linux tells under `/proc`. A cut link is silent: what was sent waits,
@@ -27,8 +27,35 @@ struct Shared {
     /// Process ids by node. Held to look.
     processes: Mutex<Vec<Option<u32>>>,
     cuts: watch::Sender<Cuts>,
-    /// The node whose links are slow.
-    slow: Mutex<Option<usize>>,
+    /// The node whose links are impaired.
+    impaired: Mutex<Option<(usize, Impairment)>>,
+}
+
+/// What is wrong with a link that is not cut.
+#[derive(Clone, Copy, Debug)]
+pub enum Impairment {
+    /// Everything comes late.
+    Slow,
+    /// Packets are lost, as programs see that through TCP: the stream stands still until a retransmission gets through,
+    /// and at times the connection breaks in the middle of what was sent.
+    Lossy,
+}
+
+/// Share of transmissions that a lossy link loses.
+const LOST: f64 = 0.25;
+/// Time before each retransmission: Linux's shortest, then doubled (RFC 6298). If the last is lost too, the connection
+/// breaks.
+const RETRANSMIT_MS: [u64; 2] = [200, 400];
+
+/// Waits for as long as a piece takes on a lossy link. False if it never gets through.
+async fn gets_through() -> bool {
+    for wait_ms in RETRANSMIT_MS {
+        if !rand::random_bool(LOST) {
+            return true;
+        }
+        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+    }
+    !rand::random_bool(LOST)
 }
 
 /// Longest that a piece takes on a slow link; it is drawn for each.
@@ -55,7 +82,7 @@ impl Proxy {
         let shared = Arc::new(Shared {
             processes: Mutex::new(vec![None; nodes.len()]),
             cuts: watch::Sender::new(Cuts::new()),
-            slow: Mutex::new(None),
+            impaired: Mutex::new(None),
         });
         let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
         for (to, node) in nodes.iter().enumerate() {
@@ -77,9 +104,9 @@ impl Proxy {
         self.shared.cuts.send_replace(cuts.clone());
     }
 
-    /// The links of this node are slow from now on, and no others.
-    pub fn slow(&self, node: Option<usize>) {
-        *self.shared.slow.lock() = node;
+    /// The links of this node are impaired from now on, and no others.
+    pub fn impair(&self, node: Option<(usize, Impairment)>) {
+        *self.shared.impaired.lock() = node;
     }
 }
 
@@ -128,12 +155,20 @@ async fn pass(
     let (mut piece, mut cuts) = (vec![0; PIECE], shared.cuts.subscribe());
     loop {
         let length = from.read(&mut piece).await?;
-        let slow = *shared.slow.lock();
-        if slow.is_some_and(|node| node == link.0 || node == link.1) {
-            tokio::time::sleep(SLOW_MAX.mul_f64(rand::random())).await;
-        }
+        let impaired = shared.impaired.lock().filter(|(node, _)| [link.0, link.1].contains(node));
+        let breaks = match impaired {
+            Some((_, Impairment::Slow)) => {
+                tokio::time::sleep(SLOW_MAX.mul_f64(rand::random())).await;
+                false
+            }
+            Some((_, Impairment::Lossy)) => !gets_through().await,
+            None => false,
+        };
         if cuts.wait_for(|cuts| !cuts.contains(&link)).await.is_err() || length == 0 {
             return Ok(());
+        }
+        if breaks {
+            return to.write_all(&piece[..rand::random_range(0..length)]).await;
         }
         to.write_all(&piece[..length]).await?;
     }
@@ -212,11 +247,27 @@ mod tests {
 
         // Ten pieces take 1.5 s in the mean.
         let began = now();
-        proxy.slow(Some(1));
+        proxy.impair(Some((1, Impairment::Slow)));
         for _ in 0..10 {
             behind.write_all(b"d").await.unwrap();
             socket.read_exact(&mut seen).await.unwrap();
         }
         assert!(began.elapsed() > SLOW_MAX, "{:?}", began.elapsed());
+    }
+
+    /// Of 2,000 pieces 1,500 pass at once and 31 are lost, in the mean.
+    #[tokio::test]
+    async fn a_lossy_link_holds_some_pieces_up_and_loses_a_few() {
+        let mut pieces = tokio::task::JoinSet::new();
+        for _ in 0..2_000 {
+            pieces.spawn(async {
+                let began = now();
+                (gets_through().await, began.elapsed() >= Duration::from_millis(RETRANSMIT_MS[0]))
+            });
+        }
+        let pieces = pieces.join_all().await;
+        let lost = pieces.iter().filter(|(through, _)| !through).count();
+        let late = pieces.iter().filter(|(_, late)| *late).count();
+        assert!((1..100).contains(&lost) && (350..650).contains(&late), "{lost}, {late}");
     }
 }

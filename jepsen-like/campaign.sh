@@ -1,0 +1,80 @@
+#!/usr/bin/env bash
+# Every nemesis by itself, then all in one long run, with a ledger of verdicts: `make test-campaign`,
+# docs/jepsen-like.md. Arguments: the entries to run; none means all.
+set -euo pipefail
+
+short=${SHORT:-120s}
+long=${LONG:-30m}
+ledger=${LEDGER:-run/campaign/ledger.tsv}
+commit=${COMMIT:-$(git describe --always --dirty --exclude '*')}
+dir=$(dirname "$ledger")
+mixed=kill,partition,pause,slow,restart,lossy,throttle,clock,disk,shards
+
+names=()
+declare -A times arguments
+entry() { names+=("$1"); times[$1]=$2; arguments[$1]=${*:3}; }
+for nemesis in kill restart pause partition slow lossy throttle damage disk slow-disk clock nodes shards; do
+  entry "$nemesis" "$short" --nemesis "$nemesis"
+done
+entry partition-five "$short" --nemesis partition --nodes 5
+entry restart-memory "$short" --nemesis restart --durability memory
+entry restart-wal-async "$short" --nemesis restart --durability wal-async
+entry no-retries "$short" --nemesis kill,partition,pause,lossy --no-retries
+entry redis-py "$short" --nemesis all --redis-py
+entry combined-memory "$long" --nemesis "$mixed" --durability memory --limit 10m
+entry combined-wal "$long" --nemesis "$mixed,slow-disk,damage" --limit 10m
+
+(($# > 0)) || set -- "${names[@]}"
+for name in "$@"; do
+  [[ -n "${times[$name]:-}" ]] || { echo "no entry is called $name; there are: ${names[*]}" >&2; exit 2; }
+done
+
+mkdir -p "$dir"
+# Copies: a build meanwhile must not change what the ledger speaks of.
+programs=$(mktemp -d "$dir/programs.XXXXXX")
+trap 'rm -r "$programs"' EXIT
+cp "${BINARY:?the server}" "$programs/raftcache"
+cp "${JEPSEN:?raftcache-jepsen}" "$programs/raftcache-jepsen"
+[[ -s "$ledger" ]] || printf 'date\tcommit\tentry\ttime\tseed\tverdict\tok\tfaults\tlongest_gap_s\n' >> "$ledger"
+
+# The newest verdict on an entry at this commit, if there is one.
+verdict_of() {
+  awk -F '\t' -v commit="$commit" -v name="$1" -v time="${times[$1]}" \
+    '$2 "" == commit && $3 == name && $4 == time { verdict = $6 } END { print verdict }' "$ledger"
+}
+
+# An entry that was invalid is not run again: a lucky second run must not hide it.
+run() {
+  local name=$1 seed=$((RANDOM << 15 | RANDOM)) out verdict ok faults gap
+  [[ "$(verdict_of "$name")" != *valid ]] || return 0
+  out="$dir/$commit-$name-$seed"
+  mkdir -p "$out"
+  echo "$name for ${times[$name]}: $out/log"
+  # shellcheck disable=SC2086 # The arguments are words.
+  "$programs/raftcache-jepsen" run --time "${times[$name]}" --seed "$seed" --out "$out" ${arguments[$name]} \
+    > "$out/log" 2>&1 9>&- || true
+  ! grep -q '^error: ended by SIG' "$out/log" || exit 130
+  verdict=$(grep -xE 'valid|invalid|unknown' "$out/log" || echo failed)
+  ok=$(awk '$4 == "ok" { sum += $3 } END { print sum + 0 }' "$out/log")
+  faults=$(grep -sc '^{"fault"' "$out/history.jsonl" || true)
+  gap=$(sed -nE 's/^longest time without an answer: ([0-9.]+) s.*/\1/p' "$out/log")
+  echo "$(date -u +%FT%TZ) $commit $name ${times[$name]} $seed $verdict $ok ${faults:-0} ${gap:--}" \
+    | tr ' ' '\t' | tee -a "$ledger"
+}
+
+for ((job = 0; job < ${JOBS:-1}; job++)); do
+  for name in "$@"; do
+    # The directory gives an entry to one job of this campaign, the lock to one campaign on this ledger.
+    mkdir "$programs/$name" 2> /dev/null || continue
+    { if flock --nonblock 9; then run "$name"; fi; } 9> "$dir/.$commit-$name.lock"
+  done &
+done
+wait
+
+status=0
+for name in "$@"; do
+  verdict=$(verdict_of "$name")
+  echo "$name: ${verdict:-no verdict yet}"
+  [[ "$verdict" == valid ]] || status=1
+done
+exit "$status"
