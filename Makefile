@@ -50,7 +50,7 @@ BUILD = $(CARGO) build --profile $(PROFILE) --locked; \
 # alive PID NODE: true if that process lives and is that node (a number may have been given anew).
 ALIVE = alive() { kill -0 "$$1" 2>/dev/null && [[ "$$(ps -p "$$1" -o args=)" == *"$(RUN_DIR)/node$$2.toml"* ]]; }
 
-.PHONY: help build run run-local stop-local test test-unit test-chaos mutants test-partition demo-membership fuzz fmt lint verify cover \
+.PHONY: help build run run-local stop-local test test-unit test-chaos test-seeds test-campaign mutants test-partition demo-membership fuzz fmt lint verify cover \
 	start-cluster stop-cluster image docker up down bench bench-load bench-table bench-compare profile
 
 help: ## Show this list
@@ -73,10 +73,24 @@ test-unit: ## Run the tests within the library alone
 test-chaos: ## Run whole clusters under faults in virtual time: partitions, crashes, wrong clocks
 	@CARGO="$(CARGO)" tests/run.sh --test simulation
 
+test-seeds: PROFILE = dev
+test-seeds: ## Simulate SEEDS seeds from FIRST on, keep a ledger, and go on where it ends: docs/testing.md
+	@CARGO="$(CARGO)" PROFILE="$(PROFILE)" tests/simulation/seeds.sh
+
+test-campaign: ## Each nemesis for 2 minutes, then all for 30; keep a ledger, and go on where it ends: docs/jepsen-like.md
+	@binary="$(BINARY)"
+	if [[ -z "$$binary" ]]; then $(BUILD); fi
+	jepsen="$(JEPSEN)"
+	if [[ -z "$$jepsen" ]]; then
+	  jepsen=$$($(CARGO) build --profile $(PROFILE) --locked --package raftcache-jepsen \
+	    --message-format json-render-diagnostics | sed -nE 's/.*"executable":"([^"]*)".*/\1/p')
+	fi
+	BINARY="$$binary" JEPSEN="$$jepsen" exec jepsen-like/campaign.sh $(ENTRIES)
+
 mutants: ## Put known bugs back, each by itself: the test that finds it, after how many seeds and seconds
 	@said="$$(mktemp)"; trap 'rm -f "$$said"' EXIT; status=0
-	$(CARGO) test --workspace --locked --no-fail-fast --lib --test simulation --test slots_model -- --show-output \
-	  ::without_ mutants::finds every_safeguard > "$$said" 2>&1 || status=$$?
+	$(CARGO) test --workspace --locked --no-fail-fast --lib --test simulation --test slots_model --test interleavings -- --show-output \
+	  ::without_ without_one_step mutants::finds every_safeguard > "$$said" 2>&1 || status=$$?
 	grep -E '^(error|test .* \.\.\. |[A-Za-z]+ (is seen|stays unseen))' "$$said" || cat "$$said"
 	exit "$$status"
 

@@ -80,6 +80,8 @@ pub struct Client {
     pub(crate) seen: Vec<u64>,
     pub(crate) locks: VecDeque<Held>,
     pub(crate) fill: Option<Held>,
+    /// The nodes that it asks.
+    pub(crate) through: Vec<u64>,
     answered: VecDeque<Answered>,
     era: u64,
 }
@@ -90,7 +92,20 @@ impl Client {
         let seen = vec![0; cluster.plan.keys as usize + 1];
         let era = book.era_number();
         let (locks, answered) = (VecDeque::new(), VecDeque::new());
-        Client { id, cluster, book, random, writes: 0, seen, locks, fill: None, answered, era }
+        let through = cluster.ids();
+        Client {
+            id,
+            cluster,
+            book,
+            random,
+            writes: 0,
+            seen,
+            locks,
+            fill: None,
+            through,
+            answered,
+            era,
+        }
     }
 
     /// A number below `end`.
@@ -202,7 +217,12 @@ impl Client {
     }
 
     async fn try_once(&mut self, key: &str, intent: &Intent, request_id: Option<Named>) -> Tried {
-        let running = self.cluster.running();
+        let mut running = self.cluster.running();
+        running.retain(|id| self.through.contains(id));
+        if running.len() > 1 {
+            // Or all clients would soon wait for that node, and nobody would write meanwhile.
+            running.retain(|id| !self.cluster.process(*id).is_paused());
+        }
         let Some(at) = running.get(self.random.bits() as usize % running.len().max(1)).copied()
         else {
             return Tried::Failed(Reason::NotReady.into());
@@ -220,7 +240,7 @@ impl Client {
             trace: 0,
             room: Room::default(),
         };
-        let execute = life.service.execute(request);
+        let execute = life.process.task("request", async { life.service.execute(request).await });
         tokio::select! {
             biased;
             () = life.dead.cancelled() => Tried::Gone,
@@ -302,23 +322,27 @@ impl Client {
         }
     }
 
+    /// Sets a plain key. True if that was acknowledged.
+    pub(crate) async fn overwrite(&mut self, slot: usize) -> bool {
+        self.writes += 1;
+        let value = u64::from(self.id) << 32 | self.writes;
+        let before = self.seen[slot];
+        let set = Intent::Set { value, ttl_ms: None, condition: If::Always };
+        self.one(&format!("key-{slot}"), set).await;
+        self.seen[slot] > before
+    }
+
     /// Liveness: a write of every plain key must succeed in time.
     pub async fn writes_everywhere(&mut self, patience: Duration) -> Result<(), String> {
         let until = now() + patience;
         for slot in 0..self.cluster.plan.keys as usize {
             let key = format!("key-{slot}");
-            loop {
-                self.writes += 1;
-                let value = u64::from(self.id) << 32 | self.writes;
-                let before = self.seen[slot];
-                let set = Intent::Set { value, ttl_ms: None, condition: If::Always };
-                self.one(&key, set).await;
-                if self.seen[slot] > before {
-                    break;
-                }
+            while !self.overwrite(slot).await {
                 if now() >= until {
                     return Err(format!("liveness: {key} was not written within {patience:?}"));
                 }
+                // A refusal may take no virtual time.
+                tokio::time::sleep(Duration::from_millis(20)).await;
             }
             self.one(&key, Intent::Get { consistency: Consistency::Linearizable }).await;
         }

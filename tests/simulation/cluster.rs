@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raftcache::config::{self, Addresses, Config};
 use raftcache::controller;
@@ -23,9 +25,11 @@ use raftcache::storage::sim_wal::{DiskCopy, SimDisk, SimWal};
 use raftcache::storage::wal::Wal;
 use raftcache::storage::wal_slot::WalSlot;
 use raftcache::transport::sim::SimNetwork;
+use raftcache::transport::{FrameKind, Handler, Refusal};
 use raftcache::types::clock::{SimClock, now};
 use raftcache::types::metrics::Metrics;
 use raftcache::types::random::Random;
+use raftcache::types::sim_process::SimProcess;
 use raftcache::types::{Command, Generation, GroupId, NodeId, ShardId, Write, task};
 use tokio_util::sync::CancellationToken;
 
@@ -93,13 +97,31 @@ impl Disk for LifeFiles {
     }
 }
 
+/// Serves frames as tasks of the node: while it is paused they wait, as they would in its sockets.
+struct LifeHandler {
+    handler: Arc<dyn Handler>,
+    process: SimProcess,
+}
+
+impl Handler for LifeHandler {
+    fn handle(
+        &self,
+        from: NodeId,
+        group: GroupId,
+        kind: FrameKind,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        let handler = Arc::clone(&self.handler);
+        let handle = async move { handler.handle(from, group, kind, payload).await };
+        Box::pin(self.process.task("frame", handle))
+    }
+}
+
 /// Disks on which nothing was ever written.
 fn blank_disks(random: &mut Random, bug: Bug) -> (Arc<SimDisk>, Arc<SimDisk>, Arc<SimFiles>) {
     let shard_disk = SimDisk::new(random.bits());
-    if bug.skips_fsync() {
-        shard_disk.set_skip_fsync(true);
-        shard_disk.set_keep_unflushed(false);
-    }
+    shard_disk.set_skip_fsync(bug == Bug::SkipFsync);
+    shard_disk.set_keep_unflushed(!matches!(bug, Bug::SkipFsync | Bug::AckBeforeFlush));
     (shard_disk, SimDisk::new(random.bits()), SimFiles::new(random.bits()))
 }
 
@@ -120,6 +142,7 @@ struct Store {
 pub struct Life {
     pub id: u64,
     pub service: Service<ShardGroup>,
+    pub process: SimProcess,
     /// Cancelled at the crash, before anything else: who waits for an answer gets none.
     pub dead: CancellationToken,
     files_dead: Arc<AtomicBool>,
@@ -136,6 +159,13 @@ pub struct Cluster {
     lives: Mutex<BTreeMap<u64, Arc<Life>>>,
     metrics: Mutex<Vec<Arc<Metrics>>>,
     lost: Mutex<BTreeSet<u64>>,
+}
+
+impl Drop for Cluster {
+    /// The network holds the nodes and they hold the network: nothing of a run would be freed.
+    fn drop(&mut self) {
+        self.ids().into_iter().for_each(|id| self.network.unregister(NodeId(id)));
+    }
 }
 
 impl Cluster {
@@ -178,17 +208,34 @@ impl Cluster {
         (1..=self.plan.nodes).collect()
     }
 
+    pub fn others(&self, of: u64) -> Vec<u64> {
+        (1..=self.plan.nodes).filter(|id| *id != of).collect()
+    }
+
+    pub fn isolate(&self, id: u64) {
+        let others: Vec<NodeId> = self.others(id).into_iter().map(NodeId).collect();
+        self.network.partition(&[&[NodeId(id)], &others]);
+    }
+
+    pub fn process(&self, id: u64) -> SimProcess {
+        self.life(id).expect("it runs").process.clone()
+    }
+
     /// Starts a node on what its last life left.
     pub async fn start(&self, id: u64) {
         let (environment, files_dead) = self.environment(id);
         let metrics = Arc::clone(&environment.metrics);
-        let node = Node::start(&self.config(id), environment).await.expect("a node starts");
+        let (process, config) = (SimProcess::default(), self.config(id));
+        let node = process.task("start", Node::start(&config, environment)).await;
+        let node = node.expect("a node starts");
         self.metrics.lock().push(metrics);
-        self.network.register(NodeId(id), node.handler());
+        let handler = LifeHandler { handler: node.handler(), process: process.clone() };
+        self.network.register(NodeId(id), Arc::new(handler));
         let service = node.service().clone();
         let life = Life {
             id,
             service,
+            process,
             dead: CancellationToken::new(),
             files_dead,
             node: Mutex::new(Some(node)),

@@ -64,7 +64,7 @@ async fn ask(cluster: &Cluster, id: u64, operation: Operation) -> Result<Respons
     service.execute(request).await
 }
 
-async fn put(cluster: &Cluster, id: u64, key: &str, value: &str) -> Result<Response, Error> {
+pub async fn put(cluster: &Cluster, id: u64, key: &str, value: &str) -> Result<Response, Error> {
     let set = Set {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: Value { data: Bytes::copy_from_slice(value.as_bytes()), kind: ValueKind::Text },
@@ -74,7 +74,7 @@ async fn put(cluster: &Cluster, id: u64, key: &str, value: &str) -> Result<Respo
     ask(cluster, id, Operation::from(Command::Set(set))).await
 }
 
-async fn get(cluster: &Cluster, id: u64, key: &str) -> Result<Option<Bytes>, Error> {
+pub async fn get(cluster: &Cluster, id: u64, key: &str) -> Result<Option<Bytes>, Error> {
     let query = Query::Get(Get { key: Bytes::copy_from_slice(key.as_bytes()) });
     let get = Operation::Shard(ShardOp::Read { query, consistency: Consistency::Linearizable });
     match ask(cluster, id, get).await? {

@@ -70,7 +70,11 @@ fn search(events: &[Event]) -> CheckResult {
         metadata: None,
     };
     let operations: Vec<_> = events.iter().map(operation).collect();
-    check_operations_timeout(&operations, SEARCH_MAX)
+    match check_operations_timeout(&operations, SEARCH_MAX) {
+        // The time may have passed while this process was stopped.
+        CheckResult::Unknown => check_operations_timeout(&operations, SEARCH_MAX),
+        verdict => verdict,
+    }
 }
 
 /// The shortest beginning that has no order, without the reads it does not need.

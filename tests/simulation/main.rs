@@ -4,6 +4,8 @@
 //! `SEED=123 cargo test --test simulation replay -- --nocapture` replays one seed; with `RUST_LOG`
 //! set it also shows what the nodes logged. `BUG=EchoLife` puts a bug of `mutants.rs` back.
 
+// Probes, mutants and pauses need them; the profile `simulation` is a release that has them.
+#![cfg(debug_assertions)]
 #![recursion_limit = "256"]
 #![allow(missing_docs)]
 #![allow(clippy::unwrap_used, reason = "helpers of tests may panic as tests do")]
@@ -26,6 +28,8 @@ mod nemesis;
 mod plan;
 mod record;
 mod run;
+mod scenarios;
+mod shrink;
 mod slots;
 mod steps;
 mod trace;
@@ -38,9 +42,13 @@ use plan::Plan;
 use raftcache::types::probe::Probe;
 use run::{Outcome, run};
 
-const SEEDS: u64 = 120;
-/// Every so many seeds one is run twice.
-const TWICE_EVERY: u64 = 4;
+/// As the server has it.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const SEEDS: u64 = 200;
+/// Every so many seeds one is run twice. Which one shifts, as the number of nodes follows from the seed too.
+const TWICE_EVERY: u64 = 5;
 
 /// States that only a fault reaches which waits for the safeguard of a bug.
 const REACHED_BY: [(Probe, Bug); 1] = [(Probe::SessionForgotten, Bug::RetryBeforeExpiry)];
@@ -50,18 +58,16 @@ fn env(name: &str) -> Option<u64> {
 }
 
 fn failure(outcome: &Outcome) -> String {
-    format!(
-        "seed {seed} violates:\n{}\nreplay: SEED={seed} cargo test --test simulation replay -- --nocapture",
-        outcome.violations.join("\n"),
-        seed = outcome.seed
-    )
+    let (plan, violations) = (Plan::new(outcome.seed, Bug::None), outcome.violations.join("\n"));
+    let [replay, story] = ["replay", "story"].map(|test| plan.command(test));
+    format!("seed {} violates:\n{violations}\nreplay: {replay}\nshrink: {story}", plan.seed)
 }
 
-/// Runs seeds in two threads side by side and calls `done` for each, until it says no.
+/// Runs seeds in `THREADS` (2) threads side by side and calls `done` for each, until it says no.
 fn run_all(first: u64, count: u64, run: impl Fn(u64) -> bool + Sync) {
     let next = AtomicU64::new(first);
     std::thread::scope(|scope| {
-        for _ in 0..2 {
+        for _ in 0..env("THREADS").unwrap_or(2) {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::SeqCst);
@@ -76,7 +82,7 @@ fn run_all(first: u64, count: u64, run: impl Fn(u64) -> bool + Sync) {
 
 /// Runs a seed, and some seeds twice: both runs must be one and the same.
 fn run_seed(seed: u64) -> Outcome {
-    if !seed.is_multiple_of(TWICE_EVERY) {
+    if seed % TWICE_EVERY != seed / 25 % TWICE_EVERY {
         return run(Plan::new(seed, Bug::None), false);
     }
     let mut outcome = run(Plan::new(seed, Bug::None), true);
@@ -170,21 +176,62 @@ fn seeds() {
     }
 }
 
+/// One range of a long run: each seed once, and sums for the ledger of `seeds.sh`.
+#[test]
+#[ignore = "make test-seeds runs it"]
+fn range() {
+    let sums = Mutex::new((0, 0, 0, Vec::new()));
+    run_all(env("FIRST").unwrap_or(1), env("SEEDS").unwrap_or(SEEDS), |seed| {
+        let outcome = run(Plan::new(seed, Bug::None), false);
+        let (operations, faults, elections, failing) = &mut *sums.lock().unwrap();
+        *operations += outcome.checked;
+        *faults += outcome.faults;
+        *elections += outcome.elections;
+        if outcome.violations.is_empty() {
+            // So that the log of a range that aborts shows where.
+            println!("seed {seed} passes in {} virtual s", outcome.virtual_ms / 1_000);
+        } else {
+            println!("{}", failure(&outcome));
+            failing.push(seed.to_string());
+        }
+        true
+    });
+    let (operations, faults, elections, failing) = sums.into_inner().unwrap();
+    let listed = if failing.is_empty() { "none".to_owned() } else { failing.join(",") };
+    println!("ledger: {operations} {faults} {elections} {listed}");
+    assert!(failing.is_empty(), "seeds fail: {listed}");
+}
+
+/// The plan that `SEED`, `BUG` and `WITHOUT` ask for.
+fn asked() -> Option<Plan> {
+    let seed = env("SEED")?;
+    let name = std::env::var("BUG").unwrap_or_default();
+    let mut bugs = MUTANTS.iter().map(|mutant| mutant.bug);
+    let bug = bugs.find(|bug| format!("{bug:?}") == name).unwrap_or(Bug::None);
+    assert!(name.is_empty() || bug != Bug::None, "no bug is called {name}");
+    let without = std::env::var("WITHOUT").unwrap_or_default();
+    Some(without.split_terminator(',').fold(Plan::new(seed, bug), Plan::leave_out))
+}
+
 /// `SEED=123 cargo test --test simulation replay -- --nocapture`
 #[test]
 fn replay() {
-    let Some(seed) = env("SEED") else { return };
+    let Some(plan) = asked() else { return };
     if std::env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).init();
     }
-    let name = std::env::var("BUG").unwrap_or_default();
-    let bugs = MUTANTS.iter().map(|mutant| mutant.bug);
-    let bug = bugs.into_iter().find(|bug| format!("{bug:?}") == name).unwrap_or(Bug::None);
-    assert!(name.is_empty() || bug != Bug::None, "no bug is called {name}");
-    let outcome = run(Plan::new(seed, bug), true);
+    let outcome = run(plan, true);
     for line in &outcome.lines {
         println!("{line}");
     }
-    assert!(outcome.violations.is_empty(), "{}", failure(&outcome));
+    assert!(outcome.violations.is_empty(), "{}", outcome.violations.join("\n"));
+}
+
+/// `SEED=123 cargo test --test simulation story -- --nocapture`
+#[test]
+fn story() {
+    if let Some((plan, outcome)) = asked().and_then(shrink::shrink) {
+        panic!("{}", shrink::story(&plan, &outcome));
+    }
 }

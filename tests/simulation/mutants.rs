@@ -17,8 +17,18 @@ use crate::run_all;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bug {
     None,
-    /// The log acknowledges before it flushes.
+    /// The log is never flushed: what is written reaches the disk a second later.
     SkipFsync,
+    /// An append is acknowledged while its flush is under way.
+    AckBeforeFlush,
+    /// The lease is not looked at after the read.
+    LeaseAfterRead,
+    /// A leader keeps its lease when it hands over.
+    LeaseAtHandOver,
+    /// The clock of a leader is far slower than the lease allows for.
+    BeyondMargin,
+    /// A voter confirms a leader by what a watch has published, not by the vote in its log.
+    ConfirmedByWatch,
     /// A node that lost its logs starts again under its old replica ids.
     BlankRestart,
     /// Reads skip the barrier.
@@ -64,7 +74,16 @@ const fn of_the_world(bug: Bug, seeds: u64) -> Mutant {
     Mutant { bug, safeguards: &[], fixed: true, seeds, wanted: &["not linearizable"] }
 }
 
-pub const MUTANTS: [Mutant; 13] = [
+pub const MUTANTS: [Mutant; 18] = [
+    Mutant {
+        safeguards: &[Safeguard::FlushFirst],
+        wanted: &["not linearizable", "INV-6: counter"],
+        ..of_the_world(Bug::AckBeforeFlush, 40)
+    },
+    Mutant { safeguards: &[Safeguard::LeaseAfterRead], ..of_the_world(Bug::LeaseAfterRead, 20) },
+    Mutant { safeguards: &[Safeguard::LeaseEnds], ..of_the_world(Bug::LeaseAtHandOver, 20) },
+    Mutant { safeguards: &[Safeguard::ConfirmedByVote], ..of_the_world(Bug::ConfirmedByWatch, 20) },
+    of_the_world(Bug::BeyondMargin, 20),
     Mutant {
         // A counter that misses an increment has lost a write as well.
         wanted: &["not linearizable", "INV-6: counter"],
@@ -165,20 +184,12 @@ impl Bug {
             _ => 5,
         }
     }
-
-    pub fn skips_fsync(self) -> bool {
-        self == Bug::SkipFsync
-    }
 }
 
 /// With `bug` in the product, the world or the client, some seed of the first few must fail. A bug that
 /// the product has still is not put back: it is there.
 fn finds(bug: Bug) {
     let mutant = bug.mutant().expect("each has its row");
-    if !mutant.safeguards.is_empty() && !cfg!(debug_assertions) {
-        println!("skipped: only builds with debug assertions can take {bug:?} out");
-        return;
-    }
     #[expect(clippy::disallowed_methods, reason = "what is measured is the machine's own time")]
     let start = std::time::Instant::now();
     let seen = Mutex::new(None);
@@ -186,11 +197,10 @@ fn finds(bug: Bug) {
         let outcome = run(Plan::new(seed, bug), false);
         let wanted = |text: &&String| mutant.wanted.iter().any(|part| text.contains(part));
         let found = outcome.violations.iter().find(wanted).cloned();
-        let go_on = found.is_none();
-        if let Some(text) = found {
-            *seen.lock().unwrap() = Some((outcome.seed, text));
-        }
-        go_on
+        let mut seen = seen.lock().unwrap();
+        // The lowest seed, whichever thread is faster.
+        *seen = seen.take().into_iter().chain(found.map(|text| (seed, text))).min();
+        seen.is_none()
     });
     let seen = seen.into_inner().unwrap();
     let (seed, text) = seen.unwrap_or_else(|| {
@@ -204,6 +214,31 @@ fn finds(bug: Bug) {
 #[test]
 fn finds_a_skipped_fsync() {
     finds(Bug::SkipFsync);
+}
+
+#[test]
+fn finds_an_acknowledgement_before_the_flush() {
+    finds(Bug::AckBeforeFlush);
+}
+
+#[test]
+fn finds_a_lease_that_is_not_checked_after_the_read() {
+    finds(Bug::LeaseAfterRead);
+}
+
+#[test]
+fn finds_a_lease_that_outlives_a_hand_over() {
+    finds(Bug::LeaseAtHandOver);
+}
+
+#[test]
+fn finds_a_clock_beyond_the_margin() {
+    finds(Bug::BeyondMargin);
+}
+
+#[test]
+fn finds_a_confirmation_from_a_watch() {
+    finds(Bug::ConfirmedByWatch);
 }
 
 #[test]

@@ -1,5 +1,8 @@
 //! Faults, one after another, as the seed says.
 
+mod deposed;
+mod kinds;
+
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,90 +13,13 @@ use raftcache::types::NodeId;
 use raftcache::types::clock::now;
 use raftcache::types::random::Random;
 
+pub use self::deposed::MARGIN_PPM;
+use self::kinds::Fault::{self, *};
+use self::kinds::{CRASHES, LOSSES, NO_CRASHES};
 use crate::book::Book;
 use crate::cluster::{Backup, Cluster};
 use crate::plan::Bug;
 use crate::run::formed;
-
-/// One fault.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fault {
-    /// One node alone.
-    Isolate,
-    /// The node that leads some shard alone.
-    IsolateLeader,
-    /// Frames of one direction between two nodes are lost.
-    OneWay,
-    /// All but one pair of nodes reach each other.
-    Bridge,
-    /// Many frames are lost.
-    Lossy,
-    /// One node crashes and starts again.
-    Crash,
-    /// The node that leads some shard does.
-    CrashLeader,
-    /// All but one crash.
-    CrashMajority,
-    /// All crash in the same moment.
-    PowerLoss,
-    /// Clocks jump.
-    Jump,
-    /// Leaderships are handed over.
-    HandOver,
-    /// Replicas snapshot and purge their logs, while one node cannot be reached.
-    Purge,
-    /// A node's disk refuses everything for a while; the process goes on.
-    DiskFails,
-    /// A node's disk has less room than its reserve for a while.
-    DiskLow,
-    /// One node crashes, starts again, hears the others for a moment and is then alone.
-    RestartAlone,
-    /// The node that leads some shard starts again with a clock that is an hour off, and leads again.
-    WrongClock,
-    /// The clocks of the node that leads some shard run at half the rate, or at twice it.
-    WrongRate,
-    /// The wall of the node that leads some shard leaps by an hour.
-    Leap,
-    /// Nobody but the nodes themselves writes for longer than a session lasts.
-    Silence,
-    /// The logs and snapshots of one node are put back from an older copy, while it is down.
-    OldCopy,
-    /// A node crashes and gets new disks: everything that it held and knew is gone.
-    NewDisks,
-    /// The replicas of a node move to others, or come back, and somebody crashes meanwhile.
-    Move,
-    /// Shards are added, split or removed, or slots stay where they are, and somebody crashes meanwhile.
-    Reshard,
-    /// In memory: two nodes start again, one after another, and all data is lost.
-    LoseMajority,
-    /// In memory: all nodes stop at once and start again 3 s apart.
-    LoseAll,
-}
-
-use Fault::{
-    Bridge, Crash, CrashLeader, CrashMajority, DiskFails, DiskLow, HandOver, Isolate,
-    IsolateLeader, Jump, Leap, LoseAll, LoseMajority, Lossy, Move, NewDisks, OldCopy, OneWay,
-    PowerLoss, Purge, Reshard, RestartAlone, Silence, WrongClock, WrongRate,
-};
-
-const NO_CRASHES: [Fault; 12] = [
-    Isolate,
-    IsolateLeader,
-    OneWay,
-    Bridge,
-    Lossy,
-    Jump,
-    HandOver,
-    Purge,
-    DiskFails,
-    DiskLow,
-    WrongRate,
-    Leap,
-];
-const CRASHES: [Fault; 7] =
-    [Crash, CrashLeader, RestartAlone, CrashMajority, PowerLoss, DiskFails, WrongClock];
-/// Where what a node holds is in memory.
-const LOSSES: [Fault; 4] = [Crash, Crash, LoseMajority, LoseAll];
 
 /// How far a wrong clock is off, milliseconds.
 const WRONG_MS: i64 = 3_600_000;
@@ -137,13 +63,24 @@ impl Nemesis {
 
     /// All faults of the plan; the network is whole and every node runs when it returns.
     pub async fn run(mut self) -> Happened {
-        for round in 0..self.cluster.plan.faults {
+        for round in 0..=self.cluster.plan.faults {
+            // One more than planned, if no leader has changed by then.
+            if round == self.cluster.plan.faults
+                && (self.cluster.plan.bug != Bug::None || self.elections_so_far() > 0)
+            {
+                break;
+            }
+            // Each has numbers of its own: it stays what it is when others are left out.
+            self.random = Random::new(self.cluster.plan.seed ^ (u64::from(round + 1) << 48));
             self.rest(200, 1_200).await;
             if round == 1 {
                 self.backup = Some(self.cluster.backup(self.weak));
             }
+            if self.cluster.plan.without.contains(&round.to_string()) {
+                continue;
+            }
             let fault = self.choose(round);
-            self.book.note(format_args!("fault {fault:?}"));
+            self.book.note(format_args!("fault {round}: {fault:?}"));
             self.faults += 1;
             self.bring(fault).await;
             self.heal().await;
@@ -160,7 +97,11 @@ impl Nemesis {
         let plan = &self.cluster.plan;
         let even = round.is_multiple_of(2);
         match plan.bug {
-            Bug::SkipFsync => return PowerLoss,
+            Bug::SkipFsync | Bug::AckBeforeFlush => return PowerLoss,
+            Bug::LeaseAfterRead => return Pause,
+            Bug::LeaseAtHandOver => return DeafHandOver,
+            Bug::BeyondMargin => return SlowLease,
+            Bug::ConfirmedByWatch => return LateWatch,
             Bug::StaleReads => return IsolateLeader,
             Bug::UnknownAsRejected => return if even { CrashLeader } else { IsolateLeader },
             Bug::EchoLife => return RestartAlone,
@@ -172,7 +113,7 @@ impl Nemesis {
             Bug::OwnedSlots => return Reshard,
             Bug::None | Bug::LoggedTime | Bug::BlankRestart | Bug::ReusedRequestId => {}
         }
-        if round + 1 == plan.faults && self.elections_so_far() == 0 {
+        if round == plan.faults {
             return if plan.durable { CrashLeader } else { HandOver };
         }
         let (durable, seed) = (plan.durable, plan.seed);
@@ -185,6 +126,9 @@ impl Nemesis {
         }
         if plan.nodes > 3 && !even {
             return Move;
+        }
+        if plan.nodes > 3 && self.random.bits().is_multiple_of(4) {
+            return Ring;
         }
         if plan.reshards && self.random.bits().is_multiple_of(2) {
             return Reshard;
@@ -211,6 +155,7 @@ impl Nemesis {
             WrongRate | Leap if !plan.looks_for(Bug::MajorityClock) => Jump,
             LoseAll if !plan.looks_for(Bug::LostReplicaIds) => LoseMajority,
             LoseAll | LoseMajority if plan.nodes != 3 => Crash,
+            Ring | SlowLease | DeafHandOver | LateWatch if plan.nodes == 1 => Pause,
             // While one node has lost what it held, the other two must keep it.
             CrashMajority | PowerLoss if !self.cluster.lost().is_empty() => Crash,
             other => other,
@@ -226,17 +171,24 @@ impl Nemesis {
                 self.isolate(leader);
             }
             OneWay => {
-                let others = self.others(victim);
+                let others = self.cluster.others(victim);
                 let both = self.random.bits().is_multiple_of(2);
                 for other in others.into_iter().take(if both { 2 } else { 1 }) {
                     self.cluster.network.cut(NodeId(victim), NodeId(other));
                 }
             }
             Bridge => {
-                if let [one, other, ..] = self.others(victim)[..] {
+                if let [one, other, ..] = self.cluster.others(victim)[..] {
                     self.cluster.network.partition(&[&[NodeId(one)], &[NodeId(other)]]);
                 }
             }
+            Ring => self.ring(),
+            Duplicates => self.duplicates().await,
+            SlowLinks => self.slow_links(victim).await,
+            Pause => self.pause().await,
+            SlowLease => self.slow_lease().await,
+            DeafHandOver => self.deaf_hand_over().await,
+            LateWatch => self.late_watch().await,
             Lossy => self.cluster.network.set_drop_probability(0.25),
             Crash => self.crash(&[victim]).await,
             CrashLeader => {
@@ -244,7 +196,7 @@ impl Nemesis {
                 self.crash(&[leader]).await;
             }
             CrashMajority => {
-                let others = self.others(victim);
+                let others = self.cluster.others(victim);
                 self.crash(&others).await;
             }
             PowerLoss => {
@@ -269,9 +221,7 @@ impl Nemesis {
             WrongRate => {
                 let (leader, fast) = (self.leader(), self.random.bits().is_multiple_of(2));
                 let rate_ppm = if fast { 2_000_000 } else { 500_000 };
-                self.book.note(format_args!("clocks of n{leader}: rate {rate_ppm}"));
-                self.cluster.set_clock_rate(leader, rate_ppm);
-                self.book.era.lock().bounded.rate_changed(self.book.now_ms());
+                self.set_rate(leader, rate_ppm);
                 self.rest(2_000, 8_000).await;
                 self.cluster.set_clock_rate(leader, 1_000_000);
             }
@@ -331,8 +281,14 @@ impl Nemesis {
         1 + self.random.bits() % self.cluster.plan.nodes
     }
 
-    fn others(&self, of: u64) -> Vec<u64> {
-        self.cluster.ids().into_iter().filter(|id| *id != of).collect()
+    fn one_in(&mut self, n: u64) -> bool {
+        self.random.bits().is_multiple_of(n)
+    }
+
+    fn set_rate(&self, leader: u64, rate_ppm: u64) {
+        self.book.note(format_args!("clocks of n{leader}: rate {rate_ppm}"));
+        self.cluster.set_clock_rate(leader, rate_ppm);
+        self.book.era.lock().bounded.rate_changed(self.book.now_ms());
     }
 
     /// A node that leads some shard, as it believes.
@@ -345,8 +301,33 @@ impl Nemesis {
     }
 
     fn isolate(&self, id: u64) {
-        let others: Vec<NodeId> = self.others(id).into_iter().map(NodeId).collect();
-        self.cluster.network.partition(&[&[NodeId(id)], &others]);
+        self.book.note(format_args!("n{id} is cut off"));
+        self.cluster.isolate(id);
+    }
+
+    fn ring(&self) {
+        let nodes = self.cluster.plan.nodes;
+        let next = |id| id % nodes + 1;
+        for from in self.cluster.ids() {
+            let is_far = |to: &u64| *to != next(from) && (nodes == 3 || from != next(*to));
+            for to in self.cluster.others(from).into_iter().filter(is_far) {
+                self.cluster.network.cut(NodeId(from), NodeId(to));
+            }
+        }
+    }
+
+    async fn duplicates(&mut self) {
+        let latest = Duration::from_millis(if self.one_in(2) { 10 } else { 2_000 });
+        self.cluster.network.set_duplicates(Duration::ZERO..latest);
+        self.rest(200, 1_000).await;
+        self.hand_over().await;
+    }
+
+    async fn slow_links(&mut self, id: u64) {
+        let longest = Duration::from_millis(20 + self.random.bits() % 380);
+        self.book.note(format_args!("links of n{id} take up to {longest:?}"));
+        self.cluster.network.set_slow(NodeId(id), longest / 4..longest);
+        self.rest(500, 2_000).await;
     }
 
     async fn crash(&mut self, ids: &[u64]) {
@@ -449,7 +430,7 @@ impl Nemesis {
                 tokio::time::sleep(Duration::from_secs(3)).await;
             }
         } else {
-            let two = self.others(self.weak);
+            let two = self.cluster.others(self.weak);
             self.crash(&two).await;
         }
         self.cluster.all_begin_again();

@@ -1,5 +1,6 @@
 //! What a seed decides about a run.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -32,6 +33,10 @@ pub struct Plan {
     pub clients: u32,
     pub keys: u64,
     pub faults: u32,
+    /// The run ends with a one-way partition that is never healed.
+    pub lasting: bool,
+    /// What is left out, by the names of `parts`.
+    pub without: BTreeSet<String>,
 }
 
 impl Plan {
@@ -70,14 +75,60 @@ impl Plan {
             delay: low..high,
             drop_probability: if lossy { 0.01 } else { 0.0 },
             reorder,
-            flush: Duration::from_millis(if bug == Bug::SkipFsync { 50 } else { 1 }),
+            flush: Duration::from_millis(match bug {
+                // Until the kernel writes its pages back by itself.
+                Bug::SkipFsync => 1_000,
+                Bug::AckBeforeFlush => 50,
+                _ => 1,
+            }),
             snapshot_log_size: if compacts { 2 * 1024 } else { 8 << 20 },
             clocks_differ_ms: if far_apart && leaps { 3_600_000 } else { 10_000 },
             reshards: bug == Bug::OwnedSlots || bug == Bug::None && seed % 3 == 1,
             clients: 4,
             keys: 3 + random.bits() % 4,
             faults: bug.faults(),
+            lasting: bug == Bug::None && nodes >= 3 && random.bits().is_multiple_of(4),
+            without: BTreeSet::new(),
         }
+    }
+
+    /// What can still be left out. Faults go by their numbers, the last first: without it all before stays as it was.
+    pub fn parts(&self) -> Vec<String> {
+        let others = [
+            ("lasting", self.lasting),
+            ("loss", self.drop_probability > 0.0),
+            ("reordering", self.reorder),
+            ("clients", self.clients > 1),
+        ];
+        let others = others.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.to_owned());
+        let faults = (0..=self.faults).rev().map(|round| round.to_string());
+        faults.filter(|round| !self.without.contains(round)).chain(others).collect()
+    }
+
+    /// The same without one of its `parts`. Of the clients one stays.
+    pub fn leave_out(mut self, part: &str) -> Self {
+        assert!(self.parts().iter().any(|own| own == part), "{part} is none of {:?}", self.parts());
+        match part {
+            "lasting" => self.lasting = false,
+            "loss" => self.drop_probability = 0.0,
+            "reordering" => self.reorder = false,
+            "clients" => self.clients = 1,
+            _ => {}
+        }
+        self.without.insert(part.to_owned());
+        self
+    }
+
+    /// The command that gives this plan to `test`.
+    pub fn command(&self, test: &str) -> String {
+        let mut settings = format!("SEED={}", self.seed);
+        if self.bug != Bug::None {
+            settings += &format!(" BUG={:?}", self.bug);
+        }
+        if !self.without.is_empty() {
+            settings += &format!(" WITHOUT={}", Vec::from_iter(self.without.clone()).join(","));
+        }
+        format!("{settings} cargo test --test simulation {test} -- --nocapture")
     }
 
     /// How far the walls are apart at first, milliseconds: in every other run they agree, and the time of day is

@@ -3,16 +3,19 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use raftcache::raft::runtime::seed_thread;
-use raftcache::types::GroupId;
 use raftcache::types::clock::now;
 use raftcache::types::mutant::take_out;
 use raftcache::types::probe::{self, Probe};
+use raftcache::types::random::Random;
 use raftcache::types::task;
+use raftcache::types::{GroupId, NodeId};
 use tokio_util::sync::CancellationToken;
 
 use crate::book::{Book, Counts};
@@ -24,12 +27,15 @@ use crate::plan::{Bug, Plan};
 /// Virtual time in which a healthy cluster must form, or serve again.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Virtual time in which a healthy majority must serve without the rest: a few elections.
+const FAILOVER: Duration = Duration::from_secs(10);
+
 thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
 /// What a run came to.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Outcome {
     pub seed: u64,
     /// What was violated; empty if nothing.
@@ -101,7 +107,11 @@ pub fn try_all<C: Copy + Debug + Sync>(
 /// Runs a plan in this thread.
 pub fn run(plan: Plan, keep_lines: bool) -> Outcome {
     let _out: Vec<_> = plan.bug.takes_out().iter().map(|which| take_out(*which)).collect();
-    let (mut outcome, panics) = in_virtual_time(plan.seed, drive(plan, keep_lines));
+    let seed = plan.seed;
+    // A panic of the run itself is a violation of this seed, and the next seed goes on.
+    let drive = AssertUnwindSafe(Box::pin(drive(plan, keep_lines))).catch_unwind();
+    let (outcome, panics) = in_virtual_time(seed, drive);
+    let mut outcome = outcome.unwrap_or_else(|_| Outcome { seed, ..Outcome::default() });
     outcome.reached = probe::take();
     outcome.violations.extend(panics);
     outcome
@@ -125,6 +135,9 @@ async fn drive(plan: Plan, keep_lines: bool) -> Outcome {
             happened = under_faults(&cluster, &book).await;
             if plan.bug.is_healed() {
                 violations.extend(heals(&cluster, &book).await);
+            }
+            if plan.lasting && violations.is_empty() {
+                violations.extend(serves_for_good(&cluster, &book).await.err());
             }
         }
     }
@@ -223,6 +236,27 @@ pub async fn heals(cluster: &Arc<Cluster>, book: &Arc<Book>) -> Vec<String> {
     problems.extend(settled(cluster).await.err());
     problems.extend(equal(cluster, book).await.err());
     problems
+}
+
+/// Liveness with a fault left in place: one node hears nobody, or nobody hears it. The others must serve every key
+/// soon, and from then on without a failure, for several election time-outs.
+async fn serves_for_good(cluster: &Arc<Cluster>, book: &Arc<Book>) -> Result<(), String> {
+    let mut random = Random::new(cluster.plan.seed ^ 0x1a57);
+    let (id, deaf) = (1 + random.bits() % cluster.plan.nodes, random.bits().is_multiple_of(2));
+    let fault = if deaf { format!("n{id} hears nobody") } else { format!("nobody hears n{id}") };
+    book.note(format_args!("for good: {fault}"));
+    for other in cluster.others(id) {
+        let (from, to) = if deaf { (other, id) } else { (id, other) };
+        cluster.network.cut(NodeId(from), NodeId(to));
+    }
+    let mut prober = Client::new(101, Arc::clone(cluster), Arc::clone(book));
+    prober.through = cluster.others(id);
+    for patience in [FAILOVER, Duration::ZERO, Duration::ZERO, Duration::ZERO] {
+        tokio::time::sleep(Duration::from_millis(1_500)).await;
+        let served = prober.writes_everywhere(patience).await;
+        served.map_err(|problem| format!("{problem} while {fault}"))?;
+    }
+    Ok(())
 }
 
 /// Every move comes to its end, of replicas and of slots.

@@ -1,0 +1,213 @@
+//! What random faults would seldom meet, step by step; and that the simulated faults do what they say.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use raftcache::core::cluster::{ChangeNode, NodeChange, Order};
+use raftcache::raft::shard_group::ShardGroup;
+use raftcache::service::Execute;
+use raftcache::transport::sim::SimNetwork;
+use raftcache::transport::{FrameKind, Handler, Refusal};
+use raftcache::types::clock::{Instant, now};
+use raftcache::types::mutant::{Safeguard, take_out};
+use raftcache::types::probe::{self, Probe};
+use raftcache::types::{Command, GroupId, NodeId};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::book::Book;
+use crate::cluster::Cluster;
+use crate::disks::{get, put};
+use crate::nemesis::MARGIN_PPM;
+use crate::plan::{Bug, Plan};
+use crate::run::{Clients, equal, formed, heals, in_virtual_time};
+
+const fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+/// Runs `test` on a cluster of one shard, whose leadership has come to rest.
+fn simulate<T>(nodes: u64, test: impl AsyncFnOnce(Arc<Cluster>) -> T) -> T {
+    let plan = Plan::new(5, Bug::None);
+    let plan = Plan { nodes, shards: 1, durable: true, drop_probability: 0.0, ..plan };
+    let (outcome, panics) = in_virtual_time(plan.seed, async {
+        let cluster = Cluster::new(plan);
+        for id in cluster.ids() {
+            cluster.start(id).await;
+        }
+        formed(&cluster).await.unwrap();
+        sleep(ms(20_000)).await;
+        test(cluster).await
+    });
+    assert!(panics.is_empty(), "{panics:?}");
+    outcome
+}
+
+fn leader(cluster: &Cluster) -> (u64, ShardGroup) {
+    cluster.groups().into_iter().find(|(_, group)| group.replica().is_leader()).expect("one leads")
+}
+
+/// Fails when a task that speaks to peers is spawned past `task::spawn` and `task::inherited`.
+#[test]
+fn a_paused_node_sends_nothing_and_learns_nothing() {
+    simulate(3, async |cluster| {
+        let book = Book::new();
+        let clients = Clients::start(&cluster, &book);
+        sleep(ms(2_000)).await;
+        let ((id, group), sent) = (leader(&cluster), Arc::new(AtomicU64::new(0)));
+        let counted = Arc::clone(&sent);
+        cluster.network.set_filter(Box::new(move |from, _, _| {
+            counted.fetch_add(u64::from(from.0 == id), Ordering::Relaxed);
+            true
+        }));
+        cluster.process(id).pause();
+        sleep(ms(10_000)).await;
+        assert_eq!(sent.load(Ordering::Relaxed), 0);
+        assert!(group.replica().is_leader(), "as it believes");
+        assert_ne!(cluster.leader_of(group.replica().key().group), Some(id));
+        cluster.process(id).resume(false);
+        clients.finish().await;
+        assert!(sent.load(Ordering::Relaxed) > 0);
+        assert_eq!(heals(&cluster, &book).await, [""; 0]);
+        assert_eq!(book.close(&cluster.plan).0, [""; 0]);
+    });
+}
+
+/// Notes when frames arrive.
+#[derive(Default)]
+struct Arrivals(Mutex<Vec<Instant>>);
+
+impl Handler for Arrivals {
+    fn handle(
+        &self,
+        _: NodeId,
+        _: GroupId,
+        _: FrameKind,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        self.0.lock().push(now());
+        Box::pin(async { Ok(payload) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn frames_come_late_and_twice_until_the_network_is_healed() {
+    let (network, arrivals) = (SimNetwork::new(1), Arc::new(Arrivals::default()));
+    network.register(NodeId(2), arrivals.clone());
+    network.set_delay(ms(1)..ms(1));
+    let send = async |kind| -> Vec<Duration> {
+        let (sent, transport) = (now(), network.transport(NodeId(1)));
+        transport.call(NodeId(2), GroupId(1), kind, Bytes::new(), sent + ms(900)).await.unwrap();
+        sleep(ms(1_000)).await;
+        arrivals.0.lock().drain(..).map(|at| at - sent).collect()
+    };
+    network.set_slow(NodeId(2), ms(100)..ms(100));
+    network.set_duplicates(ms(500)..ms(500));
+    assert_eq!(send(FrameKind::Append).await, [ms(100), ms(600)]);
+    assert_eq!(send(FrameKind::Forward).await, [ms(100)]);
+    network.heal();
+    assert_eq!(send(FrameKind::Append).await, [ms(1)]);
+}
+
+/// For how long a leader has its lease, in true time after the last write that its voters heard of, as a share of
+/// their promise.
+fn lease_at(rate_ppm: u64) -> f64 {
+    simulate(3, async |cluster| {
+        let (id, group) = leader(&cluster);
+        cluster.set_clock_rate(id, rate_ppm);
+        put(&cluster, id, "k", "v").await.unwrap();
+        cluster.isolate(id);
+        let cut = now();
+        while group.replica().leased_term().is_some() {
+            sleep(ms(1)).await;
+        }
+        (now() - cut).div_duration_f64(group.replica().settings().promise())
+    })
+}
+
+#[test]
+fn the_lease_of_a_slow_clock_ends_within_the_promise_up_to_the_margin() {
+    let [even, margin, beyond] = [1_000_000, MARGIN_PPM, 700_000].map(lease_at);
+    assert!((0.7..0.76).contains(&even), "{even}");
+    assert!((0.95..=1.0).contains(&margin), "{margin}");
+    assert!(beyond > 1.0, "{beyond}");
+}
+
+/// A replica moves. At `step` the leader is left with the one that leaves: a majority of the old voters, and a minority
+/// of the new ones. Whether it acknowledges a write.
+fn commits_on_a_minority(step: Probe) -> bool {
+    simulate(4, async |cluster| {
+        let (leads, group) = leader(&cluster);
+        let leaves = cluster.groups().iter().map(|(id, _)| *id).find(|id| *id != leads).unwrap();
+        let write = async || group.write(vec![Command::Tick.into()], now() + ms(500)).await;
+        write().await.unwrap();
+        let ((reached, is_reached), inner) = (oneshot::channel(), Arc::clone(&cluster));
+        // The controller's own replica may move as well, and reaches the same steps.
+        at_step_of(group.clone(), step, leaves, move || {
+            let away = inner.others(leads).into_iter().filter(|id| *id != leaves);
+            away.for_each(|id| inner.isolate(id));
+            reached.send(()).unwrap();
+        });
+        let drain = ChangeNode { node: NodeId(leaves), change: NodeChange::Drain };
+        let service = cluster.life(leads).unwrap().service.clone();
+        service.order(Order::ChangeNode(drain), now() + ms(5_000)).await.unwrap();
+        timeout(ms(60_000), is_reached).await.expect("the step is reached").unwrap();
+        assert!(group.replica().is_leader());
+        write().await.is_ok()
+    })
+}
+
+/// Does `action` when `step` is reached while the newest voters of `group` are without the node `leaves`.
+fn at_step_of(group: ShardGroup, step: Probe, leaves: u64, action: impl FnOnce() + 'static) {
+    probe::at(step, move || {
+        let members = group.replica().configuration().unwrap().members;
+        match members.voters.last().unwrap().iter().any(|id| members.nodes[id].0 == leaves) {
+            true => at_step_of(group, step, leaves, action),
+            false => action(),
+        }
+    });
+}
+
+#[test]
+fn a_minority_of_the_new_voters_commits_nothing() {
+    assert!(!commits_on_a_minority(Probe::VotersJoint));
+    assert!(!commits_on_a_minority(Probe::VotersChanged));
+}
+
+#[test]
+fn without_a_majority_of_the_new_voters_a_leader_commits_alone() {
+    let _out = take_out(Safeguard::NewMajority);
+    assert!(commits_on_a_minority(Probe::VotersJoint));
+}
+
+/// Twice as much is written as the shard holds, while the oldest key is read. Whether the replicas stay equal.
+fn evicts_alike() -> bool {
+    simulate(3, async |cluster| {
+        let value = "x".repeat(16 << 10);
+        for i in 0..128 {
+            let served = put(&cluster, 1, &format!("k{i}"), &value).await;
+            let hot = get(&cluster, 1, "k0").await;
+            if cluster.digest_mismatches() > 0 {
+                return false;
+            }
+            assert!(served.and(hot).unwrap().is_some(), "what is read stays");
+        }
+        assert_eq!(get(&cluster, 1, "k1").await.unwrap(), None, "it was evicted");
+        equal(&cluster, &Book::new()).await.is_ok() && cluster.digest_mismatches() == 0
+    })
+}
+
+#[test]
+fn all_replicas_evict_the_same_keys() {
+    assert!(evicts_alike());
+}
+
+#[test]
+fn without_logged_touches_a_leader_evicts_by_itself() {
+    let _out = take_out(Safeguard::LoggedTouches);
+    assert!(!evicts_alike());
+}
