@@ -24,7 +24,7 @@ async fn reads_ask_a_majority_and_the_others_when_that_is_silent() {
         let others = cluster.others(leader);
         let asked: u64 = others
             .iter()
-            .map(|to| cluster.wires[&leader].calls(*to, FrameKind::Confirm).count)
+            .map(|to| cluster.wires[&leader].calls(*to, FrameKind::Confirm).calls)
             .sum();
         assert!((OPERATIONS..OPERATIONS * 3 / 2).contains(&asked), "{asked} frames");
         cluster.network.cut(others[silent], leader);
@@ -44,7 +44,7 @@ async fn a_spare_follower_gets_entries_together_and_at_once_when_it_is_needed() 
     for _ in 0..OPERATIONS {
         put(&group, "k", "v").await.unwrap();
     }
-    let sent = |to| cluster.wires[&leader].calls(to, FrameKind::Append).count;
+    let sent = |to| cluster.wires[&leader].calls(to, FrameKind::Append).calls;
     assert!(sent(far) * 3 < sent(near) * 2, "{} and {}", sent(far), sent(near));
     cluster.network.cut(near, leader);
     let began = now();
