@@ -17,7 +17,7 @@ use raftcache::core::machine::{Machine, MachineConfig};
 use raftcache::core::slot_set::SlotSet;
 use raftcache::types::{Batch, Expiry};
 
-#[allow(dead_code, missing_docs, clippy::unwrap_used, reason = "shared with tests")]
+#[allow(missing_docs, clippy::unwrap_used, reason = "shared with tests")]
 #[path = "../tests/support/shard.rs"]
 mod shard;
 

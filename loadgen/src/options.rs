@@ -275,7 +275,7 @@ mod tests {
         named(Options { callers: 0, ..good.clone() }, "--callers");
         named(Options { keys: 0, ..good.clone() }, "--keys");
         let targets = vec![good.targets[0].clone(); 2];
-        named(Options { targets, pids: vec![1], ..good.clone() }, "--pids");
+        named(Options { targets, pids: vec![1], ..good }, "--pids");
         let mut wrong = good.clone();
         wrong.targets[0].via = Via::Http;
         named(wrong, "--via");

@@ -75,7 +75,8 @@ where
             let mut pipeline = state?;
             let sent = pipeline.next().await?;
             let is_spare = sent.is_small && sent.last <= pipeline.network.context.log.committed();
-            pipeline.spare_until = is_spare.then(|| now() + SPARE_WAIT);
+            pipeline.spare_until =
+                is_spare.then(|| pipeline.spare_until.unwrap_or_else(|| now() + SPARE_WAIT));
             let judged = pipeline.judge(&sent);
             let response = match judged.and(sent.response) {
                 Ok(response) => response,
@@ -146,6 +147,7 @@ where
                 return Some(sent);
             }
             tokio::time::sleep_until(until).await;
+            self.spare_until = None;
         }
         loop {
             let room = self.in_flight.len() < self.network.context.appends_in_flight.max(1);

@@ -65,6 +65,9 @@ pub async fn run<M: StateMachine>(
     builds: Arc<Builds>,
 ) {
     let log = context.log.clone();
+    let trigger = raft.trigger();
+    let purge =
+        |index: u64| trigger.purge_log(index.min(context.unneeded_index().unwrap_or(index)));
     // Bytes of log at which it is looked at again while all of it is needed.
     let mut next_look = 0;
     loop {
@@ -95,38 +98,45 @@ pub async fn run<M: StateMachine>(
         // What the last snapshot covers goes without another one.
         let last = raft.data_metrics().borrow_watched().snapshot.map(|id| id.index);
         if let Some(candidate) = log.purge_candidate(kept).filter(|index| Some(*index) <= last) {
-            let unneeded = context.unneeded_index().unwrap_or(u64::MAX);
-            if raft.trigger().purge_log(candidate.min(unneeded)).await.is_err() {
+            if purge(candidate).await.is_err() {
                 return;
             }
             continue;
         }
-        if raft.trigger().snapshot().await.is_err() {
+        if trigger.snapshot().await.is_err() {
             return;
         }
-        let wait = raft.wait(Some(SNAPSHOT_TIMEOUT));
-        let covered =
-            wait.metrics(|m| m.snapshot.map(|id| id.index) >= applied, "snapshot for compaction");
-        let covered = tokio::select! {
-            biased;
-            covered = covered => covered,
-            () = builds.gave_up() => {
-                tokio::time::sleep(GIVEN_UP_PAUSE).await;
-                continue;
-            }
-        };
-        let snapshot = match covered {
-            Ok(metrics) => metrics.snapshot.map(|id| id.index),
-            Err(error) => {
-                tracing::warn!(%error, "snapshot for compaction not finished");
-                continue;
-            }
-        };
-        if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(kept)) {
-            let unneeded = context.unneeded_index().unwrap_or(u64::MAX);
-            if raft.trigger().purge_log(candidate.min(snapshot).min(unneeded)).await.is_err() {
-                return;
-            }
+        let snapshot = snapshot_past(&raft, applied, &builds).await;
+        if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(kept))
+            && purge(candidate.min(snapshot)).await.is_err()
+        {
+            return;
+        }
+    }
+}
+
+/// Waits for a snapshot that covers `applied`, and answers its index; `None` if none comes.
+async fn snapshot_past<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    applied: Option<u64>,
+    builds: &Builds,
+) -> Option<u64> {
+    let wait = raft.wait(Some(SNAPSHOT_TIMEOUT));
+    let covered =
+        wait.metrics(|m| m.snapshot.map(|id| id.index) >= applied, "snapshot for compaction");
+    let covered = tokio::select! {
+        biased;
+        covered = covered => covered,
+        () = builds.gave_up() => {
+            tokio::time::sleep(GIVEN_UP_PAUSE).await;
+            return None;
+        }
+    };
+    match covered {
+        Ok(metrics) => metrics.snapshot.map(|id| id.index),
+        Err(error) => {
+            tracing::warn!(%error, "snapshot for compaction not finished");
+            None
         }
     }
 }

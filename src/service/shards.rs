@@ -253,17 +253,21 @@ impl<G: LocalGroup> Shards<G> {
     ) -> Option<Vec<Result<ShardAnswer, Error>>> {
         let local = self.router.registry().get(GroupId::of_shard(shard))?;
         let serves = consistency.any_replica() || local.leader() == Some(self.node);
-        if !serves || now() >= caller.deadline {
+        let has_part = queries.iter().any(|query| matches!(query, Query::GetRange(_)));
+        if !serves || has_part || now() >= caller.deadline {
             return None;
         }
-        let has_part = queries.iter().any(|query| matches!(query, Query::GetRange(_)));
+        let count = queries.len();
         let read = local.read(queries, consistency, caller.deadline);
-        let (answers, freshness) = read.await.ok()?;
+        let (answers, freshness) = match read.await {
+            Ok(found) => found,
+            Err(error) => return (now() >= caller.deadline).then(|| vec![Err(error); count]),
+        };
         if answers.iter().any(|answer| matches!(answer, Answer::NotOwner(_))) {
             return None;
         }
         let result = |answer| {
-            let answer = values::read(&caller.room, answer, has_part)?;
+            let answer = values::read(&caller.room, answer, false)?;
             self.measures.read(std::slice::from_ref(&answer));
             ShardAnswer::Read { answer, freshness }.into_result()
         };

@@ -187,7 +187,7 @@ impl std::fmt::Debug for Links {
 }
 
 /// The group, `ShardOp::consistency`, and whether it is for reads whose values turned out long: no other read waits
-/// behind those.
+/// behind those. Each of them holds room for its value, so the budget of replies bounds that lane.
 type LaneId = (GroupId, Option<Consistency>, bool);
 
 #[derive(Debug)]
@@ -301,7 +301,7 @@ impl Lanes {
     fn launch(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
         while lane.in_flight < self.links.raft.batches_in_flight {
-            let next_is_long = lane.queued.front().is_some_and(Outgoing::is_long);
+            let next_is_long = lane.queued.front().is_some_and(|next| next.ahead.is_some());
             if next_is_long && lane.in_flight > 0 && self.long_bytes >= LONG_IN_FLIGHT_BYTES_MAX {
                 self.held_back.insert(id);
                 break;
@@ -428,7 +428,7 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
             match &outgoing.ahead {
                 Some(ahead) => known = known.saturating_add(ahead.bytes()),
                 // What is that long is left out in any case: all learn their lengths by one frame.
-                None if lane.answer_bytes >= ANSWERS_FREE_BYTES => {}
+                None if lane.answer_bytes >= ANSWERS_FREE_BYTES && !outgoing.is_write() => {}
                 None => guessed = guessed.saturating_add(lane.answer_bytes),
             }
             taken.push(outgoing);
