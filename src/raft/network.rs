@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::future::{BoxFuture, Either, select};
 use futures_util::stream::BoxStream;
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 use super::acknowledged::Acknowledged;
 use super::append_pipeline::AppendPipeline;
 use super::digests::Digests;
+use super::entry_codec::encode_vote;
 use super::frame_codec::{
     AppendExtras, LifeClock, addressed, decode, decode_append_response, encode, encode_append,
 };
@@ -40,9 +42,9 @@ use super::state_store::{SnapshotData, SnapshotOf, stored};
 use super::types::{LogId, ReplicaNode, TypeConfig, Vote, term_of};
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::transport::{self, FrameKind, SharedTransport};
-use crate::types::clock::now;
+use crate::types::clock::{Instant, now};
 use crate::types::units::time::millis;
-use crate::types::{GroupId, LogKey, NodeId, ReplicaId, wire};
+use crate::types::{GroupId, LogKey, NodeId, ReplicaId, task, wire};
 
 pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -92,6 +94,8 @@ struct Said {
     /// Of the newest append that it acknowledged: the term, and when it was sent, in microseconds of the boot clock.
     /// That clock counts through a suspend, as the promises of the others do.
     acked: Option<(u64, u64)>,
+    /// Of the first append since its last answer: the term, and when it was sent.
+    unanswered: Option<(u64, Instant)>,
     /// Index of the snapshot that it is sent, or was sent and is still behind since: it needs the log from there.
     catches_up_from: Option<u64>,
 }
@@ -304,6 +308,45 @@ impl<M: StateMachine> PeerNetwork<M> {
         }
     }
 
+    /// Sends the frame of an append. A leader that hears neither this follower nor a majority first asks whether an
+    /// answer would arrive, by a frame that renews no promise. openraft's leader never steps down by itself: behind a
+    /// one-way partition its appends would keep a healthy majority from electing, for ever (etcd's CheckQuorum;
+    /// Ongaro 2014, section 6.2).
+    fn call_append(
+        &self,
+        vote: &Vote,
+        frame: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
+        let (context, term, at) = (&self.context, vote.leader_id.term, now());
+        let (node, group, limit) = (self.node, context.group, context.append_timeout);
+        let silent = {
+            let mut said = self.heard.lock();
+            said.unanswered.take_if(|(of, _)| *of != term);
+            at - said.unanswered.get_or_insert((term, at)).1
+        };
+        if silent < limit || context.quorum_age(term).is_some_and(|age| age < limit) {
+            return context.transport.call(node, group, FrameKind::Append, frame, at + timeout);
+        }
+        let (transport, heard) = (Arc::clone(&context.transport), Arc::clone(&self.heard));
+        let question = addressed(self.target, &encode_vote(vote));
+        let asked = transport.call(node, group, FrameKind::Confirm, question, at + limit);
+        // A task of its own: openraft gives a heartbeat up sooner than a slow link answers.
+        let answered = task::spawn("check quorum", async move {
+            match asked.await {
+                Ok(_) | Err(transport::Error::Refused { .. }) => heard.lock().unanswered = None,
+                Err(error) => return Err(error),
+            }
+            Ok(())
+        });
+        Box::pin(async move {
+            if let Ok(Some(Err(error))) = answered.await {
+                return Err(error);
+            }
+            transport.call(node, group, FrameKind::Append, frame, now() + timeout).await
+        })
+    }
+
     /// Queues an append; the answer comes with the returned future.
     pub(super) fn send_append(
         &self,
@@ -319,14 +362,8 @@ impl<M: StateMachine> PeerNetwork<M> {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let extras = self.extras(term);
-        let sent_at = now();
-        let call = self.context.transport.call(
-            self.node,
-            self.context.group,
-            FrameKind::Append,
-            encode_append(self.target, request, extras),
-            sent_at + timeout,
-        );
+        let frame = encode_append(self.target, request, extras);
+        let call = self.call_append(&request.vote, frame, timeout);
         let (heard, lost) = (Arc::clone(&self.heard), self.context.lost.clone());
         let (key, node) = (LogKey { group: self.context.group, replica: self.target }, self.node);
         let (clock, asked_us) = (Arc::clone(&self.context.clock), extras.elapsed_us);
@@ -339,6 +376,7 @@ impl<M: StateMachine> PeerNetwork<M> {
             let lacks = conflict && prev.is_some() && prev <= extras.acknowledged;
             let shortened = {
                 let mut said = heard.lock();
+                said.unanswered = None;
                 said.heard_clock(answer.clock);
                 said.reluctant = answer.reluctant;
                 said.shortened |= answer.shortened || lacks;

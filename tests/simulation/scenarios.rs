@@ -77,6 +77,24 @@ fn a_paused_node_sends_nothing_and_learns_nothing() {
     });
 }
 
+#[test]
+fn a_leader_that_hears_nobody_lets_the_others_elect() {
+    simulate(3, async |cluster| {
+        let (deaf, cut) = (leader(&cluster).0, now());
+        let others = cluster.others(deaf);
+        others.iter().for_each(|id| cluster.network.cut(NodeId(*id), NodeId(deaf)));
+        let elected = || {
+            let mut groups = cluster.groups().into_iter();
+            groups.find(|(id, group)| *id != deaf && group.replica().is_leader())
+        };
+        while elected().is_none() && now() - cut < ms(3_000) {
+            sleep(ms(10)).await;
+        }
+        put(&cluster, elected().expect("another one leads").0, "k", "v").await.unwrap();
+        println!("written after {:?}", now() - cut);
+    });
+}
+
 /// Notes when frames arrive.
 #[derive(Default)]
 struct Arrivals(Mutex<Vec<Instant>>);
