@@ -48,7 +48,7 @@ impl SlowDisk {
         drop(self);
         let said = std::fs::read_to_string(log)?;
         ensure!(said.contains(" attached"), "slow-disk: may this user trace processes? {said}");
-        Ok(said.matches("(DELAYED)").count())
+        Ok(FLUSHES.split(',').map(|call| said.matches(&format!("{call}(")).count()).sum())
     }
 }
 
