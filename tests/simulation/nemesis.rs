@@ -98,8 +98,7 @@ impl Nemesis {
         let even = round.is_multiple_of(2);
         match plan.bug {
             Bug::SkipFsync | Bug::AckBeforeFlush => return PowerLoss,
-            Bug::LeaseAfterRead => return Pause,
-            Bug::LeaseAtHandOver => return DeafHandOver,
+            Bug::LeaseAfterRead | Bug::LeaseAtHandOver => return DeafHandOver,
             Bug::BeyondMargin => return SlowLease,
             Bug::ConfirmedByWatch => return LateWatch,
             Bug::StaleReads => return IsolateLeader,
@@ -118,7 +117,8 @@ impl Nemesis {
         }
         let (durable, seed) = (plan.durable, plan.seed);
         let rare = round == 2 && plan.nodes == 3 && plan.bug == Bug::None;
-        if rare && durable && seed.is_multiple_of(16) && plan.looks_for(Bug::RetryBeforeExpiry) {
+        // Seldom: it costs as much as a dozen other seeds.
+        if rare && durable && seed % 128 == 16 && plan.looks_for(Bug::RetryBeforeExpiry) {
             return Silence;
         }
         if rare && durable && seed.is_multiple_of(8) && plan.looks_for(Bug::ShortLog) {

@@ -56,7 +56,7 @@ fn a_failing_seed_shrinks_to_a_fault_or_two_and_fails_again() {
     let (plan, outcome) = plans.find_map(shrink).expect("the bug is found");
     let story = story(&plan, &outcome);
     println!("{story}");
-    assert!((1..=2).contains(&story.matches(": Pause").count()), "of five: {story}");
+    assert!((1..=2).contains(&story.matches(": DeafHandOver").count()), "of five: {story}");
     let whole = Plan::new(plan.seed, plan.bug);
     let again = plan.without.iter().fold(whole, |plan, part| plan.leave_out(part));
     assert_eq!(run(again, false).trace, outcome.trace, "its command repeats it");

@@ -105,12 +105,18 @@ impl Nemesis {
         for other in self.cluster.others(leader) {
             self.cluster.network.cut(NodeId(other), NodeId(leader));
         }
+        self.contend_at_hand_over(leader, Consistency::Lease).await;
+    }
+
+    /// Only a successor that need not wait for an election writes soon enough: later the old leader has no log time
+    /// any more, and reads nothing for that reason alone.
+    async fn contend_at_hand_over(&mut self, leader: u64, consistency: Consistency) {
         let (groups, deadline) = (self.cluster.groups(), now() + Duration::from_secs(1));
         let own = groups.iter().filter(|(id, _)| *id == leader);
         let handed = join_all(own.map(|(_, group)| group.replica().hand_over(deadline)));
         let contend = async {
             self.rest(10, 100).await;
-            self.contend(leader, Consistency::Lease).await;
+            self.contend(leader, consistency).await;
         };
         // Whether they were taken over, it cannot know.
         drop(tokio::join!(handed, contend));
@@ -123,11 +129,10 @@ impl Nemesis {
         self.book.note(format_args!("n{leader} and n{voter} do not publish who leads"));
         let late = [leader, voter].map(|id| self.cluster.process(id));
         late.iter().for_each(|process| process.starve("leader watch"));
-        self.cluster.network.set_filter(Box::new(move |from, to, kind| {
-            kind == FrameKind::Confirm || from.0 != leader && to.0 != leader
-        }));
-        self.rest(1_000, 1_600).await;
-        self.contend(leader, Consistency::Quorum).await;
+        self.cluster
+            .network
+            .set_filter(Box::new(move |_, to, kind| kind == FrameKind::Confirm || to.0 != leader));
+        self.contend_at_hand_over(leader, Consistency::Quorum).await;
         late.iter().for_each(|process| process.resume(false));
     }
 }

@@ -25,7 +25,7 @@ pub enum Fault {
     SlowLease,
     /// A leader hands over and hears nothing of what follows.
     DeafHandOver,
-    /// A leader is cut off but for confirmations, while it and a voter are late to publish who leads.
+    /// A leader hands over and hears nothing but confirmations, while it and a voter are late to publish who leads.
     LateWatch,
     /// Many frames are lost.
     Lossy,
