@@ -2,7 +2,7 @@
 //! rather not lead.
 //!
 //! It says so in its answers to appends, refuses to take over, and does not campaign unless nobody
-//! else does. If it leads, it hands the leadership to a voter that wants it; where there is none it
+//! else does, or can win. If it leads, it hands the leadership to a voter that wants it; where there is none it
 //! stays leader, so that reads go on; for want of space it then refuses writes by name of the limit.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use openraft::raft::TransferLeaderRequest;
 use super::{Replica, StateMachine};
 use crate::raft::compactor;
 use crate::raft::frame_codec::decode;
-use crate::raft::types::TypeConfig;
+use crate::raft::types::{LogId, TypeConfig};
 use crate::transport::Refusal;
 use crate::types::clock::Instant;
 use crate::types::limits::{WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT};
@@ -38,6 +38,8 @@ pub(super) struct DiskPressure {
     leaves: AtomicBool,
     /// It leads, and nobody wants to take over.
     refuses: AtomicBool,
+    /// Since a leader was heard of last, a candidate asked whose log is shorter than this one.
+    needed: AtomicBool,
     /// When a leader was heard of last, by the replica's own clock, milliseconds.
     heard_ms: AtomicU64,
 }
@@ -116,13 +118,26 @@ impl<M: StateMachine> Replica<M> {
             .saturating_sub(self.inner.pressure.heard_ms.load(Ordering::Acquire));
         let nobody = silent_ms >= TIMEOUT * millis(self.inner.settings.election_max);
         let whole = !self.is_shortened();
-        let may = whole && !self.keeps_still() && (!self.is_reluctant() || nobody);
+        let needed = self.inner.pressure.needed.load(Ordering::Acquire);
+        let may = whole && !self.keeps_still() && (!self.is_reluctant() || nobody || needed);
         self.inner.raft.runtime_config().elect(may);
     }
 
     /// A leader was heard of.
     pub(super) fn heard(&self) {
         self.inner.pressure.heard_ms.store(self.inner.freshness.now_ms(), Ordering::Release);
+        if self.inner.pressure.needed.swap(false, Ordering::AcqRel) {
+            self.let_campaign();
+        }
+    }
+
+    /// A candidate whose log ends at `theirs` was answered. If it lacks entries of this replica it gets no vote here,
+    /// and may never win: then this one campaigns, reluctant or not.
+    pub(super) fn answered_candidate(&self, theirs: Option<LogId>, own: Option<LogId>) {
+        if theirs < own {
+            self.inner.pressure.needed.store(true, Ordering::Release);
+            self.let_campaign();
+        }
     }
 
     /// Refuses to take over while it would rather not lead.

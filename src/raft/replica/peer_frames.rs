@@ -33,15 +33,18 @@ impl<M: StateMachine> Replica<M> {
         }
         self.check_whole()?;
         match kind {
-            FrameKind::Vote => {
+            FrameKind::Vote | FrameKind::PreVote => {
                 self.check_guard()?;
-                let request = self.asked_for_vote(&payload, "vote")?;
-                raft.vote(request).await.map(|answer| encode(&answer)).map_err(refuse)
-            }
-            FrameKind::PreVote => {
-                self.check_guard()?;
-                let request = self.asked_for_vote(&payload, "pre-vote")?;
-                raft.pre_vote(request).await.map(|answer| encode(&answer)).map_err(refuse)
+                let is_pre = kind == FrameKind::PreVote;
+                let request =
+                    self.asked_for_vote(&payload, if is_pre { "pre-vote" } else { "vote" })?;
+                let theirs = request.last_log_id;
+                let answer = match is_pre {
+                    true => raft.pre_vote(request).await.map_err(refuse)?,
+                    false => raft.vote(request).await.map_err(refuse)?,
+                };
+                self.answered_candidate(theirs, answer.last_log_id);
+                Ok(encode(&answer))
             }
             FrameKind::TransferLeader => {
                 self.check_guard()?;

@@ -111,3 +111,23 @@ async fn a_hand_over_whose_request_is_lost_does_not_stop_the_group() {
         assert!(took < Duration::from_secs(12), "took {took:?} (seed {seed})");
     }
 }
+
+/// The other follower lacks an entry, so nobody else can be elected.
+#[tokio::test(start_paused = true)]
+async fn a_reluctant_replica_with_the_longest_log_campaigns_in_time() {
+    for seed in SEEDS {
+        let mut cluster = seeded(seed).await;
+        let (old, group) = cluster.leader(&[]).await;
+        put(&group, "k", "first").await.unwrap();
+        cluster.wait_equal().await;
+        let [reluctant, behind] = cluster.others(old)[..] else { panic!("two followers") };
+        cluster.groups[&reluctant].replica().see_disk_pressure(Some(1), false, soon()).await;
+        cluster.network.cut(old, behind);
+        put(&group, "k", "second").await.unwrap();
+        cluster.crash(old).await;
+        let began = now();
+        assert_eq!(cluster.leader(&[old]).await.0, reluctant, "seed {seed}");
+        let took = began.elapsed();
+        assert!(took < 2 * cluster.options.settings.election_max, "{took:?} (seed {seed})");
+    }
+}
