@@ -23,9 +23,9 @@ use crate::types::{
 /// Longest pause before shards are asked anew whose slots were on their way.
 const MOVED_PAUSE: Duration = Duration::from_millis(10);
 
-/// A scan of more keys than this takes a millisecond and more, and its keys are copied before it is known whether they
+/// A scan of more keys than this may take a millisecond, and its keys are copied before it is known whether they
 /// have room. A node runs one such at a time: a crowd of them would stand between other requests and their answers.
-const SHORT_SCAN_KEYS_MAX: u32 = 256;
+const SHORT_SCAN_KEYS_MAX: u32 = 100;
 
 /// These slots by the shard that owns them.
 fn by_owner(table: &RoutingTable, among: &SlotSet) -> BTreeMap<ShardId, SlotSet> {

@@ -223,6 +223,16 @@ async fn in_memory_a_shard_waits_for_an_operator_and_gets_back_what_survived() {
     let flags = &["--set", "cluster.on_majority_loss=wait"];
     let mut cluster = ProcessCluster::start(Shape { flags, ..small("memory") }).await;
     write(&cluster).await;
+    // Acknowledged is what a majority has, and the survivor need not be of it.
+    until("all logs are equally long", SOON, async || {
+        let mut ends = std::collections::BTreeSet::new();
+        for at in 0..3 {
+            let replicas = cluster.status(at).await.status.replicas;
+            ends.insert(replicas.iter().map(|replica| replica.last_index).sum::<u64>());
+        }
+        (ends.len() == 1).then_some(())
+    })
+    .await;
     (0..2).for_each(|at| cluster.kill(at));
     (0..2).for_each(|at| cluster.launch(at));
     for at in 0..3 {

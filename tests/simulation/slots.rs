@@ -38,8 +38,8 @@ enum Victim {
 }
 
 const VICTIMS: [Victim; 4] = [Victim::Source, Victim::Target, Victim::Both, Victim::Controller];
-/// Each is tried with so many seeds: who does what meanwhile differs.
-const SEEDS: u64 = 6;
+/// Steps and victims take turns over so many seeds, or `MOVE_SEEDS`: who does what meanwhile differs.
+const SEEDS: u64 = 120;
 /// Virtual time in which the step must be reached.
 const REACHED: Duration = Duration::from_secs(60);
 
@@ -105,8 +105,10 @@ async fn kill_at(step: Probe, who: Victim, plan: Plan) -> Vec<String> {
 #[test]
 fn slots_move_whoever_is_killed_at_whichever_step() {
     let cases = STEPS.iter().flat_map(|step| VICTIMS.map(|who| (*step, who)));
-    let cases: Vec<(u64, Probe, Victim)> =
-        cases.flat_map(|(step, who)| (1..=SEEDS).map(move |seed| (seed, step, who))).collect();
+    let cases: Vec<(u64, Probe, Victim)> = (1..=crate::env("MOVE_SEEDS").unwrap_or(SEEDS))
+        .zip(cases.cycle())
+        .map(|(seed, (step, who))| (seed, step, who))
+        .collect();
     try_all(&cases, |(seed, step, who)| {
         let plan = Plan::new(seed, Bug::None);
         let plan = Plan { nodes: 3, shards: 1, durable: true, reshards: true, ..plan };
