@@ -147,7 +147,11 @@ impl<G: LocalGroup> Router<G> {
     ) -> Target {
         let believed = match &at.local {
             Some(local) => local.leader(),
-            None => self.leaders.read().get(&at.group).copied(),
+            // No replica here hears of the next leader, so one that is cut off is not asked first.
+            None => {
+                let known = self.leaders.read().get(&at.group).copied();
+                known.filter(|node| self.is_connected(*node))
+            }
         };
         match believed {
             Some(node) if node == self.node && at.local.is_some() => return Target::Local,
