@@ -40,6 +40,8 @@ pub(super) struct DiskPressure {
     refuses: AtomicBool,
     /// Since a leader was heard of last, a candidate asked whose log is shorter than this one.
     needed: AtomicBool,
+    /// Held for a moment while it is decided whether to campaign: an older decision must not overwrite a newer one.
+    deciding: parking_lot::Mutex<()>,
     /// When a leader was heard of last, by the replica's own clock, milliseconds.
     heard_ms: AtomicU64,
 }
@@ -111,6 +113,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Lets openraft campaign, or keeps it from it.
     pub(super) fn let_campaign(&self) {
+        let _deciding = self.inner.pressure.deciding.lock();
         let silent_ms = self
             .inner
             .freshness
