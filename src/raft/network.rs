@@ -1,6 +1,6 @@
 //! openraft's network over the peer transport.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
 use std::marker::PhantomData;
@@ -206,6 +206,20 @@ impl NetworkContext {
         u64::try_from(self.quorum_age(term)?.as_micros().div_ceil(1_000)).ok()
     }
 
+    /// True if `follower` answers the leader of `term`, but too few others do for a majority. Appends would renew a
+    /// promise that keeps it from electing with those. The silent ones are asked on, so this ends when they answer.
+    fn holds_back_an_election(&self, term: u64, follower: ReplicaId) -> bool {
+        let (at, followers) = (now(), self.heard.lock());
+        let answers = |id: &ReplicaId| {
+            let unanswered = followers.get(id).and_then(|said| said.lock().unanswered);
+            unanswered.is_none_or(|(of, sent)| of != term || at - sent < self.append_timeout)
+        };
+        let is_silent = |half: &BTreeSet<ReplicaId>| {
+            half.iter().filter(|id| answers(id)).count() <= half.len() / 2
+        };
+        answers(&follower) && self.clock.with_voters(|halves| halves.iter().any(is_silent))
+    }
+
     /// The shortest promise of any follower that answered an append, and of this replica.
     pub(super) fn promise(&self) -> Duration {
         Duration::from_millis(self.promise_ms.load(Ordering::Acquire))
@@ -368,6 +382,12 @@ impl<M: StateMachine> PeerNetwork<M> {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let extras = self.extras(term);
+        if extras.quorum_age_ms >= millis(self.context.append_timeout)
+            && self.context.holds_back_an_election(term, self.target)
+            && !taken_out(Safeguard::CheckQuorum)
+        {
+            return Box::pin(async { Err(unreachable_because("no majority answers this leader")) });
+        }
         let frame = encode_append(self.target, request, extras);
         let call = self.call_append(&request.vote, frame, timeout);
         let (heard, lost) = (Arc::clone(&self.heard), self.context.lost.clone());

@@ -9,6 +9,8 @@ pub enum Safeguard {
     RestartGuard,
     /// Peers are asked for their pre-vote; openraft's default grants it unasked.
     PreVote,
+    /// A leader whose majority is silent renews the promise of no follower, not even of one that answers.
+    CheckQuorum,
     /// The request to take over leadership is sent; openraft's default is an error.
     TransferLeader,
     /// An append waits a bounded time for its answer.

@@ -298,7 +298,7 @@ impl Cluster {
                 seeds: (1..=self.plan.nodes).map(|id| format!("n{id}")).collect(),
                 expected_nodes: self.plan.nodes as u16,
                 shards: self.plan.shards,
-                replicas: self.plan.nodes.min(3) as u16,
+                replicas: self.plan.nodes.min(self.plan.replicas) as u16,
                 shard_size_max: 1 << 20,
                 linearizable_reads: self.plan.reads,
                 ..controller::Cluster::default()

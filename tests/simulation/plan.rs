@@ -16,6 +16,8 @@ pub struct Plan {
     pub bug: Bug,
     pub nodes: u64,
     pub shards: u16,
+    /// Of each shard, if there are as many nodes.
+    pub replicas: u64,
     /// The shards' logs survive a crash; otherwise a node that crashes loses its replicas.
     pub durable: bool,
     /// What linearizable reads rest on.
@@ -70,6 +72,7 @@ impl Plan {
             bug,
             nodes: if three { 3 } else { nodes },
             shards: 2 + (random.bits() % 3) as u16,
+            replicas: 3,
             durable,
             reads: if leased { LinearizableReads::Lease } else { LinearizableReads::Quorum },
             delay: low..high,

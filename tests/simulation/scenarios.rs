@@ -32,8 +32,11 @@ const fn ms(ms: u64) -> Duration {
 
 /// Runs `test` on a cluster of one shard, whose leadership has come to rest.
 fn simulate<T>(nodes: u64, test: impl AsyncFnOnce(Arc<Cluster>) -> T) -> T {
-    let plan = Plan::new(5, Bug::None);
-    let plan = Plan { nodes, shards: 1, durable: true, drop_probability: 0.0, ..plan };
+    simulate_plan(Plan { nodes, ..Plan::new(5, Bug::None) }, test)
+}
+
+fn simulate_plan<T>(plan: Plan, test: impl AsyncFnOnce(Arc<Cluster>) -> T) -> T {
+    let plan = Plan { shards: 1, durable: true, drop_probability: 0.0, ..plan };
     let (outcome, panics) = in_virtual_time(plan.seed, async {
         let cluster = Cluster::new(plan);
         for id in cluster.ids() {
@@ -77,21 +80,68 @@ fn a_paused_node_sends_nothing_and_learns_nothing() {
     });
 }
 
+/// Whether a node other than `old` leads, and writes, within `patience`.
+async fn another_leads(cluster: &Cluster, old: u64, patience: Duration) -> bool {
+    let began = now();
+    while now() - began < patience {
+        let mut groups = cluster.groups().into_iter();
+        if let Some((id, _)) = groups.find(|(id, group)| *id != old && group.replica().is_leader())
+        {
+            put(cluster, id, "k", "v").await.unwrap();
+            println!("written after {:?}", now() - began);
+            return true;
+        }
+        sleep(ms(10)).await;
+    }
+    false
+}
+
 #[test]
 fn a_leader_that_hears_nobody_lets_the_others_elect() {
     simulate(3, async |cluster| {
-        let (deaf, cut) = (leader(&cluster).0, now());
-        let others = cluster.others(deaf);
-        others.iter().for_each(|id| cluster.network.cut(NodeId(*id), NodeId(deaf)));
-        let elected = || {
-            let mut groups = cluster.groups().into_iter();
-            groups.find(|(id, group)| *id != deaf && group.replica().is_leader())
-        };
-        while elected().is_none() && now() - cut < ms(3_000) {
-            sleep(ms(10)).await;
+        let deaf = leader(&cluster).0;
+        cluster.others(deaf).iter().for_each(|id| cluster.network.cut(NodeId(*id), NodeId(deaf)));
+        assert!(another_leads(&cluster, deaf, ms(3_000)).await);
+    });
+}
+
+/// Of five replicas one is gone, and the leader reaches one of the other three. Whether those elect.
+/// Howard and Abraham, "Raft does not guarantee liveness in the face of network faults" (2020).
+fn three_of_five_elect(patience: Duration) -> bool {
+    simulate_plan(Plan { nodes: 5, replicas: 5, ..Plan::new(5, Bug::None) }, async |cluster| {
+        let old = leader(&cluster).0;
+        let others = cluster.others(old);
+        cluster.isolate(others[0]);
+        for id in &others[1..3] {
+            cluster.network.cut(NodeId(*id), NodeId(old));
+            cluster.network.cut(NodeId(old), NodeId(*id));
         }
-        put(&cluster, elected().expect("another one leads").0, "k", "v").await.unwrap();
-        println!("written after {:?}", now() - cut);
+        another_leads(&cluster, old, patience).await
+    })
+}
+
+#[test]
+fn a_leader_with_a_minority_lets_its_follower_elect() {
+    assert!(three_of_five_elect(ms(5_000)));
+}
+
+#[test]
+fn without_a_check_of_the_quorum_a_leader_with_a_minority_stalls_its_shard() {
+    let _out = take_out(Safeguard::CheckQuorum);
+    assert!(!three_of_five_elect(ms(30_000)));
+}
+
+#[test]
+fn a_leader_with_a_minority_serves_again_when_one_more_answers() {
+    simulate_plan(Plan { nodes: 5, replicas: 5, ..Plan::new(5, Bug::None) }, async |cluster| {
+        let old = leader(&cluster).0;
+        let others = cluster.others(old);
+        others[..3].iter().for_each(|id| cluster.isolate(*id));
+        sleep(ms(10_000)).await;
+        cluster.network.heal();
+        others[..2].iter().for_each(|id| cluster.isolate(*id));
+        sleep(ms(3_000)).await;
+        put(&cluster, old, "k", "v").await.unwrap();
     });
 }
 
