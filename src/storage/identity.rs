@@ -14,7 +14,7 @@ use crate::types::wire::{self, get_bytes, get_u8, get_u64, put_bytes};
 
 /// Of the directory as a whole: it changes also where what a logged entry does has changed, for a replica
 /// that applies old entries anew would differ from one that had applied them (INV-3).
-const FORMAT: u8 = 16;
+const FORMAT: u8 = 17;
 const FILE: &str = "identity";
 /// Longest identity file, bytes.
 const BYTES_MAX: u64 = 4096;
@@ -369,7 +369,7 @@ mod tests {
     fn golden_bytes() {
         let (store_id, state) = (0x0102 << 64 | 0x0304, UNFLUSHED | LOSS_UNNOTED);
         let bytes = encode(store_id, NodeId(300), 5, Some("id"), state);
-        let golden = "6ab8767f 10 0201000000000000 0403000000000000 2c01000000000000 \
+        let golden = "c8c91380 11 0201000000000000 0403000000000000 2c01000000000000 \
                       0500000000000000 06 026964";
         assert_eq!(hex(&bytes), golden.replace(' ', ""));
         let boot_id = Some("id".to_owned());

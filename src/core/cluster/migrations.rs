@@ -120,10 +120,15 @@ impl ClusterMachine {
         if last - self.state.table.shards.len() > usize::from(u16::MAX) {
             return Err("shards: there are no numbers left".to_owned());
         }
-        match self.state.table.sites().is_empty() {
-            true => Err("shards: no node takes replicas".to_owned()),
-            false => Ok(()),
+        // A shard keeps the number of replicas that it begins with: with two, one restart takes its majority.
+        let (nodes, needed) =
+            (self.state.table.sites().len(), self.state.table.replicas_per_shard());
+        if nodes < needed {
+            return Err(format!(
+                "shards: a new one needs {needed} nodes, and {nodes} take replicas now; see raftcache node list"
+            ));
         }
+        Ok(())
     }
 
     /// A shard that owns nothing yet.

@@ -1,7 +1,7 @@
-use super::super::ClusterCommand;
 use super::super::tests::{Cluster, placed_on, register_lost};
+use super::super::{ClusterCommand, NodeChange, ReportSilent, moves_tests};
 use super::*;
-use crate::types::Slot;
+use crate::types::{GroupId, Slot};
 
 fn change(change: ChangeShards) -> ClusterCommand {
     ClusterCommand::ChangeShards(change)
@@ -88,6 +88,29 @@ fn a_hot_shard_gives_half_to_a_new_one() {
     assert_eq!(move_all(&mut cluster), had.div_ceil(2));
     let table = cluster.machine.table();
     assert_eq!((table.shards.len(), table.owned_by(ShardId(3)).len()), (4, had.div_ceil(2)));
+}
+
+#[test]
+fn no_shard_begins_with_fewer_replicas_while_a_node_is_away() {
+    let first = ShardId(0);
+    let more = [ChangeShards::Add { shards: 2 }, ChangeShards::Split { shard: first, shards: 2 }];
+    for (more, is_silent) in more.into_iter().flat_map(|more| [(more, false), (more, true)]) {
+        let mut cluster = Cluster::formed(3, 1);
+        let (group, replica) =
+            (GroupId::of_shard(first), placed_on(&cluster.machine.table(), 2)[0]);
+        cluster.done(match is_silent {
+            true => ClusterCommand::ReportSilent(ReportSilent { group, replica }),
+            false => moves_tests::change(2, NodeChange::Maintain),
+        });
+        let reply = cluster.apply(change(more));
+        let ClusterReply::Invalid { problem } = reply else { panic!("{more:?}: {reply:?}") };
+        assert!(problem.contains("needs 3 nodes, and 2 take replicas"), "{problem}");
+        assert_eq!(cluster.machine.table().shards.len(), 1);
+
+        cluster.done(moves_tests::change(2, NodeChange::Join));
+        cluster.done(change(more));
+        assert_eq!(cluster.machine.table().shards[&ShardId(1)].replicas.len(), 3);
+    }
 }
 
 #[test]

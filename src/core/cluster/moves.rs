@@ -171,11 +171,14 @@ impl RoutingTable {
         }
     }
 
+    /// 0 before shards are placed.
+    pub(super) fn replicas_per_shard(&self) -> usize {
+        self.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(0)
+    }
+
     fn may_drain(&self, node: NodeId) -> Result<(), String> {
         let others = self.nodes.keys().filter(|id| **id != node && self.takes_replicas(**id));
-        let (others, needed) =
-            (others.count(), self.shards.values().map(|s| s.replicas.len()).max());
-        let needed = needed.unwrap_or(0);
+        let (others, needed) = (others.count(), self.replicas_per_shard());
         if others >= needed || self.held_by(node) == 0 || self.draining.contains(&node) {
             return Ok(());
         }
