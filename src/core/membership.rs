@@ -59,6 +59,8 @@ pub struct Seen<'a> {
     pub caught_up: bool,
     /// So did every other member that stays. While two sets of voters decide, one that is missing counts twice.
     pub all_answer: bool,
+    /// The one that joins would take the leadership, and no other voter would: disks are full, or clocks are wrong.
+    pub only_joiner_would_lead: bool,
 }
 
 /// What is to be done now.
@@ -172,7 +174,9 @@ impl Replacement {
         if after == *voters {
             return Step::Wait("another replica: the last one never leaves");
         }
-        if !after.contains(&seen.leader) {
+        // A learner cannot take over: then it becomes a voter first, and the leader goes while both sets decide.
+        let later = seen.only_joiner_would_lead && !self.take_back;
+        if !after.contains(&seen.leader) && !later {
             return Step::HandOver;
         }
         Step::Append(Members { voters: vec![voters.clone(), after], nodes: members.nodes.clone() })
@@ -251,10 +255,14 @@ mod tests {
                 };
                 let all_answer = caught_up || at % 2 == 0;
                 let term = at as u64 / 8;
-                let seen = Seen { members: &now, committed: true, leader, term, caught_up, all_answer };
+                let only_joiner_would_lead = joins && at % 3 == 0;
+                let seen = Seen {
+                    members: &now, committed: true, leader, term, caught_up, all_answer, only_joiner_would_lead,
+                };
                 match change.next(&seen) {
                     Step::Append(next) => {
                         check_transition(&now, &next);
+                        prop_assert!(next.is_voter(leader), "a leader takes itself out");
                         let promoted = next.is_voter(ReplicaId(9)) && !now.is_voter(ReplicaId(9));
                         prop_assert!(!promoted || caught_up, "it votes and lacks the log");
                         if survives {
@@ -287,6 +295,7 @@ mod tests {
                 term: 1,
                 caught_up: true,
                 all_answer: true,
+                only_joiner_would_lead: false,
             };
             match change.next(&seen) {
                 Step::Append(next) => now = next,
@@ -316,6 +325,7 @@ mod tests {
             term: 1,
             caught_up,
             all_answer: false,
+            only_joiner_would_lead: false,
         };
         assert!(matches!(change.next(&seen(false, 1, true)), Step::Wait(_)));
         assert!(matches!(change.next(&seen(true, 1, false)), Step::Wait(_)));

@@ -208,6 +208,7 @@ impl<M: StateMachine> Replica<M> {
         let joins = replacement.joins.map(|joins| joins.replica);
         let mut unheard = self.unheard();
         unheard.retain(|id| seen.members.is_voter(*id) && Some(*id) != replacement.leaves);
+        let no_successor = self.successor(None).is_none();
         let step = replacement.next(&Seen {
             members: &seen.members,
             committed: seen.settled,
@@ -215,6 +216,8 @@ impl<M: StateMachine> Replica<M> {
             term: seen.leader.term,
             caught_up: joins.is_some_and(|joins| self.has_caught_up(joins)),
             all_answer: unheard.is_empty(),
+            only_joiner_would_lead: no_successor
+                && joins.is_some_and(|joins| !self.inner.context.is_reluctant(joins)),
         });
         match &step {
             Step::Append(members) => {
@@ -225,6 +228,7 @@ impl<M: StateMachine> Replica<M> {
                     _ => Probe::VotersJoint,
                 });
             }
+            Step::HandOver if no_successor => return Ok(Step::Wait("a voter that wants to lead")),
             Step::HandOver => {
                 let handed = self.hand_over(deadline).await;
                 handed.map_err(|error| Error::Refused(error.to_string()))?;
