@@ -44,7 +44,7 @@ use crate::storage::snapshot_files::SnapshotFiles;
 use crate::transport::{self, FrameKind, SharedTransport};
 use crate::types::clock::{Instant, now};
 use crate::types::units::time::millis;
-use crate::types::{GroupId, LogKey, NodeId, ReplicaId, task, wire};
+use crate::types::{GroupId, LogKey, NodeId, ReplicaId, wire};
 
 pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -87,6 +87,8 @@ struct Said {
     clock: LifeClock,
     /// It does not want to lead.
     reluctant: bool,
+    /// It did not answer the last heartbeat in time. As a leader it might hear nobody in time either.
+    missed_heartbeat: bool,
     /// Its log is shorter than what it acknowledged. Stays: its id is lost.
     shortened: bool,
     /// What it acknowledged, in all of its lives.
@@ -96,6 +98,8 @@ struct Said {
     acked: Option<(u64, u64)>,
     /// Of the first append since its last answer: the term, and when it was sent.
     unanswered: Option<(u64, Instant)>,
+    /// The same since its last answer that can count for a majority: no refusal, and not of a shortened log.
+    uncounted: Option<(u64, Instant)>,
     /// Index of the snapshot that it is sent, or was sent and is still behind since: it needs the log from there.
     catches_up_from: Option<u64>,
 }
@@ -127,6 +131,25 @@ impl Drop for Sending<'_> {
 }
 
 impl Said {
+    /// Takes an answer that counts, to an append up to `last` that was sent at `asked_us` of the boot clock.
+    fn count(
+        &mut self,
+        response: &AppendEntriesResponse<TypeConfig>,
+        term: u64,
+        last: Option<LogId>,
+        asked_us: u64,
+    ) {
+        self.uncounted = None;
+        match response {
+            AppendEntriesResponse::Success => self.acknowledged.answered(term, last),
+            AppendEntriesResponse::PartialSuccess(last) => self.acknowledged.answered(term, *last),
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
+        }
+        if response.is_success() {
+            self.acked = self.acked.max(Some((term, asked_us)));
+        }
+    }
+
     /// What it said of its clock in an earlier life is dropped: the clock began again.
     fn heard_clock(&mut self, clock: LifeClock) {
         let began_again = clock.life != self.clock.life && !taken_out(Safeguard::EchoOfThisLife);
@@ -208,11 +231,19 @@ impl NetworkContext {
 
     /// True if `follower` answers the leader of `term`, but too few others do for a majority. Appends would renew a
     /// promise that keeps it from electing with those. The silent ones are asked on, so this ends when they answer.
+    ///
+    /// False while it lacks entries: the voters in its log may have to show that the group has lost its majority.
     fn holds_back_an_election(&self, term: u64, follower: ReplicaId) -> bool {
-        let (at, followers) = (now(), self.heard.lock());
+        let (at, last) = (now(), self.log.last_index());
+        let followers = self.heard.lock();
+        if followers.get(&follower).is_none_or(|said| said.lock().acknowledged.index() < last)
+            || taken_out(Safeguard::CheckQuorum)
+        {
+            return false;
+        }
         let answers = |id: &ReplicaId| {
-            let unanswered = followers.get(id).and_then(|said| said.lock().unanswered);
-            unanswered.is_none_or(|(of, sent)| of != term || at - sent < self.append_timeout)
+            let uncounted = followers.get(id).and_then(|said| said.lock().uncounted);
+            uncounted.is_none_or(|(of, sent)| of != term || at - sent < self.append_timeout)
         };
         let is_silent = |half: &BTreeSet<ReplicaId>| {
             half.iter().filter(|id| answers(id)).count() <= half.len() / 2
@@ -227,6 +258,11 @@ impl NetworkContext {
 
     fn heard_of(&self, target: ReplicaId) -> Arc<Heard> {
         Arc::clone(self.heard.lock().entry(target).or_default())
+    }
+
+    /// True if the follower did not answer the last heartbeat in time.
+    pub(super) fn missed_heartbeat(&self, target: ReplicaId) -> bool {
+        self.heard.lock().get(&target).is_some_and(|said| said.lock().missed_heartbeat)
     }
 
     /// True if the follower said last that it does not want to lead, or must not any more.
@@ -325,7 +361,8 @@ impl<M: StateMachine> PeerNetwork<M> {
     /// Sends the frame of an append. A leader that hears neither this follower nor a majority first asks whether an
     /// answer would arrive, by a frame that renews no promise. openraft's leader never steps down by itself: behind a
     /// one-way partition its appends would keep a healthy majority from electing, for ever (etcd's CheckQuorum;
-    /// Ongaro 2014, section 6.2).
+    /// Ongaro 2014, section 6.2). The same goes for answers that come later than `timeout`: openraft has given its
+    /// heartbeat up by then, and takes no writes.
     fn call_append(
         &self,
         vote: &Vote,
@@ -336,6 +373,7 @@ impl<M: StateMachine> PeerNetwork<M> {
         let (node, group, limit) = (self.node, context.group, context.append_timeout);
         let silent = {
             let mut said = self.heard.lock();
+            said.uncounted = said.uncounted.filter(|(of, _)| *of == term).or(Some((term, at)));
             said.unanswered.take_if(|(of, _)| *of != term);
             at - said.unanswered.get_or_insert((term, at)).1
         };
@@ -350,18 +388,11 @@ impl<M: StateMachine> PeerNetwork<M> {
         }
         let (transport, heard) = (Arc::clone(&context.transport), Arc::clone(&self.heard));
         let question = addressed(self.target, &encode_vote(vote));
-        let asked = transport.call(node, group, FrameKind::Confirm, question, at + limit);
-        // A task of its own: openraft gives a heartbeat up sooner than a slow link answers.
-        let answered = task::spawn("check quorum", async move {
+        let asked = transport.call(node, group, FrameKind::Confirm, question, at + timeout);
+        Box::pin(async move {
             match asked.await {
                 Ok(_) | Err(transport::Error::Refused { .. }) => heard.lock().unanswered = None,
                 Err(error) => return Err(error),
-            }
-            Ok(())
-        });
-        Box::pin(async move {
-            if let Ok(Some(Err(error))) = answered.await {
-                return Err(error);
             }
             transport.call_vectored(node, group, FrameKind::Append, frame, now() + timeout).await
         })
@@ -382,10 +413,8 @@ impl<M: StateMachine> PeerNetwork<M> {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let extras = self.extras(term);
-        if extras.quorum_age_ms >= millis(self.context.append_timeout)
-            && self.context.holds_back_an_election(term, self.target)
-            && !taken_out(Safeguard::CheckQuorum)
-        {
+        let is_doubted = extras.quorum_age_ms >= millis(self.context.append_timeout);
+        if is_doubted && last == prev && self.context.holds_back_an_election(term, self.target) {
             return Box::pin(async { Err(unreachable_because("no majority answers this leader")) });
         }
         let frame = encode_append(self.target, request, extras);
@@ -395,7 +424,11 @@ impl<M: StateMachine> PeerNetwork<M> {
         let (clock, asked_us) = (Arc::clone(&self.context.clock), extras.elapsed_us);
         let shortest = Arc::clone(&self.context.promise_ms);
         Box::pin(async move {
-            let bytes = call.await.map_err(|e| unreachable_peer(&e))?;
+            let answered = call.await;
+            if last == prev {
+                heard.lock().missed_heartbeat = answered.is_err();
+            }
+            let bytes = answered.map_err(|e| unreachable_peer(&e))?;
             let (response, answer) = decode_append_response(bytes).map_err(|e| malformed(&e))?;
             // It had acknowledged `prev` before this append was sent, so no later one overtook it.
             let conflict = matches!(response, AppendEntriesResponse::Conflict);
@@ -409,17 +442,7 @@ impl<M: StateMachine> PeerNetwork<M> {
                 if !said.shortened {
                     // Before the acknowledgement counts.
                     shortest.fetch_min(answer.promise_ms.into(), Ordering::AcqRel);
-                }
-                match &response {
-                    _ if said.shortened => {}
-                    AppendEntriesResponse::Success => said.acknowledged.answered(term, last),
-                    AppendEntriesResponse::PartialSuccess(last) => {
-                        said.acknowledged.answered(term, *last);
-                    }
-                    AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
-                }
-                if response.is_success() && !said.shortened {
-                    said.acked = said.acked.max(Some((term, asked_us)));
+                    said.count(&response, term, last, asked_us);
                 }
                 said.shortened
             };

@@ -24,7 +24,7 @@ use crate::cluster::Cluster;
 use crate::disks::{get, put};
 use crate::nemesis::MARGIN_PPM;
 use crate::plan::{Bug, Plan};
-use crate::run::{Clients, equal, formed, heals, in_virtual_time};
+use crate::run::{Clients, equal, formed, heals, in_virtual_time, settled};
 
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -105,13 +105,33 @@ fn a_leader_that_hears_nobody_lets_the_others_elect() {
     });
 }
 
+/// Its heartbeats arrive, but openraft has given each up when the answer comes, and then takes no writes.
+#[test]
+fn a_leader_behind_slow_links_does_not_stall_its_shard() {
+    for one_way_ms in [40, 70, 100, 200, 350, 500] {
+        let failed = simulate(3, async |cluster| {
+            let slow = leader(&cluster).0;
+            cluster.network.set_slow(NodeId(slow), ms(one_way_ms)..ms(one_way_ms));
+            sleep(ms(3_000)).await;
+            let mut failed = Vec::new();
+            for _ in 0..30 {
+                sleep(ms(2_000)).await;
+                failed.extend(put(&cluster, cluster.others(slow)[0], "k", "v").await.err());
+            }
+            println!("{one_way_ms} ms: {} of 30 failed, terms {}", failed.len(), cluster.terms());
+            failed
+        });
+        assert!(failed.is_empty(), "{one_way_ms} ms: {:?}", failed[0]);
+    }
+}
+
 /// Of five replicas one is gone, and the leader reaches one of the other three. Whether those elect.
 /// Howard and Abraham, "Raft does not guarantee liveness in the face of network faults" (2020).
-fn three_of_five_elect(patience: Duration) -> bool {
+fn three_of_five_elect(goes: fn(&Cluster, u64), patience: Duration) -> bool {
     simulate_plan(Plan { nodes: 5, replicas: 5, ..Plan::new(5, Bug::None) }, async |cluster| {
         let old = leader(&cluster).0;
         let others = cluster.others(old);
-        cluster.isolate(others[0]);
+        goes(&cluster, others[0]);
         for id in &others[1..3] {
             cluster.network.cut(NodeId(*id), NodeId(old));
             cluster.network.cut(NodeId(old), NodeId(*id));
@@ -122,13 +142,37 @@ fn three_of_five_elect(patience: Duration) -> bool {
 
 #[test]
 fn a_leader_with_a_minority_lets_its_follower_elect() {
-    assert!(three_of_five_elect(ms(5_000)));
+    assert!(three_of_five_elect(Cluster::isolate, ms(5_000)));
+}
+
+#[test]
+fn a_node_that_refuses_appends_is_no_part_of_a_majority() {
+    let refuses = |cluster: &Cluster, id| {
+        cluster.crash(id);
+        cluster.network.register(NodeId(id), Arc::new(Refuses));
+    };
+    assert!(three_of_five_elect(refuses, ms(5_000)));
+}
+
+/// A node that is up without its replicas.
+struct Refuses;
+
+impl Handler for Refuses {
+    fn handle(
+        &self,
+        _: NodeId,
+        _: GroupId,
+        _: FrameKind,
+        _: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        Box::pin(async { Err(Refusal("no such replica".to_owned())) })
+    }
 }
 
 #[test]
 fn without_a_check_of_the_quorum_a_leader_with_a_minority_stalls_its_shard() {
     let _out = take_out(Safeguard::CheckQuorum);
-    assert!(!three_of_five_elect(ms(30_000)));
+    assert!(!three_of_five_elect(Cluster::isolate, ms(30_000)));
 }
 
 #[test]
@@ -250,6 +294,23 @@ fn a_minority_of_the_new_voters_commits_nothing() {
 fn without_a_majority_of_the_new_voters_a_leader_commits_alone() {
     let _out = take_out(Safeguard::NewMajority);
     assert!(commits_on_a_minority(Probe::VotersJoint));
+}
+
+#[test]
+fn a_leader_is_drained_although_no_follower_wants_to_lead() {
+    simulate(4, async |cluster| {
+        let leads = leader(&cluster).0;
+        let followers = cluster.groups().into_iter().filter(|(id, _)| *id != leads);
+        let followers: Vec<_> = followers.collect();
+        followers.iter().for_each(|(id, _)| cluster.set_free_bytes(*id, Some(0)));
+        sleep(ms(5_000)).await;
+        assert!(followers.iter().all(|(_, group)| group.replica().is_reluctant()));
+        let drain = ChangeNode { node: NodeId(leads), change: NodeChange::Drain };
+        let service = cluster.life(leads).unwrap().service.clone();
+        service.order(Order::ChangeNode(drain), now() + ms(5_000)).await.unwrap();
+        assert!(another_leads(&cluster, leads, ms(30_000)).await);
+        settled(&cluster).await.unwrap();
+    });
 }
 
 /// Twice as much is written as the shard holds, while the oldest key is read. Whether the replicas stay equal.

@@ -119,7 +119,7 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
-    /// Other voters that want to lead and how many log entries each lacks of this leader's log; empty unless leading.
+    /// Other voters that want to lead and answer in time, and how many entries each lacks; empty unless leading.
     pub fn voters_behind(&self) -> Vec<(ReplicaId, u64)> {
         let metrics = self.inner.raft.metrics();
         let seen = metrics.borrow_watched();
@@ -129,6 +129,7 @@ impl<M: StateMachine> Replica<M> {
         progress
             .filter(|(id, _)| **id != self.inner.key.replica && voters.contains(id))
             .filter(|(id, _)| !self.inner.context.is_reluctant(**id))
+            .filter(|(id, _)| !self.inner.context.missed_heartbeat(**id))
             // One that was not heard of is no candidate, however short the log.
             .filter_map(|(id, matched)| Some((*id, last.saturating_sub((*matched)?.index))))
             .collect()
