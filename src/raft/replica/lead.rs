@@ -93,6 +93,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Hands leadership to the most up-to-date other voter and waits until it is gone from here.
+    /// Those that answered their last heartbeat come first.
     /// Does nothing if this replica does not lead, or is the only voter.
     pub async fn hand_over(&self, deadline: Instant) -> Result<(), Error> {
         self.hand_over_to(None, deadline).await
@@ -147,7 +148,10 @@ impl<M: StateMachine> Replica<M> {
             // A transfer that is refused leaves its leader unable to propose: openraft takes no
             // transfer back.
             .filter(|(id, matched)| matched.is_some() && !self.inner.context.is_reluctant(**id))
-            .max_by_key(|(_, matched)| matched.map(|id| id.index))
+            // In a group at rest the log of one that just died is as long as any.
+            .max_by_key(|(id, matched)| {
+                (!self.inner.context.missed_heartbeat(**id), matched.map(|id| id.index))
+            })
             .map(|(id, _)| *id)
     }
 }
