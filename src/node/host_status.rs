@@ -161,7 +161,7 @@ impl StatusSource for Host {
             reasons.push(format!("replica {key} is lost: {why}"));
         }
         for (key, replica) in self.shortened.subscribe().borrow().iter() {
-            // Keys are served without the controller's: it is a warning.
+            // The controller's counts once the table has it as lost: without a majority nobody would replace it.
             if replica.node == self.node && key.group != GroupId::CONTROLLER {
                 reasons.push(format!("replica {key} is lost: {}", replica.why));
             }

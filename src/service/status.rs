@@ -60,7 +60,7 @@ pub trait StatusSource: Send + Sync + 'static {
     }
 }
 
-/// Why a node does not serve requests for every shard; empty if it does.
+/// Why a node does not serve requests for every shard, or does not vote where it should; empty if it does both.
 pub(super) fn not_ready_because<G: Clone>(
     node: NodeId,
     table: &RoutingTable,
@@ -74,6 +74,12 @@ pub(super) fn not_ready_because<G: Clone>(
     }
     if table.slots.is_empty() {
         not_ready_because.push("the cluster has not formed yet".to_owned());
+    }
+    // Keys are served without it. But who changes one disk after the other goes on at "ready", and the next one would
+    // take the controller's majority for good.
+    if table.controller.iter().any(|here| here.node == node && table.lost.contains(&here.replica)) {
+        not_ready_because
+            .push("the replica of the controller is lost: another takes its place".to_owned());
     }
     for (shard, placement) in &table.shards {
         let here = placement.replicas.iter().find(|replica| replica.node == node);
