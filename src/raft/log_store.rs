@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use super::entry_codec::{encode_log_id, encode_vote, entry_bytes, payload_parts};
 use super::log_state::{State, restore};
 use super::mutant::{Safeguard, taken_out};
-use super::types::{Entry, LogId, TypeConfig, Vote, term_of};
+use super::types::{Entry, LogId, TypeConfig, Vote, term_of, vote_for_nobody};
 use crate::storage::wal::{self, LogRecord, Recovered, Wal, WalOp};
 use crate::types::LogKey;
 use crate::types::limits::APPEND_BYTES_MAX;
@@ -123,6 +123,11 @@ impl LogStore {
     /// Index of the last entry, or of the last purged one; 0 if there never was one.
     pub fn last_index(&self) -> u64 {
         self.shared.state.lock().next_index().saturating_sub(1)
+    }
+
+    /// The oldest entry that is not purged.
+    pub fn oldest(&self) -> Option<Entry> {
+        self.shared.state.lock().entries.front().cloned()
     }
 
     /// Index of the last entry that was purged; 0 if none was.
@@ -291,7 +296,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         // Persist, then reply: a vote that could be forgotten elects two leaders in one term.
-        self.submit_awaited(WalOp::Vote(encode_vote(vote))).await.map_err(io_error)?;
+        // That for nobody promises nothing, and after a crash it would contradict the one that `initialize` makes up.
+        if *vote != vote_for_nobody() {
+            self.submit_awaited(WalOp::Vote(encode_vote(vote))).await.map_err(io_error)?;
+        }
         self.shared.state.lock().vote = Some(*vote);
         Ok(())
     }

@@ -39,7 +39,7 @@ use super::send_rate::SendRate;
 use super::settings::RaftSettings;
 use super::snapshot_send::send_snapshot;
 use super::state_store::{SnapshotData, SnapshotOf, stored};
-use super::types::{LogId, ReplicaNode, TypeConfig, Vote, term_of};
+use super::types::{LogId, ReplicaNode, TypeConfig, Vote, first_log_id, term_of};
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::transport::{self, FrameKind, SharedTransport};
 use crate::types::clock::{Instant, now};
@@ -496,7 +496,12 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let bytes = self.call(FrameKind::Vote, encode(&request), option.soft_ttl()).await?;
+        let frame = match self.context.log.oldest() {
+            // The voter may not know the members yet: `replica/first_vote.rs`.
+            Some(entry) if request.last_log_id == Some(first_log_id()) => encode(&(request, entry)),
+            _ => encode(&request),
+        };
+        let bytes = self.call(FrameKind::Vote, frame, option.soft_ttl()).await?;
         self.context.quorum.voter(self.target);
         decode(&bytes, "vote response").map_err(|e| malformed(&e))
     }

@@ -4,6 +4,7 @@ mod backup;
 mod confirm;
 mod disk_pressure;
 mod election_timer;
+mod first_vote;
 mod known;
 mod lead;
 mod lease;

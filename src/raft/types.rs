@@ -51,6 +51,16 @@ pub fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId::new(term, ReplicaId(0)).to_committed(), index)
 }
 
+/// Id of the entry that names the first members of a group.
+pub fn first_log_id() -> LogId {
+    log_id(0, 0)
+}
+
+/// The vote under which a replica takes that entry from a candidate. Elections begin at term 1, and replica ids at 1.
+pub fn vote_for_nobody() -> Vote {
+    Vote::new_committed(0, ReplicaId(0))
+}
+
 /// Term of a log id.
 pub fn term_of(id: &LogId) -> u64 {
     *id.leader_id

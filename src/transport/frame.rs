@@ -144,7 +144,7 @@ mod tests {
     /// A change of these bytes needs a new protocol version.
     #[test]
     fn golden_bytes() {
-        assert_eq!(PROTOCOL_VERSION, 18);
+        assert_eq!(PROTOCOL_VERSION, 19);
         let hello = Hello { protocol: 17, node: 2, cluster_id: 5 << 64 | 6 };
         let golden = "52435048 11000000 0200000000000000 06000000000000000500000000000000";
         assert_eq!(hex(&hello.encode()), golden.replace(' ', ""));

@@ -17,7 +17,7 @@ use raftcache::core::table::{RoutingTable, ShardPlacement};
 use raftcache::node::{Environment, Node};
 use raftcache::raft::settings::RaftSettings;
 use raftcache::raft::shard_group::ShardGroup;
-use raftcache::service::{Execute, NodeStatus, Service};
+use raftcache::service::{Execute, NodeStatus, ReplicaStatus, Service};
 use raftcache::storage::disk::{Disk, FileReader, FileWriter};
 use raftcache::storage::health::{NodeStorage, StorageHealth};
 use raftcache::storage::sim_files::{SimFiles, SimFilesBackup};
@@ -143,6 +143,8 @@ pub struct Life {
     pub id: u64,
     pub service: Service<ShardGroup>,
     pub process: SimProcess,
+    /// What the network gives its frames to.
+    pub handler: Arc<dyn Handler>,
     /// Cancelled at the crash, before anything else: who waits for an answer gets none.
     pub dead: CancellationToken,
     files_dead: Arc<AtomicBool>,
@@ -229,13 +231,14 @@ impl Cluster {
         let node = process.task("start", Node::start(&config, environment)).await;
         let node = node.expect("a node starts");
         self.metrics.lock().push(metrics);
-        let handler = LifeHandler { handler: node.handler(), process: process.clone() };
-        self.network.register(NodeId(id), Arc::new(handler));
+        let handler = Arc::new(LifeHandler { handler: node.handler(), process: process.clone() });
+        self.network.register(NodeId(id), handler.clone());
         let service = node.service().clone();
         let life = Life {
             id,
             service,
             process,
+            handler,
             dead: CancellationToken::new(),
             files_dead,
             node: Mutex::new(Some(node)),
@@ -421,6 +424,11 @@ impl Cluster {
         lives.iter().map(|life| life.service.status()).collect()
     }
 
+    /// The replicas of all running nodes.
+    pub fn replicas(&self) -> Vec<ReplicaStatus> {
+        self.statuses().into_iter().flat_map(|status| status.replicas).collect()
+    }
+
     /// The shard groups of all running nodes: node and group, in order.
     pub fn groups(&self) -> Vec<(u64, ShardGroup)> {
         let lives: Vec<_> = self.lives.lock().values().cloned().collect();
@@ -509,7 +517,7 @@ impl Cluster {
     /// Terms of all groups, added up: each is an election, or an attempt at one.
     pub fn terms(&self) -> u64 {
         let mut terms: BTreeMap<GroupId, u64> = BTreeMap::new();
-        for replica in self.statuses().into_iter().flat_map(|status| status.replicas) {
+        for replica in self.replicas() {
             let term = terms.entry(replica.group).or_default();
             *term = replica.term.max(*term);
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use raftcache::core::cluster::{ChangeNode, NodeChange, Order};
+use raftcache::core::cluster::{ChangeNode, ChangeShards, NodeChange, Order};
 use raftcache::raft::shard_group::ShardGroup;
 use raftcache::service::Execute;
 use raftcache::transport::sim::SimNetwork;
@@ -15,7 +15,8 @@ use raftcache::transport::{FrameKind, Handler, Refusal};
 use raftcache::types::clock::{Instant, now};
 use raftcache::types::mutant::{Safeguard, take_out};
 use raftcache::types::probe::{self, Probe};
-use raftcache::types::{Command, GroupId, NodeId};
+use raftcache::types::random::Random;
+use raftcache::types::{Command, GroupId, NodeId, ShardId};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -125,6 +126,20 @@ fn a_leader_behind_slow_links_does_not_stall_its_shard() {
     }
 }
 
+/// In a shard at rest its log is as long as any.
+#[test]
+fn a_leader_does_not_hand_over_to_a_follower_that_just_died() {
+    for dead in 0..2 {
+        simulate(3, async |cluster| {
+            let (old, group) = leader(&cluster);
+            cluster.crash(cluster.others(old)[dead]);
+            sleep(ms(500)).await;
+            group.replica().hand_over(now() + ms(200)).await.unwrap();
+            assert!(another_leads(&cluster, old, ms(200)).await);
+        });
+    }
+}
+
 /// Of five replicas one is gone, and the leader reaches one of the other three. Whether those elect.
 /// Howard and Abraham, "Raft does not guarantee liveness in the face of network faults" (2020).
 fn three_of_five_elect(goes: fn(&Cluster, u64), patience: Duration) -> bool {
@@ -132,10 +147,7 @@ fn three_of_five_elect(goes: fn(&Cluster, u64), patience: Duration) -> bool {
         let old = leader(&cluster).0;
         let others = cluster.others(old);
         goes(&cluster, others[0]);
-        for id in &others[1..3] {
-            cluster.network.cut(NodeId(*id), NodeId(old));
-            cluster.network.cut(NodeId(old), NodeId(*id));
-        }
+        cluster.network.partition(&[&[NodeId(old)], &[NodeId(others[1]), NodeId(others[2])]]);
         another_leads(&cluster, old, patience).await
     })
 }
@@ -186,6 +198,79 @@ fn a_leader_with_a_minority_serves_again_when_one_more_answers() {
         others[..2].iter().for_each(|id| cluster.isolate(*id));
         sleep(ms(3_000)).await;
         put(&cluster, old, "k", "v").await.unwrap();
+    });
+}
+
+/// A node whose replica of one group gets no entries.
+struct Lags(GroupId, Arc<dyn Handler>);
+
+impl Handler for Lags {
+    fn handle(
+        &self,
+        from: NodeId,
+        group: GroupId,
+        kind: FrameKind,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        let is_log = matches!(kind, FrameKind::Append | FrameKind::Snapshot);
+        match is_log && group == self.0 {
+            true => Refuses.handle(from, group, kind, payload),
+            false => self.1.handle(from, group, kind, payload),
+        }
+    }
+}
+
+/// Who changes one disk after the other waits for "ready". Before that the next would take the controller's majority.
+#[test]
+fn a_node_on_a_new_disk_is_not_ready_before_it_votes_in_the_controller() {
+    simulate(3, async |cluster| {
+        let change_disks = async |id| {
+            cluster.crash(id);
+            cluster.replace_disks(id, &mut Random::new(id));
+            cluster.start(id).await;
+            cluster.life(id).unwrap()
+        };
+        put(&cluster, 1, "k", "v").await.unwrap();
+        let life = change_disks(2).await;
+        cluster
+            .network
+            .register(NodeId(2), Arc::new(Lags(GroupId::CONTROLLER, life.handler.clone())));
+        sleep(ms(15_000)).await;
+        assert_eq!(
+            life.service.status().not_ready_because,
+            ["the replica of the controller is lost: another takes its place"]
+        );
+        cluster.network.register(NodeId(2), life.handler.clone());
+        for id in [3, 1] {
+            formed(&cluster).await.unwrap();
+            change_disks(id).await;
+        }
+        formed(&cluster).await.unwrap();
+        assert!(get(&cluster, 1, "k").await.unwrap().is_some());
+    });
+}
+
+#[test]
+fn a_new_shard_outlives_a_first_leader_that_sent_no_entry() {
+    simulate(3, async |cluster| {
+        let new = GroupId::of_shard(ShardId(1));
+        let handler = |id| cluster.life(id).unwrap().handler.clone();
+        for id in cluster.ids() {
+            cluster.network.register(NodeId(id), Arc::new(Lags(new, handler(id))));
+        }
+        let add = Order::ChangeShards(ChangeShards::Add { shards: 2 });
+        cluster.life(1).unwrap().service.order(add, now() + ms(5_000)).await.unwrap();
+        let elected = async || loop {
+            match cluster.leader_of(new) {
+                Some(id) => break id,
+                None => sleep(ms(1)).await,
+            }
+        };
+        cluster.crash(timeout(ms(5_000), elected()).await.expect("a first leader"));
+        for id in cluster.running() {
+            cluster.network.register(NodeId(id), handler(id));
+        }
+        timeout(ms(10_000), elected()).await.expect("a second leader");
     });
 }
 

@@ -13,7 +13,7 @@ use crate::raft::frame_codec::{
     AnswerExtras, decode, decode_append, encode, encode_append_response,
 };
 use crate::raft::mutant::{Safeguard, taken_out};
-use crate::raft::types::TypeConfig;
+use crate::raft::types::{TypeConfig, first_log_id};
 use crate::transport::{FrameKind, Refusal};
 use crate::types::clock::now;
 use crate::types::{NodeId, ReplicaId, task, wire};
@@ -36,9 +36,12 @@ impl<M: StateMachine> Replica<M> {
             FrameKind::Vote | FrameKind::PreVote => {
                 self.check_guard()?;
                 let is_pre = kind == FrameKind::PreVote;
-                let request =
+                let mut request =
                     self.asked_for_vote(&payload, if is_pre { "pre-vote" } else { "vote" })?;
                 let theirs = request.last_log_id;
+                if !is_pre && theirs == Some(first_log_id()) {
+                    request = Box::pin(self.learn_members(&payload)).await?;
+                }
                 let answer = match is_pre {
                     true => raft.pre_vote(request).await.map_err(refuse)?,
                     false => raft.vote(request).await.map_err(refuse)?,
@@ -164,6 +167,6 @@ fn take_target(mut payload: Bytes, own: ReplicaId) -> Result<Bytes, Refusal> {
     Ok(payload)
 }
 
-fn refuse(error: impl std::fmt::Display) -> Refusal {
+pub(super) fn refuse(error: impl std::fmt::Display) -> Refusal {
     Refusal(error.to_string())
 }
