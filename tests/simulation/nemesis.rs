@@ -19,7 +19,7 @@ use self::kinds::{CRASHES, LOSSES, NO_CRASHES};
 use crate::book::Book;
 use crate::cluster::{Backup, Cluster};
 use crate::plan::Bug;
-use crate::run::formed;
+use crate::run::{caught_up, formed};
 
 /// How far a wrong clock is off, milliseconds.
 const WRONG_MS: i64 = 3_600_000;
@@ -398,11 +398,22 @@ impl Nemesis {
         self.rest(100, 5_000).await;
     }
 
+    /// Only once the others hold all that it acknowledged. With one that is behind it would be a majority that lacks
+    /// writes, which Raft does not survive (docs/failures.md, "A log is shorter than it was").
     async fn old_copy(&mut self) {
         let Some(backup) = self.backup.clone() else { return };
         let id = self.weak;
+        if let Err(problem) = formed(&self.cluster).await {
+            return self.book.violated(problem);
+        }
+        let mut seen = self.cluster.replicas();
         self.cluster.crash(id);
         self.rest(500, 2_000).await;
+        // Its last acknowledgements were on their way.
+        seen.extend(self.cluster.replicas());
+        if let Err(problem) = caught_up(&self.cluster, &seen).await {
+            self.book.violated(problem);
+        }
         self.book.note(format_args!("n{id} gets an older copy back"));
         self.cluster.restore(id, &backup);
         self.cluster.start(id).await;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use raftcache::raft::runtime::seed_thread;
+use raftcache::service::ReplicaStatus;
 use raftcache::types::clock::now;
 use raftcache::types::mutant::take_out;
 use raftcache::types::probe::{self, Probe};
@@ -220,6 +221,21 @@ pub async fn formed(cluster: &Cluster) -> Result<(), String> {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// Every replica that runs applies what was `seen` committed in its group.
+pub async fn caught_up(cluster: &Cluster, seen: &[ReplicaStatus]) -> Result<(), String> {
+    let until = now() + TIMEOUT;
+    let is_behind = |own: &ReplicaStatus| {
+        seen.iter().any(|r| r.group == own.group && r.committed_index > own.applied_index)
+    };
+    while let Some(behind) = cluster.replicas().into_iter().find(is_behind) {
+        if now() >= until {
+            return Err(format!("liveness: still behind after {TIMEOUT:?}: {behind:?}"));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
 }
 
 /// Everything is whole again: every node must become ready, every shard must serve, and the
