@@ -34,10 +34,14 @@ pub(super) enum Command {
     /// Show the shards: who leads each, what it holds, where its replicas are.
     List(TargetArgs),
     /// Add shards, and wait until they have their share of the slots.
+    ///
+    /// Refused while fewer nodes take replicas than a shard has: see `raftcache node list`.
     Add(AddArgs),
     /// Give the slots of a shard back to the others, and wait until it has ended.
     Remove(ChangeArgs),
     /// Give half of the slots of a shard to a new one, and wait until it has them.
+    ///
+    /// Refused while fewer nodes take replicas than a shard has: see `raftcache node list`.
     SplitHot(ChangeArgs),
     /// Give a shard that lost its majority back what one of its replicas still has, or have it start empty.
     Recover(RecoverArgs),
