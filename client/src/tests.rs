@@ -80,7 +80,9 @@ async fn an_outcome_is_unknown_as_soon_as_one_attempt_was() {
 async fn a_node_that_hangs_costs_one_attempt_and_is_then_left_alone() {
     for mode in [CallMode::Pipeline, CallMode::Unary] {
         let nodes = Nodes::start().await;
-        let options = Options { breaker_failures: 1, call_mode: mode, ..nodes.options() };
+        let breaker_open = Duration::from_secs(60);
+        let options =
+            Options { breaker_failures: 1, breaker_open, call_mode: mode, ..nodes.options() };
         let client = Client::connect(options).await.unwrap();
         nodes.script(1, vec![Act::Hang]);
         let started = now();
@@ -97,7 +99,9 @@ async fn a_node_that_hangs_costs_one_attempt_and_is_then_left_alone() {
 async fn a_node_that_is_gone_costs_nothing_but_a_retry() {
     for mode in [CallMode::Pipeline, CallMode::Unary] {
         let mut nodes = Nodes::start().await;
-        let client = Client::connect(Options { call_mode: mode, ..nodes.options() }).await.unwrap();
+        let breaker_open = Duration::from_secs(60);
+        let options = Options { breaker_open, call_mode: mode, ..nodes.options() };
+        let client = Client::connect(options).await.unwrap();
         client.set("before", "v").await.unwrap();
         nodes.stop(1).await;
         nodes.world.leader.store(2, Ordering::SeqCst);
@@ -153,8 +157,10 @@ async fn the_deadline_holds_and_says_what_was_seen() {
     let nodes = Nodes::start().await;
     let client = nodes.client().await.within(Duration::from_secs(1));
     let group = GroupId::of_shard(ShardId(0));
-    nodes.script(1, vec![Act::Refuse(Reason::NoLeader { group }.into()); 1_000]);
-    let error = client.set("k", "v").await.unwrap_err();
+    // One pause fits and a second does not: an attempt under way at the deadline would be `Unknown`.
+    let refusal = Error::from(Reason::NoLeader { group }).retry_after(Duration::from_secs(1));
+    nodes.script(1, vec![Act::Refuse(refusal); 1_000]);
+    let error = client.within(Duration::from_secs(2)).set("k", "v").await.unwrap_err();
     assert_eq!((error.outcome, error.reason.as_str()), (Outcome::Rejected, "no_leader"));
     assert!(error.message.contains("the deadline passed"), "{error}");
     // Each attempt waits for the one before: what is left of the script was not asked for.

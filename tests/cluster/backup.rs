@@ -134,7 +134,7 @@ async fn a_backup_taken_under_load_comes_back_in_another_number_of_shards() {
     let source = ProcessCluster::start(Shape { shards: SHARDS.0, ..Shape::new("memory") }).await;
     let client = connect(&source).await;
     fill(&client, keys).await;
-    let (held, before, read_at) = (lock(&client).await, found(&client, keys).await, now());
+    let (held, read_at, before) = (lock(&client).await, now(), found(&client, keys).await);
     // So that there are older snapshots.
     raftcache(&source, 0, &["backup", "create", dir.path().join("first").to_str().unwrap()]);
     let load = Load::start(&source, "backup", 48, (SHARDS.0, PATIENT)).await;

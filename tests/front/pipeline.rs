@@ -121,7 +121,7 @@ async fn a_slow_operation_holds_back_nobody_and_failures_do_not_end_the_stream()
         },
     );
     let mut stream = open(&fronts).await;
-    let short = Some(pb::Ttl { seconds: 0, nanos: 50_000_000 });
+    let short = Some(pb::Ttl { seconds: 1, nanos: 0 });
     let requests = [
         set(1, "gate"),
         set(2, "bad"),

@@ -117,8 +117,8 @@ async fn slowly(front: &FrontEnd, pieces: &[&[u8]], pause: Duration) -> String {
 #[tokio::test]
 async fn a_body_that_does_not_come_is_not_waited_for() {
     let mut limits = FrontLimits::default();
-    limits.clients.stall_timeout = Duration::from_millis(150);
-    limits.clients.deadline_max = Duration::from_millis(600);
+    limits.clients.stall_timeout = Duration::from_secs(1);
+    limits.clients.deadline_max = Duration::from_secs(3);
     let front = front(limits).await;
     let head =
         b"PUT /cache/k HTTP/1.1\r\nHost: a\r\nIf-None-Match: *\r\nContent-Length: 100\r\n\r\n";

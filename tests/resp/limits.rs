@@ -133,8 +133,8 @@ async fn who_never_ends_a_command_is_not_waited_for() {
     let nodes =
         Nodes::start(1, |config| config.clients.handshake_timeout = Duration::from_millis(300))
             .await;
-    let mut client = nodes.client(0).await;
     let started = now();
+    let mut client = nodes.client(0).await;
     // A byte at a time, without an end.
     let mut taken = 0;
     for byte in b"*1\r\n$1000\r\n".iter().chain(std::iter::repeat(&b'x')) {

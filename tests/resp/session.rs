@@ -359,7 +359,9 @@ async fn info_tells_what_is_so() {
     for (line, reply) in [("GET a", bulk("1")), ("GET b", bulk("2")), ("GET none", Reply::Nil)] {
         assert_eq!(client.ask(line).await, reply);
     }
+    let mut hits = 2;
     while client.ask("GET c").await != Reply::Nil {
+        hits += 1;
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     // A write to its shard reaps it.
@@ -372,7 +374,7 @@ async fn info_tells_what_is_so() {
     assert!((100_000..=200_000).contains(&ttl.parse::<u64>().unwrap()), "{db}");
     assert_eq!(field(&info, "expired_keys"), "1");
     assert_eq!(field(&info, "evicted_keys"), "0");
-    assert_eq!(field(&info, "keyspace_hits"), "2");
+    assert_eq!(field(&info, "keyspace_hits"), hits.to_string());
     assert!(field(&info, "keyspace_misses").parse::<u64>().unwrap() >= 2);
     assert!(field(&info, "cmdstat_set").starts_with("calls=5,usec="));
     let incr = field(&info, "cmdstat_incr");
