@@ -33,6 +33,13 @@ fn pipelines() -> Vec<u8> {
     (0..STREAMS / 16).flat_map(|i| raw::pipeline(2 * i + 1, "large", 16)).collect()
 }
 
+/// Refusals by both limits. Connections that are served in turn fill the node's budget before any fills its own.
+async fn replies_refused(cluster: &ProcessCluster, at: usize) -> f64 {
+    let by_connection = r#"raftcache_requests_refused_total{limit="connection_reply_bytes"}"#;
+    let by_node = r#"raftcache_requests_refused_total{limit="reply_bytes"}"#;
+    metric(cluster, at, by_connection).await + metric(cluster, at, by_node).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replies_that_nobody_takes_are_bounded_and_harm_nobody() {
     let _turn = turn().await;
@@ -70,8 +77,7 @@ async fn replies_that_nobody_takes_are_bounded_and_harm_nobody() {
         let refused_in = if kind == "Pipeline" { 0 } else { addrs.len() };
         for at in 0..refused_in {
             until("the rest is refused", Duration::from_secs(20), async || {
-                let refused = r#"raftcache_requests_refused_total{limit="connection_reply_bytes"#;
-                (metric(&cluster, at, refused).await >= 2.0 * CONNECTIONS as f64).then_some(())
+                (replies_refused(&cluster, at).await >= 2.0 * CONNECTIONS as f64).then_some(())
             })
             .await;
         }
