@@ -186,7 +186,7 @@ impl ShardGroup {
                         Reason::TooStale { age_ms: u64::MAX, staleness_ms_max: u64::MAX }.into()
                     );
                 }
-                self.read_here(&queries)
+                self.read_here(&queries, inner.replica.age_ms().unwrap_or(u64::MAX))
             }
             Consistency::Bounded { staleness_ms_max } => {
                 inner.replica.check_runs()?;
@@ -195,7 +195,7 @@ impl ShardGroup {
                     reached(Probe::TooStale);
                     return Err(Reason::TooStale { age_ms, staleness_ms_max }.into());
                 }
-                self.read_here(&queries)
+                self.read_here(&queries, age_ms)
             }
         };
         // Afterwards: one that has ended may hold what was never committed (`Replica::leave_snapshot`).
@@ -317,11 +317,10 @@ impl ShardGroup {
         }
     }
 
-    fn read_here(&self, queries: &[Query]) -> (Vec<Answer>, Freshness) {
-        let replica = &self.inner.replica;
-        // The age is taken first: what is read afterwards can only be fresher.
-        let age_ms = replica.age_ms().unwrap_or(u64::MAX);
-        replica.with_applied(|machine, term, index| {
+    /// `age_ms` was taken before: what is read afterwards can only be fresher. Taken again, it could be over the bound
+    /// that it was held to.
+    fn read_here(&self, queries: &[Query], age_ms: u64) -> (Vec<Answer>, Freshness) {
+        self.inner.replica.with_applied(|machine, term, index| {
             let answers = queries.iter().map(|query| {
                 machine.read(query, 0).expect("nothing is due before the beginning of time")
             });
