@@ -20,6 +20,7 @@ entry partition-five "$short" --nemesis partition --nodes 5
 entry restart-memory "$short" --nemesis restart --durability memory
 entry restart-wal-async "$short" --nemesis restart --durability wal-async
 entry no-retries "$short" --nemesis kill,partition,pause,lossy --no-retries
+entry at-once "$short" --nemesis "$mixed,slow-disk,damage" --at-once 2
 entry redis-py "$short" --nemesis all --redis-py
 entry combined-memory "$long" --nemesis "$mixed" --durability memory --limit 10m
 entry combined-wal "$long" --nemesis "$mixed,slow-disk,damage" --limit 10m
@@ -43,10 +44,10 @@ verdict_of() {
     '$2 "" == commit && $3 == name && $4 == time { verdict = $6 } END { print verdict }' "$ledger"
 }
 
-# An entry that was invalid is not run again: a lucky second run must not hide it.
+# An entry that was invalid, or in which a node crashed, is not run again: a lucky second run must not hide it.
 run() {
   local name=$1 seed=$((RANDOM << 15 | RANDOM)) out verdict ok faults gap
-  [[ "$(verdict_of "$name")" != *valid ]] || return 0
+  [[ ! "$(verdict_of "$name")" =~ valid|crashed ]] || return 0
   out="$dir/$commit-$name-$seed"
   mkdir -p "$out"
   echo "$name for ${times[$name]}: $out/log"
@@ -55,6 +56,7 @@ run() {
     > "$out/log" 2>&1 9>&- || true
   ! grep -q '^error: ended by SIG' "$out/log" || exit 130
   verdict=$(grep -xE 'valid|invalid|unknown' "$out/log" || echo failed)
+  if [[ $verdict != invalid ]] && grep -q ' has ended' "$out/log"; then verdict=crashed; fi
   ok=$(awk '$4 == "ok" { sum += $3 } END { print sum + 0 }' "$out/log")
   faults=$(grep -sc '^{"fault"' "$out/history.jsonl" || true)
   gap=$(sed -nE 's/^longest time without an answer: ([0-9.]+) s.*/\1/p' "$out/log")

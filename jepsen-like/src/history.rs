@@ -97,11 +97,14 @@ impl fmt::Display for Fault {
 /// What is to be known of a run, for people: names and values.
 pub type Facts = BTreeMap<String, Value>;
 
+/// The fact that says why a run did not come to its end. Its history is never `valid`.
+pub const FAILED: &str = "failed";
+
 /// One line.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(untagged)]
 pub enum Line {
-    /// `{"run": {...}}`, the first one.
+    /// `{"run": {...}}`, the first one; later ones add to it.
     Run {
         /// See [`Facts`].
         run: Facts,

@@ -81,6 +81,10 @@ struct RunArgs {
     /// How long nothing happens between two faults.
     #[arg(long, default_value = "4s", value_parser = duration)]
     calm: Duration,
+    /// Faults that stand together, each of another kind and at another node. Two of three nodes are then away at times:
+    /// a cluster in `memory` durability may lose all keys.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
+    at_once: u16,
     /// Steps of clients a second, all together.
     #[arg(long, default_value_t = 300.0, value_parser = rate)]
     rate: f64,
@@ -198,6 +202,7 @@ impl RunArgs {
             workloads: self.workload.0.clone(),
             nemeses: nemeses.map(|all| all.0).unwrap_or_default(),
             fault: (self.fault, self.calm),
+            at_once: usize::from(self.at_once),
             rate: self.rate,
             processes: usize::from(self.processes),
             seed: self.seed.unwrap_or_else(|| u64::from(rand::random::<u32>())),
@@ -275,12 +280,14 @@ async fn run_it(args: &RunArgs) -> anyhow::Result<ExitCode> {
     eprintln!("seed {}", plan.seed);
     let mut cluster = args.cluster.cluster(&plan.nemeses).await?;
     let ended = run(&plan, &mut cluster).await;
-    let valid = matches!(&ended, Ok(ended) if overall(&ended.judgements) != "invalid");
-    if let Cluster::Processes(processes) = &mut cluster
-        && !valid
-    {
-        processes.keep_files();
-        eprintln!("logs and data of the nodes: {}", processes.dir().display());
+    let valid = matches!(&ended, Ok(ended) if overall(&ended.judgements) == "valid");
+    if let Cluster::Processes(processes) = &mut cluster {
+        let panics = processes.panics();
+        panics.iter().for_each(|panic| eprintln!("{panic}"));
+        if !valid || !panics.is_empty() {
+            processes.keep_files();
+            eprintln!("logs and data of the nodes: {}", processes.dir().display());
+        }
     }
     let Ended { history, judgements, path } = ended?;
     write(&path.with_file_name("report.html"), &history, &judgements)?;

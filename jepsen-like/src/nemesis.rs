@@ -1,13 +1,14 @@
-//! Faults, one after another: each stands for a while, is undone, and the cluster gets time to recover.
+//! Faults, one after another or some at once: each stands for a while, is undone, and the cluster gets time to recover.
 
 use std::fmt;
 use std::time::Duration;
 
 use raftcache_client::shared::clock::{Instant, now};
 use rand::rngs::SmallRng;
+use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::cluster::{Cluster, Cuts, Damage, Impairment};
+use crate::cluster::{Cluster, Cuts, Damage, Impairment, SlowDisk};
 use crate::nodes::{STEPS, perform};
 use crate::shards;
 use crate::workloads::caller::Book;
@@ -81,6 +82,8 @@ pub struct Timing {
     pub fault: Duration,
     /// Then nothing happens.
     pub calm: Duration,
+    /// So many stand together; at most as many as there are nodes, and kinds.
+    pub at_once: usize,
     /// No fault begins when it could not stand its time before this.
     pub ends: Instant,
 }
@@ -97,14 +100,14 @@ const FLUSH_MS: [u64; 3] = [50, 400, 2_000];
 /// How long nodes may take to recover before the next fault comes.
 const RECOVERS: Duration = Duration::from_secs(60);
 
-/// Which links are cut, and in words.
-fn partition(random: &mut SmallRng, nodes: usize, cuts_links: bool) -> (String, Cuts) {
-    let one = random.random_range(0..nodes);
+/// Which links are cut around the node `one`, and in words.
+fn partition(random: &mut SmallRng, one: usize, nodes: usize, cuts_links: bool) -> (String, Cuts) {
     let others = || (0..nodes).filter(move |other| *other != one);
     let away = |other| (one, other);
     let towards = |other| (other, one);
+    let links = || (0..nodes).flat_map(|a| (0..nodes).map(move |b| (a, b)));
     let name = one + 1;
-    let shapes = if cuts_links { 5 } else { 1 };
+    let shapes = if cuts_links { 6 } else { 1 };
     match random.random_range(0..shapes) {
         1 => (format!("nobody hears node {name}"), others().map(away).collect()),
         2 => (format!("node {name} hears nobody"), others().map(towards).collect()),
@@ -117,8 +120,13 @@ fn partition(random: &mut SmallRng, nodes: usize, cuts_links: bool) -> (String, 
         4 if nodes > 3 => {
             // Each hears its neighbours alone.
             let far = |a: usize, b: usize| a != b && (a + 1) % nodes != b && (b + 1) % nodes != a;
-            let all = (0..nodes).flat_map(|a| (0..nodes).map(move |b| (a, b)));
-            ("ring".to_owned(), all.filter(|(a, b)| far(*a, *b)).collect())
+            ("ring".to_owned(), links().filter(|(a, b)| far(*a, *b)).collect())
+        }
+        5 if nodes > 3 => {
+            let half: Vec<usize> = (one..one + nodes / 2).map(|at| at % nodes).collect();
+            let names: Vec<String> = half.iter().map(|at| (at + 1).to_string()).collect();
+            let cuts = links().filter(|(a, b)| half.contains(a) != half.contains(b));
+            (format!("halves: nodes {} apart", names.join(" and ")), cuts.collect())
         }
         _ => (
             format!("node {name} alone"),
@@ -137,24 +145,108 @@ async fn throttle(cluster: &mut Cluster, at: usize, until: Instant) -> anyhow::R
     Ok(())
 }
 
-/// Answers what was held up, to stand behind the node's name.
-async fn slow_disk(
-    cluster: &Cluster,
+/// A fault that has begun.
+struct Standing {
+    kind: Nemesis,
     at: usize,
-    timing: Timing,
+    /// To whom it was done, in words.
+    target: String,
+    from_us: u64,
+    /// The disk that is slow, and by how much.
+    slow: Option<(SlowDisk, Duration)>,
+}
+
+/// Does a fault to a node. It blocks.
+fn begin(
+    cluster: &mut Cluster,
+    (kind, at): (Nemesis, usize),
     random: &mut SmallRng,
-) -> anyhow::Result<String> {
-    let delay = Duration::from_millis(FLUSH_MS[random.random_range(0..FLUSH_MS.len())]);
-    let slow = cluster.slow_disk(at, delay)?;
-    tokio::time::sleep(timing.fault).await;
-    let flushes = tokio::task::block_in_place(|| slow.end())?;
-    Ok(format!(", {flushes} flushes of {delay:?}"))
+    book: &Book,
+) -> anyhow::Result<Standing> {
+    let (from_us, nodes) = (book.now_us(), cluster.nodes());
+    let (mut target, mut slow) = (nodes[at].name.clone(), None);
+    match kind {
+        Nemesis::Kill => cluster.kill(at)?,
+        Nemesis::Restart => cluster.stop(at)?,
+        Nemesis::Pause => cluster.pause(at, true)?,
+        Nemesis::Partition => {
+            let (text, cuts) = partition(random, at, nodes.len(), cluster.cuts_links());
+            target = text;
+            cluster.cut(&cuts)?;
+        }
+        Nemesis::Slow => cluster.impair(at, Impairment::Slow)?,
+        Nemesis::Lossy => cluster.impair(at, Impairment::Lossy)?,
+        Nemesis::Damage => {
+            let (how, what) =
+                [(Damage::Flip, "bits"), (Damage::Truncate, "ends")][random.random_range(0..2)];
+            target += &format!(", {what} of {} files", cluster.damage(at, how, random)?);
+        }
+        Nemesis::Disk => cluster.fill_disk(at)?,
+        Nemesis::SlowDisk => {
+            let delay = Duration::from_millis(FLUSH_MS[random.random_range(0..FLUSH_MS.len())]);
+            slow = Some((cluster.slow_disk(at, delay)?, delay));
+        }
+        Nemesis::Clock => {
+            let off_s = OFF_S[random.random_range(0..OFF_S.len())];
+            target += &format!(", {off_s:+} s");
+            cluster.set_clock(at, off_s)?;
+        }
+        // It is done while it stands, and the others are told by themselves.
+        Nemesis::Throttle | Nemesis::Nodes | Nemesis::Shards => {}
+    }
+    eprintln!("{:>6.1} s  {kind}: {target}", from_us as f64 / 1e6);
+    Ok(Standing { kind, at, target, from_us, slow })
+}
+
+/// Lets faults stand for their time, undoes them, and notes them in the history.
+async fn stand(
+    cluster: &mut Cluster,
+    mut faults: Vec<Standing>,
+    time: Duration,
+    book: &Book,
+) -> anyhow::Result<()> {
+    match faults.iter().find(|fault| fault.kind == Nemesis::Throttle) {
+        Some(fault) => throttle(cluster, fault.at, now() + time).await?,
+        None => tokio::time::sleep(time).await,
+    }
+    for fault in &mut faults {
+        if let Some((slow, delay)) = fault.slow.take() {
+            let flushes = tokio::task::block_in_place(|| slow.end())?;
+            fault.target += &format!(", {flushes} flushes of {delay:?}");
+        }
+    }
+    tokio::task::block_in_place(|| cluster.heal())?;
+    for Standing { kind, target, from_us, .. } in faults {
+        book.fault(&kind.to_string(), &target, from_us);
+    }
+    Ok(())
+}
+
+/// The kind whose turn it is and others that are drawn, `count` in all, each with a node of its own.
+fn together(
+    random: &mut SmallRng,
+    (first, kinds): (Nemesis, &[Nemesis]),
+    nodes: usize,
+    count: usize,
+) -> Vec<(Nemesis, usize)> {
+    let mut others: Vec<Nemesis> = kinds.iter().copied().filter(|kind| *kind != first).collect();
+    let mut nodes: Vec<usize> = (0..nodes).collect();
+    others.shuffle(random);
+    nodes.shuffle(random);
+    std::iter::once(first).chain(others).zip(nodes).take(count).collect()
+}
+
+/// Those of `kinds` that are done to nodes in turn, each once.
+pub fn of_nodes(kinds: &[Nemesis]) -> Vec<Nemesis> {
+    let first = |(at, kind): &(usize, &Nemesis)| !kinds[..*at].contains(kind);
+    let once = kinds.iter().enumerate().filter(first).map(|(_, kind)| *kind);
+    once.filter(|kind| *kind != Nemesis::Shards).collect()
 }
 
 /// Faults of these kinds in turn, and shards that change meanwhile, until the time is over. They are noted in the history.
 ///
 /// # Errors
-/// If something cannot be done, or undone.
+/// If something cannot be done or undone, or a node has ended by itself.
 pub async fn run(
     cluster: &mut Cluster,
     kinds: &[Nemesis],
@@ -169,8 +261,7 @@ pub async fn run(
             false => Ok(()),
         }
     };
-    let others: Vec<Nemesis> =
-        kinds.iter().copied().filter(|kind| *kind != Nemesis::Shards).collect();
+    let others = of_nodes(kinds);
     let (changed, done) = tokio::join!(change, in_turn(cluster, &others, timing, seed, book));
     done.and(changed)
 }
@@ -184,12 +275,17 @@ async fn in_turn(
 ) -> anyhow::Result<()> {
     let mut random = SmallRng::seed_from_u64(seed);
     let mut steps = STEPS.iter().cycle();
+    let mut missing = kinds.to_vec();
     for kind in kinds.iter().cycle() {
         if now() + timing.calm + timing.fault > timing.ends {
             break;
         }
         tokio::time::sleep(timing.calm).await;
+        // A kill would hide it: the node is started again afterwards.
+        tokio::task::block_in_place(|| cluster.alive())?;
         let (from_us, nodes) = (book.now_us(), cluster.nodes().len());
+        let next = together(&mut random, (*kind, kinds), nodes, timing.at_once);
+        missing.retain(|missed| next.iter().all(|(kind, _)| kind != missed));
         if let (Nemesis::Nodes, Cluster::Processes(processes)) = (kind, &mut *cluster) {
             let Some(step) = steps.next() else { break };
             let target = step.describe(nodes);
@@ -198,46 +294,18 @@ async fn in_turn(
             book.fault(&kind.to_string(), &target, from_us);
             continue;
         }
-        let at = random.random_range(0..nodes);
-        let mut target = cluster.nodes()[at].name.clone();
-        tokio::task::block_in_place(|| match kind {
-            Nemesis::Kill => cluster.kill(at),
-            Nemesis::Restart => cluster.stop(at),
-            Nemesis::Pause => cluster.pause(at, true),
-            Nemesis::Partition => {
-                let (text, cuts) = partition(&mut random, nodes, cluster.cuts_links());
-                target = text;
-                cluster.cut(&cuts)
-            }
-            Nemesis::Slow => cluster.impair(at, Impairment::Slow),
-            Nemesis::Lossy => cluster.impair(at, Impairment::Lossy),
-            Nemesis::Damage => {
-                let (how, what) =
-                    [(Damage::Flip, "bits"), (Damage::Truncate, "ends")][random.random_range(0..2)];
-                let files = cluster.damage(at, how, &mut random);
-                files.map(|files| target = format!("{target}, {what} of {files} files"))
-            }
-            Nemesis::Disk => cluster.fill_disk(at),
-            Nemesis::Clock => {
-                let off_s = OFF_S[random.random_range(0..OFF_S.len())];
-                target = format!("{target}, {off_s:+} s");
-                cluster.set_clock(at, off_s)
-            }
-            // It is done while it stands, and the others are told by themselves.
-            Nemesis::Throttle | Nemesis::SlowDisk | Nemesis::Nodes | Nemesis::Shards => Ok(()),
-        })?;
-        eprintln!("{:>6.1} s  {kind}: {target}", from_us as f64 / 1e6);
-        match kind {
-            Nemesis::Throttle => throttle(cluster, at, now() + timing.fault).await?,
-            Nemesis::SlowDisk => target += &slow_disk(cluster, at, timing, &mut random).await?,
-            _ => tokio::time::sleep(timing.fault).await,
-        }
-        tokio::task::block_in_place(|| cluster.heal())?;
-        book.fault(&kind.to_string(), &target, from_us);
+        let faults = next.into_iter().map(|fault| begin(cluster, fault, &mut random, book));
+        let faults = tokio::task::block_in_place(|| faults.collect::<anyhow::Result<_>>())?;
+        stand(cluster, faults, timing.fault, book).await?;
         // Two faults that overlap by accident would be measured as one.
         if let Err(error) = cluster.ready(RECOVERS).await {
             eprintln!("{:>6.1} s  {error:#}", book.now_us() as f64 / 1e6);
         }
+    }
+    if !missing.is_empty() {
+        let names = Vec::from_iter(missing.iter().map(ToString::to_string)).join(", ");
+        eprintln!("the time was too short for: {names}");
+        book.fact("no_time_for", names);
     }
     Ok(())
 }
@@ -249,19 +317,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_but_one_node_hear_each_other_unless_it_is_a_ring() {
+    fn all_but_one_node_hear_each_other_unless_it_is_a_ring_or_halves() {
         let mut random = SmallRng::seed_from_u64(1);
         let mut shapes = BTreeSet::new();
-        for _ in 0..200 {
-            let (text, cuts) = partition(&mut random, 5, true);
+        for round in 0..200 {
+            let (text, cuts) = partition(&mut random, round % 5, 5, true);
             let whole_without =
                 |one: usize| cuts.iter().all(|(from, to)| *from == one || *to == one);
             assert!(!cuts.is_empty() && cuts.iter().all(|(from, to)| from != to), "{text}");
-            assert_eq!((0..5).any(whole_without), text != "ring", "{text}: {cuts:?}");
+            let halves = text.starts_with("halves");
+            assert_eq!((0..5).any(whole_without), text != "ring" && !halves, "{text}: {cuts:?}");
+            assert!(!halves || cuts.len() == 2 * 2 * 3, "two from three, both ways: {cuts:?}");
             shapes.insert(text.replace(|c: char| c.is_ascii_digit(), ""));
-            let (text, cuts) = partition(&mut random, 3, false);
+            let (text, cuts) = partition(&mut random, round % 3, 3, false);
             assert_eq!(cuts.len(), 4, "{text}: a container leaves its network as a whole");
         }
-        assert_eq!(shapes.len(), 5, "{shapes:?}");
+        assert_eq!(shapes.len(), 6, "{shapes:?}");
+    }
+
+    #[test]
+    fn faults_at_once_share_neither_kind_nor_node() {
+        use Nemesis::{Damage, Kill, Pause, Shards};
+        let kinds = of_nodes(&[Damage, Shards, Kill, Damage, Pause]);
+        assert_eq!(kinds, [Damage, Kill, Pause]);
+        let mut random = SmallRng::seed_from_u64(1);
+        let mut pairs = BTreeSet::new();
+        for _ in 0..200 {
+            let two = together(&mut random, (Damage, &kinds), 3, 2);
+            let [(Damage, one), (second, other)] = two[..] else { panic!("{two:?}") };
+            assert!(second != Damage && one != other, "{two:?}");
+            pairs.insert((second.to_string(), one, other));
+        }
+        assert_eq!(pairs.len(), 2 * 3 * 2, "every pair comes: {pairs:?}");
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::check::{self, Judgement};
 use crate::cluster::{Cluster, Node, Table};
-use crate::history::{Facts, History, Line};
+use crate::history::{FAILED, Facts, History, Line};
 use crate::nemesis::{self, Nemesis, Timing};
 use crate::redis_py::RedisPy;
 use crate::wire::{Grpc, Http, Resp, Wire};
@@ -34,6 +34,8 @@ pub struct Plan {
     pub nemeses: Vec<Nemesis>,
     /// A fault stands so long, and so long nothing happens between two.
     pub fault: (Duration, Duration),
+    /// Faults that stand together, each of another kind.
+    pub at_once: usize,
     /// Steps a second, of all processes together; most are one operation, some are a few.
     pub rate: f64,
     /// Processes of each workload.
@@ -73,8 +75,8 @@ pub struct Ended {
 /// Runs it, and checks what clients saw.
 ///
 /// # Errors
-/// If the cluster does not form or recover, or something cannot be done to it. The history up to then is
-/// written all the same.
+/// If the cluster does not form, or the history cannot be written. A run that has begun fails if a node ends by itself,
+/// something cannot be done to it, or the cluster does not recover: then no workload is `valid`.
 pub async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Ended> {
     ensure!(
         plan.nemeses.iter().all(|kind| *kind == Nemesis::Shards)
@@ -90,6 +92,12 @@ pub async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Ended> {
         !plan.nemeses.contains(&Nemesis::Nodes) || plan.nemeses.len() == 1,
         "nemesis: nodes goes alone"
     );
+    let kinds = nemesis::of_nodes(&plan.nemeses).len();
+    ensure!(
+        plan.at_once == 1 || plan.at_once <= kinds.min(cluster.nodes().len()),
+        "at-once: {} faults need as many nodes, and as many nemeses beside shards",
+        plan.at_once
+    );
     eprintln!("waiting for {}", cluster.describe());
     cluster.ready(FORMS).await?;
     let nodes = cluster.nodes();
@@ -100,12 +108,15 @@ pub async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Ended> {
     let book = Arc::new(Book::new(LineWriter::new(file), move |key| table.shard_of(key)));
     book.write(&Line::Run { run: facts(plan, cluster) });
     let name = format!("jepsen-{:08x}", rand::random::<u32>());
-    let done = work(plan, cluster, (&name, &nodes), &client, &book).await;
+    // What clients saw until then is checked all the same: it may show why.
+    if let Err(error) = work(plan, cluster, (&name, &nodes), &client, &book).await {
+        eprintln!("the run failed: {error:#}");
+        book.fact(FAILED, format!("{error:#}"));
+    }
     if matches!(cluster, Cluster::Addresses(_) | Cluster::Compose(_)) {
         remove(&client, &name).await;
     }
     book.close().with_context(|| path.display().to_string())?;
-    done?;
     eprintln!("checking {}", path.display());
     let (history, judgements) = judge(&path, plan.check)?;
     Ok(Ended { history, judgements, path })
@@ -176,12 +187,12 @@ async fn work(
         working.push(task::spawn("jepsen workload", async move {
             // An error means that nobody heals any more.
             let healed = async move { drop(whole.wait_for(|healed| *healed).await) };
-            kind.run(callers, &name, healed).await;
+            kind.run(callers, &name, healed).await
         }));
     }
     eprintln!("{processes} clients work for {:?}", plan.time);
     let (fault, calm) = plan.fault;
-    let timing = Timing { fault, calm, ends };
+    let timing = Timing { fault, calm, at_once: plan.at_once, ends };
     let faults = nemesis::run(cluster, &plan.nemeses, timing, plan.seed, book).await;
     tokio::time::sleep_until(ends).await;
     let whole = tokio::task::block_in_place(|| cluster.heal());
@@ -190,15 +201,16 @@ async fn work(
     healed.send_replace(true);
     let all = async {
         for work in &mut working {
-            work.await?.context("a workload panicked")?;
+            work.await?.context("a workload panicked")??;
         }
         anyhow::Ok(())
     };
-    let read = tokio::time::timeout(LAST, all).await.context("the last reads take too long");
+    let read = tokio::time::timeout(LAST, all).await.context("the last reads are not all answered");
     working.iter().for_each(tokio::task::JoinHandle::abort);
     let foreign =
         tokio::task::block_in_place(|| python.map_or(Ok(()), |python| python.finish(book)));
-    faults.and(whole).and(ready).and(read.flatten()).and(foreign)
+    let alive = tokio::task::block_in_place(|| cluster.alive());
+    faults.and(whole).and(ready).and(alive).and(read.flatten()).and(foreign)
 }
 
 /// Protocols take turns, and so do nodes.

@@ -39,7 +39,8 @@ fn every_history_gets_its_verdict() {
                 assert_eq!(history.run["shows"], violation.shown.len(), "{name}: {violation:#?}");
             }
         }
-        assert!(report::page(&history, &judgements).contains(overall(&judgements)));
+        let title = format!("<title>raftcache-jepsen: {}</title>", overall(&judgements));
+        assert!(report::page(&history, &judgements).contains(&title), "{name}");
     }
     for kind in Kind::ALL {
         for word in ["valid", "invalid"] {

@@ -10,7 +10,7 @@ pub mod search;
 use std::fmt;
 use std::time::Duration;
 
-use crate::history::{Error, History, Keys, Outcome, Timed};
+use crate::history::{Error, FAILED, History, Keys, Outcome, Timed};
 use crate::workloads::Kind;
 
 pub use search::Search;
@@ -144,6 +144,9 @@ fn of_workload(history: &History, kind: Kind, limit: Duration) -> Result<Judgeme
     let mut verdict = kind.check(history, &Search::new(limit))?;
     if ok == 0 && verdict == Verdict::Valid {
         verdict = Verdict::Unknown("no operation was answered".to_owned());
+    }
+    if history.run.contains_key(FAILED) && verdict == Verdict::Valid {
+        verdict = Verdict::Unknown("the run failed".to_owned());
     }
     Ok(Judgement { workload: kind, verdict, ok, rejected, unknown })
 }

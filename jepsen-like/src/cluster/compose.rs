@@ -1,7 +1,6 @@
 //! Containers of a project of Docker Compose that runs already. Whatever was done to them is undone when this
 //! is dropped; they go on running.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -9,8 +8,11 @@ use anyhow::{Context as _, ensure};
 use super::command::output;
 use super::{Cuts, Node};
 
-/// Time for one command to the engine.
-const COMMAND: Duration = Duration::from_secs(60);
+/// Time for one command to the engine: more than `stop_grace_period` of `docker-compose.yml`.
+const COMMAND: Duration = Duration::from_secs(120);
+
+/// Our table of nftables in the network namespace of a container.
+const TABLE: &str = "ip raftcache_jepsen";
 
 #[derive(Debug)]
 struct Container {
@@ -18,9 +20,23 @@ struct Container {
     /// Name of the service, by which others find it on the network.
     service: String,
     node: Node,
+    /// When it was started, as the engine says. The engine starts a node again that has ended by itself.
+    started: String,
     killed: bool,
     still: bool,
     cut_off: bool,
+    /// It has [`TABLE`].
+    filtered: bool,
+}
+
+impl Container {
+    /// Gives commands to nftables in its network namespace. That is named by its file: where the engine runs on
+    /// another machine, the number of its process would be that of some process here.
+    fn nft(&self, commands: &str) -> anyhow::Result<()> {
+        let namespace = inspect(&self.id, "{{.NetworkSettings.SandboxKey}}")?;
+        ensure!(namespace.contains("netns"), "{} has no network of its own", self.service);
+        output("nsenter", &[&format!("--net={namespace}"), "nft", commands], COMMAND).map(drop)
+    }
 }
 
 /// See the module's text.
@@ -29,6 +45,8 @@ pub struct Compose {
     project: String,
     network: String,
     containers: Vec<Container>,
+    /// Whether nftables can be used: it needs root, and the engine on this machine.
+    filters: bool,
 }
 
 impl Drop for Compose {
@@ -41,6 +59,14 @@ impl Drop for Compose {
 
 fn docker(args: &[&str]) -> anyhow::Result<String> {
     output("docker", args, COMMAND)
+}
+
+fn inspect(id: &str, format: &str) -> anyhow::Result<String> {
+    docker(&["inspect", "--format", format, id])
+}
+
+fn started(id: &str) -> anyhow::Result<String> {
+    inspect(id, "{{if .State.Running}}{{.State.StartedAt}}{{end}}")
 }
 
 /// Where a port of the container is published.
@@ -67,10 +93,16 @@ impl Compose {
                 http: port(8081)?,
                 resp: Some(port(7001)?),
             };
-            let (id, service) = (id.to_owned(), service.to_owned());
-            let whole =
-                Container { id, service, node, killed: false, still: false, cut_off: false };
-            containers.push(whole);
+            containers.push(Container {
+                id: id.to_owned(),
+                service: service.to_owned(),
+                node,
+                started: started(id)?,
+                killed: false,
+                still: false,
+                cut_off: false,
+                filtered: false,
+            });
         }
         ensure!(
             !containers.is_empty(),
@@ -79,9 +111,25 @@ impl Compose {
         containers.sort_by(|one, other| one.service.cmp(&other.service));
         let first = &containers[0].id;
         let networks = "{{range $name, $_ := .NetworkSettings.Networks}}{{println $name}}{{end}}";
-        let networks = docker(&["inspect", "--format", networks, first])?;
+        let networks = inspect(first, networks)?;
         let network = networks.lines().next().context("a container without a network")?.to_owned();
-        Ok(Compose { project: project.to_owned(), network, containers })
+        let filters = containers[0].nft("list tables");
+        if let Err(error) = &filters {
+            eprintln!("without nftables a container is only cut off as a whole: {error:#}");
+        }
+        Ok(Compose { project: project.to_owned(), network, containers, filters: filters.is_ok() })
+    }
+
+    pub(super) fn filters(&self) -> bool {
+        self.filters
+    }
+
+    pub(super) fn alive(&self) -> anyhow::Result<()> {
+        for container in self.containers.iter().filter(|container| !container.killed) {
+            let Container { id, service, .. } = container;
+            ensure!(started(id)? == container.started, "{service} has ended: docker logs {id}");
+        }
+        Ok(())
     }
 
     pub(super) fn nodes(&self) -> Vec<Node> {
@@ -103,6 +151,9 @@ impl Compose {
         let container = &mut self.containers[at];
         docker(&["stop", &container.id])?;
         container.killed = true;
+        let Container { id, service, .. } = container;
+        let code = inspect(id, "{{.State.ExitCode}}")?;
+        ensure!(code == "0", "{service} has ended with exit code {code}: docker logs {id}");
         Ok(())
     }
 
@@ -110,6 +161,7 @@ impl Compose {
         let container = &mut self.containers[at];
         docker(&["start", &container.id])?;
         container.killed = false;
+        container.started = started(&container.id)?;
         Ok(())
     }
 
@@ -120,38 +172,61 @@ impl Compose {
         Ok(())
     }
 
-    /// A container is on its network or it is not: whoever is cut from all others leaves it, and its clients
-    /// do not reach it either.
+    /// A container that is cut from all others both ways leaves its network, and its clients do not reach it either.
+    /// Other links are cut by nftables at their receiver. Acknowledgements of TCP are dropped like all packets, so a link
+    /// that is cut one way soon stands still both ways.
     pub(super) fn cut(&mut self, cuts: &Cuts) -> anyhow::Result<()> {
-        let count = self.containers.len();
-        let alone = |at: usize| {
-            (0..count).filter(|other| *other != at).all(|other| cuts.contains(&(at, other)))
+        let all = 0..self.containers.len();
+        let alone = |at: &usize| {
+            let apart = |other| cuts.contains(&(*at, other)) && cuts.contains(&(other, *at));
+            all.clone().filter(|other| other != at).all(apart)
         };
-        let off: BTreeSet<usize> = (0..count).filter(|at| alone(*at)).collect();
-        for (at, container) in self.containers.iter_mut().enumerate() {
-            match (container.cut_off, off.contains(&at)) {
-                (false, true) => docker(&["network", "disconnect", &self.network, &container.id])?,
-                (true, false) => {
-                    let Container { id, service, .. } = &*container;
-                    docker(&["network", "connect", "--alias", service, &self.network, id])?
-                }
-                _ => continue,
-            };
-            container.cut_off = !container.cut_off;
+        if let Some(at) = all.clone().find(alone) {
+            let container = &mut self.containers[at];
+            docker(&["network", "disconnect", &self.network, &container.id])?;
+            container.cut_off = true;
+            return Ok(());
+        }
+        let address =
+            format!("{{{{(index .NetworkSettings.Networks {:?}).IPAddress}}}}", self.network);
+        for &(from, to) in cuts {
+            if self.containers[from].killed || self.containers[to].killed {
+                continue;
+            }
+            let sender = inspect(&self.containers[from].id, &address)?;
+            self.containers[to].nft(&format!(
+                "add table {TABLE}; add chain {TABLE} input {{ type filter hook input priority 0; }}; \
+                 add rule {TABLE} input ip saddr {sender} drop"
+            ))?;
+            self.containers[to].filtered = true;
         }
         Ok(())
     }
 
-    pub(super) fn heal(&mut self) -> anyhow::Result<()> {
-        self.cut(&Cuts::new())?;
-        for at in 0..self.containers.len() {
-            if self.containers[at].still {
-                self.pause(at, false)?;
-            }
-            if self.containers[at].killed {
-                self.start(at)?;
-            }
+    fn heal_one(&mut self, at: usize) -> anyhow::Result<()> {
+        let container = &mut self.containers[at];
+        if container.cut_off {
+            let Container { id, service, .. } = &*container;
+            docker(&["network", "connect", "--alias", service, &self.network, id])?;
+            container.cut_off = false;
+        }
+        // The rules went with the namespace if the container has ended since.
+        if container.filtered && !container.killed {
+            container.nft(&format!("add table {TABLE}; delete table {TABLE}"))?;
+        }
+        container.filtered = false;
+        if container.still {
+            self.pause(at, false)?;
+        }
+        if self.containers[at].killed {
+            self.start(at)?;
         }
         Ok(())
+    }
+
+    /// Every container, also after one that cannot be healed.
+    pub(super) fn heal(&mut self) -> anyhow::Result<()> {
+        let healed = Vec::from_iter((0..self.containers.len()).map(|at| self.heal_one(at)));
+        healed.into_iter().collect()
     }
 }

@@ -76,7 +76,23 @@ impl Cluster {
 
     /// Whether single links can be cut, and in one direction only.
     pub fn cuts_links(&self) -> bool {
-        matches!(self, Cluster::Processes(_))
+        match self {
+            Cluster::Processes(_) => true,
+            Cluster::Compose(compose) => compose.filters(),
+            Cluster::Addresses(_) => false,
+        }
+    }
+
+    /// Looks whether a node has ended that nobody stopped. Of nodes that somebody else runs it is not known.
+    ///
+    /// # Errors
+    /// If one has, even if its container was started again.
+    pub fn alive(&mut self) -> anyhow::Result<()> {
+        match self {
+            Cluster::Processes(processes) => processes.alive(),
+            Cluster::Compose(compose) => compose.alive(),
+            Cluster::Addresses(_) => Ok(()),
+        }
     }
 
     /// SIGKILL.
@@ -115,7 +131,7 @@ impl Cluster {
         }
     }
 
-    /// These links are cut from now on and all others are whole.
+    /// These links are cut until the cluster is healed.
     pub fn cut(&mut self, cuts: &Cuts) -> anyhow::Result<()> {
         match self {
             Cluster::Processes(processes) => {
@@ -131,7 +147,7 @@ impl Cluster {
     pub fn impair(&mut self, at: usize, how: Impairment) -> anyhow::Result<()> {
         match self {
             Cluster::Processes(processes) => {
-                processes.impair(Some((at, how)));
+                processes.impair(at, how);
                 Ok(())
             }
             Cluster::Compose(_) | Cluster::Addresses(_) => nothing_can_be_done(),

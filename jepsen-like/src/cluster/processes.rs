@@ -4,10 +4,10 @@ use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
@@ -46,6 +46,21 @@ struct Member {
     full: bool,
     /// It is not one of the cluster's nodes now. Invariant: all of these are at the end.
     spare: bool,
+}
+
+impl Member {
+    /// Empty for a spare node that never ran.
+    fn logged(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
+    }
+
+    /// With the last lines of its log.
+    fn ended(&self, status: ExitStatus) -> anyhow::Error {
+        let log = self.logged();
+        let lines: Vec<&str> = log.lines().collect();
+        let end = lines[lines.len().saturating_sub(10)..].join("\n");
+        anyhow!("{} has ended: {status}\n{end}", self.node.name)
+    }
 }
 
 /// A node that does not answer for so long is replaced by others: the shortest that the server takes.
@@ -205,13 +220,20 @@ impl Processes {
         for member in &mut self.members {
             let Some(child) = &mut member.child else { continue };
             if let Some(status) = child.try_wait()? {
-                let log = std::fs::read_to_string(&member.log).unwrap_or_default();
-                let end: Vec<&str> = log.lines().rev().take(10).collect();
-                let end: Vec<&str> = end.into_iter().rev().collect();
-                bail!("{} has ended: {status}\n{}", member.node.name, end.join("\n"));
+                return Err(member.ended(status));
             }
         }
         Ok(())
+    }
+
+    /// The first panic in the log of each node. A node lives on after one, so clients may not have seen it.
+    pub fn panics(&self) -> Vec<String> {
+        let first = |member: &Member| {
+            let log = member.logged();
+            let line = log.lines().find(|line| line.contains("panicked"))?;
+            Some(format!("{} has panicked: {line}", member.node.name))
+        };
+        self.members.iter().filter_map(first).collect()
     }
 
     fn process(&self, at: usize) -> anyhow::Result<Pid> {
@@ -238,14 +260,15 @@ impl Processes {
         Ok(())
     }
 
-    /// SIGTERM, and waits for the end.
+    /// SIGTERM, and waits for the end, which must be a good one.
     pub(super) fn stop(&mut self, at: usize) -> anyhow::Result<()> {
         self.signal(at, Signal::TERM)?;
-        if let Some(mut child) = self.members[at].child.take() {
-            child.wait()?;
-        }
+        let status = self.members[at].child.take().map(|mut child| child.wait()).transpose()?;
         self.proxy.runs(at, None);
-        Ok(())
+        match status {
+            Some(status) if !status.success() => Err(self.members[at].ended(status)),
+            _ => Ok(()),
+        }
     }
 
     /// Starts a node that does not run.
@@ -349,8 +372,8 @@ impl Processes {
         SlowDisk::begin(self.process(at)?, delay, self.members[at].log.with_extension("strace"))
     }
 
-    pub(super) fn impair(&self, node: Option<(usize, Impairment)>) {
-        self.proxy.impair(node);
+    pub(super) fn impair(&self, at: usize, how: Impairment) {
+        self.proxy.impair(at, how);
     }
 
     pub(super) fn pause(&mut self, at: usize, still: bool) -> anyhow::Result<()> {
@@ -364,8 +387,7 @@ impl Processes {
     }
 
     pub(super) fn heal(&mut self) -> anyhow::Result<()> {
-        self.cut(&Cuts::new());
-        self.impair(None);
+        self.proxy.heal();
         for at in 0..self.members.len() {
             self.set_clock(at, 0)?;
             if self.members[at].spare {

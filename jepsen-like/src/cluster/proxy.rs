@@ -27,8 +27,8 @@ struct Shared {
     /// Process ids by node. Held to look.
     processes: Mutex<Vec<Option<u32>>>,
     cuts: watch::Sender<Cuts>,
-    /// The node whose links are impaired.
-    impaired: Mutex<Option<(usize, Impairment)>>,
+    /// The nodes whose links are impaired.
+    impaired: Mutex<Vec<(usize, Impairment)>>,
 }
 
 /// What is wrong with a link that is not cut.
@@ -82,7 +82,7 @@ impl Proxy {
         let shared = Arc::new(Shared {
             processes: Mutex::new(vec![None; nodes.len()]),
             cuts: watch::Sender::new(Cuts::new()),
-            impaired: Mutex::new(None),
+            impaired: Mutex::default(),
         });
         let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
         for (to, node) in nodes.iter().enumerate() {
@@ -104,9 +104,15 @@ impl Proxy {
         self.shared.cuts.send_replace(cuts.clone());
     }
 
-    /// The links of this node are impaired from now on, and no others.
-    pub fn impair(&self, node: Option<(usize, Impairment)>) {
-        *self.shared.impaired.lock() = node;
+    /// The links of this node are impaired from now on. On a link between two such nodes the first counts.
+    pub fn impair(&self, node: usize, how: Impairment) {
+        self.shared.impaired.lock().push((node, how));
+    }
+
+    /// No link is cut or impaired any more.
+    pub fn heal(&self) {
+        self.cut(&Cuts::new());
+        self.shared.impaired.lock().clear();
     }
 }
 
@@ -155,7 +161,8 @@ async fn pass(
     let (mut piece, mut cuts) = (vec![0; PIECE], shared.cuts.subscribe());
     loop {
         let length = from.read(&mut piece).await?;
-        let impaired = shared.impaired.lock().filter(|(node, _)| [link.0, link.1].contains(node));
+        let of_link = |(node, _): &(usize, Impairment)| [link.0, link.1].contains(node);
+        let impaired = shared.impaired.lock().iter().copied().find(of_link);
         let breaks = match impaired {
             Some((_, Impairment::Slow)) => {
                 tokio::time::sleep(SLOW_MAX.mul_f64(rand::random())).await;
@@ -247,7 +254,7 @@ mod tests {
 
         // Ten pieces take 1.5 s in the mean.
         let began = now();
-        proxy.impair(Some((1, Impairment::Slow)));
+        proxy.impair(1, Impairment::Slow);
         for _ in 0..10 {
             behind.write_all(b"d").await.unwrap();
             socket.read_exact(&mut seen).await.unwrap();

@@ -33,20 +33,25 @@ pub enum Step {
     Write(i64),
     /// What was shown, and how old it may be.
     Read(Option<i64>, u64),
+    /// Answered, although its age is over the milliseconds that were asked for.
+    TooOld(u64),
 }
 
 fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<Step>> {
     Ok(match op {
         Op::Write(value) => Some(Step::Write(value)),
-        Op::Read { .. } => {
+        Op::Read { staleness_ms } => {
             let shown: Option<(Option<i64>, u64)> =
                 answer.map(Deserialize::deserialize).transpose()?;
-            shown.map(|(value, age_ms)| Step::Read(value, age_ms))
+            shown.map(|(value, age_ms)| match age_ms > staleness_ms {
+                true => Step::TooOld(staleness_ms),
+                false => Step::Read(value, age_ms),
+            })
         }
     })
 }
 
-/// What had been acknowledged before the age that a read claims is seen by it.
+/// A read claims no more age than was asked for, and sees what had been acknowledged before that age.
 ///
 /// # Errors
 /// As [`History::by_key`].
@@ -61,11 +66,17 @@ fn of_key(steps: &[Timed<Step>]) -> Finding {
     let writes = || {
         steps.iter().filter_map(|one| match one.step {
             Step::Write(value) => Some((value, one)),
-            Step::Read(..) => None,
+            Step::Read(..) | Step::TooOld(_) => None,
         })
     };
     for read in steps {
-        let Step::Read(shown, age_ms) = read.step else { continue };
+        let (shown, age_ms) = match read.step {
+            Step::Write(_) => continue,
+            Step::Read(shown, age_ms) => (shown, age_ms),
+            Step::TooOld(asked_ms) => {
+                return Finding::wrong(format!("older than the {asked_ms} ms asked for"), [read]);
+            }
+        };
         let age_us = i64::try_from(age_ms).unwrap_or(i64::MAX).saturating_mul(1_000);
         let as_of = read.call.saturating_sub(age_us).saturating_sub(ROUNDING_US);
         let last = writes().filter(|(_, one)| one.returned < as_of).max_by_key(|(value, _)| *value);
@@ -100,13 +111,8 @@ impl Clients {
         Clients { name: name.to_owned(), key: AtomicU64::new(0), value: AtomicI64::new(0) }
     }
 
-    async fn read(&self, caller: &mut Caller, key: u64) {
+    async fn read(&self, caller: &mut Caller, key: u64, staleness: Duration) {
         let key = format!("{}:{key}", self.name);
-        // Who is only promised a bound takes it for the age.
-        let staleness = match caller.wire {
-            crate::wire::Wire::Resp(_) => caller.staleness(),
-            _ => Duration::from_millis([50, 500, 2_000][caller.random.random_range(0..3)]),
-        };
         let staleness_ms = u64::try_from(staleness.as_millis()).unwrap_or(u64::MAX);
         let call = caller.begin(&key, &Op::Read { staleness_ms });
         let read = caller.wire.bounded(&key, staleness).await;
@@ -121,7 +127,12 @@ impl Workload for Clients {
     async fn step(&self, caller: &mut Caller) {
         let key = self.key.load(Ordering::Relaxed);
         if caller.number > 0 {
-            return self.read(caller, key).await;
+            // Who is only promised a bound takes it for the age.
+            let staleness = match caller.wire {
+                crate::wire::Wire::Resp(_) => caller.staleness(),
+                _ => Duration::from_millis([50, 500, 2_000][caller.random.random_range(0..3)]),
+            };
+            return self.read(caller, key, staleness).await;
         }
         // As often as the others together.
         for _ in 0..4 {
@@ -139,7 +150,7 @@ impl Workload for Clients {
 
     async fn last(&self, caller: &mut Caller) {
         for key in 0..=self.key.load(Ordering::Relaxed) {
-            self.read(caller, key).await;
+            self.read(caller, key, caller.staleness()).await;
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -68,6 +69,11 @@ impl Book {
         self.write(&Line::Fault(Fault { fault, target, from_us, until_us: self.now_us() }));
     }
 
+    /// Notes something about the run as a whole.
+    pub fn fact(&self, name: &str, value: String) {
+        self.write(&Line::Run { run: [(name.to_owned(), value.into())].into() });
+    }
+
     /// All is written.
     ///
     /// # Errors
@@ -108,6 +114,7 @@ pub struct Caller {
     pace: Pace,
     kind: Kind,
     book: Arc<Book>,
+    failures: Arc<AtomicU64>,
 }
 
 /// An operation that is under way. One that is dropped never returned.
@@ -115,6 +122,8 @@ pub struct Caller {
 pub struct Call {
     operation: Option<Operation>,
     book: Arc<Book>,
+    /// Of its caller.
+    failures: Arc<AtomicU64>,
 }
 
 impl Drop for Call {
@@ -138,6 +147,9 @@ impl Call {
             Err(failure) if failure.unknown => Outcome::Unknown(failure.reason.clone()),
             Err(failure) => Outcome::Rejected(failure.reason.clone()),
         };
+        if !matches!(operation.result, Outcome::Ok(_)) {
+            self.failures.fetch_add(1, Ordering::Relaxed);
+        }
         self.book.write(&Line::Operation(operation));
     }
 }
@@ -151,7 +163,12 @@ impl Caller {
         book: Arc<Book>,
     ) -> Caller {
         let random = SmallRng::seed_from_u64(seed ^ (u64::from(process) << 32));
-        Caller { process, number, wire, client, random, pace, kind, book }
+        Caller { process, number, wire, client, random, pace, kind, book, failures: Arc::default() }
+    }
+
+    /// How many of its operations were rejected, or ended without an outcome.
+    pub fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
     }
 
     /// Waits for the next step; false when the time is over.
@@ -201,6 +218,7 @@ impl Caller {
             // Keys of a scan are in every shard.
             shard: if self.kind == Kind::Scan { None } else { (self.book.shard_of)(key) },
         };
-        Call { operation: Some(operation), book: Arc::clone(&self.book) }
+        let (book, failures) = (Arc::clone(&self.book), Arc::clone(&self.failures));
+        Call { operation: Some(operation), book, failures }
     }
 }

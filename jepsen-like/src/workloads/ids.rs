@@ -78,7 +78,7 @@ impl Clients {
     }
 }
 
-/// Old numbers that are asked for again at the end.
+/// Numbers that are asked for again at the end, spread over the whole run: each costs a write.
 const LAST_MAX: u64 = 1_000;
 
 impl Workload for Clients {
@@ -91,7 +91,8 @@ impl Workload for Clients {
 
     async fn last(&self, caller: &mut Caller) {
         let next = self.next.load(Ordering::Relaxed);
-        for number in next.saturating_sub(LAST_MAX)..next {
+        let stride = usize::try_from(next / LAST_MAX + 1).unwrap_or(usize::MAX);
+        for number in (0..next).rev().step_by(stride) {
             self.claim(caller, number).await;
         }
     }

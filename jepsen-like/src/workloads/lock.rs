@@ -103,16 +103,35 @@ fn of_lock(steps: &[Timed<Step>]) -> Finding {
             }
         }
     }
-    grow(steps).and(|| stored(steps)).and(|| ends(steps))
+    grow(steps).and(|| stays_over(steps)).and(|| stored(steps)).and(|| ends(steps))
+}
+
+/// The token of an operation that was answered as the owner's.
+fn accepted(one: &Timed<Step>) -> Option<u64> {
+    match one.step {
+        Step::Held(token, _) | Step::Store(token, true) => Some(token),
+        Step::Unlock(token) if one.returned != i64::MAX => Some(token),
+        _ => None,
+    }
+}
+
+/// A token that was given back, or refused after it had been given, is never good again (INV-4).
+fn stays_over(steps: &[Timed<Step>]) -> Finding {
+    for over in steps {
+        let (Step::Unlock(token) | Step::Lost(token)) = over.step else { continue };
+        let good = || steps.iter().filter(|one| accepted(one) == Some(token));
+        if good().any(|one| one.before(over))
+            && let Some(again) = good().find(|one| over.before(one))
+        {
+            return Finding::wrong("a token was good after its lock had ended", [over, again]);
+        }
+    }
+    Finding::Fine
 }
 
 /// Whoever did something as the owner did it before anybody got a newer token.
 fn grow(steps: &[Timed<Step>]) -> Finding {
-    let layers = steps.iter().filter_map(|one| match one.step {
-        Step::Held(token, _) | Step::Store(token, true) => Some((token, one)),
-        Step::Unlock(token) if one.returned != i64::MAX => Some((token, one)),
-        _ => None,
-    });
+    let layers = steps.iter().filter_map(|one| Some((accepted(one)?, one)));
     match out_of_order(layers.map(|(token, one)| (i64::try_from(token).unwrap_or(i64::MAX), one))) {
         Some((old, new)) => {
             Finding::wrong("an old token was good after a newer one had been given", [new, old])
@@ -316,6 +335,17 @@ mod tests {
         let late = (2, Step::Held(8, 5_000), 4_000, 4_010);
         assert_eq!(run(&[FIRST, late]), Finding::Fine, "within what clocks may be off");
         assert_eq!(shown(run(&[FIRST, (1, Step::Lost(7), 100, 110)])), [0, 1]);
+    }
+
+    #[test]
+    fn a_lock_that_has_ended_stays_so() {
+        let store = (1, Step::Store(7, true), 5_100, 5_110);
+        for over in [Step::Unlock(7), Step::Lost(7)] {
+            assert_eq!(shown(run(&[FIRST, (1, over, 5_000, 5_010), store])), [1, 2]);
+            assert_eq!(run(&[FIRST, (2, over, 5_000, 5_105), store]), Finding::Fine, "at once");
+        }
+        let perhaps = (1, Step::Unlock(7), 5_000, i64::MAX);
+        assert_eq!(run(&[FIRST, perhaps, store]), Finding::Fine);
     }
 
     #[test]

@@ -19,7 +19,9 @@ use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 use crate::check::{Search, Verdict};
@@ -117,8 +119,16 @@ impl Kind {
     }
 
     /// Runs it with these callers until their time is over. What is answered ends with the last reads,
-    /// which are done when `healed` is.
-    pub async fn run(self, callers: Vec<Caller>, name: &str, healed: impl Future<Output = ()>) {
+    /// which are done when `healed` is, and again until all of them are answered.
+    ///
+    /// # Errors
+    /// If a client panicked.
+    pub async fn run(
+        self,
+        callers: Vec<Caller>,
+        name: &str,
+        healed: impl Future<Output = ()>,
+    ) -> anyhow::Result<()> {
         let name = format!("{name}:{self}");
         match self {
             Kind::Register => drive(register::Clients::new(&name), callers, healed).await,
@@ -146,7 +156,14 @@ pub trait Workload: Send + Sync + 'static {
     fn last(&self, caller: &mut Caller) -> impl Future<Output = ()> + Send;
 }
 
-async fn drive<W: Workload>(workload: W, callers: Vec<Caller>, healed: impl Future<Output = ()>) {
+/// Before last reads of which one failed are done again.
+const LAST_AGAIN: Duration = Duration::from_millis(250);
+
+async fn drive<W: Workload>(
+    workload: W,
+    callers: Vec<Caller>,
+    healed: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
     let workload = Arc::new(workload);
     let mut working = Vec::new();
     for mut caller in callers {
@@ -160,12 +177,18 @@ async fn drive<W: Workload>(workload: W, callers: Vec<Caller>, healed: impl Futu
     }
     let mut rested = Vec::new();
     for work in working {
-        // A panic is in the log, and the history is checked all the same.
-        rested.extend(work.await.ok().flatten());
+        rested.push(work.await?.context("a client panicked")?);
     }
     healed.await;
-    if let Some(mut caller) = rested.into_iter().next() {
-        workload.last(&mut caller).await;
+    let Some(caller) = rested.first_mut() else { return Ok(()) };
+    // A read that failed says nothing, and would hide a lost write.
+    loop {
+        let before = caller.failures();
+        workload.last(caller).await;
+        if caller.failures() == before {
+            return Ok(());
+        }
+        tokio::time::sleep(LAST_AGAIN).await;
     }
 }
 
