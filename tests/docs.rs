@@ -383,3 +383,83 @@ fn users_read_the_words_of_redis_and_etcd() {
         .collect();
     assert!(findings.is_empty(), "{}", findings.join("\n"));
 }
+
+/// The message among the arguments of a log macro, up to its first `{`. Both slices begin behind the
+/// opening parenthesis; `code` is `text` with comments and literals blanked.
+fn fixed_message(code: &[char], text: &[char]) -> Option<String> {
+    let (mut depth, mut from) = (0usize, 0);
+    for (at, c) in code.iter().enumerate() {
+        match *c {
+            '(' | '[' | '{' => depth += 1,
+            ')' | ']' | '}' if depth > 0 => depth -= 1,
+            ',' | ')' if depth == 0 => {
+                // A field has a name. The message is the first argument that is only a literal.
+                if code[from..at].iter().all(|c| c.is_whitespace()) {
+                    let argument: String = text[from..at].iter().collect();
+                    let literal = argument.split_once('"')?.1.rsplit_once('"')?.0;
+                    let joined: String = literal.split("\\\n").map(str::trim_start).collect();
+                    return joined.split('{').next().map(|fixed| fixed.trim().replace('\\', ""));
+                }
+                if *c == ')' {
+                    return None;
+                }
+                from = at + 1;
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Line, level and fixed beginning of each `warn!` and `error!` outside the tests. Messages that
+/// begin with a placeholder are left out.
+fn log_messages(source: &Source, text: &str) -> Vec<(usize, &'static str, String)> {
+    let code: String = source.code_lines().flat_map(|(_, line)| [line, "\n"]).collect();
+    // Blanking keeps the number of characters, not that of bytes.
+    let code_chars: Vec<char> = code.chars().collect();
+    let text_chars: Vec<char> = text.chars().collect();
+    let mut found = Vec::new();
+    for (call, level) in [("warn!(", "WARN"), ("error!(", "ERROR")] {
+        for (at, _) in code.match_indices(call) {
+            let before = &code[..at];
+            if before.ends_with(|c: char| c.is_alphanumeric() || c == '_') {
+                continue;
+            }
+            let line = before.matches('\n').count() + 1;
+            let from = before.chars().count() + call.len();
+            let message = fixed_message(&code_chars[from..], &text_chars[from..])
+                .unwrap_or_else(|| panic!("{}:{line}: no message literal", source.path));
+            if !message.is_empty() {
+                found.push((line, level, message));
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn every_warning_and_error_in_the_log_has_a_row_in_operations() {
+    let sample = "warn!(a = \"é\", b = f(1, \"x\"), \"one \\\n  two: {c}\");\nerror!(\"{all}\");\n";
+    assert_eq!(
+        log_messages(&Source::new("a.rs", sample), sample),
+        [(1, "WARN", "one two:".to_owned())]
+    );
+    let document = read("docs/operations.md");
+    let mut findings = Vec::new();
+    let mut messages = 0;
+    for source in source::sources() {
+        let path = &source.path;
+        if !path.starts_with("src/") && !path.starts_with("client/src/") {
+            continue;
+        }
+        for (line, level, message) in log_messages(&source, &read(path)) {
+            messages += 1;
+            let (first_cell, span) = (format!("| {level} |"), format!("`{message}"));
+            if !document.lines().any(|row| row.starts_with(&first_cell) && row.contains(&span)) {
+                findings.push(format!("{path}:{line}: no {level} row for `{message}`"));
+            }
+        }
+    }
+    assert!(messages > 70, "only {messages} messages found: is the reader broken?");
+    assert!(findings.is_empty(), "docs/operations.md lacks:\n{}", findings.join("\n"));
+}
