@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::service::{Execute, Request, Response};
+use raftcache::service::{Execute, Operation, Request, Response};
 use raftcache::types::clock::{Instant, now};
 use raftcache::types::limits::SESSION_REPLIES_MAX;
 use raftcache::types::random::Random;
@@ -26,7 +26,7 @@ const ANSWERED_MAX: usize = 6;
 const DEADLINE_MS: (u64, u64) = (800, 1_200);
 
 /// How one try ended.
-enum Tried {
+pub(crate) enum Tried {
     Answered(u64, Response),
     Failed(Error),
     /// The node crashed.
@@ -217,6 +217,15 @@ impl Client {
     }
 
     async fn try_once(&mut self, key: &str, intent: &Intent, request_id: Option<Named>) -> Tried {
+        self.execute(operation(self.id, key, intent), request_id).await
+    }
+
+    /// Asks any node that runs, once. It is not noted in the history.
+    pub(crate) async fn execute(
+        &mut self,
+        operation: Operation,
+        request_id: Option<Named>,
+    ) -> Tried {
         let mut running = self.cluster.running();
         running.retain(|id| self.through.contains(id));
         if running.len() > 1 {
@@ -231,7 +240,6 @@ impl Client {
             return Tried::Failed(Reason::NotReady.into());
         };
         let deadline = now() + Duration::from_millis(DEADLINE_MS.0 + self.below(DEADLINE_MS.1));
-        let operation = operation(self.id, key, intent);
         let request = Request {
             operation,
             request_id,

@@ -28,6 +28,7 @@ mod nemesis;
 mod plan;
 mod record;
 mod run;
+mod scans;
 mod scenarios;
 mod shrink;
 mod slots;
