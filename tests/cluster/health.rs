@@ -126,22 +126,24 @@ async fn all_told(cluster: &mut ProcessCluster, began: Instant) {
 async fn each_told(cluster: &mut ProcessCluster, began: Instant) {
     let mut first = BTreeMap::new();
     loop {
+        let asked = now() - began;
         let seen = reports(cluster).await;
         let after = now() - began;
+        assert!(after - asked < 2 * SLACK, "the reports took {:?}", after - asked);
         for (name, _) in seen.iter().filter(|(_, told)| **told) {
             first.entry(*name).or_insert(after);
         }
         if seen.values().all(|told| *told) {
             break;
         }
-        assert!(after < GIVE_UP, "after {after:?} not all say so: {seen:#?}");
+        // By when it was asked: the time of the test's own requests is not the node's.
+        let limit = if first.len() == seen.len() { GIVE_UP } else { TOLD + SLACK };
+        assert!(asked < limit, "asked after {asked:?}, not all say so: {seen:#?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     for (name, after) in &first {
         println!("  {name}: {:.2} s", after.as_secs_f64());
     }
-    let slowest = first.values().max().unwrap();
-    assert!(*slowest < TOLD + SLACK, "the last report came after {slowest:?}");
 }
 
 /// A request that cannot be served is refused at once, in the words of each protocol.

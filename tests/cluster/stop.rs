@@ -27,11 +27,15 @@ async fn a_node_that_stops_in_order_is_hardly_noticed() {
     let limit = patience(GAP, load.calm(10).await);
     for at in 0..shape.nodes {
         load.mark();
+        let before = cluster.status(at).await.status.replicas;
         let took = cluster.stop(at).await;
         // Nobody had the time to miss it: without a hand-over the others still believe in it.
         for other in cluster.up() {
             for replica in cluster.status(other).await.status.replicas {
-                let led_elsewhere = replica.leader.is_some_and(|leader| leader.0 != at as u64 + 1);
+                // No leader in a newer term: it is on its way back to a node that was restarted before.
+                let term = before.iter().find(|old| old.group == replica.group).unwrap().term;
+                let led_elsewhere =
+                    replica.leader.map_or(replica.term > term, |leader| leader.0 != at as u64 + 1);
                 assert!(led_elsewhere, "{} was not handed over: {replica:?}", replica.group);
             }
         }

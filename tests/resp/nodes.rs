@@ -51,6 +51,11 @@ impl Nodes {
             // A busy machine is no overload here: `tests/overload` is about that.
             config.admission.delay_target = Duration::from_millis(60_000);
             config.raft.queue_delay_target = Duration::from_millis(60_000);
+            if nodes > 1 {
+                // No test here is about elections: a stall of the machine must not cause one.
+                config.raft.election_min = Duration::from_secs(2);
+                config.raft.election_max = Duration::from_secs(3);
+            }
             change(&mut config);
             config.validate().unwrap();
             resp.push(config.listen.resp.to_string());

@@ -102,8 +102,9 @@ async fn locks_fills_and_batches_with_nodes_that_are_killed() {
     let _turn = turn().await;
     let mut cluster = ProcessCluster::start(Shape::new("wal")).await;
     let client = client(&cluster, Duration::from_secs(40)).await;
-    a_lock_outlives_its_leader(&mut cluster, &client).await;
+    // Before any kill: leaders go back to a restarted node, and a fill token ends with its term.
     one_of_a_crowd_fills(&client).await;
+    a_lock_outlives_its_leader(&mut cluster, &client).await;
 
     let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let counter = count(client.clone(), Arc::clone(&done), Arc::clone(&stop));

@@ -38,18 +38,17 @@ async fn no_node_forwards_what_the_client_sends() {
     let mut cluster = ProcessCluster::start(Shape::new("memory")).await;
     let client = client(&cluster, Duration::from_secs(10)).await;
     // Leaders may still move just after the start; the client learns of it by looking again.
-    until("a round of operations without forwarding", Duration::from_secs(60), async || {
-        let before = forwarded(&cluster).await;
+    until("a round without forwarding or a retry", Duration::from_secs(60), async || {
+        let (before, retries) = (forwarded(&cluster).await, client.stats().retries);
         for i in 0..200 {
             assert!(client.set(format!("k{i}"), "v").await.unwrap().applied);
             assert!(client.get(format!("k{i}")).await.unwrap().is_some());
         }
         let more = forwarded(&cluster).await - before;
         println!("{more} of 400 operations were forwarded");
-        (more == 0.0).then_some(())
+        (more == 0.0 && client.stats().retries == retries).then_some(())
     })
     .await;
-    assert_eq!(client.stats().retries, 0, "nothing was wrong");
 
     cluster.kill(0);
     let started = now();
