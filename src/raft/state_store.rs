@@ -25,6 +25,10 @@ use crate::types::metrics::Metrics;
 use crate::types::probe::{Probe, reached};
 use crate::types::{LogKey, task, watch, wire};
 
+/// Entries that are applied before other tasks get the thread. At a start openraft replays the whole log without
+/// waiting for anything: the node would answer nobody meanwhile, and its watchdog would end it.
+const APPLIED_IN_A_ROW_MAX: usize = 16;
+
 /// The machine and how far it is applied, always changed together.
 #[derive(Debug)]
 pub struct AppliedMachine<M> {
@@ -315,6 +319,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut count = 0;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             // Only who proposed an entry waits for what comes of it.
@@ -324,6 +329,10 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
                 && !taken_out(Safeguard::ApplyAnswer)
             {
                 responder.send(applied);
+            }
+            count += 1;
+            if count % APPLIED_IN_A_ROW_MAX == 0 {
+                tokio::task::yield_now().await;
             }
         }
         Ok(())
@@ -571,6 +580,25 @@ mod tests {
     use crate::raft::types::{ReplicaNode, log_id};
     use crate::storage::sim_files::SimFiles;
     use crate::types::{GroupId, NodeId, ReplicaId};
+
+    #[tokio::test]
+    async fn other_tasks_run_while_a_log_is_replayed() {
+        let key = LogKey { group: GroupId(1), replica: ReplicaId(1) };
+        let files = Arc::new(SnapshotFiles::new(SimFiles::new(1), "/snapshots").unwrap());
+        let (machine, storage) =
+            (ClusterStateMachine::default(), Reporter::unwatched(Metrics::new()));
+        let mut store = StateStore::new(key, machine, files, Arc::default(), storage);
+        let shared = store.shared();
+        // openraft replays 64 entries a call.
+        let blank =
+            |index| Ok((Entry { log_id: log_id(1, index), payload: EntryPayload::Blank }, None));
+        let replay = store.apply(futures_util::stream::iter((1..=64).map(blank)));
+        let other = async { shared.read().applied };
+        let (replayed, seen) = tokio::join!(biased; replay, other);
+        replayed.unwrap();
+        assert_eq!(seen, Some(log_id(1, APPLIED_IN_A_ROW_MAX as u64)));
+        assert_eq!(shared.read().applied, Some(log_id(1, 64)));
+    }
 
     /// A follower that cannot be reached asks without end, and many may ask.
     #[tokio::test(start_paused = true)]
