@@ -100,6 +100,9 @@ pub type Facts = BTreeMap<String, Value>;
 /// The fact that says why a run did not come to its end. Its history is never `valid`.
 pub const FAILED: &str = "failed";
 
+/// The fact that says when clients stopped working, microseconds since the run began. Only the last reads follow.
+pub const WORK_UNTIL_US: &str = "work_until_us";
+
 /// One line.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(untagged)]

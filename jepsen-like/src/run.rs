@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::check::{self, Judgement};
 use crate::cluster::{Cluster, Node, Table};
-use crate::history::{FAILED, Facts, History, Line};
+use crate::history::{FAILED, Facts, History, Line, WORK_UNTIL_US};
 use crate::nemesis::{self, Nemesis, Timing};
 use crate::redis_py::RedisPy;
 use crate::wire::{Grpc, Http, Resp, Wire};
@@ -169,6 +169,7 @@ async fn work(
     let python =
         plan.redis_py.then(|| RedisPy::start(name, nodes, plan.deadline, book)).transpose()?;
     let ends = now() + plan.time;
+    book.fact(WORK_UNTIL_US, json!(u128::from(book.now_us()) + plan.time.as_micros()));
     let processes = (plan.workloads.len() * plan.processes).max(1);
     let pause = Duration::from_secs_f64(processes as f64 / plan.rate);
     let pace = Pace { ends, pause, staleness: plan.staleness };

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Fault, History, Operation, Outcome, Protocol};
+use serde_json::Value;
+
+use crate::history::{Fault, History, Operation, Outcome, Protocol, WORK_UNTIL_US};
 
 /// How operations ended.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -135,8 +137,10 @@ impl Numbers {
             let share = |percent: usize| latencies.get(latencies.len() * percent / 100).copied();
             (slice.half_us, slice.most_us) = (share(50), share(99));
         }
+        // Nobody asks between the work and the last reads: one failure before would make all of that a gap.
+        let work_until_us = history.run.get(WORK_UNTIL_US).and_then(Value::as_u64);
         for (number, operations) in by_shard {
-            let gaps = gaps(&operations, end_us);
+            let gaps = gaps(&operations, end_us.min(work_until_us.unwrap_or(end_us)));
             for (fault, longest) in history.faults.iter().zip(&mut numbers.faults) {
                 let during = |gap: &&Gap| gap.during(fault);
                 *longest = longest_of(gaps.iter().filter(during).chain([&*longest]));
@@ -161,6 +165,7 @@ fn gaps(operations: &[&Operation], end_us: u64) -> Vec<Gap> {
     let until = answers.iter().copied().chain([end_us]);
     let gaps = from.zip(until).filter_map(|(from, until)| {
         let first = *calls.get(calls.partition_point(|call| *call < from))?;
+        let until = until.min(end_us);
         (first < until).then_some(Gap { from_us: first, until_us: until })
     });
     gaps.collect()
@@ -205,5 +210,12 @@ mod tests {
         // Nobody was answered again.
         let dead = [calm[0], (500, 600, false), (700, 5_000, false)];
         assert_eq!(Numbers::new(&history(&dead)).shards[&3].gap.length_us(), 4_500);
+    }
+
+    #[test]
+    fn the_wait_for_the_last_reads_is_no_gap() {
+        let mut run = history(&[(0, 10, true), (500, 600, false), (9_000, 9_010, true)]);
+        run.run.insert(WORK_UNTIL_US.to_owned(), 700.into());
+        assert_eq!(Numbers::new(&run).shards[&3].gap, Gap { from_us: 500, until_us: 700 });
     }
 }

@@ -70,7 +70,7 @@ impl Book {
     }
 
     /// Notes something about the run as a whole.
-    pub fn fact(&self, name: &str, value: String) {
+    pub fn fact(&self, name: &str, value: impl Into<Value>) {
         self.write(&Line::Run { run: [(name.to_owned(), value.into())].into() });
     }
 
