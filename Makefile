@@ -28,6 +28,8 @@ WORKERS ?= $(shell echo $$(( ($$(nproc) + 2) / 3 )))
 # Name of the container image, and the binary that `make image` puts into it (empty: build one).
 IMAGE ?= raftcache:local
 BINARY ?=
+# test-partition, test-campaign and demo-membership take that binary too, and this raftcache-jepsen (empty: build one).
+JEPSEN ?=
 # The Compose that is there: v2, else v1.
 COMPOSE ?= $(shell if docker compose version > /dev/null 2>&1; then echo docker compose; else echo docker-compose; fi)
 # 1: `make down` removes the data too.
@@ -49,6 +51,13 @@ LINT = $(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 BUILD = $(CARGO) build --profile $(PROFILE) --locked; \
 	target=$$($(CARGO) metadata --locked --no-deps --format-version 1 | sed -E 's/.*"target_directory":"([^"]*)".*/\1/'); \
 	binary="$$target/$(patsubst dev,debug,$(PROFILE))/raftcache"
+# Sets `binary` and `jepsen`: BINARY and JEPSEN, or what is built now.
+PROGRAMS = binary="$(BINARY)"; jepsen="$(JEPSEN)"; \
+	if [[ -z "$$binary" ]]; then $(BUILD); fi; \
+	if [[ -z "$$jepsen" ]]; then \
+	  jepsen=$$($(CARGO) build --profile $(PROFILE) --locked --package raftcache-jepsen \
+	    --message-format json-render-diagnostics | sed -nE 's/.*"executable":"([^"]*)".*/\1/p'); \
+	fi
 # alive PID NODE: true if that process lives and is that node (a number may have been given anew).
 ALIVE = alive() { kill -0 "$$1" 2>/dev/null && [[ "$$(ps -p "$$1" -o args=)" == *"$(RUN_DIR)/node$$2.toml"* ]]; }
 
@@ -80,13 +89,7 @@ test-seeds: ## Simulate SEEDS seeds from FIRST on, keep a ledger, and go on wher
 	@CARGO="$(CARGO)" PROFILE="$(PROFILE)" tests/simulation/seeds.sh
 
 test-campaign: ## Each nemesis for 2 minutes, then all for 30; keep a ledger, and go on where it ends: docs/jepsen-like.md
-	@binary="$(BINARY)"
-	if [[ -z "$$binary" ]]; then $(BUILD); fi
-	jepsen="$(JEPSEN)"
-	if [[ -z "$$jepsen" ]]; then
-	  jepsen=$$($(CARGO) build --profile $(PROFILE) --locked --package raftcache-jepsen \
-	    --message-format json-render-diagnostics | sed -nE 's/.*"executable":"([^"]*)".*/\1/p')
-	fi
+	@$(PROGRAMS)
 	BINARY="$$binary" JEPSEN="$$jepsen" exec jepsen-like/campaign.sh $(ENTRIES)
 
 mutants: ## Put known bugs back, each by itself: the test that finds it, after how many seeds and seconds
@@ -99,9 +102,7 @@ mutants: ## Put known bugs back, each by itself: the test that finds it, after h
 # Quickly built; `make test-partition PROFILE=release` tests what users run.
 test-partition: PROFILE = dev
 test-partition: ## Cut off, stop and kill nodes while clients work, then check what those saw: docs/jepsen-like.md
-	@$(BUILD)
-	$(CARGO) build --profile $(PROFILE) --locked --package raftcache-jepsen
-	jepsen="$$(dirname "$$binary")/raftcache-jepsen"
+	@$(PROGRAMS)
 	on="$(PARTITION_ON)"
 	if [[ -z "$$on" ]]; then
 	  if docker version > /dev/null 2>&1 && $(COMPOSE) version > /dev/null 2>&1; then on=containers; else on=processes; fi
@@ -125,9 +126,8 @@ test-partition: ## Cut off, stop and kill nodes while clients work, then check w
 # Quickly built, as for test-partition.
 demo-membership: PROFILE = dev
 demo-membership: ## Watch nodes come, go, die and get new disks while clients write
-	@$(BUILD)
-	$(CARGO) build --profile $(PROFILE) --locked --package raftcache-jepsen
-	exec "$$(dirname "$$binary")/raftcache-jepsen" demo --binary "$$binary"
+	@$(PROGRAMS)
+	exec "$$jepsen" demo --binary "$$binary"
 
 cover: ## Say which lines the tests within the library reach; wants cargo-llvm-cov
 	@if ! $(CARGO) llvm-cov --version > /dev/null 2>&1; then
