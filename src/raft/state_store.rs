@@ -41,6 +41,8 @@ pub struct AppliedMachine<M> {
     /// Snapshots installed since this process began: a builder whose machine was replaced must not
     /// commit what it has.
     pub installs: u64,
+    /// The replica has stopped, and the rest of its log was applied past openraft (`Replica::leave_snapshot`).
+    pub ended: bool,
 }
 
 /// Shared between openraft's apply task and our readers. A parking_lot lock: held for one entry or
@@ -135,7 +137,8 @@ impl<M: StateMachine> StateStore<M> {
     ) -> Self {
         let (life, builds) = (files.enter(key), Arc::default());
         let membership = StoredMembership::default();
-        let fresh = AppliedMachine { machine, applied: None, membership, installs: 0 };
+        let fresh =
+            AppliedMachine { machine, applied: None, membership, installs: 0, ended: false };
         let installing = Arc::default();
         let shared = Arc::new(RwLock::new(fresh));
         StateStore {
@@ -274,6 +277,10 @@ impl<M: StateMachine> StateStore<M> {
         own: bool,
     ) -> Result<(Applied, Option<Box<dyn Send>>), io::Error> {
         let mut state = self.shared.write();
+        // openraft's shutdown does not wait for its worker, which may still have entries to apply.
+        if state.ended {
+            return Err(io::Error::other(format!("replica {} has stopped", self.key)));
+        }
         let before = state.machine.removed();
         let index = entry.log_id.index;
         assert!(state.applied.is_none_or(|id| id.index < index), "entries apply once, in order");
@@ -367,6 +374,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
             applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
             installs: state.installs + 1,
+            ended: state.ended,
         };
         drop(state);
         self.walk = None;
@@ -581,20 +589,39 @@ mod tests {
     use crate::storage::sim_files::SimFiles;
     use crate::types::{GroupId, NodeId, ReplicaId};
 
-    #[tokio::test]
-    async fn other_tasks_run_while_a_log_is_replayed() {
+    fn store() -> StateStore<ClusterStateMachine> {
         let key = LogKey { group: GroupId(1), replica: ReplicaId(1) };
         let files = Arc::new(SnapshotFiles::new(SimFiles::new(1), "/snapshots").unwrap());
-        let (machine, storage) =
-            (ClusterStateMachine::default(), Reporter::unwatched(Metrics::new()));
-        let mut store = StateStore::new(key, machine, files, Arc::default(), storage);
-        let shared = store.shared();
-        // openraft replays 64 entries a call.
+        let storage = Reporter::unwatched(Metrics::new());
+        StateStore::new(key, ClusterStateMachine::default(), files, Arc::default(), storage)
+    }
+
+    /// As many as openraft replays in one call.
+    async fn apply_64(store: &mut StateStore<ClusterStateMachine>) -> Result<(), io::Error> {
         let blank =
             |index| Ok((Entry { log_id: log_id(1, index), payload: EntryPayload::Blank }, None));
-        let replay = store.apply(futures_util::stream::iter((1..=64).map(blank)));
+        store.apply(futures_util::stream::iter((1..=64).map(blank))).await
+    }
+
+    #[tokio::test]
+    async fn entries_that_are_left_when_the_replica_has_ended_are_not_applied() {
+        let mut store = store();
+        let shared = store.shared();
+        let leave = async {
+            let mut state = shared.write();
+            (state.applied, state.ended) = (Some(log_id(1, 70)), true);
+        };
+        let (applied, ()) = tokio::join!(biased; apply_64(&mut store), leave);
+        assert!(applied.unwrap_err().to_string().ends_with("has stopped"));
+        assert_eq!(shared.read().applied, Some(log_id(1, 70)));
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_while_a_log_is_replayed() {
+        let mut store = store();
+        let shared = store.shared();
         let other = async { shared.read().applied };
-        let (replayed, seen) = tokio::join!(biased; replay, other);
+        let (replayed, seen) = tokio::join!(biased; apply_64(&mut store), other);
         replayed.unwrap();
         assert_eq!(seen, Some(log_id(1, APPLIED_IN_A_ROW_MAX as u64)));
         assert_eq!(shared.read().applied, Some(log_id(1, 64)));

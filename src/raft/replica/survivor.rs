@@ -77,7 +77,7 @@ impl<M: StateMachine> Replica<M> {
                 let applied = state.applied.map(|id| id.index);
                 let last_log_id = entries.last().map(|entry| entry.log_id).max(state.applied);
                 apply_behind(key, &mut state.machine, applied, entries)?;
-                state.applied = last_log_id;
+                (state.applied, state.ended) = (last_log_id, true);
                 if state.machine.live_bytes() == 0 {
                     // Nor may an earlier file stay: it shows what has gone since.
                     return Ok(files.remove(key)?);
