@@ -21,7 +21,7 @@ entry restart-memory "$short" --nemesis restart --durability memory
 entry restart-wal-async "$short" --nemesis restart --durability wal-async
 entry no-retries "$short" --nemesis kill,partition,pause,lossy --no-retries
 entry at-once "$short" --nemesis "$mixed,slow-disk,damage" --at-once 2
-entry redis-py "$short" --nemesis all --redis-py
+entry foreign "$short" --nemesis all --redis-py --grpcio
 entry combined-memory "$long" --nemesis "$mixed" --durability memory --limit 10m
 entry combined-wal "$long" --nemesis "$mixed,slow-disk,damage" --limit 10m
 

@@ -9,6 +9,7 @@
 //! cluster/     nodes as processes with a proxy between them, containers of Compose, or just addresses
 //! workloads/   what clients do; one file a workload: its operations, its clients, its rule
 //! wire/        the same few commands over gRPC, RESP and HTTP
+//! foreign      one workload through client libraries of others, in Python
 //! check/       looks for an order that a model accepts, and for the smallest part that has none
 //! report/      one page of HTML
 //! history      operations and faults, one JSON object a line
@@ -21,10 +22,10 @@ pub mod binary;
 pub mod check;
 pub mod cluster;
 pub mod demo;
+pub mod foreign;
 pub mod history;
 pub mod nemesis;
 pub mod nodes;
-pub mod redis_py;
 pub mod report;
 pub mod run;
 mod shards;

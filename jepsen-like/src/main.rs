@@ -10,6 +10,7 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Parser, Subcommand};
 use raftcache_jepsen::check::{Judgement, Told, overall};
 use raftcache_jepsen::cluster::{Cluster, Compose, Node, Processes, Shape, Table};
+use raftcache_jepsen::foreign::Library;
 use raftcache_jepsen::history::History;
 use raftcache_jepsen::nemesis::Nemesis;
 use raftcache_jepsen::report::numbers::Numbers;
@@ -103,6 +104,9 @@ struct RunArgs {
     /// redis-py does the workload `counter` too, on keys of its own.
     #[arg(long)]
     redis_py: bool,
+    /// The same with grpcio.
+    #[arg(long)]
+    grpcio: bool,
     /// `resp.readonly_staleness` of the nodes, or more.
     #[arg(long, default_value = "5s", value_parser = duration)]
     readonly_staleness: Duration,
@@ -208,7 +212,10 @@ impl RunArgs {
             seed: self.seed.unwrap_or_else(|| u64::from(rand::random::<u32>())),
             deadline: self.deadline,
             retries: !self.no_retries,
-            redis_py: self.redis_py,
+            foreign: [(self.redis_py, Library::RedisPy), (self.grpcio, Library::Grpcio)]
+                .into_iter()
+                .filter_map(|(asked, library)| asked.then_some(library))
+                .collect(),
             staleness: self.readonly_staleness,
             check: self.limit,
             out: self.out.clone(),

@@ -16,9 +16,9 @@ use tokio::sync::watch;
 
 use crate::check::{self, Judgement};
 use crate::cluster::{Cluster, Node, Table};
+use crate::foreign::{Foreign, Library};
 use crate::history::{FAILED, Facts, History, Line, WORK_UNTIL_US};
 use crate::nemesis::{self, Nemesis, Timing};
-use crate::redis_py::RedisPy;
 use crate::wire::{Grpc, Http, Resp, Wire};
 use crate::workloads::caller::{Book, Pace};
 use crate::workloads::{Caller, Kind};
@@ -46,8 +46,8 @@ pub struct Plan {
     pub deadline: Duration,
     /// Whether clients try again under their request ids.
     pub retries: bool,
-    /// Whether redis-py works beside them.
-    pub redis_py: bool,
+    /// Client libraries of others that work beside them.
+    pub foreign: Vec<Library>,
     /// At least `resp.readonly_staleness` of the nodes.
     pub staleness: Duration,
     /// Longest search for an order, for each workload.
@@ -166,8 +166,8 @@ async fn work(
     client: &Client,
     book: &Arc<Book>,
 ) -> anyhow::Result<()> {
-    let python =
-        plan.redis_py.then(|| RedisPy::start(name, nodes, plan.deadline, book)).transpose()?;
+    let start = |library: &Library| Foreign::start(*library, name, nodes, plan.deadline, book);
+    let foreign = plan.foreign.iter().map(start).collect::<anyhow::Result<Vec<Foreign>>>()?;
     let ends = now() + plan.time;
     book.fact(WORK_UNTIL_US, json!(u128::from(book.now_us()) + plan.time.as_micros()));
     let processes = (plan.workloads.len() * plan.processes).max(1);
@@ -209,7 +209,7 @@ async fn work(
     let read = tokio::time::timeout(LAST, all).await.context("the last reads are not all answered");
     working.iter().for_each(tokio::task::JoinHandle::abort);
     let foreign =
-        tokio::task::block_in_place(|| python.map_or(Ok(()), |python| python.finish(book)));
+        tokio::task::block_in_place(|| foreign.into_iter().try_for_each(|one| one.finish(book)));
     let alive = tokio::task::block_in_place(|| cluster.alive());
     faults.and(whole).and(ready).and(alive).and(read.flatten()).and(foreign)
 }

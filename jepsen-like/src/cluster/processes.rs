@@ -50,13 +50,14 @@ struct Member {
 
 impl Member {
     /// Empty for a spare node that never ran.
-    fn logged(&self) -> String {
-        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
+    fn logged(&self) -> anyhow::Result<String> {
+        let log = std::fs::read(&self.log).with_context(|| self.log.display().to_string())?;
+        Ok(String::from_utf8_lossy(&log).into_owned())
     }
 
     /// With the last lines of its log.
     fn ended(&self, status: ExitStatus) -> anyhow::Error {
-        let log = self.logged();
+        let log = self.logged().unwrap_or_else(|error| format!("{error:#}"));
         let lines: Vec<&str> = log.lines().collect();
         let end = lines[lines.len().saturating_sub(10)..].join("\n");
         anyhow!("{} has ended: {status}\n{end}", self.node.name)
@@ -184,6 +185,8 @@ impl Processes {
             std::fs::write(&config, text)?;
             let node = Node { name: format!("node {id}"), grpc, http, resp: Some(resp) };
             let [log, clock] = ["log", "clock"].map(|of| dir.path().join(format!("node{id}.{of}")));
+            // Also of a spare node that never starts: a log that cannot be read is a failure.
+            std::fs::write(&log, "")?;
             let (child, still, full, spare) = (None, false, false, at >= shape.nodes);
             members.push(Member { node, config, log, data, clock, child, still, full, spare });
         }
@@ -229,7 +232,12 @@ impl Processes {
     /// The first panic in the log of each node. A node lives on after one, so clients may not have seen it.
     pub fn panics(&self) -> Vec<String> {
         let first = |member: &Member| {
-            let log = member.logged();
+            let log = match member.logged() {
+                Ok(log) => log,
+                Err(error) => {
+                    return Some(format!("{} may have panicked: {error:#}", member.node.name));
+                }
+            };
             let line = log.lines().find(|line| line.contains("panicked"))?;
             Some(format!("{} has panicked: {line}", member.node.name))
         };
