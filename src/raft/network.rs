@@ -65,6 +65,8 @@ pub struct NetworkContext {
     pub(super) log: LogStore,
     /// Longest wait for the answer to an append that carries entries.
     pub(super) append_timeout: Duration,
+    /// How long a leader that hears nobody goes on renewing promises. The time-outs of the others begin only then.
+    deaf_after: Duration,
     /// Log time, the node's boot clock, and who votes.
     pub(super) clock: Arc<LogClock>,
     /// Told of followers whose log is shorter than what they acknowledged.
@@ -180,6 +182,7 @@ impl NetworkContext {
             log,
             appends_in_flight: settings.appends_in_flight,
             append_timeout: settings.election_min,
+            deaf_after: settings.deaf_after(),
             clock,
             lost,
             quorum: Arc::default(),
@@ -370,7 +373,9 @@ impl<M: StateMachine> PeerNetwork<M> {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
         let (context, term, at) = (&self.context, vote.leader_id.term, now());
-        let (node, group, limit) = (self.node, context.group, context.append_timeout);
+        let (node, group) = (self.node, context.group);
+        let late = taken_out(Safeguard::DeafSoon);
+        let limit = if late { context.append_timeout } else { context.deaf_after };
         let silent = {
             let mut said = self.heard.lock();
             said.uncounted = said.uncounted.filter(|(of, _)| *of == term).or(Some((term, at)));

@@ -95,6 +95,13 @@ impl RaftSettings {
         self.election_max + NO_QUORUM_MARGIN
     }
 
+    /// A leader that has heard of no majority for so long asks before it renews a promise. It adds to the failover
+    /// behind a one-way partition. Two heartbeats, as one may be lost. If answers are only late, an append waits one
+    /// round trip more, and no heartbeat leaves before a question is answered in time.
+    pub(super) fn deaf_after(&self) -> Duration {
+        2 * self.heartbeat
+    }
+
     /// How long a follower votes for nobody else after it heard of its leader.
     pub fn promise(&self) -> Duration {
         Duration::from_millis(self.openraft_timeouts().1)

@@ -11,6 +11,8 @@ pub enum Safeguard {
     PreVote,
     /// A leader whose majority is silent renews the promise of no follower, not even of one that answers.
     CheckQuorum,
+    /// A leader that hears nobody stops renewing promises after two heartbeats, not after an election time-out.
+    DeafSoon,
     /// The request to take over leadership is sent; openraft's default is an error.
     TransferLeader,
     /// An append waits a bounded time for its answer.

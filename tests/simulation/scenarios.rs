@@ -106,6 +106,42 @@ fn a_leader_that_hears_nobody_lets_the_others_elect() {
     });
 }
 
+/// The longest of 12 failovers from a leader that hears nobody while it has a write to replicate.
+fn longest_failover_from_a_deaf_leader() -> Duration {
+    simulate(3, async |cluster| {
+        let mut longest = Duration::ZERO;
+        for _ in 0..12 {
+            let (deaf, began) = (leader(&cluster).0, now());
+            for id in cluster.others(deaf) {
+                cluster.network.cut(NodeId(id), NodeId(deaf));
+            }
+            let failover = async {
+                assert!(another_leads(&cluster, deaf, ms(5_000)).await);
+                now() - began
+            };
+            // A write that is forwarded to the new leader may still succeed.
+            let (_, took) = tokio::join!(put(&cluster, deaf, "k", "v"), failover);
+            longest = longest.max(took);
+            cluster.network.heal();
+            sleep(ms(20_000)).await;
+        }
+        longest
+    })
+}
+
+#[test]
+fn a_leader_that_hears_nobody_is_replaced_within_2_s() {
+    let longest = longest_failover_from_a_deaf_leader();
+    assert!(longest < ms(2_000), "{longest:?}");
+}
+
+#[test]
+fn without_an_early_doubt_a_leader_that_hears_nobody_is_replaced_late() {
+    let _out = take_out(Safeguard::DeafSoon);
+    let longest = longest_failover_from_a_deaf_leader();
+    assert!(longest > ms(2_000), "{longest:?}");
+}
+
 /// Its heartbeats arrive, but openraft has given each up when the answer comes, and then takes no writes.
 #[test]
 fn a_leader_behind_slow_links_does_not_stall_its_shard() {

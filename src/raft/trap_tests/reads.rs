@@ -117,10 +117,11 @@ async fn an_append_that_nobody_got_prolongs_no_lease() {
             };
             match kind {
                 FrameKind::Append if !holds_entries(payload) => Tapped::Lose,
-                _ => {
+                FrameKind::Append => {
                     *last.lock() = now();
                     Tapped::Pass
                 }
+                _ => Tapped::Pass,
             }
         });
         tokio::time::sleep(ms(150)).await;
