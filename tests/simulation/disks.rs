@@ -18,7 +18,7 @@ use raftcache::types::{
 use crate::book::Book;
 use crate::cluster::{Cluster, RESERVE_BYTES};
 use crate::plan::{Bug, Plan};
-use crate::run::{equal, formed};
+use crate::run::{equal, formed, started};
 
 /// How long a caller waits here.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -39,12 +39,7 @@ fn simulate<F: Future<Output = ()>>(durable: bool, test: impl FnOnce(Arc<Cluster
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true);
     builder.build().unwrap().block_on(async {
-        let cluster = Cluster::new(plan);
-        for id in cluster.ids() {
-            cluster.start(id).await;
-        }
-        formed(&cluster).await.unwrap();
-        test(cluster).await;
+        test(started(plan).await.unwrap()).await;
     });
 }
 

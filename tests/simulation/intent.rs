@@ -129,7 +129,8 @@ fn owner(client: u32) -> Bytes {
     bytes(&format!("client {client}"))
 }
 
-fn atomic(steps: Vec<TransactionStep>, watches: Vec<Watch>) -> Operation {
+/// One transaction.
+pub fn atomic(steps: Vec<TransactionStep>, watches: Vec<Watch>) -> Operation {
     Operation::Multi(Multi { steps, atomic: true, watches, ..Multi::default() })
 }
 

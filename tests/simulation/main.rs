@@ -21,6 +21,7 @@ mod fills;
 mod history;
 mod intent;
 mod lifetimes;
+mod lists;
 mod locks;
 mod model;
 mod mutants;
@@ -218,10 +219,6 @@ fn asked() -> Option<Plan> {
 #[test]
 fn replay() {
     let Some(plan) = asked() else { return };
-    if std::env::var_os("RUST_LOG").is_some() {
-        let filter = tracing_subscriber::EnvFilter::from_default_env();
-        tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).init();
-    }
     let outcome = run(plan, true);
     for line in &outcome.lines {
         println!("{line}");

@@ -47,7 +47,7 @@ fn wrote(answer: &ShardAnswer) -> Wrote {
     }
 }
 
-fn found(answer: &ShardAnswer) -> Option<&Found> {
+pub(crate) fn found(answer: &ShardAnswer) -> Option<&Found> {
     match answer {
         ShardAnswer::Read { answer: Answer::Value(found), .. } => found.as_ref(),
         other => panic!("no answer to a read: {other:?}"),

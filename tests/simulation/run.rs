@@ -65,9 +65,21 @@ pub fn watch_panics() {
     });
 }
 
+/// Prints what the nodes log, if `RUST_LOG` asks for it.
+fn show_logs() {
+    static ONCE: std::sync::Once = std::sync::Once::new();
+    if std::env::var_os("RUST_LOG").is_some() {
+        let filter = tracing_subscriber::EnvFilter::from_default_env();
+        ONCE.call_once(|| {
+            tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).init()
+        });
+    }
+}
+
 /// Does `work` in this thread under virtual time. Also gives the panics of its tasks.
 pub fn in_virtual_time<F: Future>(seed: u64, work: F) -> (F::Output, Vec<String>) {
     watch_panics();
+    show_logs();
     PANICS.with(|panics| panics.borrow_mut().clear());
     seed_thread(seed);
     drop(probe::take());
@@ -79,6 +91,12 @@ pub fn in_virtual_time<F: Future>(seed: u64, work: F) -> (F::Output, Vec<String>
     drop(runtime);
     let panics = PANICS.with(|panics| std::mem::take(&mut *panics.borrow_mut()));
     (outcome, panics.into_iter().map(|text| format!("panic: {text}")).collect())
+}
+
+/// `SEED` alone, or the first seeds: as many as the variable `count` says, else `default`.
+pub fn first_seeds(count: &str, default: u64) -> Vec<u64> {
+    let all = || Vec::from_iter(1..=crate::env(count).unwrap_or(default));
+    crate::env("SEED").map_or_else(all, |seed| vec![seed])
 }
 
 /// Tries all cases in two threads side by side: what `run` gives are violations and panics, and there must be none.
@@ -205,6 +223,35 @@ async fn under_faults(cluster: &Arc<Cluster>, book: &Arc<Book>) -> Happened {
     };
     clients.finish().await;
     happened
+}
+
+/// A cluster whose nodes are all ready.
+pub async fn started(plan: Plan) -> Result<Arc<Cluster>, String> {
+    let cluster = Cluster::new(plan);
+    for id in cluster.ids() {
+        cluster.start(id).await;
+    }
+    formed(&cluster).await.map(|()| cluster)
+}
+
+/// The clients and faults of a seed, beside `work`, which is told to stop when the cluster has healed. Gives what was
+/// violated, and what `work` gave.
+pub async fn beside_faults<T>(
+    cluster: &Arc<Cluster>,
+    book: &Arc<Book>,
+    work: impl AsyncFnOnce(&CancellationToken) -> T,
+) -> (Vec<String>, T) {
+    let stop = CancellationToken::new();
+    let faults = async {
+        under_faults(cluster, book).await;
+        let problems =
+            if cluster.plan.bug.is_healed() { heals(cluster, book).await } else { Vec::new() };
+        stop.cancel();
+        problems
+    };
+    let (mut violations, done) = tokio::join!(Box::pin(faults), Box::pin(work(&stop)));
+    violations.extend(book.close(&cluster.plan).0);
+    (violations, done)
 }
 
 pub async fn formed(cluster: &Cluster) -> Result<(), String> {

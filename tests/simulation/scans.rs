@@ -12,12 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;
 use crate::client::{Client, Tried};
-use crate::cluster::Cluster;
 use crate::intent::{Intent, operation};
 use crate::model::If;
-use crate::nemesis::Nemesis;
 use crate::plan::{Bug, Plan};
-use crate::run::{Clients, formed, heals, in_virtual_time, try_all};
+use crate::run::{beside_faults, first_seeds, in_virtual_time, started, try_all};
 
 /// Or `SCAN_SEEDS`.
 const SEEDS: u64 = 6;
@@ -81,38 +79,25 @@ async fn scan(client: &mut Client, keys: &Keys, stop: &CancellationToken) -> u64
 }
 
 async fn under_faults(plan: Plan) -> Vec<String> {
-    let (book, cluster) = (Book::new(), Cluster::new(plan));
-    for id in cluster.ids() {
-        cluster.start(id).await;
-    }
-    if let Err(problem) = formed(&cluster).await {
-        return vec![problem];
-    }
+    let book = Book::new();
+    let cluster = match started(plan).await {
+        Ok(cluster) => cluster,
+        Err(problem) => return vec![problem],
+    };
     let mut scanner = Client::new(102, Arc::clone(&cluster), Arc::clone(&book));
     let keys = write_keys(&mut scanner).await;
     assert!(keys.kept.len() > 30 && keys.deleted.len() > 10, "hardly anything was written");
-    let stop = CancellationToken::new();
-    let faults = async {
-        let clients = Clients::start(&cluster, &book);
-        Nemesis::new(Arc::clone(&cluster), Arc::clone(&book)).run().await;
-        clients.finish().await;
-        let violations = heals(&cluster, &book).await;
-        stop.cancel();
-        violations
-    };
     let (mut violations, scans) =
-        tokio::join!(Box::pin(faults), Box::pin(scan(&mut scanner, &keys, &stop)));
+        beside_faults(&cluster, &book, async |stop| scan(&mut scanner, &keys, stop).await).await;
     if scans == 0 {
         violations.push("no scan came to its end".to_owned());
     }
-    violations.extend(book.close(&cluster.plan).0);
     violations
 }
 
 #[test]
 fn scans_list_what_is_there_throughout() {
-    let seeds = Vec::from_iter(1..=crate::env("SCAN_SEEDS").unwrap_or(SEEDS));
-    try_all(&seeds, |seed| {
+    try_all(&first_seeds("SCAN_SEEDS", SEEDS), |seed| {
         let plan = Plan { durable: true, reshards: true, ..Plan::new(seed, Bug::None) };
         in_virtual_time(seed, Box::pin(under_faults(plan)))
     });

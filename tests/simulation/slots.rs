@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::book::Book;
 use crate::cluster::Cluster;
 use crate::plan::{Bug, Plan};
-use crate::run::{Clients, formed, heals, in_virtual_time, try_all};
+use crate::run::{Clients, heals, in_virtual_time, started, try_all};
 
 /// `SlotsGone` is the last one: then the source has forgotten them.
 const STEPS: [Probe; 5] = [
@@ -56,13 +56,11 @@ fn victims(cluster: &Cluster, who: Victim) -> Vec<u64> {
 }
 
 async fn kill_at(step: Probe, who: Victim, plan: Plan) -> Vec<String> {
-    let (book, cluster) = (Book::new(), Cluster::new(plan));
-    for id in cluster.ids() {
-        cluster.start(id).await;
-    }
-    if let Err(problem) = formed(&cluster).await {
-        return vec![problem];
-    }
+    let book = Book::new();
+    let cluster = match started(plan).await {
+        Ok(cluster) => cluster,
+        Err(problem) => return vec![problem],
+    };
     let clients = Clients::start(&cluster, &book);
     let (reached, is_reached) = oneshot::channel();
     // Nobody is killed here and now: the group's machine is locked.

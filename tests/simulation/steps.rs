@@ -16,7 +16,7 @@ use raftcache::types::{GroupId, NodeId, ShardId};
 use crate::book::Book;
 use crate::cluster::Cluster;
 use crate::plan::{Bug, Plan};
-use crate::run::{Clients, formed, heals, in_virtual_time, try_all};
+use crate::run::{Clients, heals, in_virtual_time, started, try_all};
 
 const STEPS: [Probe; 6] = [
     Probe::ReplacementConfirmed,
@@ -59,13 +59,11 @@ fn victim(cluster: &Cluster, who: Victim, (leaves, spare): (u64, u64)) -> Option
 }
 
 async fn kill_at(step: Probe, who: Victim, plan: Plan) -> Vec<String> {
-    let (book, cluster) = (Book::new(), Cluster::new(plan));
-    for id in cluster.ids() {
-        cluster.start(id).await;
-    }
-    if let Err(problem) = formed(&cluster).await {
-        return vec![problem];
-    }
+    let book = Book::new();
+    let cluster = match started(plan).await {
+        Ok(cluster) => cluster,
+        Err(problem) => return vec![problem],
+    };
     let clients = Clients::start(&cluster, &book);
     let placed: Vec<ReplicaPlacement> =
         cluster.table().expect("somebody runs").shards[&SHARD].replicas.clone();
