@@ -13,6 +13,8 @@ pub enum Safeguard {
     CheckQuorum,
     /// A leader that hears nobody stops renewing promises after two heartbeats, not after an election time-out.
     DeafSoon,
+    /// A follower whose log is full of what is not committed takes the entry that commits it.
+    UncommittedLog,
     /// The request to take over leadership is sent; openraft's default is an error.
     TransferLeader,
     /// An append waits a bounded time for its answer.

@@ -9,14 +9,14 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raftcache::core::cluster::{ChangeNode, ChangeShards, NodeChange, Order};
 use raftcache::raft::shard_group::ShardGroup;
-use raftcache::service::Execute;
+use raftcache::service::{Execute, Response};
 use raftcache::transport::sim::SimNetwork;
 use raftcache::transport::{FrameKind, Handler, Refusal};
 use raftcache::types::clock::{Instant, now};
 use raftcache::types::mutant::{Safeguard, take_out};
 use raftcache::types::probe::{self, Probe};
 use raftcache::types::random::Random;
-use raftcache::types::{Command, GroupId, NodeId, ShardId};
+use raftcache::types::{Command, Error, GroupId, NodeId, ShardId};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -136,6 +136,30 @@ fn without_an_early_doubt_a_leader_that_hears_nobody_is_replaced_late() {
     let _out = take_out(Safeguard::DeafSoon);
     let longest = longest_failover_from_a_deaf_leader();
     assert!(longest > ms(2_000), "{longest:?}");
+}
+
+/// One entry fills the logs of all replicas, and its leader never learns that it arrived. What a write then gets.
+fn write_behind_a_full_log() -> Result<Response, Error> {
+    simulate_plan(Plan { snapshot_log_size: 2_048, ..Plan::new(5, Bug::None) }, async |cluster| {
+        let deaf = leader(&cluster).0;
+        cluster.others(deaf).iter().for_each(|id| cluster.network.cut(NodeId(*id), NodeId(deaf)));
+        put(&cluster, deaf, "large", &"x".repeat(10_000)).await.unwrap_err();
+        sleep(ms(5_000)).await;
+        cluster.network.heal();
+        sleep(ms(10_000)).await;
+        put(&cluster, deaf, "k", "v").await
+    })
+}
+
+#[test]
+fn a_new_leader_commits_a_log_that_is_full() {
+    write_behind_a_full_log().unwrap();
+}
+
+#[test]
+fn without_room_for_the_entry_of_a_new_leader_a_full_log_stalls_its_shard() {
+    let _out = take_out(Safeguard::UncommittedLog);
+    write_behind_a_full_log().unwrap_err();
 }
 
 /// Its heartbeats arrive, but openraft has given each up when the answer comes, and then takes no writes.

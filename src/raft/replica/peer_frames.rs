@@ -87,10 +87,18 @@ impl<M: StateMachine> Replica<M> {
 
     /// A follower whose snapshots do not keep up takes no more entries; heartbeats pass, so that it
     /// does not campaign. Its leader tries again, and sends a snapshot when it has purged (INV-8).
+    ///
+    /// A log of which nothing is committed takes entries all the same: no snapshot shortens it, and only an entry of a
+    /// new leader commits or replaces what is in it (Ongaro 2014, section 3.6.2). The leaders' own bound holds for it.
     fn check_log_bound(&self) -> Result<(), Refusal> {
-        let (held, settings) = (self.inner.log.bytes(), &self.inner.settings);
+        let (log, settings) = (&self.inner.log, &self.inner.settings);
+        let held = log.bytes();
         let bytes_max = compactor::follower_max(settings.snapshot_log_size, self.live_bytes());
-        if held < bytes_max {
+        let can_shrink = || {
+            log.committed().is_some_and(|id| id.index > log.purged_index())
+                || taken_out(Safeguard::UncommittedLog)
+        };
+        if held < bytes_max || !can_shrink() {
             return Ok(());
         }
         Err(Refusal(format!("the log holds {held} bytes, the bound is {bytes_max}")))
