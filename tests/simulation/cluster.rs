@@ -219,6 +219,11 @@ impl Cluster {
         self.network.partition(&[&[NodeId(id)], &others]);
     }
 
+    /// The node hears nobody, while all hear it.
+    pub fn deafen(&self, id: u64) {
+        self.others(id).into_iter().for_each(|other| self.network.cut(NodeId(other), NodeId(id)));
+    }
+
     pub fn process(&self, id: u64) -> SimProcess {
         self.life(id).expect("it runs").process.clone()
     }
@@ -454,8 +459,9 @@ impl Cluster {
     pub fn leading(&self, key: &[u8]) -> Leading {
         let table = self.table().filter(|table| table.migrations.is_empty())?;
         let lives: Vec<_> = self.lives.lock().values().cloned().collect();
+        // By the newest table: a node that is cut off may still lead the shard that the key has left.
+        let shard = table.owner(slot_of(key))?;
         let leader = |life: &Arc<Life>| {
-            let shard = life.service.table().owner(slot_of(key))?;
             let group = life.service.registry().get(GroupId::of_shard(shard))?;
             let leader = group.replica().leader().filter(|_| group.replica().is_leader())?;
             Some((leader.term, life.id, table.last_migration))

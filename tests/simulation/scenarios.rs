@@ -97,7 +97,7 @@ async fn another_leads(cluster: &Cluster, old: u64, patience: Duration) -> bool 
 fn a_leader_that_hears_nobody_lets_the_others_elect() {
     simulate(3, async |cluster| {
         let deaf = leader(&cluster).0;
-        cluster.others(deaf).iter().for_each(|id| cluster.network.cut(NodeId(*id), NodeId(deaf)));
+        cluster.deafen(deaf);
         assert!(another_leads(&cluster, deaf, ms(3_000)).await);
     });
 }
@@ -108,9 +108,7 @@ fn longest_failover_from_a_deaf_leader() -> Duration {
         let mut longest = Duration::ZERO;
         for _ in 0..12 {
             let (deaf, began) = (leader(&cluster).0, now());
-            for id in cluster.others(deaf) {
-                cluster.network.cut(NodeId(id), NodeId(deaf));
-            }
+            cluster.deafen(deaf);
             let failover = async {
                 assert!(another_leads(&cluster, deaf, ms(5_000)).await);
                 now() - began
@@ -142,7 +140,7 @@ fn without_an_early_doubt_a_leader_that_hears_nobody_is_replaced_late() {
 fn write_behind_a_full_log() -> Result<Response, Error> {
     simulate_plan(Plan { snapshot_log_size: 2_048, ..Plan::new(5, Bug::None) }, async |cluster| {
         let deaf = leader(&cluster).0;
-        cluster.others(deaf).iter().for_each(|id| cluster.network.cut(NodeId(*id), NodeId(deaf)));
+        cluster.deafen(deaf);
         put(&cluster, deaf, "large", &"x".repeat(10_000)).await.unwrap_err();
         sleep(ms(5_000)).await;
         cluster.network.heal();

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftcache::transport::FrameKind;
+use raftcache::types::Consistency;
 use raftcache::types::clock::now;
-use raftcache::types::{Consistency, NodeId};
 
 use super::Nemesis;
 use crate::client::Client;
@@ -102,9 +102,7 @@ impl Nemesis {
     pub(super) async fn deaf_hand_over(&mut self) {
         let leader = self.leader();
         self.book.note(format_args!("n{leader} hears nobody, and hands over"));
-        for other in self.cluster.others(leader) {
-            self.cluster.network.cut(NodeId(other), NodeId(leader));
-        }
+        self.cluster.deafen(leader);
         self.contend_at_hand_over(leader, Consistency::Lease).await;
     }
 
