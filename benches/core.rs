@@ -19,6 +19,7 @@ use raftcache::codec::resp::encode::{Output, Protocol};
 use raftcache::codec::resp::parse::{Parser, RequestLimits};
 use raftcache::codec::resp::value::RespValue;
 use raftcache::core::machine::{Machine, MachineConfig};
+use raftcache::core::restore::MachineRestorer;
 use raftcache::core::slot_set::SlotSet;
 use raftcache::types::{Batch, Expiry, Write};
 use shard::{Cluster, Plan, Random, set, within};
@@ -140,7 +141,7 @@ fn snapshot(c: &mut Criterion) {
     group.bench_function("walk", |b| b.iter(|| chunks(&mut machine)));
     group.bench_function("restore", |b| {
         b.iter(|| {
-            let mut restorer = machine.restorer();
+            let mut restorer = MachineRestorer::new();
             for chunk in &stored {
                 restorer.push(chunk.clone()).expect("the chunks were just walked");
             }

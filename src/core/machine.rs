@@ -181,6 +181,15 @@ impl Machine {
         self.watcher = Some(watcher);
     }
 
+    /// Takes the place of another machine. Its watcher hears that every key may have changed, and from now on of the
+    /// changes of this one.
+    pub fn take_over(&mut self, old: &Machine) {
+        if let Some(watcher) = &old.watcher {
+            watcher.all_changed();
+            self.watch(watcher.clone());
+        }
+    }
+
     /// A machine of restored parts.
     ///
     /// # Errors

@@ -244,7 +244,7 @@ proptest! {
             chunks.push(chunk);
         }
         machine.snapshot_end();
-        let mut restorer = machine.restorer();
+        let mut restorer = MachineRestorer::new();
         for chunk in chunks {
             prop_assert_eq!(restorer.push(chunk), Ok(()));
         }

@@ -12,7 +12,6 @@ use super::removals::Removals;
 use super::retry_memory::RetryMemory;
 use super::snapshot_record::{Chunk, EntryRecord, Header, Record, get_record};
 use super::staging::Staging;
-use super::watcher::SharedWatcher;
 use crate::types::limits::{KEY_BYTES_MAX, VERSION_TAKEN_MAX};
 use crate::types::wire::Error;
 use crate::types::{MigrationId, SlotSet};
@@ -23,8 +22,6 @@ pub struct MachineRestorer {
     sequence: u32,
     state: Option<Partial>,
     complete: bool,
-    /// Of the machine whose place the restored one takes.
-    watcher: Option<SharedWatcher>,
 }
 
 #[derive(Debug)]
@@ -43,11 +40,6 @@ impl MachineRestorer {
     /// A collector that has seen nothing.
     pub fn new() -> Self {
         Self::default()
-    }
-
-    /// A collector for a machine that is watched so.
-    pub fn in_place_of(watcher: Option<SharedWatcher>) -> Self {
-        MachineRestorer { watcher, ..Self::default() }
     }
 
     /// Adds the next chunk.
@@ -80,7 +72,7 @@ impl MachineRestorer {
     /// If chunks are missing, or what they held is not what the header said.
     pub fn finish(self) -> Result<Machine, Error> {
         match self.state {
-            Some(state) if self.complete => state.finish(self.watcher),
+            Some(state) if self.complete => state.finish(),
             _ => Err(Error::Short { what: "snapshot" }),
         }
     }
@@ -142,7 +134,7 @@ impl Partial {
         Ok(())
     }
 
-    fn finish(mut self, watcher: Option<SharedWatcher>) -> Result<Machine, Error> {
+    fn finish(mut self) -> Result<Machine, Error> {
         let header = &self.header;
         self.marks.sort_unstable();
         let distinct = self.marks.windows(2).all(|pair| pair[0].0 < pair[1].0);
@@ -177,11 +169,7 @@ impl Partial {
             ownership: self.header.ownership,
             stagings: self.stagings,
         };
-        let mut machine = Machine::assemble(config, time, parts)?;
-        if let Some(watcher) = watcher {
-            watcher.all_changed();
-            machine.watch(watcher);
-        }
+        let machine = Machine::assemble(config, time, parts)?;
         if machine.digest() != digest {
             return Err(Error::Malformed { what: "snapshot digest" });
         }

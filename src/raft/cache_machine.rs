@@ -33,8 +33,8 @@ impl StateMachine for Machine {
         Machine::snapshot_end(self);
     }
 
-    fn restorer(&self) -> MachineRestorer {
-        Machine::restorer(self)
+    fn take_over(&mut self, old: &Self) {
+        Machine::take_over(self, old);
     }
 
     fn digest(&self) -> u64 {

@@ -1,6 +1,6 @@
 //! The controller's state machine as the Raft layer sees it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
@@ -17,6 +17,8 @@ pub struct ClusterStateMachine {
     machine: ClusterMachine,
     /// Snapshot under way: encoded when it began, taken by the first chunk.
     walk: Option<Bytes>,
+    /// Kept until the next entry: it takes encoding the whole state, and every health check asks for it.
+    digest: OnceLock<u64>,
 }
 
 impl ClusterStateMachine {
@@ -32,6 +34,7 @@ impl StateMachine for ClusterStateMachine {
     fn apply(&mut self, index: u64, payload: Bytes) -> Result<Applied, wire::Error> {
         let (unix_ms, command) = cluster_record::decode_entry(payload)?;
         let reply = self.machine.apply(index, unix_ms, command);
+        self.digest.take();
         Ok(Applied::Opaque(cluster_record::encode_reply(&reply)))
     }
 
@@ -47,12 +50,8 @@ impl StateMachine for ClusterStateMachine {
         self.walk = None;
     }
 
-    fn restorer(&self) -> ClusterRestorer {
-        ClusterRestorer::default()
-    }
-
     fn digest(&self) -> u64 {
-        self.machine.digest()
+        *self.digest.get_or_init(|| self.machine.digest())
     }
 }
 
@@ -74,7 +73,8 @@ impl Restorer for ClusterRestorer {
 
     fn finish(self) -> Result<ClusterStateMachine, wire::Error> {
         let chunk = self.chunk.ok_or(wire::Error::Short { what: "cluster snapshot" })?;
-        Ok(ClusterStateMachine { machine: ClusterMachine::decode_snapshot(&chunk)?, walk: None })
+        let machine = ClusterMachine::decode_snapshot(&chunk)?;
+        Ok(ClusterStateMachine { machine, walk: None, digest: OnceLock::new() })
     }
 }
 
@@ -112,7 +112,7 @@ mod tests {
         let done = ClusterReply::Done { epoch: RoutingEpoch(1) };
         assert_eq!(cluster_record::decode_reply(reply), Ok(done));
 
-        let mut restorer = machine.restorer();
+        let mut restorer = ClusterRestorer::default();
         restorer.push(machine.snapshot_chunk(1).unwrap()).unwrap();
         assert!(machine.snapshot_chunk(1).is_none());
         machine.snapshot_end();
@@ -124,8 +124,8 @@ mod tests {
     fn a_damaged_record_or_snapshot_is_an_error() {
         let mut machine = ClusterStateMachine::default();
         assert!(machine.apply(1, Bytes::from_static(&[0xff])).is_err());
-        let mut restorer = machine.restorer();
-        assert!(machine.restorer().finish().is_err());
+        let mut restorer = ClusterRestorer::default();
+        assert!(ClusterRestorer::default().finish().is_err());
         restorer.push(Bytes::from_static(&[9])).unwrap();
         assert!(restorer.push(Bytes::new()).is_err());
     }

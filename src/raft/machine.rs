@@ -45,8 +45,9 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// Ends the walk, finished or not.
     fn snapshot_end(&mut self);
 
-    /// A collector for a snapshot of such a machine.
-    fn restorer(&self) -> Self::Restorer;
+    /// This restored machine takes the place of `old`. Until then a snapshot may still be refused, and must have no
+    /// effect on the replica.
+    fn take_over(&mut self, _old: &Self) {}
 
     /// Order-independent hash of the replicated state (INV-3).
     fn digest(&self) -> u64;
@@ -79,7 +80,7 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
 }
 
 /// Collects the chunks of a snapshot, in order.
-pub trait Restorer: Send + 'static {
+pub trait Restorer: Default + Send + 'static {
     /// What it restores.
     type Machine;
 

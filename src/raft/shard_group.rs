@@ -140,20 +140,21 @@ impl ShardGroup {
         mut writes: Vec<Write>,
         deadline: Instant,
     ) -> Result<Vec<Reply>, Error> {
-        self.check_leader()?;
+        let term = self.check_leader()?;
         self.inner.replica.check_disk_pressure()?;
-        self.vouch(&mut writes);
+        self.vouch(&mut writes, term);
         let count = writes.len();
         let replies = self.inner.queue.write(writes, deadline).await?;
         assert_eq!(replies.len(), count, "one reply for each write");
         Ok(replies)
     }
 
-    fn check_leader(&self) -> Result<(), Error> {
+    /// The term in which this replica leads.
+    fn check_leader(&self) -> Result<u64, Error> {
         let leader = self.inner.replica.leader();
         let key = self.inner.replica.key();
         match leader {
-            Some(leader) if leader.replica == key.replica => Ok(()),
+            Some(leader) if leader.replica == key.replica => Ok(leader.term),
             None if self.inner.replica.has_lost_quorum() => Err(self.inner.replica.no_quorum()),
             other => {
                 let leader = other.map(|l| l.node);
@@ -274,10 +275,7 @@ impl ShardGroup {
     async fn log_time_ms(&self, deadline: Instant) -> Result<u64, Error> {
         let replica = &self.inner.replica;
         loop {
-            self.check_leader()?;
-            // Looked at once: the term of another leader is none to read in.
-            let leader = replica.leader().filter(|leader| leader.replica == replica.key().replica);
-            let term = leader.ok_or_else(|| replica.not_leader())?.term;
+            let term = self.check_leader()?;
             if let Some(now_ms) = replica.clock().now_ms(term) {
                 return Ok(now_ms);
             }

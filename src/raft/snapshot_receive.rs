@@ -8,9 +8,11 @@ use bytes::Bytes;
 use openraft::Raft;
 use tokio::sync::Mutex;
 
+use super::deferred_drop::drop_elsewhere;
 use super::frame_codec::encode;
 use super::log_store::LogStore;
 use super::machine::{Restorer, StateMachine};
+use super::mutant::{Safeguard, taken_out};
 use super::snapshot_checks::{follows, log_time_grows};
 use super::snapshot_send::{SnapshotFrame, decode_frame};
 use super::state_store::{
@@ -67,6 +69,15 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         self.installs.load(Ordering::Acquire)
     }
 
+    /// Frees the memory and the file of a transfer whose leader was deposed: its end may never come, nor another
+    /// transfer in its place (INV-8).
+    pub(super) fn drop_outvoted(&self) {
+        // While a frame is served the transfer is not broken off.
+        let Ok(mut incoming) = self.incoming.try_lock() else { return };
+        let outvoted = incoming.take_if(|transfer| self.log.votes_above(&transfer.vote));
+        drop_elsewhere(&self.files, outvoted.map(|transfer| Box::new(transfer) as Box<dyn Send>));
+    }
+
     /// A chunk that cannot be kept: the leader begins again later.
     fn not_written(&self, error: &snapshot_files::Error) -> Refusal {
         self.storage.hiccup("snapshot", &format!("snapshot received for {}: {error}", self.key));
@@ -106,8 +117,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         let (files, key, life) = (Arc::clone(&self.files), self.key, self.life);
         let begun = self.files.offload(move || files.begin(key, life, "received")).await;
         let writer = begun.map_err(|error| self.not_written(&error))?;
-        let restorer = self.machine.read().machine.restorer();
-        Ok(Incoming { id, next: 1, vote, meta, restorer, writer })
+        Ok(Incoming { id, next: 1, vote, meta, restorer: M::Restorer::default(), writer })
     }
 
     async fn chunk(&self, mut transfer: Incoming<M>, chunk: Bytes) -> Result<Incoming<M>, Refusal> {
@@ -145,7 +155,10 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         raft: &Raft<TypeConfig, StateStore<M>>,
         transfer: Incoming<M>,
     ) -> Result<Bytes, Refusal> {
-        let machine = Box::new(transfer.restorer.finish().map_err(refuse)?);
+        let mut machine = Box::new(transfer.restorer.finish().map_err(refuse)?);
+        if taken_out(Safeguard::TakeOverLast) {
+            machine.take_over(&self.machine.read().machine);
+        }
         self.check_grows(&transfer.meta.0, &transfer.vote, machine.as_ref())?;
         // What needs room is written before openraft hears of it, which stops the replica for good
         // if an install fails.

@@ -198,10 +198,9 @@ impl<M: StateMachine> StateStore<M> {
                 Err(io::Error::other("no snapshot was built"))
             }
             SnapshotData::File(file) => {
-                let restorer = self.shared.read().machine.restorer();
                 let (files, at) = (Arc::clone(&self.files), (self.key, self.life));
                 let meta = encode_meta(meta);
-                self.files.offload(move || restore_file(&files, at, meta, *file, restorer)).await
+                self.files.offload(move || restore_file(&files, at, meta, *file)).await
             }
         }
     }
@@ -366,9 +365,10 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         check_install(&self.shared.read(), meta.last_log_id, next).map_err(|detail| {
             io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", self.key))
         })?;
-        let machine = self.restore(meta, snapshot).await.map_err(|error| self.fatal(error))?;
+        let mut machine = self.restore(meta, snapshot).await.map_err(|error| self.fatal(error))?;
         self.digests.clear();
         let mut state = self.shared.write();
+        machine.take_over(&state.machine);
         *state = AppliedMachine {
             machine,
             applied: meta.last_log_id,
@@ -452,16 +452,15 @@ pub fn encode_meta(meta: &SnapshotMeta) -> Bytes {
 
 /// Restores from a stored file, and keeps a copy of it unless it is the current snapshot already
 /// (as it is when openraft recovers).
-fn restore_file<R: Restorer>(
+fn restore_file<M: StateMachine>(
     files: &SnapshotFiles,
     (key, life): (LogKey, Life),
     meta: Bytes,
     mut file: SnapshotFile,
-    restorer: R,
-) -> Result<R::Machine, io::Error> {
+) -> Result<M, io::Error> {
     let is_current = files.current(key)?.is_some_and(|current| current.meta == meta);
     let mut copy = if is_current { None } else { Some(files.begin(key, life, "copied")?) };
-    let machine = read_chunks(key, &mut file, restorer, |chunk| match &mut copy {
+    let machine = read_chunks(key, &mut file, |chunk| match &mut copy {
         Some(copy) => Ok(copy.append_chunk(chunk.clone())?),
         None => Ok(()),
     })?;
@@ -472,12 +471,12 @@ fn restore_file<R: Restorer>(
 }
 
 /// Restores a machine from a file, and shows `each` chunk.
-pub(super) fn read_chunks<R: Restorer>(
+pub(super) fn read_chunks<M: StateMachine>(
     key: LogKey,
     file: &mut SnapshotFile,
-    mut restorer: R,
     mut each: impl FnMut(&Bytes) -> Result<(), io::Error>,
-) -> Result<R::Machine, io::Error> {
+) -> Result<M, io::Error> {
+    let mut restorer = M::Restorer::default();
     let invalid =
         |e: wire::Error| io::Error::new(io::ErrorKind::InvalidData, format!("replica {key}: {e}"));
     while let Some(chunk) = file.next_chunk()? {

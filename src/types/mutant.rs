@@ -15,6 +15,8 @@ pub enum Safeguard {
     DeafSoon,
     /// A follower whose log is full of what is not committed takes the entry that commits it.
     UncommittedLog,
+    /// A snapshot ends fill tokens when it is installed, not when it has arrived: it may be a deposed leader's.
+    TakeOverLast,
     /// The request to take over leadership is sent; openraft's default is an error.
     TransferLeader,
     /// An append waits a bounded time for its answer.

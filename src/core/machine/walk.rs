@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Machine;
-use crate::core::restore::MachineRestorer;
 use crate::core::snapshot::Walk;
 use crate::core::snapshot_record::Header;
 
@@ -44,10 +43,5 @@ impl Machine {
     /// Pre-images waiting to be written; 0 if no walk is under way.
     pub fn snapshot_preimages(&self) -> usize {
         self.walk.as_ref().map_or(0, Walk::preimages)
-    }
-
-    /// A collector for a snapshot of such a machine.
-    pub fn restorer(&self) -> MachineRestorer {
-        MachineRestorer::in_place_of(self.watcher.clone())
     }
 }

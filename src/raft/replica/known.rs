@@ -96,6 +96,7 @@ pub(super) async fn watch_known<M: StateMachine>(
             *current = next;
             changed
         });
+        inner.receiver.drop_outvoted();
         let context = inner.context.clone();
         drop(inner);
         tokio::select! {

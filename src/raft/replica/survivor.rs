@@ -29,7 +29,7 @@ pub fn left_by<M: StateMachine>(
     let (mut machine, mut applied) = (empty, None);
     if let Some(mut file) = files.current(key)? {
         applied = stored_meta(key, &file)?.last_log_id.map(|id| id.index);
-        machine = read_chunks(key, &mut file, machine.restorer(), |_| Ok(()))?;
+        machine = read_chunks(key, &mut file, |_| Ok(()))?;
     }
     let Some(wal) = wal else { return Ok(machine) };
     let log =

@@ -66,7 +66,8 @@ impl ShardGroup {
         let chance = 1.0 - draw::<f64>();
         let fill_answer = loop {
             let now_ms = self.log_time_ms(deadline).await?;
-            match self.look_to_fill(ask, now_ms, chance, now() < until) {
+            let term = self.check_leader()?;
+            match self.look_to_fill(ask, term, now_ms, chance, now() < until) {
                 Err(Due(due_ms)) => self.tick(due_ms, deadline).await?,
                 Ok(Err(error)) => return Err(error),
                 Ok(Ok(Step::Answer(fill_answer))) => break fill_answer,
@@ -101,12 +102,12 @@ impl ShardGroup {
     fn look_to_fill(
         &self,
         ask: &GetOrFill,
+        term: u64,
         now_ms: u64,
         chance: f64,
         may_wait: bool,
     ) -> Result<Result<Step, Error>, Due> {
         let inner = &self.inner;
-        let term = inner.replica.leader().map_or(0, |leader| leader.term);
         inner.replica.with_applied(|machine, _, _| {
             if let Some(refusal) = machine.refuse_key_read(&ask.key) {
                 return Ok(Err(refusal.into()));
@@ -153,10 +154,9 @@ impl ShardGroup {
     /// here. What happens between that and the fill's own place in the log is seen when it is applied;
     /// a fill without a word for it is refused there, so that a retry of one that was applied gets its
     /// first answer and not a refusal.
-    pub(super) fn vouch(&self, writes: &mut [Write]) {
+    pub(super) fn vouch(&self, writes: &mut [Write], term: u64) {
         for write in writes {
             let Command::Fill(fill) = &mut write.command else { continue };
-            let term = self.inner.replica.leader().map_or(0, |leader| leader.term);
             fill.since = self.inner.replica.with_machine(|machine| {
                 let at = (machine.hash_of(&fill.key), &fill.key[..]);
                 self.inner.fill_tokens.is_good(at, term, fill.token).then(|| machine.version())

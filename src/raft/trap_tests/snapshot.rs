@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use crate::raft::frame_codec::addressed;
+use crate::raft::mutant::{Safeguard, take_out};
 use crate::raft::snapshot_send::{SnapshotFrame, decode_frame, encode_frame};
 use crate::raft::state_store::{StoredMeta, encode_meta};
 use crate::raft::testkit::{Cluster, Options, Tapped, put, set, soon};
@@ -14,7 +15,7 @@ use crate::raft::types::log_id;
 use crate::transport::FrameKind;
 use crate::types::clock::now;
 use crate::types::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
-use crate::types::{Expiry, NodeId, ReplicaId};
+use crate::types::{Expiry, FillAnswer, GetOrFill, NodeId, ReplicaId};
 
 const VALUE_BYTES: usize = 100_000;
 const KEYS: usize = 40;
@@ -200,4 +201,61 @@ async fn a_begin_from_beyond_its_leaders_term() {
         _ => Tapped::Pass,
     })
     .await;
+}
+
+/// A group whose leader was replaced: the old one, the new one, and the frames of a snapshot from the old to the new.
+async fn late_snapshot() -> (Cluster, NodeId, NodeId, Vec<Bytes>) {
+    let (cluster, old, follower) = far_behind(10).await;
+    let (sent, frames) = std::sync::mpsc::channel();
+    cluster.wires[&old].tap(move |_, kind, payload| {
+        if kind == FrameKind::Snapshot {
+            sent.send(payload.slice(8..)).unwrap();
+        }
+        Tapped::Pass
+    });
+    recovers(&cluster, old, follower).await;
+    cluster.wires[&old].untap();
+    cluster.isolate(old);
+    let (new, _) = cluster.leader(&[old]).await;
+    let frames = frames.try_iter().map(|frame| addressed(ReplicaId(new.0), &frame)).collect();
+    (cluster, old, new, frames)
+}
+
+#[tokio::test(start_paused = true)]
+async fn half_a_snapshot_of_a_deposed_leader_is_not_kept() {
+    let (cluster, old, new, frames) = late_snapshot().await;
+    let files = &cluster.nodes[&new].files;
+    let before = files.paths();
+    for frame in frames.into_iter().take(2) {
+        cluster.groups[&new].replica().handle(old, FrameKind::Snapshot, frame).await.unwrap();
+    }
+    let begun = files.paths().into_iter().find(|path| !before.contains(path)).unwrap();
+    cluster.until("its file is gone", |_| !files.paths().contains(&begun)).await;
+}
+
+/// What a second caller gets who misses a key, after a snapshot of the old leader has reached the new one.
+async fn second_miss_after_a_late_snapshot() -> FillAnswer {
+    let (cluster, old, new, frames) = late_snapshot().await;
+    let group = &cluster.groups[&new];
+    let miss = GetOrFill { key: "missing".into(), wait_ms: 0, stale_ok: false, beta_milli: 0 };
+    let first = group.get_or_fill(&miss, soon()).await.unwrap();
+    assert!(matches!(first, FillAnswer::Fill { .. }), "{first:?}");
+    for frame in frames {
+        // Whether it is refused here or by openraft is all the same.
+        drop(group.replica().handle(old, FrameKind::Snapshot, frame).await);
+    }
+    group.get_or_fill(&miss, soon()).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_of_a_deposed_leader_ends_no_fill_token() {
+    let second = second_miss_after_a_late_snapshot().await;
+    assert!(matches!(second, FillAnswer::Busy), "{second:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_waiting_for_the_install_a_late_snapshot_makes_two_callers_fill() {
+    let _out = take_out(Safeguard::TakeOverLast);
+    let second = second_miss_after_a_late_snapshot().await;
+    assert!(matches!(second, FillAnswer::Fill { .. }), "{second:?}");
 }

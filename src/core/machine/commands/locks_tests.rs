@@ -2,6 +2,7 @@ use super::super::testkit::*;
 use super::*;
 use crate::core::machine::{MachineConfig, versions_from};
 use crate::core::machine_tests::config;
+use crate::core::restore::MachineRestorer;
 use crate::types::{
     Answer, Batch, ClockNews, Command, Condition, Deadline, Delete, Expiry, Flush, Get, Increment,
     Inspect, Query, RequestId, SetLimit, Transaction, TransactionStep, Watch, Write,
@@ -198,7 +199,7 @@ fn a_group_that_begins_again_empty_gives_later_tokens() {
     assert!(new > old, "{new:?} {old:?}");
     // Also after the machine was made anew from a snapshot.
     second.snapshot_begin();
-    let mut restorer = second.restorer();
+    let mut restorer = MachineRestorer::new();
     while let Some(chunk) = second.snapshot_chunk(1 << 20) {
         restorer.push(chunk).unwrap();
     }

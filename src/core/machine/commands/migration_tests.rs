@@ -6,6 +6,7 @@ use super::*;
 use crate::core::machine::{Lookup, MachineConfig};
 use crate::core::machine_model::random::{any_write, key};
 use crate::core::machine_tests::{SEED, apply, at, put, set, write};
+use crate::core::restore::MachineRestorer;
 use crate::core::slot::slot_of;
 use crate::types::{
     Answer, Batch, ClockNews, Command, Condition, Expiry, Flush, Lock, Once, Query, Refusal,
@@ -159,7 +160,7 @@ proptest! {
 /// What a replica is that came up from a snapshot.
 fn copy_of(machine: &mut Machine) -> Machine {
     machine.snapshot_begin();
-    let mut restorer = machine.restorer();
+    let mut restorer = MachineRestorer::new();
     while let Some(chunk) = machine.snapshot_chunk(700) {
         restorer.push(chunk).expect("it was just written");
     }
