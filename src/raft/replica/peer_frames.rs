@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
 
+use super::members::BEHIND_MAX;
 use super::{Replica, StateMachine};
 use crate::raft::compactor;
 use crate::raft::digests::Mismatch;
@@ -119,7 +120,7 @@ impl<M: StateMachine> Replica<M> {
             self.check_log_bound()?;
         }
         let leader = request.vote.leader_id;
-        let term = leader.term;
+        let (term, committed) = (leader.term, request.leader_commit.map_or(0, |id| id.index));
         let response = inner.raft.append_entries(request).await.map_err(refuse)?;
         let is_led = !matches!(response, AppendEntriesResponse::HigherVote(_));
         if is_led && let Some(told) = extras.told {
@@ -140,12 +141,20 @@ impl<M: StateMachine> Replica<M> {
             }
         }
         // One that keeps still after its restart would refuse a transfer as well.
-        let reluctant = self.is_reluctant() || self.check_guard().is_err();
+        let reluctant =
+            self.is_reluctant() || self.check_guard().is_err() || self.replays(committed);
         let clock = inner.freshness.clock();
         let estimate_us = inner.context.clock.estimate_us();
         let promise_ms = u32::try_from(inner.settings.promise().as_millis()).unwrap_or(u32::MAX);
         let answer = AnswerExtras { clock, estimate_us, promise_ms, reluctant, shortened: false };
         Ok(encode_append_response(&response, answer))
+    }
+
+    /// True while much of the log up to `committed` is not applied. A new replica takes a long log far faster than it
+    /// applies it, and a leader answers nobody before it has applied everything.
+    fn replays(&self, committed: u64) -> bool {
+        let applied = self.with_applied(|_, _, index| index);
+        committed.min(self.inner.log.last_index()).saturating_sub(applied) > BEHIND_MAX
     }
 
     /// INV-3 is broken: stop this replica rather than serve what differs from the leader.

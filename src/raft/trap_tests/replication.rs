@@ -10,12 +10,15 @@ use futures_util::future::BoxFuture;
 use openraft::errors::RPCError;
 use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
-use openraft::{RaftNetworkFactory, RaftNetworkV2};
+use openraft::{EntryPayload, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 
 use crate::core::machine::Machine;
 use crate::raft::digests::Digests;
-use crate::raft::frame_codec::{AnswerExtras, addressed, decode, encode, encode_append_response};
+use crate::raft::frame_codec::{
+    AnswerExtras, AppendExtras, addressed, decode, decode_append_response, encode, encode_append,
+    encode_append_response,
+};
 use crate::raft::log_clock::{AppliedTime, LogClock};
 use crate::raft::log_store::LogStore;
 use crate::raft::lost_replicas::LostReplicas;
@@ -24,7 +27,7 @@ use crate::raft::network::{NetworkContext, NetworkFactory, PeerNetwork};
 use crate::raft::send_rate::SendRate;
 use crate::raft::settings::RaftSettings;
 use crate::raft::testkit::{Cluster, GROUP, Options, put};
-use crate::raft::types::{LogId, ReplicaNode, TypeConfig, Vote, log_id};
+use crate::raft::types::{Entry, LogId, ReplicaNode, TypeConfig, Vote, log_id};
 use crate::storage::sim_files::SimFiles;
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::storage::wal::Recovered;
@@ -272,4 +275,35 @@ async fn without_the_check_a_replica_votes_under_the_id_of_another() {
     let answer = follower.handle(leader, FrameKind::Vote, ballot).await.expect("an answer");
     let answer: VoteResponse<TypeConfig> = decode(&answer, "vote response").unwrap();
     assert!(answer.vote_granted, "it voted in the name of replica 9: {answer:?}");
+}
+
+/// Leaderships are handed only to followers that want them.
+#[tokio::test(start_paused = true)]
+async fn a_follower_does_not_want_to_lead_before_it_has_applied_a_long_log() {
+    let cluster = Cluster::with(Options::default()).await;
+    let (leader, group) = cluster.leader(&[]).await;
+    put(&group, "k", "1").await.unwrap();
+    cluster.wait_equal().await;
+    let node = cluster.others(leader)[0];
+    cluster.isolate(node);
+    let follower = cluster.groups[&node].replica();
+    let (term, had) = (follower.progress().term, follower.progress().last_index);
+    let last = had + 4_000;
+    let is_reluctant_after = async |prev: u64| {
+        let blank = |index| Entry { log_id: log_id(term, index), payload: EntryPayload::Blank };
+        let request = AppendEntriesRequest {
+            vote: Vote::new_committed(term, ReplicaId(leader.0)),
+            prev_log_id: Some(log_id(term, prev)),
+            entries: (prev + 1..=last).map(blank).collect(),
+            leader_commit: Some(log_id(term, last)),
+        };
+        let frame = encode_append(ReplicaId(node.0), &request, AppendExtras::default()).joined();
+        let answer = follower.handle(leader, FrameKind::Append, frame).await.unwrap();
+        let (response, extras) = decode_append_response(answer).unwrap();
+        assert!(response.is_success(), "{response:?}");
+        extras.reluctant
+    };
+    assert!(is_reluctant_after(had).await);
+    cluster.until("all is applied", |_| follower.progress().applied_index == last).await;
+    assert!(!is_reluctant_after(last).await);
 }
