@@ -209,6 +209,7 @@ impl Host {
             other if storage.is_over() => HostError::Failed(disk_failed(other)),
             StartError::LogLost(_) => self.log_lost(key, "its log is gone".to_owned()),
             StartError::Wal(wal) if wal.is_damage() => self.log_lost(key, wal.to_string()),
+            StartError::SnapshotDamaged(damage) => self.log_lost(key, damage.to_string()),
             // Log or snapshot were not readable as written: for this life it is as good as lost. The
             // cluster is not told: another life may read them.
             StartError::Recovery(why) => {

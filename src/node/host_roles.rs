@@ -208,7 +208,7 @@ impl Host {
             StartError::LogLost(_) => true,
             StartError::Wal(error) => error.is_damage() && !storage.is_over(),
             // Another life of the node might read it; but all that it holds, the others hold as well.
-            StartError::Recovery(_) => !storage.is_over(),
+            StartError::Recovery(_) | StartError::SnapshotDamaged(_) => !storage.is_over(),
             StartError::Settings(_) => false,
         };
         if let Err(error) = &replica

@@ -49,7 +49,7 @@ use super::snapshot_receive::SnapshotReceiver;
 use super::state_store::{SharedMachine, StateStore, snapshot_on_disk};
 use super::types::{LogId, ReplicaNode, TypeConfig, term_of};
 use crate::storage::health::Reporter;
-use crate::storage::snapshot_files::SnapshotFiles;
+use crate::storage::snapshot_files::{self, SnapshotFiles};
 use crate::storage::wal::{self, Wal};
 use crate::transport::SharedTransport;
 use crate::transport::cluster_clock::ClusterClock;
@@ -97,6 +97,9 @@ pub enum StartError {
     /// The replica ran before and its log is gone: it must never run again under this id.
     #[error("the log of replica {0} is gone")]
     LogLost(LogKey),
+    /// The snapshot is not as it was written. As with a damaged log, no later start could do better.
+    #[error(transparent)]
+    SnapshotDamaged(snapshot_files::Error),
     /// A setting openraft refuses.
     #[error("raft settings: {0}")]
     Settings(#[from] openraft::ConfigError),
@@ -192,9 +195,10 @@ impl<M: StateMachine> Replica<M> {
         );
         let factory = NetworkFactory::<M> { context: context.clone(), machine: PhantomData };
         let config = deps.settings.openraft(format!("replica {key} on {node}"))?;
-        let raft = Raft::new(key.replica, config, factory, log.clone(), store)
-            .await
-            .map_err(|fatal| StartError::Recovery(fatal.to_string()))?;
+        let raft = match Raft::new(key.replica, config, factory, log.clone(), store).await {
+            Ok(raft) => raft,
+            Err(fatal) => return Err(not_recovered(key, &deps.files, fatal.to_string()).await),
+        };
         clock.set_members(raft.server_metrics());
         if let Some(until) = guard_until {
             context.quorum.begins(until);
@@ -387,12 +391,26 @@ async fn open_log<M: StateMachine>(
     let log = LogStore::open(key, deps.wal.clone(), recovered)?;
     log.mark_begun().await?;
     if deps.wal.is_some() {
-        let snapshot = snapshot_on_disk::<M>(&deps.files, key).await;
-        if let Some(last) = snapshot.map_err(|error| StartError::Recovery(error.to_string()))? {
-            log.follow_snapshot(last).await?;
+        match snapshot_on_disk::<M>(&deps.files, key).await {
+            Ok(Some(last)) => log.follow_snapshot(last).await?,
+            Ok(None) => {}
+            Err(error) => return Err(not_recovered(key, &deps.files, error.to_string()).await),
         }
     }
     Ok(log)
+}
+
+/// Tells a damaged snapshot from other reasons by reading it once more: openraft keeps only the text of an error.
+async fn not_recovered(key: LogKey, files: &Arc<SnapshotFiles>, why: String) -> StartError {
+    let reader = Arc::clone(files);
+    match files.offload(move || reader.verify(key)).await {
+        Err(damage @ snapshot_files::Error::Damaged { .. })
+            if !taken_out(Safeguard::DamagedSnapshot) =>
+        {
+            StartError::SnapshotDamaged(damage)
+        }
+        Ok(()) | Err(_) => StartError::Recovery(why),
+    }
 }
 
 impl<M: StateMachine> Beat for Inner<M> {

@@ -158,6 +158,16 @@ impl SnapshotFiles {
         }
     }
 
+    /// Reads the current snapshot to its end, if there is one.
+    ///
+    /// # Errors
+    /// `Damaged` if it is not as it was written; `Io` if the device refuses.
+    pub fn verify(&self, key: LogKey) -> Result<(), Error> {
+        let Some(mut file) = self.current(key)? else { return Ok(()) };
+        while file.next_chunk()?.is_some() {}
+        Ok(())
+    }
+
     /// Removes the current snapshot, if there is one, and ends the replica's life: a snapshot that is
     /// still being written will not come back.
     pub fn remove(&self, key: LogKey) -> Result<(), Error> {

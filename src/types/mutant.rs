@@ -17,6 +17,8 @@ pub enum Safeguard {
     UncommittedLog,
     /// A snapshot ends fill tokens when it is installed, not when it has arrived: it may be a deposed leader's.
     TakeOverLast,
+    /// A replica whose snapshot is damaged is reported as lost, as one whose log is.
+    DamagedSnapshot,
     /// The request to take over leadership is sent; openraft's default is an error.
     TransferLeader,
     /// An append waits a bounded time for its answer.

@@ -363,6 +363,15 @@ impl Cluster {
         self.lost.lock().insert(id);
     }
 
+    /// Changes the bytes of each snapshot of a shard on a node's disk.
+    pub fn damage_snapshots(&self, id: u64, change: fn(&mut Vec<u8>)) {
+        let files = Arc::clone(&self.stores.lock()[&id].files);
+        let mut snapshots = files.paths();
+        snapshots.retain(|path| path.starts_with(SNAPSHOTS));
+        assert!(!snapshots.is_empty(), "n{id} has no snapshot");
+        snapshots.iter().for_each(|path| files.corrupt(path, change).unwrap());
+    }
+
     /// What the shards' logs and snapshots of a node hold now.
     pub fn backup(&self, id: u64) -> Backup {
         let stores = self.stores.lock();

@@ -160,6 +160,34 @@ fn without_room_for_the_entry_of_a_new_leader_a_full_log_stalls_its_shard() {
     write_behind_a_full_log().unwrap_err();
 }
 
+/// Whether all are ready again after a node started on a damaged snapshot, beside a log that is whole.
+fn heals_after_damage(change: fn(&mut Vec<u8>)) -> Result<(), String> {
+    simulate(3, async |cluster| {
+        let (id, group) = leader(&cluster);
+        put(&cluster, id, "k", &"v".repeat(10_000)).await.unwrap();
+        group.replica().snapshot_now(now() + ms(5_000)).await.unwrap();
+        cluster.crash(id);
+        cluster.damage_snapshots(id, change);
+        cluster.start(id).await;
+        formed(&cluster).await?;
+        assert_eq!(get(&cluster, id, "k").await.unwrap().unwrap().len(), 10_000);
+        equal(&cluster, &Book::new()).await
+    })
+}
+
+#[test]
+fn a_replica_whose_snapshot_is_damaged_is_replaced() {
+    heals_after_damage(|bytes| bytes[5_000] ^= 1).unwrap();
+    heals_after_damage(|bytes| bytes.truncate(5_000)).unwrap();
+}
+
+#[test]
+fn without_a_report_of_the_damage_its_node_is_never_ready_again() {
+    let _out = take_out(Safeguard::DamagedSnapshot);
+    let problem = heals_after_damage(|bytes| bytes[5_000] ^= 1).unwrap_err();
+    assert!(problem.contains("is damaged"), "{problem}");
+}
+
 /// Its heartbeats arrive, but openraft has given each up when the answer comes, and then takes no writes.
 #[test]
 fn a_leader_behind_slow_links_does_not_stall_its_shard() {
