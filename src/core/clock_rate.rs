@@ -101,6 +101,12 @@ impl RateMeter {
         self.buckets.clear();
     }
 
+    /// True if the rate was measured against the present clock, not before `begin`.
+    pub fn is_current(&self) -> bool {
+        let first = self.buckets.front();
+        first.zip(self.measured).is_some_and(|(first, (_, at_us))| first.begin_us < at_us)
+    }
+
     /// The other clock's rate in millionths of the own one's, at `own_us`; `None` if it was not
     /// measured within `MEASURED_US_MAX`.
     pub fn rate_ppm(&self, own_us: u64) -> Option<u64> {
@@ -140,6 +146,20 @@ mod tests {
             meter.see(own_us, 77_000_000 + sent_us);
         }
         own_us
+    }
+
+    #[test]
+    fn a_rate_is_current_once_the_present_clock_was_measured() {
+        let mut meter = RateMeter::default();
+        let began_us = feed(&mut meter, EVEN_PPM, 20, |_| 0);
+        assert!(meter.is_current());
+        meter.begin();
+        for n in 1..=20 {
+            let own_us = began_us + n * 150_000;
+            meter.see(own_us, n * 300_000);
+            assert_eq!(meter.is_current(), meter.rate_ppm(own_us) == Some(2 * EVEN_PPM), "{n}");
+        }
+        assert!(meter.is_current());
     }
 
     #[test]

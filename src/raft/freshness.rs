@@ -151,6 +151,10 @@ impl FreshnessTracker {
     pub fn age_ms(&self, applied_index: u64) -> Option<u64> {
         // The lock comes first: a clock read before it could be older than what it is compared with.
         let mut known = self.known.lock();
+        // A leader whose clock went wrong hands over, and its last rate is from before it led.
+        if self.clock.deviates() && !known.rate.is_current() {
+            return None;
+        }
         known.age_ms(self.own_us(), applied_index)
     }
 }
