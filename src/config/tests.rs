@@ -161,7 +161,7 @@ fn all_that_is_wrong_is_told_at_once_with_key_source_and_what_is_allowed() {
         "log.filter is a=b=c, error parsing level filter: expected one of \"off\", \"error\", \"warn\", \
          \"info\", \"debug\", \"trace\", or a number 0-5 (from flag --set)",
         "limits.key_max is 5KiB, but 1B to 4KiB is allowed (from node.toml)",
-        "raft.election_max is 1500ms, not above raft.election_min (2s) (from default)",
+        "raft.election_max is 1200ms, not above raft.election_min (2s) (from default)",
         "peer.backoff_min is 1s, more than peer.backoff_max (500ms) (from flag --set)",
     ];
     assert_eq!(told, expected);

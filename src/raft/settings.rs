@@ -38,7 +38,7 @@ section! {
         /// Longest election time-out; half of it is how long a follower keeps its vote for the leader. Above the shortest: a random spread keeps
         /// votes from splitting.
         #[serde(with = "time")]
-        election_max: Duration = time::ms(1_500), time::ms(30)..=time::secs(60);
+        election_max: Duration = time::ms(1_200), time::ms(30)..=time::secs(60);
         /// Ask before an election whether it could be won (Ongaro 2014, section 9.6).
         pre_vote: bool = true;
         /// A replica snapshots when its log takes more than this, or more than half of what its machine
