@@ -299,6 +299,11 @@ impl Node {
             tokio::time::sleep_until(heard).await;
             self.hand_over(deadline).await;
         }
+        for (id, group) in self.service.registry().all().iter() {
+            if group.replica().is_leader() {
+                tracing::info!(of = %id, "stopping as its leader: no other replica took over");
+            }
+        }
     }
 
     async fn hand_over(&self, deadline: Instant) {

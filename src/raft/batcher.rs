@@ -336,10 +336,7 @@ impl Batcher {
     /// # Errors
     /// `NotLeader`.
     fn stamp(&self) -> Result<Option<Stamp>, Error> {
-        let own = self.replica.key().replica;
-        // Looked at once: the term of another leader is none to stamp in.
-        let leader = self.replica.leader().filter(|leader| leader.replica == own);
-        let term = leader.ok_or_else(|| self.replica.not_leader())?.term;
+        let term = self.replica.leader_term().ok_or_else(|| self.replica.not_leader())?;
         if self.opening == Some(term) {
             return Ok(None);
         }

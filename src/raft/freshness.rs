@@ -44,6 +44,14 @@ struct Known {
 }
 
 impl Known {
+    /// A later term has another leader, and so another clock.
+    fn enter(&mut self, term: u64) {
+        if term > self.term {
+            self.term = term;
+            self.rate.begin();
+        }
+    }
+
     fn heard(
         &mut self,
         term: u64,
@@ -56,10 +64,7 @@ impl Known {
             // It came before the others and was handled after them.
             return;
         }
-        if term > self.term {
-            self.term = term;
-            self.rate.begin();
-        }
+        self.enter(term);
         self.rate.see(arrived.0, elapsed_us);
         let Some((complete_index, worth_ms)) = worth else { return };
         if applied_index >= complete_index {
@@ -146,13 +151,18 @@ impl FreshnessTracker {
         self.known.lock().heard(term, arrived, extras.elapsed_us, worth, applied_index);
     }
 
+    /// This replica leads in `term`. A leader measures no rate, so the last one is not current from here on.
+    pub fn leads(&self, term: u64) {
+        self.known.lock().enter(term);
+    }
+
     /// Upper bound of the age in milliseconds of what is shown at `applied_index`; `None` if this
     /// replica did not hear enough to tell.
     pub fn age_ms(&self, applied_index: u64) -> Option<u64> {
         // The lock comes first: a clock read before it could be older than what it is compared with.
         let mut known = self.known.lock();
         // A leader whose clock went wrong hands over, and its last rate is from before it led.
-        if self.clock.deviates() && !known.rate.is_current() {
+        if self.clock.deviates() && !known.rate.is_current() && !taken_out(Safeguard::CurrentRate) {
             return None;
         }
         known.age_ms(self.own_us(), applied_index)

@@ -151,16 +151,11 @@ impl ShardGroup {
 
     /// The term in which this replica leads.
     fn check_leader(&self) -> Result<u64, Error> {
-        let leader = self.inner.replica.leader();
-        let key = self.inner.replica.key();
-        match leader {
-            Some(leader) if leader.replica == key.replica => Ok(leader.term),
-            None if self.inner.replica.has_lost_quorum() => Err(self.inner.replica.no_quorum()),
-            other => {
-                let leader = other.map(|l| l.node);
-                Err(Reason::NotLeader { group: key.group, leader }.into())
-            }
-        }
+        let replica = &self.inner.replica;
+        replica.leader_term().ok_or_else(|| match replica.leader() {
+            None if replica.has_lost_quorum() => replica.no_quorum(),
+            _ => replica.not_leader(),
+        })
     }
 
     /// Reads keys at a consistency. `Linearizable`, `Quorum` and `Lease` only on the leader.
@@ -218,11 +213,11 @@ impl ShardGroup {
     /// Reads by the lease, in the caller's task; `None` if there is none, or something must be waited for.
     fn read_leased(&self, queries: &[Query]) -> Option<(Vec<Answer>, Freshness)> {
         let replica = &self.inner.replica;
-        let leader = replica.leader().filter(|leader| leader.replica == replica.key().replica)?;
-        let began_ms = replica.clock().now_ms(leader.term)?;
+        let term = replica.leader_term()?;
+        let began_ms = replica.clock().now_ms(term)?;
         let (answers, freshness) = self.look(queries, began_ms).ok()?;
         // Looked at afterwards: the machine may have been paused since it was read, or before.
-        let leased = replica.leased_term() == Some(leader.term) && freshness.term == leader.term;
+        let leased = replica.leased_term() == Some(term) && freshness.term == term;
         (leased || taken_out(Safeguard::LeaseAfterRead)).then(|| {
             reached(Probe::LeaseRead);
             (answers, freshness)

@@ -19,6 +19,8 @@ pub enum Safeguard {
     TakeOverLast,
     /// A replica whose snapshot is damaged is reported as lost, as one whose log is.
     DamagedSnapshot,
+    /// A replica whose clock is wrong tells no age by a rate that it measured before.
+    CurrentRate,
     /// The request to take over leadership is sent; openraft's default is an error.
     TransferLeader,
     /// An append waits a bounded time for its answer.

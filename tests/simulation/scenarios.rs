@@ -123,17 +123,20 @@ fn longest_failover_from_a_deaf_leader() -> Duration {
     })
 }
 
+/// Three heartbeats of doubt and `raft.election_max`. The rest of 2 s is for clients to find the new leader.
+const DEAF_FAILOVER: Duration = ms(1_650);
+
 #[test]
 fn a_leader_that_hears_nobody_is_replaced_within_2_s() {
     let longest = longest_failover_from_a_deaf_leader();
-    assert!(longest < ms(2_000), "{longest:?}");
+    assert!(longest < DEAF_FAILOVER, "{longest:?}");
 }
 
 #[test]
 fn without_an_early_doubt_a_leader_that_hears_nobody_is_replaced_late() {
     let _out = take_out(Safeguard::DeafSoon);
     let longest = longest_failover_from_a_deaf_leader();
-    assert!(longest > ms(2_000), "{longest:?}");
+    assert!(longest > DEAF_FAILOVER, "{longest:?}");
 }
 
 /// One entry fills the logs of all replicas, and its leader never learns that it arrived. What a write then gets.
@@ -186,6 +189,36 @@ fn without_a_report_of_the_damage_its_node_is_never_ready_again() {
     let _out = take_out(Safeguard::DamagedSnapshot);
     let problem = heals_after_damage(|bytes| bytes[5_000] ^= 1).unwrap_err();
     assert!(problem.contains("is damaged"), "{problem}");
+}
+
+/// A new leader's clock slows down, it hands over, and it is cut off before it has measured the next leader's clock.
+/// The age that it tells a second later, if any, in milliseconds.
+fn age_at_a_leader_that_slowed_down() -> Option<u64> {
+    simulate(3, async |cluster| {
+        let (first, group) = leader(&cluster);
+        group.replica().hand_over(now() + ms(1_000)).await.unwrap();
+        assert!(another_leads(&cluster, first, ms(1_000)).await);
+        let (slow, group) = leader(&cluster);
+        cluster.set_clock_rate(slow, 500_000);
+        assert!(another_leads(&cluster, slow, ms(10_000)).await);
+        // Two heartbeats bring an echo; a rate takes a second.
+        sleep(ms(500)).await;
+        cluster.isolate(slow);
+        sleep(ms(1_000)).await;
+        group.replica().age_ms()
+    })
+}
+
+#[test]
+fn a_leader_that_slowed_down_tells_no_age_by_its_old_rate() {
+    assert_eq!(age_at_a_leader_that_slowed_down(), None);
+}
+
+#[test]
+fn without_a_current_rate_a_leader_that_slowed_down_tells_too_low_an_age() {
+    let _out = take_out(Safeguard::CurrentRate);
+    let age_ms = age_at_a_leader_that_slowed_down().unwrap();
+    assert!(age_ms < 1_000, "{age_ms}");
 }
 
 /// Its heartbeats arrive, but openraft has given each up when the answer comes, and then takes no writes.

@@ -83,6 +83,7 @@ pub(super) async fn watch_known<M: StateMachine>(
         if let Some(leader) = leads {
             // By the votes of a majority.
             inner.context.quorum.led(leader.term, None);
+            inner.freshness.leads(leader.term);
         }
         inner.leads_term.store(leads.map_or(0, |leader| leader.term), Ordering::Release);
         let quorum = inner.look();

@@ -100,7 +100,12 @@ impl<M: StateMachine> Replica<M> {
     /// True if this replica leads, with a quorum, as believed now. Never enough for a read: see
     /// `barrier`.
     pub fn is_leader(&self) -> bool {
-        self.leader().is_some_and(|l| l.replica == self.inner.key.replica)
+        self.leader_term().is_some()
+    }
+
+    /// The term in which this replica leads, as `is_leader` believes it.
+    pub(in crate::raft) fn leader_term(&self) -> Option<u64> {
+        self.leader().filter(|l| l.replica == self.inner.key.replica).map(|l| l.term)
     }
 
     /// Waits until the leader, as believed here, is not `seen` any more.
