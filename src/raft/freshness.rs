@@ -259,6 +259,15 @@ mod tests {
         assert_eq!(tracker.age_ms(1), None, "not measured for 10 s");
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_rate_from_before_it_led_is_not_current() {
+        let tracker = tracker();
+        measured(&tracker).await;
+        assert!(tracker.known.lock().rate.is_current());
+        tracker.leads(TERM + 1);
+        assert!(!tracker.known.lock().rate.is_current());
+    }
+
     /// A follower whose clock counts `own_ppm` millionths of what the leader's does hears it for 5 s
     /// and then no more. Returns how old, in true milliseconds, what it serves as at most 1 s old is.
     fn oldest_served_as_a_second_old(own_ppm: u64) -> u64 {

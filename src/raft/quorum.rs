@@ -1,7 +1,7 @@
 //! Whether a replica has a quorum. The one notion behind every report: who leads, readiness, health,
 //! metrics, and the refusal of requests that cannot be served.
 //!
-//! No quorum means that no majority of the voters was heard for `raft.election_max` and 400 ms
+//! No quorum means that no majority of the voters was heard for `raft.election_max` and 500 ms
 //! (`settings.rs`, `no_quorum_after`). What counts as heard:
 //! - at a leader, the last append that a majority acknowledged, by the time it was sent;
 //! - at a follower, an append of a leader that says how long ago a majority acknowledged one of its

@@ -12,8 +12,8 @@ use crate::types::{Consistency, Error, Expiry, Outcome};
 
 /// How often the test looks, and how exact a timer is.
 const GRAIN: Duration = Duration::from_millis(20);
-/// `raft.election_max` and 400 ms: no majority heard for so long is no quorum.
-const NO_QUORUM: Duration = Duration::from_millis(1_600);
+/// `raft.election_max` and 500 ms: no majority heard for so long is no quorum.
+const NO_QUORUM: Duration = Duration::from_millis(1_700);
 
 fn refused(error: &Error) {
     assert_eq!(error.reason.name(), "no_quorum", "{error}");

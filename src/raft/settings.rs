@@ -13,7 +13,7 @@ use crate::types::section::section;
 use crate::types::units::{size, time};
 
 /// Beyond the longest election time-out: how long nobody may be heard of before there is no quorum.
-const NO_QUORUM_MARGIN: Duration = Duration::from_millis(400);
+const NO_QUORUM_MARGIN: Duration = Duration::from_millis(500);
 /// When it makes sense to try again without a quorum: a node that restarts takes longer.
 pub(super) const NO_QUORUM_RETRY_AFTER: Duration = Duration::from_millis(1_000);
 
@@ -177,6 +177,14 @@ mod tests {
             short.restart_guard() > longest,
             "a restarted voter outwaits any lease that it forgot"
         );
+    }
+
+    #[test]
+    fn followers_of_a_leader_that_hears_nobody_campaign_before_they_say_no_quorum() {
+        let settings = RaftSettings::default();
+        let last_beat = settings.deaf_after() + settings.heartbeat;
+        let tick = settings.heartbeat / 5;
+        assert!(last_beat + settings.election_max + tick < settings.no_quorum_after());
     }
 
     #[test]

@@ -20,7 +20,7 @@ use crate::harness::{ProcessCluster, Shape};
 use crate::load::{BRIEF, Load};
 use crate::turn;
 
-/// "No quorum" is `raft.election_max` and 400 ms after the last sign of life of a majority, which came
+/// "No quorum" is `raft.election_max` and 500 ms after the last sign of life of a majority, which came
 /// before the fault; the reports follow.
 const TOLD: Duration = Duration::from_secs(2);
 /// A request of the test itself may take so much longer on a busy machine.

@@ -127,7 +127,7 @@ fn longest_failover_from_a_deaf_leader() -> Duration {
 const DEAF_FAILOVER: Duration = ms(1_650);
 
 #[test]
-fn a_leader_that_hears_nobody_is_replaced_within_2_s() {
+fn a_leader_that_hears_nobody_is_replaced_soon() {
     let longest = longest_failover_from_a_deaf_leader();
     assert!(longest < DEAF_FAILOVER, "{longest:?}");
 }

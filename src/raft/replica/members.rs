@@ -116,7 +116,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether `replica` may become a voter: it has the log but for what is being written, it answered
-    /// within the shortest election time-out, and nothing was found missing on its disk. A voter that does
+    /// within the time of a promise, and nothing was found missing on its disk. A voter that does
     /// not answer would void the lease and hold up the very entry that makes the change final.
     pub fn has_caught_up(&self, replica: ReplicaId) -> bool {
         let key = LogKey { replica, ..self.inner.key };
@@ -128,7 +128,7 @@ impl<M: StateMachine> Replica<M> {
         let heard =
             seen.heartbeat.as_ref().and_then(|beats| beats.get(&replica).copied().flatten());
         let lately = |at: SerdeInstantOf<TypeConfig>| {
-            at.into_inner().elapsed() < self.inner.settings.election_min
+            at.into_inner().elapsed() < self.inner.settings.promise()
         };
         let matched =
             seen.replication.as_ref().and_then(|all| all.get(&replica).copied().flatten());

@@ -94,7 +94,10 @@ fn value(group: &ShardGroup) -> Option<Bytes> {
 /// The old leader is cut off and a voter restarts within its lease. Returns a stale lease read and
 /// how long after the restart it was seen.
 async fn restart_inside_the_lease(seed: u64) -> Option<Duration> {
-    let mut cluster = Cluster::with(Options { seed, wal: true, ..Options::default() }).await;
+    let mut options = Options { seed, wal: true, ..Options::default() };
+    // A longer lease than by default, so that an election and a write fit into it.
+    options.settings.election_max = Duration::from_millis(1_500);
+    let mut cluster = Cluster::with(options).await;
     let (old, old_group) = cluster.leader(&[]).await;
     put(&old_group, "k", "old").await.unwrap();
     cluster.wait_equal().await;
