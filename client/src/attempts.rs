@@ -12,6 +12,10 @@ use crate::shared::backoff::Backoff;
 /// busy loop.
 const HINTS_IN_A_ROW_MAX: u32 = 3;
 
+/// So many answers `no_quorum` are taken for a node's own trouble, and their `retry_after` is not waited for: a
+/// minority of five replicas.
+const CUT_OFF_MAX: u32 = 2;
+
 /// What to do after an attempt that failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Next {
@@ -30,6 +34,8 @@ pub(super) struct Attempts {
     attempts_max: u32,
     made: u32,
     hints_in_a_row: u32,
+    /// Answers `no_quorum` so far.
+    cut_off: u32,
     backoff: Backoff,
     /// The first failure after which a write may have been applied. Once set it stays: a later
     /// attempt that is rejected says nothing of the earlier one.
@@ -45,6 +51,7 @@ impl Attempts {
             attempts_max: options.attempts_max,
             made: 0,
             hints_in_a_row: 0,
+            cut_off: 0,
             backoff: Backoff::new(options.pause_min, options.pause_max),
             unknown: None,
             last: None,
@@ -86,7 +93,10 @@ impl Attempts {
             }
             _ => {
                 self.hints_in_a_row = 0;
-                Some(Next::Pause(self.pause(failure.retry_after, random)))
+                self.cut_off += u32::from(failure.is_cut_off());
+                let others_may_serve = failure.is_cut_off() && self.cut_off <= CUT_OFF_MAX;
+                let asked = failure.retry_after.filter(|_| !others_may_serve);
+                Some(Next::Pause(self.pause(asked, random)))
             }
         };
         self.last = Some(failure);
@@ -224,6 +234,18 @@ mod tests {
         };
         assert_eq!(write.failed(full.clone(), 0.0), Next::Pause(asked));
         assert_eq!(write.failed(full, 1.0), Next::Pause(asked.mul_f64(1.25)));
+    }
+
+    #[test]
+    fn a_lost_quorum_is_waited_for_once_more_than_a_minority_tells_of_it() {
+        let (mut write, asked) = (attempts(true), Duration::from_secs(1));
+        let cut_off =
+            Failure { retry_after: Some(asked), ..told("no_quorum", Outcome::Rejected, true) };
+        for _ in 0..CUT_OFF_MAX {
+            let next = write.failed(cut_off.clone(), 0.0);
+            assert!(matches!(next, Next::Pause(pause) if pause < asked / 10), "{next:?}");
+        }
+        assert_eq!(write.failed(cut_off, 0.0), Next::Pause(asked));
     }
 
     #[test]

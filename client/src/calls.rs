@@ -177,7 +177,7 @@ impl Client {
                     }
                 }
             };
-            let silent = failure.silent || failure.reason == "too_stale";
+            let elsewhere = failure.try_elsewhere();
             match attempts.failed(failure, rand::random()) {
                 Next::Answer(error) => return Err(error),
                 Next::Follow(id, address) => follow = router.hinted(task.slot, id, &address),
@@ -188,8 +188,8 @@ impl Client {
                     tokio::time::sleep(pause).await;
                 }
             }
-            // Who answered may be asked again; who was silent only if there is nobody else.
-            avoid = choice.filter(|_| silent).map(|choice| choice.node);
+            // It is asked again only if there is nobody else.
+            avoid = choice.filter(|_| elsewhere).map(|choice| choice.node);
         }
     }
 }

@@ -128,6 +128,20 @@ impl Failure {
         self.retryable || self.reason == "deadline_before_propose"
     }
 
+    /// The node reaches no majority of the shard. Behind a partition another one may.
+    pub fn is_cut_off(&self) -> bool {
+        self.reason == "no_quorum"
+    }
+
+    /// Whether the next attempt should go to another node: this one is silent, behind or cut off, or it has let the
+    /// time of an attempt pass, as one does that is cut off and does not know yet.
+    pub fn try_elsewhere(&self) -> bool {
+        let waited =
+            ["no_leader", "read_failed", "deadline_before_propose", "deadline_after_propose"];
+        let reason = self.reason.as_str();
+        self.silent || self.is_cut_off() || reason == "too_stale" || waited.contains(&reason)
+    }
+
     /// A node's word.
     pub fn told(message: String, detail: pb::ErrorDetail) -> Self {
         use pb::error_detail::Outcome as Wire;

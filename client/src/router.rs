@@ -178,7 +178,7 @@ impl Router {
             return;
         }
         let moved = matches!(failure.reason.as_str(), "not_leader" | "not_owner" | "stopping");
-        if !failure.silent && !moved {
+        if !failure.silent && !moved && !failure.is_cut_off() {
             return;
         }
         if let Some(id) = choice.id {

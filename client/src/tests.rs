@@ -143,6 +143,25 @@ async fn what_a_node_asks_for_is_waited_for() {
 }
 
 #[tokio::test]
+async fn a_leader_that_is_cut_off_from_its_followers_is_not_asked_again() {
+    let group = GroupId::of_shard(ShardId(0));
+    let no_quorum = Error::from(Reason::NoQuorum { group, silent_ms: 1_700 });
+    for refusal in [
+        no_quorum.retry_after(Duration::from_secs(3_600)),
+        Reason::NoLeader { group }.into(),
+        Reason::ReadFailed { detail: "deadline passed".to_owned() }.into(),
+        Reason::DeadlineBeforePropose.into(),
+        Reason::DeadlineAfterPropose.into(),
+    ] {
+        let nodes = Nodes::start().await;
+        let client = nodes.client().await;
+        nodes.script(1, vec![Act::Refuse(refusal.clone()); 1_000]);
+        client.set("k", "v").await.unwrap();
+        assert_eq!((nodes.served()[0], client.stats().retries), (1, 1), "{refusal}");
+    }
+}
+
+#[tokio::test]
 async fn stale_reads_are_spread_over_the_replicas() {
     let nodes = Nodes::start().await;
     let client = nodes.client().await;
@@ -159,7 +178,7 @@ async fn the_deadline_holds_and_says_what_was_seen() {
     let group = GroupId::of_shard(ShardId(0));
     // One pause fits and a second does not: an attempt under way at the deadline would be `Unknown`.
     let refusal = Error::from(Reason::NoLeader { group }).retry_after(Duration::from_secs(1));
-    nodes.script(1, vec![Act::Refuse(refusal); 1_000]);
+    (1..=3).for_each(|id| nodes.script(id, vec![Act::Refuse(refusal.clone()); 1_000]));
     let error = client.within(Duration::from_secs(2)).set("k", "v").await.unwrap_err();
     assert_eq!((error.outcome, error.reason.as_str()), (Outcome::Rejected, "no_leader"));
     assert!(error.message.contains("the deadline passed"), "{error}");
