@@ -154,12 +154,12 @@ impl Client {
         let ends = started + self.deadline.min(DEADLINE_MAX);
         let mut attempts = Attempts::new(task.write, options);
         let mut follow: Option<Choice> = None;
-        let mut avoid: Option<Arc<Node>> = None;
+        let mut avoid: Vec<Arc<Node>> = Vec::new();
         loop {
             if attempts.made() > 0 && now() >= ends {
                 return Err(attempts.out_of_time());
             }
-            let pick = || router.pick(task.slot, task.any, avoid.as_deref());
+            let pick = || router.pick(task.slot, task.any, &avoid);
             let choice = follow.take().or_else(pick);
             let failure = match &choice {
                 None => Failure::silent(false, "every node is left alone for a while"),
@@ -171,13 +171,17 @@ impl Client {
                     let wait = task.wait_left(started, ends);
                     let until = ends.min(now() + options.attempt + wait);
                     let answer = self.hedged(choice, &task, until, attempts.made()).await;
-                    match answer.and_then(|answer| read(answer, &attempts)) {
-                        Ok(done) => return Ok(done),
+                    match answer.map(|answer| read(answer, &attempts)) {
+                        Ok(Ok(done)) => return Ok(done),
+                        Ok(Err(of_a_part)) => {
+                            router.failed(task.slot, choice, &of_a_part);
+                            of_a_part
+                        }
                         Err(failure) => failure,
                     }
                 }
             };
-            let elsewhere = failure.try_elsewhere();
+            let elsewhere = failure.raises_doubt() || failure.reason == "too_stale";
             match attempts.failed(failure, rand::random()) {
                 Next::Answer(error) => return Err(error),
                 Next::Follow(id, address) => follow = router.hinted(task.slot, id, &address),
@@ -188,8 +192,12 @@ impl Client {
                     tokio::time::sleep(pause).await;
                 }
             }
-            // It is asked again only if there is nobody else.
-            avoid = choice.filter(|_| elsewhere).map(|choice| choice.node);
+            // Such a node is asked again only when all others have been; then another round begins.
+            let doubted = choice.filter(|_| elsewhere);
+            if doubted.as_ref().is_none_or(|choice| choice.is_among(&avoid)) {
+                avoid.clear();
+            }
+            avoid.extend(doubted.map(|choice| choice.node));
         }
     }
 }

@@ -133,13 +133,12 @@ impl Failure {
         self.reason == "no_quorum"
     }
 
-    /// Whether the next attempt should go to another node: this one is silent, behind or cut off, or it has let the
-    /// time of an attempt pass, as one does that is cut off and does not know yet.
-    pub fn try_elsewhere(&self) -> bool {
+    /// The node may lead no more: it is silent or cut off, or it has let the time of an attempt pass, as one does that is
+    /// cut off and does not know yet.
+    pub fn raises_doubt(&self) -> bool {
         let waited =
             ["no_leader", "read_failed", "deadline_before_propose", "deadline_after_propose"];
-        let reason = self.reason.as_str();
-        self.silent || self.is_cut_off() || reason == "too_stale" || waited.contains(&reason)
+        self.silent || self.is_cut_off() || waited.contains(&self.reason.as_str())
     }
 
     /// A node's word.

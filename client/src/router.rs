@@ -39,6 +39,13 @@ pub(super) struct Choice {
     pub id: Option<u64>,
 }
 
+impl Choice {
+    /// True if its node is one of these.
+    pub fn is_among(&self, nodes: &[Arc<Node>]) -> bool {
+        nodes.iter().any(|node| node.address == self.node.address)
+    }
+}
+
 /// See the module's text.
 #[derive(Debug)]
 pub(super) struct Router {
@@ -113,8 +120,8 @@ impl Router {
     }
 
     /// Where to send an operation on a slot: the leader, or any replica if `any` will do, and not
-    /// again to `avoid` if there is another. `None` if every node is left alone now.
-    pub fn pick(&self, slot: Slot, any: bool, avoid: Option<&Node>) -> Option<Choice> {
+    /// again to one of `avoid` if there is another. `None` if every node is left alone now.
+    pub fn pick(&self, slot: Slot, any: bool, avoid: &[Arc<Node>]) -> Option<Choice> {
         let table = self.table();
         // Only reads of any replica, and those who do not know a leader, take turns.
         let turn = if any || table.leader(slot) == 0 { self.turn() } else { 0 };
@@ -123,7 +130,7 @@ impl Router {
             let address = table.nodes.get(&id).expect("candidates are nodes of the table");
             let Some(node) = self.at(address, &table) else { continue };
             let choice = Choice { node, id: Some(id) };
-            if avoid.is_some_and(|avoid| avoid.address == choice.node.address) {
+            if choice.is_among(avoid) {
                 last = Some(choice);
             } else if choice.node.allows() {
                 return Some(choice);
@@ -136,7 +143,7 @@ impl Router {
                 continue;
             };
             let choice = Choice { node, id: None };
-            if avoid.is_some_and(|avoid| avoid.address == choice.node.address) {
+            if choice.is_among(avoid) {
                 last = last.or(Some(choice));
             } else if choice.node.allows() {
                 return Some(choice);
@@ -178,7 +185,7 @@ impl Router {
             return;
         }
         let moved = matches!(failure.reason.as_str(), "not_leader" | "not_owner" | "stopping");
-        if !failure.silent && !moved && !failure.is_cut_off() {
+        if !failure.raises_doubt() && !moved {
             return;
         }
         if let Some(id) = choice.id {

@@ -15,6 +15,7 @@ use raftcache::types::{Error, GroupId, Reason, ShardId};
 use self::fakes::{ATTEMPT, Act, Nodes, eventually, not_leader};
 use super::{CallMode, Client, Consistency, GetOptions, Options, Outcome};
 use crate::shared::clock::now;
+use crate::shared::slot::slot_of;
 
 #[tokio::test]
 async fn operations_go_straight_to_the_leader() {
@@ -155,9 +156,13 @@ async fn a_leader_that_is_cut_off_from_its_followers_is_not_asked_again() {
     ] {
         let nodes = Nodes::start().await;
         let client = nodes.client().await;
-        nodes.script(1, vec![Act::Refuse(refusal.clone()); 1_000]);
+        nodes.world.leader.store(3, Ordering::SeqCst);
+        (1..=2).for_each(|id| nodes.script(id, vec![Act::Refuse(refusal.clone()); 1_000]));
         client.set("k", "v").await.unwrap();
-        assert_eq!((nodes.served()[0], client.stats().retries), (1, 1), "{refusal}");
+        let served = nodes.served();
+        assert!(matches!(served[..], [1, 0 | 1, 1]), "{served:?} after {refusal}");
+        let leader = || client.inner.router.table().leader(slot_of(b"k"));
+        eventually("the new leader is known", || leader() == 3).await;
     }
 }
 
@@ -185,7 +190,7 @@ async fn the_deadline_holds_and_says_what_was_seen() {
     // Each attempt waits for the one before: what is left of the script was not asked for.
     assert!((2..1_000).contains(&error.attempts), "{}", error.attempts);
 
-    nodes.script(1, vec![Act::Hang]);
+    (1..=3).for_each(|id| nodes.script(id, vec![Act::Hang]));
     let error = client.set("k", "v").await.unwrap_err();
     assert_eq!(error.outcome, Outcome::Unknown, "it may be under way: {error}");
 }

@@ -1,10 +1,11 @@
 //! Several operations as one request.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftcache::types::Reason;
+use raftcache::types::{GroupId, Reason, ShardId};
 
-use super::fakes::{Act, Nodes};
+use super::fakes::{Act, Nodes, eventually};
 use crate::shared::slot::slot_of;
 use crate::{
     Batch, CallMode, Client, Consistency, Done, Ends, ExpireOptions, GetOptions, Options, Outcome,
@@ -233,4 +234,17 @@ async fn what_a_transaction_refuses_for_want_of_room_is_told_at_once() {
     assert_eq!((error.outcome, error.reason.as_str()), (Outcome::Rejected, "resource_exhausted"));
     assert_eq!(client.stats().retries, before);
     assert_eq!(client.get("{t}data").await.unwrap().unwrap().value, Value::from("v"));
+}
+
+#[tokio::test]
+async fn a_part_without_a_quorum_makes_the_client_look_for_the_leader() {
+    let nodes = Nodes::start().await;
+    let client = nodes.client().await;
+    nodes.world.leader.store(3, Ordering::SeqCst);
+    let no_quorum = Reason::NoQuorum { group: GroupId::of_shard(ShardId(0)), silent_ms: 1_700 };
+    nodes.script(1, vec![Act::RefusePart(no_quorum.into()); 1_000]);
+    assert!(client.multi_get(["k"]).await.remove(0).unwrap().is_none());
+    assert_eq!(nodes.served()[0], 1);
+    let leader = || client.inner.router.table().leader(slot_of(b"k"));
+    eventually("the new leader is known", || leader() == 3).await;
 }

@@ -41,6 +41,8 @@ pub const ATTEMPT: Duration = Duration::from_secs(2);
 pub enum Act {
     /// Refuses it.
     Refuse(Error),
+    /// Refuses a batch of one operation, within an answer.
+    RefusePart(Error),
     /// Does it, and says that it does not know.
     DoAndLose,
     /// Says that it does not know, and has not done it.
@@ -286,6 +288,7 @@ impl Execute for FakeNode {
         match act {
             None => service.execute(request).await,
             Some(Act::Refuse(error)) => Err(error),
+            Some(Act::RefusePart(error)) => Ok(Response::Multi(vec![Err(error)])),
             Some(Act::DoAndLose) => {
                 service.execute(request).await?;
                 Err(lost())

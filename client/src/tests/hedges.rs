@@ -81,7 +81,7 @@ async fn without_another_node_in_good_standing_there_is_no_hedge() {
     let options = Options { breaker_open: open, ..nodes.options() };
     let client = client(&nodes, options).await;
     let others: Vec<_> = {
-        let stale = |_| client.inner.router.pick(SLOT, true, None).unwrap().node;
+        let stale = |_| client.inner.router.pick(SLOT, true, &[]).unwrap().node;
         let all = (0..3).map(stale);
         all.filter(|node| node.address != nodes.addrs[0]).collect()
     };
@@ -123,7 +123,7 @@ async fn a_node_that_hangs_behind_hedges_is_found_out() {
         }
         eventually("asked twice", || nodes.served()[0] == 3).await;
         // Both attempts are heard out; the second to end opens the breaker.
-        let node = client.inner.router.pick(SLOT, false, None).unwrap().node;
+        let node = client.inner.router.pick(SLOT, false, &[]).unwrap().node;
         assert_eq!(node.address, nodes.addrs[0]);
         eventually("left alone", || !node.in_good_standing()).await;
         let before = nodes.served()[0];
@@ -142,7 +142,7 @@ async fn a_node_that_is_slower_than_a_hedge_but_answers_is_not_left_alone() {
             nodes.script(1, vec![Act::Late(LATE)]);
             assert!(client.get("k").await.unwrap().is_some());
             assert_eq!(client.stats().hedges, round, "{mode:?}");
-            let node = client.inner.router.pick(SLOT, false, None).unwrap().node;
+            let node = client.inner.router.pick(SLOT, false, &[]).unwrap().node;
             assert_eq!(node.address, nodes.addrs[0], "still the first choice");
             eventually("heard out", || node.heard_out.available_permits() == 1).await;
             assert!(node.in_good_standing(), "{mode:?}");
