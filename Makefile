@@ -151,7 +151,7 @@ verify: ## Formatting, lints, tidiness, tests; changes no file of the tree
 	echo "== lints"
 	$(LINT)
 	echo "== tidy"
-	$(CARGO) test --locked --test tidy --test docs
+	$(CARGO) test --workspace --locked --test tidy --test docs
 	echo "== tests"
 	CARGO="$(CARGO)" tests/run.sh
 
