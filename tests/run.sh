@@ -34,8 +34,10 @@ else
   echo "== built after $((SECONDS - started)) s"
   run "${second[@]}" > "$output/2" &
   lanes+=($!)
-  { run "${first[@]}"; first_status=$?; run --doc; exit $((first_status | $?)); } | tee "$output/1"
-  status=${PIPESTATUS[0]}
+  ({ run "${first[@]}"; first_status=$?; run --doc; exit $((first_status | $?)); } | tee "$output/1") &
+  lanes+=($!)
+  status=0
+  wait "${lanes[1]}" || status=$?
   wait "${lanes[0]}" || status=$?
   lanes=()
   cat "$output/2"
