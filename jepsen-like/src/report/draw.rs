@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::numbers::{Ends, Numbers};
+use super::numbers::{Ends, Numbers, Slice};
 use super::text;
 use crate::history::{Fault, History, Outcome};
 
@@ -115,12 +115,12 @@ pub(super) fn timeline(history: &History, numbers: &Numbers) -> String {
     for (at, kind) in kinds.iter().enumerate() {
         label(&mut out, LANE * at as f64 + 13.0, kind);
     }
-    throughput(&mut out, time, numbers, charts);
-    latency(&mut out, time, numbers, charts + CHART + SPACE);
+    throughput(&mut out, time, &numbers.slices, numbers.slice_us, charts);
+    latency(&mut out, time, &numbers.slices, numbers.slice_us, charts + CHART + SPACE);
     for (row, (number, shard)) in numbers.shards.iter().enumerate() {
         let y = shards + ROW * row as f64;
         label(&mut out, y + 10.0, &format!("shard {number}"));
-        for (at, ends) in shard.slices.iter().enumerate() {
+        for (at, Slice { ends, .. }) in shard.slices.iter().enumerate() {
             let Some(class) = availability(ends) else { continue };
             let from = at as u64 * numbers.slice_us;
             let (x, right) = (time.x(from), time.x(from + numbers.slice_us));
@@ -129,6 +129,21 @@ pub(super) fn timeline(history: &History, numbers: &Numbers) -> String {
         }
     }
     picture(bottom + 20.0, "faults, throughput, latency and shards over time", &out)
+}
+
+/// Throughput and latency of one shard, over the time of the [`timeline`].
+pub(super) fn shard(history: &History, numbers: &Numbers, slices: &[Slice]) -> String {
+    let time = Time { from_us: 0.0, until_us: numbers.end_us as f64 };
+    let bottom = 2.0 * CHART + SPACE;
+    let mut out = String::new();
+    time.ticks(&mut out, 0.0, bottom);
+    for fault in &history.faults {
+        let (x, right) = (time.x(fault.from_us), time.x(fault.until_us));
+        bar(&mut out, "shade", (x, 0.0), (right - x, bottom), &fault.to_string());
+    }
+    throughput(&mut out, time, slices, numbers.slice_us, 0.0);
+    latency(&mut out, time, slices, numbers.slice_us, CHART + SPACE);
+    picture(bottom + 20.0, "throughput and latency of one shard over time", &out)
 }
 
 fn lane(out: &mut String, time: Time, fault: &Fault, y: f64, bottom: f64) {
@@ -169,15 +184,15 @@ fn availability(ends: &Ends) -> Option<&'static str> {
     }
 }
 
-fn throughput(out: &mut String, time: Time, numbers: &Numbers, top: f64) {
-    let a_second = 1e6 / numbers.slice_us as f64;
+fn throughput(out: &mut String, time: Time, slices: &[Slice], slice_us: u64, top: f64) {
+    let a_second = 1e6 / slice_us as f64;
     let all = |ends: &Ends| ends.ok + ends.rejected + ends.unknown;
-    let most = numbers.slices.iter().map(|slice| all(&slice.ends)).max().unwrap_or(0).max(1) as f64;
+    let most = slices.iter().map(|slice| all(&slice.ends)).max().unwrap_or(0).max(1) as f64;
     label(out, top + 10.0, &format!("{:.0} op/s", most * a_second));
     label(out, top + CHART, "0");
-    for (at, slice) in numbers.slices.iter().enumerate() {
-        let from = at as u64 * numbers.slice_us;
-        let (x, right) = (time.x(from), time.x(from + numbers.slice_us));
+    for (at, slice) in slices.iter().enumerate() {
+        let from = at as u64 * slice_us;
+        let (x, right) = (time.x(from), time.x(from + slice_us));
         let title = format!("{:.1} s: {}", from as f64 / 1e6, counts(&slice.ends));
         let mut y = top + CHART;
         let Ends { ok, rejected, unknown } = slice.ends;
@@ -192,7 +207,7 @@ fn throughput(out: &mut String, time: Time, numbers: &Numbers, top: f64) {
 }
 
 /// Logarithmic, from 0.1 ms to 10 s.
-fn latency(out: &mut String, time: Time, numbers: &Numbers, top: f64) {
+fn latency(out: &mut String, time: Time, slices: &[Slice], slice_us: u64, top: f64) {
     let y = |us: u64| {
         let share = ((us.max(1) as f64).log10() - 2.0) / 5.0;
         top + CHART * (1.0 - share.clamp(0.0, 1.0))
@@ -213,12 +228,12 @@ fn latency(out: &mut String, time: Time, numbers: &Numbers, top: f64) {
     for class in ["half", "most"] {
         let mut path = String::new();
         let mut before = false;
-        for (at, slice) in numbers.slices.iter().enumerate() {
+        for (at, slice) in slices.iter().enumerate() {
             let Some(us) = (if class == "half" { slice.half_us } else { slice.most_us }) else {
                 before = false;
                 continue;
             };
-            let x = time.x(at as u64 * numbers.slice_us + numbers.slice_us / 2);
+            let x = time.x(at as u64 * slice_us + slice_us / 2);
             // A point that stands alone is seen as well.
             let (to, dot) = if before { ('L', "") } else { ('M', "h1") };
             let _ = write!(path, "{to}{x:.1} {:.1}{dot}", y(us));

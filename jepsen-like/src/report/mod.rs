@@ -61,6 +61,13 @@ pub fn page(history: &History, judgements: &[Judgement]) -> String {
     }
     out.push_str("</p>\n");
     out.push_str(&draw::timeline(history, &numbers));
+    for (number, shard) in &numbers.shards {
+        let picture = draw::shard(history, &numbers, &shard.slices);
+        let _ = writeln!(
+            out,
+            "<details><summary>Throughput and latency of shard {number}</summary>{picture}</details>"
+        );
+    }
     gaps(&mut out, history, &numbers);
     errors(&mut out, &numbers);
     out.push_str("</body></html>\n");

@@ -62,8 +62,8 @@ impl Gap {
 /// One shard.
 #[derive(Clone, Default, Debug)]
 pub struct Shard {
-    /// By slice.
-    pub slices: Vec<Ends>,
+    /// From the beginning on.
+    pub slices: Vec<Slice>,
     /// See [`Gap`].
     pub gap: Gap,
 }
@@ -102,40 +102,23 @@ impl Numbers {
         let end_us =
             ends.chain(history.faults.iter().map(|fault| fault.until_us)).max().unwrap_or(0);
         let slice_us = (end_us / SLICES).max(SLICE_US_MIN);
-        let count = usize::try_from(end_us / slice_us + 1).unwrap_or(usize::MAX);
-        let mut latencies: Vec<Vec<u64>> = vec![Vec::new(); count];
         let mut numbers = Numbers {
             end_us,
             slice_us,
-            slices: vec![Slice::default(); count],
+            slices: slices(&history.operations, slice_us, end_us),
             shards: BTreeMap::new(),
             faults: vec![Gap::default(); history.faults.len()],
             errors: BTreeMap::new(),
         };
         let mut by_shard: BTreeMap<u32, Vec<&Operation>> = BTreeMap::new();
         for operation in &history.operations {
-            let at = usize::try_from(ended(operation) / slice_us).unwrap_or(usize::MAX);
-            numbers.slices[at].ends.add(&operation.result);
             if let Some(number) = operation.shard {
                 by_shard.entry(number).or_default().push(operation);
-                let shard = numbers.shards.entry(number).or_default();
-                shard.slices.resize(count, Ends::default());
-                shard.slices[at].add(&operation.result);
             }
-            match &operation.result {
-                Outcome::Ok(_) => latencies[at].push(ended(operation) - operation.call_us),
-                Outcome::Rejected(why) | Outcome::Unknown(why) => {
-                    let protocol =
-                        operation.protocol.as_ref().map_or("".into(), Protocol::to_string);
-                    let kind = numbers.errors.entry((protocol, why.clone())).or_default();
-                    kind.add(&operation.result);
-                }
+            if let Outcome::Rejected(why) | Outcome::Unknown(why) = &operation.result {
+                let protocol = operation.protocol.as_ref().map_or("".into(), Protocol::to_string);
+                numbers.errors.entry((protocol, why.clone())).or_default().add(&operation.result);
             }
-        }
-        for (slice, mut latencies) in numbers.slices.iter_mut().zip(latencies) {
-            latencies.sort_unstable();
-            let share = |percent: usize| latencies.get(latencies.len() * percent / 100).copied();
-            (slice.half_us, slice.most_us) = (share(50), share(99));
         }
         // Nobody asks between the work and the last reads: one failure before would make all of that a gap.
         let work_until_us = history.run.get(WORK_UNTIL_US).and_then(Value::as_u64);
@@ -145,10 +128,33 @@ impl Numbers {
                 let during = |gap: &&Gap| gap.during(fault);
                 *longest = longest_of(gaps.iter().filter(during).chain([&*longest]));
             }
-            numbers.shards.entry(number).or_default().gap = longest_of(&gaps);
+            let slices = slices(operations, slice_us, end_us);
+            numbers.shards.insert(number, Shard { slices, gap: longest_of(&gaps) });
         }
         numbers
     }
+}
+
+fn slices<'a>(
+    operations: impl IntoIterator<Item = &'a Operation>,
+    slice_us: u64,
+    end_us: u64,
+) -> Vec<Slice> {
+    let at = |us: u64| usize::try_from(us / slice_us).unwrap_or(usize::MAX);
+    let mut all = vec![(Ends::default(), Vec::new()); at(end_us) + 1];
+    for operation in operations {
+        let (ends, latencies) = &mut all[at(ended(operation))];
+        ends.add(&operation.result);
+        if matches!(operation.result, Outcome::Ok(_)) {
+            latencies.push(ended(operation) - operation.call_us);
+        }
+    }
+    let slice = |(ends, mut latencies): (Ends, Vec<u64>)| {
+        latencies.sort_unstable();
+        let share = |percent: usize| latencies.get(latencies.len() * percent / 100).copied();
+        Slice { ends, half_us: share(50), most_us: share(99) }
+    };
+    all.into_iter().map(slice).collect()
 }
 
 fn longest_of<'a>(gaps: impl IntoIterator<Item = &'a Gap>) -> Gap {
@@ -210,6 +216,17 @@ mod tests {
         // Nobody was answered again.
         let dead = [calm[0], (500, 600, false), (700, 5_000, false)];
         assert_eq!(Numbers::new(&history(&dead)).shards[&3].gap.length_us(), 4_500);
+    }
+
+    #[test]
+    fn each_shard_has_its_own_throughput_and_latency() {
+        let mut run = history(&[(0, 10, true), (0, 20, false), (0, 900, true), (0, 900, true)]);
+        run.operations[2..].iter_mut().for_each(|operation| operation.shard = Some(4));
+        let numbers = Numbers::new(&run);
+        let first = |slices: &[Slice]| (slices[0].ends.ok, slices[0].most_us);
+        assert_eq!(first(&numbers.shards[&3].slices), (1, Some(10)));
+        assert_eq!(first(&numbers.shards[&4].slices), (2, Some(900)));
+        assert_eq!(first(&numbers.slices), (3, Some(900)));
     }
 
     #[test]
