@@ -18,7 +18,7 @@ use crate::workloads::caller::Book;
 pub enum Nemesis {
     /// A node is killed (SIGKILL) and started again.
     Kill,
-    /// A node is stopped in order (SIGTERM) and started again.
+    /// A rolling restart: one node after the other is stopped in order (SIGTERM) and started again.
     Restart,
     /// A node stands still (SIGSTOP) and goes on.
     Pause,
@@ -100,29 +100,41 @@ const FLUSH_MS: [u64; 3] = [50, 400, 2_000];
 /// How long nodes may take to recover before the next fault comes.
 const RECOVERS: Duration = Duration::from_secs(60);
 
-/// Which links are cut around the node `one`, and in words.
-fn partition(random: &mut SmallRng, one: usize, nodes: usize, cuts_links: bool) -> (String, Cuts) {
+/// Faults that have begun so far, of the kinds that take nodes or shapes in order: drawn ones would leave some out.
+#[derive(Clone, Copy, Default)]
+struct Turns {
+    restarts: usize,
+    partitions: usize,
+}
+
+/// Which links are cut around the node `one` by the shape whose turn it is, and in words.
+fn partition(turn: usize, one: usize, nodes: usize, cuts_links: bool) -> (String, Cuts) {
     let others = || (0..nodes).filter(move |other| *other != one);
     let away = |other| (one, other);
     let towards = |other| (other, one);
     let links = || (0..nodes).flat_map(|a| (0..nodes).map(move |b| (a, b)));
     let name = one + 1;
-    let shapes = if cuts_links { 6 } else { 1 };
-    match random.random_range(0..shapes) {
+    let shapes = match nodes {
+        _ if !cuts_links => 1,
+        ..=2 => 3,
+        3 => 4,
+        _ => 6,
+    };
+    match turn % shapes {
         1 => (format!("nobody hears node {name}"), others().map(away).collect()),
         2 => (format!("node {name} hears nobody"), others().map(towards).collect()),
-        3 if nodes > 2 => {
+        3 => {
             // All others still hear both: a bridge.
             let other = (one + 1) % nodes;
             let text = format!("nodes {name} and {} do not hear each other", other + 1);
             (text, Cuts::from([(one, other), (other, one)]))
         }
-        4 if nodes > 3 => {
+        4 => {
             // Each hears its neighbours alone.
             let far = |a: usize, b: usize| a != b && (a + 1) % nodes != b && (b + 1) % nodes != a;
             ("ring".to_owned(), links().filter(|(a, b)| far(*a, *b)).collect())
         }
-        5 if nodes > 3 => {
+        5 => {
             let half: Vec<usize> = (one..one + nodes / 2).map(|at| at % nodes).collect();
             let names: Vec<String> = half.iter().map(|at| (at + 1).to_string()).collect();
             let cuts = links().filter(|(a, b)| half.contains(a) != half.contains(b));
@@ -161,16 +173,21 @@ fn begin(
     cluster: &mut Cluster,
     (kind, at): (Nemesis, usize),
     random: &mut SmallRng,
+    turns: &mut Turns,
     book: &Book,
 ) -> anyhow::Result<Standing> {
     let (from_us, nodes) = (book.now_us(), cluster.nodes());
     let (mut target, mut slow) = (nodes[at].name.clone(), None);
     match kind {
         Nemesis::Kill => cluster.kill(at)?,
-        Nemesis::Restart => cluster.stop(at)?,
+        Nemesis::Restart => {
+            turns.restarts += 1;
+            cluster.stop(at)?;
+        }
         Nemesis::Pause => cluster.pause(at, true)?,
         Nemesis::Partition => {
-            let (text, cuts) = partition(random, at, nodes.len(), cluster.cuts_links());
+            let (text, cuts) = partition(turns.partitions, at, nodes.len(), cluster.cuts_links());
+            turns.partitions += 1;
             target = text;
             cluster.cut(&cuts)?;
         }
@@ -222,18 +239,24 @@ async fn stand(
     Ok(())
 }
 
-/// The kind whose turn it is and others that are drawn, `count` in all, each with a node of its own.
+/// The kind whose turn it is and others that are drawn, `count` in all, each with a node of its own. That of a
+/// restart is the one whose turn it is.
 fn together(
     random: &mut SmallRng,
     (first, kinds): (Nemesis, &[Nemesis]),
     nodes: usize,
     count: usize,
+    turns: Turns,
 ) -> Vec<(Nemesis, usize)> {
     let mut others: Vec<Nemesis> = kinds.iter().copied().filter(|kind| *kind != first).collect();
-    let mut nodes: Vec<usize> = (0..nodes).collect();
+    let mut drawn: Vec<usize> = (0..nodes).collect();
     others.shuffle(random);
-    nodes.shuffle(random);
-    std::iter::once(first).chain(others).zip(nodes).take(count).collect()
+    drawn.shuffle(random);
+    let faults = Vec::from_iter(std::iter::once(first).chain(others).zip(drawn).take(count));
+    // All move on by as many nodes, so they stay apart.
+    let restart = faults.iter().find(|(kind, _)| *kind == Nemesis::Restart);
+    let shift = restart.map_or(0, |(_, at)| turns.restarts + nodes - at);
+    faults.into_iter().map(|(kind, at)| (kind, (at + shift) % nodes)).collect()
 }
 
 /// Those of `kinds` that are done to nodes in turn, each once.
@@ -274,6 +297,7 @@ async fn in_turn(
     book: &Book,
 ) -> anyhow::Result<()> {
     let mut random = SmallRng::seed_from_u64(seed);
+    let mut turns = Turns::default();
     let mut steps = STEPS.iter().cycle();
     let mut missing = kinds.to_vec();
     for kind in kinds.iter().cycle() {
@@ -284,7 +308,7 @@ async fn in_turn(
         // A kill would hide it: the node is started again afterwards.
         tokio::task::block_in_place(|| cluster.alive())?;
         let (from_us, nodes) = (book.now_us(), cluster.nodes().len());
-        let next = together(&mut random, (*kind, kinds), nodes, timing.at_once);
+        let next = together(&mut random, (*kind, kinds), nodes, timing.at_once, turns);
         missing.retain(|missed| next.iter().all(|(kind, _)| kind != missed));
         if let (Nemesis::Nodes, Cluster::Processes(processes)) = (kind, &mut *cluster) {
             let Some(step) = steps.next() else { break };
@@ -294,7 +318,8 @@ async fn in_turn(
             book.fault(&kind.to_string(), &target, from_us);
             continue;
         }
-        let faults = next.into_iter().map(|fault| begin(cluster, fault, &mut random, book));
+        let faults =
+            next.into_iter().map(|fault| begin(cluster, fault, &mut random, &mut turns, book));
         let faults = tokio::task::block_in_place(|| faults.collect::<anyhow::Result<_>>())?;
         stand(cluster, faults, timing.fault, book).await?;
         // Two faults that overlap by accident would be measured as one.
@@ -318,21 +343,38 @@ mod tests {
 
     #[test]
     fn all_but_one_node_hear_each_other_unless_it_is_a_ring_or_halves() {
-        let mut random = SmallRng::seed_from_u64(1);
-        let mut shapes = BTreeSet::new();
-        for round in 0..200 {
-            let (text, cuts) = partition(&mut random, round % 5, 5, true);
+        for round in 0..30 {
+            let (text, cuts) = partition(round, round % 5, 5, true);
             let whole_without =
                 |one: usize| cuts.iter().all(|(from, to)| *from == one || *to == one);
             assert!(!cuts.is_empty() && cuts.iter().all(|(from, to)| from != to), "{text}");
             let halves = text.starts_with("halves");
             assert_eq!((0..5).any(whole_without), text != "ring" && !halves, "{text}: {cuts:?}");
             assert!(!halves || cuts.len() == 2 * 2 * 3, "two from three, both ways: {cuts:?}");
-            shapes.insert(text.replace(|c: char| c.is_ascii_digit(), ""));
-            let (text, cuts) = partition(&mut random, round % 3, 3, false);
+            let (text, cuts) = partition(round, round % 3, 3, false);
             assert_eq!(cuts.len(), 4, "{text}: a container leaves its network as a whole");
         }
-        assert_eq!(shapes.len(), 6, "{shapes:?}");
+    }
+
+    #[test]
+    fn every_shape_comes_before_one_comes_again() {
+        for (nodes, count) in [(2, 3), (3, 4), (5, 6)] {
+            let cuts = |turn| partition(turn, 0, nodes, true).1;
+            assert_eq!(BTreeSet::from_iter((0..count).map(cuts)).len(), count, "{nodes} nodes");
+            assert_eq!(cuts(count), cuts(0), "{nodes} nodes");
+        }
+    }
+
+    #[test]
+    fn restarts_roll_over_all_nodes_whatever_stands_beside_them() {
+        use Nemesis::{Pause, Restart};
+        let mut random = SmallRng::seed_from_u64(1);
+        for restarts in 0..30 {
+            let turns = Turns { restarts, ..Turns::default() };
+            let first = [Pause, Restart][restarts % 2];
+            let two = together(&mut random, (first, &[Pause, Restart]), 3, 2, turns);
+            assert!(two.contains(&(Restart, restarts % 3)) && two[0].1 != two[1].1, "{two:?}");
+        }
     }
 
     #[test]
@@ -343,7 +385,7 @@ mod tests {
         let mut random = SmallRng::seed_from_u64(1);
         let mut pairs = BTreeSet::new();
         for _ in 0..200 {
-            let two = together(&mut random, (Damage, &kinds), 3, 2);
+            let two = together(&mut random, (Damage, &kinds), 3, 2, Turns::default());
             let [(Damage, one), (second, other)] = two[..] else { panic!("{two:?}") };
             assert!(second != Damage && one != other, "{two:?}");
             pairs.insert((second.to_string(), one, other));

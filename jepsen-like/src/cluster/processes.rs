@@ -94,18 +94,23 @@ pub enum Damage {
     Truncate,
 }
 
-/// Cuts into what was written, not only into the zeros that a log allocates ahead: in half of the cases into its last
-/// records, which looks like a torn write.
+/// Where the last byte is that was written. Harm to the zeros that a log allocates ahead would test nothing.
+fn last_written(path: &Path) -> std::io::Result<u64> {
+    Ok(std::fs::read(path)?.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64)
+}
+
+/// In half of the cases it cuts into the last records, which looks like a torn write.
 fn truncate(path: &Path, random: &mut SmallRng) -> std::io::Result<()> {
-    let last = std::fs::read(path)?.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
+    let last = last_written(path)?;
     let shortest = if random.random() { last.saturating_sub(512) } else { 0 };
     File::options().write(true).open(path)?.set_len(random.random_range(shortest..=last))
 }
 
-fn flip_bits(path: &Path, length: u64, random: &mut SmallRng) -> std::io::Result<()> {
+fn flip_bits(path: &Path, random: &mut SmallRng) -> std::io::Result<()> {
+    let last = last_written(path)?;
     let file = File::options().read(true).write(true).open(path)?;
     for _ in 0..FLIPPED {
-        let (at, mut byte) = (random.random_range(0..length), [0]);
+        let (at, mut byte) = (random.random_range(0..=last), [0]);
         file.read_exact_at(&mut byte, at)?;
         file.write_all_at(&[byte[0] ^ (1 << random.random_range(0..8))], at)?;
     }
@@ -346,7 +351,7 @@ impl Processes {
                     left.extend((entry.file_name() != "set-aside").then(|| entry.path()));
                 } else if length >= DAMAGED_MIN {
                     match how {
-                        Damage::Flip => flip_bits(&entry.path(), length, random)?,
+                        Damage::Flip => flip_bits(&entry.path(), random)?,
                         Damage::Truncate => truncate(&entry.path(), random)?,
                     }
                     damaged += 1;
@@ -413,5 +418,24 @@ impl Processes {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+
+    use super::*;
+
+    #[test]
+    fn damage_hits_what_was_written_and_not_the_zeros_behind_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let written = [7; 1_000];
+        let mut random = SmallRng::seed_from_u64(1);
+        for damage in [flip_bits, truncate].repeat(10) {
+            std::fs::write(&file, [&written[..], &[0; 100_000]].concat()).unwrap();
+            damage(file.path(), &mut random).unwrap();
+            assert!(!std::fs::read(&file).unwrap().starts_with(&written));
+        }
     }
 }
