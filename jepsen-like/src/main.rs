@@ -7,12 +7,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
 use raftcache_jepsen::check::{Judgement, Told, overall};
 use raftcache_jepsen::cluster::{Cluster, Compose, Node, Processes, Shape, Table};
 use raftcache_jepsen::foreign::Library;
 use raftcache_jepsen::history::History;
-use raftcache_jepsen::nemesis::Nemesis;
+use raftcache_jepsen::nemesis::{self, Nemesis};
 use raftcache_jepsen::report::numbers::Numbers;
 use raftcache_jepsen::run::{Ended, Plan, judge, run};
 use raftcache_jepsen::workloads::Kind;
@@ -123,13 +124,15 @@ struct RunArgs {
 /// Which cluster. Without --addr and --compose-project one of processes is started, and stopped at the end.
 #[derive(Debug, Args)]
 struct ClusterArgs {
-    /// gRPC addresses of nodes that run already, with commas. Nothing is done to them.
-    #[arg(long, value_delimiter = ',', conflicts_with = "compose_project")]
+    /// gRPC addresses of nodes that run already, with commas. Nothing is done to them, unless --compose-project names
+    /// their containers.
+    #[arg(long, value_delimiter = ',')]
     addr: Vec<String>,
     /// Their addresses for Redis clients, in the order of their node ids; without them those are left out.
     #[arg(long, value_delimiter = ',', requires = "addr")]
     resp: Vec<String>,
-    /// A project of Docker Compose that runs already: its containers are killed, paused and cut off.
+    /// A project of Docker Compose that runs already: its containers are killed, paused and cut off. Without --addr
+    /// clients use the ports that they publish on this machine.
     #[arg(long)]
     compose_project: Option<String>,
     /// The server to start; by default the one beside this program, or what cargo builds.
@@ -196,15 +199,42 @@ fn rate(text: &str) -> Result<f64, String> {
 }
 
 impl RunArgs {
-    fn plan(&self) -> Plan {
-        let own = self.cluster.addr.is_empty();
+    /// Refuses flags that do not go together, before a cluster is started or touched.
+    fn check(&self, nemeses: &[Nemesis]) -> Result<(), String> {
+        let of_nodes = nemesis::of_nodes(nemeses);
+        if !of_nodes.is_empty() && !self.cluster.takes_faults() {
+            return Err("--nemesis: nothing can be done to nodes that somebody else runs; give \
+                        --compose-project, or --nemesis none or shards"
+                .to_owned());
+        }
+        let (containers, at_once) =
+            (self.cluster.compose_project.is_some(), usize::from(self.at_once));
+        if let Some(kind) = nemeses.iter().find(|kind| containers && kind.needs_processes()) {
+            return Err(format!(
+                "--nemesis: {kind} goes only without --addr and --compose-project"
+            ));
+        }
+        if nemeses.contains(&Nemesis::Nodes) && nemeses.len() > 1 {
+            return Err("--nemesis: nodes goes alone".to_owned());
+        }
+        if at_once > of_nodes.len().max(1) {
+            return Err(format!("--at-once: {at_once} faults need as many nemeses beside shards"));
+        }
+        if !containers && self.at_once > self.cluster.nodes {
+            return Err(format!("--at-once: {at_once} faults need as many --nodes"));
+        }
+        Ok(())
+    }
+
+    fn plan(&self) -> Result<Plan, String> {
         let nemeses = self.nemesis.clone();
-        let usual = || own.then(|| Several(Nemesis::USUAL.to_vec()));
-        let nemeses = nemeses.or_else(usual);
-        Plan {
+        let usual = || self.cluster.takes_faults().then(|| Several(Nemesis::USUAL.to_vec()));
+        let nemeses = nemeses.or_else(usual).map(|all| all.0).unwrap_or_default();
+        self.check(&nemeses)?;
+        Ok(Plan {
             time: self.time,
             workloads: self.workload.0.clone(),
-            nemeses: nemeses.map(|all| all.0).unwrap_or_default(),
+            nemeses,
             fault: (self.fault, self.calm),
             at_once: usize::from(self.at_once),
             rate: self.rate,
@@ -219,24 +249,35 @@ impl RunArgs {
             staleness: self.readonly_staleness,
             check: self.limit,
             out: self.out.clone(),
-        }
+        })
     }
 }
 
 impl ClusterArgs {
+    fn takes_faults(&self) -> bool {
+        self.addr.is_empty() || self.compose_project.is_some()
+    }
+
+    /// The nodes that --addr leads to.
+    async fn nodes(&self) -> anyhow::Result<Option<Vec<Node>>> {
+        let Some(first) = self.addr.first() else { return Ok(None) };
+        let mut nodes: Vec<Node> = Table::ask(first).await?.nodes();
+        if !self.resp.is_empty() && self.resp.len() != nodes.len() {
+            bail!("--resp: {} addresses for {} nodes", self.resp.len(), nodes.len());
+        }
+        for (node, resp) in nodes.iter_mut().zip(&self.resp) {
+            node.resp = Some(resp.clone());
+        }
+        Ok(Some(nodes))
+    }
+
     /// One to which these faults can be done, if it is started here.
     async fn cluster(&self, nemeses: &[Nemesis]) -> anyhow::Result<Cluster> {
+        let nodes = self.nodes().await?;
         if let Some(project) = &self.compose_project {
-            return Ok(Cluster::Compose(Compose::find(project)?));
+            return Ok(Cluster::Compose(Compose::find(project, nodes)?));
         }
-        if let Some(first) = self.addr.first() {
-            let mut nodes: Vec<Node> = Table::ask(first).await?.nodes();
-            if !self.resp.is_empty() && self.resp.len() != nodes.len() {
-                bail!("--resp: {} addresses for {} nodes", self.resp.len(), nodes.len());
-            }
-            for (node, resp) in nodes.iter_mut().zip(&self.resp) {
-                node.resp = Some(resp.clone());
-            }
+        if let Some(nodes) = nodes {
             return Ok(Cluster::Addresses(nodes));
         }
         let shape = Shape {
@@ -283,7 +324,8 @@ fn write(page: &Path, history: &History, judgements: &[Judgement]) -> anyhow::Re
 }
 
 async fn run_it(args: &RunArgs) -> anyhow::Result<ExitCode> {
-    let plan = args.plan();
+    let wrong = |why| clap::Error::raw(ErrorKind::ArgumentConflict, format!("{why}\n")).exit();
+    let plan = args.plan().unwrap_or_else(wrong);
     eprintln!("seed {}", plan.seed);
     let mut cluster = args.cluster.cluster(&plan.nemeses).await?;
     let ended = run(&plan, &mut cluster).await;
@@ -363,7 +405,6 @@ mod tests {
         assert!(wrong.ends_with(&format!("there are {known}, all and none")), "{wrong}");
         let run =
             |args: &[&str]| Cli::try_parse_from([&["raftcache-jepsen", "run"], args].concat());
-        assert!(run(&["--addr", "a:1", "--compose-project", "p"]).is_err());
         assert!(run(&["--resp", "a:1"]).is_err());
     }
 
@@ -372,10 +413,11 @@ mod tests {
         let plan = |args: &[&str]| {
             let cli = Cli::parse_from([&["raftcache-jepsen", "run"], args].concat());
             let Command::Run(args) = cli.command else { panic!("it is a run") };
-            args.plan()
+            args.plan().unwrap()
         };
         assert_eq!(plan(&[]).nemeses, Nemesis::USUAL);
         assert!(plan(&["--addr", "a:1"]).nemeses.is_empty());
+        assert_eq!(plan(&["--addr", "a:1", "--compose-project", "p"]).nemeses, Nemesis::USUAL);
         assert_eq!(plan(&["--nemesis", "kill,pause"]).nemeses, [Nemesis::Kill, Nemesis::Pause]);
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use raftcache_client::shared::clock::now;
 use raftcache_client::shared::task;
 use raftcache_client::{Client, Options as ClientOptions, ScanOptions};
@@ -78,26 +78,8 @@ pub struct Ended {
 /// If the cluster does not form, or the history cannot be written. A run that has begun fails if a node ends by itself,
 /// something cannot be done to it, or the cluster does not recover: then no workload is `valid`.
 pub async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Ended> {
-    ensure!(
-        plan.nemeses.iter().all(|kind| *kind == Nemesis::Shards)
-            || !matches!(cluster, Cluster::Addresses(_)),
-        "nemesis: nothing can be done to nodes that somebody else runs; give --compose-project, or \
-         --nemesis none or shards"
-    );
-    let of_processes = plan.nemeses.iter().find(|kind| kind.needs_processes());
-    if let Some(kind) = of_processes.filter(|_| !matches!(cluster, Cluster::Processes(_))) {
-        bail!("nemesis: {kind} goes only without --addr and --compose-project");
-    }
-    ensure!(
-        !plan.nemeses.contains(&Nemesis::Nodes) || plan.nemeses.len() == 1,
-        "nemesis: nodes goes alone"
-    );
-    let kinds = nemesis::of_nodes(&plan.nemeses).len();
-    ensure!(
-        plan.at_once == 1 || plan.at_once <= kinds.min(cluster.nodes().len()),
-        "at-once: {} faults need as many nodes, and as many nemeses beside shards",
-        plan.at_once
-    );
+    let count = cluster.nodes().len();
+    ensure!(plan.at_once <= count, "--at-once: {} faults, but {count} nodes", plan.at_once);
     eprintln!("waiting for {}", cluster.describe());
     cluster.ready(FORMS).await?;
     let nodes = cluster.nodes();

@@ -66,3 +66,20 @@ fn the_program_says_it_by_its_exit_code() {
     assert_eq!(check(HOPELESS).0, Some(3), "who gives up never says valid");
     assert_eq!(check("no-such-file").0, Some(3));
 }
+
+#[test]
+fn flags_that_do_not_go_together_are_wrong_arguments() {
+    for (flags, why) in [
+        ("--nemesis nodes,kill", "nodes goes alone"),
+        ("--addr a:1 --nemesis kill", "give --compose-project"),
+        ("--compose-project p --nemesis clock", "clock goes only without"),
+        ("--nemesis kill,shards --at-once 2", "2 faults need as many nemeses"),
+        ("--nodes 1 --at-once 2", "2 faults need as many --nodes"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache-jepsen"));
+        let done =
+            command.args(["run", "--binary", "none"]).args(flags.split(' ')).output().unwrap();
+        let said = String::from_utf8(done.stderr).unwrap();
+        assert!(done.status.code() == Some(2) && said.contains(why), "{flags}: {said}");
+    }
+}

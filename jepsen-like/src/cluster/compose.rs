@@ -69,6 +69,15 @@ fn started(id: &str) -> anyhow::Result<String> {
     inspect(id, "{{if .State.Running}}{{.State.StartedAt}}{{end}}")
 }
 
+/// The rules at a receiver that hears nothing from `sender`. While the other way is open, the bare acknowledgements of TCP
+/// must pass, or that way would soon stand still too. They have no flag PSH, and at most 20 + 60 bytes (RFC 9293, 3.1).
+fn deaf_to(sender: &str, both_ways: bool) -> String {
+    let packets: &[&str] =
+        if both_ways { &[""] } else { &["tcp flags & psh == psh", "ip length > 80"] };
+    let rule = |packets| format!("add rule {TABLE} input ip saddr {sender} {packets} drop");
+    Vec::from_iter(packets.iter().map(rule)).join("; ")
+}
+
 /// Where a port of the container is published.
 fn published(id: &str, port: u16) -> anyhow::Result<String> {
     let told = docker(&["port", id, &format!("{port}/tcp")])?;
@@ -76,27 +85,51 @@ fn published(id: &str, port: u16) -> anyhow::Result<String> {
     Ok(first.replace("0.0.0.0:", "127.0.0.1:"))
 }
 
+/// A container at the ports that it publishes on this machine.
+fn local(id: &str, service: &str) -> anyhow::Result<Node> {
+    let port = |port| published(id, port).with_context(|| format!("{service}, port {port}"));
+    Ok(Node {
+        name: service.to_owned(),
+        grpc: port(8080)?,
+        http: port(8081)?,
+        resp: Some(port(7001)?),
+    })
+}
+
 impl Compose {
-    /// Finds the containers of a project, in the order of their services.
-    pub fn find(project: &str) -> anyhow::Result<Compose> {
+    /// Finds the containers of a project, in the order of their services. Clients reach them at `nodes`, in the same
+    /// order, or else at their published ports.
+    ///
+    /// # Errors
+    /// If none runs, or not as many as `nodes` are, or a port that is needed is not published.
+    pub fn find(project: &str, nodes: Option<Vec<Node>>) -> anyhow::Result<Compose> {
         let label = format!("label=com.docker.compose.project={project}");
         let format = "{{.ID}} {{.Label \"com.docker.compose.service\"}}";
         let listed = docker(&["ps", "--filter", &label, "--format", format])?;
+        let services = listed.lines().map(|line| line.split_once(' '));
+        let mut services: Vec<_> =
+            services.collect::<Option<_>>().context("docker ps names no service")?;
+        ensure!(!services.is_empty(), "no container of project {project} runs: docker compose ls");
+        services.sort_by_key(|(_, service)| *service);
+        let nodes = match nodes {
+            Some(nodes) => nodes,
+            None => services
+                .iter()
+                .map(|(id, service)| local(id, service))
+                .collect::<anyhow::Result<_>>()?,
+        };
+        ensure!(
+            nodes.len() == services.len(),
+            "--addr: that cluster has {} nodes, but {} containers of project {project} run",
+            nodes.len(),
+            services.len()
+        );
         let mut containers = Vec::new();
-        for line in listed.lines() {
-            let (id, service) = line.split_once(' ').context("docker ps names no service")?;
-            let port =
-                |port| published(id, port).with_context(|| format!("{service}, port {port}"));
-            let node = Node {
-                name: service.to_owned(),
-                grpc: port(8080)?,
-                http: port(8081)?,
-                resp: Some(port(7001)?),
-            };
+        for ((id, service), node) in services.into_iter().zip(nodes) {
             containers.push(Container {
                 id: id.to_owned(),
                 service: service.to_owned(),
-                node,
+                node: Node { name: service.to_owned(), ..node },
                 started: started(id)?,
                 killed: false,
                 still: false,
@@ -104,11 +137,6 @@ impl Compose {
                 filtered: false,
             });
         }
-        ensure!(
-            !containers.is_empty(),
-            "no container of project {project} runs: docker compose ls"
-        );
-        containers.sort_by(|one, other| one.service.cmp(&other.service));
         let first = &containers[0].id;
         let networks = "{{range $name, $_ := .NetworkSettings.Networks}}{{println $name}}{{end}}";
         let networks = inspect(first, networks)?;
@@ -173,8 +201,7 @@ impl Compose {
     }
 
     /// A container that is cut from all others both ways leaves its network, and its clients do not reach it either.
-    /// Other links are cut by nftables at their receiver. Acknowledgements of TCP are dropped like all packets, so a link
-    /// that is cut one way soon stands still both ways.
+    /// Other links are cut by nftables at their receiver.
     pub(super) fn cut(&mut self, cuts: &Cuts) -> anyhow::Result<()> {
         let all = 0..self.containers.len();
         let alone = |at: &usize| {
@@ -194,9 +221,9 @@ impl Compose {
                 continue;
             }
             let sender = inspect(&self.containers[from].id, &address)?;
+            let rules = deaf_to(&sender, cuts.contains(&(to, from)));
             self.containers[to].nft(&format!(
-                "add table {TABLE}; add chain {TABLE} input {{ type filter hook input priority 0; }}; \
-                 add rule {TABLE} input ip saddr {sender} drop"
+                "add table {TABLE}; add chain {TABLE} input {{ type filter hook input priority 0; }}; {rules}"
             ))?;
             self.containers[to].filtered = true;
         }
