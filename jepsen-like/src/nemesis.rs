@@ -100,7 +100,7 @@ const FLUSH_MS: [u64; 3] = [50, 400, 2_000];
 /// How long nodes may take to recover before the next fault comes.
 const RECOVERS: Duration = Duration::from_secs(60);
 
-/// Faults that have begun so far, of the kinds that take nodes or shapes in order: drawn ones would leave some out.
+/// Counts the faults that take nodes or shapes in order: drawn ones would leave some out.
 #[derive(Clone, Copy, Default)]
 struct Turns {
     restarts: usize,
@@ -297,7 +297,9 @@ async fn in_turn(
     book: &Book,
 ) -> anyhow::Result<()> {
     let mut random = SmallRng::seed_from_u64(seed);
-    let mut turns = Turns::default();
+    // The first is drawn, or short runs would never come to the last.
+    let mut first = || usize::from(random.random::<u16>());
+    let mut turns = Turns { restarts: first(), partitions: first() };
     let mut steps = STEPS.iter().cycle();
     let mut missing = kinds.to_vec();
     for kind in kinds.iter().cycle() {

@@ -70,7 +70,7 @@ fn started(id: &str) -> anyhow::Result<String> {
 }
 
 /// The rules at a receiver that hears nothing from `sender`. While the other way is open, the bare acknowledgements of TCP
-/// must pass, or that way would soon stand still too. They have no flag PSH, and at most 20 + 60 bytes (RFC 9293, 3.1).
+/// must pass, or the receiver could send nothing either. They have no flag PSH, and at most 20 + 60 bytes (RFC 9293, 3.1).
 fn deaf_to(sender: &str, both_ways: bool) -> String {
     let packets: &[&str] =
         if both_ways { &[""] } else { &["tcp flags & psh == psh", "ip length > 80"] };
