@@ -48,6 +48,8 @@ pub struct Locks {
     keys: BTreeMap<String, Vec<Event>>,
     /// Newest token of each lock from before the groups last began empty.
     tokens_before: BTreeMap<String, u64>,
+    /// Whether the clocks of a node have run too fast.
+    pub fast_clock: bool,
 }
 
 impl Locks {
@@ -71,8 +73,9 @@ impl Locks {
     }
 
     pub fn check(&self, plan: &Plan, counts: &mut Counts) -> Vec<String> {
-        let judged =
-            Judged { real_time: plan.looks_for(Bug::MajorityClock), log_time: !plan.reshards };
+        // One node alone has nothing to hold the rate of its clock against (ADR 0015).
+        let real_time = plan.looks_for(Bug::MajorityClock) && !(plan.nodes == 1 && self.fast_clock);
+        let judged = Judged { real_time, log_time: !plan.reshards };
         let mut violations = Vec::new();
         for (key, events) in &self.keys {
             let before = self.tokens_before.get(key).copied().unwrap_or(0);

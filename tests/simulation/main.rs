@@ -204,6 +204,13 @@ fn range() {
     assert!(failing.is_empty(), "seeds fail: {listed}");
 }
 
+/// Its one node runs at twice the rate, and so ends a lock after half of its time.
+#[test]
+fn a_node_that_is_alone_is_not_blamed_for_its_fast_clock() {
+    let outcome = run(Plan::new(633_435, Bug::None), false);
+    assert!(outcome.violations.is_empty(), "{}", failure(&outcome));
+}
+
 /// The plan that `SEED`, `BUG` and `WITHOUT` ask for.
 fn asked() -> Option<Plan> {
     let seed = env("SEED")?;

@@ -289,6 +289,7 @@ impl Nemesis {
         self.book.note(format_args!("clocks of n{leader}: rate {rate_ppm}"));
         self.cluster.set_clock_rate(leader, rate_ppm);
         self.book.era.lock().bounded.rate_changed(self.book.now_ms());
+        self.book.era.lock().locks.fast_clock |= rate_ppm > 1_000_000;
     }
 
     /// A node that leads some shard, as it believes.
