@@ -22,6 +22,8 @@ entry restart-wal-async "$short" --nemesis restart --durability wal-async
 entry no-retries "$short" --nemesis kill,partition,pause,lossy --no-retries
 entry at-once "$short" --nemesis "$mixed,slow-disk,damage" --at-once 2
 entry foreign "$short" --nemesis all --redis-py --grpcio
+entry capacity "$short" --nemesis shards --workload capacity
+entry capacity-faults "$short" --nemesis shards,kill,partition,pause --workload capacity
 entry combined-memory "$long" --nemesis "$mixed" --durability memory --limit 10m
 entry combined-wal "$long" --nemesis "$mixed,slow-disk,damage" --limit 10m
 

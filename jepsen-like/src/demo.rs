@@ -143,8 +143,15 @@ async fn draw(seen: Arc<Seen>, began: Instant, mut happens: watch::Receiver<(Str
 /// If the cluster does not form or settle, or a write was lost.
 pub async fn run(binary: PathBuf) -> anyhow::Result<ExitCode> {
     let durability = "wal".to_owned();
-    let shape =
-        Shape { binary, nodes: 3, spares: SPARES, shards: 6, durability, own_clocks: false };
+    let shape = Shape {
+        binary,
+        nodes: 3,
+        spares: SPARES,
+        shards: 6,
+        shard_bytes: None,
+        durability,
+        own_clocks: false,
+    };
     println!("three nodes start");
     let mut cluster = Cluster::Processes(Processes::launch(shape).await?);
     cluster.ready(FORMS).await?;

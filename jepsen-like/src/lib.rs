@@ -5,6 +5,7 @@
 //! main.rs      arguments -> run, check, report
 //! run          starts clients and faults, heals, reads everything a last time
 //! nemesis      which fault comes when; nodes: how they come and go
+//! near_limit   fills a small cluster before the faults, and restores its backup after them
 //! demo         the same to look at
 //! cluster/     nodes as processes with a proxy between them, containers of Compose, or just addresses
 //! workloads/   what clients do; one file a workload: its operations, its clients, its rule
@@ -24,6 +25,7 @@ pub mod cluster;
 pub mod demo;
 pub mod foreign;
 pub mod history;
+pub mod near_limit;
 pub mod nemesis;
 pub mod nodes;
 pub mod report;

@@ -16,7 +16,7 @@ use raftcache_jepsen::history::History;
 use raftcache_jepsen::nemesis::{self, Nemesis};
 use raftcache_jepsen::report::numbers::Numbers;
 use raftcache_jepsen::run::{Ended, Plan, judge, run};
-use raftcache_jepsen::workloads::Kind;
+use raftcache_jepsen::workloads::{Kind, capacity};
 use raftcache_jepsen::{binary, demo, report};
 
 /// Faults that are told with their longest gap.
@@ -68,8 +68,9 @@ struct RunArgs {
     /// How long clients work, faults included.
     #[arg(long, default_value = "60s", value_parser = duration)]
     time: Duration,
-    /// What clients do: names with commas, or `all`.
-    #[arg(long, default_value = "all", value_parser = several::<Kind>)]
+    /// What clients do: names with commas, or `all`. `capacity` is not among `all`: it goes alone, and fills a small cluster
+    /// that is started here.
+    #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Several<Kind>,
     /// What happens to the nodes, in turn: names with commas, `all` or `none`. By default all, and nothing where
     /// only --addr is given. `shards` (they come, are split and go) goes beside the others, on any cluster. On a cluster that
@@ -176,6 +177,12 @@ fn nemeses(text: &str) -> Result<Several<Nemesis>, String> {
     if text == "all" { Ok(Several(Nemesis::USUAL.to_vec())) } else { several(text) }
 }
 
+/// `all` are those that go together.
+fn workloads(text: &str) -> Result<Several<Kind>, String> {
+    let usual = || Several(Kind::ALL.into_iter().filter(|kind| kind.is_usual()).collect());
+    if text == "all" { Ok(usual()) } else { several(text) }
+}
+
 fn duration(text: &str) -> Result<Duration, String> {
     let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
     let number = text[..text.len() - unit.len()].parse::<u64>();
@@ -226,11 +233,34 @@ impl RunArgs {
         Ok(())
     }
 
+    /// The keys of `capacity` are sized for one shape of cluster, and must not meet anybody's data.
+    fn check_capacity(&self, nemeses: &[Nemesis]) -> Result<(), String> {
+        let ClusterArgs { addr, compose_project, nodes, shards, .. } = &self.cluster;
+        if self.workload.0.len() > 1 || self.redis_py || self.grpcio {
+            return Err("--workload: capacity goes alone".to_owned());
+        }
+        if !addr.is_empty() || compose_project.is_some() {
+            return Err("--workload: capacity fills a cluster, and goes only without --addr and \
+                        --compose-project"
+                .to_owned());
+        }
+        if *shards != capacity::SHARDS || *nodes > 3 || nemeses.contains(&Nemesis::Nodes) {
+            return Err(format!(
+                "--workload: capacity needs {} shards on at most 3 nodes, without the nemesis nodes",
+                capacity::SHARDS
+            ));
+        }
+        Ok(())
+    }
+
     fn plan(&self) -> Result<Plan, String> {
         let nemeses = self.nemesis.clone();
         let usual = || self.cluster.takes_faults().then(|| Several(Nemesis::USUAL.to_vec()));
         let nemeses = nemeses.or_else(usual).map(|all| all.0).unwrap_or_default();
         self.check(&nemeses)?;
+        if self.workload.0.contains(&Kind::Capacity) {
+            self.check_capacity(&nemeses)?;
+        }
         Ok(Plan {
             time: self.time,
             workloads: self.workload.0.clone(),
@@ -271,8 +301,9 @@ impl ClusterArgs {
         Ok(Some(nodes))
     }
 
-    /// One to which these faults can be done, if it is started here.
-    async fn cluster(&self, nemeses: &[Nemesis]) -> anyhow::Result<Cluster> {
+    /// One that suits the faults and workloads of the plan, if it is started here.
+    async fn cluster(&self, plan: &Plan) -> anyhow::Result<Cluster> {
+        let Plan { nemeses, workloads, .. } = plan;
         let nodes = self.nodes().await?;
         if let Some(project) = &self.compose_project {
             return Ok(Cluster::Compose(Compose::find(project, nodes)?));
@@ -285,6 +316,7 @@ impl ClusterArgs {
             nodes: usize::from(self.nodes),
             spares: if nemeses.contains(&Nemesis::Nodes) { demo::SPARES } else { 0 },
             shards: self.shards,
+            shard_bytes: workloads.contains(&Kind::Capacity).then_some(capacity::SHARD_BYTES),
             durability: self.durability.clone(),
             own_clocks: nemeses.contains(&Nemesis::Clock),
         };
@@ -327,7 +359,7 @@ async fn run_it(args: &RunArgs) -> anyhow::Result<ExitCode> {
     let wrong = |why| clap::Error::raw(ErrorKind::ArgumentConflict, format!("{why}\n")).exit();
     let plan = args.plan().unwrap_or_else(wrong);
     eprintln!("seed {}", plan.seed);
-    let mut cluster = args.cluster.cluster(&plan.nemeses).await?;
+    let mut cluster = args.cluster.cluster(&plan).await?;
     let ended = run(&plan, &mut cluster).await;
     let valid = matches!(&ended, Ok(ended) if overall(&ended.judgements) == "valid");
     if let Cluster::Processes(processes) = &mut cluster {
@@ -416,6 +448,7 @@ mod tests {
             args.plan().unwrap()
         };
         assert_eq!(plan(&[]).nemeses, Nemesis::USUAL);
+        assert!(!plan(&["--addr", "a:1"]).workloads.contains(&Kind::Capacity));
         assert!(plan(&["--addr", "a:1"]).nemeses.is_empty());
         assert_eq!(plan(&["--addr", "a:1", "--compose-project", "p"]).nemeses, Nemesis::USUAL);
         assert_eq!(plan(&["--nemesis", "kill,pause"]).nemeses, [Nemesis::Kill, Nemesis::Pause]);

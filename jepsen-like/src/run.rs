@@ -18,10 +18,11 @@ use crate::check::{self, Judgement};
 use crate::cluster::{Cluster, Node, Table};
 use crate::foreign::{Foreign, Library};
 use crate::history::{FAILED, Facts, History, Line, WORK_UNTIL_US};
+use crate::near_limit::{self, Pass};
 use crate::nemesis::{self, Nemesis, Timing};
 use crate::wire::{Grpc, Http, Resp, Wire};
 use crate::workloads::caller::{Book, Pace};
-use crate::workloads::{Caller, Kind};
+use crate::workloads::{Caller, Kind, capacity};
 
 /// What to do.
 #[derive(Clone, Debug)]
@@ -87,11 +88,17 @@ pub async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Ended> {
     std::fs::create_dir_all(&plan.out)?;
     let path = plan.out.join("history.jsonl");
     let file = File::create(&path).with_context(|| path.display().to_string())?;
-    let book = Arc::new(Book::new(LineWriter::new(file), move |key| table.shard_of(key)));
+    let first = table.clone();
+    let book = Arc::new(Book::new(LineWriter::new(file), move |key| first.shard_of(key)));
     book.write(&Line::Run { run: facts(plan, cluster) });
     let name = format!("jepsen-{:08x}", rand::random::<u32>());
+    let target = (name.as_str(), &nodes[..], &table);
+    let worked = match plan.workloads.contains(&Kind::Capacity) {
+        true => Box::pin(work_near_limit(plan, cluster, target, &client, &book)).await,
+        false => work(plan, cluster, target, &client, &book).await,
+    };
     // What clients saw until then is checked all the same: it may show why.
-    if let Err(error) = work(plan, cluster, (&name, &nodes), &client, &book).await {
+    if let Err(error) = worked {
         eprintln!("the run failed: {error:#}");
         book.fact(FAILED, format!("{error:#}"));
     }
@@ -144,7 +151,7 @@ async fn connect(plan: &Plan, nodes: &[Node]) -> anyhow::Result<Client> {
 async fn work(
     plan: &Plan,
     cluster: &mut Cluster,
-    (name, nodes): (&str, &[Node]),
+    (name, nodes, table): (&str, &[Node], &Table),
     client: &Client,
     book: &Arc<Book>,
 ) -> anyhow::Result<()> {
@@ -167,10 +174,11 @@ async fn work(
         };
         let callers: Vec<Caller> = (0..plan.processes).map(caller).collect();
         let (kind, name, mut whole) = (*kind, name.to_owned(), healed.subscribe());
+        let table = table.clone();
         working.push(task::spawn("jepsen workload", async move {
             // An error means that nobody heals any more.
             let healed = async move { drop(whole.wait_for(|healed| *healed).await) };
-            kind.run(callers, &name, healed).await
+            kind.run(callers, (&name, &table), healed).await
         }));
     }
     eprintln!("{processes} clients work for {:?}", plan.time);
@@ -194,6 +202,45 @@ async fn work(
         tokio::task::block_in_place(|| foreign.into_iter().try_for_each(|one| one.finish(book)));
     let alive = tokio::task::block_in_place(|| cluster.alive());
     faults.and(whole).and(ready).and(alive).and(read.flatten()).and(foreign)
+}
+
+/// [`work`] in a cluster that is filled before, and whose backup is restored and read afterwards.
+async fn work_near_limit(
+    plan: &Plan,
+    cluster: &mut Cluster,
+    (name, nodes, table): (&str, &[Node], &Table),
+    client: &Client,
+    book: &Arc<Book>,
+) -> anyhow::Result<()> {
+    let tags = capacity::tags(table)?;
+    let keys = || capacity::Clients::new(&format!("{name}:{}", Kind::Capacity), &tags);
+    let pace = Pace { ends: now(), pause: Duration::ZERO, staleness: plan.staleness };
+    // Their numbers follow those of the processes of `work`.
+    let mut process = u32::try_from(plan.processes)?;
+    let mut callers = |nodes: &[Node], client: &Client| {
+        let caller = |number| {
+            process += 1;
+            let (who, wire) =
+                ((process, number, Kind::Capacity), wire(plan, nodes, client, number));
+            Caller::new(who, (wire, client.clone()), (pace, plan.seed), Arc::clone(book))
+        };
+        Vec::from_iter((0..near_limit::PROCESSES).map(caller))
+    };
+    eprintln!("{} clients fill the cluster", near_limit::PROCESSES);
+    near_limit::every_key(Pass::Fill, keys(), callers(nodes, client)).await?;
+    let work = Box::pin(work(plan, cluster, (name, nodes, table), client, book));
+    let (worked, moves) = near_limit::count_moves(nodes, table.clone(), &tags, work).await;
+    eprintln!("large hash tags changed their shard {moves} times");
+    book.fact("tag_moves", moves);
+    worked?;
+    let mut copy = near_limit::restored_copy(cluster, book).await?;
+    let nodes = copy.nodes();
+    let readers = callers(&nodes, &connect(plan, &nodes).await?);
+    near_limit::every_key(Pass::ReadRestored, keys(), readers).await?;
+    copy.alive()?;
+    // A cluster that refuses every order evicts nothing, and proves nothing.
+    ensure!(moves > 0 || !plan.nemeses.contains(&Nemesis::Shards), "no large hash tag has moved");
+    Ok(())
 }
 
 /// Protocols take turns, and so do nodes.

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use raftcache_client::shared::clock::now;
 use serde_json::{Value, json};
 
 use crate::cluster::Node;
 use crate::nemesis::Timing;
-use crate::wire::{order, page};
+use crate::wire::{NoRoom, order, page};
 use crate::workloads::caller::Book;
 
 /// Longest that slots may take to move, faults included.
@@ -66,8 +66,13 @@ fn orders(step: Step, before: &[u64], usual: usize, shards: &[u64]) -> Vec<Value
 }
 
 /// Does a step and waits until slots rest. Nodes may be away, and an order without an answer may have been heard: so it is
-/// asked what there is before anything is ordered.
-async fn perform(nodes: &[Node], step: Step, usual: usize, newest: &mut u64) -> anyhow::Result<()> {
+/// asked what there is before anything is ordered. False if it is refused for lack of room while no slot moves.
+async fn perform(
+    nodes: &[Node],
+    step: Step,
+    usual: usize,
+    newest: &mut u64,
+) -> anyhow::Result<bool> {
     let (mut before, ends) = (None, now() + SETTLES);
     for node in nodes.iter().cycle() {
         let done = async {
@@ -77,19 +82,26 @@ async fn perform(nodes: &[Node], step: Step, usual: usize, newest: &mut u64) -> 
             let before: &Vec<u64> = before.get_or_insert_with(|| shards.clone());
             let orders = orders(step, before, usual, &shards);
             let done = rests && orders.is_empty();
-            for wanted in orders {
-                order(&node.http, "/admin/slots", wanted, ANSWERS).await?;
+            for (at, wanted) in orders.into_iter().enumerate() {
+                match order(&node.http, "/admin/slots", wanted, ANSWERS).await {
+                    // Slots that move take room twice: a later attempt may be accepted.
+                    Err(error) if rests && at == 0 && error.is::<NoRoom>() => {
+                        eprintln!("shards: refused: {error}");
+                        return Ok(Some(false));
+                    }
+                    answer => drop(answer?),
+                }
             }
-            anyhow::Ok(done)
+            anyhow::Ok(done.then_some(true))
         };
         let done = done.await;
-        if let Ok(true) = done {
-            return Ok(());
+        if let Ok(Some(accepted)) = done {
+            return Ok(accepted);
         }
         ensure!(now() < ends, "slots still move after {SETTLES:?}: {step:?}, {done:?}");
         tokio::time::sleep(LOOK).await;
     }
-    Ok(())
+    bail!("no node")
 }
 
 /// Changes shards until the time is over, at last back to as many as there were. Each change is noted in the history.
@@ -112,10 +124,14 @@ pub async fn run(nodes: &[Node], timing: Timing, book: &Book) -> anyhow::Result<
             Step::Shrink => format!("{usual} are left"),
         };
         eprintln!("{:>6.1} s  shards: {target}", from_us as f64 / 1e6);
-        perform(nodes, *step, usual, &mut newest).await?;
+        let accepted = perform(nodes, *step, usual, &mut newest).await?;
+        let target = if accepted { target } else { format!("{target}: refused, no room") };
         book.fault("shards", &target, from_us);
     }
-    perform(nodes, Step::Shrink, usual, &mut newest).await
+    if !perform(nodes, Step::Shrink, usual, &mut newest).await? {
+        book.fact("shards_left", format!("more than {usual}: no room to remove them"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

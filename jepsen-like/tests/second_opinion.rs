@@ -35,6 +35,8 @@ impl Object {
             Kind::Ids => Some(Object::Claimed(false)),
             Kind::Bank => Some(Object::Bank([0; 4])),
             Kind::Lock | Kind::Ttl | Kind::Scan | Kind::Fill | Kind::Bounded => None,
+            // Its search is that of `register`.
+            Kind::Capacity => None,
         }
     }
 }

@@ -74,6 +74,12 @@ fn flags_that_do_not_go_together_are_wrong_arguments() {
         ("--addr a:1 --nemesis kill", "give --compose-project"),
         ("--compose-project p --nemesis clock", "clock goes only without"),
         ("--nemesis kill,shards --at-once 2", "2 faults need as many nemeses"),
+        ("--workload capacity,set", "capacity goes alone"),
+        ("--workload capacity --addr a:1", "capacity fills a cluster"),
+        ("--workload capacity --compose-project p", "capacity fills a cluster"),
+        ("--workload capacity --shards 4", "capacity needs 6 shards"),
+        ("--workload capacity --nodes 5", "capacity needs 6 shards"),
+        ("--workload capacity --nemesis nodes", "capacity needs 6 shards"),
         ("--nodes 1 --at-once 2", "2 faults need as many --nodes"),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache-jepsen"));

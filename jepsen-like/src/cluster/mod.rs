@@ -225,7 +225,7 @@ fn nothing_can_be_done<T>() -> anyhow::Result<T> {
     bail!("nothing can be done to nodes that somebody else runs")
 }
 
-/// Who owns which slot, when the run begins.
+/// Who owns which slot.
 #[derive(Clone, Debug)]
 pub struct Table(pb::RoutingResponse);
 
@@ -258,9 +258,25 @@ impl Table {
         self.0.nodes.iter().map(node).collect()
     }
 
+    /// It grows with every change.
+    pub fn epoch(&self) -> u64 {
+        self.0.epoch
+    }
+
+    /// The slot of a key.
+    pub fn slot_of(key: &str) -> u32 {
+        u32::from(slot_of(key.as_bytes()).0)
+    }
+
+    /// The slots of a shard, in order.
+    pub fn slots_of(&self, shard: u32) -> Vec<u32> {
+        let ranges = self.0.slots.iter().filter(|range| range.shard_id == shard);
+        ranges.flat_map(|range| range.first..=range.last).collect()
+    }
+
     /// The shard of a key.
     pub fn shard_of(&self, key: &str) -> Option<u32> {
-        let slot = u32::from(slot_of(key.as_bytes()).0);
+        let slot = Table::slot_of(key);
         let owner = self.0.slots.iter().find(|range| (range.first..=range.last).contains(&slot));
         owner.map(|range| range.shard_id)
     }

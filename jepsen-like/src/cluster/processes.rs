@@ -26,6 +26,8 @@ pub struct Shape {
     pub spares: usize,
     /// Shards.
     pub shards: u16,
+    /// `cluster.shard_size_max`, if it is not the server's default.
+    pub shard_bytes: Option<usize>,
     /// `memory`, `wal` or `wal-async`.
     pub durability: String,
     /// Each node has a wall clock of its own, which can be set: needs libfaketime.
@@ -179,12 +181,14 @@ impl Processes {
             let seeds: Vec<String> = seeds.map(ToString::to_string).collect();
             let data = dir.path().join(format!("data{id}"));
             let advertised = proxy.addresses[at].to_string();
+            let limit = shape.shard_bytes.map(|bytes| format!("shard_size_max = \"{bytes}B\"\n"));
+            let limit = limit.unwrap_or_default();
             let text = format!(
                 "durability = {:?}\n[node]\nid = {id}\nzone = \"zone{id}\"\ndata_dir = {data:?}\n\
                  [listen]\ngrpc = {grpc:?}\nhttp = {http:?}\nresp = {resp:?}\npeer = {peer:?}\n\
                  [advertise]\npeer = {advertised:?}\n\
                  [cluster]\nseeds = {seeds:?}\nexpected_nodes = {}\nshards = {}\n\
-                 replace_after = {REPLACE_AFTER:?}\n",
+                 replace_after = {REPLACE_AFTER:?}\n{limit}",
                 shape.durability, shape.nodes, shape.shards
             );
             std::fs::write(&config, text)?;
@@ -211,6 +215,17 @@ impl Processes {
         let Shape { binary, durability, shards, .. } = &self.shape;
         let count = self.nodes().len();
         format!("{count} processes of {}, {shards} shards, {durability}", binary.display())
+    }
+
+    /// What it was launched with.
+    pub fn shape(&self) -> &Shape {
+        &self.shape
+    }
+
+    /// Standard output of a command of the server's binary, which must succeed within `limit`. It blocks.
+    pub fn command(&self, args: &[&str], limit: Duration) -> anyhow::Result<String> {
+        let binary = self.shape.binary.to_str().context("--binary: its name is not UTF-8")?;
+        super::command::output(binary, args, limit)
     }
 
     /// Where the nodes' logs and data are.

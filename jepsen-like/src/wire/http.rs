@@ -61,10 +61,15 @@ pub async fn page(address: &str, path: &str, within: Duration) -> anyhow::Result
     Ok((answer.status.as_u16(), answer.body))
 }
 
+/// An order was refused because it would evict keys; the node's words.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NoRoom(pub String);
+
 /// Has a node do what an operator wants; its answer.
 ///
 /// # Errors
-/// If it refuses, or does not answer in time.
+/// If it refuses, or does not answer in time. A refusal for lack of room is a [`NoRoom`].
 pub async fn order(
     address: &str,
     path: &str,
@@ -73,7 +78,13 @@ pub async fn order(
 ) -> anyhow::Result<Value> {
     let mut http = Http::new(address, within, false);
     let asked = Asked::new(Method::POST, path.to_owned()).body(order);
-    let answer = http.once(&asked, now() + within).await.and_then(Answer::good);
+    let answer = http.once(&asked, now() + within).await;
+    let detail = answer.as_ref().ok().and_then(|answer| answer.body["detail"].as_str());
+    // Such a refusal names the way around it.
+    if let Some(detail) = detail.filter(|detail| detail.contains("allow_eviction")) {
+        return Err(NoRoom(detail.to_owned()).into());
+    }
+    let answer = answer.and_then(Answer::good);
     let answer =
         answer.map_err(|failure| anyhow::anyhow!("{address}{path}: {}", failure.reason))?;
     Ok(answer.body)

@@ -7,7 +7,7 @@ mod resp;
 use std::time::Duration;
 
 pub use grpc::Grpc;
-pub use http::{Http, order, page};
+pub use http::{Http, NoRoom, order, page};
 pub use resp::Resp;
 
 use crate::history::Protocol;

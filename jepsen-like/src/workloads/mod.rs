@@ -6,6 +6,7 @@ pub mod atomic_batch;
 pub mod bank;
 pub mod bounded;
 pub mod caller;
+pub mod capacity;
 pub mod counter;
 pub mod fill;
 pub mod ids;
@@ -25,6 +26,7 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 use crate::check::{Search, Verdict};
+use crate::cluster::Table;
 use crate::history::{Error, History};
 
 pub use caller::Caller;
@@ -59,6 +61,8 @@ pub enum Kind {
     Fill,
     /// Reads of any replica, within an age.
     Bounded,
+    /// Large hash tags in a cluster near its memory limit: no key is evicted.
+    Capacity,
 }
 
 impl fmt::Display for Kind {
@@ -76,13 +80,14 @@ impl fmt::Display for Kind {
             Kind::Scan => "scan",
             Kind::Fill => "fill",
             Kind::Bounded => "bounded",
+            Kind::Capacity => "capacity",
         })
     }
 }
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 12] = [
+    pub const ALL: [Kind; 13] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
@@ -95,7 +100,13 @@ impl Kind {
         Kind::Scan,
         Kind::Fill,
         Kind::Bounded,
+        Kind::Capacity,
     ];
+
+    /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own.
+    pub fn is_usual(self) -> bool {
+        self != Kind::Capacity
+    }
 
     /// Holds what a history has of it to its rule.
     ///
@@ -115,6 +126,7 @@ impl Kind {
             Kind::Scan => scan::check(history),
             Kind::Fill => fill::check(history, search),
             Kind::Bounded => bounded::check(history),
+            Kind::Capacity => capacity::check(history, search),
         }
     }
 
@@ -126,7 +138,7 @@ impl Kind {
     pub async fn run(
         self,
         callers: Vec<Caller>,
-        name: &str,
+        (name, table): (&str, &Table),
         healed: impl Future<Output = ()>,
     ) -> anyhow::Result<()> {
         let name = format!("{name}:{self}");
@@ -143,6 +155,9 @@ impl Kind {
             Kind::Scan => drive(scan::Clients::new(&name), callers, healed).await,
             Kind::Fill => drive(fill::Clients::new(&name), callers, healed).await,
             Kind::Bounded => drive(bounded::Clients::new(&name), callers, healed).await,
+            Kind::Capacity => {
+                drive(capacity::Clients::new(&name, &capacity::tags(table)?), callers, healed).await
+            }
         }
     }
 }
