@@ -226,7 +226,7 @@ pub async fn run_set(
     let written = connect(target).await?.set_with(&set.key, value, set.options).await?;
     let (applied, version) = (written.applied, written.version);
     if target.json {
-        writeln!(out, "{}", json!({ "applied": applied, "version": version }))?;
+        writeln!(out, "{}", with_version(json!({ "applied": applied }), version))?;
     } else if applied {
         writeln!(out, "OK version {version}")?;
     } else {
@@ -249,7 +249,7 @@ pub async fn run_del(
     let deleted = connect(target).await?.delete_with(key, options).await?;
     let (found, applied, version) = (deleted.found, deleted.applied, deleted.version);
     if target.json {
-        writeln!(out, "{}", json!({ "found": found, "applied": applied, "version": version }))?;
+        writeln!(out, "{}", with_version(json!({ "found": found, "applied": applied }), version))?;
     } else if applied {
         writeln!(out, "deleted version {version}")?;
     } else {
@@ -270,7 +270,7 @@ pub async fn run_incr(
 ) -> anyhow::Result<ExitCode> {
     let counted = connect(target).await?.increment(key, by).await?;
     if target.json {
-        writeln!(out, "{}", json!({ "value": counted.value, "version": counted.version }))?;
+        writeln!(out, "{}", with_version(json!({ "value": counted.value }), counted.version))?;
     } else {
         writeln!(out, "{}", counted.value)?;
     }
@@ -292,10 +292,17 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Adds a version as a number and as a string: JavaScript and `jq` round numbers above 2^53.
+fn with_version(mut object: serde_json::Value, version: u64) -> serde_json::Value {
+    object["version"] = json!(version);
+    object["version_str"] = json!(version.to_string());
+    object
+}
+
 fn get_json(read: &Read) -> serde_json::Value {
     let found = read.found.as_ref();
     let version = found.map_or(0, |found| found.version);
-    let mut object = json!({ "found": found.is_some(), "version": version });
+    let mut object = with_version(json!({ "found": found.is_some() }), version);
     match found.map(|found| &found.value) {
         Some(Value::Text(text)) => object["value"] = json!(text),
         Some(Value::Bytes(bytes)) => object["value_bytes"] = json!(bytes.to_vec()),

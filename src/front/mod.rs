@@ -17,6 +17,6 @@ pub mod validate;
 
 pub use front_limits::FrontLimits;
 pub use grpc::grpc_server::serve_grpc;
-pub use http::http_server::serve_http;
+pub use http::http_server::{serve_http, serve_http_with};
 pub use resp::resp_server::serve_resp;
 pub use task::FrontHandle;

@@ -83,10 +83,13 @@ async fn set_get_and_del_speak_plainly_and_by_exit_code() {
     let shown: serde_json::Value = serde_json::from_slice(&shown).unwrap();
     assert_eq!(shown["value_bytes"], serde_json::json!([255, 0, 1]));
     assert_eq!(shown["ttl_ms"], 60_000);
+    assert_eq!((&shown["version"], &shown["version_str"]), (&3.into(), &"3".into()));
 
     let version = |version| DeleteOptions { only: Only::IfVersion(version) };
     let kept = "not applied: the key has version 3\n".to_owned();
     assert_eq!(keys!(run_del(&plain, "k", version(1))), (vec![], kept, false));
+    let shown = String::from_utf8(keys!(run_del(&json, "k", version(1))).0).unwrap();
+    assert!(shown.contains(r#""version":3,"version_str":"3""#), "{shown}");
     let deleted = (b"deleted version 3\n".to_vec(), nothing(), true);
     assert_eq!(keys!(run_del(&plain, "k", DeleteOptions::default())), deleted);
     let absent = "not applied: the key is absent\n".to_owned();
@@ -135,6 +138,15 @@ async fn status_asks_every_node_and_reports_those_that_are_silent() {
     assert!(status.nodes[0].status.is_some());
     let error = status.nodes[1].error.as_deref().unwrap();
     assert!(error.starts_with(&format!("cannot ask {silent}")), "{error}");
+
+    // As inside a container, where another node's advertised address is this node's own.
+    edit(&|table| {
+        table.nodes.get_mut(&NodeId(2)).unwrap().grpc_addr = fronts.grpc_addr.to_string()
+    });
+    let (json, healthy) = run!(run_status(&options(true)));
+    let status: ClusterStatus = serde_json::from_slice(&json).unwrap();
+    let error = status.nodes[1].error.as_deref();
+    assert_eq!((healthy, error), (false, Some("its address leads to node 1 from here")));
 
     edit(&|table| {
         table.nodes.remove(&NodeId(2));

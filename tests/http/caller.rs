@@ -100,7 +100,9 @@ impl Caller {
         let connection = spawn("test connection", connection);
         let method = Method::from_bytes(method.as_bytes()).unwrap();
         let mut request = http::Request::builder().method(method).uri(path);
-        request = request.header("host", &self.addr);
+        if !headers.iter().any(|(name, _)| *name == "host") {
+            request = request.header("host", &self.addr);
+        }
         for (name, value) in headers {
             request = request.header(*name, *value);
         }

@@ -1,8 +1,9 @@
 //! Entity tags and preconditions (RFC 9110, section 13), against a real node.
 
+use futures_util::future::join_all;
 use serde_json::json;
 
-use crate::caller::{Answer, JSON};
+use crate::caller::{Answer, Caller, JSON};
 use crate::node::OneNode;
 
 pub async fn all(node: &OneNode) {
@@ -55,4 +56,52 @@ pub async fn all(node: &OneNode) {
     http.get("/cache/tag").await.is(404, "not_found");
     assert_eq!(if_none("*").await.status, 404);
     http.call("GET", "/cache/tag", &[("if-match", "*")], "").await.is(412, "precondition_failed");
+}
+
+pub async fn of_increments(http: &Caller) {
+    let path = "/cache/guarded/increment";
+    let add = async |header: (&'static str, &str)| http.call("POST", path, &[header], "").await;
+    add(("if-match", "*")).await.is(412, "precondition_failed");
+    let first = add(("if-none-match", "*")).await;
+    assert_eq!(first.json()["value"], 1);
+    add(("if-none-match", "*")).await.is(412, "precondition_failed");
+    add(("if-match", "\"none of ours\"")).await.is(412, "precondition_failed");
+    add(("if-match", "7")).await.names("if-match");
+    // Of all that have seen one version, one adds.
+    let racers = join_all((0..8).map(|_| add(("if-match", first.header("etag"))))).await;
+    let (won, lost): (Vec<_>, Vec<_>) = racers.iter().partition(|answer| answer.status == 200);
+    assert_eq!((won.len(), &won[0].json()["value"]), (1, &json!(2)));
+    for answer in lost {
+        answer.is(412, "precondition_failed");
+        assert_eq!(answer.json()["current_version"], won[0].etag());
+    }
+    // A retry gets the first answer, although the version has changed by then.
+    let headers = [JSON, ("if-match", won[0].header("etag")), ("idempotency-key", "guarded")];
+    for _ in 0..2 {
+        assert_eq!(http.call("POST", path, &headers, "{\"by\": 0.5}").await.json()["value"], 2.5);
+    }
+    add(("if-match", "*")).await.is(409, "not_integer");
+    assert_eq!(http.delete("/cache/guarded").await.status, 204);
+}
+
+pub async fn of_what_has_no_version(http: &Caller) {
+    assert_eq!(http.put("/cache/kept", &json!({ "value": 1 })).await.status, 201);
+    let delete = json!({ "operations": [{ "op": "delete", "key": "kept" }] }).to_string();
+    for header in [("if-match", "\"1\""), ("if-match", "*"), ("if-none-match", "*")] {
+        for (method, path, body) in [
+            ("DELETE", "/cache?confirm=flush", ""),
+            ("POST", "/cache/batch", delete.as_str()),
+            ("POST", "/admin/rebalance", "{}"),
+            ("POST", "/admin/check", ""),
+        ] {
+            let answer = http.call(method, path, &[JSON, header], body.to_owned()).await;
+            answer.is(412, "precondition_failed");
+        }
+    }
+    for path in ["/cache", "/status"] {
+        http.call("GET", path, &[("if-match", "\"1\"")], "").await.is(412, "precondition_failed");
+        let harmless = [("if-match", "*"), ("if-none-match", "\"1\"")];
+        assert_eq!(http.call("GET", path, &harmless, "").await.status, 200);
+    }
+    assert_eq!(http.delete("/cache/kept").await.status, 204);
 }

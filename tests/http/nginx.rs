@@ -15,7 +15,7 @@ use crate::caller::{Caller, JSON};
 use crate::harness::{ProcessCluster, Shape};
 use crate::ports::free_ports;
 use crate::process::until;
-use crate::readme;
+use crate::{browsers, readme};
 
 /// nginx; stopped when this is dropped.
 struct Nginx {
@@ -78,6 +78,7 @@ async fn nginx_balances_and_sends_again_only_what_is_safe() {
     .await;
     readme::run(&nginx.addr).await;
     paths_and_sizes_pass(&http).await;
+    browsers::all(&http).await;
     let counters = Arc::new(Counters::default());
     let tasks: Vec<_> =
         (0..4).map(|i| spawn("counts", count(http.clone(), Arc::clone(&counters), i))).collect();

@@ -26,12 +26,13 @@ pub struct OneNode {
 impl OneNode {
     pub async fn start() -> OneNode {
         let dir = tempfile::tempdir().unwrap();
-        let ports = free_ports(3, 1);
+        let ports = free_ports(4, 1);
         let addr = |at: usize| std::net::SocketAddr::from(([127, 0, 0, 1], ports[at]));
         let mut config = Config::default();
         config.node.id = 1;
         config.node.data_dir = dir.path().to_owned();
         (config.listen.grpc, config.listen.http, config.listen.peer) = (addr(0), addr(1), addr(2));
+        config.listen.resp = addr(3);
         config.cluster.seeds = vec![addr(2).to_string()];
         config.cluster.expected_nodes = 1;
         config.cluster.replicas = 1;

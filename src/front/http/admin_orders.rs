@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::asked::Asked;
-use super::body::{is_json, not_json, parsed};
+use super::body::{json_or_empty, parsed};
 use super::handler::{Http, Shared, answered};
 use super::page::CheckPage;
 use super::path::Parameters;
@@ -59,10 +59,7 @@ impl<S: Execute> Http<S> {
         Parameters::of(asked.uri(), &[]).map_err(refused)?;
         let body =
             self.bodies.read(asked.headers(), body, self.limits().clients.message_max).await?;
-        if !is_json(asked.headers()) {
-            return Err(not_json());
-        }
-        let order = parsed::<T>(&body).map_err(refused)?;
+        let order = parsed::<T>(json_or_empty(asked.headers(), &body)?).map_err(refused)?;
         Ok((order, asked.call(&self.front).map_err(refused)?.deadline))
     }
 

@@ -12,8 +12,10 @@ use super::batch_operation::{Sent, Verb, key_of, of_operation};
 use super::batch_results::results;
 use super::body::{is_json, not_json, parsed};
 use super::handler::{Http, Shared, answered};
+use super::json_version::VersionArgument;
 use super::once::with_id;
 use super::path::Parameters;
+use super::precondition;
 use super::problem::Problem;
 use super::value::Text;
 use crate::front::FrontLimits;
@@ -21,7 +23,7 @@ use crate::front::front_end::Checked;
 use crate::front::validate::invalid;
 use crate::service::{self, Execute, Multi, Operation};
 use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
-use crate::types::{Consistency, Error, OperationKind, Reply, ShardAnswer, Version, Watch};
+use crate::types::{Consistency, Error, OperationKind, Reply, ShardAnswer, Watch};
 
 pub(super) async fn batch<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
     answered(http.batch(request).await)
@@ -30,6 +32,7 @@ pub(super) async fn batch<S: Execute>(State(http): Shared<S>, request: Request) 
 impl<S: Execute> Http<S> {
     async fn batch(&self, request: Request) -> Result<Response, Problem> {
         let (parts, body) = request.into_parts();
+        precondition::of_unversioned(&parts.method, &parts.headers)?;
         let asked = Asked::new(parts);
         if let Err(error) = Parameters::of(asked.uri(), &[]) {
             return Err(self.refused(&asked, OperationKind::Multi, error).await);
@@ -83,10 +86,10 @@ struct SentWatch<'a> {
     #[serde(borrow, default)]
     key_base64: Option<Text<'a>>,
     /// `null`: the key must be absent.
-    version: Option<u64>,
+    version: Option<VersionArgument>,
     /// Only with `null`: since the state of this version.
     #[serde(default)]
-    absent_since: Option<u64>,
+    absent_since: Option<VersionArgument>,
 }
 
 fn operation(
@@ -111,8 +114,8 @@ fn operation(
     let watches = body.watches.0.iter().map(|watch| {
         let key = key_of(limits, watch.key.as_ref(), watch.key_base64.as_ref())?;
         match (watch.version, watch.absent_since) {
-            (version, None) => Ok(Watch::of(key, version.map(Version))),
-            (None, Some(since)) => Ok(Watch::absent_since(key, Version(since))),
+            (version, None) => Ok(Watch::of(key, version.map(|given| given.0))),
+            (None, Some(since)) => Ok(Watch::absent_since(key, since.0)),
             _ => Err(invalid("watches.absent_since", "is only allowed with the version null")),
         }
     });

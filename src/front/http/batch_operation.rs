@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::json_version::VersionArgument;
 use super::seconds::expiry_of;
 use super::value::{Text, given, of_base64, one_value};
 use crate::front::FrontLimits;
@@ -52,7 +53,7 @@ pub(super) struct Sent<'a> {
     #[serde(default)]
     if_present: bool,
     #[serde(default)]
-    if_version: Option<u64>,
+    if_version: Option<VersionArgument>,
 }
 
 /// Which members beside the key an operation may have.
@@ -129,12 +130,14 @@ impl Sent<'_> {
     }
 
     fn condition(&self) -> Result<Condition, Error> {
-        match (self.if_absent, self.if_present, self.if_version) {
+        match (self.if_absent, self.if_present, self.if_version.map(|given| given.0)) {
             (false, false, None) => Ok(Condition::Always),
             (true, false, None) => Ok(Condition::IfAbsent),
             (false, true, None) => Ok(Condition::IfPresent),
-            (false, false, Some(0)) => Err(invalid("if_version", "is 0; versions start at 1")),
-            (false, false, Some(version)) => Ok(Condition::IfVersion(Version(version))),
+            (false, false, Some(Version(0))) => {
+                Err(invalid("if_version", "is 0; versions start at 1"))
+            }
+            (false, false, Some(version)) => Ok(Condition::IfVersion(version)),
             _ => Err(invalid("if_version", "only one condition is allowed")),
         }
     }

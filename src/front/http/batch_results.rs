@@ -4,10 +4,11 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::batch_operation::Verb;
+use super::json_version::VersionMembers;
 use super::problem::Problem;
 use super::value::Entry;
 use crate::core::table::RoutingTable;
-use crate::types::{Answer, Error, Found, Reply, ShardAnswer, Version};
+use crate::types::{Answer, Error, Found, Reply, ShardAnswer};
 
 /// The answer to a batch.
 #[derive(Debug, Serialize)]
@@ -31,8 +32,8 @@ struct Done<'a> {
     entry: Option<Entry<'a>>,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
     sum: Option<Sum>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<Version>,
+    #[serde(flatten, skip_serializing_if = "Option::is_none")]
+    version: Option<VersionMembers>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,7 +68,7 @@ fn done(verb: Verb, answer: &ShardAnswer) -> Result<Done<'_>, Problem> {
         ShardAnswer::Read { answer, .. } => match answer {
             Answer::Value(Some(found)) => Done { entry: Some(Entry::of(found)), ..ok },
             Answer::Meta(Some(meta)) => Done {
-                version: Some(meta.version),
+                version: Some(meta.version.into()),
                 value_bytes: Some(meta.value_bytes),
                 expires_at_ms: meta.deadline.wall_ms(),
                 ..ok
@@ -86,18 +87,20 @@ fn written<'a>(verb: Verb, reply: &'a Reply, ok: Done<'a>) -> Option<Done<'a>> {
     let entry = |found: &'a Found| Some(Entry::of(found));
     Some(match reply {
         Reply::Set { version, .. } | Reply::Deleted { version } => {
-            Done { version: Some(*version), ..ok }
+            Done { version: Some((*version).into()), ..ok }
         }
         Reply::Expires { version, deadline } => {
-            Done { version: Some(*version), expires_at_ms: deadline.wall_ms(), ..ok }
+            Done { version: Some((*version).into()), expires_at_ms: deadline.wall_ms(), ..ok }
         }
         Reply::Length { version, value_bytes } => {
-            Done { version: Some(*version), value_bytes: Some(*value_bytes), ..ok }
+            Done { version: Some((*version).into()), value_bytes: Some(*value_bytes), ..ok }
         }
         Reply::Integer { .. } | Reply::Float { .. } => Done { sum: sum_of(reply), ..ok },
-        Reply::Swapped { version, old } => {
-            Done { version: Some(*version), old: Some(old.as_deref().and_then(entry)), ..ok }
-        }
+        Reply::Swapped { version, old } => Done {
+            version: Some((*version).into()),
+            old: Some(old.as_deref().and_then(entry)),
+            ..ok
+        },
         Reply::Taken(found) if verb == Verb::GetDelete => Done { old: Some(entry(found)), ..ok },
         _ => return None,
     })
@@ -123,7 +126,8 @@ fn odd() -> Problem {
 #[derive(Debug, Serialize)]
 pub(super) struct Sum {
     value: Box<RawValue>,
-    pub(super) version: Version,
+    #[serde(flatten)]
+    pub(super) version: VersionMembers,
 }
 
 /// The answer to an increment.
@@ -140,12 +144,14 @@ pub(super) fn sum(answer: &ShardAnswer) -> Result<Sum, Error> {
 
 fn sum_of(reply: &Reply) -> Option<Sum> {
     match reply {
-        Reply::Integer { version, value } => Some(Sum { value: json(value), version: *version }),
+        Reply::Integer { version, value } => {
+            Some(Sum { value: json(value), version: (*version).into() })
+        }
         Reply::Float { version, text } => {
             // As the value has it: all its digits.
             let number = RawValue::from_string(text.clone().into_string());
             let value = number.unwrap_or_else(|_| json(text));
-            Some(Sum { value, version: *version })
+            Some(Sum { value, version: (*version).into() })
         }
         _ => None,
     }

@@ -185,8 +185,25 @@ pub(super) fn not_json() -> Problem {
     Oddity::UnsupportedMediaType.problem("Content-Type must be application/json")
 }
 
+/// A JSON body whose members may all be optional: no body, of whatever type, stands for `{}`.
+///
+/// # Errors
+/// If there is a body, and its type is not JSON.
+pub(super) fn json_or_empty<'a>(headers: &HeaderMap, body: &'a [u8]) -> Result<&'a [u8], Problem> {
+    if without_bom(body).is_empty() {
+        return Ok(b"{}");
+    }
+    if is_json(headers) { Ok(body) } else { Err(not_json()) }
+}
+
+/// Tools on Windows begin UTF-8 with a byte order mark; a parser of JSON may ignore it (RFC 8259, section 8.1).
+fn without_bom(body: &[u8]) -> &[u8] {
+    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body)
+}
+
 /// A body that must be JSON of one shape.
 pub(super) fn parsed<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Error> {
+    let body = without_bom(body);
     // An array would be taken as the members in their order.
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(invalid("body", "is not a JSON object"));

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::asked::{Asked, CONSISTENCY, MAX_STALENESS, consistency};
-use super::body::{is_json, not_json, parsed};
+use super::body::{json_or_empty, parsed};
 use super::handler::{Http, Shared, answered};
 use super::once::with_id;
 use super::path::{self, Parameters};
@@ -18,10 +18,10 @@ use super::value::Entry;
 use super::{batch_operation, batch_results};
 use crate::front::FrontLimits;
 use crate::front::validate::invalid;
-use crate::service::{Execute, Operation};
+use crate::service::{self, Execute, Multi, Operation};
 use crate::types::{
-    Command, Delete, Error, Found, Freshness, Get, OperationKind, Query, Reply, ShardAnswer,
-    ValueKind,
+    Command, Condition, Delete, Error, Found, Freshness, Get, OperationKind, Query, Reply,
+    ShardAnswer, TransactionStep, ValueKind, Watch,
 };
 
 const RAW: &str = "raw";
@@ -85,24 +85,45 @@ impl<S: Execute> Http<S> {
     async fn increment(&self, request: Request) -> Result<Response, Problem> {
         let (parts, body) = request.into_parts();
         let asked = Asked::new(parts);
-        let key =
-            Parameters::of(asked.uri(), &[]).and_then(|_| path::key(self.limits(), asked.uri()));
-        let key = match key {
-            Ok(key) => key,
+        let head = Parameters::of(asked.uri(), &[]).and_then(|_| {
+            Ok((path::key(self.limits(), asked.uri())?, precondition::of_put(asked.headers())?))
+        });
+        let (key, condition) = match head {
+            Ok((key, precondition::Asked::If(condition))) => (key, condition),
+            Ok((_, precondition::Asked::Never)) => return Err(never()),
             Err(error) => return Err(self.refused(&asked, OperationKind::Increment, error).await),
         };
+        let header_name =
+            if condition == Condition::IfAbsent { "If-None-Match" } else { "If-Match" };
         let body =
             self.bodies.read(asked.headers(), body, self.limits().clients.message_max).await?;
-        if !body.is_empty() && !is_json(asked.headers()) {
-            return Err(not_json());
-        }
-        let command = increment_of(key, &body);
+        let command = increment_of(key.clone(), json_or_empty(asked.headers(), &body)?);
         let kind = command.as_ref().map_or(OperationKind::Increment, Command::kind);
-        let checked = command.and_then(|command| with_id(&asked, command.into()));
-        let answer = self.run_one(&asked, kind, checked).await?;
-        let sum = batch_results::sum(&answer).map_err(|error| self.problem(&error))?;
-        Ok(([(header::ETAG, etag(sum.version))], axum::Json(sum)).into_response())
+        let checked = command.and_then(|command| with_id(&asked, guarded(command, key, condition)));
+        let answer = match self.run(&asked, kind, checked).await? {
+            service::Response::Shard(ShardAnswer::Written(Reply::Aborted { current, .. })) => {
+                return Err(Problem::condition(header_name, current));
+            }
+            service::Response::Multi(mut steps) => {
+                steps.pop().unwrap_or_else(|| Err(ShardAnswer::mismatch()))
+            }
+            response => response.into_shard(),
+        };
+        let sum = answer.and_then(|answer| batch_results::sum(&answer));
+        let sum = sum.map_err(|error| self.problem(&error))?;
+        Ok(([(header::ETAG, etag(sum.version.version))], axum::Json(sum)).into_response())
     }
+}
+
+/// Makes a command on `key` conditional that has no condition of its own. It becomes a transaction with one
+/// watch, so that the shard checks and writes in one step.
+fn guarded(command: Command, key: Bytes, condition: Condition) -> Operation {
+    if condition == Condition::Always {
+        return command.into();
+    }
+    let (steps, watches) =
+        (vec![TransactionStep::Write(command)], vec![Watch::new(key, condition)]);
+    Operation::Multi(Multi { steps, watches, atomic: true, ..Multi::default() })
 }
 
 /// What a GET says.
@@ -195,6 +216,6 @@ struct IncrementBody<'a> {
 }
 
 fn increment_of(key: Bytes, body: &[u8]) -> Result<Command, Error> {
-    let body = if body.is_empty() { IncrementBody { by: None } } else { parsed(body)? };
+    let body: IncrementBody<'_> = parsed(body)?;
     batch_operation::increment_by(key, body.by)
 }

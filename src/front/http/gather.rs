@@ -1,4 +1,4 @@
-//! Asks nodes over HTTP for their pages, and makes the status of the cluster of them.
+//! Makes the status of the cluster from the pages of its nodes, and fetches pages over HTTP.
 
 use std::time::Duration;
 
@@ -65,6 +65,10 @@ pub async fn gather_from<F: Future<Output = anyhow::Result<StatusPage>>>(
         vec![NodeReport { node: first.status.node, status: Some(first.status), error: None }];
     for (node, page) in others {
         nodes.push(match page {
+            Ok(page) if page.status.node != node => {
+                let error = format!("its address leads to node {} from here", page.status.node.0);
+                NodeReport { node, status: None, error: Some(error) }
+            }
             Ok(page) => {
                 if page.table.epoch > table.epoch {
                     table = page.table;

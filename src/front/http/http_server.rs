@@ -5,10 +5,13 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, Version, header};
 use axum::middleware::{self, Next};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
+use prometheus::IntCounter;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use super::browser::{BrowserPolicy, is_browser};
+use super::http_options::HttpOptions;
 use super::router;
 use crate::front::FrontLimits;
 use crate::front::socket::listen::Listener;
@@ -18,10 +21,22 @@ use crate::service::Execute;
 use crate::types::metrics::Metrics;
 use crate::types::task::spawn;
 
+/// [`serve_http_with`] the default options.
+pub fn serve_http<S: Execute>(
+    listener: TcpListener,
+    service: Arc<S>,
+    limits: FrontLimits,
+    metrics: &Arc<Metrics>,
+    cancel: CancellationToken,
+) -> FrontHandle {
+    serve_http_with(&HttpOptions::default(), listener, service, limits, metrics, cancel)
+}
+
 /// Serves `/cache` and the pages for operators on `listener` until `cancel` is cancelled. Then each connection ends
 /// behind its next answer, which says so, or once it was silent for `shutdown.quiet`: HTTP/1.1 has no other way
 /// to tell a client that what it is just sending will not be served (RFC 9112, section 9.6).
-pub fn serve_http<S: Execute>(
+pub fn serve_http_with<S: Execute>(
+    options: &HttpOptions,
     listener: TcpListener,
     service: Arc<S>,
     limits: FrontLimits,
@@ -30,8 +45,14 @@ pub fn serve_http<S: Execute>(
 ) -> FrontHandle {
     let quiet = quiet_after(&cancel, &limits);
     let listener = Listener::new(listener, "http", None, limits.clients, metrics, quiet.clone());
-    let last = middleware::from_fn_with_state(cancel.clone(), last_answer);
-    let router = router(service, limits, metrics).layer(last).layer(middleware::from_fn(visited));
+    let gate = Gate {
+        service: Arc::clone(&service),
+        browsers: BrowserPolicy::new(options, sysinfo::System::host_name()),
+        refused: metrics.refused.with_label_values(&["browser"]),
+        cancel: cancel.clone(),
+    };
+    let gate = middleware::from_fn_with_state(Arc::new(gate), pass_gate::<S>);
+    let router = router(service, limits, metrics).layer(gate).layer(middleware::from_fn(visited));
     let router = router.into_make_service_with_connect_info::<Visitor>();
     spawn("http front end", async move {
         let stopped = quiet.cancelled_owned();
@@ -44,15 +65,32 @@ pub fn serve_http<S: Execute>(
     })
 }
 
-/// Tells a client of a stopping node that its connection ends behind this answer. HTTP/2 says so by itself.
-async fn last_answer(
-    State(cancel): State<CancellationToken>,
+/// The state of `pass_gate`.
+struct Gate<S> {
+    service: Arc<S>,
+    browsers: BrowserPolicy,
+    refused: IntCounter,
+    cancel: CancellationToken,
+}
+
+/// Refuses the requests of web pages, and tells a client of a stopping node that its connection ends behind this
+/// answer (HTTP/2 says so by itself). One layer does both: each layer costs allocations for every request.
+async fn pass_gate<S: Execute>(
+    State(gate): State<Arc<Gate<S>>>,
     request: Request,
     next: Next,
 ) -> Response {
     let tells = request.version() <= Version::HTTP_11;
-    let mut answer = next.run(request).await;
-    if tells && cancel.is_cancelled() {
+    let mut answer = if is_browser(request.headers())
+        && let Err(problem) =
+            gate.browsers.check(request.method(), request.headers(), &gate.service.table())
+    {
+        gate.refused.inc();
+        problem.into_response()
+    } else {
+        next.run(request).await
+    };
+    if tells && gate.cancel.is_cancelled() {
         answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     answer

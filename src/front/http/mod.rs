@@ -1,5 +1,6 @@
 //! The HTTP front end: `/cache`, for programs and curl, and the pages for operators. See docs/http.md.
 //!
+//! [`browser`] refuses what web pages send.
 //! A call comes in through [`cache`], [`put`], [`batch`] or [`keys`]; [`asked`] reads its head and [`body`] what
 //! it brings; [`value`] and [`precondition`] translate; [`once`] makes a request id of its
 //! `Idempotency-Key`. What fails goes back as a [`problem`].
@@ -12,11 +13,14 @@ mod batch;
 mod batch_operation;
 mod batch_results;
 mod body;
+mod browser;
 mod cache;
 mod cluster_status;
 pub mod gather;
 mod handler;
+pub mod http_options;
 pub mod http_server;
+mod json_version;
 mod keys;
 mod once;
 pub mod page;
@@ -32,7 +36,9 @@ pub mod value;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::extract::Request;
 use axum::http::{Method, Uri, header};
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 
@@ -53,10 +59,6 @@ pub fn router<S: Execute>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Me
     };
     Router::new()
         .route("/cache", get(keys::scan::<S>).delete(keys::flush::<S>))
-        // A key may have this name as well.
-        .route("/cache/batch", entry().post(batch::batch::<S>))
-        .route("/cache/{key}", entry())
-        .route("/cache/{key}/increment", post(cache::increment::<S>))
         .route("/admin/alarms", get(admin_alarms::list::<S>))
         .route("/admin/alarms/ack", post(admin_alarms::ack::<S>))
         .route("/admin/nodes", get(admin_nodes::list::<S>).post(admin_orders::change_node::<S>))
@@ -73,9 +75,23 @@ pub fn router<S: Execute>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Me
         .route("/metrics", get(pages::metrics_text::<S>))
         .route("/status", get(pages::status::<S>))
         .route("/openapi.json", get(openapi))
+        // Covers the routes above only. Those below are about keys, which have versions.
+        .route_layer(middleware::from_fn(unversioned))
+        // A key may have this name as well.
+        .route("/cache/batch", entry().post(batch::batch::<S>))
+        .route("/cache/{key}", entry())
+        .route("/cache/{key}/increment", post(cache::increment::<S>))
         .fallback(no_such_path)
         .method_not_allowed_fallback(method_not_allowed)
         .with_state(Arc::new(Http::new(service, limits, metrics)))
+}
+
+/// Refuses a condition on a resource that has no version.
+async fn unversioned(request: Request, next: Next) -> Response {
+    match precondition::of_unversioned(request.method(), request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
+    }
 }
 
 async fn openapi() -> Response {

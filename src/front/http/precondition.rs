@@ -4,7 +4,7 @@
 //! alone are another representation than JSON, so they have a tag of their own (section 8.8.3.3); a
 //! write that names either means the version.
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 
 use super::problem::{Oddity, Problem};
 use crate::front::validate::invalid;
@@ -94,7 +94,7 @@ pub(super) fn never() -> Problem {
     Oddity::PreconditionFailed.problem("If-Match: no version has such a tag")
 }
 
-/// The condition of a PUT.
+/// The condition of a PUT or an increment.
 ///
 /// # Errors
 /// If a header is malformed, or asks for what cannot be checked as one with the write.
@@ -120,6 +120,26 @@ pub(super) fn of_delete(headers: &HeaderMap) -> Result<Asked, Error> {
     }
     let if_match = tags(headers, &header::IF_MATCH, "if-match")?;
     if_match.map_or(Ok(Asked::If(Condition::Always)), |tags| of_match(&tags))
+}
+
+/// The conditions of a request that is not about one key. Its resource has no tag, so none can match. A read
+/// is answered unless it names a tag in `If-Match`. A write is refused with any condition: its caller relies on a
+/// guard that nobody would check.
+///
+/// # Errors
+/// `precondition_failed`, with the name of the header.
+pub(super) fn of_unversioned(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
+    let writes = !method.is_safe();
+    let name = if headers.get_all(header::IF_MATCH).iter().any(|tags| writes || tags != "*") {
+        "If-Match"
+    } else if writes && headers.contains_key(header::IF_NONE_MATCH) {
+        "If-None-Match"
+    } else {
+        return Ok(());
+    };
+    Err(Oddity::PreconditionFailed.problem(format!(
+        "{name}: only a single key has a version; a batch takes if_version and watches"
+    )))
 }
 
 /// By strong comparison: a weak tag matches nothing.

@@ -10,6 +10,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
+use super::json_version::current_version_members;
 use crate::core::table::RoutingTable;
 use crate::front::validate;
 use crate::types::{Error, NodeId, Outcome, Reason, Version};
@@ -111,11 +112,13 @@ pub enum Oddity {
     BodyBroken,
     /// The body is of a type, or coded in a way, that is not understood here.
     UnsupportedMediaType,
+    /// A browser sent the request for a page of another origin, or under a foreign host name.
+    Forbidden,
 }
 
 impl Oddity {
     /// All of them.
-    pub const ALL: [Oddity; 8] = [
+    pub const ALL: [Oddity; 9] = [
         Oddity::NoSuchPath,
         Oddity::MethodNotAllowed,
         Oddity::NotFound,
@@ -124,6 +127,7 @@ impl Oddity {
         Oddity::BodyTooLarge,
         Oddity::BodyBroken,
         Oddity::UnsupportedMediaType,
+        Oddity::Forbidden,
     ];
 
     /// Its stable name, beside those of `Reason::name`; its status; what it is called.
@@ -151,6 +155,9 @@ impl Oddity {
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "The body is of a type that is not understood",
             ),
+            Oddity::Forbidden => {
+                ("forbidden", StatusCode::FORBIDDEN, "Web pages may not use this server")
+            }
         }
     }
 
@@ -212,7 +219,7 @@ pub struct Problem {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader: Option<Leader>,
     /// Version that the key has, where a condition did not hold.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(flatten, serialize_with = "current_version_members")]
     pub current_version: Option<Version>,
 }
 

@@ -11,6 +11,7 @@ use serde_json::value::RawValue;
 use super::asked::Asked;
 use super::body::{is_json, media_type, parsed};
 use super::handler::{Http, Shared, answered};
+use super::json_version::VersionString;
 use super::once::with_id;
 use super::path::{self, Parameters};
 use super::precondition::{self, etag, never};
@@ -59,7 +60,9 @@ impl<S: Execute> Http<S> {
             _ => return Err(self.problem(&ShardAnswer::mismatch())),
         };
         let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-        let body = axum::Json(json!({ "version": version, "created": created }));
+        let digits = VersionString(version);
+        let body =
+            axum::Json(json!({ "version": version, "version_str": digits, "created": created }));
         Ok((status, [(header::ETAG, etag(version))], body).into_response())
     }
 }

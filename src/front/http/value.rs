@@ -14,10 +14,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
+use super::json_version::VersionMembers;
 use super::seconds::OfMs;
 use crate::front::validate::invalid;
 use crate::types::limits::JSON_DEPTH_MAX;
-use crate::types::{Error, Found, Value, ValueKind, Version};
+use crate::types::{Error, Found, Value, ValueKind};
 
 /// Whether arrays and objects stand within each other deeper than they may. `text` is JSON.
 pub fn too_deep(text: &str) -> bool {
@@ -110,7 +111,8 @@ pub(super) struct Entry<'a> {
     value: Option<OfText<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<Base64<'a>>,
-    version: Version,
+    #[serde(flatten)]
+    version: VersionMembers,
     /// Seconds until it ends.
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl: Option<OfMs>,
@@ -130,7 +132,7 @@ impl<'a> Entry<'a> {
             Shown::Text(text) => (Some(OfText::Text(text)), None),
             Shown::Bytes(bytes) => (None, Some(Base64(bytes))),
         };
-        Entry { value, value_base64, version: found.version, ttl: found.ttl_ms.map(OfMs) }
+        Entry { value, value_base64, version: found.version.into(), ttl: found.ttl_ms.map(OfMs) }
     }
 }
 
