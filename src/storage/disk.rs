@@ -294,6 +294,8 @@ fn each_file(dir: &Path, f: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Resu
     for entry in entries {
         let entry = named(dir, entry)?;
         match entry.file_type() {
+            // A file system keeps it at the root of a volume, and only root may read it.
+            Ok(kind) if kind.is_dir() && entry.file_name() == "lost+found" => {}
             Ok(kind) if kind.is_dir() => each_file(&entry.path(), f)?,
             Ok(kind) if kind.is_file() => f(&entry.path())?,
             Ok(_) => {}
@@ -302,4 +304,25 @@ fn each_file(dir: &Path, f: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Resu
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_and_found_of_a_volume_is_not_entered() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["lost+found", "logs"] {
+            fs::create_dir(dir.path().join(name)).unwrap();
+            fs::write(dir.path().join(name).join("file"), "x").unwrap();
+        }
+        let mut seen = Vec::new();
+        let mut note = |path: &Path| {
+            seen.push(path.to_owned());
+            Ok(())
+        };
+        each_file(dir.path(), &mut note).unwrap();
+        assert_eq!(seen, [dir.path().join("logs/file")]);
+    }
 }
