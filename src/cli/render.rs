@@ -116,7 +116,7 @@ pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
             .expect("a String takes everything");
     }
     if *refused > 0 {
-        writeln!(text, "{refused} are LOST: the node's limits refuse them")
+        writeln!(text, "{refused} are LOST: they are too large for the shard")
             .expect("a String takes everything");
     }
     text

@@ -43,7 +43,7 @@ use crate::types::{
 pub use commands::Garbage;
 #[cfg(test)]
 pub(super) use commands::decimal_sum;
-pub use export::Portion;
+pub use export::{ExportedEntry, Portion};
 pub use outgoing::Behind;
 pub use read::{Due, Lookup, MachineStats, SHOWN_BEHIND_MS_MAX};
 pub use refill::{Refillable, Refilled};

@@ -5,6 +5,7 @@ use std::future::Future;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::import::{Import, Imported};
 use super::shard_recovery::{RecoverShard, ShardRecovery};
 use crate::core::cluster::Order;
 use crate::core::cluster::alarms::{AckAlarms, Alarm};
@@ -282,6 +283,16 @@ pub trait Execute: Send + Sync + 'static {
         deadline: Instant,
     ) -> impl Future<Output = Result<Version, Error>> + Send {
         let _ = (above, deadline);
+        std::future::ready(Err(Reason::NotReady.into()))
+    }
+
+    /// Writes exported entries as they were, each only if its key is absent.
+    fn import(
+        &self,
+        import: Import,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Imported, Error>> + Send {
+        let _ = (import, deadline);
         std::future::ready(Err(Reason::NotReady.into()))
     }
 

@@ -24,6 +24,7 @@ use super::check::{check, settle_reads, stamp};
 use super::cluster_control::ClusterControl;
 use super::forward::{Forwarder, Links};
 use super::forwarded::serve_frame;
+use super::import::{Import, Imported};
 use super::local_group::LocalGroup;
 use super::measure::Measures;
 use super::registry::Registry;
@@ -39,6 +40,7 @@ use crate::core::table::RoutingTable;
 use crate::raft::replica::Chunks;
 use crate::transport::{Refusal, SharedTransport};
 use crate::types::clock::Instant;
+use crate::types::commands::fields::{CacheSettings, Limits};
 use crate::types::metrics::Metrics;
 use crate::types::watch;
 use crate::types::{
@@ -247,6 +249,10 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.raise_versions(above, deadline).await
     }
 
+    async fn import(&self, import: Import, deadline: Instant) -> Result<Imported, Error> {
+        Ok(self.inner.import(import, deadline).await)
+    }
+
     async fn verify(&self) -> Vec<Verified> {
         self.inner.shards.status.verify().await
     }
@@ -271,11 +277,21 @@ impl<G: LocalGroup> Inner<G> {
         status::not_ready_because(*node, &router.table(), registry, stopping, status.as_ref())
     }
 
-    pub(super) async fn execute(&self, mut request: Request) -> Result<Response, Error> {
+    fn execute(&self, request: Request) -> impl Future<Output = Result<Response, Error>> {
+        let Options { limits, cache, .. } = &self.shards.options;
+        self.execute_with(request, limits, cache)
+    }
+
+    /// Executes a request under these limits and defaults.
+    pub(super) async fn execute_with(
+        &self,
+        mut request: Request,
+        limits: &Limits,
+        cache: &CacheSettings,
+    ) -> Result<Response, Error> {
         let (weight, bytes) = (request.operation.weight(), request.operation.payload_bytes());
         let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
         let shards = &self.shards;
-        let Options { limits, cache, .. } = &shards.options;
         stamp(limits, cache, &mut request.operation);
         settle_reads(shards.router.reads(), &mut request.operation);
         check(limits, &request.operation)?;

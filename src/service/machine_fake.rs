@@ -169,6 +169,10 @@ fn table_of_two() -> RoutingTable {
 
 impl Pair {
     pub(super) fn new() -> Self {
+        Pair::with_options(&Options::default())
+    }
+
+    pub(super) fn with_options(options: &Options) -> Self {
         let net = Arc::new(Net::default());
         let mut pair = Pair {
             nodes: Vec::new(),
@@ -198,7 +202,7 @@ impl Pair {
             let metrics = Metrics::new();
             let service = Service::new(Parts {
                 node,
-                options: Options::default(),
+                options: options.clone(),
                 registry,
                 transport: Arc::new(Wire { node, net: Arc::clone(&net) }),
                 table,

@@ -11,6 +11,7 @@ mod execute;
 mod fan_out;
 mod forward;
 mod forwarded;
+mod import;
 mod local_group;
 mod measure;
 mod multi;
@@ -30,6 +31,7 @@ pub use api::{
 };
 pub use cluster_control::{ClusterControl, NoController};
 pub use execute::{Parts, Service};
+pub use import::{Import, Imported};
 pub use local_group::LocalGroup;
 pub use registry::Registry;
 pub use service_options::{ForwardLimits, Options};
@@ -42,6 +44,8 @@ pub use crate::types::commands::fields::Limits;
 mod fake;
 #[cfg(test)]
 mod fake_net;
+#[cfg(test)]
+mod import_tests;
 #[cfg(test)]
 mod lock_tests;
 #[cfg(test)]

@@ -1,30 +1,27 @@
 //! A shard that lost its majority gets back what a replica still has that was set aside.
 //!
-//! The keys are written anew, as a client would: through the log of the group that serves the shard now. What was written
-//! there since stays.
+//! The keys are imported (`import`) through the log of the group that serves the shard now. What was written there since
+//! stays.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
-use super::api::{Multi, Operation, Request, Response};
 use super::execute::Inner;
+use super::import::Import;
 use super::local_group::LocalGroup;
 use crate::core::cluster::Order;
 use crate::core::machine::{Machine, Portion};
 use crate::core::slot::slot_of;
 use crate::types::clock::{Instant, now};
 use crate::types::units::time::millis;
-use crate::types::{
-    Command, Error, Generation, Outcome, Reason, ReplicaId, Reply, Room, Set, ShardAnswer, ShardId,
-    SlotSet, TransactionStep,
-};
+use crate::types::{Error, Generation, Reason, ReplicaId, ShardId, SlotSet};
 
 /// Least time that is left when another portion begins: more than one takes.
 const PORTION_TIME: Duration = Duration::from_secs(2);
-/// Pause before what was not taken is tried again.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Entries that are imported together.
+const PORTION: Portion = Portion { writes_max: 1_024, bytes_max: 512 * 1024 };
 
 /// What a replica that runs no more held.
 #[derive(Debug)]
@@ -54,7 +51,7 @@ pub struct ShardRecovery {
     pub written: u64,
     /// Keys that were there: written since the loss, or by an earlier recovery.
     pub present: u64,
-    /// Keys that the limits of the asked node refuse.
+    /// Keys that are too large for the shard.
     pub refused: u64,
     /// Where to go on; none if that was all.
     pub next: Option<u32>,
@@ -110,11 +107,9 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<ShardRecovery, Error> {
         let read_at = now();
-        let limits = &self.shards.options.limits;
-        let portion = Portion {
-            writes_max: limits.transaction_operations_max,
-            bytes_max: limits.transaction_size_max / 2,
-        };
+        // The last portion needs time to wait for a shard that refuses writes for a while.
+        let reserve = PORTION_TIME.max(deadline.saturating_duration_since(read_at) / 3);
+        let (machine, taken_ms) = (&survivor.machine, survivor.set_aside_unix_ms);
         let mut recovery = ShardRecovery {
             shard,
             replica: survivor.replica,
@@ -124,93 +119,25 @@ impl<G: LocalGroup> Inner<G> {
             refused: 0,
             next: Some(next),
         };
-        let mut places = (next..survivor.machine.places()).peekable();
+        let mut places = (next..machine.places()).peekable();
         while recovery.next.is_some() {
             let at_ms = survivor.log_time_ms + millis(now() - read_at);
-            let mut writes = survivor.machine.export(&mut places, at_ms, portion);
-            writes.retain(|set| lost.contains(slot_of(&set.key)));
-            self.write_all(writes, deadline, &mut recovery).await?;
+            let mut entries = machine.export(&mut places, at_ms, taken_ms, PORTION);
+            entries.retain(|entry| lost.contains(slot_of(&entry.key)));
+            let now_unix_ms = machine.wall_time_at(at_ms, taken_ms);
+            let imported = self.import(Import { entries, now_unix_ms }, deadline).await;
+            // Not retried here: after an unknown outcome, a second write could undo a client's delete.
+            if let Some(error) = imported.unfinished_because {
+                return Err(error);
+            }
+            recovery.written += imported.written;
+            recovery.present += imported.present;
+            recovery.refused += imported.refused;
             recovery.next = places.peek().copied();
-            if now() + PORTION_TIME > deadline {
+            if now() + reserve > deadline {
                 break;
             }
         }
         Ok(recovery)
     }
-
-    /// Writes these keys, however often that has to be tried.
-    async fn write_all(
-        &self,
-        writes: Vec<Set>,
-        deadline: Instant,
-        recovery: &mut ShardRecovery,
-    ) -> Result<(), Error> {
-        let limits = &self.shards.options.limits;
-        let all = writes.len() as u64;
-        let mut left: Vec<Command> = writes.into_iter().map(Command::Set).collect();
-        left.retain(|command| command.check(limits).is_ok());
-        recovery.refused += all - left.len() as u64;
-        while !left.is_empty() {
-            let answers = self.write_once(&left, deadline).await?;
-            let (mut again, mut last) = (Vec::new(), None);
-            for (command, answer) in left.into_iter().zip(answers) {
-                match answer {
-                    Ok(ShardAnswer::Written(Reply::ConditionFailed { .. })) => {
-                        recovery.present += 1;
-                    }
-                    Ok(_) => recovery.written += 1,
-                    Err(error) if is_passing(&error) => {
-                        again.push(command);
-                        last = Some(error);
-                    }
-                    // Written a second time, a key might come back that was deleted in between.
-                    Err(error) if error.outcome() == Outcome::Unknown => return Err(error),
-                    Err(_) => recovery.refused += 1,
-                }
-            }
-            if let Some(error) = last {
-                if now() + PAUSE >= deadline {
-                    return Err(error);
-                }
-                tokio::time::sleep(PAUSE).await;
-            }
-            left = again;
-        }
-        Ok(())
-    }
-
-    async fn write_once(
-        &self,
-        commands: &[Command],
-        deadline: Instant,
-    ) -> Result<Vec<Result<ShardAnswer, Error>>, Error> {
-        let operation = match commands {
-            // It may be larger than a request of several.
-            [one] => one.clone().into(),
-            several => {
-                let steps = several.iter().cloned().map(TransactionStep::Write).collect();
-                Operation::Multi(Multi { steps, ..Multi::default() })
-            }
-        };
-        let request = Request {
-            operation,
-            request_id: None,
-            arrived: now(),
-            deadline,
-            trace: 0,
-            room: Room::default(),
-        };
-        match self.execute(request).await {
-            Ok(Response::Multi(answers)) if answers.len() == commands.len() => Ok(answers),
-            Ok(Response::Shard(answer)) => Ok(vec![answer.into_result()]),
-            Ok(_) => Err(ShardAnswer::mismatch()),
-            Err(error) => Ok(vec![Err(error); commands.len()]),
-        }
-    }
-}
-
-/// Nothing was written, and another try may succeed.
-fn is_passing(error: &Error) -> bool {
-    error.outcome() == Outcome::Rejected
-        && (error.retryable() || matches!(error.reason, Reason::DeadlineBeforePropose))
 }

@@ -76,12 +76,16 @@ pub struct SnapshotFiles {
 impl SnapshotFiles {
     /// Opens or makes the directory and removes what an earlier process left unfinished.
     pub fn new(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>) -> Result<Self, Error> {
-        let dir = dir.into();
-        disk.create_dir(&dir)?;
-        let (temporaries, lives) = (AtomicU64::new(0), Lives::default());
-        let files = SnapshotFiles { disk, dir, sync: true, temporaries, lives };
+        let files = SnapshotFiles::untouched(disk, dir);
+        files.disk.create_dir(&files.dir)?;
         files.sweep()?;
         Ok(files)
+    }
+
+    /// Opens a directory and changes nothing in it: for one that may hold files of other programs.
+    pub fn untouched(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>) -> Self {
+        let (temporaries, lives) = (AtomicU64::new(0), Lives::default());
+        SnapshotFiles { disk, dir: dir.into(), sync: true, temporaries, lives }
     }
 
     /// Removes what was left unfinished. Only while no replica writes here.
@@ -191,8 +195,18 @@ impl SnapshotFiles {
     }
 }
 
+/// Whether this is the name of a temporary file of `SnapshotFiles::begin`.
+pub fn is_unfinished_snapshot(name: &str) -> bool {
+    let parts = name.strip_suffix(".tmp").and_then(|name| name.split_once('.'));
+    parts.is_some_and(|(stem, number)| parse_stem(stem).is_some() && number.parse::<u64>().is_ok())
+}
+
 fn parse_name(name: &str) -> Option<LogKey> {
-    let (group, replica) = name.strip_suffix(".snap")?.split_once('-')?;
+    parse_stem(name.strip_suffix(".snap")?)
+}
+
+fn parse_stem(stem: &str) -> Option<LogKey> {
+    let (group, replica) = stem.split_once('-')?;
     Some(LogKey {
         group: crate::types::GroupId(group.strip_prefix('g')?.parse().ok()?),
         replica: crate::types::ReplicaId(replica.strip_prefix('r')?.parse().ok()?),

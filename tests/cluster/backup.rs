@@ -4,15 +4,19 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use raftcache::types::clock::now;
+use raftcache::types::clock::{Clock as _, SystemClock, now};
+use raftcache::types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use raftcache_client::{
-    Batch, Client, Done, Expiry, Found, GetOptions, Locked, Options, SetOptions, Value,
+    Batch, Client, Done, Expiry, FillAnswer, FillOptions, Found, GetOptions, GetOrFillOptions,
+    Locked, Options, SetOptions, Value,
 };
 
 use crate::half_a_turn;
-use crate::harness::{ProcessCluster, Shape};
+use crate::harness::{FORMS, ProcessCluster, Shape};
 use crate::load::{Load, PATIENT};
 use crate::orders::{ask, raftcache};
+use crate::ports::free_ports;
+use crate::process::{Process, until};
 
 /// Keys, unless `RAFTCACHE_BACKUP_KEYS` says how many.
 const KEYS: usize = 3_000;
@@ -22,6 +26,10 @@ const TOGETHER: usize = 500;
 const TTL: Duration = Duration::from_secs(3_000);
 /// Shards before and after.
 const SHARDS: (u16, u16) = (4, 7);
+/// Further ahead than the longest time to live.
+const YEAR_2100_MS: u64 = 4_102_444_800_000;
+/// Flags of a node that gives new keys a time to live.
+pub const DEFAULT_TTL: &[&str] = &["--set", "cache.default_ttl=1h"];
 
 fn keys() -> usize {
     std::env::var("RAFTCACHE_BACKUP_KEYS").map_or(KEYS, |keys| keys.parse().unwrap())
@@ -108,10 +116,16 @@ fn verify(dir: &Path) -> Output {
 
 /// Leaves a backup as if it had ended before the last shard.
 fn interrupt(dir: &Path) {
+    drop_last_part(dir, true);
+}
+
+fn drop_last_part(dir: &Path, unfinished: bool) {
     let path = dir.join("backup.json");
     let mut manifest: serde_json::Value =
         serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-    manifest["ended_unix_ms"] = serde_json::Value::Null;
+    if unfinished {
+        manifest["ended_unix_ms"] = serde_json::Value::Null;
+    }
     let last = manifest["parts"].as_array_mut().unwrap().pop().unwrap();
     assert_eq!(last["shard"], 3);
     std::fs::write(&path, manifest.to_string()).unwrap();
@@ -181,4 +195,175 @@ async fn a_backup_taken_under_load_comes_back_in_another_number_of_shards() {
     let verified = verify(&backup);
     let text = String::from_utf8(verified.stdout).unwrap();
     assert!(verified.status.code() == Some(1) && text.matches("DAMAGED").count() == 1, "{text}");
+}
+
+/// Writes the keys that a plain `SET` cannot bring back. Returns how many they are.
+pub async fn write_special_keys(client: &Client) -> usize {
+    let far = SetOptions { expiry: Expiry::AtMs(YEAR_2100_MS), ..SetOptions::default() };
+    client.set_with("far", "text", far).await.unwrap();
+    client.set("forever", Vec::<u8>::new()).await.unwrap();
+    client.persist("forever").await.unwrap();
+    for (key, soft) in [("stale", Duration::from_millis(1)), ("fresh", TTL)] {
+        let answer = client.get_or_fill(key, GetOrFillOptions::default()).await.unwrap();
+        let FillAnswer::Fill { token, .. } = answer else { panic!("{answer:?}") };
+        let options = FillOptions { soft: Some(soft), ..FillOptions::default() };
+        client.fill(key, token, "filled", options).await.unwrap();
+        client.persist(key).await.unwrap();
+    }
+    4
+}
+
+pub async fn check_special_keys(client: &Client) {
+    let far = client.inspect("far").await.unwrap().expect("the key with a far expiry is there");
+    let left = far.ttl.expect("it expires").as_secs() + SystemClock.wall_ms() / 1_000;
+    assert!(far.text && left.abs_diff(YEAR_2100_MS / 1_000) < 600, "{far:?}");
+    let forever = client.get("forever").await.unwrap().unwrap();
+    assert_eq!((forever.value, forever.ttl), (Value::from(Vec::<u8>::new()), None));
+    let ask = async |key| client.get_or_fill(key, GetOrFillOptions::default()).await.unwrap();
+    let fresh = ask("fresh").await;
+    assert!(matches!(fresh, FillAnswer::Hit(Found { ttl: None, .. })), "{fresh:?}");
+    let stale =
+        until("the stale value is to be filled again", FORMS, async || match ask("stale").await {
+            FillAnswer::Fill { found, .. } => Some(found),
+            _ => None,
+        });
+    let stale = stale.await.expect("it is there meanwhile");
+    assert_eq!((stale.value, stale.ttl), (Value::from("filled"), None));
+}
+
+fn one_node(flags: &'static [&'static str]) -> Shape {
+    Shape { nodes: 1, shards: SHARDS.0, flags, ..Shape::new("memory") }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_kind_of_key_comes_back_as_it_was() {
+    const PLAIN: usize = 600;
+    let _turn = half_a_turn().await;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_str().unwrap();
+    let source = ProcessCluster::start(one_node(&[])).await;
+    let client = connect(&source).await;
+    fill(&client, PLAIN).await;
+    let (longest, largest) = (vec![0xfe; KEY_BYTES_MAX], vec![0xfd; VALUE_BYTES_MAX]);
+    client.set(&longest, largest.clone()).await.unwrap();
+    let keys = PLAIN + 1 + write_special_keys(&client).await;
+    let (read_at, before) = (now(), found(&client, PLAIN).await);
+    lock(&client).await;
+    raftcache(&source, 0, &["backup", "create", path]);
+
+    let target = ProcessCluster::start(one_node(DEFAULT_TTL)).await;
+    let restore = || {
+        let json = raftcache(&target, 0, &["backup", "restore", path, "--json"]);
+        let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+        ["written", "present", "refused", "locks"].map(|name| json[name].as_u64().unwrap() as usize)
+    };
+    assert_eq!(restore(), [keys, 0, 0, 1]);
+    let client = connect(&target).await;
+    compare(&before, &found(&client, PLAIN).await, now() - read_at);
+    check_special_keys(&client).await;
+    let found = client.get(&longest).await.unwrap().unwrap();
+    assert!(found.value.as_bytes() == largest && found.ttl.is_none());
+    // Over live data: a deleted key comes back, a changed one stays, and so does one that is a lock now.
+    client.delete("key 2").await.unwrap();
+    client.set("key 3", "changed").await.unwrap();
+    client.delete("key 4").await.unwrap();
+    client.lock("key 4", "somebody", TTL).await.unwrap();
+    assert_eq!(restore(), [1, keys - 1, 0, 1]);
+    assert_eq!(client.get("key 2").await.unwrap().unwrap().value, value(2));
+    assert_eq!(client.get("key 3").await.unwrap().unwrap().value, Value::from("changed"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_that_moved_during_a_backup_are_counted_once() {
+    let _turn = half_a_turn().await;
+    let dir = tempfile::tempdir().unwrap();
+    let create = ["backup", "create", dir.path().to_str().unwrap()];
+    let cluster = ProcessCluster::start(one_node(&[])).await;
+    fill(&connect(&cluster).await, 600).await;
+    raftcache(&cluster, 0, &create);
+    interrupt(dir.path());
+    raftcache(&cluster, 0, &["shard", "remove", "3"]);
+    let made = raftcache(&cluster, 0, &create);
+    assert!(made.starts_with("600 keys of 3 shards"), "{made}");
+    let table = String::from_utf8(verify(dir.path()).stdout).unwrap();
+    let keys = |row: &str| row.split_whitespace().nth(2).unwrap().parse::<usize>().unwrap();
+    assert_eq!(table.lines().skip(1).map(keys).sum::<usize>(), 600, "{table}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_incomplete_backup_restores_nothing_and_reading_deletes_nothing() {
+    let _turn = half_a_turn().await;
+    let dir = tempfile::tempdir().unwrap();
+    let (path, notes) = (dir.path().to_str().unwrap(), dir.path().join("notes.tmp"));
+    let cluster = ProcessCluster::start(one_node(&[])).await;
+    let client = connect(&cluster).await;
+    fill(&client, 100).await;
+    raftcache(&cluster, 0, &["backup", "create", path]);
+    client.flush().await.unwrap();
+    std::fs::write(&notes, "mine").unwrap();
+    let refused = || {
+        let restored = ask(&cluster, 0, &["backup", "restore", path]);
+        for output in [verify(dir.path()), restored] {
+            assert_eq!(output.status.code(), Some(1), "{output:?}");
+        }
+        assert!(notes.exists(), "a file of the user was deleted");
+    };
+    // The file of the last part, then its entry in the manifest.
+    std::fs::remove_file(dir.path().join("g4-r1.snap")).unwrap();
+    refused();
+    drop_last_part(dir.path(), false);
+    refused();
+    assert_eq!(client.size(Default::default()).await.unwrap(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fresh_volumes_hold_data_and_backups() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::prepare(Shape { durability: "wal", ..one_node(&[]) });
+    let (data, backup) = (cluster.data_dir(0), cluster.dir.path().join("backup"));
+    for volume in [&data, &data.join("wal"), &backup] {
+        std::fs::create_dir_all(volume.join("lost+found")).unwrap();
+    }
+    cluster.launch(0);
+    cluster.ready(0).await;
+    raftcache(&cluster, 0, &["backup", "create", backup.to_str().unwrap()]);
+    assert!(verify(&backup).status.success());
+    assert!(!data.join("set-aside").exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unreachable_address_is_named_and_a_paused_node_is_not_waited_for() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::prepare(Shape { shards: 3, ..Shape::new("memory") });
+    // As in containers: nothing listens at the advertised addresses.
+    let advertised: Vec<_> = free_ports(3, 1).iter().map(|p| format!("127.0.0.1:{p}")).collect();
+    for (at, addr) in advertised.iter().enumerate() {
+        cluster.launch_with(at, &["--set", &format!("advertise.grpc={addr}")]);
+    }
+    cluster.all_ready().await;
+    until("node 2 leads a shard", FORMS, async || {
+        let replicas = cluster.status(1).await.status.replicas;
+        replicas.iter().any(|r| r.role == "leader" && r.group.shard().is_some()).then_some(())
+    })
+    .await;
+    let (dir, first) = (cluster.dir.path().to_owned(), cluster.members[0].grpc.clone());
+    let path = dir.join("backup").to_str().unwrap().to_owned();
+    let create = Process::start("create", &dir, &["backup", "create", &path, "--addr", &first]);
+    let named = async || create.err().contains(&advertised[1]).then_some(());
+    until("the address of the leader is named", FORMS, named).await;
+    create.kill();
+
+    cluster.process(1).signal("STOP");
+    let all: Vec<_> = cluster.members.iter().map(|member| member.grpc.as_str()).collect();
+    let all = all.join(",");
+    for command in ["create", "restore"] {
+        // A command that waits for the paused node even once does not end within this test.
+        let args = ["backup", command, &path, "--addr", &all, "--timeout-ms", "3600000"];
+        let status = Process::start(command, &dir, &args).exit(FORMS).await;
+        assert!(
+            status.success(),
+            "{}",
+            std::fs::read_to_string(dir.join(format!("{command}.err"))).unwrap()
+        );
+    }
 }

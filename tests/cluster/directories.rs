@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raftcache::types::clock::now;
 
+use crate::backup::{DEFAULT_TTL, check_special_keys, connect, write_special_keys};
 use crate::client::{client, get, set, value};
 use crate::half_a_turn;
 use crate::harness::{ProcessCluster, Shape};
@@ -161,7 +162,8 @@ async fn logs_are_not_dropped_without_the_flag_and_are_kept_with_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_cluster_replaced_is_set_aside_and_listed() {
     let _turn = half_a_turn().await;
-    let mut cluster = ProcessCluster::start(small("wal")).await;
+    let mut cluster = ProcessCluster::start(Shape { flags: DEFAULT_TTL, ..small("wal") }).await;
+    write_special_keys(&connect(&cluster).await).await;
     write(&cluster).await;
     // Two of three lose their logs at once (one after the other, the first may have its replicas again): every
     // shard begins again, with new replicas on all nodes.
@@ -194,6 +196,7 @@ async fn what_the_cluster_replaced_is_set_aside_and_listed() {
     assert_eq!(value(reply.into_inner()).as_deref(), Some(&b"new"[..]));
     client(&cluster.members[0].grpc).set(set("kept:0", "kept:0".to_owned())).await.unwrap();
     read(&cluster).await;
+    check_special_keys(&connect(&cluster).await).await;
     let (done, said) = recovery(&cluster, 4, &["--from", "3"]);
     assert!(!done && said.contains("there is no shard 4"), "{said}");
 }

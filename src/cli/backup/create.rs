@@ -1,37 +1,63 @@
 //! `raftcache backup create`: shard by shard, from the nodes that lead them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
+use bytes::Bytes;
 use tokio::time::timeout;
-use tonic::Request;
+use tonic::{Request, Streaming};
 
-use super::directory::{Directory, Part};
-use super::summary;
+use super::connections::{Connections, NodeConnection, describe};
+use super::counts::Counts;
+use super::directory::{Directory, Manifest, Part};
+use super::report;
+use crate::cli::exit::Error;
 use crate::cli::progress::Progress;
-use crate::cli::target::{Target, refused};
+use crate::cli::target::Target;
 use crate::core::snapshot_record::{Chunk, Header};
-use crate::front::http::page::ShardSummary;
+use crate::front::http::page::StatusPage;
 use crate::pb;
-use crate::storage::snapshot_files::SnapshotWriter;
 use crate::types::clock::{Clock as _, SystemClock, now};
-use crate::types::{ShardId, SlotSet, Version};
+use crate::types::units::size;
+use crate::types::{GroupId, ShardId, SlotSet, Version};
 
-/// Longest until a node answers, and until the next chunk comes.
-const ANSWERS: Duration = Duration::from_secs(60);
+/// Longest until a leader confirms that it leads, and until the next chunk comes.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest until the first chunk comes: a snapshot is written before.
-const FIRST: Duration = Duration::from_secs(1_800);
-/// Pause before shards are asked again whose slots were on their way, or that had no leader.
-const PAUSE: Duration = Duration::from_millis(500);
-/// No slot is on its way for so long: a shard has no leader.
-const STANDS_STILL: Duration = Duration::from_secs(300);
+const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_secs(1_800);
+/// Pause after a round that copied nothing.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The command gives up after this long without progress.
+const STALLED_MAX: Duration = Duration::from_secs(300);
+/// The same where the cluster works and cannot be reached from here: waiting will hardly help.
+const UNREACHABLE_MAX: Duration = Duration::from_secs(30);
 
-/// What could not be had now: another node, or another time, may do better.
-type Passing = anyhow::Error;
+/// Why a shard cannot be copied now.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Obstacle {
+    text: String,
+    /// No address leads to the node that is needed.
+    unreachable: bool,
+}
+
+impl From<String> for Obstacle {
+    fn from(text: String) -> Self {
+        Obstacle { text, unreachable: false }
+    }
+}
+
+/// A backup that is being written.
+struct Backup<'a, 'p> {
+    connections: Connections<'a>,
+    directory: Directory,
+    progress: Progress<'p>,
+    /// The obstacle that was reported last for each shard, so that it is not repeated.
+    reported: BTreeMap<ShardId, Obstacle>,
+}
 
 /// Copies what the cluster holds into `dir`, and writes how much that is.
 ///
@@ -41,121 +67,188 @@ type Passing = anyhow::Error;
 pub async fn run_create(
     target: &Target,
     dir: &Path,
-    mut progress: Progress<'_>,
+    progress: Progress<'_>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
-    let mut table = target.ask(target.page()).await?.table;
-    let mut directory = Directory::begin(dir, &table.cluster_id, SystemClock.wall_ms())?;
-    // Of a call before: all that these had then is there.
-    let mut done: BTreeSet<ShardId> =
-        directory.manifest().parts.iter().map(|part| part.shard).collect();
-    let (mut stuck, mut asked, mut problem) = (None, None, None);
-    while !directory.missing().is_empty() {
-        let before = directory.missing().len();
-        for shard in table.shards.iter().filter(|shard| shard.slots > 0) {
-            if done.contains(&shard.shard) {
-                continue;
-            }
-            let left = directory.missing().len();
-            progress.show(left, format!("{left} slots left, shard {} is next", shard.shard.0))?;
-            match take(target, shard, &mut directory).await? {
-                Ok(()) => _ = done.insert(shard.shard),
-                Err(error) => problem = Some(error),
-            }
-        }
-        if directory.missing().len() < before {
-            stuck = None;
-            continue;
-        }
-        if stuck.get_or_insert_with(now).elapsed() > STANDS_STILL {
-            let text = "some slots are nowhere to be had";
-            return Err(problem.map_or(anyhow!(text), |error: Passing| error.context(text)));
-        }
-        tokio::time::sleep(PAUSE).await;
-        table = target.page().await?.table;
-        if asked != Some(table.epoch) {
-            // They may have moved to a shard that was asked before, also before this call.
-            asked = Some(table.epoch);
-            done.clear();
-        }
-    }
+    let connections = Connections::discover(target).await?;
+    let directory = Directory::begin(dir, connections.cluster_id(), SystemClock.wall_ms())?;
+    let mut backup = Backup { connections, directory, progress, reported: BTreeMap::new() };
+    backup.copy_all().await?;
+    let Backup { mut directory, progress, .. } = backup;
+    drop(progress);
     directory.end(SystemClock.wall_ms())?;
     target.show(directory.manifest(), summary, out)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Copies what a shard has that is missing, from whichever node leads it.
-async fn take(
-    target: &Target,
-    shard: &ShardSummary,
-    directory: &mut Directory,
-) -> anyhow::Result<Result<(), Passing>> {
-    let mut problem = anyhow!("shard {} has no replica", shard.shard.0);
-    for replica in &shard.replicas {
-        let mut admin = match target.admin_on(replica.node, ANSWERS).await {
-            Ok(admin) => admin,
-            Err(error) => {
-                problem = error;
+impl Backup<'_, '_> {
+    async fn copy_all(&mut self) -> anyhow::Result<()> {
+        let (mut progressed_at, mut unreachable_since) = (now(), None);
+        while !self.directory.missing().is_empty() {
+            let missing = self.directory.missing().len();
+            let obstacle = self.copy_round().await?;
+            if self.directory.missing().len() < missing {
+                (progressed_at, unreachable_since) = (now(), None);
                 continue;
             }
-        };
-        let mut request = Request::new(pb::BackupRequest { shard_id: shard.shard.0.into() });
-        request.set_timeout(ANSWERS);
-        match admin.backup(request).await {
-            Ok(chunks) => return copy(chunks.into_inner(), shard.shard, directory).await,
-            Err(status) => problem = refused(&status, "copied").into(),
+            let Obstacle { text, unreachable } =
+                obstacle.unwrap_or_else(|| "no shard owns them".to_owned().into());
+            unreachable_since = unreachable.then(|| unreachable_since.unwrap_or_else(now));
+            if unreachable_since.is_some_and(|since| now() - since > UNREACHABLE_MAX)
+                || now() - progressed_at > STALLED_MAX
+            {
+                let text = format!("{missing} slots are missing, run it again to resume: {text}");
+                return Err(Error::Unavailable(text).into());
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
+        Ok(())
     }
-    Ok(Err(problem))
-}
 
-/// Writes the chunks into a part, unless nothing of it is missing.
-async fn copy(
-    mut chunks: tonic::Streaming<pb::BackupChunk>,
-    shard: ShardId,
-    directory: &mut Directory,
-) -> anyhow::Result<Result<(), Passing>> {
-    let mut begun: Option<(Part, SnapshotWriter)> = None;
-    loop {
-        let within = if begun.is_none() { FIRST } else { ANSWERS };
-        let chunk = match timeout(within, chunks.message()).await {
-            Ok(Ok(Some(message))) => message.chunk,
-            Ok(Ok(None)) => return Ok(Err(anyhow!("shard {}: cut short", shard.0))),
-            Ok(Err(status)) => return Ok(Err(refused(&status, "copied").into())),
-            Err(_) => return Ok(Err(anyhow!("shard {}: no more came", shard.0))),
-        };
-        let damaged = || format!("shard {}: what came is damaged", shard.0);
-        let opened = Chunk::open(chunk.clone()).with_context(damaged)?;
-        let (part, mut writer) = match begun.take() {
-            Some(begun) => begun,
-            None => {
-                let header = Header::decode(&mut opened.records.clone()).with_context(damaged)?;
-                let slots = header.ownership.owned().common(&directory.missing());
-                if slots.is_empty() {
-                    return Ok(Ok(()));
-                }
-                let (number, writer) = directory.begin_part(shard)?;
-                (part_of(&header, shard, number, slots), writer)
+    /// Tries each shard once that owns missing slots. Returns the last obstacle.
+    async fn copy_round(&mut self) -> anyhow::Result<Option<Obstacle>> {
+        let routing = match self.connections.routing().await {
+            Ok(routing) => routing,
+            Err(problems) => {
+                let text = format!("no node answers ({problems})");
+                let left = self.directory.missing().len();
+                report(&mut self.progress, left, format!("retrying: {text}"))?;
+                return Ok(Some(Obstacle { text, unreachable: true }));
             }
         };
-        writer.append_chunk(chunk)?;
-        if opened.last {
-            directory.add(part, writer)?;
-            return Ok(Ok(()));
+        let (owners, mut last) = (owners(&routing, &self.directory.missing()), None);
+        for placement in routing.shards.iter().filter(|shard| owners.contains(&shard.shard_id)) {
+            let shard = ShardId(placement.shard_id.try_into().context("bad routing table")?);
+            let left = self.directory.missing().len();
+            if left == 0 {
+                break;
+            }
+            if !self.reported.contains_key(&shard) {
+                let text = format!("{left} slots left, shard {} is next", shard.0);
+                report(&mut self.progress, left, text)?;
+            }
+            let Err(mut obstacle) = self.copy_shard(shard, placement).await? else { continue };
+            obstacle.text = format!("shard {}: {}", shard.0, obstacle.text);
+            if self.reported.insert(shard, obstacle.clone()).as_ref() != Some(&obstacle) {
+                report(&mut self.progress, left, format!("retrying {}", obstacle.text))?;
+            }
+            last = Some(obstacle);
         }
-        begun = Some((part, writer));
+        Ok(last)
+    }
+
+    /// Copies the missing slots of a shard from its leader.
+    async fn copy_shard(
+        &mut self,
+        shard: ShardId,
+        placement: &pb::RoutingShard,
+    ) -> anyhow::Result<Result<(), Obstacle>> {
+        let leader = match self.leader(shard, placement).await {
+            Ok(leader) => leader,
+            Err(obstacle) => return Ok(Err(obstacle)),
+        };
+        let mut request = Request::new(pb::BackupRequest { shard_id: placement.shard_id });
+        request.set_timeout(CHUNK_TIMEOUT);
+        let copied = match leader.admin().backup(request).await {
+            Ok(chunks) => write_part(chunks.into_inner(), shard, &mut self.directory).await?,
+            Err(status) => Err(describe(&status)),
+        };
+        Ok(copied.map_err(|problem| format!("{}: {problem}", leader.addr).into()))
+    }
+
+    async fn leader(
+        &self,
+        shard: ShardId,
+        placement: &pb::RoutingShard,
+    ) -> Result<NodeConnection, Obstacle> {
+        let leads = async |node: NodeConnection, page: StatusPage| {
+            let replicas = &page.status.replicas;
+            match replicas.iter().find(|replica| replica.group == GroupId::of_shard(shard)) {
+                Some(replica) if replica.role == "leader" => Ok(node),
+                _ => Err(format!("node {} does not lead it", page.status.node.0)),
+            }
+        };
+        let addrs = self.connections.addrs_of(&placement.replicas);
+        let found = self.connections.first(&addrs, leads).await;
+        found.map_err(|problems| match placement.leader {
+            0 => format!("no leader found ({problems})").into(),
+            node => {
+                let hint = "if it has another address from here, add that to --addr";
+                let text = format!("cannot reach its leader, node {node}; {hint} ({problems})");
+                Obstacle { text, unreachable: true }
+            }
+        })
     }
 }
 
-fn part_of(header: &Header, shard: ShardId, number: u64, slots: SlotSet) -> Part {
-    Part {
-        shard,
-        number,
-        slots,
-        taken_unix_ms: SystemClock.wall_ms(),
-        keys: header.keys,
-        bytes: header.bytes,
-        version: Version(header.version),
-        digest: header.digest,
+/// The shards that own some of these slots.
+fn owners(routing: &pb::RoutingResponse, slots: &SlotSet) -> BTreeSet<u32> {
+    let owner = |slot: u32| {
+        let at = routing.slots.partition_point(|range| range.last < slot);
+        routing.slots.get(at).map(|range| range.shard_id)
+    };
+    slots.iter().filter_map(|slot| owner(slot.0.into())).collect()
+}
+
+/// Writes a snapshot into a new part. The inner error is one that a retry may overcome.
+async fn write_part(
+    mut chunks: Streaming<pb::BackupChunk>,
+    shard: ShardId,
+    directory: &mut Directory,
+) -> anyhow::Result<Result<(), String>> {
+    let damaged = || format!("shard {}: the node sent a damaged snapshot", shard.0);
+    let mut bytes = match next_chunk(&mut chunks, FIRST_CHUNK_TIMEOUT).await {
+        Ok(bytes) => bytes,
+        Err(problem) => return Ok(Err(problem)),
+    };
+    let taken_unix_ms = SystemClock.wall_ms();
+    let mut chunk = Chunk::open(bytes.clone()).with_context(damaged)?;
+    let header = Header::decode(&mut chunk.records).with_context(damaged)?;
+    let slots = header.ownership.owned().common(&directory.missing());
+    if slots.is_empty() {
+        return Ok(Err("the missing slots are moving".to_owned()));
     }
+    let (number, mut writer) = directory.begin_part(shard)?;
+    let mut counts = Counts::default();
+    loop {
+        counts.add_records(chunk.records, &slots, header.log_time_ms).with_context(damaged)?;
+        writer.append_chunk(bytes)?;
+        if chunk.last {
+            break;
+        }
+        bytes = match next_chunk(&mut chunks, CHUNK_TIMEOUT).await {
+            Ok(bytes) => bytes,
+            Err(problem) => return Ok(Err(problem)),
+        };
+        chunk = Chunk::open(bytes.clone()).with_context(damaged)?;
+    }
+    let (Counts { keys, bytes, .. }, digest) = (counts, header.digest);
+    let version = Version(header.version);
+    let part = Part { shard, number, slots, taken_unix_ms, keys, bytes, version, digest };
+    directory.add(part, writer)?;
+    // The node takes one backup at a time: the next request must not overtake the end of this stream.
+    Ok(match timeout(CHUNK_TIMEOUT, chunks.message()).await {
+        Ok(Ok(Some(_))) => Err("the node sent more than the snapshot".to_owned()),
+        // The part is complete, however the stream ends.
+        Ok(Ok(None) | Err(_)) | Err(_) => Ok(()),
+    })
+}
+
+async fn next_chunk(
+    chunks: &mut Streaming<pb::BackupChunk>,
+    within: Duration,
+) -> Result<Bytes, String> {
+    match timeout(within, chunks.message()).await {
+        Ok(Ok(Some(message))) => Ok(message.chunk),
+        Ok(Ok(None)) => Err("the snapshot was cut short".to_owned()),
+        Ok(Err(status)) => Err(describe(&status)),
+        Err(_) => Err(format!("no data came for {} s", within.as_secs())),
+    }
+}
+
+fn summary(manifest: &Manifest) -> String {
+    let keys: u64 = manifest.parts.iter().map(|part| part.keys).sum();
+    let bytes: u64 = manifest.parts.iter().map(|part| part.bytes).sum();
+    let shards: BTreeSet<ShardId> = manifest.parts.iter().map(|part| part.shard).collect();
+    format!("{keys} keys of {} shards, {}\n", shards.len(), size::print_rounded(bytes))
 }

@@ -15,12 +15,17 @@ use crate::cli::render::utc;
 use crate::core::machine::Machine;
 use crate::core::restore::MachineRestorer;
 use crate::core::snapshot_record;
-use crate::storage::disk::{RealDisk, replace};
+use crate::storage::disk::{Disk as _, RealDisk};
 use crate::storage::identity::DirLock;
-use crate::storage::snapshot_files::{SnapshotFiles, SnapshotWriter};
+use crate::storage::snapshot_files::{SnapshotFiles, SnapshotWriter, is_unfinished_snapshot};
 use crate::types::{GroupId, LogKey, ReplicaId, ShardId, SlotSet, Version};
 
 const MANIFEST: &str = "backup.json";
+/// The next manifest while it is written. Not `backup.tmp`, which may be the user's.
+const MANIFEST_TEMPORARY: &str = ".backup.json.raftcache";
+/// What file systems put on an empty volume, beside hidden files; and the file of `DirLock`.
+const IGNORED_NAMES: [&str; 6] =
+    ["lost+found", "System Volume Information", "$RECYCLE.BIN", "#recycle", "@eaDir", "lock"];
 /// Of the directory as a whole: another layout gets another number.
 const FORMAT: u32 = 1;
 /// A backup that was begun earlier than this is not gone on with: what is there would be much older than the rest.
@@ -56,7 +61,8 @@ pub struct Part {
     pub slots: SlotSet,
     /// When it was taken, milliseconds since 1970.
     pub taken_unix_ms: u64,
-    /// Entries in it, also of other slots.
+    /// Keys in these slots, without locks. Some backups count every entry of the file here, so `verify` and `restore`
+    /// count for themselves.
     pub keys: u64,
     /// Their logical bytes.
     pub bytes: u64,
@@ -69,6 +75,11 @@ pub struct Part {
 impl Part {
     fn key(&self) -> LogKey {
         key(self.shard, self.number)
+    }
+
+    /// How messages call it.
+    pub fn name(&self) -> String {
+        format!("part {} of shard {}", self.number, self.shard.0)
     }
 }
 
@@ -93,46 +104,54 @@ impl Directory {
     /// # Errors
     /// If it holds something else, or cannot be written.
     pub fn begin(dir: &Path, cluster_id: &str, unix_ms: u64) -> anyhow::Result<Self> {
-        let usage = |text: String| Err(Error::Usage(format!("{}: {text}", dir.display())).into());
+        // Before the lock makes its file: a directory that is refused stays as it is.
+        resumable(dir, cluster_id, unix_ms)?;
         // Two that write here at a time would take each other's files away.
         let lock = DirLock::acquire(dir).map_err(|error| Error::Unavailable(error.to_string()))?;
-        let is_empty = fs::read_dir(dir)?.flatten().all(|file| file.file_name() == "lock");
-        let manifest = match read_manifest(dir)? {
-            Some(known) if known.ended_unix_ms.is_some() => {
-                return usage("there is a whole backup already".to_owned());
-            }
-            Some(known) if known.cluster_id != cluster_id => {
-                return usage(format!("a backup of cluster {} was begun here", known.cluster_id));
-            }
-            Some(known) if unix_ms.saturating_sub(known.begun_unix_ms) > RESUMED_MS_MAX => {
-                return usage(format!("a backup was begun here at {}", utc(known.begun_unix_ms)));
-            }
-            Some(known) => known,
-            None if !is_empty => {
-                return usage("it is not empty, and holds no backup".to_owned());
-            }
-            None => Manifest {
-                format: FORMAT,
-                snapshots: snapshot_record::FORMAT,
-                program: env!("CARGO_PKG_VERSION").to_owned(),
-                cluster_id: cluster_id.to_owned(),
-                begun_unix_ms: unix_ms,
-                ended_unix_ms: None,
-                parts: Vec::new(),
-            },
-        };
-        let directory = Directory { lock: Some(lock), ..Directory::of(dir, manifest)? };
+        let manifest = resumable(dir, cluster_id, unix_ms)?.unwrap_or_else(|| Manifest {
+            format: FORMAT,
+            snapshots: snapshot_record::FORMAT,
+            program: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster_id: cluster_id.to_owned(),
+            begun_unix_ms: unix_ms,
+            ended_unix_ms: None,
+            parts: Vec::new(),
+        });
+        let directory = Directory { lock: Some(lock), ..Directory::of(dir, manifest) };
+        for part in &directory.manifest.parts {
+            directory.check_file(part).map_err(|error| {
+                let dir = dir.display();
+                Error::Usage(format!("{dir}: cannot resume, use an empty directory: {error:#}"))
+            })?;
+        }
+        directory.prepare().map_err(|error| failed("write", dir, &error))?;
         directory.write_manifest()?;
         Ok(directory)
     }
 
-    /// A directory with a whole backup.
+    /// Checks the checksums of a part that an interrupted call wrote.
+    fn check_file(&self, part: &Part) -> anyhow::Result<()> {
+        let file = self.files.current(part.key())?;
+        let mut file = file.with_context(|| format!("{} is missing", part.name()))?;
+        while file.next_chunk()?.is_some() {}
+        Ok(())
+    }
+
+    /// Makes the directory durable, and removes the part that an interrupted call was writing.
+    fn prepare(&self) -> io::Result<()> {
+        RealDisk.create_dir(&self.dir)?;
+        let names = RealDisk.list(&self.dir)?;
+        let mut unfinished = names.iter().filter(|name| is_unfinished_snapshot(name));
+        unfinished.try_for_each(|name| RealDisk.remove(&self.dir.join(name)))
+    }
+
+    /// A directory with a finished backup, for reading: nothing in it is changed. `verify` says whether it is intact.
     ///
     /// # Errors
     /// If there is none.
     pub fn open(dir: &Path) -> anyhow::Result<Self> {
         let text = match read_manifest(dir)? {
-            Some(known) if known.ended_unix_ms.is_some() => return Directory::of(dir, known),
+            Some(known) if known.ended_unix_ms.is_some() => return Ok(Directory::of(dir, known)),
             Some(known) => {
                 let missing = missing(&known).len();
                 format!("{missing} slots are missing: raftcache backup create goes on with it")
@@ -142,9 +161,9 @@ impl Directory {
         Err(Error::Usage(format!("{}: {text}", dir.display())).into())
     }
 
-    fn of(dir: &Path, manifest: Manifest) -> anyhow::Result<Self> {
-        let files = Arc::new(SnapshotFiles::new(Arc::new(RealDisk), dir)?);
-        Ok(Directory { dir: dir.to_owned(), files, manifest, lock: None })
+    fn of(dir: &Path, manifest: Manifest) -> Self {
+        let files = Arc::new(SnapshotFiles::untouched(Arc::new(RealDisk), dir));
+        Directory { dir: dir.to_owned(), files, manifest, lock: None }
     }
 
     /// What `backup.json` says.
@@ -201,9 +220,57 @@ impl Directory {
         let path = self.dir.join(MANIFEST);
         let mut text = serde_json::to_vec_pretty(&self.manifest)?;
         text.push(b'\n');
-        replace(self.files.disk().as_ref(), &path, &text)
-            .with_context(|| format!("cannot write {}", path.display()))
+        let replace = || {
+            let temporary = self.dir.join(MANIFEST_TEMPORARY);
+            let mut file = RealDisk.create(&temporary)?;
+            file.append(&text)?;
+            file.sync()?;
+            RealDisk.rename(&temporary, &path)?;
+            RealDisk.sync_dir(&self.dir)
+        };
+        replace().map_err(|error| failed("write", &path, &error))
     }
+}
+
+/// Not an `io::Error` any more: the command line takes those for failures of standard output.
+fn failed(action: &str, path: &Path, error: &io::Error) -> anyhow::Error {
+    Error::Unavailable(format!("cannot {action} {}: {error}", path.display())).into()
+}
+
+/// The manifest of the unfinished backup in `dir`; `None` if the directory is empty or absent.
+fn resumable(dir: &Path, cluster_id: &str, unix_ms: u64) -> anyhow::Result<Option<Manifest>> {
+    let problem = match read_manifest(dir)? {
+        Some(known) if known.ended_unix_ms.is_some() => {
+            "there is a whole backup already".to_owned()
+        }
+        Some(known) if known.cluster_id != cluster_id => {
+            format!("a backup of cluster {} was begun here", known.cluster_id)
+        }
+        Some(known) if unix_ms.saturating_sub(known.begun_unix_ms) > RESUMED_MS_MAX => {
+            format!("a backup was begun here at {}", utc(known.begun_unix_ms))
+        }
+        Some(known) => return Ok(Some(known)),
+        None => match foreign_file(dir).map_err(|error| failed("read", dir, &error))? {
+            Some(name) => format!("it is not empty, and holds no backup: it has {name:?}"),
+            None => return Ok(None),
+        },
+    };
+    Err(Error::Usage(format!("{}: {problem}", dir.display())).into())
+}
+
+/// The name of a file that an empty volume would not have.
+fn foreign_file(dir: &Path) -> io::Result<Option<String>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        entries => entries?,
+    };
+    for entry in entries {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if !name.starts_with('.') && !IGNORED_NAMES.contains(&name.as_str()) {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
 }
 
 fn missing(manifest: &Manifest) -> SlotSet {
@@ -216,7 +283,7 @@ fn read_manifest(dir: &Path) -> anyhow::Result<Option<Manifest>> {
     let path = dir.join(MANIFEST);
     let text = match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        text => text.with_context(|| format!("cannot read {}", path.display()))?,
+        text => text.map_err(|error| failed("read", &path, &error))?,
     };
     let manifest: Manifest = serde_json::from_str(&text)
         .map_err(|error| Error::Usage(format!("{} is damaged: {error}", path.display())))?;
@@ -232,7 +299,7 @@ fn read_manifest(dir: &Path) -> anyhow::Result<Option<Manifest>> {
 }
 
 fn read_part(files: &SnapshotFiles, part: &Part) -> anyhow::Result<Machine> {
-    let whose = format!("part {} of shard {}", part.number, part.shard.0);
+    let whose = part.name();
     let file = files.current(part.key())?;
     let mut file = file.with_context(|| format!("{whose} is missing"))?;
     let mut restorer = MachineRestorer::new();
@@ -242,5 +309,7 @@ fn read_part(files: &SnapshotFiles, part: &Part) -> anyhow::Result<Machine> {
     let machine = restorer.finish().with_context(|| format!("{whose} is damaged"))?;
     // Each is whole, but it may have come from another backup.
     anyhow::ensure!(machine.digest() == part.digest, "{whose} is not the one that was written");
+    let served = machine.ownership().owned().contains_all(&part.slots);
+    anyhow::ensure!(served, "{whose} lacks slots that {MANIFEST} lists for it");
     Ok(machine)
 }

@@ -1,33 +1,37 @@
 //! `raftcache backup create`, `verify` and `restore`: what the shards hold, in a directory (docs/adr/0023-backups.md).
 
+mod connections;
+mod counts;
 mod create;
 pub mod directory;
 mod restore;
+#[cfg(test)]
+mod tests;
+pub mod verify;
 
-use std::io::{Write, stderr, stdout};
-use std::path::{Path, PathBuf};
+use std::io::{stderr, stdout};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
+pub use counts::Counts;
 pub use create::run_create;
 pub use restore::run_restore;
+pub use verify::run_verify;
 
-use self::directory::{Directory, Manifest, Part};
 use super::progress::Progress;
-use super::render::{aligned, utc};
 use super::target::{Target, TargetArgs};
 use super::{block_on, exit};
-use crate::types::units::size;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
     /// Copy what the cluster holds into a directory, while it serves. Goes on with one that is not whole.
     Create(Args),
-    /// Read a whole backup and compare it with what was written. Exit code 1 if some is damaged.
+    /// Read a whole backup and compare it with what was written. Changes nothing. Exit code 1 if a part is damaged or missing.
     Verify {
         /// Directory of the backup
         dir: PathBuf,
     },
-    /// Write the keys of a backup into a cluster, of any number of shards. Keys that are there stay as they are.
+    /// Write the keys of a backup into a cluster, of any number of shards. Keys that exist stay as they are; deleted keys come back.
     Restore(Args),
 }
 
@@ -54,35 +58,17 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Reads all of a backup, and writes what each part is like. Exit code 1 if one is damaged.
-///
-/// # Errors
-/// If there is no whole backup.
-pub async fn run_verify(dir: &Path, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let directory = Directory::open(dir)?;
-    let (mut rows, mut well) = (Vec::new(), true);
-    for part in &directory.manifest().parts {
-        let found = match directory.read(part).await {
-            Ok(_) => "intact".to_owned(),
-            Err(error) => {
-                well = false;
-                format!("DAMAGED: {error:#}")
-            }
-        };
-        rows.push(row(part, found));
+/// Shows progress. A closed pipe is a failure here: the work is not done, so the command must not exit with 0.
+fn report(progress: &mut Progress<'_>, left: usize, text: String) -> anyhow::Result<()> {
+    let shown = progress.show(left, text);
+    Ok(shown.map_err(|error| exit::Error::Unavailable(format!("cannot show progress: {error}")))?)
+}
+
+/// The exit code of a command that has written its result. A closed pipe must not turn a bad result into exit code 0.
+fn exit_code(written: anyhow::Result<()>, succeeded: bool) -> anyhow::Result<ExitCode> {
+    match written {
+        written if succeeded => written.map(|()| ExitCode::SUCCESS),
+        Ok(()) => Ok(ExitCode::from(exit::NO)),
+        Err(error) => Err(anyhow::anyhow!("cannot write the answer: {error:#}")),
     }
-    out.write_all(aligned(&["SHARD", "SLOTS", "KEYS", "SIZE", "TAKEN", ""], rows).as_bytes())?;
-    Ok(if well { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
-}
-
-fn row(part: &Part, found: String) -> Vec<String> {
-    let (slots, size) = (part.slots.len().to_string(), size::print_rounded(part.bytes));
-    let taken = utc(part.taken_unix_ms);
-    vec![part.shard.0.to_string(), slots, part.keys.to_string(), size, taken, found]
-}
-
-fn summary(manifest: &Manifest) -> String {
-    let keys: u64 = manifest.parts.iter().map(|part| part.keys).sum();
-    let bytes: u64 = manifest.parts.iter().map(|part| part.bytes).sum();
-    format!("{keys} keys of {} shards, {}\n", manifest.parts.len(), size::print_rounded(bytes))
 }

@@ -1,76 +1,118 @@
-//! `raftcache backup restore`: the keys are written as a client would, so into a cluster of any number of shards.
+//! `raftcache backup restore`: the backup is verified, then its keys are imported through the log, so into a cluster of
+//! any number of shards.
 
+use std::collections::VecDeque;
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use raftcache_client::{
-    Batch, Client, Done, Error, Expiry, Only, Options, SetOptions, Value, Written,
-};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use serde::Serialize;
+use tonic::{Code, Request, Status};
 
+use super::connections::{Connections, NodeConnection, describe};
 use super::directory::{Directory, Part};
-use crate::cli::exit;
+use super::verify::Inventory;
+use super::{exit_code, report};
+use crate::cli::exit::Error;
 use crate::cli::progress::Progress;
 use crate::cli::target::{Target, refused};
-use crate::core::machine::{Machine, Portion};
+use crate::core::machine::{ExportedEntry, Machine, Portion};
 use crate::core::slot::slot_of;
+use crate::front::http::page::StatusPage;
 use crate::pb;
-use crate::types::clock::{Clock as _, SystemClock};
-use crate::types::{Expiry as Ends, Set, ValueKind, Version};
+use crate::types::ValueKind;
+use crate::types::clock::{Clock as _, SystemClock, now};
 
-/// Longest that a write is tried.
-const WRITES: Duration = Duration::from_secs(60);
-/// What is written together; a larger value alone.
-const TOGETHER: Portion = Portion { writes_max: 256, bytes_max: 256 * 1024 };
-/// Requests on their way.
-const IN_FLIGHT: usize = 16;
+/// Deadline of one request. The node retries within it, and then says which entries are left.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The command gives up after this long without a restored key.
+const STALLED_MAX: Duration = Duration::from_secs(300);
+/// Pause after a request that left entries unfinished.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The entries of one request; a larger value goes alone.
+const BATCH: Portion = Portion { writes_max: 512, bytes_max: 256 * 1024 };
+/// Requests in flight.
+const IN_FLIGHT_MAX: usize = 8;
 
-/// What became of the keys; the JSON of `raftcache backup restore --json`.
+type Entries = Vec<pb::RestoreEntry>;
+
+/// What became of the keys; the JSON of `raftcache backup restore --json`. The first four add up to the backup's keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Restored {
-    /// Keys that are there again.
+    /// Keys that were written.
     pub written: u64,
-    /// Keys that were there, and stay as they are.
+    /// Keys that exist, and stay as they are.
     pub present: u64,
+    /// Keys that have expired since the backup.
+    pub expired: u64,
     /// Keys that the cluster refuses.
     pub refused: u64,
     /// Why, of one of them.
     pub why: Option<String>,
+    /// Locks in the backup, which are never restored.
+    pub locks: u64,
 }
 
 impl Restored {
-    /// # Errors
-    /// If the same may be done later.
-    fn count(&mut self, result: Result<Written, Error>) -> Result<(), Error> {
-        match result {
-            Ok(written) if written.applied => self.written += 1,
-            Ok(_) => self.present += 1,
-            Err(error) if exit::of_reason(&error.reason) == exit::UNAVAILABLE => return Err(error),
-            Err(error) => {
-                self.refused += 1;
-                self.why = Some(error.to_string());
-            }
-        }
-        Ok(())
+    fn done(&self) -> u64 {
+        self.written + self.present + self.refused
     }
 
-    fn add(self, other: Restored) -> Restored {
-        Restored {
-            written: self.written + other.written,
-            present: self.present + other.present,
-            refused: self.refused + other.refused,
-            why: self.why.or(other.why),
+    /// Counts the answer to a request. Adds the entries that have to be sent again to `retries`, and returns why if that
+    /// is a failure.
+    fn count(
+        &mut self,
+        mut entries: Entries,
+        answer: Result<pb::RestoreResponse, Status>,
+        retries: &mut VecDeque<Entries>,
+    ) -> Option<String> {
+        match answer {
+            Ok(answer) => {
+                self.written += answer.written;
+                self.present += answer.present;
+                if answer.refused > 0 {
+                    self.refused += answer.refused;
+                    self.why = Some(answer.refusal);
+                }
+                if answer.unfinished.is_empty() {
+                    return None;
+                }
+                let left = answer.unfinished.iter().filter_map(|at| entries.get(*at as usize));
+                retries.push_back(left.cloned().collect());
+                Some(answer.unfinished_because)
+            }
+            // The message is longer than the node's `clients.message_max`.
+            Err(status) if status.code() == Code::OutOfRange => {
+                if entries.len() > 1 {
+                    let second = entries.split_off(entries.len() / 2);
+                    retries.extend([entries, second]);
+                } else {
+                    self.refused += 1;
+                    self.why = Some(format!("{} (clients.message_max)", status.message()));
+                }
+                None
+            }
+            Err(status) => {
+                retries.push_back(entries);
+                Some(describe(&status))
+            }
         }
     }
 
     fn text(&self) -> String {
-        let Restored { written, present, refused, why } = self;
+        let Restored { written, present, expired, refused, why, locks } = self;
         let mut text = format!("{written} keys are there again\n");
         if *present > 0 {
             text += &format!("{present} were there already and stay as they are\n");
+        }
+        if *expired > 0 {
+            text += &format!("{expired} have expired since the backup\n");
+        }
+        if *locks > 0 {
+            text += &format!("{locks} locks are not restored: they may have other owners by now\n");
         }
         if let Some(why) = why {
             text += &format!("{refused} are LOST: {why}\n");
@@ -83,7 +125,8 @@ impl Restored {
 /// some for good.
 ///
 /// # Errors
-/// If there is no whole backup, or it is damaged; if the cluster does not take it. It may be called again.
+/// If there is no whole backup, or it is damaged: then nothing was written. If the cluster does not take it: it may be
+/// called again.
 pub async fn run_restore(
     target: &Target,
     dir: &Path,
@@ -91,72 +134,157 @@ pub async fn run_restore(
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
     let directory = Directory::open(dir)?;
+    let connections = Connections::discover(target).await?;
+    let inventory = Inventory::verify(&directory, &mut progress).await?;
+    let node = connections.first(&connections.all_addrs(), accepts_restore).await;
+    let node =
+        node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))?;
+    // The first change to the cluster. Every check comes before it.
+    let raise = target.request(pb::VersionsRaiseRequest { above: inventory.version.0 });
+    node.admin().versions_raise(raise).await.map_err(|status| refused(&status, "restored"))?;
+    let restored = Restored { locks: inventory.counts.locks, ..Restored::default() };
+    let mut importer = Importer { connections, node, progress, restored };
     let parts = &directory.manifest().parts;
-    let above = parts.iter().map(|part| part.version).max().unwrap_or(Version(0)).0;
-    let mut admin = target.ask(target.admin()).await?;
-    let raise = target.request(pb::VersionsRaiseRequest { above });
-    admin.versions_raise(raise).await.map_err(|status| refused(&status, "restored"))?;
-    let options = Options::new(target.addrs.clone());
-    let client = Client::connect(Options { deadline: WRITES, attempts_max: 1_000, ..options });
-    let client = client.await?;
-    let mut restored = Restored::default();
     for (part, at) in parts.iter().zip(1..) {
-        progress.show(parts.len() + 1 - at, format!("part {at} of {}", parts.len()))?;
+        let left = parts.len() + 1 - at;
+        report(&mut importer.progress, left, format!("part {at} of {}", parts.len()))?;
         let machine = directory.read(part).await?;
-        restored = restored.add(write(&client, part, &machine).await?);
+        importer.import(batches(part, &machine), left).await?;
     }
+    let Importer { mut restored, progress, .. } = importer;
     drop(progress);
-    target.show(&restored, Restored::text, out)?;
-    Ok(if restored.refused == 0 { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
+    restored.expired = inventory.counts.keys.saturating_sub(restored.done());
+    exit_code(target.show(&restored, Restored::text, out), restored.refused == 0)
 }
 
-/// What would be evicted first is written first.
-async fn write(client: &Client, part: &Part, machine: &Machine) -> Result<Restored, Error> {
+/// Sends batches to one node, and changes to another when that one fails.
+struct Importer<'a, 'p> {
+    connections: Connections<'a>,
+    node: NodeConnection,
+    progress: Progress<'p>,
+    restored: Restored,
+}
+
+impl Importer<'_, '_> {
+    /// Imports all batches. `parts_left` is for the progress bar.
+    async fn import(
+        &mut self,
+        mut batches: impl Iterator<Item = Entries>,
+        parts_left: usize,
+    ) -> anyhow::Result<()> {
+        let (mut in_flight, mut retries) = (FuturesUnordered::new(), VecDeque::new());
+        let mut progressed_at = now();
+        loop {
+            while in_flight.len() < IN_FLIGHT_MAX
+                && let Some(entries) = retries.pop_front().or_else(|| batches.next())
+            {
+                in_flight.push(send(self.node.clone(), entries));
+            }
+            let Some((addr, entries, answer)) = in_flight.next().await else { return Ok(()) };
+            let done = self.restored.done();
+            let failure = self.restored.count(entries, answer, &mut retries);
+            if self.restored.done() > done {
+                progressed_at = now();
+            }
+            let Some(failure) = failure else { continue };
+            if now() - progressed_at > STALLED_MAX {
+                let written = self.restored.written;
+                let text = format!("stopped after {written} keys, run it again: {addr}: {failure}");
+                return Err(Error::Unavailable(text).into());
+            }
+            report(&mut self.progress, parts_left, format!("retrying: {addr}: {failure}"))?;
+            if addr == self.node.addr {
+                self.change_node().await;
+            }
+        }
+    }
+
+    /// Keeps the node if no other one answers.
+    async fn change_node(&mut self) {
+        tokio::time::sleep(RETRY_PAUSE).await;
+        let mut others = self.connections.all_addrs();
+        others.remove(&self.node.addr);
+        if let Ok(node) = self.connections.first(&others, accepts_restore).await {
+            self.node = node;
+        }
+    }
+}
+
+/// Tries an empty request: a node of an older release does not know the call.
+async fn accepts_restore(node: NodeConnection, _: StatusPage) -> Result<NodeConnection, String> {
+    match send(node.clone(), Vec::new()).await.2 {
+        Ok(_) => Ok(node),
+        Err(status) if status.code() == Code::Unimplemented => {
+            Err("it runs an older release; upgrade it, or restore with that release".to_owned())
+        }
+        Err(status) => Err(describe(&status)),
+    }
+}
+
+/// Returns the node's address and the entries with the answer.
+async fn send(
+    node: NodeConnection,
+    entries: Entries,
+) -> (String, Entries, Result<pb::RestoreResponse, Status>) {
+    let now_unix_ms = SystemClock.wall_ms();
+    let mut request = Request::new(pb::RestoreRequest { entries: entries.clone(), now_unix_ms });
+    request.set_timeout(REQUEST_TIMEOUT);
+    let answer = node.admin().restore(request).await;
+    (node.addr, entries, answer.map(tonic::Response::into_inner))
+}
+
+/// The keys of a part that are still alive, the next to be evicted first.
+fn batches(part: &Part, machine: &Machine) -> impl Iterator<Item = Entries> {
     let mut places = machine.places_by_age().into_iter().peekable();
-    let together = std::iter::from_fn(|| {
+    let batches = std::iter::from_fn(move || {
         places.peek()?;
         let at_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
-        let mut sets = machine.export(&mut places, at_ms, TOGETHER);
-        sets.retain(|set| part.slots.contains(slot_of(&set.key)));
-        Some(sets)
+        let mut entries = machine.export(&mut places, at_ms, part.taken_unix_ms, BATCH);
+        entries.retain(|entry| part.slots.contains(slot_of(&entry.key)));
+        Some(entries.into_iter().map(message).collect::<Entries>())
     });
-    let written = stream::iter(together).map(|sets| write_together(client, sets));
-    let written = written.buffer_unordered(IN_FLIGHT);
-    written.try_fold(Restored::default(), async |sum, next| Ok(sum.add(next))).await
+    batches.filter(|entries| !entries.is_empty())
 }
 
-async fn write_together(client: &Client, sets: Vec<Set>) -> Result<Restored, Error> {
-    let mut restored = Restored::default();
-    if let [one] = &sets[..] {
-        // It may be larger than a request of several.
-        let (value, options) = (value(one), options(one));
-        restored.count(client.set_with(&one.key, value, options).await)?;
-        return Ok(restored);
+fn message(entry: ExportedEntry) -> pb::RestoreEntry {
+    pb::RestoreEntry {
+        key: entry.key,
+        text: entry.value.kind == ValueKind::Text,
+        value: entry.value.data,
+        expire_at_ms: entry.expire_at_ms.unwrap_or(0),
+        stale_at_ms: entry.stale_at_ms.unwrap_or(0),
+        cost_ms: entry.cost_ms,
     }
-    let mut batch = Batch::new();
-    for set in &sets {
-        batch.set_with(&set.key, value(set), options(set));
-    }
-    for done in client.batch(&batch).await {
-        restored.count(done.map(|done| match done {
-            Done::Set(written) => written,
-            other => unreachable!("{other:?} is no answer to a set"),
-        }))?;
-    }
-    Ok(restored)
 }
 
-fn options(set: &Set) -> SetOptions {
-    let expiry = match set.expiry {
-        Ends::AfterMs(ms) => Expiry::After(Duration::from_millis(ms)),
-        _ => Expiry::Never,
-    };
-    SetOptions { only: Only::IfAbsent, expiry }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn value(set: &Set) -> Value {
-    match (set.value.kind, std::str::from_utf8(&set.value.data)) {
-        (ValueKind::Text, Ok(text)) => Value::Text(text.to_owned()),
-        _ => Value::Bytes(set.value.data.clone()),
+    fn entries(numbers: &[u32]) -> Entries {
+        let entry = |n: &u32| pb::RestoreEntry { key: n.to_string().into(), ..Default::default() };
+        numbers.iter().map(entry).collect()
+    }
+
+    #[test]
+    fn every_entry_is_counted_or_sent_again() {
+        let (mut restored, mut retries) = (Restored::default(), VecDeque::new());
+        let partly = pb::RestoreResponse {
+            written: 1,
+            present: 1,
+            unfinished: vec![1, 3],
+            unfinished_because: "overloaded".to_owned(),
+            ..Default::default()
+        };
+        let failure = restored.count(entries(&[0, 1, 2, 3]), Ok(partly), &mut retries);
+        assert_eq!(failure.as_deref(), Some("overloaded"));
+        let lost = Err(Status::unavailable("reset"));
+        assert_eq!(restored.count(entries(&[4]), lost, &mut retries).as_deref(), Some("reset"));
+        let too_long = || Err(Status::out_of_range("too long"));
+        assert_eq!(restored.count(entries(&[5, 6, 7]), too_long(), &mut retries), None);
+        assert_eq!(restored.count(entries(&[8]), too_long(), &mut retries), None);
+        assert_eq!(retries, [entries(&[1, 3]), entries(&[4]), entries(&[5]), entries(&[6, 7])]);
+        assert_eq!((restored.written, restored.present, restored.refused), (1, 1, 1));
+        assert!(restored.text().ends_with("1 are LOST: too long (clients.message_max)\n"));
     }
 }

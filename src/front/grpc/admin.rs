@@ -8,8 +8,8 @@ use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use super::error_status;
 use super::service::deadline;
+use super::{error_status, import};
 use crate::core::cluster::alarms::{Alarm, AlarmKind};
 use crate::front::alarm_ack::Ack;
 use crate::front::front_end::FrontEnd;
@@ -209,6 +209,17 @@ impl<S: Execute> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let raised = self.front.service.raise_versions(Version(message.above), deadline).await;
         let above = raised.map_err(|error| self.refused(&error))?.0;
         Ok(self.answer(pb::VersionsRaiseResponse { above }))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<pb::RestoreRequest>,
+    ) -> Result<Response<pb::RestoreResponse>, Status> {
+        let (_, extensions, message) = request.into_parts();
+        let deadline = deadline(&self.front, &extensions);
+        let import = import::check(message).map_err(|error| self.refused(&error))?;
+        let imported = self.front.service.import(import, deadline).await;
+        Ok(self.answer(import::response(imported.map_err(|error| self.refused(&error))?)))
     }
 
     async fn status(

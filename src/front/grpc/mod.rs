@@ -10,6 +10,7 @@ pub mod error_status;
 pub mod fields;
 pub mod grpc_server;
 pub mod health;
+mod import;
 pub mod pipeline;
 pub mod routing;
 pub mod service;

@@ -1,0 +1,50 @@
+//! How many keys a backup holds. A snapshot also has entries that are no part of it: expired keys that are not reaped
+//! yet, keys of slots that have moved away, and keys of slots that another part covers.
+
+use bytes::Bytes;
+
+use crate::core::keyspace::{Refill, Shape, logical_bytes};
+use crate::core::slot::slot_of;
+use crate::core::snapshot_record::{Record, get_record};
+use crate::types::{SlotSet, wire};
+
+/// The entries of a part's slots that were alive when it was taken.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Counts {
+    /// Keys with a value.
+    pub keys: u64,
+    /// Their logical bytes.
+    pub bytes: u64,
+    /// Locks, which are not restored.
+    pub locks: u64,
+}
+
+impl Counts {
+    /// Counts one entry.
+    pub(super) fn add(&mut self, shape: Shape, bytes: u64) {
+        if shape == Shape::Lock {
+            self.locks += 1;
+        } else {
+            self.keys += 1;
+            self.bytes += bytes;
+        }
+    }
+
+    /// Counts the entries among the records of a chunk that are in `slots` and alive at `log_time_ms`.
+    pub(super) fn add_records(
+        &mut self,
+        mut records: Bytes,
+        slots: &SlotSet,
+        log_time_ms: u64,
+    ) -> Result<(), wire::Error> {
+        while !records.is_empty() {
+            let Record::Entry(record) = get_record(&mut records)? else { continue };
+            let entry = record.parts();
+            if entry.deadline_ms > log_time_ms && slots.contains(slot_of(entry.key)) {
+                let refill = record.refill.map_or(0, |_| Refill::BYTES);
+                self.add(record.shape, logical_bytes(entry.key.len() + entry.value.len() + refill));
+            }
+        }
+        Ok(())
+    }
+}

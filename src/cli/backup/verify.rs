@@ -1,0 +1,117 @@
+//! `raftcache backup verify`, and the same check that `restore` makes before it writes: every part is intact, and every
+//! slot is in exactly one part. Nothing here changes a file.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{anyhow, ensure};
+
+use super::counts::Counts;
+use super::directory::{Directory, Manifest, Part};
+use super::{exit_code, report};
+use crate::cli::progress::Progress;
+use crate::cli::render::{aligned, utc};
+use crate::core::slot::slot_of;
+use crate::types::clock::{Clock as _, SystemClock};
+use crate::types::units::size;
+use crate::types::{SLOTS, SlotSet, Version};
+
+/// What a verified backup holds.
+#[derive(Clone, Debug)]
+pub struct Inventory {
+    /// Of all parts together.
+    pub counts: Counts,
+    /// By slot, the logical bytes that a restore would write now: without locks, and without keys that have expired since.
+    pub slot_bytes: Vec<u64>,
+    /// The highest version that any shard had given.
+    pub version: Version,
+}
+
+impl Inventory {
+    fn empty() -> Self {
+        let slot_bytes = vec![0; usize::from(SLOTS)];
+        Inventory { counts: Counts::default(), slot_bytes, version: Version(0) }
+    }
+
+    /// Verifies a whole backup, one part in memory at a time.
+    ///
+    /// # Errors
+    /// If a part is damaged, or a slot is not in exactly one part.
+    pub async fn verify(
+        directory: &Directory,
+        progress: &mut Progress<'_>,
+    ) -> anyhow::Result<Self> {
+        let damaged = |error| anyhow!("nothing was restored, the backup is damaged: {error:#}");
+        check_coverage(directory.manifest()).map_err(damaged)?;
+        let (parts, mut inventory) = (&directory.manifest().parts, Inventory::empty());
+        for (part, at) in parts.iter().zip(1..) {
+            // The bar goes on while `restore` writes the parts.
+            let left = 2 * parts.len() + 1 - at;
+            report(progress, left, format!("verifying part {at} of {}", parts.len()))?;
+            inventory.add_part(directory, part).await.map_err(damaged)?;
+        }
+        Ok(inventory)
+    }
+
+    /// Reads a part and adds it. Returns the counts of this part alone.
+    async fn add_part(&mut self, directory: &Directory, part: &Part) -> anyhow::Result<Counts> {
+        let machine = directory.read(part).await?;
+        let now_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
+        let mut counts = Counts::default();
+        for entry in machine.entries().filter(|entry| entry.is_alive(machine.log_time_ms())) {
+            let slot = slot_of(entry.key());
+            if !part.slots.contains(slot) {
+                continue;
+            }
+            counts.add(entry.shape(), entry.bytes());
+            self.counts.add(entry.shape(), entry.bytes());
+            if !entry.is_lock() && entry.is_alive(now_ms) {
+                self.slot_bytes[usize::from(slot.0)] += entry.bytes();
+            }
+        }
+        self.version = self.version.max(machine.version());
+        Ok(counts)
+    }
+}
+
+/// Checks that every slot is in exactly one part.
+fn check_coverage(manifest: &Manifest) -> anyhow::Result<()> {
+    let mut missing = SlotSet::all();
+    for part in &manifest.parts {
+        let is_first = missing.contains_all(&part.slots);
+        ensure!(is_first, "backup.json lists slots of {} twice", part.name());
+        missing.remove_all(&part.slots);
+    }
+    let Some(first) = missing.iter().next() else { return Ok(()) };
+    Err(anyhow!("backup.json has no part for {} slots, the first is {}", missing.len(), first.0))
+}
+
+/// Reads all of a backup, and writes the state of each part. Exit code 1 if one is damaged or missing.
+///
+/// # Errors
+/// If there is no finished backup.
+pub async fn run_verify(dir: &Path, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let directory = Directory::open(dir)?;
+    let (mut rows, mut intact, mut inventory) = (Vec::new(), true, Inventory::empty());
+    for part in &directory.manifest().parts {
+        let counts = inventory.add_part(&directory, part).await;
+        intact &= counts.is_ok();
+        rows.push(row(part, counts));
+    }
+    let mut text = aligned(&["SHARD", "SLOTS", "KEYS", "SIZE", "TAKEN", ""], rows);
+    if let Err(error) = check_coverage(directory.manifest()) {
+        intact = false;
+        text += &format!("DAMAGED: {error}\n");
+    }
+    exit_code(out.write_all(text.as_bytes()).map_err(Into::into), intact)
+}
+
+fn row(part: &Part, counts: anyhow::Result<Counts>) -> Vec<String> {
+    let (keys, bytes, state) = match counts {
+        Ok(counts) => (counts.keys, counts.bytes, "intact".to_owned()),
+        Err(error) => (part.keys, part.bytes, format!("DAMAGED: {error:#}")),
+    };
+    let (slots, size) = (part.slots.len().to_string(), size::print_rounded(bytes));
+    vec![part.shard.0.to_string(), slots, keys.to_string(), size, utc(part.taken_unix_ms), state]
+}

@@ -1,0 +1,64 @@
+//! The messages of `AdminService.Restore`.
+
+use crate::core::machine::ExportedEntry;
+use crate::front::validate::invalid;
+use crate::pb;
+use crate::service::{Import, Imported};
+use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
+use crate::types::{Error, Value, ValueKind};
+
+/// Checks a request as a whole. The service refuses a bad entry alone.
+///
+/// # Errors
+/// `InvalidArgument` with the field and its limit.
+pub(super) fn check(request: pb::RestoreRequest) -> Result<Import, Error> {
+    let pb::RestoreRequest { entries, now_unix_ms } = request;
+    if entries.len() > TRANSACTION_OPERATIONS_MAX {
+        let problem = format!("are {}, at most {TRANSACTION_OPERATIONS_MAX}", entries.len());
+        return Err(invalid("entries", problem));
+    }
+    if now_unix_ms == 0 {
+        return Err(invalid("now_unix_ms", "is required"));
+    }
+    Ok(Import { entries: entries.into_iter().map(entry).collect(), now_unix_ms })
+}
+
+fn entry(message: pb::RestoreEntry) -> ExportedEntry {
+    let kind = if message.text { ValueKind::Text } else { ValueKind::Bytes };
+    let time = |at_ms: u64| (at_ms != 0).then_some(at_ms);
+    ExportedEntry {
+        key: message.key,
+        value: Value { data: message.value, kind },
+        expire_at_ms: time(message.expire_at_ms),
+        stale_at_ms: time(message.stale_at_ms),
+        cost_ms: message.cost_ms,
+    }
+}
+
+pub(super) fn response(imported: Imported) -> pb::RestoreResponse {
+    let text = |error: Option<Error>| error.map(|error| error.to_string()).unwrap_or_default();
+    pb::RestoreResponse {
+        written: imported.written,
+        present: imported.present,
+        refused: imported.refused,
+        refusal: text(imported.refusal),
+        unfinished: imported.unfinished,
+        unfinished_because: text(imported.unfinished_because),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_request_is_refused_by_field() {
+        let checked = |count, now_unix_ms| {
+            let entries = vec![pb::RestoreEntry::default(); count];
+            check(pb::RestoreRequest { entries, now_unix_ms }).map_err(|error| error.to_string())
+        };
+        assert_eq!(checked(1_024, 1).unwrap().entries.len(), 1_024);
+        assert_eq!(checked(1_025, 1).unwrap_err(), "entries: are 1025, at most 1024");
+        assert_eq!(checked(1, 0).unwrap_err(), "now_unix_ms: is required");
+    }
+}
