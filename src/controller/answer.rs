@@ -34,7 +34,9 @@ impl Controller {
     ) -> Result<Bytes, Refusal> {
         match kind {
             FrameKind::Hello => self.on_hello(&decode(&payload, "hello")?),
-            FrameKind::Control => Ok(encode(&self.on_control(decode(&payload, "control")?).await)),
+            FrameKind::Control => {
+                Ok(encode(&self.on_control(from, decode(&payload, "control")?).await))
+            }
             FrameKind::Table => {
                 let request: TableRequest = decode(&payload, "table request")?;
                 self.saw_epoch(from, request.epoch);
@@ -121,7 +123,7 @@ impl Controller {
         table.nodes.iter().map(|(node, info)| (*node, info.peer_addr.clone())).collect()
     }
 
-    async fn on_control(&self, request: ControlRequest) -> ControlAnswer {
+    async fn on_control(&self, from: NodeId, request: ControlRequest) -> ControlAnswer {
         let Some(replica) = self.replica() else { return ControlAnswer::NotLeader(None) };
         if !replica.is_leader() {
             return ControlAnswer::NotLeader(replica.leader().map(|leader| leader.node));
@@ -132,7 +134,7 @@ impl Controller {
             return ControlAnswer::Failed { unknown: false, detail };
         }
         let until = now() + ATTEMPT.min(Duration::from_millis(request.timeout_ms));
-        match self.propose_here(&replica, request.command, until).await {
+        match self.propose_from(from, &replica, request.command, until).await {
             Ok(reply) => ControlAnswer::Reply(reply),
             Err(Error { reason: Reason::NotLeader { leader, .. }, .. }) => {
                 ControlAnswer::NotLeader(leader)

@@ -1,9 +1,10 @@
 //! Follows the routing table: the local replica's as it is applied, or a peer's.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::founders::Founders;
 use super::handle::Controller;
@@ -14,52 +15,88 @@ use crate::core::table::RoutingTable;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
 use crate::transport::FrameKind;
-use crate::types::GroupId;
 use crate::types::clock::now;
+use crate::types::{GroupId, NodeId, RoutingEpoch};
 
 /// Longest a peer keeps a table request waiting.
 const TABLE_WAIT: Duration = Duration::from_secs(4);
-/// How often a node with a replica of the controller asks others all the same.
-const ASK_EVERY: Duration = Duration::from_secs(2);
+/// How often a node checks that no other has a newer table.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// A node that has failed to get the table for so long is not ready.
+const STALE_AFTER: Duration = Duration::from_secs(5);
 
 impl Controller {
     /// Publishes tables: the local replica's as it applies them, else those of peers.
     pub(super) async fn keep_table(&self) {
+        tokio::join!(self.receive_tables(), self.check_table());
+    }
+
+    /// Why this node's table may be older than the cluster's, once that has lasted for a while.
+    ///
+    /// A controller without a quorum is no reason: it publishes nothing, and its nodes still answer or are not
+    /// connected at all. So nodes that serve their shards stay ready without it.
+    pub fn stale_table(&self) -> Option<String> {
+        let (since, problem) = self.inner.fetch_failure.lock().clone()?;
+        let (epoch, heard) = (self.epoch(), self.inner.rumour.borrow().0);
+        let is_led = self.replica().is_some_and(|replica| replica.leader().is_some());
+        if since.elapsed() < STALE_AFTER || (is_led && heard <= epoch) {
+            return None;
+        }
+        let newer =
+            if heard > epoch { format!(", others have {}", heard.0) } else { String::new() };
+        Some(format!(
+            "cannot get the routing table for {} s (epoch {} here{newer}): {problem}",
+            since.elapsed().as_secs(),
+            epoch.0
+        ))
+    }
+
+    fn epoch(&self) -> RoutingEpoch {
+        self.inner.table.borrow().epoch
+    }
+
+    /// Gets each table as soon as it exists.
+    async fn receive_tables(&self) {
         let mut replicas = self.inner.replica.subscribe();
         let mut standing = self.standing();
-        let mut rumours = self.inner.rumour.subscribe();
-        let mut backoff = BACKOFF;
         let mut turn = 0;
         loop {
             let replica = replicas.borrow_and_update().clone();
-            if let Some(replica) = replica {
-                tokio::select! {
+            standing.mark_unchanged();
+            match replica {
+                Some(replica) => tokio::select! {
                     biased;
                     _ = replicas.changed() => {}
                     () = self.follow(&replica) => {}
-                    () = self.ask_now_and_then() => {}
-                }
-                continue;
+                },
+                None => tokio::select! {
+                    biased;
+                    _ = replicas.changed() => {}
+                    _ = standing.changed() => {}
+                    () = self.long_poll(&mut turn) => {}
+                },
             }
-            rumours.mark_unchanged();
-            standing.mark_unchanged();
-            let step = async {
-                match self.fetch(turn, TABLE_WAIT).await {
-                    Ok(()) => backoff.reset(),
-                    Err(error) => {
-                        tracing::debug!(error, "no table");
-                        sleep(backoff.pause()).await;
-                    }
+        }
+    }
+
+    /// Waits for tables at a node with a replica of the controller, and stays with it while it sends some. Other nodes
+    /// are tried only after many failures: two that wait for each other would get nothing.
+    async fn long_poll(&self, turn: &mut usize) {
+        let mut backoff = BACKOFF;
+        loop {
+            // Before the call, which may be cancelled.
+            let asked = *turn;
+            *turn += 1;
+            if let Some(peer) = self.some_peer(asked)
+                && let Ok(newer) = self.fetch(peer, TABLE_WAIT).await
+            {
+                backoff.reset();
+                *turn = (asked + usize::from(!newer)) % self.controller_peers().len().max(1);
+                if newer {
+                    continue;
                 }
-                turn += 1;
-            };
-            tokio::select! {
-                biased;
-                _ = replicas.changed() => {}
-                _ = rumours.changed() => {}
-                _ = standing.changed() => {}
-                () = step => {}
             }
+            sleep(backoff.pause()).await;
         }
     }
 
@@ -76,51 +113,116 @@ impl Controller {
         }
     }
 
-    /// A replica that left its group, or has not caught up, hears of no newer table.
-    async fn ask_now_and_then(&self) {
+    /// Finds tables that `receive_tables` misses: its peer may be cut off, and the local replica may have left its group
+    /// or be far behind. Looks at once when a peer speaks of a newer epoch, and every `CHECK_EVERY` otherwise.
+    async fn check_table(&self) {
+        let mut rumours = self.inner.rumour.subscribe();
+        let mut backoff = BACKOFF;
         for turn in 0.. {
-            sleep(ASK_EVERY).await;
-            if let Err(error) = self.fetch(turn, Duration::ZERO).await {
-                tracing::debug!(error, "no table");
+            let (heard, teller) = *rumours.borrow_and_update();
+            if heard > self.epoch() {
+                // Mostly the table is on its way.
+                sleep(backoff.pause()).await;
+                if heard > self.epoch() {
+                    self.ask_peers(heard, Some(teller), turn).await;
+                }
+                if heard <= self.epoch() {
+                    backoff.reset();
+                }
+            } else if timeout(CHECK_EVERY, rumours.changed()).await.is_err() {
+                // In turn any node: the controller may have moved to nodes that this table does not name for it.
+                let peers = self.known_peers();
+                let any = turn.checked_rem(peers.len()).map(|at| peers[at]);
+                self.ask_peers(self.epoch(), any, turn).await;
             }
         }
     }
 
-    /// Asks one peer for a newer table, for which it may wait: by turns the one that spoke of it and one of those that
-    /// hold the controller.
-    pub(super) async fn fetch(&self, turn: usize, wait: Duration) -> Result<(), String> {
-        let epoch = self.inner.table.borrow().epoch;
-        let rumour = *self.inner.rumour.borrow();
-        let told = rumour.0 > epoch && rumour.1 != self.node() && turn.is_multiple_of(2);
-        let peer = if told { Some(rumour.1) } else { self.some_peer(turn) };
-        let peer = peer.ok_or("no peer is known")?;
+    /// Asks peers one after the other until this node has the table of `wanted`, or has reason to believe that there is
+    /// no later one. Notes if a connected peer that may have a later one does not answer.
+    async fn ask_peers(&self, wanted: RoutingEpoch, first: Option<NodeId>, turn: usize) {
+        let mut replicas = self.controller_peers();
+        let shift = turn.checked_rem(replicas.len()).unwrap_or(0);
+        replicas.rotate_left(shift);
+        let others = self.known_peers().into_iter().filter(|peer| !replicas.contains(peer));
+        let rest = replicas.iter().copied().chain(others).filter(|peer| Some(*peer) != first);
+        let first = first.filter(|peer| *peer != self.node());
+        let mut peers: Vec<NodeId> = first.into_iter().chain(rest).collect();
+        peers.sort_by_key(|peer| !self.is_connected(*peer));
+        let mut failed = false;
+        for peer in peers {
+            match self.fetch(peer, Duration::ZERO).await {
+                // That it has nothing newer means little of a node without a replica: it may be as far behind.
+                Ok(newer) if self.epoch() >= wanted && (newer || replicas.contains(&peer)) => {
+                    failed = false;
+                    break;
+                }
+                Err(problem) if self.is_connected(peer) => {
+                    failed = true;
+                    self.inner.fetch_failure.lock().get_or_insert((now(), problem));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        if !failed {
+            *self.inner.fetch_failure.lock() = None;
+        }
+    }
+
+    /// Other nodes with a replica of the controller.
+    fn controller_peers(&self) -> Vec<NodeId> {
+        let table = Arc::clone(&self.inner.table.borrow());
+        let nodes = table.controller.iter().map(|placed| placed.node);
+        nodes.filter(|node| *node != self.node()).collect()
+    }
+
+    /// All other nodes that this one knows of: from its table, as founders, or by their hello.
+    pub(super) fn known_peers(&self) -> Vec<NodeId> {
+        let table = Arc::clone(&self.inner.table.borrow());
+        let mut peers: BTreeSet<NodeId> = table.nodes.keys().copied().collect();
+        peers.extend(self.inner.heard.lock().keys());
+        if table.nodes.is_empty()
+            && let Some(founders) = self.inner.formation.lock().settled()
+        {
+            peers.extend(founders.members().iter().map(|founder| founder.node));
+        }
+        peers.into_iter().filter(|node| *node != self.node()).collect()
+    }
+
+    /// Asks a peer for a newer table, for which it may wait. True if it sent one and this node has it now.
+    pub(super) async fn fetch(&self, peer: NodeId, wait: Duration) -> Result<bool, String> {
+        let epoch = self.epoch();
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
         let request = encode(&TableRequest { epoch, wait_ms });
         let until = now() + wait + HELLO_TIMEOUT;
         let call =
             self.inner.transport.call(peer, GroupId::CONTROLLER, FrameKind::Table, request, until);
-        let answer = call.await.map_err(|error| error.to_string())?;
+        let answer = call.await.map_err(|error| error.to_string());
+        let answer = answer.inspect_err(|error| tracing::debug!(error, "no table"))?;
         let answer: TableAnswer =
             decode(&answer, "table").map_err(|refusal| refusal.to_string())?;
-        let Some(table) = answer.newer else { return Ok(()) };
+        let Some(table) = answer.newer else { return Ok(false) };
         let ours = self.inner.formation.lock().settled().map(Founders::cluster_id);
         if !table.is_consistent() || Some(table.cluster_id) != ours {
             return Err(format!("{peer} sent a table that is not of this cluster"));
         }
         self.publish(Arc::new(table));
-        Ok(())
+        Ok(self.epoch() > epoch)
     }
 
     fn publish(&self, table: Arc<RoutingTable>) {
         // One that was given up, and came back.
         let given_up = table.lineage() < lineage_of(self.inner.settings.last_replica);
-        self.inner.table.send_if_modified(|known| {
+        let is_newer = self.inner.table.send_if_modified(|known| {
             let newer = table.epoch > known.epoch && !given_up;
             if newer {
                 *known = table;
             }
             newer
         });
+        if is_newer {
+            *self.inner.fetch_failure.lock() = None;
+        }
     }
 
     /// Gives the transport the registered addresses.

@@ -16,6 +16,7 @@ use super::host::ControllerHost;
 use super::messages::{ControlAnswer, ControlRequest, decode, encode};
 use super::recovery::saved_recovery;
 use super::settings::Cluster;
+use super::shard_orders::ShardOrders;
 pub use super::standing::Standing;
 use super::waiting::TELL_EVERY;
 use crate::codec::cluster_record;
@@ -35,7 +36,7 @@ pub(super) const ATTEMPT: Duration = Duration::from_secs(2);
 /// How often each node that should know the controller's leader is asked before any other.
 const PATIENCE: usize = 3;
 /// Pause before another attempt when nothing says where the leader is.
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
 /// Who this node is and how its cluster should be formed.
 #[derive(Clone, Debug)]
@@ -96,6 +97,19 @@ pub(super) struct Inner {
     pub(super) heard: Mutex<BTreeMap<NodeId, String>>,
     /// Nodes of other clusters that were told of.
     pub(super) foreign_told: LogLimit<NodeId>,
+    /// Keeps orders that create shards apart.
+    pub(super) shard_orders: ShardOrders,
+    /// Since when this node fails to get the routing table, and why. Held for a look.
+    pub(super) fetch_failure: Mutex<Option<(Instant, String)>>,
+}
+
+/// The reply to a proposal, and how it came about.
+pub(super) struct Proposed {
+    pub(super) reply: ClusterReply,
+    /// The node that applied the command.
+    pub(super) leader: NodeId,
+    /// An earlier attempt may have been applied too.
+    pub(super) repeated: bool,
 }
 
 impl Controller {
@@ -134,6 +148,8 @@ impl Controller {
             recovery: watch::Sender::new(recovery),
             heard: Mutex::default(),
             foreign_told: LogLimit::new(TELL_EVERY),
+            shard_orders: ShardOrders::default(),
+            fetch_failure: Mutex::default(),
             settings,
         };
         let controller = Controller { inner: Arc::new(inner) };
@@ -195,6 +211,15 @@ impl Controller {
         command: &ClusterCommand,
         deadline: Instant,
     ) -> Result<ClusterReply, Error> {
+        Ok(self.propose_to_leader(command, deadline).await?.reply)
+    }
+
+    /// As `propose`.
+    pub(super) async fn propose_to_leader(
+        &self,
+        command: &ClusterCommand,
+        deadline: Instant,
+    ) -> Result<Proposed, Error> {
         let payload = cluster_record::encode_command(command);
         let mut unknown = false;
         let mut turn = 0;
@@ -204,9 +229,8 @@ impl Controller {
             }
             let attempt = deadline.min(now() + ATTEMPT);
             let error = match self.attempt(payload.clone(), turn, attempt).await {
-                Ok(reply) => {
-                    return cluster_record::decode_reply(reply)
-                        .map_err(|error| internal(format!("controller's reply: {error}")));
+                Ok((leader, reply)) => {
+                    return Ok(Proposed { reply: decode_reply(reply)?, leader, repeated: unknown });
                 }
                 Err(error) => error,
             };
@@ -251,17 +275,38 @@ impl Controller {
         }
     }
 
-    async fn attempt(&self, command: Bytes, turn: usize, until: Instant) -> Result<Bytes, Error> {
+    /// Tries the node that most likely leads. Answers that node, and its reply.
+    async fn attempt(
+        &self,
+        command: Bytes,
+        turn: usize,
+        until: Instant,
+    ) -> Result<(NodeId, Bytes), Error> {
         let replica = self.replica();
-        if let Some(replica) = replica.as_ref().filter(|replica| replica.is_leader()) {
-            return self.propose_here(replica, command, until).await;
+        let target = if replica.as_ref().is_some_and(Replica::is_leader) {
+            self.node()
+        } else {
+            let here = replica.and_then(|replica| replica.leader()).map(|leader| leader.node);
+            let hint = *self.inner.hint.borrow();
+            let target = hint.or(here.filter(|node| *node != self.node()));
+            target.or(self.some_peer(turn)).ok_or(Reason::NotReady)?
+        };
+        Ok((target, self.propose_at(target, command, until).await?))
+    }
+
+    /// One attempt to have a node apply the command, which it does only if it leads the controller.
+    pub(super) async fn propose_at(
+        &self,
+        node: NodeId,
+        command: Bytes,
+        until: Instant,
+    ) -> Result<Bytes, Error> {
+        if node != self.node() {
+            return self.forward(node, command, until).await;
         }
-        let here = replica.and_then(|replica| replica.leader()).map(|leader| leader.node);
-        let hint = *self.inner.hint.borrow();
-        let target = hint.or(here.filter(|node| *node != self.node())).or(self.some_peer(turn));
-        match target {
-            Some(target) => self.forward(target, command, until).await,
-            None => Err(Reason::NotReady.into()),
+        match self.replica().filter(Replica::is_leader) {
+            Some(replica) => self.propose_from(node, &replica, command, until).await,
+            None => Err(not_leader(None)),
         }
     }
 
@@ -331,10 +376,20 @@ impl Controller {
         }
     }
 
+    /// Whether the node is this one, or this one has a connection to it.
+    pub(super) fn is_connected(&self, node: NodeId) -> bool {
+        node == self.node() || self.inner.transport.is_connected(node)
+    }
+
     /// This node.
     pub fn node(&self) -> NodeId {
         self.inner.settings.node
     }
+}
+
+pub(super) fn decode_reply(reply: Bytes) -> Result<ClusterReply, Error> {
+    cluster_record::decode_reply(reply)
+        .map_err(|error| internal(format!("controller's reply: {error}")))
 }
 
 fn not_leader(leader: Option<NodeId>) -> Error {

@@ -46,6 +46,7 @@ impl Controller {
                 self.keep_telling(),
                 self.tell_ignored(),
                 self.keep_alarms(),
+                self.keep_empty_shards(),
             )
         });
         self.inner.cancel.run_until_cancelled(work).await;

@@ -54,7 +54,18 @@ impl Controller {
                 return Err(Reason::InvalidArgument { field: "node", problem }.into());
             }
         }
-        self.shown(order.into(), deadline).await
+        if matches!(order, Order::AddShards(_) | Order::SplitShard(_)) {
+            return self.create_shards(order, deadline).await;
+        }
+        let table = Arc::clone(&self.inner.table.borrow());
+        let proposed = self.propose_to_leader(&order.command(&table), deadline).await?;
+        // The only order that is refused when it was applied before.
+        let is_doubtful = proposed.repeated && matches!(order, Order::RestartShard(_));
+        match epoch_of(proposed.reply) {
+            Ok(epoch) => self.table_from(epoch, deadline).await,
+            Err(error) if is_doubtful => Err(Reason::Lost { detail: error.to_string() }.into()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Whether the node answers, at the address that is known, and has this store.
@@ -86,6 +97,15 @@ impl Controller {
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
         let epoch = self.changed(command, deadline).await?;
+        self.table_from(epoch, deadline).await
+    }
+
+    /// Waits until this node has the table of `epoch`, or a later one.
+    pub(super) async fn table_from(
+        &self,
+        epoch: RoutingEpoch,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
         self.saw_epoch(self.node(), epoch);
         let mut tables = self.table();
         let shown = timeout_at(deadline, tables.wait_for(|table| table.epoch >= epoch)).await;
@@ -101,18 +121,26 @@ impl Controller {
         command: ClusterCommand,
         deadline: Instant,
     ) -> Result<RoutingEpoch, Error> {
-        match self.propose(&command, deadline).await? {
-            ClusterReply::Done { epoch } => Ok(epoch),
-            ClusterReply::Invalid { problem } => {
-                let named = problem.split_once(": ").and_then(|(field, problem)| {
-                    let field = FIELDS.into_iter().find(|known| *known == field)?;
-                    Some((field, problem.to_owned()))
-                });
-                let (field, problem) = named.unwrap_or(("command", problem));
-                Err(Reason::InvalidArgument { field, problem }.into())
-            }
-            ClusterReply::NotFormed => Err(Reason::NotReady.into()),
-            other => Err(internal(format!("the controller answered {other:?}"))),
+        epoch_of(self.propose(&command, deadline).await?)
+    }
+}
+
+/// The epoch that shows a command.
+///
+/// # Errors
+/// If the controller refused the command.
+pub(super) fn epoch_of(reply: ClusterReply) -> Result<RoutingEpoch, Error> {
+    match reply {
+        ClusterReply::Done { epoch } => Ok(epoch),
+        ClusterReply::Invalid { problem } => {
+            let named = problem.split_once(": ").and_then(|(field, problem)| {
+                let field = FIELDS.into_iter().find(|known| *known == field)?;
+                Some((field, problem.to_owned()))
+            });
+            let (field, problem) = named.unwrap_or(("command", problem));
+            Err(Reason::InvalidArgument { field, problem }.into())
         }
+        ClusterReply::NotFormed => Err(Reason::NotReady.into()),
+        other => Err(internal(format!("the controller answered {other:?}"))),
     }
 }

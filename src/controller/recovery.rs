@@ -118,9 +118,9 @@ impl Controller {
         accept_data_loss: bool,
         deadline: Instant,
     ) -> Result<Arc<Recover>, Error> {
-        let others = self.inner.table.borrow().nodes.len().max(1);
+        let asked = self.known_peers().into_iter().map(|peer| self.fetch(peer, Duration::ZERO));
         // One that does not answer knows nothing newer.
-        drop(join_all((0..2 * others).map(|turn| self.fetch(turn, Duration::ZERO))).await);
+        drop(join_all(asked).await);
         let table = Arc::clone(&self.inner.table.borrow());
         check(&table, self.node(), gone, accept_data_loss)?;
         let stores = gone.iter().map(|node| (*node, self.store_known(*node)));

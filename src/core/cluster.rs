@@ -106,15 +106,28 @@ pub enum Order {
     SpreadLeaders,
     /// To have a shard start again empty that lost its majority and waits.
     RestartShard(ShardId),
-    /// To have more shards, or fewer.
+    /// To have a number of shards in all, or fewer shards.
     ChangeShards(ChangeShards),
+    /// To create so many shards, however many there are.
+    AddShards(u16),
+    /// To create a shard that takes half of the slots of this one.
+    SplitShard(ShardId),
     /// To have every shard give versions of this epoch or a later one.
     RaiseVersions(u32),
 }
 
-impl From<Order> for ClusterCommand {
-    fn from(order: Order) -> Self {
-        match order {
+impl Order {
+    /// The command that carries the order out in the cluster that `table` describes.
+    pub fn command(self, table: &RoutingTable) -> ClusterCommand {
+        let with =
+            |more: u16| u16::try_from(table.shards.len()).unwrap_or(u16::MAX).saturating_add(more);
+        match self {
+            Order::AddShards(count) => {
+                ClusterCommand::ChangeShards(ChangeShards::Add { shards: with(count) })
+            }
+            Order::SplitShard(shard) => {
+                ClusterCommand::ChangeShards(ChangeShards::Split { shard, shards: with(1) })
+            }
             Order::ChangeNode(change) => ClusterCommand::ChangeNode(change),
             Order::TransferLeader(transfer) => ClusterCommand::TransferLeader(transfer),
             Order::SpreadLeaders => ClusterCommand::SpreadLeaders,

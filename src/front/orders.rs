@@ -1,12 +1,14 @@
 //! What operators may order, as the front ends take it: each struct is the body of a `POST` below `/admin`.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::validate::invalid;
 use crate::core::cluster::{
     ChangeNode, ChangeShards, NODE_ID_MAX, NodeChange, Order, TransferLeader,
 };
-use crate::core::table::NO_STORE;
+use crate::core::table::{NO_STORE, RoutingTable};
 use crate::front::http::page::{MovesPage, NodesPage, ShardsPage, SlotsPage};
 use crate::service::{Execute, RecoverShard, ShardRecovery};
 use crate::types::clock::Instant;
@@ -223,32 +225,42 @@ impl SlotsOrder {
         service: &impl Execute,
         deadline: Instant,
     ) -> Result<SlotsPage, Error> {
+        Ok(SlotsPage::new(&*self.execute(service, deadline).await?))
+    }
+
+    /// As `perform`; answers the table that shows the order.
+    pub(super) async fn execute(
+        self,
+        service: &impl Execute,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
         let table = service.table();
-        // A number of shards and not of new ones: an order that is sent again changes nothing.
-        let with =
-            |more: u64| u64::try_from(table.shards.len()).unwrap_or(u64::MAX).saturating_add(more);
-        let in_all = |shards: u64| match u16::try_from(shards) {
-            Ok(shards) if shards <= SHARDS_MAX => Ok(shards),
-            _ => Err(invalid("add", format!("would be {shards} shards, at most {SHARDS_MAX}"))),
-        };
-        let change = match self {
-            SlotsOrder { add: None, remove: None, split: None, stop: false } => {
-                return Ok(SlotsPage::new(&table));
+        let fitting = |more: u64| {
+            let shards = (table.shards.len() as u64).saturating_add(more);
+            match u16::try_from(more) {
+                Ok(more) if shards <= u64::from(SHARDS_MAX) => Ok(more),
+                _ => Err(invalid("add", format!("would be {shards} shards, at most {SHARDS_MAX}"))),
             }
+        };
+        let order = match self {
+            SlotsOrder { add: None, remove: None, split: None, stop: false } => return Ok(table),
             SlotsOrder { add: Some(add), remove: None, split: None, stop: false } => {
-                ChangeShards::Add { shards: in_all(with(add))? }
+                Order::AddShards(fitting(add)?)
             }
             SlotsOrder { add: None, remove: Some(shard), split: None, stop: false } => {
-                ChangeShards::Remove(shard_id(shard)?)
+                Order::ChangeShards(ChangeShards::Remove(shard_id(shard)?))
             }
             SlotsOrder { add: None, remove: None, split: Some(shard), stop: false } => {
-                ChangeShards::Split { shard: shard_id(shard)?, shards: in_all(with(1))? }
+                let shard = shard_id(shard)?;
+                fitting(1)?;
+                Order::SplitShard(shard)
             }
-            SlotsOrder { add: None, remove: None, split: None, stop: true } => ChangeShards::Stop,
+            SlotsOrder { add: None, remove: None, split: None, stop: true } => {
+                Order::ChangeShards(ChangeShards::Stop)
+            }
             _ => return Err(invalid("body", "names more than one change")),
         };
-        let table = service.order(Order::ChangeShards(change), deadline).await?;
-        Ok(SlotsPage::new(&table))
+        service.order(order, deadline).await
     }
 }
 

@@ -65,6 +65,7 @@ impl StatusSource for Status {
         {
             reasons.push(format!("the shards are not placed, waiting for {what}"));
         }
+        reasons.extend(self.controller.stale_table());
         if self.stops() != Stops::No {
             reasons.push("the node is leaving".to_owned());
         }

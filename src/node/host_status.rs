@@ -8,14 +8,16 @@ use std::time::Duration;
 use super::clock_guard::told;
 use super::host::Host;
 use crate::controller::Standing;
-use crate::core::table::ShardPlacement;
+use crate::core::machine::Machine;
+use crate::core::ownership;
+use crate::core::table::{Migration, Phase, RoutingTable, ShardPlacement};
 use crate::raft::lost_replicas::LostReplica;
 use crate::raft::machine::StateMachine;
 use crate::raft::quorum::{Quorum, QuorumState};
 use crate::raft::replica::Replica;
 use crate::service::{ReplicaStatus, StatusSource};
-use crate::types::GroupId;
 use crate::types::ids::names;
+use crate::types::{GroupId, MigrationId, ShardId};
 
 /// A leader may be missing for so many times as long as a majority may be silent: an election whose votes were
 /// split once is over by then.
@@ -97,11 +99,70 @@ fn replica_status<M: StateMachine>(replica: &Replica<M>) -> ReplicaStatus {
 }
 
 impl Host {
+    fn current_table(&self) -> Option<Arc<RoutingTable>> {
+        self.table.get().map(|table| Arc::clone(&table.borrow()))
+    }
+
+    /// False for a shard that has nothing to serve: it is new, or has given all its slots away.
+    fn has_slots(&self, group: GroupId) -> bool {
+        let (Some(table), Some(shard)) = (self.current_table(), group.shard()) else { return true };
+        table.slots.is_empty() || table.slots.contains(&shard)
+    }
+
+    /// As the replica here knows it. A node without one goes by its connections to the nodes that have one.
+    fn controller_lacks_quorum(&self, table: &RoutingTable) -> bool {
+        if let Some(replica) = self.controller_replica() {
+            return replica.has_lost_quorum();
+        }
+        let nodes = table.controller.iter().map(|placed| placed.node);
+        let connected = nodes.filter(|node| self.transport.is_connected(*node)).count();
+        let is_elsewhere = table.controller.iter().all(|placed| placed.node != self.node);
+        is_elsewhere && !table.controller.is_empty() && connected <= table.controller.len() / 2
+    }
+
+    /// Keys are served without the controller, except those of a migration that waits for its decision.
+    fn controller_warning(&self) -> Option<String> {
+        let table = self.current_table().filter(|table| self.controller_lacks_quorum(table))?;
+        let mut text = "no quorum of the controller: nothing is placed or moved".to_owned();
+        let running = table.migrations.values().filter(|known| known.phase == Phase::Running);
+        let slots: usize = running.map(|known| known.slots.len()).sum();
+        if slots > 0 {
+            text += &format!("; {slots} slots were moving, and are not served if they are fenced");
+        }
+        Some(text)
+    }
+
+    /// Slots that a replica here holds back for a decision which the controller cannot make.
+    fn fenced_slots(&self) -> Vec<String> {
+        let table = self.current_table().filter(|table| !table.migrations.is_empty());
+        let Some(table) = table.filter(|table| self.controller_lacks_quorum(table)) else {
+            return Vec::new();
+        };
+        let is_fenced = |migration: MigrationId, shard: ShardId| {
+            let standing = |machine: &Machine| machine.ownership().standing(migration);
+            let group = self.registry.get(GroupId::of_shard(shard));
+            let standing = group.and_then(|group| group.replica().with_machine(standing));
+            matches!(standing, Some(ownership::Standing::Fenced | ownership::Standing::Sealed))
+        };
+        let fenced = table.migrations.iter().filter(|(id, known)| {
+            known.phase == Phase::Running
+                && (is_fenced(**id, known.from) || is_fenced(**id, known.to))
+        });
+        let reason = |(_, known): (&MigrationId, &Migration)| {
+            format!(
+                "{} slots are fenced on their way from {} to {}, and are not served until the controller has a \
+                 quorum",
+                known.slots.len(),
+                known.from,
+                known.to
+            )
+        };
+        fenced.map(reason).collect()
+    }
+
     /// Groups whose replica is on its way here from another node. This one has served without it, and goes on to.
     fn arriving(&self) -> BTreeSet<GroupId> {
-        let Some(table) = self.table.get().map(|table| Arc::clone(&table.borrow())) else {
-            return BTreeSet::new();
-        };
+        let Some(table) = self.current_table() else { return BTreeSet::new() };
         let moves_here = |placement: &ShardPlacement| {
             placement.all().any(|placed| placed.node == self.node)
                 && !placement.replicas.iter().any(|placed| placed.node == self.node)
@@ -119,7 +180,7 @@ impl StatusSource for Host {
         let controller = self.controller_replica();
         let mut all: Vec<_> = controller.iter().map(replica_status).collect();
         for (_, group) in self.registry.all() {
-            let stats = group.replica().with_machine(crate::core::machine::Machine::stats);
+            let stats = group.replica().with_machine(Machine::stats);
             let status = replica_status(group.replica());
             all.push(ReplicaStatus {
                 keys: stats.keys,
@@ -183,14 +244,11 @@ impl StatusSource for Host {
             }
         }
         let mut quorums = self.quorums();
-        // A shard that is new has nothing to serve yet.
-        let table = self.table.get().map(|table| Arc::clone(&table.borrow()));
-        let serves = |group: &GroupId| match (&table, group.shard()) {
-            (Some(table), Some(shard)) => table.slots.is_empty() || table.slots.contains(&shard),
-            _ => true,
-        };
-        quorums.retain(|(group, _)| !arriving.contains(group) && serves(group));
-        reasons.extend(unserved(&quorums, &self.out_of_reach()));
+        quorums.retain(|(group, _)| !arriving.contains(group) && self.has_slots(*group));
+        let mut out_of_reach = self.out_of_reach();
+        out_of_reach.retain(|group| self.has_slots(*group));
+        reasons.extend(unserved(&quorums, &out_of_reach));
+        reasons.extend(self.fenced_slots());
         reasons
     }
 
@@ -199,9 +257,7 @@ impl StatusSource for Host {
     }
 
     fn peers(&self) -> (usize, usize) {
-        let Some(table) = self.table.get().map(|table| Arc::clone(&table.borrow())) else {
-            return (0, 0);
-        };
+        let Some(table) = self.current_table() else { return (0, 0) };
         let others = || table.nodes.keys().filter(|node| **node != self.node);
         let connected = others().filter(|node| self.transport.is_connected(**node)).count();
         (others().count(), connected)
@@ -217,10 +273,7 @@ impl StatusSource for Host {
         if let Some(deviation) = self.cluster_clock.deviation() {
             warnings.push(format!("clock of {}: {}", self.node, told(deviation)));
         }
-        // Keys are served without it.
-        if self.controller_replica().is_some_and(|replica| replica.has_lost_quorum()) {
-            warnings.push("no quorum of the controller: nothing is placed or moved".to_owned());
-        }
+        warnings.extend(self.controller_warning());
         warnings
     }
 
@@ -250,7 +303,6 @@ impl StatusSource for Host {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::ShardId;
 
     /// What a shard's replica knows: since when of a majority, and since when of a leader.
     fn shard(shard: u16, age_ms: Option<u64>, led_ms: Option<u64>) -> (GroupId, Quorum) {

@@ -303,10 +303,10 @@ impl Cluster {
                 resp: String::new(),
             },
             cluster: controller::Cluster {
-                seeds: (1..=self.plan.nodes).map(|id| format!("n{id}")).collect(),
-                expected_nodes: self.plan.nodes as u16,
+                seeds: (1..=self.plan.founders()).map(|id| format!("n{id}")).collect(),
+                expected_nodes: self.plan.founders() as u16,
                 shards: self.plan.shards,
-                replicas: self.plan.nodes.min(self.plan.replicas) as u16,
+                replicas: self.plan.founders().min(self.plan.replicas) as u16,
                 shard_size_max: 1 << 20,
                 linearizable_reads: self.plan.reads,
                 ..controller::Cluster::default()

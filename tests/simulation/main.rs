@@ -15,6 +15,7 @@ mod bounded;
 mod choose;
 mod client;
 mod cluster;
+mod control;
 mod counters;
 mod disks;
 mod fills;

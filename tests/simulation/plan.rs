@@ -15,6 +15,8 @@ pub struct Plan {
     pub seed: u64,
     pub bug: Bug,
     pub nodes: u64,
+    /// So many nodes form the cluster. The others join it, and get no replica of the controller.
+    pub founders_max: u64,
     pub shards: u16,
     /// Of each shard, if there are as many nodes.
     pub replicas: u64,
@@ -71,6 +73,7 @@ impl Plan {
             seed,
             bug,
             nodes: if three { 3 } else { nodes },
+            founders_max: if matches!(seed % 50, 45 | 48) { 3 } else { 5 },
             shards: 2 + (random.bits() % 3) as u16,
             replicas: 3,
             durable,
@@ -93,6 +96,11 @@ impl Plan {
             lasting: bug == Bug::None && nodes >= 3 && random.bits().is_multiple_of(4),
             without: BTreeSet::new(),
         }
+    }
+
+    /// The nodes that form the cluster.
+    pub fn founders(&self) -> u64 {
+        self.nodes.min(self.founders_max)
     }
 
     /// What can still be left out. Faults go by their numbers, the last first: without it all before stays as it was.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use raftcache::raft::runtime::seed_thread;
-use raftcache::service::ReplicaStatus;
+use raftcache::service::{Execute, ReplicaStatus};
 use raftcache::types::clock::now;
 use raftcache::types::mutant::take_out;
 use raftcache::types::probe::{self, Probe};
@@ -30,6 +30,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Virtual time in which a healthy majority must serve without the rest: a few elections.
 const FAILOVER: Duration = Duration::from_secs(10);
+
+/// Virtual time in which a routing table must reach every node of a healthy cluster.
+const TABLE_ARRIVES: Duration = Duration::from_secs(3);
 
 thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
@@ -143,11 +146,8 @@ async fn drive(plan: Plan, keep_lines: bool) -> Outcome {
     }
     let cluster = Cluster::new(plan.clone());
     let mut violations = Vec::new();
-    for id in cluster.ids() {
-        cluster.start(id).await;
-    }
     let mut happened = Happened::default();
-    match formed(&cluster).await {
+    match start_all(&cluster).await {
         Err(problem) => violations.push(problem),
         Ok(()) => {
             book.note(format_args!("formed"));
@@ -228,10 +228,21 @@ async fn under_faults(cluster: &Arc<Cluster>, book: &Arc<Book>) -> Happened {
 /// A cluster whose nodes are all ready.
 pub async fn started(plan: Plan) -> Result<Arc<Cluster>, String> {
     let cluster = Cluster::new(plan);
-    for id in cluster.ids() {
+    start_all(&cluster).await.map(|()| cluster)
+}
+
+/// Forms the cluster, has the other nodes join it, and waits until they have their replicas.
+async fn start_all(cluster: &Cluster) -> Result<(), String> {
+    let founders = cluster.plan.founders();
+    for id in 1..=founders {
         cluster.start(id).await;
     }
-    formed(&cluster).await.map(|()| cluster)
+    formed(cluster).await?;
+    for id in founders + 1..=cluster.plan.nodes {
+        cluster.start(id).await;
+    }
+    formed(cluster).await?;
+    settled(cluster).await
 }
 
 /// The clients and faults of a seed, beside `work`, which is told to stop when the cluster has healed. Gives what was
@@ -297,8 +308,25 @@ pub async fn heals(cluster: &Arc<Cluster>, book: &Arc<Book>) -> Vec<String> {
         prober.outlives_its_session().await;
     }
     problems.extend(settled(cluster).await.err());
+    problems.extend(tables_arrive(cluster).await.err());
     problems.extend(equal(cluster, book).await.err());
     problems
+}
+
+/// Liveness: every node gets the newest routing table that any node has now, also while later ones keep coming.
+pub async fn tables_arrive(cluster: &Cluster) -> Result<(), String> {
+    let Some(newest) = cluster.table().map(|table| table.epoch) else { return Ok(()) };
+    let until = now() + TABLE_ARRIVES;
+    for life in cluster.running().into_iter().filter_map(|id| cluster.life(id)) {
+        while life.service.table().epoch < newest {
+            if now() >= until {
+                let (id, epoch) = (life.id, life.service.table().epoch);
+                return Err(format!("liveness: n{id} has {epoch:?}, and others had {newest:?}"));
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+    Ok(())
 }
 
 /// Liveness with a fault left in place: one node hears nobody, or nobody hears it. The others must serve every key

@@ -411,7 +411,7 @@ async fn a_table_of_another_cluster_is_not_taken() {
         Some(Ok(encode(&TableAnswer { newer })))
     });
     let controller = controller(peers, true);
-    assert!(controller.fetch(0, Duration::ZERO).await.is_err());
+    assert!(controller.fetch(NodeId(1), Duration::ZERO).await.is_err());
     assert_eq!(controller.table().borrow().epoch, RoutingEpoch(0));
 }
 

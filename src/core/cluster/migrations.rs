@@ -4,7 +4,7 @@
 //! of them over, a migration at a time, and this machine's log decides each: it is committed, or aborted, once and for
 //! ever (docs/adr/0022-slots-move.md).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterMachine, ClusterReply};
 use crate::core::machine::VERSION_EPOCH_MAX;
@@ -132,7 +132,7 @@ impl ClusterMachine {
     }
 
     /// A shard that owns nothing yet.
-    fn new_shard(&mut self) -> ShardId {
+    pub(super) fn new_shard(&mut self) -> ShardId {
         let shard = ShardId(self.state.next_shard);
         self.state.next_shard += 1;
         let table = &self.state.table;
@@ -340,6 +340,17 @@ impl ClusterMachine {
 }
 
 impl RoutingTable {
+    /// How many slots each shard owns once all have moved. Shards that are being removed are left out.
+    pub fn planned_slots(&self) -> BTreeMap<ShardId, usize> {
+        let staying = self.shards.iter().filter(|(_, placement)| !placement.leaves);
+        let mut planned: BTreeMap<ShardId, usize> = staying.map(|(shard, _)| (*shard, 0)).collect();
+        let owners = if self.target.is_empty() { &self.slots } else { &self.target };
+        for run in owners.chunk_by(|owner, next| owner == next) {
+            planned.entry(run[0]).and_modify(|slots| *slots += run.len());
+        }
+        planned
+    }
+
     /// Migrations that are not decided.
     fn running(&self) -> impl Iterator<Item = MigrationId> + '_ {
         let running = self.migrations.iter().filter(|(_, known)| known.phase == Phase::Running);

@@ -67,7 +67,7 @@ pub fn plan(table: &RoutingTable, order: Option<Order>) -> Result<Plan, String> 
         {
             *store_id = table.nodes.get(node).map_or(NO_STORE, |info| info.store_id);
         }
-        apply(&mut machine, order.into())?;
+        apply(&mut machine, order.command(table))?;
     }
     let mut plan = Plan::default();
     for (shard, before) in &table.shards {
@@ -92,6 +92,18 @@ pub fn plan(table: &RoutingTable, order: Option<Order>) -> Result<Plan, String> 
         apply(&mut machine, ClusterCommand::EndReplacement(end))?;
     }
     Ok(plan)
+}
+
+/// The nodes on which each of so many new shards would be placed.
+pub fn nodes_of_new_shards(table: &RoutingTable, count: u16) -> Vec<Vec<NodeId>> {
+    let mut machine = ClusterMachine::on_copy(table);
+    let next = table.shards.keys().next_back().map_or(0, |last| last.0.saturating_add(1));
+    machine.state.next_shard = next;
+    let place = |_| {
+        let shard = machine.new_shard();
+        machine.state.table.shards[&shard].replicas.iter().map(|placed| placed.node).collect()
+    };
+    (0..count.min(u16::MAX - next)).map(place).collect()
 }
 
 impl ClusterMachine {

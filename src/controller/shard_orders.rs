@@ -1,0 +1,235 @@
+//! Orders that create shards take effect once each, also when several nodes give them at the same time.
+//!
+//! The log record names the number of shards in all, so a repeated record changes nothing. Two different orders that
+//! counted the same shards would look like one order and its retry. So an order has two steps, a compare-and-set:
+//!
+//! 1. The node proposes `READ_SHARDS`. It gets the current table, and the leader notes which shards that table has.
+//! 2. The node sends its record to the same leader. The leader logs it only if the shards are still the same.
+//!    Otherwise it answers `Otherwise`, and the node starts again.
+//!
+//! A record without the first step is logged as it is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::sync::{Mutex, RwLock, RwLockWriteGuard};
+use tokio::time::{sleep, timeout_at};
+
+use super::handle::{ATTEMPT, Controller, PAUSE, decode_reply};
+use super::operator::epoch_of;
+use crate::codec::cluster_record::{decode_command, encode_command, encode_reply};
+use crate::core::cluster::preview::nodes_of_new_shards;
+use crate::core::cluster::{ChangeShards, ClusterCommand, ClusterReply, Order};
+use crate::core::table::RoutingTable;
+use crate::raft::cluster_machine::ClusterStateMachine;
+use crate::raft::replica::Replica;
+use crate::types::clock::{Instant, now};
+use crate::types::{Error, NodeId, Outcome, Reason, ShardId};
+
+/// Changes nothing. When it is applied, so is every entry that was proposed before it.
+const READ_SHARDS: ClusterCommand = ClusterCommand::ChangeShards(ChangeShards::Add { shards: 0 });
+/// A node sends its record for so long after it began to read the shards.
+const SEND_WITHIN: Duration = Duration::from_secs(10);
+/// The leader keeps a read for so long: well beyond `SEND_WITHIN`.
+const READ_KEPT: Duration = Duration::from_secs(60);
+
+/// The shards that a node has read.
+#[derive(Debug)]
+pub(super) struct ShardsRead {
+    shards: BTreeSet<ShardId>,
+    at: Instant,
+}
+
+/// The locks are tokio's: both are held while a proposal is under way.
+#[derive(Debug, Default)]
+pub(super) struct ShardOrders {
+    /// Held by the order that this node gives: the leader keeps one read for each node.
+    giving: Mutex<()>,
+    /// On the leader. Shared by proposals about migrations, exclusive for those that depend on the set of shards.
+    reads: RwLock<BTreeMap<NodeId, ShardsRead>>,
+}
+
+impl Controller {
+    /// Creates the shards of `order`, counted from those that exist when it takes effect.
+    ///
+    /// # Errors
+    /// As `order`. `Lost` if shards were created and it is not known by which order.
+    pub(super) async fn create_shards(
+        &self,
+        order: Order,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        let giving = timeout_at(deadline, self.inner.shard_orders.giving.lock()).await;
+        let _giving = giving.map_err(|_| Reason::DeadlineBeforePropose)?;
+        // The newest shard when a record was sent whose outcome is unknown.
+        let mut unknown: Option<Option<ShardId>> = None;
+        let error = loop {
+            let until = deadline.min(now() + SEND_WITHIN);
+            let (leader, table) = match self.read_shards(until).await {
+                Ok(read) => read,
+                Err(error) if error.reason == Reason::DeadlineBeforePropose && now() < deadline => {
+                    continue;
+                }
+                Err(error) => break error,
+            };
+            let newest = table.shards.keys().next_back().copied();
+            if unknown.is_some_and(|before| newest > before) {
+                let detail = "shards were created, by this order or by another one".to_owned();
+                return Err(Reason::Lost { detail }.into());
+            }
+            if let Err(error) = self.check_new_shards(order, &table).await {
+                break error;
+            }
+            match self.send_to(leader, &order.command(&table), until).await {
+                Ok(ClusterReply::Otherwise { .. }) => {}
+                Ok(reply) => match epoch_of(reply) {
+                    Ok(epoch) => return self.table_from(epoch, deadline).await,
+                    Err(error) => break error,
+                },
+                Err(error) if error.outcome() == Outcome::Unknown => unknown = Some(newest),
+                Err(_) => sleep(PAUSE).await,
+            }
+        };
+        match unknown {
+            Some(_) => Err(Reason::Lost { detail: error.to_string() }.into()),
+            None => Err(error),
+        }
+    }
+
+    /// The first step: the controller's leader, and a table that is at least as new as the one it has noted.
+    async fn read_shards(&self, until: Instant) -> Result<(NodeId, Arc<RoutingTable>), Error> {
+        let read = async {
+            let proposed = self.propose_to_leader(&READ_SHARDS, until).await?;
+            let table = self.table_from(epoch_of(proposed.reply)?, until).await?;
+            Ok::<_, Error>((proposed.leader, table))
+        };
+        // Whatever became of the read, the order was not proposed.
+        read.await.map_err(|error| match error.outcome() {
+            Outcome::Unknown => Reason::DeadlineBeforePropose.into(),
+            Outcome::Rejected => error,
+        })
+    }
+
+    /// The second step. Only this leader has the read, so a retry goes to no other node.
+    async fn send_to(
+        &self,
+        leader: NodeId,
+        command: &ClusterCommand,
+        until: Instant,
+    ) -> Result<ClusterReply, Error> {
+        let mut failed = Error::from(Reason::DeadlineBeforePropose);
+        while now() < until {
+            let attempt = until.min(now() + ATTEMPT);
+            match self.propose_at(leader, encode_command(command), attempt).await {
+                Ok(reply) => return decode_reply(reply),
+                Err(error) if error.outcome() == Outcome::Unknown => failed = error,
+                Err(_) if failed.outcome() == Outcome::Unknown => break,
+                Err(error) => return Err(error),
+            }
+            if !self.is_connected(leader) {
+                break;
+            }
+            sleep(PAUSE).await;
+        }
+        Err(failed)
+    }
+
+    /// Refuses a split that would move nothing, and a shard that could not elect a leader.
+    async fn check_new_shards(&self, order: Order, table: &RoutingTable) -> Result<(), Error> {
+        let refused = |field, problem| Err(Reason::InvalidArgument { field, problem }.into());
+        let count = match order {
+            Order::AddShards(count) => count,
+            Order::SplitShard(shard) if table.shards.contains_key(&shard) => {
+                match table.planned_slots().get(&shard) {
+                    None => return refused("shard", format!("{} is being removed", shard.0)),
+                    Some(slots @ 0..2) => {
+                        let problem = format!("{} has {slots} slots, a split needs 2", shard.0);
+                        return refused("shard", problem);
+                    }
+                    Some(_) => 1,
+                }
+            }
+            _ => 0,
+        };
+        let placed = nodes_of_new_shards(table, count);
+        let nodes: BTreeSet<NodeId> = placed.iter().flatten().copied().collect();
+        let asked = nodes.into_iter().map(async |node| {
+            let is_up = self.is_connected(node) || self.runs_on(node, self.store_known(node)).await;
+            (!is_up).then_some(node)
+        });
+        let down: BTreeSet<NodeId> = join_all(asked).await.into_iter().flatten().collect();
+        for nodes in placed {
+            let missing = nodes.iter().filter(|node| down.contains(node));
+            let missing: BTreeSet<u64> = missing.map(|node| node.0).collect();
+            if !missing.is_empty() && nodes.len() - missing.len() <= nodes.len() / 2 {
+                let missing = Vec::from_iter(missing.iter().map(u64::to_string)).join(", ");
+                let problem = format!(
+                    "a new one would have no quorum, because nodes {missing} do not answer; start them, or \
+                     take them out with raftcache node drain"
+                );
+                return refused("shards", problem);
+            }
+        }
+        Ok(())
+    }
+
+    /// On the leader: has the command of node `from` applied, unless it counts shards that have changed since.
+    pub(super) async fn propose_from(
+        &self,
+        from: NodeId,
+        replica: &Replica<ClusterStateMachine>,
+        command: Bytes,
+        until: Instant,
+    ) -> Result<Bytes, Error> {
+        match decode_command(command.clone()) {
+            Ok(READ_SHARDS) => {
+                let (mut reads, table) = self.lock_shards(replica, until).await?;
+                let shards = table.shards.keys().copied().collect();
+                reads.insert(from, ShardsRead { shards, at: now() });
+                Ok(encode_reply(&ClusterReply::Done { epoch: table.epoch }))
+            }
+            Ok(ClusterCommand::ChangeShards(change)) => {
+                let (mut reads, table) = self.lock_shards(replica, until).await?;
+                if matches!(change, ChangeShards::Add { .. } | ChangeShards::Split { .. }) {
+                    let read = reads.get(&from);
+                    if read.is_some_and(|read| !read.shards.iter().eq(table.shards.keys())) {
+                        return Ok(encode_reply(&ClusterReply::Otherwise { epoch: table.epoch }));
+                    }
+                    // A retry of this record is logged as it is, and changes nothing.
+                    reads.remove(&from);
+                }
+                self.propose_here(replica, command, until).await
+            }
+            Ok(ClusterCommand::StartMigration(_) | ClusterCommand::EndMigration(_)) => {
+                let shared = timeout_at(until, self.inner.shard_orders.reads.read()).await;
+                let _shared = shared.map_err(|_| Reason::DeadlineBeforePropose)?;
+                self.propose_here(replica, command, until).await
+            }
+            Ok(_) | Err(_) => self.propose_here(replica, command, until).await,
+        }
+    }
+
+    /// On the leader: the table after all that was proposed so far. While the guard is held no shard is created or
+    /// removed, and no migration starts or ends.
+    ///
+    /// # Errors
+    /// Always `Rejected`: nothing was changed.
+    pub(super) async fn lock_shards(
+        &self,
+        replica: &Replica<ClusterStateMachine>,
+        until: Instant,
+    ) -> Result<(RwLockWriteGuard<'_, BTreeMap<NodeId, ShardsRead>>, Arc<RoutingTable>), Error>
+    {
+        let reads = timeout_at(until, self.inner.shard_orders.reads.write()).await;
+        let mut reads = reads.map_err(|_| Reason::DeadlineBeforePropose)?;
+        reads.retain(|_, read| read.at.elapsed() < READ_KEPT);
+        match self.propose_here(replica, encode_command(&READ_SHARDS), until).await {
+            Ok(_) => Ok((reads, replica.with_machine(ClusterStateMachine::table))),
+            Err(error) if error.outcome() == Outcome::Rejected => Err(error),
+            Err(_) => Err(Reason::DeadlineBeforePropose.into()),
+        }
+    }
+}
