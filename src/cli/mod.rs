@@ -1,5 +1,6 @@
 //! The command line: arguments in, calls into the library out.
 
+mod admin_session;
 pub mod alarm;
 pub mod backup;
 mod bench;

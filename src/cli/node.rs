@@ -5,15 +5,13 @@ use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use tonic::transport::Channel;
-
+use super::admin_session::AdminSession;
 use super::progress::Progress;
-use super::target::{Target, TargetArgs, json, refused};
+use super::target::{Admin, Target, TargetArgs, json};
 use super::{block_on, exit, render};
 use crate::front::http::page::{MovesPage, NodeState, NodeSummary, NodesPage, StatusPage};
 use crate::front::orders::{Change, NodeOrder};
 use crate::pb;
-use crate::pb::admin_service_client::AdminServiceClient;
 use crate::types::NodeId;
 
 /// How often a node that is drained is looked at.
@@ -117,18 +115,15 @@ pub async fn run_change(
         Change::Remove => Wire::Remove,
         Change::Replace => Wire::Replace,
     };
-    let mut admin = target.ask(target.admin()).await?;
+    let mut session = AdminSession::open(target).await?;
     let request = pb::NodeChangeRequest {
         node_id: order.node,
         change: change.into(),
         accept_data_loss: order.accept_data_loss,
         dry_run: order.dry_run,
     };
-    let answer = admin
-        .node_change(target.request(request))
-        .await
-        .map_err(|status| refused(&status, "changed"))?;
-    let answer = answer.into_inner().json;
+    let send = |mut admin: Admin| async move { admin.node_change(target.request(request)).await };
+    let answer = session.order(send).await?.json;
     if order.dry_run {
         let moves: MovesPage = json(&answer)?;
         target.show(&moves, render::moves, out)?;
@@ -136,16 +131,16 @@ pub async fn run_change(
     }
     let page: NodesPage = json(&answer)?;
     let nodes = match waits {
-        true => drained(&mut admin, NodeId(order.node), page.nodes, progress).await?,
+        true => drained(&mut session, NodeId(order.node), page.nodes, progress).await?,
         false => page.nodes,
     };
     show(target, nodes, out)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits until the node holds nothing. The same node is asked on: another one may know less.
+/// Waits until the node holds nothing.
 async fn drained(
-    admin: &mut AdminServiceClient<Channel>,
+    session: &mut AdminSession<'_>,
     node: NodeId,
     mut nodes: Vec<NodeSummary>,
     mut progress: Progress<'_>,
@@ -168,8 +163,8 @@ async fn drained(
         let text = format!("node {} holds {} replicas{more}", node.0, now.holds);
         progress.show(now.holds + usize::from(controller), text)?;
         tokio::time::sleep(LOOK_EVERY).await;
-        let answer = admin.status(pb::StatusRequest {}).await;
-        let answer = answer.map_err(|status| refused(&status, "drained"))?.into_inner();
+        let status = |mut admin: Admin| async move { admin.status(pb::StatusRequest {}).await };
+        let answer = session.poll(status).await?;
         nodes = json::<StatusPage>(&answer.json)?.table.nodes;
     }
 }

@@ -4,8 +4,9 @@ use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use super::admin_session::AdminSession;
 use super::progress::Progress;
-use super::target::{Target, TargetArgs, json, refused};
+use super::target::{Admin, Target, TargetArgs, json};
 use super::{block_on, exit, render};
 use crate::front::http::page::MovesPage;
 use crate::pb;
@@ -45,21 +46,19 @@ pub async fn rebalance(
     progress: Option<Progress<'_>>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
-    let mut admin = target.ask(target.admin()).await?;
-    let mut ask = async |dry_run| {
-        let request = target.request(pb::RebalanceRequest { dry_run });
-        let answer =
-            admin.rebalance(request).await.map_err(|status| refused(&status, "changed"))?;
-        json::<MovesPage>(&answer.into_inner().json)
+    let send = |mut admin: Admin, dry_run| async move {
+        admin.rebalance(target.request(pb::RebalanceRequest { dry_run })).await
     };
-    let page = ask(dry_run).await?;
+    let mut session = AdminSession::open(target).await?;
+    let page: MovesPage = json(&session.order(|admin| send(admin, dry_run)).await?.json)?;
     target.show(&page, render::moves, out)?;
     let Some(mut progress) = progress else { return Ok(ExitCode::SUCCESS) };
     let (mut left, mut since) = (page.moves.len(), now());
     while left > 0 {
         progress.show(left, format!("{left} replicas move"))?;
         tokio::time::sleep(LOOK_EVERY).await;
-        let now_left = ask(true).await?.moves.len();
+        let answer = session.poll(|admin| send(admin, true)).await?;
+        let now_left = json::<MovesPage>(&answer.json)?.moves.len();
         if now_left != left {
             (left, since) = (now_left, now());
         }

@@ -9,9 +9,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Request;
 
+use super::admin_session::AdminSession;
 use super::progress::Progress;
 use super::status::gathered;
-use super::target::{Target, TargetArgs, json, refused};
+use super::target::{Admin, Target, TargetArgs, json, refused};
 use super::{block_on, exit, render};
 use crate::front::http::page::SlotsPage;
 use crate::pb;
@@ -152,19 +153,18 @@ pub async fn run_slots(
     progress: Option<Progress<'_>>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
-    let mut admin = target.ask(target.admin()).await?;
-    let mut ask = async |change| {
-        let request = target.request(pb::SlotsChangeRequest { change });
-        let answer = admin.slots_change(request).await;
-        json::<SlotsPage>(&answer.map_err(|status| refused(&status, "changed"))?.into_inner().json)
+    let send = |mut admin: Admin, change| async move {
+        admin.slots_change(target.request(pb::SlotsChangeRequest { change })).await
     };
-    let mut page = ask(change).await?;
+    let mut session = AdminSession::open(target).await?;
+    let answer = session.order(|admin| send(admin, change)).await?;
+    let mut page: SlotsPage = json(&answer.json)?;
     if let Some(mut progress) = progress {
         let (mut left, mut since) = (page.left, now());
         while page.left > 0 || !page.migrations.is_empty() {
             progress.show(page.left, format!("{} slots move", page.left))?;
             tokio::time::sleep(LOOK_EVERY).await;
-            page = ask(None).await?;
+            page = json(&session.poll(|admin| send(admin, None)).await?.json)?;
             if page.left != left {
                 (left, since) = (page.left, now());
             }

@@ -25,6 +25,9 @@ use raftcache_client as client;
 /// Where the nodes of `raftcache dev` are.
 const ADDRS_DEFAULT: [&str; 3] = ["127.0.0.1:8080", "127.0.0.1:8082", "127.0.0.1:8084"];
 
+/// A connection to one node.
+pub(super) type Admin = AdminServiceClient<Channel>;
+
 /// Which cluster to ask, and how.
 #[derive(Clone, Debug)]
 pub struct Target {
@@ -100,11 +103,22 @@ impl Target {
         request
     }
 
-    /// A node that can be reached.
-    pub(super) async fn admin(&self) -> anyhow::Result<AdminServiceClient<Channel>> {
-        let timeout = self.timeout;
-        let reached = self.addrs.iter().map(|addr| Box::pin(admin_of(addr, timeout, timeout)));
-        Ok(select_ok(reached).await?.0)
+    /// A node that answers.
+    pub(super) async fn admin(&self) -> anyhow::Result<Admin> {
+        Ok(self.first_node(|_| Ok(())).await?.0)
+    }
+
+    /// The first node that answers with a page that `fits`. A connection is not enough: a paused process accepts one.
+    pub(super) async fn first_node(
+        &self,
+        fits: impl Fn(&StatusPage) -> Result<(), &'static str>,
+    ) -> anyhow::Result<(Admin, StatusPage)> {
+        let ask = async |addr: &str| {
+            let (admin, page) = admin_with_page(addr, self.timeout).await?;
+            fits(&page).map_err(|problem| Error::Unavailable(format!("{addr} {problem}")))?;
+            anyhow::Ok((admin, page))
+        };
+        Ok(select_ok(self.addrs.iter().map(|addr| Box::pin(ask(addr)))).await?.0)
     }
 
     /// One node of the cluster, which may take so long to answer.
@@ -190,10 +204,15 @@ fn no_answer(addr: &str, status: &Status) -> anyhow::Error {
 /// # Errors
 /// If the node cannot be reached, does not answer in time, or answers something else.
 pub(super) async fn page(addr: &str, timeout: Duration) -> anyhow::Result<StatusPage> {
+    Ok(admin_with_page(addr, timeout).await?.1)
+}
+
+async fn admin_with_page(addr: &str, timeout: Duration) -> anyhow::Result<(Admin, StatusPage)> {
     let mut client = admin_of(addr, timeout, timeout).await?;
     let answer = client.status(pb::StatusRequest {}).await;
     let json = answer.map_err(|status| no_answer(addr, &status))?.into_inner().json;
-    serde_json::from_str(&json).with_context(|| format!("{addr} sent no status"))
+    let page = serde_json::from_str(&json).with_context(|| format!("{addr} sent no status"))?;
+    Ok((client, page))
 }
 
 /// Whether a node takes requests, and if it does not, why.

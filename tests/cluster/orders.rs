@@ -1,7 +1,8 @@
 //! What operators order beside nodes that come and go: who leads, a node that is worked on, memory that is read, a
 //! controller that is begun anew.
 
-use std::process::{Command, Output};
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Output, Stdio};
 
 use bytes::Bytes;
 use http::Method;
@@ -177,4 +178,61 @@ async fn shards_come_and_go_while_a_node_dies() {
     let slots = listed.lines().skip(1).map(|row| row.split_whitespace().nth(2).unwrap());
     assert_eq!(slots.map(|slots| slots.parse::<u32>().unwrap()).sum::<u32>(), 16_384, "{listed}");
     load.finish(&cluster).await;
+}
+
+/// Each order that is answered with 200 has its own shards, whichever nodes take the orders.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn orders_that_come_at_once_all_take_effect() {
+    let _turn = half_a_turn().await;
+    let cluster = ProcessCluster::start(Shape { shards: 2, ..Shape::new("memory") }).await;
+    let orders = [(0, r#"{"split": 0}"#), (1, r#"{"split": 1}"#), (1, r#"{"add": 2}"#)];
+    let answers = orders.map(|(at, order)| {
+        let order = Bytes::from_static(order.as_bytes());
+        http_call(&cluster.members[at].http, Method::POST, "/admin/slots", order, FORMS)
+    });
+    for answer in futures_util::future::join_all(answers).await {
+        let (code, body) = answer.unwrap();
+        assert_eq!(code, 200, "{body:?}");
+    }
+    let shards = [0, 1].map(async |at| cluster.status(at).await.table.shards.len());
+    assert_eq!(futures_util::future::join_all(shards).await.into_iter().max(), Some(6));
+}
+
+/// Starts a command that waits, and returns once it says how far it is.
+fn waiting(addrs: &str, args: &[&str]) -> Child {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    command.args(args).args(["--addr", addrs, "--timeout-ms", "60000"]).env_clear();
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut line = String::new();
+    BufReader::new(child.stderr.as_mut().unwrap()).read_line(&mut line).unwrap();
+    assert!(line.contains(" move") || line.contains(" holds "), "{args:?}: {line}");
+    child
+}
+
+/// Node 5 is the only one of `--addr` that runs when the commands begin, and node 4 the only one when they end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_that_wait_go_on_with_another_node() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("wal") }).await;
+    let (next, first) = (cluster.add_member(), cluster.add_member());
+    for at in [next, first] {
+        cluster.launch(at);
+        cluster.ready(at).await;
+    }
+    // So the replicas of node 3 go to node 4, and do not arrive before it is back.
+    raftcache(&cluster, 0, &["node", "drain", "5"]);
+    cluster.kill(next);
+    let addrs = [first, next].map(|at| cluster.members[at].grpc.clone()).join(",");
+    let mut commands = [&["node", "drain", "3"][..], &["rebalance"], &["shard", "add"]]
+        .map(|args| (args, waiting(&addrs, args)));
+    cluster.kill(first);
+    cluster.launch(next);
+    for (args, child) in &mut commands {
+        let ended = until("the command ends", FORMS, async || child.try_wait().unwrap()).await;
+        let said = std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
+        assert!(ended.success(), "{args:?}: {said}");
+    }
+    let table = cluster.status(next).await.table;
+    assert_eq!(table.nodes[2].holds, 0, "{table:#?}");
+    assert_eq!(Vec::from_iter(table.shards.iter().map(|shard| shard.slots)), [8_192, 8_192]);
 }

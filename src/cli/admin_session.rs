@@ -1,0 +1,128 @@
+//! An order, and the wait for its end. The wait moves to another node of `--addr` when the node that it asks stops,
+//! hangs or falls behind.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tonic::{Response, Status};
+
+use super::exit;
+use super::target::{Admin, Target, refused};
+use crate::front::http::page::StatusPage;
+use crate::types::RoutingEpoch;
+use crate::types::clock::{Instant, now};
+
+/// Pause between two searches for a node.
+const SEARCH_EVERY: Duration = Duration::from_millis(200);
+/// A node whose table has not changed for so long may be cut off from its cluster: the others are asked for a newer one.
+const UNCHANGED_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for their answers.
+const ASK_OTHERS: Duration = Duration::from_secs(1);
+
+/// The node that a command asks.
+pub(super) struct AdminSession<'a> {
+    target: &'a Target,
+    admin: Admin,
+    /// `None` if the first node had no table yet.
+    cluster_id: Option<String>,
+    /// Newest table that an answer came from. An older one may not show the order, and would look like its end.
+    epoch: RoutingEpoch,
+    /// When `epoch` last grew, or the other nodes were last asked.
+    checked: Instant,
+}
+
+impl<'a> AdminSession<'a> {
+    /// With the first node that answers.
+    ///
+    /// # Errors
+    /// If none does.
+    pub(super) async fn open(target: &'a Target) -> anyhow::Result<Self> {
+        let (admin, StatusPage { table, .. }) = target.ask(target.first_node(|_| Ok(()))).await?;
+        let cluster_id = (table.epoch.0 > 0).then_some(table.cluster_id);
+        Ok(AdminSession { target, admin, cluster_id, epoch: table.epoch, checked: now() })
+    }
+
+    /// Sends an order, once: a second one could take effect a second time.
+    ///
+    /// # Errors
+    /// If the node refuses or does not answer. The error says whether something may have been changed.
+    pub(super) async fn order<T, F>(&mut self, call: impl FnOnce(Admin) -> F) -> anyhow::Result<T>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let answer = call(self.admin.clone()).await;
+        let answer = answer.map_err(|status| refused(&status, "changed"))?;
+        self.epoch = self.epoch.max(epoch_of(&answer));
+        Ok(answer.into_inner())
+    }
+
+    /// Sends a request that changes nothing, to a node that knows all that earlier answers showed.
+    ///
+    /// # Errors
+    /// If no such node answers for the time-out of the command.
+    pub(super) async fn poll<T, F>(&mut self, call: impl Fn(Admin) -> F) -> anyhow::Result<T>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        if self.checked.elapsed() > UNCHANGED_MAX {
+            let newer = self.search(RoutingEpoch(self.epoch.0 + 1));
+            // Mostly there is none: the cluster has nothing new to say.
+            if let Ok(Ok(admin)) = timeout(ASK_OTHERS, newer).await {
+                self.admin = admin;
+            }
+            self.checked = now();
+        }
+        let mut failing_since = None;
+        loop {
+            let problem = match call(self.admin.clone()).await {
+                Ok(answer) if epoch_of(&answer) >= self.epoch => {
+                    if epoch_of(&answer) > self.epoch {
+                        (self.epoch, self.checked) = (epoch_of(&answer), now());
+                    }
+                    return Ok(answer.into_inner());
+                }
+                Ok(_) => "the node has an old routing table".to_owned(),
+                Err(status) => status.message().to_owned(),
+            };
+            let since = *failing_since.get_or_insert_with(now);
+            self.fail_over(since, problem).await?;
+        }
+    }
+
+    /// Goes on with any node that has the newest table seen so far.
+    async fn fail_over(&mut self, since: Instant, mut problem: String) -> anyhow::Result<()> {
+        while since.elapsed() < self.target.timeout {
+            sleep(SEARCH_EVERY).await;
+            match self.search(self.epoch).await {
+                Ok(admin) => {
+                    self.admin = admin;
+                    return Ok(());
+                }
+                Err(error) => problem = format!("{error:#}"),
+            }
+        }
+        let text = format!("no node tells how far the order is, which still stands: {problem}");
+        Err(exit::Error::Unavailable(text).into())
+    }
+
+    /// A node of the same cluster whose table has at least this epoch.
+    async fn search(&self, epoch: RoutingEpoch) -> anyhow::Result<Admin> {
+        let fits = |page: &StatusPage| {
+            let is_other = self.cluster_id.as_ref().is_some_and(|id| *id != page.table.cluster_id);
+            if page.table.epoch < epoch {
+                Err("has an old routing table")
+            } else if is_other {
+                Err("belongs to another cluster")
+            } else {
+                Ok(())
+            }
+        };
+        Ok(self.target.first_node(fits).await?.0)
+    }
+}
+
+/// Epoch of the routing table of the node that answered.
+fn epoch_of<T>(answer: &Response<T>) -> RoutingEpoch {
+    let epoch = answer.metadata().get("raftcache-epoch");
+    RoutingEpoch(epoch.and_then(|epoch| epoch.to_str().ok()?.parse().ok()).unwrap_or(0))
+}
