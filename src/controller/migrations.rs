@@ -17,12 +17,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::driver::REPORT;
 use super::handle::{Controller, internal};
+use crate::core::catch_up::{CatchUp, CatchUpStep, REST_BYTES_MAX};
 use crate::core::cluster::{
     ClusterCommand, ClusterReply, DecideMigration, EndMigration, StartMigration,
 };
 use crate::core::table::{Migration, Phase, RoutingTable};
 use crate::raft::runtime::draw;
-use crate::raft::shard_group::ShardGroup;
+use crate::raft::shard_group::{Leaving, ShardGroup};
 use crate::service::Service;
 use crate::types::clock::{Instant, now};
 use crate::types::units::time::millis;
@@ -39,10 +40,6 @@ const BYTES_MAX: u64 = 8 * 1024 * 1024;
 const BEGIN: Duration = Duration::from_secs(10);
 /// Longest that one part may take.
 const PART: Duration = Duration::from_secs(5);
-/// Positions that may have changed when the slots are fenced: they are sent while nobody serves them.
-const CHANGED_MAX: usize = 256;
-/// Parts of what changed, after which they are fenced all the same: writes come as fast as they are sent.
-const ROUNDS_MAX: usize = 32;
 /// The slots may be fenced for so many times as long as a part took, and for this long in any case. Each time that it was
 /// not enough it is twice as long.
 const FENCE_ROUNDS: u32 = 16;
@@ -62,9 +59,7 @@ enum Side {
 }
 
 /// Shards that are led from here.
-pub(super) fn led(
-    service: &Service<ShardGroup>,
-) -> impl Iterator<Item = (ShardId, ShardGroup)> + use<> {
+fn led(service: &Service<ShardGroup>) -> impl Iterator<Item = (ShardId, ShardGroup)> + use<> {
     let groups = service.registry().all().into_iter();
     let led = groups.filter(|(_, group)| group.replica().is_leader());
     led.filter_map(|(id, group)| Some((id.shard()?, group)))
@@ -76,12 +71,19 @@ pub struct Migrations {
     service: Service<ShardGroup>,
     /// How often in a row slots could not leave a shard.
     failed: Mutex<BTreeMap<ShardId, u32>>,
+    /// Logical bytes of one migration, of shards whose writers outran one of `BYTES_MAX`. Kept until all slots have moved.
+    portion_bytes: Mutex<BTreeMap<ShardId, u64>>,
 }
 
 impl Migrations {
     /// Of the groups of a node.
     pub fn new(controller: Controller, service: Service<ShardGroup>) -> Self {
-        Migrations { controller, service, failed: Mutex::default() }
+        Migrations {
+            controller,
+            service,
+            failed: Mutex::default(),
+            portion_bytes: Mutex::default(),
+        }
     }
 
     /// Moves slots until cancelled.
@@ -94,6 +96,9 @@ impl Migrations {
             let turn = (table.last_migration, table.may_migrate(), table.target.is_empty());
             if last != Some(turn) {
                 (last, since) = (Some(turn), now());
+            }
+            if table.target.is_empty() {
+                self.portion_bytes.lock().clear();
             }
             for (shard, side, group) in self.due(&table, since.elapsed()) {
                 if busy.insert((shard, side)) {
@@ -206,7 +211,7 @@ impl Migrations {
         (to, among): (ShardId, SlotSet),
         group: &ShardGroup,
     ) -> Result<(), Error> {
-        let slots = group.portion(&among, KEYS_MAX, BYTES_MAX);
+        let slots = group.portion(&among, KEYS_MAX, self.portion_bytes(from));
         let start = StartMigration { from, to, slots, driver: draw() };
         let command = ClusterCommand::StartMigration(start.clone());
         let began = now();
@@ -256,21 +261,8 @@ impl Migrations {
             Command::Migrate(Migrate { migration, slots, epoch, step })
         };
         self.ask(start.to, step(MigrationStep::Begin), now() + BEGIN).await?;
-        let gone = || internal("nobody follows the slots any more".to_owned());
         let mut leaving = group.follow(migration, start.slots.clone());
-        let (mut rounds, mut slowest) = (0, Duration::ZERO);
-        loop {
-            let behind = leaving.behind().ok_or_else(gone)?;
-            if !behind.unread && (behind.changed <= CHANGED_MAX || rounds > ROUNDS_MAX) {
-                break;
-            }
-            rounds += usize::from(!behind.unread);
-            for part in leaving.next_parts().await.ok_or_else(gone)? {
-                let sent = now();
-                self.ask(start.to, step(MigrationStep::Stage(part)), sent + PART).await?;
-                slowest = slowest.max(sent.elapsed());
-            }
-        }
+        let slowest = self.catch_up(start, &mut leaving, step).await?;
         // Both must be there: until it is decided nobody serves the slots. After so much the target may have to make room
         // in its log first.
         self.ask(start.to, step(MigrationStep::Begin), now() + PART).await?;
@@ -298,6 +290,44 @@ impl Migrations {
             }
         }
         Ok(fenced)
+    }
+
+    fn portion_bytes(&self, from: ShardId) -> u64 {
+        self.portion_bytes.lock().get(&from).copied().unwrap_or(BYTES_MAX)
+    }
+
+    /// Sends the entries of the slots, and then their changes until few are left. Answers how long the slowest part took.
+    async fn catch_up(
+        &self,
+        start: &StartMigration,
+        leaving: &mut Leaving,
+        step: impl Fn(MigrationStep) -> Command,
+    ) -> Result<Duration, Error> {
+        let portion_bytes = self.portion_bytes(start.from);
+        let mut catch_up = CatchUp::new(start.slots.len() > 1 && portion_bytes > REST_BYTES_MAX);
+        let mut slowest = Duration::ZERO;
+        loop {
+            match catch_up.next(leaving.behind().ok_or_else(gone)?) {
+                CatchUpStep::Send => {}
+                CatchUpStep::Throttle(bytes) => leaving.throttle(bytes),
+                CatchUpStep::Fence => return Ok(slowest),
+                CatchUpStep::Split => {
+                    let fewer = (portion_bytes / 4).max(REST_BYTES_MAX);
+                    self.portion_bytes.lock().insert(start.from, fewer);
+                    tracing::info!(
+                        shard = start.from.0,
+                        bytes = fewer,
+                        "writes outrun the move of slots: fewer slots move at a time"
+                    );
+                    return Err(internal("the slots change faster than they are sent".to_owned()));
+                }
+            }
+            for part in leaving.next_parts().await.ok_or_else(gone)? {
+                let sent = now();
+                self.ask(start.to, step(MigrationStep::Stage(part)), sent + PART).await?;
+                slowest = slowest.max(sent.elapsed());
+            }
+        }
     }
 
     /// What the source has to do once it is decided. The target is told of a commit at once: it would hear of it with the
@@ -372,6 +402,10 @@ impl Migrations {
             }
         }
     }
+}
+
+fn gone() -> Error {
+    internal("nobody follows the slots any more".to_owned())
 }
 
 /// Waits before a step is logged again: a second time it changes nothing.

@@ -1,6 +1,7 @@
 //! L1: PURE. Synchronous and deterministic: no tokio, clock, random source, IO, or iteration over
 //! a hash map. Time and randomness are arguments.
 
+pub mod catch_up;
 pub mod clock_rate;
 pub mod cluster;
 pub mod digest;
@@ -23,6 +24,7 @@ pub mod outgoing;
 pub mod ownership;
 pub mod placement;
 pub mod queue_delay;
+pub mod quota_policy;
 #[cfg(test)]
 mod recency_tests;
 pub mod reconcile;

@@ -5,12 +5,12 @@
 //! it does not matter how often a key changes before it is sent, and what is waiting is never more than the keys there
 //! are.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 
 use super::digest::of_entry;
-use super::keyspace::{Entry, position_of, slot_of_position};
+use super::keyspace::{Entry, logical_bytes, position_of, slot_of_position};
 use super::snapshot_record::{put_entry, put_session_record};
 use super::staging::StagedSession;
 use crate::types::limits::{MIGRATION_PART_BYTES, MIGRATION_POSITIONS_MAX};
@@ -28,12 +28,29 @@ pub struct Outgoing {
     pub slots: SlotSet,
     /// The first position that was not read yet; `None` once all were.
     pub next: Option<u32>,
-    /// Positions that changed since they were read.
-    pub changed: BTreeSet<u32>,
+    /// Positions that changed since they were read, with the logical bytes of the largest entry put there since.
+    changed: BTreeMap<u32, u64>,
+    /// Invariant: the sum over `changed`.
+    changed_bytes: u64,
+    /// The sum over all that was taken out of `changed`.
+    resent_bytes: u64,
     /// Invariant: the entries at positions that were read, as they are now: how many, and the wrapping sum of `of_entry`.
     whole: (u64, u64),
     /// What was left when the slots were fenced.
     pub rest: Option<Rest>,
+}
+
+/// How far the leader is with slots that leave.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Behind {
+    /// Not all positions were read yet.
+    pub unread: bool,
+    /// Positions that changed since they were read.
+    pub changed: usize,
+    /// Their logical bytes.
+    pub changed_bytes: u64,
+    /// Logical bytes that were sent again because they had changed. Only grows.
+    pub resent_bytes: u64,
 }
 
 /// What is to be sent after the fence.
@@ -50,14 +67,42 @@ pub struct Rest {
 impl Outgoing {
     /// Nothing was read yet.
     pub fn new(migration: MigrationId, slots: SlotSet) -> Self {
-        let (next, changed) = (Some(0), BTreeSet::new());
-        Outgoing { migration, slots, next, changed, whole: (0, 0), rest: None }
+        let (next, changed, changed_bytes, resent_bytes) = (Some(0), BTreeMap::new(), 0, 0);
+        Outgoing {
+            migration,
+            slots,
+            next,
+            changed,
+            changed_bytes,
+            resent_bytes,
+            whole: (0, 0),
+            rest: None,
+        }
+    }
+
+    /// How far the leader is.
+    pub fn behind(&self) -> Behind {
+        let Outgoing { changed_bytes, resent_bytes, .. } = *self;
+        Behind {
+            unread: self.next.is_some(),
+            changed: self.changed.len(),
+            changed_bytes,
+            resent_bytes,
+        }
+    }
+
+    /// Takes out the first position that changed, to be sent again.
+    pub fn pop_changed(&mut self) -> Option<u32> {
+        let (position, bytes) = self.changed.pop_first()?;
+        self.changed_bytes -= bytes;
+        self.resent_bytes += bytes;
+        Some(position)
     }
 
     /// Everything changed at once: it is read again from the beginning.
     pub fn begin_again(&mut self) {
         if self.rest.is_none() {
-            (self.next, self.whole) = (Some(0), (0, 0));
+            (self.next, self.whole, self.changed_bytes) = (Some(0), (0, 0), 0);
             self.changed.clear();
         }
     }
@@ -69,7 +114,10 @@ impl Outgoing {
         if self.rest.is_some() || unread || !self.slots.contains(slot_of_position(position)) {
             return;
         }
-        self.changed.insert(position);
+        let bytes = if comes { entry.bytes() } else { logical_bytes(0) };
+        let known = self.changed.entry(position).or_default();
+        self.changed_bytes += bytes.saturating_sub(*known);
+        *known = bytes.max(*known);
         self.count(entry, comes);
     }
 

@@ -282,6 +282,11 @@ impl ShardPlacement {
         self.group().all()
     }
 
+    /// Nodes of `all`.
+    pub fn nodes(&self) -> BTreeSet<NodeId> {
+        self.all().map(|placed| placed.node).collect()
+    }
+
     fn group(&self) -> GroupReplicas<'_> {
         GroupReplicas { placed: &self.replicas, replacing: self.replacing.as_ref() }
     }

@@ -8,6 +8,7 @@
 //!
 //! A panic while serving costs the entries in flight their answers (`Lost`), not the group its life.
 
+pub(super) mod limit;
 mod take;
 
 use std::collections::VecDeque;
@@ -22,6 +23,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use self::limit::{Decision, LimitGate, QuotaLink};
 use super::delay::{DelayWatch, refusal};
 use super::log_clock::Stamp;
 use super::machine::Applied;
@@ -35,7 +37,9 @@ use crate::types::claim::Claim;
 use crate::types::clock::{Instant, now};
 use crate::types::limits::BATCH_WRITES_MAX;
 use crate::types::metrics::Metrics;
-use crate::types::{Batch, ClockNews, Command, Error, Reason, Reply, Write, positions, task};
+use crate::types::{
+    Batch, ClockNews, Command, Error, Reason, Reply, SetLimit, Write, positions, task,
+};
 
 /// Turns of the scheduler an entry waits at most for operations that are about to be queued.
 const GATHER_TURNS_MAX: usize = 4;
@@ -57,6 +61,8 @@ struct Pending {
     /// Versions they may give: what batch and queue count.
     positions: usize,
     bytes: usize,
+    /// Logical bytes that they add to the shard at most, once `LimitGate` has looked at them.
+    growth: u64,
     queued_at: Instant,
     /// Sent when it is proposed.
     claim: Claim,
@@ -102,7 +108,15 @@ impl BatchQueue {
         let claim = Claim::default();
         let (reply, answer) = oneshot::channel();
         let (queued_at, claimed) = (now(), claim.clone());
-        let pending = Pending { writes, positions: count, bytes, queued_at, claim: claimed, reply };
+        let pending = Pending {
+            writes,
+            positions: count,
+            bytes,
+            growth: 0,
+            queued_at,
+            claim: claimed,
+            reply,
+        };
         self.queued.fetch_add(count, Ordering::Relaxed);
         self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         if let Err(error) = self.tx.try_send(pending) {
@@ -189,6 +203,7 @@ pub struct Batcher {
     /// When an entry was proposed last.
     proposed_at: Instant,
     delay: DelayWatch,
+    gate: LimitGate,
     backlog: VecDeque<Pending>,
     in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Shares)>>,
     #[cfg(test)]
@@ -200,6 +215,7 @@ impl Batcher {
     pub fn new(
         replica: Replica<Machine>,
         touches: Arc<Touches>,
+        quota: Arc<QuotaLink>,
         metrics: Arc<Metrics>,
     ) -> (BatchQueue, Batcher) {
         let settings = replica.settings();
@@ -211,6 +227,7 @@ impl Batcher {
         let tick = Arc::new(Notify::new());
         let seconds = metrics.queue_delay.with_label_values(&["shard_writes"]);
         let delay = DelayWatch::new(settings.delay(), DELAY, seconds);
+        let gate = LimitGate::new(quota, metrics.queue_delay.with_label_values(&["shard_quota"]));
         let queue = BatchQueue {
             tx,
             queued: Arc::clone(&queued),
@@ -241,6 +258,7 @@ impl Batcher {
             began: 0,
             proposed_at: now(),
             delay,
+            gate,
             backlog: VecDeque::new(),
             in_flight: FuturesOrdered::new(),
             #[cfg(test)]
@@ -254,6 +272,7 @@ impl Batcher {
     pub async fn run(mut self) {
         while task::guarded("batcher", self.serve()).await.is_none() {
             self.in_flight = FuturesOrdered::new();
+            self.gate.forget_in_flight();
             self.opening = None;
             task::after_panic().await;
         }
@@ -268,15 +287,13 @@ impl Batcher {
             let log_full = !self.replica.log_has_room();
             let in_flight_max = self.replica.settings().batches_in_flight;
             let room = self.in_flight.len() < in_flight_max && !log_full;
-            let mut timeless = false;
-            if room && !self.backlog.is_empty() {
-                if self.in_flight.is_empty() {
-                    self.gather().await;
-                }
-                if self.propose_next().await {
-                    continue;
-                }
-                timeless = true;
+            if room && self.in_flight.is_empty() && !self.backlog.is_empty() {
+                self.gather().await;
+            }
+            let decision = if room { self.decide() } else { Decision::Wait };
+            let mut timeless = matches!(decision, Decision::Propose(_) | Decision::Resize(_));
+            if timeless && self.propose_next(decision).await {
+                continue;
             }
             timeless |= self.begin_term().await;
             let clock = Arc::clone(self.replica.clock());
@@ -303,8 +320,20 @@ impl Batcher {
                     self.tick_if_due().await;
                 }
                 () = self.tick.notified() => self.tick_alone().await,
+                () = self.gate.changed(decision, &self.replica), if room => {}
             }
         }
+    }
+
+    /// What the shard's limit allows now. A replica that does not lead refuses its backlog in `propose_next`.
+    fn decide(&mut self) -> Decision {
+        let Some(term) = self.replica.leader_term() else {
+            self.gate.stand_by();
+            return if self.backlog.is_empty() { Decision::Wait } else { Decision::Propose(0) };
+        };
+        self.replica.with_applied(|machine, applied_term, applied| {
+            self.gate.check(machine, (applied_term != term).then_some(applied), &mut self.backlog)
+        })
     }
 
     /// Yields to the tasks that are ready, for as long as that brings more operations: on a
@@ -345,7 +374,7 @@ impl Batcher {
     }
 
     /// False if nothing may be proposed yet.
-    async fn propose_next(&mut self) -> bool {
+    async fn propose_next(&mut self, decision: Decision) -> bool {
         let stamp = match self.stamp() {
             Ok(Some(stamp)) => stamp,
             Ok(None) => return false,
@@ -354,10 +383,20 @@ impl Batcher {
                 return true;
             }
         };
-        let (writes, bytes, shares) = self.take_batch();
-        if !writes.is_empty() {
-            let touches = self.touches.take_for(writes.len(), bytes);
-            self.propose(stamp, writes, touches, shares).await;
+        match decision {
+            Decision::Resize(bytes_max) => {
+                self.gate.on_resize(bytes_max);
+                let limit = Write::from(Command::SetLimit(SetLimit { bytes_max }));
+                self.propose(stamp, vec![limit], Vec::new(), Vec::new()).await;
+            }
+            Decision::Propose(units) => {
+                let (writes, bytes, shares) = self.take_batch(units);
+                if !writes.is_empty() {
+                    let touches = self.touches.take_for(writes.len(), bytes);
+                    self.propose(stamp, writes, touches, shares).await;
+                }
+            }
+            Decision::Wait | Decision::WaitUntil(_) | Decision::WaitForApply(_) => {}
         }
         true
     }
@@ -439,6 +478,7 @@ impl Batcher {
         self.metrics.batch_bytes.inc_by(payload.len() as u64);
         match self.replica.submit(payload).await {
             Ok(answer) => {
+                self.gate.on_proposed(&batch.writes);
                 self.in_flight.push_back(Box::pin(async move { (answer.await, shares) }));
             }
             Err(error) => {
@@ -451,6 +491,7 @@ impl Batcher {
     fn answer(&mut self, result: Option<WriteResult>, shares: Shares) {
         #[cfg(test)]
         self.panic_if_asked(2);
+        self.gate.on_answered();
         let concluded = self.replica.conclude(result);
         if let Some(term) = self.opening.take()
             && concluded.is_ok()

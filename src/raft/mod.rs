@@ -45,6 +45,8 @@ mod fill_tests;
 #[cfg(test)]
 mod group_tests;
 #[cfg(test)]
+mod limit_tests;
+#[cfg(test)]
 mod log_time_tests;
 #[cfg(test)]
 mod overload_tests;

@@ -11,7 +11,10 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use self::leaving::Leaving;
+use self::leaving::Throttle;
 use super::barrier::Barrier;
+pub use super::batcher::limit::{LimitPlan, QuotaLink};
 use super::batcher::{BatchQueue, Batcher};
 use super::fill_tokens::FillTokens;
 use super::mutant::{Safeguard, taken_out};
@@ -50,6 +53,8 @@ pub struct ShardGroup {
 struct Inner {
     replica: Replica<Machine>,
     queue: BatchQueue,
+    quota: Arc<QuotaLink>,
+    throttle: Throttle,
     barrier: Arc<Barrier>,
     touches: Arc<Touches>,
     fill_tokens: Arc<FillTokens>,
@@ -79,8 +84,13 @@ impl ShardGroup {
         let start = Box::pin(Replica::start(key, node, machine, ran_before, deps));
         let replica = start.await?;
         let touches = Arc::new(Touches::default());
-        let (queue, batcher) =
-            Batcher::new(replica.clone(), Arc::clone(&touches), Arc::clone(&metrics));
+        let quota = Arc::new(QuotaLink::default());
+        let (queue, batcher) = Batcher::new(
+            replica.clone(),
+            Arc::clone(&touches),
+            Arc::clone(&quota),
+            Arc::clone(&metrics),
+        );
         let barrier = Arc::new(Barrier::new(replica.settings(), &metrics));
         let (cancel, tasks) = (CancellationToken::new(), TaskTracker::new());
         let stop = cancel.clone();
@@ -98,6 +108,8 @@ impl ShardGroup {
         let inner = Inner {
             replica,
             queue,
+            quota,
+            throttle: Throttle::default(),
             barrier,
             touches,
             fill_tokens,
@@ -133,6 +145,11 @@ impl ShardGroup {
         &self.inner.replica
     }
 
+    /// How its batcher learns the shard's quota, and tells what it needs.
+    pub fn quota(&self) -> &QuotaLink {
+        &self.inner.quota
+    }
+
     /// Proposes writes, in order, in one entry with whatever else is queued. Only on the leader,
     /// otherwise `NotLeader` with a hint. One reply for each write.
     pub async fn write(
@@ -140,6 +157,10 @@ impl ShardGroup {
         mut writes: Vec<Write>,
         deadline: Instant,
     ) -> Result<Vec<Reply>, Error> {
+        if self.inner.throttle.is_on() {
+            // Boxed: every write would carry its size.
+            Box::pin(self.pass_throttle(&writes, deadline)).await?;
+        }
         let term = self.check_leader()?;
         self.inner.replica.check_disk_pressure()?;
         self.vouch(&mut writes, term);

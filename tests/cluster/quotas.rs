@@ -1,53 +1,134 @@
-//! One hash tag can use the memory that other shards do not need, and nothing is evicted for it.
+//! While the cluster has room, neither a fast writer nor an operator's command evicts; and slots move under any writes.
 
-use raftcache_client::{Only, SetOptions};
+use std::cell::Cell;
+
+use futures_util::future::join_all;
+use raftcache::service::ReplicaStatus;
+use raftcache_client::{Batch, Client};
 
 use crate::backup::connect;
 use crate::harness::{FORMS, ProcessCluster, Shape};
+use crate::moves::moving;
+use crate::orders::raftcache;
 use crate::process::until;
 use crate::turn;
 
-/// Bytes of a page.
-const PAGE: usize = 8 * 1024;
-/// Together nearly twice as much as the shard began with.
-const PAGES: usize = 900;
-/// Pages written until it is looked whether there is room for more.
-const TOGETHER: usize = 16;
+const MIB: u64 = 1 << 20;
+/// Bytes of a page: 128 of them take one mebibyte of a shard.
+const PAGE: usize = 8 * 1024 - 80;
+const WRITERS: usize = 16;
 
-/// Free logical bytes of the shard that holds most, and how many cache entries all have evicted.
-async fn room(cluster: &ProcessCluster) -> Option<(u64, u64)> {
-    let mut leaders = Vec::new();
-    for at in 0..cluster.members.len() {
-        let replicas = cluster.status(at).await.status.replicas;
-        leaders.extend(replicas.into_iter().filter(|replica| replica.role == "leader"));
+/// Four shards of 2 MiB.
+async fn small(durability: &'static str) -> (ProcessCluster, Client) {
+    let flags = &["--shard-size-max", "2MiB"];
+    let cluster = ProcessCluster::start(Shape { shards: 4, flags, ..Shape::new(durability) }).await;
+    let client = connect(&cluster).await;
+    (cluster, client)
+}
+
+/// Writes pages as fast as the cluster takes them.
+async fn write(client: &Client, prefix: &str, pages: usize) {
+    let writer = async |first: usize| {
+        for n in (first..pages).step_by(WRITERS) {
+            client.set(format!("{prefix}{n}"), vec![b'p'; PAGE]).await.unwrap();
+        }
+    };
+    join_all((0..WRITERS).map(writer)).await;
+}
+
+async fn missing(client: &Client, prefix: &str, pages: usize) -> usize {
+    let mut missing = 0;
+    for n in 0..pages {
+        missing += usize::from(client.get(format!("{prefix}{n}")).await.unwrap().is_none());
     }
-    let evictions = leaders.iter().map(|replica| replica.evictions).sum();
-    let fullest = leaders.into_iter().max_by_key(|replica| replica.bytes)?;
-    Some((fullest.bytes_max.saturating_sub(fullest.bytes), evictions))
+    missing
+}
+
+/// The replicas of shards on the first node.
+async fn shards(cluster: &ProcessCluster) -> Vec<ReplicaStatus> {
+    let mut replicas = cluster.status(0).await.status.replicas;
+    replicas.retain(|replica| replica.group.shard().is_some());
+    replicas
+}
+
+/// The number of the shard that holds most.
+async fn fullest(cluster: &ProcessCluster) -> String {
+    cluster.converged().await;
+    let fullest = shards(cluster).await.into_iter().max_by_key(|replica| replica.bytes).unwrap();
+    fullest.group.shard().unwrap().0.to_string()
+}
+
+/// Waits until the limits of so many shards are within the memory of a node.
+async fn within_budget(cluster: &ProcessCluster, count: usize) {
+    until("the limits fit the node", FORMS, async || {
+        let shards = shards(cluster).await;
+        let limits: u64 = shards.iter().map(|replica| replica.bytes_max).sum();
+        (shards.len() == count && limits <= count as u64 * 2 * MIB).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_hash_tag_uses_what_other_shards_leave() {
+async fn a_fast_writer_to_one_hash_tag_uses_what_other_shards_leave() {
     let _turn = turn().await;
-    let flags = &["--shard-size-max", "4MiB"];
-    let cluster = ProcessCluster::start(Shape { shards: 4, flags, ..Shape::new("memory") }).await;
+    let (cluster, client) = small("memory").await;
+    write(&client, "{hot}:", 700).await;
+    assert_eq!(missing(&client, "{hot}:", 700).await, 0);
+    within_budget(&cluster, 4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hash_tag_larger_than_a_new_shard_moves_whole() {
+    let _turn = turn().await;
+    let (cluster, client) = small("wal").await;
+    // Its slot is in the upper half of its shard. Twice the tag is more than the cluster has.
+    write(&client, "{acme}:", 640).await;
+    let first = fullest(&cluster).await;
+    raftcache(&cluster, 0, &["shard", "split-hot", &first]);
+    assert_ne!(fullest(&cluster).await, first);
+    assert_eq!(missing(&client, "{acme}:", 640).await, 0);
+    raftcache(&cluster, 0, &["shard", "remove", &fullest(&cluster).await]);
+    within_budget(&cluster, 4).await;
+    assert_eq!(missing(&client, "{acme}:", 640).await, 0);
+}
+
+/// Adds a shard to one whose keys are overwritten faster than slots may be sent.
+async fn add_a_shard_under_writes(prefix: &str, keys: usize, command: [&str; 3]) {
+    let _turn = turn().await;
+    let flags = &["--set", "raft.snapshot_rate_max=2MiB"];
+    let shape = Shape { nodes: 1, shards: 1, flags, ..Shape::new("memory") };
+    let cluster = ProcessCluster::start(shape).await;
     let client = connect(&cluster).await;
-    let first = SetOptions { only: Only::IfAbsent, ..SetOptions::default() };
-    _ = client.set_with("{hot}:lock", "owner", first).await.unwrap();
-    let needed = (TOGETHER * (PAGE + 1024)) as u64;
-    for n in 0..PAGES {
-        if n % TOGETHER == 0 {
-            until("the shard has room for more", FORMS, async || {
-                room(&cluster).await.filter(|(free, _)| *free >= needed)
-            })
-            .await;
+    let overwrite = async |round: u8| {
+        for first in (0..keys).step_by(50) {
+            let mut batch = Batch::new();
+            (first..first + 50)
+                .for_each(|n| _ = batch.set(format!("{prefix}{n}"), vec![round; 4096]));
+            client.batch(&batch).await.into_iter().for_each(|done| _ = done.unwrap());
         }
-        client.set(format!("{{hot}}:{n}"), vec![b'p'; PAGE]).await.unwrap();
+    };
+    overwrite(0).await;
+    raftcache(&cluster, 0, &[&command[..], &["--no-wait"]].concat());
+    let round = Cell::new(0u8);
+    until("the slots have moved", FORMS, async || {
+        round.set(round.get().wrapping_add(1));
+        overwrite(round.get()).await;
+        (!moving(&cluster).1).then_some(())
+    })
+    .await;
+    assert!(shards(&cluster).await[1].keys >= keys as u64 / 3, "the new shard has keys");
+    for n in 0..keys {
+        let found = client.get(format!("{prefix}{n}")).await.unwrap().expect("it is there");
+        assert_eq!(found.value.as_bytes(), [round.get(); 4096], "key {n}");
     }
-    assert_eq!(room(&cluster).await.map(|(_, evictions)| evictions), Some(0));
-    let lock = client.get("{hot}:lock").await.unwrap().expect("it was not evicted");
-    assert_eq!(lock.value.as_bytes(), b"owner");
-    for n in 0..PAGES {
-        assert!(client.get(format!("{{hot}}:{n}")).await.unwrap().is_some(), "page {n}");
-    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slots_move_although_writes_outrun_them() {
+    add_a_shard_under_writes("key ", 4_000, ["shard", "add", "1"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_hash_tag_moves_although_writes_outrun_it() {
+    add_a_shard_under_writes("{acme}:", 1_500, ["shard", "split-hot", "0"]).await;
 }

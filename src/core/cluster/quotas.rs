@@ -2,9 +2,9 @@
 //!
 //! All shards begin with the same quota (`Formed::bytes_max`), and a node has as much for each replica on it. A shard that
 //! is almost full gets more where others do with less. What counts is the limit in the log of its group, which its leader
-//! changes (`types::SetLimit`); this machine says what it shall be. A smaller one counts only when the leader has told that
-//! it is in force, so a node never promises more than it has. Two exceptions end by themselves: replicas moved, and a new
-//! leader with an old table put an old limit back (docs/adr/0024-quotas.md).
+//! changes (`types::SetLimit`); this machine says what it shall be. A smaller one counts only when the leader has confirmed
+//! it, so the quotas on a node never exceed its memory, except while replicas move. `core::quota_policy` has the leader's
+//! side (docs/adr/0024-quotas.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,38 +26,6 @@ pub struct ReportQuota {
     pub wants: bool,
     /// Logical bytes that it can do without.
     pub spare: u64,
-}
-
-impl ReportQuota {
-    /// What a group tells whose limit and logical bytes are these; `None` if the table shows it.
-    pub fn due(
-        table: &RoutingTable,
-        shard: ShardId,
-        (bytes_max, bytes): (u64, u64),
-    ) -> Option<Self> {
-        let placement = table.shards.get(&shard)?;
-        let (quota, step) = (placement.quota, table.quota_step());
-        // Twice as much to want no more: so it does not want and not want in turns.
-        let free_min = if quota.wants { 2 * step } else { step };
-        let wants = bytes_max.saturating_sub(bytes) < free_min;
-        let keeps = (bytes + (bytes / 8).max(2 * step)).max(table.quota_min());
-        let spare = bytes_max.saturating_sub(keeps) / step * step;
-        let confirms = !quota.is_in_force() && bytes_max <= quota.bytes_max;
-        // What nobody wants is not told, nor what hardly changed.
-        let offers = table.wants_memory() && spare.abs_diff(quota.spare) >= 2 * step;
-        let generation = placement.generation;
-        (wants != quota.wants || confirms || offers).then_some(ReportQuota {
-            shard,
-            generation,
-            bytes_max,
-            wants,
-            spare,
-        })
-    }
-}
-
-fn nodes(placement: &ShardPlacement) -> BTreeSet<NodeId> {
-    placement.all().map(|placed| placed.node).collect()
 }
 
 fn signed(bytes: u64) -> i64 {
@@ -120,7 +88,7 @@ impl ClusterMachine {
         // Somebody with less waits for memory of these.
         let mut reserved: BTreeSet<NodeId> = BTreeSet::new();
         for (_, shard) in want {
-            let nodes = nodes(&table.shards[&shard]);
+            let nodes = table.shards[&shard].nodes();
             if !nodes.is_disjoint(&reserved) {
                 continue;
             }
@@ -154,7 +122,7 @@ impl RoutingTable {
     fn free(&self, bytes: impl Fn(&ShardPlacement) -> u64) -> Free {
         let mut free = Free(BTreeMap::new());
         for placement in self.shards.values() {
-            free.add(&nodes(placement), signed(self.formed.bytes_max) - signed(bytes(placement)));
+            free.add(&placement.nodes(), signed(self.formed.bytes_max) - signed(bytes(placement)));
         }
         free
     }
@@ -192,7 +160,7 @@ impl RoutingTable {
             let quota = &mut placement.quota;
             quota.bytes_max = quota.bytes_max.saturating_sub(step);
             quota.spare = quota.spare.saturating_sub(step);
-            soon.add(&nodes(placement), signed(step));
+            soon.add(&placement.nodes(), signed(step));
         }
     }
 
@@ -205,7 +173,7 @@ impl RoutingTable {
                 continue;
             }
             let Some(donor) = self.donor(shard, *node, &donors) else { return false };
-            then.add(&nodes(&self.shards[&donor]), signed(step));
+            then.add(&self.shards[&donor].nodes(), signed(step));
             donors.insert(donor);
         }
         donors.into_iter().for_each(|donor| self.give_up(donor, soon));
@@ -235,13 +203,17 @@ impl RoutingTable {
             let spares = if quota.spare >= step { quota.spare } else { 0 };
             let least = if spares > 0 { min } else { keeps.max(min) };
             let can = quota.bytes_max >= least + step
-                && nodes(placement).contains(&node)
+                && placement.nodes().contains(&node)
                 && may(*shard, placement);
             can.then_some((spares, quota.bytes_max, *shard))
         };
         self.shards.iter().filter_map(gives).max().map(|(_, _, shard)| shard)
     }
 }
+
+#[cfg(test)]
+#[path = "quota_policy_tests.rs"]
+mod policy_tests;
 
 #[cfg(test)]
 mod tests {
@@ -276,30 +248,6 @@ mod tests {
         report(&mut cluster, 1, false, 2 * step);
         assert_eq!(quota(&cluster, 0), begin + step, "given");
         assert!(!cluster.machine.table().wants_memory(), "until it tells again");
-    }
-
-    #[test]
-    fn a_group_tells_what_the_table_does_not_show_and_no_more() {
-        let mut cluster = Cluster::formed(3, 3);
-        let (begin, step) = (quota(&cluster, 0), cluster.machine.table().quota_step());
-        let due = |cluster: &Cluster, shard, bytes| {
-            let shard = ShardId(shard);
-            ReportQuota::due(&cluster.machine.table(), shard, (quota(cluster, shard.0), bytes))
-        };
-        assert_eq!(due(&cluster, 0, begin - step), None, "enough is free");
-        assert_eq!(due(&cluster, 1, 0), None, "nobody wants what it can spare");
-        let full = due(&cluster, 0, begin - step + 1).expect("it is almost full");
-        assert!(full.wants && full.spare == 0);
-        cluster.done(ClusterCommand::ReportQuota(full));
-        assert_eq!(due(&cluster, 0, begin - step), None, "it still wants");
-        let spares = due(&cluster, 1, 0).expect("somebody wants it");
-        assert_eq!(spares.spare, 12 * step, "but for a quarter");
-        cluster.done(ClusterCommand::ReportQuota(spares));
-        let settles = due(&cluster, 1, 0).expect("it was asked for a step");
-        cluster.done(ClusterCommand::ReportQuota(settles));
-        assert_eq!(quota(&cluster, 0), begin + step);
-        assert_eq!(due(&cluster, 1, 0), None);
-        assert!(!due(&cluster, 0, 0).is_some_and(|report| report.wants));
     }
 
     #[test]

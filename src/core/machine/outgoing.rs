@@ -3,18 +3,9 @@
 use super::Machine;
 use crate::core::eviction::Eviction;
 use crate::core::keyspace::{Entry, EntryId, slot_of_position, slot_position, slot_position_last};
+pub use crate::core::outgoing::Behind;
 use crate::core::outgoing::{Outgoing, PartWriter, Rest};
-use crate::types::limits::MIGRATION_POSITIONS_MAX;
 use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};
-
-/// How far the leader is with slots that leave.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Behind {
-    /// Not all positions were read yet.
-    pub unread: bool,
-    /// Positions that changed since they were read.
-    pub changed: usize,
-}
 
 impl Machine {
     /// Follows slots that leave, from now on. Those of another migration are followed no more.
@@ -29,18 +20,17 @@ impl Machine {
 
     /// How far the leader is; `None` if it does not follow the migration.
     pub fn behind(&self, migration: MigrationId) -> Option<Behind> {
-        let outgoing = self.outgoing.as_ref().filter(|out| out.migration == migration)?;
-        Some(Behind { unread: outgoing.next.is_some(), changed: outgoing.changed.len() })
+        self.outgoing.as_ref().filter(|out| out.migration == migration).map(|out| out.behind())
     }
 
-    /// Reads what was not read yet, or has changed since: one part, or a few where one position holds more. `None` if the
+    /// Reads what was not read yet, and after that what has changed: one part, or a few where one position holds more. `None` if the
     /// migration is not followed.
     pub fn next_parts(&mut self, migration: MigrationId, number: u32) -> Option<Vec<Part>> {
         let mut outgoing = self.outgoing.take_if(|out| out.migration == migration)?;
         let mut writer = PartWriter::new(number);
-        if outgoing.next.is_none() || outgoing.changed.len() >= MIGRATION_POSITIONS_MAX {
+        if outgoing.next.is_none() {
             while !writer.is_full()
-                && let Some(position) = outgoing.changed.pop_first()
+                && let Some(position) = outgoing.pop_changed()
             {
                 writer.begin(position);
                 self.at(position).for_each(|(entry, mark)| writer.entry(position, entry, mark));
@@ -101,7 +91,7 @@ impl Machine {
         };
         if outgoing.next.is_none() && outgoing.rest.is_none() {
             let owned = |(entry, mark): (&Entry, u64)| (entry.clone(), mark);
-            let changed = std::mem::take(&mut outgoing.changed).into_iter();
+            let changed = std::iter::from_fn(|| outgoing.pop_changed());
             let changed = changed.map(|at| (at, self.at(at).map(owned).collect())).collect();
             let (keys, digest) = outgoing.whole();
             let manifest = Manifest {

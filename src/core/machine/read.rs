@@ -194,10 +194,19 @@ impl Machine {
         self.bytes_max
     }
 
-    /// Logical bytes that want room: what is held, and what comes from other shards.
-    pub fn bytes_needed(&self) -> u64 {
-        let staged: u64 = self.stagings.values().map(|staging| staging.bytes()).sum();
-        self.keyspace.bytes() + staged
+    /// Logical bytes held.
+    pub fn bytes(&self) -> u64 {
+        self.keyspace.bytes()
+    }
+
+    /// Logical bytes that came from other shards and are not served yet. The limit does not count them.
+    pub fn staged_bytes(&self) -> u64 {
+        self.stagings.values().map(|staging| staging.bytes()).sum()
+    }
+
+    /// Whether slots are on their way here.
+    pub fn is_staging(&self) -> bool {
+        !self.stagings.is_empty()
     }
 
     /// The smallest limit beside which there is room for values: locks are never evicted.

@@ -4,15 +4,20 @@
 //! A few bytes in the log can be much work: an append copies the value it appends to, and what is replaced or
 //! deleted gives its memory back. So what writes will touch is added up before they are put into one entry. Small
 //! values are not counted: their number is bounded.
+//!
+//! How much writes add to the shard is predicted here as well.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::Machine;
-use crate::core::keyspace::LARGE_BYTES;
-use crate::types::limits::VALUE_BYTES_MAX;
-use crate::types::{Condition, Transaction, TransactionStep, Write};
+use crate::core::keyspace::{LARGE_BYTES, logical_bytes};
+use crate::types::limits::{FLOAT_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::types::{Command, Condition, Transaction, TransactionStep, Write};
+
+/// What an entry may hold beside the key and the value of its command: a counter's digits, the times of a fill.
+const EXTRA_BYTES_MAX: usize = 20;
 
 /// What an entry's writes touch, as it is added up.
 #[derive(Debug, Default)]
@@ -71,6 +76,45 @@ impl Machine {
         fit
     }
 
+    /// Logical bytes that these writes add at most if they are applied now. What they replace is not subtracted, and
+    /// slots that come are not counted.
+    pub fn growth(&self, writes: &[Write]) -> u64 {
+        // A copy may be of a value that an earlier one of these writes makes.
+        let mut largest = 0;
+        let mut add = |command: &Command| {
+            let bytes = self.growth_of(command, largest);
+            largest = largest.max(bytes);
+            bytes
+        };
+        let of_write = |write: &Write| match &write.command {
+            Command::Transaction(transaction) => {
+                let of_step = |step: &TransactionStep| match step {
+                    TransactionStep::Write(command) => add(command),
+                    TransactionStep::Read(_) => 0,
+                };
+                transaction.steps.iter().map(of_step).sum()
+            }
+            command => add(command),
+        };
+        writes.iter().map(of_write).sum()
+    }
+
+    fn growth_of(&self, command: &Command, largest: u64) -> u64 {
+        let with = |more: usize| logical_bytes(command.payload_bytes() + more);
+        match command {
+            Command::Copy(copy) => {
+                let found = self.keyspace.find(self.keyspace.hash_of(&copy.key), &copy.key);
+                with(0) + found.map_or(0, |id| self.keyspace.get(id).bytes()).max(largest)
+            }
+            Command::Rename(_) => with(0),
+            Command::SetRange(range) => with(range.offset.min(VALUE_BYTES_MAX as u64) as usize),
+            Command::IncrementFloat(_) => with(FLOAT_BYTES_MAX),
+            Command::Migrate(_) => 0,
+            _ if command.may_add() => with(EXTRA_BYTES_MAX),
+            _ => 0,
+        }
+    }
+
     /// Bytes of large values that a transaction will touch if it is applied now, at most.
     pub(super) fn work_of(&self, transaction: &Transaction) -> usize {
         let mut work = Work::default();
@@ -121,8 +165,7 @@ mod tests {
     use super::*;
     use crate::core::machine_tests::{apply, at, config, put, write};
     use crate::types::{
-        Append, Command, CopyKey, Delete, Expire, ExpireCondition, Expiry, SetRange, Value,
-        ValueKind,
+        Append, CopyKey, Delete, Expire, ExpireCondition, Expiry, SetRange, Value, ValueKind,
     };
 
     const MIB: usize = 1 << 20;

@@ -7,25 +7,25 @@ use crate::types::limits::BATCH_WORK_BYTES_MAX;
 use crate::types::{Error, Write};
 
 impl Batcher {
-    /// Takes units off the backlog until the entry is full, skipping those whose caller left and
+    /// Takes at most so many units off the backlog, until the entry is full, skipping those whose caller left and
     /// refusing those that waited too long.
-    pub(super) fn take_batch(&mut self) -> (Vec<Write>, usize, Shares) {
+    pub(super) fn take_batch(&mut self, mut allowed: usize) -> (Vec<Write>, usize, Shares) {
         let (mut writes, mut taken, mut bytes, mut shares) = (Vec::new(), 0, 0, Vec::new());
         let max = self.replica.settings();
         let mut units_left = self.units_within_work();
-        while let Some(next) = self.backlog.front() {
+        while let Some(next) = self.backlog.front().filter(|_| allowed > 0) {
             let wide = taken + next.positions > max.batch_operations_max;
             let large = bytes + next.bytes > max.batch_size_max || units_left == 0;
             if !writes.is_empty() && (wide || large) {
                 break;
             }
             let Some(next) = self.backlog.pop_front() else { break };
-            units_left = units_left.saturating_sub(1);
+            (units_left, allowed) = (units_left.saturating_sub(1), allowed - 1);
             self.queued.fetch_sub(next.positions, Ordering::Relaxed);
             self.queued_bytes.fetch_sub(next.bytes, Ordering::Relaxed);
             let verdict = match is_tick(&next.writes) {
                 true => Ok(()),
-                false => self.delay.take(next.queued_at, next.positions),
+                false => self.delay.take(self.gate.delayed_since(next.queued_at), next.positions),
             };
             match verdict {
                 Ok(()) if next.claim.send() => {
@@ -33,6 +33,7 @@ impl Batcher {
                     taken += next.positions;
                     writes.extend(next.writes);
                     bytes += next.bytes;
+                    self.gate.on_taken(next.growth);
                 }
                 // Its caller gave it up.
                 Ok(()) => {}

@@ -1,15 +1,49 @@
-//! Slots that leave: what the leader reads of them while the group goes on.
+//! Slots that leave: what the leader reads of them while the group goes on, and how it slows their writers.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::time::timeout_at;
 
 use super::ShardGroup;
 use crate::core::machine::{Behind, Machine};
 use crate::core::outgoing::Rest;
-use crate::types::{MigrationId, Part, SlotSet};
+use crate::core::session::Slots;
+use crate::types::clock::Instant;
+use crate::types::{Error, MigrationId, Part, Reason, SlotSet, Write, watch};
+
+/// Slows the writers of slots that change faster than they are sent (`core::catch_up`).
+#[derive(Debug, Default)]
+pub(super) struct Throttle {
+    /// Whether there is a `bound`: all that a write looks at while there is none.
+    is_on: AtomicBool,
+    bound: watch::Sender<Option<ChangedBound>>,
+}
+
+/// Writes to `slots` wait while more than `bytes` of them have changed and are not sent.
+#[derive(Debug)]
+struct ChangedBound {
+    migration: MigrationId,
+    slots: SlotSet,
+    bytes: u64,
+}
+
+impl Throttle {
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    fn set(&self, bound: Option<ChangedBound>) {
+        self.is_on.store(bound.is_some(), Ordering::Relaxed);
+        self.bound.send_replace(bound);
+    }
+}
 
 /// Follows slots that leave, until it is dropped.
 #[derive(Debug)]
 pub struct Leaving {
     group: ShardGroup,
     migration: MigrationId,
+    slots: SlotSet,
     /// Number of the next part.
     next: u32,
 }
@@ -17,8 +51,28 @@ pub struct Leaving {
 impl ShardGroup {
     /// Follows slots that leave. One migration at a time.
     pub fn follow(&self, migration: MigrationId, slots: SlotSet) -> Leaving {
-        self.inner.replica.with_machine_mut(|machine| machine.follow(migration, slots));
-        Leaving { group: self.clone(), migration, next: 0 }
+        self.inner.replica.with_machine_mut(|machine| machine.follow(migration, slots.clone()));
+        Leaving { group: self.clone(), migration, slots, next: 0 }
+    }
+
+    /// Waits until the throttle lets these writes pass.
+    pub(super) async fn pass_throttle(
+        &self,
+        writes: &[Write],
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let waits = |bound: &ChangedBound| {
+            let behind = self.inner.replica.with_machine(|machine| machine.behind(bound.migration));
+            behind.is_some_and(|behind| behind.changed_bytes > bound.bytes)
+                && writes.iter().any(|write| Slots::of(&write.command).are_in(&bound.slots))
+        };
+        let mut bound = self.inner.throttle.bound.subscribe();
+        while bound.borrow_and_update().as_ref().is_some_and(waits) {
+            if timeout_at(deadline, bound.changed()).await.is_err() {
+                return Err(Reason::DeadlineBeforePropose.into());
+            }
+        }
+        Ok(())
     }
 
     /// Whether slots of a migration are still on their way here.
@@ -44,6 +98,13 @@ impl Leaving {
         Some(parts)
     }
 
+    /// From now on writes to the slots wait while more than `bytes` of them have changed and are not sent. Those that wait
+    /// look again with each call.
+    pub fn throttle(&self, bytes: u64) {
+        let bound = ChangedBound { migration: self.migration, slots: self.slots.clone(), bytes };
+        self.group.inner.throttle.set(Some(bound));
+    }
+
     /// How much was not sent yet; `None` as for `next_parts`.
     pub fn behind(&self) -> Option<Behind> {
         self.group.inner.replica.with_machine(|machine| machine.behind(self.migration))
@@ -60,5 +121,6 @@ impl Drop for Leaving {
     fn drop(&mut self) {
         let unfollow = |machine: &mut Machine| machine.unfollow(self.migration);
         self.group.inner.replica.with_machine_mut(unfollow);
+        self.group.inner.throttle.set(None);
     }
 }

@@ -1,0 +1,124 @@
+//! When slots that leave under writes may be fenced, and what their leader does if the writes outrun it
+//! (docs/adr/0022-slots-move.md).
+//!
+//! The leader sends all entries once, then those that changed, in rounds. A round that does not shrink the backlog by a
+//! quarter ends the attempt in favour of fewer slots. Where there can be no fewer, writers to the slots are slowed to half
+//! the sender's pace. So every migration ends.
+
+use super::outgoing::Behind;
+
+/// Positions that may have changed when the slots are fenced: they are sent while nobody serves them.
+const CHANGED_MAX: usize = 256;
+/// Their logical bytes, unless it is one position.
+pub const REST_BYTES_MAX: u64 = 1024 * 1024;
+
+/// What the leader does next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CatchUpStep {
+    /// Send a part.
+    Send,
+    /// Send a part. Writes to the slots wait while more logical bytes than these have changed.
+    Throttle(u64),
+    /// Fence the slots.
+    Fence,
+    /// Give the migration up, and begin one of fewer slots.
+    Split,
+}
+
+/// The progress of one migration.
+#[derive(Debug)]
+pub struct CatchUp {
+    can_split: bool,
+    /// How far the leader was when the round began.
+    round: Option<Behind>,
+    throttles: bool,
+}
+
+impl CatchUp {
+    /// `can_split` if a migration of fewer slots is possible.
+    pub fn new(can_split: bool) -> Self {
+        CatchUp { can_split, round: None, throttles: false }
+    }
+
+    /// Asked before each part.
+    pub fn next(&mut self, behind: Behind) -> CatchUpStep {
+        if behind.unread {
+            // Also after a flush, when all is read again.
+            (self.round, self.throttles) = (None, false);
+            return CatchUpStep::Send;
+        }
+        let is_small = behind.changed_bytes <= REST_BYTES_MAX || behind.changed <= 1;
+        if is_small && (behind.changed <= CHANGED_MAX || self.throttles) {
+            return CatchUpStep::Fence;
+        }
+        let round = *self.round.get_or_insert(behind);
+        let sent_bytes = behind.resent_bytes - round.resent_bytes;
+        if self.throttles {
+            return CatchUpStep::Throttle(round.changed_bytes.saturating_sub(sent_bytes / 2));
+        }
+        if sent_bytes < round.changed_bytes {
+            return CatchUpStep::Send;
+        }
+        self.round = Some(behind);
+        if behind.changed_bytes <= round.changed_bytes / 4 * 3 {
+            CatchUpStep::Send
+        } else if is_small {
+            CatchUpStep::Fence
+        } else if self.can_split {
+            CatchUpStep::Split
+        } else {
+            self.throttles = true;
+            CatchUpStep::Throttle(behind.changed_bytes)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ENTRY_BYTES: u64 = 4096;
+    const PART_KEYS: usize = 64;
+
+    /// Sends `keys` changed keys while `writes` more change with each part. Answers the last step, and whether a
+    /// writer had to wait.
+    fn run(keys: usize, writes: usize, can_split: bool) -> (CatchUpStep, bool) {
+        let (mut catch_up, mut waited) = (CatchUp::new(can_split), false);
+        let (mut changed, mut resent_bytes) = (keys, 0);
+        for _ in 0..10 * keys / PART_KEYS {
+            let changed_bytes = changed as u64 * ENTRY_BYTES;
+            let behind = Behind { unread: false, changed, changed_bytes, resent_bytes };
+            let changed_max = match catch_up.next(behind) {
+                CatchUpStep::Send => keys,
+                CatchUpStep::Throttle(bytes) => (bytes / ENTRY_BYTES) as usize,
+                last => return (last, waited),
+            };
+            (changed, resent_bytes) =
+                (changed - PART_KEYS, resent_bytes + PART_KEYS as u64 * ENTRY_BYTES);
+            waited |= changed_max < keys && changed + writes > changed_max;
+            changed = (changed + writes).min(changed_max).max(changed);
+        }
+        panic!("{changed} keys are still to be sent");
+    }
+
+    #[test]
+    fn slow_writers_are_caught_up_with() {
+        assert_eq!(run(2_000, PART_KEYS / 2, true), (CatchUpStep::Fence, false));
+    }
+
+    #[test]
+    fn fast_writers_make_the_migration_smaller() {
+        assert_eq!(run(2_000, PART_KEYS, true), (CatchUpStep::Split, false));
+    }
+
+    #[test]
+    fn fast_writers_of_one_slot_are_slowed_until_it_is_fenced() {
+        assert_eq!(run(2_000, 100 * PART_KEYS, false), (CatchUpStep::Fence, true));
+    }
+
+    #[test]
+    fn a_few_large_values_are_sent_before_the_fence() {
+        let behind = Behind { unread: false, changed: 9, changed_bytes: 9 << 20, resent_bytes: 0 };
+        assert_eq!(CatchUp::new(true).next(behind), CatchUpStep::Send);
+    }
+}
