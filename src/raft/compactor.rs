@@ -95,10 +95,14 @@ pub async fn run<M: StateMachine>(
             continue;
         }
         let kept = kept(threshold, log.is_durable());
-        // What the last snapshot covers goes without another one.
+        // What the last snapshot covers goes without another one, if that frees half as much. It
+        // never covers quite all: entries were appended while it was written.
         let last = raft.data_metrics().borrow_watched().snapshot.map(|id| id.index);
-        if let Some(candidate) = log.purge_candidate(kept).filter(|index| Some(*index) <= last) {
-            if purge(candidate).await.is_err() {
+        if let Some(last) = last
+            && log.purge_candidate(kept.midpoint(threshold)).is_some_and(|index| index <= last)
+            && let Some(candidate) = log.purge_candidate(kept)
+        {
+            if purge(candidate.min(last)).await.is_err() {
                 return;
             }
             continue;
@@ -138,5 +142,34 @@ async fn snapshot_past<M: StateMachine>(
             tracing::warn!(%error, "snapshot for compaction not finished");
             None
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::super::settings::RaftSettings;
+    use super::super::testkit::{Cluster, Options, put};
+
+    /// A snapshot writes the whole shard, and competes with the log for the disk.
+    #[tokio::test(start_paused = true)]
+    async fn one_snapshot_is_written_for_each_budget_of_log() {
+        let settings = RaftSettings { snapshot_log_size: 1 << 20, ..RaftSettings::default() };
+        let options = Options { settings, wal: true, bytes_max: 8 << 20, ..Options::default() };
+        let cluster = Cluster::with(options).await;
+        let (_, leader) = cluster.leader(&[]).await;
+        let value = "v".repeat(16 << 10);
+        let (mut snapshots, mut log_bytes_max) = (BTreeSet::new(), 0);
+        // Eight budgets.
+        for _ in 0..8 * 64 {
+            put(&leader, "key", &value).await.unwrap();
+            let progress = leader.replica().progress();
+            snapshots.insert(progress.snapshot_index);
+            log_bytes_max = log_bytes_max.max(progress.log_bytes);
+        }
+        snapshots.remove(&0);
+        assert!((7..=9).contains(&snapshots.len()), "snapshots at {snapshots:?}");
+        assert!(log_bytes_max < (1 << 20) + (64 << 10), "{log_bytes_max} bytes of log");
     }
 }
