@@ -77,6 +77,16 @@ impl SimFiles {
         self.state.lock().names.keys().cloned().collect()
     }
 
+    /// Bytes of all files that are written and not synced.
+    #[cfg(test)]
+    pub(super) fn unsynced_bytes(&self) -> usize {
+        let unsynced = |content: &Arc<Mutex<Content>>| {
+            let content = content.lock();
+            content.bytes.len() - content.synced
+        };
+        self.state.lock().names.values().map(unsynced).sum()
+    }
+
     /// The node loses power: names and bytes that were not synced are gone (of the bytes a seeded
     /// prefix may stay). Readers that are open keep what they see; writers fail.
     pub fn crash(&self) {

@@ -66,6 +66,29 @@ fn round_trips(disk: Arc<dyn Disk>, dir: &Path) {
     assert!(files.current(key(1, 2)).unwrap().is_none());
 }
 
+/// A flush of the write-ahead log queues at the device behind what one sync of a snapshot writes.
+#[test]
+fn a_snapshot_is_synced_in_steps_unless_the_directory_is_not_synced() {
+    let unsynced_peak = |sync: bool| {
+        let disk = SimFiles::new(1);
+        let files = SnapshotFiles::new(simulated(&disk), DIR).unwrap();
+        let files = if sync { files } else { files.without_sync() };
+        let mut writer = files.begin(key(1, 2), files.life(key(1, 2)), "large").unwrap();
+        let chunks = vec![Bytes::from(vec![7; 256 << 10]); 64];
+        let mut peak = 0;
+        for chunk in &chunks {
+            writer.append_chunk(chunk.clone()).unwrap();
+            peak = peak.max(disk.unsynced_bytes());
+        }
+        writer.commit(Bytes::new()).unwrap();
+        assert!(read(files.current(key(1, 2)).unwrap().unwrap()).unwrap() == chunks);
+        peak
+    };
+    let peak = unsynced_peak(true);
+    assert!(peak <= 4 << 20, "{peak} bytes were not synced");
+    assert!(unsynced_peak(false) > 16 << 20);
+}
+
 #[test]
 fn snapshots_round_trip_on_both_disks() {
     round_trips(SimFiles::new(1), Path::new(DIR));

@@ -5,12 +5,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{Disk, FileWriter};
 use super::snapshot_files::{Error, Life, Lives};
 use super::snapshot_format::{self as format, End, Kind};
 use crate::types::LogKey;
+
+/// Bytes after which a snapshot is synced. A flush of the write-ahead log queues at the device
+/// behind a sync, and one sync of a whole shard holds it up for hundreds of milliseconds.
+const SYNC_STEP_BYTES: u64 = 4 * 1024 * 1024;
+
+/// Held while a snapshot is synced or a replaced one is freed, by blocking work only. Equal shards
+/// write their snapshots at the same time; the log then still queues behind one step, not one each.
+static DEVICE: Mutex<()> = Mutex::new(());
 
 /// A snapshot being written. Dropped without `commit` it leaves nothing.
 pub struct SnapshotWriter {
@@ -26,6 +35,8 @@ pub struct SnapshotWriter {
     file: Option<Box<dyn FileWriter>>,
     sealed: bool,
     offset: u64,
+    /// Invariant: `synced_offset <= offset`.
+    synced_offset: u64,
     chain: u32,
     chunks: u64,
     bytes: u64,
@@ -54,6 +65,7 @@ impl SnapshotWriter {
             file: Some(file),
             sealed: false,
             offset: 0,
+            synced_offset: 0,
             chain: 0,
             chunks: 0,
             bytes: 0,
@@ -82,6 +94,18 @@ impl SnapshotWriter {
         self.chunks += 1;
         self.bytes += chunk.len() as u64;
         self.hash.update(&chunk);
+        if self.offset - self.synced_offset >= SYNC_STEP_BYTES {
+            self.sync_written()?;
+        }
+        Ok(())
+    }
+
+    fn sync_written(&mut self) -> Result<(), Error> {
+        if self.sync {
+            let _device = DEVICE.lock();
+            self.file.as_mut().expect("only commit takes the file").sync()?;
+            self.synced_offset = self.offset;
+        }
         Ok(())
     }
 
@@ -107,9 +131,7 @@ impl SnapshotWriter {
         self.put(Kind::End, format::end_seed(self.key), &format::encode_end(&end))?;
         let file = self.file.as_mut().expect("only commit takes the file");
         file.append(&format::encode_trailer(end_offset))?;
-        if self.sync {
-            file.sync()?;
-        }
+        self.sync_written()?;
         self.sealed = true;
         Ok(())
     }
@@ -117,6 +139,9 @@ impl SnapshotWriter {
     /// Makes what was sealed the current snapshot of its key.
     pub fn publish(mut self) -> Result<(), Error> {
         assert!(self.sealed, "only a whole snapshot becomes current");
+        // Freeing a large file takes long. Held open, it is freed below and not in the rename, under
+        // a lock that a starting replica needs. If it cannot be opened, the rename frees it.
+        let replaced = self.disk.open(&self.path).ok();
         {
             // Locked over the rename, so that no life begins, and no file is removed, in between.
             let lives = self.lives.lock();
@@ -129,6 +154,8 @@ impl SnapshotWriter {
         if self.sync {
             self.disk.sync_dir(self.path.parent().unwrap_or(Path::new(".")))?;
         }
+        let _device = DEVICE.lock();
+        drop(replaced);
         Ok(())
     }
 }
