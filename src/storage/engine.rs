@@ -71,6 +71,15 @@ pub enum Stored<'a> {
 /// Takes the parts of a log.
 pub type Visit<'a> = &'a mut (dyn FnMut(Stored<'_>) -> Result<(), Error> + Send);
 
+/// When an engine's files are worth a call of `Engine::reclaim`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReclaimSizes {
+    /// Bytes written between two calls.
+    pub step_bytes: u64,
+    /// Files of up to this many bytes in all are left alone.
+    pub floor_bytes: u64,
+}
+
 /// A storage engine. It may panic on damage: all calls but the drop of a clone are guarded.
 pub trait Engine: Send + Sync + Sized + 'static {
     /// What `wal.engine` calls it, and the subdirectory that it keeps its files in.
@@ -101,8 +110,19 @@ pub trait Engine: Send + Sync + Sized + 'static {
     /// Writes a batch, which may be empty. After an error the store is not written again.
     fn write(&self, changes: Vec<Change>, until: Until) -> Result<(), Error>;
 
-    /// Gives back what is no longer needed; called between batches, nobody waits for it.
-    fn tidy(&self) -> Result<(), Error> {
+    /// The sizes by which `reclaim` is scheduled; `None` if the engine reclaims space by itself.
+    fn reclaim_sizes(&self) -> Option<ReclaimSizes> {
+        None
+    }
+
+    /// Bytes of its files, without a system call. Used only with `reclaim_sizes`.
+    fn used_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Deletes the files that are no longer needed, and rewrites records that pin old ones. Runs on
+    /// a thread of its own (`reclaimer`), at the same time as `write` and `read`.
+    fn reclaim(&self) -> Result<(), Error> {
         Ok(())
     }
 }

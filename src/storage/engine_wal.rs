@@ -22,6 +22,7 @@ use super::flush_mark::FlushMark;
 use super::flusher::{Flusher, Item, Shared};
 use super::log_state::{LogState, Replay};
 use super::raft_engine_wal::RaftEngine;
+use super::reclaimer::Reclaimer;
 use super::sled_wal::Sled;
 use super::store_record as record;
 use super::wal::{Done, Error, FlushMode, Recovered, Wal, WalOp};
@@ -169,11 +170,11 @@ impl<E: Engine> EngineWal<E> {
             sync_names(path)?;
             Ok((Arc::new(engine), expected, next_batch, mark))
         })?;
-        let shared = Arc::new(Shared::new(metrics));
+        let shared = Arc::new(Shared::new(path.to_owned(), metrics));
         let flusher = Flusher {
             shared: Arc::clone(&shared),
             engine: Arc::clone(&engine),
-            path: path.to_owned(),
+            reclaimer: Reclaimer::start(&engine, &shared)?,
             mode,
             mark,
             next_batch,
@@ -189,6 +190,12 @@ impl<E: Engine> EngineWal<E> {
             expected: Mutex::new(expected),
             running: Mutex::new(Some(Running { engine, flusher })),
         }))
+    }
+
+    /// Blocks until the reclaim passes of all acknowledged batches have ended.
+    #[cfg(test)]
+    pub(super) fn wait_reclaimed(&self) {
+        self.shared.passes.wait_idle();
     }
 
     fn engine(&self) -> Result<Arc<E>, Error> {

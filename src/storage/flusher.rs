@@ -1,10 +1,12 @@
 //! The one thread that writes and flushes the logs of all groups (group commit).
 //!
 //! It takes everything queued, writes it as one batch of the engine, flushes once, and then
-//! acknowledges each change in the order submitted.
+//! acknowledges each change in the order submitted. Disk space is reclaimed by another thread
+//! (`reclaimer`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
@@ -12,6 +14,7 @@ use parking_lot::{Condvar, Mutex};
 use super::engine::{Change, Engine, Until};
 use super::flush_mark::FlushMark;
 use super::log_state::LogState;
+use super::reclaimer::{Passes, Reclaimer};
 use super::store_record::{self as record, Manifest};
 use super::wal::{Done, Error, FlushMode, WalOp};
 use crate::types::clock::{Instant, now};
@@ -50,12 +53,25 @@ pub(super) struct Shared {
     wake: Condvar,
     /// Logs that were opened. Locked by the flusher while it prepares a batch, not while it flushes.
     pub(super) logs: Mutex<BTreeMap<LogKey, LogState>>,
-    metrics: Arc<Metrics>,
+    pub(super) passes: Passes,
+    pub(super) metrics: Arc<Metrics>,
+    /// Directory of the store.
+    path: PathBuf,
 }
 
 impl Shared {
-    pub(super) fn new(metrics: Arc<Metrics>) -> Self {
-        Shared { queue: Mutex::default(), wake: Condvar::new(), logs: Mutex::default(), metrics }
+    pub(super) fn new(path: PathBuf, metrics: Arc<Metrics>) -> Self {
+        let (queue, logs, passes) = Default::default();
+        Shared { queue, wake: Condvar::new(), logs, passes, metrics, path }
+    }
+
+    /// Bytes of the records that the open logs need.
+    pub(super) fn live_bytes(&self) -> u64 {
+        self.logs.lock().values().map(LogState::live_bytes).sum()
+    }
+
+    pub(super) fn damaged(&self, detail: String) -> Error {
+        Error::DamagedStore { path: self.path.clone(), detail }
     }
 
     /// Queues work, or says why not. Never waits for the device.
@@ -96,12 +112,14 @@ impl Shared {
         self.queue.lock().broken.clone().map_or(Ok(()), Err)
     }
 
-    /// Notes the failure of the device; true if it is the first.
-    fn break_with(&self, error: &Error) -> bool {
+    /// Records a failure of the device, and logs the first one.
+    pub(super) fn fail(&self, error: &Error) {
         let mut queue = self.queue.lock();
-        let first = queue.broken.is_none();
-        queue.broken.get_or_insert_with(|| error.clone());
-        first
+        if queue.broken.is_none() {
+            queue.broken = Some(error.clone());
+            drop(queue);
+            tracing::error!(%error, path = %self.path.display(), "write-ahead log failed");
+        }
     }
 
     /// Fails what is still queued.
@@ -112,6 +130,17 @@ impl Shared {
             done(Err(error.clone()));
         }
     }
+}
+
+/// Uses the engine, which may assert on damage and on a device that refuses: a panic in it is a
+/// failure of the store, not of the node. State after a failure is not used again.
+pub(super) fn catch_panic<E: Engine>(
+    shared: &Shared,
+    f: impl FnOnce() -> Result<(), Error>,
+) -> Result<(), Error> {
+    std::panic::catch_unwind(AssertUnwindSafe(f))
+        .unwrap_or_else(|_| Err(shared.damaged(format!("{} panicked while writing", E::NAME))))
+        .inspect_err(|error| shared.fail(error))
 }
 
 impl Queue {
@@ -163,7 +192,7 @@ impl Item {
 pub(super) struct Flusher<E> {
     pub(super) shared: Arc<Shared>,
     pub(super) engine: Arc<E>,
-    pub(super) path: std::path::PathBuf,
+    pub(super) reclaimer: Option<Reclaimer<E>>,
     pub(super) mode: FlushMode,
     pub(super) mark: FlushMark,
     /// Number of the next batch.
@@ -190,49 +219,66 @@ struct Plan {
     urgent: bool,
 }
 
+impl Plan {
+    fn written_bytes(&self) -> u64 {
+        let bytes = |change: &Change| match change {
+            Change::Record { value, .. } | Change::Manifest { value, .. } => value.sealed().len(),
+            Change::Cut { head, .. } => head.len(),
+            Change::Remove { .. } => 0,
+        };
+        self.changes.iter().map(bytes).sum::<usize>() as u64
+    }
+
+    fn removes_log(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, Change::Remove { .. }))
+    }
+
+    /// True if the batch must be flushed although nobody waits for it. The reclaimer deletes the
+    /// files of what a batch cuts off at once, so a power loss must not undo the cut. Every batch
+    /// cuts off one manifest: with the full ones flushed, one of those always remains.
+    fn frees_files(&self) -> bool {
+        self.changes.iter().any(|change| match change {
+            Change::Cut { .. } | Change::Remove { .. } => true,
+            Change::Manifest { batch, .. } => batch.is_multiple_of(WAL_MANIFEST_FULL_EVERY),
+            Change::Record { .. } => false,
+        })
+    }
+}
+
 impl<E: Engine> Flusher<E> {
     /// Runs until the log is closed and its queue empty. A panic in it breaks the store, so that no
     /// caller waits for an acknowledgement that cannot come.
     pub(super) fn run(mut self) {
         let shared = Arc::clone(&self.shared);
-        let path = self.path.clone();
         if std::panic::catch_unwind(AssertUnwindSafe(move || self.serve())).is_err() {
-            let error = Error::DamagedStore { path, detail: "the flusher panicked".to_owned() };
-            tracing::error!(%error, "write-ahead log failed");
-            shared.break_with(&error);
+            let error = shared.damaged("the flusher panicked".to_owned());
+            shared.fail(&error);
             shared.refuse_rest(&error);
         }
     }
 
     fn serve(&mut self) {
+        let shared = Arc::clone(&self.shared);
         while let Some(items) = self.wait() {
+            let started = now();
             let mut plan = self.plan(items);
-            let written = self.guarded(|flusher| flusher.write(&mut plan));
+            let (written_bytes, removed_log) = (plan.written_bytes(), plan.removes_log());
+            let written = catch_panic::<E>(&shared, || self.write(&mut plan));
+            if written.is_err() {
+                self.dirty = false;
+                self.flush_by = None;
+            } else if let Some(reclaimer) = &mut self.reclaimer {
+                reclaimer.on_batch(written_bytes, removed_log);
+            }
             for (_, done, planned) in plan.due {
                 done(planned.and_then(|()| written.clone()));
             }
-            if written.is_ok() {
-                // Its failure breaks the store: the next change says so.
-                let _ = self.guarded(|flusher| flusher.engine.tidy());
+            if let Some(reclaimer) = &mut self.reclaimer {
+                reclaimer.wait_for_room();
             }
+            let seconds = now().saturating_duration_since(started).as_secs_f64();
+            shared.metrics.wal_batch_seconds.observe(seconds);
         }
-    }
-
-    /// Uses the engine, which may assert on damage and on a device that refuses: a panic in it is
-    /// a failure of the store, not of the node. State after a failure is not used again.
-    fn guarded(&mut self, f: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
-        let done = std::panic::catch_unwind(AssertUnwindSafe(|| f(self))).unwrap_or_else(|_| {
-            let detail = format!("{} panicked while writing", E::NAME);
-            Err(Error::DamagedStore { path: self.path.clone(), detail })
-        });
-        if let Err(error) = &done {
-            self.dirty = false;
-            self.flush_by = None;
-            if self.shared.break_with(error) {
-                tracing::error!(%error, path = %self.path.display(), "write-ahead log failed");
-            }
-        }
-        done
     }
 
     /// Waits for work. An empty batch means a flush is due; `None` the end.
@@ -292,6 +338,7 @@ impl<E: Engine> Flusher<E> {
         }
         drop(logs);
         self.plan_manifest(&mut plan);
+        plan.urgent |= plan.frees_files();
         plan
     }
 

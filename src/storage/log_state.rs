@@ -23,11 +23,20 @@ pub(super) struct LogState {
     key: LogKey,
     head: Head,
     next_seq: u64,
-    /// For each record the highest index of an entry in it, `None` if it holds none.
-    live: VecDeque<Option<u64>>,
+    live: VecDeque<LiveRecord>,
+    /// Invariant: the sum of the bytes in `live`.
+    live_bytes: u64,
     last_index: Option<u64>,
     /// Set by the first failure; every later change fails with it.
     poison: Option<Error>,
+}
+
+/// A record that the engine holds.
+#[derive(Debug)]
+struct LiveRecord {
+    /// Highest index of an entry in it, `None` if it holds none.
+    highest_index: Option<u64>,
+    bytes: u64,
 }
 
 fn highest_index(ops: &[WalOp]) -> Option<u64> {
@@ -77,7 +86,20 @@ impl LogState {
     /// A log that nobody wrote yet.
     pub(super) fn fresh(key: LogKey) -> Self {
         let head = Head { first_seq: 1, purged: None, vote: None, committed: None };
-        LogState { key, head, next_seq: 1, live: VecDeque::new(), last_index: None, poison: None }
+        let live = VecDeque::new();
+        LogState { key, head, next_seq: 1, live, live_bytes: 0, last_index: None, poison: None }
+    }
+
+    /// Bytes of the records that the engine must keep.
+    pub(super) fn live_bytes(&self) -> u64 {
+        self.live_bytes
+    }
+
+    fn push_record(&mut self, ops: &[WalOp], sealed: &[u8]) {
+        let bytes = sealed.len() as u64;
+        self.live.push_back(LiveRecord { highest_index: highest_index(ops), bytes });
+        self.live_bytes += bytes;
+        self.next_seq += 1;
     }
 
     /// Sequence number of the last record, 0 if there never was one.
@@ -106,9 +128,8 @@ impl LogState {
         for packed in pack(ops) {
             let (log, seq) = (self.key, self.next_seq);
             let value = record::encode_record(log, seq, &packed);
+            self.push_record(&packed, value.sealed());
             changes.push(Change::Record { log, seq, value });
-            self.live.push_back(highest_index(&packed));
-            self.next_seq += 1;
         }
         self.delete_old(purges, changes);
         assert_eq!(
@@ -177,12 +198,12 @@ impl LogState {
     /// head, which is written in the same batch; replaying younger records over it ends the same.
     fn delete_old(&mut self, purges: bool, changes: &mut Vec<Change>) {
         let floor = self.purge_index();
-        let deletable = self.live.iter().take_while(|highest| **highest <= floor).count();
+        let deletable = self.live.iter().take_while(|record| record.highest_index <= floor).count();
         if deletable == 0 || (!purges && deletable < DELETABLE_MAX) {
             return;
         }
         let first = self.head.first_seq;
-        self.live.drain(..deletable);
+        self.live_bytes -= self.live.drain(..deletable).map(|record| record.bytes).sum::<u64>();
         self.head.first_seq += deletable as u64;
         let head = record::encode_head(&record::log_key(self.key), &self.head);
         changes.push(Change::Cut { log: self.key, seqs: first..self.head.first_seq, head });
@@ -225,8 +246,7 @@ impl Replay {
                 }
                 let ops = record::decode_record(&record::record_key(log, seq), value)
                     .map_err(|e| damaged(format!("record {seq}: {e}")))?;
-                self.state.next_seq += 1;
-                self.state.live.push_back(highest_index(&ops));
+                self.state.push_record(&ops, value);
                 for op in ops {
                     self.image.apply(op).map_err(|e| damaged(format!("record {seq}: {e}")))?;
                 }

@@ -21,6 +21,7 @@ pub mod memory_wal;
 mod raft_engine_directory;
 mod raft_engine_files;
 pub mod raft_engine_wal;
+mod reclaimer;
 pub mod replicas_started;
 pub mod set_aside;
 pub mod shortened_replicas;
@@ -43,6 +44,8 @@ mod disk_faults;
 mod failing_tests;
 #[cfg(test)]
 mod kill_tests;
+#[cfg(test)]
+mod reclaim_tests;
 #[cfg(test)]
 mod sim_tests;
 #[cfg(test)]

@@ -16,6 +16,7 @@
 //!   store they are of: each store is read and written on threads of its own.
 //! - It believes some bytes without a checksum, and a wrong one can end the process
 //!   (`raft_engine_files`).
+//! - A read fails if the file of its record is deleted between the look-up and the read.
 //! - A failed sync panics: the flusher takes that as the end of the store.
 //! - The record of a deletion may be dropped before the last copy of what it deletes, so old
 //!   records may come back after a restart: those below the head are passed over.
@@ -25,14 +26,13 @@ use std::fmt;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 use rustix::io::Errno;
 
-use super::engine::{Change, Engine, Numbered, Stored, Until, Visit};
+use super::engine::{Change, Engine, Numbered, ReclaimSizes, Stored, Until, Visit};
 use super::engine_wal::EngineWal;
 use super::raft_engine_directory::{self as directory, Directory, META};
 use super::raft_engine_files as files;
@@ -88,8 +88,8 @@ pub struct RaftEngine {
     sizes: Sizes,
     /// Changed by the flusher alone; held for moments.
     directory: Mutex<Directory>,
-    /// Bytes written since files were given back; all of `u64` if a log was removed.
-    untidied: AtomicU64,
+    /// Held during `reclaim`, and by a read that is repeated because of it.
+    reclaiming: Mutex<()>,
 }
 
 impl fmt::Debug for RaftEngine {
@@ -175,7 +175,6 @@ impl RaftEngine {
                 if let Some(number) = directory.remove(log) {
                     changed = true;
                     batch.add_command(number, Command::Clean);
-                    self.untidied.store(u64::MAX, Ordering::Relaxed);
                 }
             }
             Change::Manifest { keep_from, value, .. } => {
@@ -199,9 +198,15 @@ impl RaftEngine {
         let mut found = Vec::new();
         while next <= last {
             let end = last.saturating_add(1).min(next + READ_RECORDS);
-            self.engine
-                .fetch_entries_to::<Records>(region, next, end, None, &mut found)
-                .map_err(|e| self.error(e))?;
+            let fetch = |found: &mut Vec<BytesValue>| {
+                found.clear();
+                self.engine.fetch_entries_to::<Records>(region, next, end, None, found)
+            };
+            if fetch(&mut found).is_err() {
+                // The records may have been rewritten meanwhile. Damage fails a second time.
+                let _no_reclaim = self.reclaiming.lock();
+                fetch(&mut found).map_err(|e| self.error(e))?;
+            }
             if found.is_empty() {
                 return Err(self.damaged(format!("region {region} does not show entry {next}")));
             }
@@ -279,7 +284,7 @@ impl Engine for RaftEngine {
             path: path.to_owned(),
             sizes: sizes.clone(),
             directory: Mutex::new(directory),
-            untidied: AtomicU64::new(0),
+            reclaiming: Mutex::new(()),
         })
     }
 
@@ -349,20 +354,24 @@ impl Engine for RaftEngine {
         if sync && batch.is_empty() {
             batch.put(META, SYNCED.to_vec(), Vec::new()).map_err(|e| self.error(e))?;
         }
-        let bytes = self.engine.write(&mut batch, sync).map_err(|e| self.error(e))?;
-        let untidied = self.untidied.load(Ordering::Relaxed).saturating_add(bytes as u64);
-        self.untidied.store(untidied, Ordering::Relaxed);
+        self.engine.write(&mut batch, sync).map_err(|e| self.error(e))?;
         Ok(())
     }
 
-    /// Lets raft-engine delete files. It gives back the numbers of logs with much in its oldest
-    /// files, for the caller to shorten; how long a log is the Raft layer decides, by snapshots, so
-    /// raft-engine moves those on after nine rounds itself, which bounds what the device holds.
-    fn tidy(&self) -> Result<(), Error> {
-        if self.untidied.load(Ordering::Relaxed) < self.sizes.file_bytes {
-            return Ok(());
-        }
-        self.untidied.store(0, Ordering::Relaxed);
+    fn reclaim_sizes(&self) -> Option<ReclaimSizes> {
+        let Sizes { file_bytes, purge_bytes } = self.sizes;
+        Some(ReclaimSizes { step_bytes: file_bytes, floor_bytes: purge_bytes })
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.engine.get_used_size() as u64
+    }
+
+    /// raft-engine returns the logs that have many records in its oldest files, for the caller to
+    /// shorten. Only a snapshot shortens a log here, so raft-engine rewrites those records itself in
+    /// the tenth call in a row, which bounds the disk use.
+    fn reclaim(&self) -> Result<(), Error> {
+        let _reclaiming = self.reclaiming.lock();
         let held = self.engine.purge_expired_files().map_err(|e| self.error(e))?;
         if !held.is_empty() {
             tracing::debug!(logs = held.len(), "old files of the log are held by long logs");
@@ -420,9 +429,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let engine = RaftEngine::open(dir.path(), &Sizes::default()).unwrap();
         engine.write(Vec::new(), Until::Kernel).unwrap();
-        assert_eq!(engine.untidied.load(Ordering::Relaxed), 0);
+        assert!(engine.engine.get(META, SYNCED).is_none());
         engine.write(Vec::new(), Until::Device).unwrap();
-        assert!(engine.untidied.load(Ordering::Relaxed) > 0);
         assert!(engine.engine.get(META, SYNCED).is_some());
     }
 

@@ -99,6 +99,7 @@ impl<E: Engine> Subject for OnDisk<E> {
         // What a killed process leaves is what the kernel has: the files as they are now.
         let number: u32 = self.path.file_name().unwrap().to_str().unwrap().parse().unwrap();
         let image = self.dir.path().join((number + 1).to_string());
+        self.wal.as_ref().unwrap().wait_reclaimed();
         copy_dir(&self.path, &image);
         let killed = std::mem::replace(&mut self.path, image);
         self.open();

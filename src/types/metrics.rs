@@ -89,6 +89,12 @@ pub struct Metrics {
     pub flush_seconds: Histogram,
     /// Log records in one flush.
     pub flush_records: Histogram,
+    /// Seconds that the flusher spends on one batch: planning, flush, acknowledgements and waits.
+    pub wal_batch_seconds: Histogram,
+    /// Seconds of one pass that reclaims disk space from the write-ahead log.
+    pub reclaim_seconds: Histogram,
+    /// Seconds for which the flusher waits for such passes.
+    pub reclaim_wait_seconds: Histogram,
     /// Replicas of this node, and of peers that it leads, that are lost: their log is shorter than
     /// what they acknowledged.
     pub replicas_shortened: IntGauge,
@@ -334,6 +340,10 @@ impl Metrics {
             snapshot_step_seconds: r.latency("snapshot_step_seconds", "Seconds of one step"),
             flush_seconds: r.latency("wal_flush_seconds", "Seconds of one flush"),
             flush_records: r.sizes("wal_flush_records", "Log records in one flush"),
+            wal_batch_seconds: r.latency("wal_batch_seconds", "Seconds of the flusher for a batch"),
+            reclaim_seconds: r.latency("wal_reclaim_seconds", "Seconds of one reclaim pass"),
+            reclaim_wait_seconds: r
+                .latency("wal_reclaim_wait_seconds", "Seconds that appends waited for disk space"),
             replicas_shortened: r.gauge(
                 "replicas_shortened",
                 "Replicas known here whose log lacks what they acknowledged",

@@ -111,6 +111,7 @@ pub(super) fn write<E: Engine>(
         models[0].apply(&vote);
         let (reached, held) = hold(wal.as_ref(), lasting[0], vote);
         reached.recv().unwrap();
+        wal.wait_reclaimed();
         let before = Image::take(path);
         let mut logs: Vec<LogStates> = lasting
             .iter()
@@ -136,6 +137,7 @@ pub(super) fn write<E: Engine>(
         let (reached, last_held) = hold(wal.as_ref(), passing, last);
         drop(held);
         reached.recv().unwrap();
+        wal.wait_reclaimed();
         let after = Image::take(path);
         drop(last_held);
         done.push(Round { before, after, logs });
