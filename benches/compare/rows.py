@@ -5,8 +5,11 @@ import re
 import shutil
 import time
 from collections import Counter
+from collections.abc import Iterator
+from typing import Any
 
 from . import failover, machine
+from .bench import Bench
 from .clusters import addresses
 from .figures import figure, latency_ms, line, rate
 
@@ -212,10 +215,24 @@ def snapshot(bench):
     yield line("longest stop of the shard, at most", "ms", figure(ours.name, [bound_ms]), target="<= 5")
 
 
+def full_shards(bench: Bench) -> Iterator[dict[str, Any]]:
+    """One long run, in which every shard writes several snapshots and the log deletes many files."""
+    ours = bench.raftcache(durability="wal")
+    keys, seconds = bench.options.keys, 30 * bench.options.seconds
+    values = dict(keys=keys, value_bytes=8192)
+    bench.finish(bench.spawn(ours, resp("get", 32, rate=1, warmup=0, duration=1, **values)))
+    ours.filled_keys = keys
+    runs = [bench.run(ours, resp("set", 32, duration=seconds, **values))]
+    work = f"RESP SET of 8 KiB over {keys:,} keys, wal, 32 clients, one run of {seconds} s"
+    yield line(work, "op/s", rate(ours.name, runs))
+    yield line("the same, p99.9", "ms", latency_ms(ours.name, runs, "p999"))
+    yield line("the same, slowest write", "ms", latency_ms(ours.name, runs, "max"), target="<= 250")
+
+
 ROWS = {
     1: unary, 2: smart_client, 3: wal, 4: resp_get, 5: resp_set, 6: pipelined_get, 7: pipelined_set,
     8: reads_under_writes, 9: open_loop, 10: hot_key, 11: leader_loss, 12: scale, 13: idle,
-    14: large_values, 15: snapshot,
+    14: large_values, 15: snapshot, 16: full_shards,
 }
-SUITES = {"compare": [1, 2, 4, 5, 6, 7, 13, 14], "long": [3, 8, 9, 10, 11, 12, 15]}
-WITHOUT_PEER = {8, 9, 10, 12, 13, 15}
+SUITES = {"compare": [1, 2, 4, 5, 6, 7, 13, 14], "long": [3, 8, 9, 10, 11, 12, 15, 16]}
+WITHOUT_PEER = {8, 9, 10, 12, 13, 15, 16}
