@@ -307,6 +307,16 @@ pub trait Execute: Send + Sync + 'static {
         true
     }
 
+    /// Asks another node for its status over the peer connection; the error says why it gave none.
+    fn peer_status(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<NodeStatus, String>> + Send {
+        let _ = deadline;
+        std::future::ready(Err(format!("there is no connection to {node}")))
+    }
+
     /// False if the other node cannot be reached now.
     fn is_connected(&self, node: NodeId) -> bool {
         let _ = node;

@@ -265,6 +265,10 @@ impl<G: LocalGroup> Execute for Service<G> {
         }
     }
 
+    async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {
+        self.inner.shards.router.peer_status(node, deadline).await
+    }
+
     fn is_connected(&self, node: NodeId) -> bool {
         self.inner.shards.router.is_connected(node)
     }

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::RwLock;
 use tokio::time::sleep_until;
 
+use super::api::NodeStatus;
 use super::local_group::LocalGroup;
 use super::registry::Registry;
 use crate::core::table::{LinearizableReads, RoutingTable};
-use crate::transport::SharedTransport;
+use crate::transport::{FrameKind, SharedTransport};
 use crate::types::clock::{Instant, now};
 use crate::types::watch;
 use crate::types::{GroupId, NodeId, RoutingEpoch, ShardId, Slot};
@@ -163,6 +165,23 @@ impl<G: LocalGroup> Router<G> {
             _ => {}
         }
         self.any_remote(at, avoid, turn).map_or(Target::Nowhere, Target::Remote)
+    }
+
+    /// Asks another node for its status, over the peer connection.
+    pub(super) async fn peer_status(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<NodeStatus, String> {
+        let call = self.transport.call(
+            node,
+            GroupId::CONTROLLER,
+            FrameKind::Status,
+            Bytes::new(),
+            deadline,
+        );
+        let answer = call.await.map_err(|error| error.to_string())?;
+        serde_json::from_slice(&answer).map_err(|error| format!("{node} sent no status: {error}"))
     }
 
     /// True if this is the node itself, or one that is connected.

@@ -156,3 +156,20 @@ fn file_round_trip(file: &Path, run: impl Fn(usize, &[&str]) -> (i32, String)) {
     let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
     assert_eq!((code, &shown["value_bytes"]), (0, &serde_json::json!([0, 159, 146, 150])));
 }
+
+/// As under compose: the advertised addresses are those of the host, and no node reaches another by them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_cluster_page_does_not_depend_on_advertised_http_addresses() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::prepare(Shape { shards: 2, ..Shape::new("memory") });
+    let unreachable = format!("advertise.http=127.0.0.1:{}", crate::ports::free_ports(1, 1)[0]);
+    (0..3).for_each(|at| cluster.launch_with(at, &["--set", &unreachable]));
+    cluster.all_ready().await;
+    for at in 0..3 {
+        until("a healthy cluster", Duration::from_secs(60), async || {
+            let (_, page) = cluster.page(at, "/admin/cluster/status").await;
+            page.contains("\"healthy\":true").then_some(())
+        })
+        .await;
+    }
+}

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use raftcache::core::table::{NodeInfo, RoutingTable};
 use raftcache::front::{FrontHandle, FrontLimits, serve_http};
 use raftcache::service::{Execute, NodeStatus, Request, Response};
-use raftcache::types::clock::now;
+use raftcache::types::clock::{Instant, now};
 use raftcache::types::metrics::Metrics;
 use raftcache::types::{Answer, Error, Freshness, NodeId, Reason, ShardAnswer};
 use tokio::net::TcpListener;
@@ -45,6 +45,11 @@ impl Execute for Scripted {
             not_ready_because: vec!["scripted".to_owned()],
             ..NodeStatus::default()
         }
+    }
+
+    async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {
+        tokio::time::sleep_until(deadline).await;
+        Err(format!("no answer from {node}"))
     }
 
     fn table(&self) -> Arc<RoutingTable> {

@@ -7,12 +7,13 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
-use super::gather::{ClusterStatus, GATHERS_MAX, NodeReport, fetch, gather_from};
+use super::gather::{ClusterStatus, GATHERS_MAX, NodeReport, gather_from};
 use super::handler::{Http, Shared};
 use super::page::{NodeSummary, ShardSummary, StatusPage};
 use super::problem::Problem;
 use crate::core::cluster::alarms::Alarm;
 use crate::service::{Execute, ReplicaStatus};
+use crate::types::clock::now;
 use crate::types::{Error, Generation, GroupId, NodeId, ReplicaId, RoutingEpoch, ShardId};
 
 /// How long to wait for another node.
@@ -99,7 +100,13 @@ impl<S: Execute> Http<S> {
         let service = &self.front.service;
         let own = StatusPage::new(service.status(), &service.table());
         let answered_by = own.status.node;
-        let ask = |node: NodeSummary| async move { fetch(&node.http_addr, NODE_TIMEOUT).await };
+        let (table, deadline) = (&own.table.clone(), now() + NODE_TIMEOUT);
+        // Over the peer connections. The advertised HTTP addresses are for clients: from inside a container
+        // they may lead nowhere, or back to this node.
+        let ask = |node: NodeSummary| async move {
+            let status = service.peer_status(node.node, deadline).await;
+            Ok(StatusPage { status: status.map_err(anyhow::Error::msg)?, table: table.clone() })
+        };
         Ok(Page::new(answered_by, &gather_from(own, ask).await))
     }
 }
