@@ -75,7 +75,9 @@ fn fields<S: Execute>(resp: &Resp<S>, section: &str, status: &NodeStatus) -> Fie
         ]),
         "memory" => memory(status),
         "persistence" => named([
-            ("loading", u8::from(!status.ready).to_string()),
+            // ioredis sends no command while this is 1. A node that is not ready may still serve most keys,
+            // and answers an error for the others.
+            ("loading", u8::from(resp.front.table().slots.is_empty()).to_string()),
             ("aof_enabled", u8::from(status.durability.starts_with("wal")).to_string()),
             ("raftcache_durability", status.durability.clone()),
         ]),
