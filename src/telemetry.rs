@@ -20,6 +20,9 @@ use crate::types::task::{self, hook_panics};
 const FILTER: &str = "error,openraft::raft::raft_inner=off,\
     openraft::core::heartbeat::worker=off,raft_engine::file_pipe_log::pipe_builder=error";
 
+/// Target of the warnings about settings.
+const SETTINGS: &str = "raftcache::config";
+
 /// Why nothing would be said.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -77,7 +80,10 @@ fn lines<W>(log: &Log, json: bool, ansi: bool, to: W) -> Result<Dispatch, ParseE
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
-    let filter = EnvFilter::builder().parse(format!("{FILTER},{}", log.filter))?;
+    // A filter must not hide the warning that it, or another setting, is not what was meant.
+    let settings = if log.is_off() { "off" } else { "warn" };
+    let filter = format!("{FILTER},{SETTINGS}={settings},{}", log.filter);
+    let filter = EnvFilter::builder().parse(filter)?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(to).with_ansi(ansi);
     // It would tell that a line could not be written on standard error, which ends the process if that is what cannot be
     // written: on a full disk, for example.
@@ -96,6 +102,13 @@ pub fn init(log: &Log) -> Result<(), Error> {
     let on_terminal = std::io::stderr().is_terminal();
     let lines = lines(log, json(log.format, on_terminal), on_terminal, std::io::stderr)?;
     lines.try_init().map_err(|error| Error::AlreadySet(error.to_string()))
+}
+
+/// Logs what is allowed but probably not meant. Every filter but `off` lets these lines through.
+pub fn warn_of_settings(warnings: &[String]) {
+    for warning in warnings {
+        tracing::warn!(target: SETTINGS, "{warning}");
+    }
 }
 
 #[cfg(test)]
@@ -139,6 +152,23 @@ mod tests {
         });
         let told = std::fs::read_to_string(file.path()).unwrap();
         assert!(!told.contains("Corruption") && told.lines().count() == 2, "{told}");
+    }
+
+    #[test]
+    fn only_off_hides_warnings_about_settings() {
+        for (filter, shown) in [("error", true), ("", true), ("h2=debug", true), ("OFF", false)] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let to = Arc::new(file.reopen().unwrap());
+            let lines =
+                lines(&Log { filter: filter.to_owned(), ..Log::default() }, false, false, to);
+            tracing::dispatcher::with_default(&lines.unwrap(), || {
+                warn_of_settings(&["X is ignored".to_owned()]);
+                tracing::warn!("another warning");
+            });
+            let told = std::fs::read_to_string(file.path()).unwrap();
+            assert_eq!(told.contains("X is ignored"), shown, "{filter:?}: {told}");
+            assert!(!told.contains("another"), "{filter:?}: {told}");
+        }
     }
 
     #[test]

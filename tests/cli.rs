@@ -4,6 +4,8 @@
 
 #[path = "support/ports.rs"]
 mod ports;
+#[path = "cli/written_settings.rs"]
+mod written_settings;
 
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;

@@ -12,7 +12,9 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::ports::{self, Port};
 use super::render;
+use crate::config::parse_address;
 use crate::types::clock::{Clock as _, SystemClock};
+use crate::types::units::{size, time};
 
 /// Closed loop unless a rate is given: each caller sends its next operation when the last one was
 /// answered.
@@ -23,7 +25,7 @@ pub struct Args {
     target: System,
     /// Addresses, used in turns: gRPC of raftcache, the port of --via if that is resp or http, or those of
     /// the other program. RAFTCACHE_ADDR does not count: load is put on what is named here only
-    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = parse_address)]
     addr: Vec<String>,
     /// Through which front end: unary, pipeline, smart, smart-unary, resp, resp-cluster or http
     #[arg(long, alias = "mode", value_name = "WAY")]
@@ -53,18 +55,18 @@ pub struct Args {
     /// How keys are chosen: uniform, zipf[:EXPONENT], hot[:SHARE]
     #[arg(long, value_name = "HOW", default_value = "uniform")]
     distribution: Distribution,
-    /// Bytes of a value, or a range of them
-    #[arg(long, value_name = "BYTES[-BYTES]", default_value = "64")]
+    /// Bytes of a value, or a range of them, for example 100 or 1KiB-8KiB
+    #[arg(long, value_name = "BYTES[-BYTES]", default_value = "64", value_parser = sizes)]
     value_bytes: Sizes,
     /// Operations that fall due each second, answered or not; latencies count from then
     #[arg(long, value_name = "N")]
     rate: Option<f64>,
-    /// Seconds before measuring
-    #[arg(long, value_name = "S", default_value_t = 2)]
-    warmup: u64,
-    /// Seconds measured
-    #[arg(long, value_name = "S", default_value_t = 10)]
-    duration: u64,
+    /// Time before measuring: seconds, or a duration such as 500ms
+    #[arg(long, value_name = "DURATION", default_value = "2", value_parser = time::parse_or_seconds)]
+    warmup: Duration,
+    /// Time measured: seconds, or a duration such as 5m
+    #[arg(long, value_name = "DURATION", default_value = "10", value_parser = time::parse_or_seconds)]
+    duration: Duration,
     /// Same seed, same operations
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
@@ -83,6 +85,12 @@ pub struct Args {
     /// Draw the result: latency by percentile, and throughput over time
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
+}
+
+/// One size or a range, each with or without a unit.
+fn sizes(text: &str) -> Result<Sizes, String> {
+    let (min, max) = text.split_once('-').unwrap_or((text, text));
+    format!("{}-{}", size::parse(min)?, size::parse(max)?).parse()
 }
 
 /// Where a program is when no address is given: those of `raftcache dev`, and usual ports.
@@ -133,8 +141,8 @@ fn options(args: Args) -> Options {
         distribution: args.distribution,
         sizes: args.value_bytes,
         rate: args.rate,
-        warmup: Duration::from_secs(args.warmup),
-        duration: Duration::from_secs(args.duration),
+        warmup: args.warmup,
+        duration: args.duration,
         seed: args.seed,
         fill: !args.no_fill,
         pids: args.pids,
@@ -168,4 +176,30 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         print!("{report}");
     }
     Ok(if report.errors() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    #[test]
+    fn sizes_and_durations_may_have_units() {
+        let read = |line: &str| {
+            let options = options(Line::try_parse_from(line.split(' ')).unwrap().args);
+            (options.sizes.to_string(), options.warmup, options.duration)
+        };
+        let plain = read("bench --value-bytes 100 --warmup 0 --duration 30");
+        assert_eq!(plain, ("100".to_owned(), time::secs(0), time::secs(30)));
+        let units = read("bench --value-bytes 1k-8KiB --warmup 500ms --duration 2m");
+        assert_eq!(units, ("1000-8192".to_owned(), time::ms(500), time::secs(120)));
+        assert!(sizes("2MiB").is_err() && sizes("2kb-1kb").is_err());
+    }
 }

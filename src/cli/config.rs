@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::config::{self, Sources};
+use crate::config;
 
 /// Exit code for a configuration with which no node would start.
 const EXIT_INVALID: u8 = 2;
@@ -22,8 +22,7 @@ pub enum Command {
 /// Does it.
 pub fn run(command: Command) -> ExitCode {
     let Command::Check { file } = command;
-    let sources = Sources { file: Some(file), env: config::environment(), ..Sources::default() };
-    match config::load(&sources) {
+    match config::load_for_process(Some(file), Vec::new()) {
         Ok(loaded) => {
             for warning in &loaded.warnings {
                 eprintln!("warning: {warning}");

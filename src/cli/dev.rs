@@ -25,7 +25,7 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = limits::SHARDS_DEFAULT)]
     shards: u16,
     /// What an acknowledged write has survived
-    #[arg(long, value_enum, default_value = "memory")]
+    #[arg(long, value_enum, ignore_case = true, default_value = "memory")]
     durability: Mode,
     /// Parent of the nodes' directories; without it they are temporary and removed at the end
     #[arg(long, value_name = "DIR")]
@@ -60,6 +60,7 @@ enum Mode {
     /// Flushed to the disks of a majority
     Wal,
     /// Written by a majority, flushed every interval
+    #[value(alias = "wal_async")]
     WalAsync,
 }
 
@@ -98,8 +99,11 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     let configs = options.configs()?;
     check_ports(&configs)?;
-    let log = Log { filter: args.log_filter, ..Log::default() };
+    let mut log = Log { filter: args.log_filter, ..Log::default() };
+    let mut warnings = log.normalize();
+    warnings.extend(crate::config::ignored_by_dev());
     crate::telemetry::init(&log).context("cannot set up logging")?;
+    crate::telemetry::warn_of_settings(&warnings);
     crate::node::open_files::raise();
     announce(&configs, &options);
     // All nodes are in this process, each on a runtime of its own.

@@ -52,7 +52,7 @@ pub struct Set {
 pub(super) struct GetArgs {
     key: String,
     /// How fresh the answer must be
-    #[arg(long, value_enum, default_value = "linearizable")]
+    #[arg(long, value_enum, ignore_case = true, default_value = "linearizable")]
     consistency: Freshness,
     /// Oldest answer accepted, with --consistency bounded
     #[arg(long, value_name = "DURATION", value_parser = duration_ms,

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 
 use super::signals;
-use crate::config::{self, Override, Sources};
+use crate::config::{self, Override};
 use crate::node;
 
 /// Flags win over RAFTCACHE_* variables, those over the file, that over the defaults.
@@ -117,9 +117,7 @@ impl Args {
 
 /// Reads the configuration, then runs the node until a signal.
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let sources =
-        Sources { file: args.config.clone(), env: config::environment(), flags: args.overrides() };
-    let loaded = config::load(&sources)?;
+    let loaded = config::load_for_process(args.config.clone(), args.overrides())?;
     if args.print_config {
         for warning in &loaded.warnings {
             eprintln!("warning: {warning}");
@@ -129,9 +127,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     crate::telemetry::init(&loaded.config.log).context("cannot set up logging")?;
     crate::types::task::only_node(loaded.config.node.id);
-    for warning in &loaded.warnings {
-        tracing::warn!("{warning}");
-    }
+    crate::telemetry::warn_of_settings(&loaded.warnings);
     crate::node::open_files::raise();
     crate::node::open_files::check(&loaded.config);
     let runtime = loaded.config.runtime.clone();

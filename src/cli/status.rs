@@ -8,9 +8,11 @@ use futures_util::future::join_all;
 
 use super::target::{Target, TargetArgs, health as health_of, page};
 use super::{block_on, exit, render};
+use crate::config::parse_address;
 use crate::front::http::gather::{ClusterStatus, gather_from};
 use crate::front::http::page::NodeSummary;
 use crate::pb::health_response::Status;
+use crate::types::units::time;
 
 /// Shorter than the time-outs of those who call health checks, so that the reason gets out.
 const HEALTH_TIMEOUT_MS: u64 = 2_000;
@@ -21,10 +23,11 @@ const HEALTH_ADDR_DEFAULT: &str = "127.0.0.1:8080";
 pub(super) struct HealthArgs {
     /// gRPC addresses of nodes; each must be ready
     #[arg(long, value_name = "HOST:PORT,...", env = "RAFTCACHE_ADDR", value_delimiter = ',',
-          default_value = HEALTH_ADDR_DEFAULT)]
+          default_value = HEALTH_ADDR_DEFAULT, value_parser = parse_address)]
     addr: Vec<String>,
-    /// Milliseconds to wait for the answer
-    #[arg(long, value_name = "MS", default_value_t = HEALTH_TIMEOUT_MS)]
+    /// Milliseconds to wait for the answer, or a duration such as 2s
+    #[arg(long, value_name = "MS", default_value_t = HEALTH_TIMEOUT_MS,
+          value_parser = time::parse_millis)]
     timeout_ms: u64,
 }
 

@@ -37,7 +37,7 @@ pub(super) fn flat(table: Table) -> Values {
 }
 
 /// The other way round.
-pub(super) fn nested(values: Values) -> Table {
+fn nested(values: Values) -> Table {
     let mut whole = Table::new();
     for (key, value) in values {
         let (sections, name) = key.rsplit_once('.').unwrap_or(("", &key));
@@ -49,6 +49,11 @@ pub(super) fn nested(values: Values) -> Table {
         table.insert(name.to_owned(), value);
     }
     whole
+}
+
+/// The configuration with these values, and the defaults for the rest.
+pub(super) fn read(values: Values) -> Result<Config, toml::de::Error> {
+    Value::Table(nested(values)).try_into()
 }
 
 /// A value as text between other text: without quotes.

@@ -6,15 +6,12 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
-use super::keys::{Values, flat, nested};
-use super::names::{OTHERS, closest, near, new_name};
-use super::{Config, Error, Problem, short};
+use super::keys::{Values, flat, read};
+use super::names::{closest, new_name};
+use super::spelling::{self, readings};
+use super::variables::{self, Meaning, variable};
+use super::{Config, Error, Problem, data_dir, short, toml_file};
 use crate::types::units::{size, time};
-
-/// Prefix of environment variables.
-const ENV_PREFIX: &str = "RAFTCACHE_";
-/// Separates sections in the name of an environment variable.
-const ENV_SEPARATOR: &str = "__";
 
 /// Everything a configuration is made of. The environment is passed in, so that tests have their own.
 #[derive(Clone, Debug, Default)]
@@ -77,15 +74,15 @@ impl Origin {
     }
 }
 
-fn variable(key: &str) -> String {
-    format!("{ENV_PREFIX}{}", key.replace('.', ENV_SEPARATOR).to_ascii_uppercase())
-}
-
-/// The process's environment, as `Sources` wants it. Variables that are not UTF-8 are left out.
-pub fn environment() -> Vec<(String, String)> {
-    std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect()
+/// Reads the file, the flags and the environment of this process.
+///
+/// # Errors
+/// Those of [`load`].
+pub fn load_for_process(file: Option<PathBuf>, flags: Vec<Override>) -> Result<Loaded, Error> {
+    let (env, not_unicode) = variables::of_process();
+    let mut loaded = load(&Sources { file, env, flags })?;
+    loaded.warnings.extend(not_unicode);
+    Ok(loaded)
 }
 
 impl Loaded {
@@ -102,15 +99,24 @@ impl Loaded {
 pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     let mut reader = Reader { defaults: Config::default().values(), ..Reader::default() };
     let whole = sources.file.as_ref().is_none_or(|path| reader.file(path));
-    reader.short_names(&sources.env);
+    let short_names = reader.short_names(&sources.env);
     for (name, value) in &sources.env {
         reader.variable(name, value);
     }
     for Override { flag, key, value } in &sources.flags {
-        reader.take(key, &readings(value), Origin::Flag(flag.clone()));
+        reader.take(&spelling::key(key), &readings(value), Origin::Flag(flag.clone()));
     }
-    let Reader { values, origins, unread, mut problems, .. } = reader;
-    let config = read(values).expect("each of the values was read by itself");
+    if short_names {
+        reader.reply_limit(&sources.env);
+    }
+    let Reader { values, mut origins, unread, mut problems, mut ignored, defaults } = reader;
+    let is_given = |key: &str| origins.contains_key(key);
+    ignored.extend(variables::ignored(&sources.env, &defaults, is_given));
+    let mut config = read(values).expect("each of the values was read by itself");
+    let mut warnings = config.normalize_addresses();
+    warnings.extend(config.log.normalize());
+    // A file of variables with the line ends of Windows leaves one on every value.
+    config.node.zone.truncate(config.node.zone.trim_end_matches(['\r', '\n']).len());
     // Without the file nothing can be said of the whole.
     let broken = if whole { config.problems(&unread) } else { Vec::new() };
     problems.extend(broken.into_iter().map(|problem| {
@@ -118,9 +124,16 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
         Problem { from, ..problem }
     }));
     if !problems.is_empty() {
+        // An ignored variable may be why a key is missing.
+        problems.extend(ignored);
         return Err(Error(problems));
     }
-    let warnings = config.warnings();
+    warnings.extend(ignored.iter().map(Problem::to_string));
+    let is_given = origins.contains_key(data_dir::KEY);
+    if data_dir::settle(&mut config.node, is_given, &sources.env, &mut warnings) {
+        origins.insert(data_dir::KEY.to_owned(), Origin::Variable(data_dir::VARIABLE.to_owned()));
+    }
+    warnings.extend(config.warnings());
     Ok(Loaded { config, warnings, origins })
 }
 
@@ -133,33 +146,43 @@ struct Reader {
     /// Keys with a value that cannot be read.
     unread: BTreeSet<String>,
     problems: Vec<Problem>,
+    /// Variables that have no effect, and do not keep the node from starting.
+    ignored: Vec<Problem>,
 }
 
 impl Reader {
     /// Whether there is one that can be read.
     fn file(&mut self, path: &Path) -> bool {
         let origin = Origin::File(path.display().to_string());
-        let problem = match std::fs::read_to_string(path).map(|text| text.parse::<Table>()) {
-            Ok(Ok(table)) => {
-                for (key, value) in flat(table) {
-                    self.take(&key, &[value], origin.clone());
-                }
-                return true;
+        let table = match toml_file::read(path) {
+            Ok(table) => table,
+            Err(problem) => {
+                self.problems.push(Problem::of(&origin.to_string(), problem));
+                return false;
             }
-            // With the place in the file.
-            Ok(Err(error)) => format!("is not TOML: {}", error.to_string().trim_end()),
-            Err(error) => format!("cannot be read: {error}"),
         };
-        self.problems.push(Problem { key: origin.to_string(), problem, from: String::new() });
-        false
+        let mut seen = BTreeSet::new();
+        for (key, value) in flat(table) {
+            let key = spelling::key(&key);
+            if !seen.insert(key.clone()) {
+                let problem = "is given twice, in different spellings".to_owned();
+                self.problems.push(Problem { key, problem, from: origin.to_string() });
+                continue;
+            }
+            self.take(&key, &[value], origin.clone());
+        }
+        true
     }
 
-    /// What other caches call our settings. Their full names win.
-    fn short_names(&mut self, env: &[(String, String)]) {
+    /// What other caches call our settings; true if these names count. The full names win.
+    fn short_names(&mut self, env: &[(String, String)]) -> bool {
         match short::is_on(env) {
             Ok(true) => {}
-            Ok(false) => return,
-            Err(problem) => return self.problems.push(problem),
+            Ok(false) => return false,
+            Err(problem) => {
+                self.problems.push(problem);
+                return false;
+            }
         }
         for (name, value) in env {
             match short::meaning(name, value) {
@@ -170,24 +193,38 @@ impl Reader {
                 None => {}
             }
         }
+        true
     }
 
-    /// `RAFTCACHE_NODE__ID` is `node.id`. A variable without a separator is not ours unless it looks like
-    /// one of ours: Kubernetes sets `RAFTCACHE_PORT` and the like for a service named `raftcache`.
+    /// `MAX_SEND_MSG_SIZE`. Nodes run with any value of it, so it overrides nothing and refuses no start.
+    fn reply_limit(&mut self, env: &[(String, String)]) {
+        let (name, key) = short::REPLY_LIMIT;
+        let Some(text) = variables::value(env, name) else { return };
+        let value = spelling::value(key, &self.defaults[key], &readings(text));
+        let why = match (value, self.origins.get(key)) {
+            (Ok(value), Some(_)) if spelling::same(key, &value, &self.values[key]) => return,
+            (_, Some(origin)) => format!("{key} is set by {origin}"),
+            (Ok(value), None) if spelling::is_allowed(key, &value) => {
+                self.values.insert(key.to_owned(), value);
+                self.origins.insert(key.to_owned(), Origin::Variable(name.to_owned()));
+                return;
+            }
+            (_, None) => format!("it is {text:?}, but {key} allows {}", Config::ranges()[key]),
+        };
+        self.ignored.push(Problem::of(name, format!("is ignored: {why}")));
+    }
+
     fn variable(&mut self, name: &str, value: &str) {
-        let Some(rest) = name.strip_prefix(ENV_PREFIX) else { return };
-        let (key, origin) = (rest.to_ascii_lowercase(), Origin::Variable(name.to_owned()));
-        if key.contains(ENV_SEPARATOR) || self.defaults.contains_key(&key) {
-            return self.take(&key.replace(ENV_SEPARATOR, "."), &readings(value), origin);
-        }
-        if OTHERS.contains(&name) {
-            return;
-        }
-        let known = self.defaults.keys().map(|known| variable(known));
-        let mut known = known.chain(OTHERS.map(str::to_owned));
-        if let Some(meant) = known.find(|known| near(name, &known.replace(ENV_SEPARATOR, "_"))) {
-            let problem = format!("is no setting; did you mean {meant}?");
-            self.problems.push(Problem { key: name.to_owned(), problem, from: String::new() });
+        match variables::meaning(name, value, &self.defaults) {
+            Meaning::Key(key) => {
+                self.take(&key, &readings(value), Origin::Variable(name.to_owned()))
+            }
+            Meaning::Misspelled(meant) => {
+                let problem = format!("is no setting; did you mean {meant}?");
+                self.problems.push(Problem::of(name, problem));
+            }
+            // `variables::ignored` warns of the unknown ones.
+            Meaning::Unknown | Meaning::Foreign => {}
         }
     }
 
@@ -196,31 +233,31 @@ impl Reader {
         let Some(default) = self.defaults.get(key) else {
             return self.unknown(key, readings, &origin);
         };
-        let mut why = String::new();
-        for value in readings {
-            match read(Values::from([(key.to_owned(), value.clone())])) {
-                Ok(_) => {
-                    self.values.insert(key.to_owned(), value.clone());
-                    self.origins.insert(key.to_owned(), origin);
-                    return;
-                }
-                Err(error) => why = explain(default, value, error.message()),
+        match spelling::value(key, default, readings) {
+            Ok(value) => {
+                self.values.insert(key.to_owned(), value);
+                self.origins.insert(key.to_owned(), origin);
+            }
+            Err(why) => {
+                let range = Config::ranges().remove(key);
+                let allowed = range.map_or(String::new(), |range| format!("; {range} is allowed"));
+                let problem = format!("is {}, {why}{allowed}", readings[0]);
+                let from = origin.to_string();
+                self.problems.push(Problem { key: key.to_owned(), problem, from });
+                self.unread.insert(key.to_owned());
             }
         }
-        let range = Config::ranges().remove(key);
-        let allowed = range.map_or(String::new(), |range| format!("; {range} is allowed"));
-        let problem = format!("is {}, {why}{allowed}", readings[0]);
-        self.problems.push(Problem { key: key.to_owned(), problem, from: origin.to_string() });
-        self.unread.insert(key.to_owned());
     }
 
     fn unknown(&mut self, key: &str, readings: &[Value], origin: &Origin) {
         let is_section = self.defaults.keys().any(|known| known.starts_with(&format!("{key}.")));
         let problem = if let Some(new) = new_name(key) {
             // Numbers had their units in the names of their keys.
+            let as_given = readings.iter().filter(|value| !spelling::is_number(value)).cloned();
             let value = readings
                 .iter()
                 .flat_map(with_units)
+                .chain(as_given)
                 .find(|value| read(Values::from([(new.to_owned(), value.clone())])).is_ok());
             let value = value.map_or(String::new(), |value| format!(": {value}"));
             format!("is {} now{value}", origin.spelled(new))
@@ -245,42 +282,10 @@ impl Reader {
     }
 }
 
-fn read(values: Values) -> Result<Config, toml::de::Error> {
-    Value::Table(nested(values)).try_into()
-}
-
-/// What the text of a variable or flag may stand for: text with quotes or brackets is TOML, other text is
-/// first of all itself, so that a zone may be called `1`.
-fn readings(text: &str) -> Vec<Value> {
-    let literal = format!("value = {text}").parse::<Table>().ok();
-    let literal = literal.filter(|table| table.len() == 1).and_then(|mut it| it.remove("value"));
-    let itself = Value::String(text.to_owned());
-    match literal {
-        Some(value @ (Value::String(_) | Value::Array(_))) => vec![value],
-        Some(value) => vec![itself, value],
-        None => vec![itself],
-    }
-}
-
-/// A value as it is, as milliseconds and as bytes.
+/// A number as it is, as milliseconds and as bytes.
 fn with_units(value: &Value) -> Vec<Value> {
     let number = value.as_integer().and_then(|number| u64::try_from(number).ok());
     let texts = number.map(|number| [time::print(time::ms(number)), size::print(number)]);
     let texts = texts.into_iter().flatten().map(Value::String);
-    std::iter::once(value.clone()).chain(texts).collect()
-}
-
-/// What is wrong with a value, in the words of a person: serde speaks of types of Rust.
-fn explain(default: &Value, value: &Value, error: &str) -> String {
-    match (default, value) {
-        _ if error.contains("host name") => format!("which {}", error.trim_end()),
-        (Value::Integer(_), Value::Integer(_)) => "which is out of range".to_owned(),
-        (Value::Integer(_), _) => "not a whole number".to_owned(),
-        (Value::Boolean(_), _) => "not true or false".to_owned(),
-        _ if error.contains("socket address") => format!("not an address such as {default}"),
-        _ => match error.rsplit_once("expected ") {
-            Some((_, expected)) => format!("not {}", expected.replace('`', "")),
-            None => format!("which {error}"),
-        },
-    }
+    number.map(|_| value.clone()).into_iter().chain(texts).collect()
 }

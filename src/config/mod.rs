@@ -1,26 +1,39 @@
 //! L8: what an operator may set. Defaults < TOML file < environment < flags.
 //!
 //! A section is the struct that a layer works with; `sections.rs` puts them together. Read `load.rs` for
-//! where values come from, `rules.rs` for what must hold between keys, `names.rs` for old names,
-//! `short.rs` for those of other caches, `keys.rs` and `print.rs` for `--print-config`, and `dev.rs` for the nodes of `raftcache dev`.
+//! where values come from, `spelling.rs` for how they may be written, `rules.rs` for what must hold between keys,
+//! `variables.rs` for the environment, `names.rs` for old names, `short.rs` for those of other caches, `keys.rs` and
+//! `print.rs` for `--print-config`, and `dev_cluster.rs` for the nodes of `raftcache dev`.
 //! `docs/configuration.md` lists every key; `tests/docs.rs` holds it to the defaults and bounds.
+//!
+//! A configuration that a release accepted keeps starting, on the same data. So a new check of such input is a warning.
 
+mod addresses;
+mod data_dir;
 pub mod dev_cluster;
 mod keys;
 mod load;
+mod log_filter;
 mod names;
 mod print;
 mod rules;
 mod sections;
 mod short;
+mod spelling;
+#[cfg(test)]
+mod spelling_tests;
 #[cfg(test)]
 mod tests;
+mod toml_file;
+mod variables;
 
-pub use load::{Loaded, Override, Sources, environment, load};
+pub use addresses::parse_address;
+pub use load::{Loaded, Override, Sources, load, load_for_process};
 pub use rules::Problem;
 pub use sections::{
     Addresses, Config, Durability, Listen, Log, LogFormat, Node, Runtime, Wal, WalEngine,
 };
+pub use variables::ignored_by_dev;
 
 /// Everything for which no configuration could be made. Nothing has been started.
 #[derive(Debug, thiserror::Error)]

@@ -70,9 +70,6 @@ pub(super) const RENAMED: [(&str, &str); 66] = [
     ("wal.reserve_bytes", "wal.reserve"),
 ];
 
-/// Variables that are no settings of a node: those of the command line, and the switch of `short`.
-pub(super) const OTHERS: [&str; 3] = ["RAFTCACHE_ADDR", "RAFTCACHE_CONFIG", super::short::SWITCH];
-
 /// How a key is called now.
 pub(super) fn new_name(old: &str) -> Option<&'static str> {
     RENAMED.iter().find(|(name, _)| *name == old).map(|(_, new)| *new)

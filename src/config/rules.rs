@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use toml::Value;
 use tracing_subscriber::EnvFilter;
 
+use super::addresses::is_host_port;
 use super::keys::{Values, plain};
 use super::{Config, Durability, Wal};
 use crate::types::units::{size, time};
@@ -15,8 +16,6 @@ use crate::types::units::{size, time};
 const ZONE_BYTES_MAX: usize = 64;
 /// Most seeds.
 const SEEDS_MAX: usize = 64;
-/// Longest `host:port`, bytes: RFC 1035 allows 253 for a host name.
-const ADDRESS_BYTES_MAX: usize = 260;
 /// A follower must be able to miss two heartbeats without campaigning.
 const HEARTBEATS_PER_ELECTION_MIN: u32 = 3;
 
@@ -60,6 +59,13 @@ pub struct Problem {
     pub from: String,
 }
 
+impl Problem {
+    /// Of a variable, flag or file, whose name says where it stands.
+    pub(super) fn of(name: &str, problem: String) -> Self {
+        Problem { key: name.to_owned(), problem, from: String::new() }
+    }
+}
+
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.key, self.problem)?;
@@ -97,7 +103,7 @@ impl Check<'_> {
                 Value::Integer(number) => u64::try_from(*number).ok(),
                 text => {
                     let text = plain(text);
-                    size::parse(&text).ok().or_else(|| time::parse(&text).ok().map(time::millis))
+                    time::parse(&text).map(time::millis).or_else(|_| size::parse(&text)).ok()
                 }
             }
         };
@@ -117,18 +123,6 @@ impl Check<'_> {
             format!("but {address:?} is not host:port with a port of 1 to 65535")
         });
     }
-}
-
-/// True of `host:port` and `[v6]:port`; whether the host can be found is seen when connecting.
-fn is_host_port(address: &str) -> bool {
-    let Some((host, port)) = address.rsplit_once(':') else { return false };
-    let bare_v6 = host.contains(':') && !(host.starts_with('[') && host.ends_with(']'));
-    let spaced = address.chars().any(|c| c.is_whitespace() || c.is_control() || c == '/');
-    !host.is_empty()
-        && !bare_v6
-        && !spaced
-        && address.len() <= ADDRESS_BYTES_MAX
-        && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
 impl Config {

@@ -1,7 +1,9 @@
 //! Names of the environment that other caches use. They are taken where `RAFTCACHE_SHORT_ENV` is true;
 //! docs/configuration.md has the table for people.
 
-use super::Problem;
+use super::spelling::{switch, unquoted};
+use super::{Problem, variables};
+use crate::types::units::time;
 
 /// Says whether they are taken.
 pub(super) const SWITCH: &str = "RAFTCACHE_SHORT_ENV";
@@ -19,6 +21,9 @@ const NAMES: [(&str, Result<&str, &str>); 9] = [
     ("RATE_LIMIT_BURST", Err(NO_RATE)),
 ];
 
+/// One more name and its key. It is read after all other sources: see `Reader::reply_limit`.
+pub(super) const REPLY_LIMIT: (&str, &str) = ("MAX_SEND_MSG_SIZE", "clients.grpc_reply_max");
+
 const NO_RATE: &str =
     "there is no limit by rate; see admission.requests_max and admission.delay_target";
 
@@ -27,11 +32,14 @@ const NO_RATE: &str =
 /// # Errors
 /// If the switch says neither yes nor no.
 pub(super) fn is_on(env: &[(String, String)]) -> Result<bool, Problem> {
-    match env.iter().find(|(name, _)| name == SWITCH).map_or("false", |(_, value)| value) {
-        "true" => Ok(true),
-        "false" => Ok(false),
-        other => Err(problem(SWITCH, format!("is {other:?}, not true or false"))),
-    }
+    let Some(text) = variables::value(env, SWITCH) else { return Ok(false) };
+    switch(text).ok_or_else(|| Problem::of(SWITCH, format!("is {text:?}, not true or false")))
+}
+
+/// The key that a name stands for.
+pub(super) fn key_of(name: &str) -> Option<&'static str> {
+    let names = NAMES.into_iter().chain([(REPLY_LIMIT.0, Ok(REPLY_LIMIT.1))]);
+    names.filter(|(known, _)| *known == name).find_map(|(_, key)| key.ok())
 }
 
 /// The key that a name stands for and the value as we write it; `None` if it is none of the names.
@@ -40,21 +48,22 @@ pub(super) fn is_on(env: &[(String, String)]) -> Result<bool, Problem> {
 /// If nothing here does what it does elsewhere.
 pub(super) fn meaning(name: &str, value: &str) -> Option<Result<(&'static str, String), Problem>> {
     let (_, meaning) = NAMES.iter().find(|(known, _)| *known == name)?;
-    let is_number = !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit());
-    Some(match meaning {
-        Err(instead) => Err(problem(name, format!("has no counterpart: {instead}"))),
-        // Elsewhere a number of cache entries.
-        Ok(key) if name == "CAPACITY" && is_number => {
-            let instead = "a cache is bounded by size: what each shard may hold, for example 64MiB";
-            Err(problem(name, format!("is {value}, but {instead} ({key})")))
+    let text = unquoted(value);
+    let key = match *meaning {
+        Ok(key) => key,
+        Err(instead) => {
+            return Some(Err(Problem::of(name, format!("has no counterpart: {instead}"))));
         }
-        // In Go `:8080` is that port at every address.
-        Ok(key) if name == "ADDR" && value.starts_with(':') => Ok((key, format!("0.0.0.0{value}"))),
-        Ok(key) if name == "MAX_RECV_MSG_SIZE" && is_number => Ok((key, format!("{value}B"))),
-        Ok(key) => Ok((key, value.to_owned())),
-    })
-}
-
-fn problem(name: &str, problem: String) -> Problem {
-    Problem { key: name.to_owned(), problem, from: String::new() }
+    };
+    let value = match name {
+        // Elsewhere a number of cache entries, and `1M` may be one too.
+        "CAPACITY" if !text.contains(['b', 'B', 'i', 'I']) => {
+            let instead = "a cache is bounded by size: what each shard may hold, for example 64MiB";
+            return Some(Err(Problem::of(name, format!("is {text}, but {instead} ({key})"))));
+        }
+        "TTL" | "RPC_TIMEOUT" => time::parse_or_seconds(text).map_or(value.to_owned(), time::print),
+        "MAX_RECV_MSG_SIZE" if text.parse::<u64>().is_ok() => format!("{text}B"),
+        _ => value.to_owned(),
+    };
+    Some(Ok((key, value)))
 }

@@ -8,16 +8,16 @@ use super::keys::flat;
 use super::names::RENAMED;
 use super::*;
 
-fn set(key: &str, value: &str) -> Override {
+pub(super) fn set(key: &str, value: &str) -> Override {
     Override { flag: "--set".to_owned(), key: key.to_owned(), value: value.to_owned() }
 }
 
-fn env(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
+pub(super) fn env(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
 /// The least a cluster of one node needs.
-fn lone_node() -> Vec<(String, String)> {
+pub(super) fn lone_node() -> Vec<(String, String)> {
     env(&[
         ("RAFTCACHE_NODE__ID", "7"),
         ("RAFTCACHE_CLUSTER__EXPECTED_NODES", "1"),
@@ -38,7 +38,7 @@ fn file(content: &str) -> File {
 }
 
 /// What is said of a lone node with this file, variables and flags; the file is called `node.toml`.
-fn told(toml: &str, variables: &[(&str, &str)], flags: Vec<Override>) -> Vec<String> {
+pub(super) fn told(toml: &str, variables: &[(&str, &str)], flags: Vec<Override>) -> Vec<String> {
     let file = file(toml);
     let mut environment = lone_node();
     environment.extend(env(variables));
@@ -52,7 +52,7 @@ fn told(toml: &str, variables: &[(&str, &str)], flags: Vec<Override>) -> Vec<Str
     }
 }
 
-fn loaded(flags: Vec<Override>) -> Loaded {
+pub(super) fn loaded(flags: Vec<Override>) -> Loaded {
     load(&Sources { env: lone_node(), flags, ..Sources::default() }).unwrap()
 }
 
@@ -131,10 +131,10 @@ fn environment_takes_numbers_for_text_lists_and_our_names_only() {
 #[test]
 fn all_that_is_wrong_is_told_at_once_with_key_source_and_what_is_allowed() {
     let toml = "durability = \"tape\"\n\
-        [raft]\nheartbeat = 100\nelection_min = \"2s\"\nbatches_in_flight = \"many\"\npre_vote = 1\n\
-        [limits]\nkey_max = \"5KiB\"\nvalue_max = \"1MB\"\n\
+        [raft]\nheartbeat = 100\nelection_min = \"2s\"\nbatches_in_flight = \"many\"\npre_vote = 2\n\
+        [limits]\nkey_max = \"5KiB\"\nvalue_max = \"1 floppy\"\n\
         [listen]\ngrpc = \"here\"\n\
-        [node]\nzone = 1\n";
+        [node]\nzone = 1.5\n";
     let variables = [
         ("RAFTCACHE_CLUSTER__SHARDS", "several"),
         ("RAFTCACHE_CLUSTER__REPLICAS", "70000"),
@@ -144,19 +144,19 @@ fn all_that_is_wrong_is_told_at_once_with_key_source_and_what_is_allowed() {
     let told = told(toml, &variables, flags);
     let expected = [
         "durability is \"tape\", not one of memory, wal, wal-async (from node.toml)",
-        "limits.value_max is \"1MB\", which is not a whole number with a unit of B, KiB, MiB, GiB, TiB; \
+        "limits.value_max is \"1 floppy\", which is not a size such as 64MiB, 512mb or 1G; \
          1B to 1MiB is allowed (from node.toml)",
         "listen.grpc is \"here\", not an address such as \"127.0.0.1:8080\" (from node.toml)",
-        "node.zone is 1, not a string (from node.toml)",
+        "node.zone is 1.5, not a string (from node.toml)",
         "raft.batches_in_flight is \"many\", not a whole number; 1 to 64 is allowed (from node.toml)",
         "raft.heartbeat is 100, which needs a unit, for example \"100ms\"; 10ms to 10s is allowed \
          (from node.toml)",
-        "raft.pre_vote is 1, not true or false (from node.toml)",
+        "raft.pre_vote is 2, not true or false (from node.toml)",
         "cluster.shards is \"several\", not a whole number; 1 to 1024 is allowed (from environment \
          RAFTCACHE_CLUSTER__SHARDS)",
         "cluster.replicas is \"70000\", which is out of range; 1 to 5 is allowed (from environment \
          RAFTCACHE_CLUSTER__REPLICAS)",
-        "wal.reserve is \"100\", which needs a unit, for example \"100B\"; 0B to 1TiB is allowed (from \
+        "wal.reserve is \"100\", which needs a unit, for example \"100MiB\"; 0B to 1TiB is allowed (from \
          environment RAFTCACHE_WAL__RESERVE)",
         "log.filter is a=b=c, error parsing level filter: expected one of \"off\", \"error\", \"warn\", \
          \"info\", \"debug\", \"trace\", or a number 0-5 (from flag --set)",
@@ -242,13 +242,13 @@ fn names_of_other_caches_without_a_counterpart_are_refused() {
          admission.delay_target",
         "CAPACITY is 10000, but a cache is bounded by size: what each shard may hold, for example 64MiB \
          (cluster.shard_size_max)",
-        "cache.default_ttl is \"soon\", which is not a whole number with a unit of ms, s, m, h, d; 0ms to \
+        "cache.default_ttl is \"soon\", which is not a duration such as 150ms, 10s, 5m, 1h30m or 7d; 0ms to \
          3650d is allowed (from environment TTL)",
     ];
     let variables = [on, ("RATE_LIMIT", "100"), ("CAPACITY", "10000"), ("TTL", "soon")];
     assert_eq!(told("", &variables, vec![]), expected);
-    let problem = "RAFTCACHE_SHORT_ENV is \"yes\", not true or false";
-    assert_eq!(told("", &[("RAFTCACHE_SHORT_ENV", "yes")], vec![]), [problem]);
+    let problem = "RAFTCACHE_SHORT_ENV is \"maybe\", not true or false";
+    assert_eq!(told("", &[("RAFTCACHE_SHORT_ENV", "maybe")], vec![]), [problem]);
 }
 
 #[test]

@@ -1,0 +1,135 @@
+//! Addresses as people write them, and advertised addresses that nobody can connect to.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+
+use super::Config;
+use super::spelling::unquoted;
+
+/// Longest `host:port`, bytes: RFC 1035 allows 253 for a host name.
+const ADDRESS_BYTES_MAX: usize = 260;
+/// Not `https` or `rediss`: they ask for TLS, and must not get plain text.
+const SCHEMES: [&str; 4] = ["http", "grpc", "redis", "tcp"];
+
+/// True of `host:port` and `[v6]:port`; whether the host can be found is seen when connecting.
+pub(super) fn is_host_port(address: &str) -> bool {
+    let Some((host, port)) = address.rsplit_once(':') else { return false };
+    let bare_v6 = host.contains(':') && !(host.starts_with('[') && host.ends_with(']'));
+    let spaced = address.chars().any(|c| c.is_whitespace() || c.is_control() || c == '/');
+    !host.is_empty()
+        && !bare_v6
+        && !spaced
+        && address.len() <= ADDRESS_BYTES_MAX
+        && port.parse::<u16>().is_ok_and(|port| port > 0)
+}
+
+/// `host:port` of `http://host:port/`, as etcd's addresses are written.
+fn without_scheme(text: &str) -> &str {
+    let text = unquoted(text);
+    match text.split_once("://") {
+        Some((scheme, rest))
+            if SCHEMES.iter().any(|it| it.eq_ignore_ascii_case(scheme)) && !rest.contains('@') =>
+        {
+            rest.strip_suffix('/').unwrap_or(rest)
+        }
+        _ => text,
+    }
+}
+
+/// One item of `--addr`, for clap: `a:8080, http://b:8080` names `a:8080` and `b:8080`.
+///
+/// # Errors
+/// None: an address that is wrong shows when connecting, and one that answers is enough.
+pub fn parse_address(text: &str) -> Result<String, Infallible> {
+    Ok(without_scheme(text).to_owned())
+}
+
+/// `IP:port` of `localhost:8080`, and of `:8080` and `*:8080`, which are that port at every address.
+pub(super) fn to_listen_on(text: &str) -> String {
+    let text = without_scheme(text);
+    match text.rsplit_once(':') {
+        Some(("" | "*", port)) => format!("0.0.0.0:{port}"),
+        Some((host, port)) if host.eq_ignore_ascii_case("localhost") => format!("127.0.0.1:{port}"),
+        _ => text.to_owned(),
+    }
+}
+
+/// The addresses of a list that is separated by spaces or semicolons, or stands in brackets without quotes.
+fn split_again(seeds: &[String]) -> Option<Vec<String>> {
+    let all = seeds.join(",");
+    let all = all.strip_prefix('[').and_then(|all| all.strip_suffix(']')).unwrap_or(&all);
+    let items = all.split(|c: char| c == ',' || c == ';' || c.is_whitespace());
+    let items: Vec<String> =
+        items.filter(|item| !item.is_empty()).map(|item| without_scheme(item).to_owned()).collect();
+    (!items.is_empty() && items.iter().all(|item| is_host_port(item))).then_some(items)
+}
+
+fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+fn ip(host: &str) -> Option<IpAddr> {
+    host.trim_matches(['[', ']']).parse().ok().map(|ip: IpAddr| ip.to_canonical())
+}
+
+fn is_wildcard(host: &str) -> bool {
+    matches!(host, "*" | "0") || ip(host).is_some_and(|ip| ip.is_unspecified())
+}
+
+/// The host to advertise instead of a wildcard. `others`: the node's addresses for clients. Its peer address is not among
+/// them, because that often is a name in a network which clients do not see.
+fn host_instead(listen: SocketAddr, others: &[String]) -> String {
+    if !listen.ip().is_unspecified() {
+        return host(&listen.to_string()).to_owned();
+    }
+    let fits = |host: &&str| {
+        let is_local = *host == "localhost" || ip(host).is_some_and(|ip| ip.is_loopback());
+        !is_wildcard(host) && !is_local && (listen.is_ipv6() || !host.starts_with('['))
+    };
+    let loopback = if listen.is_ipv6() { "[::1]" } else { "127.0.0.1" };
+    others.iter().map(|other| host(other)).find(fits).unwrap_or(loopback).to_owned()
+}
+
+impl Config {
+    /// Brings seeds and advertised addresses into the form `host:port`, and keeps wildcards from clients. Gives the
+    /// warnings. What cannot be read stays, for the rules to refuse.
+    pub(super) fn normalize_addresses(&mut self) -> Vec<String> {
+        let seeds = &mut self.cluster.seeds;
+        if !seeds.iter().all(|seed| is_host_port(seed))
+            && let Some(split) = split_again(seeds)
+        {
+            *seeds = split;
+        }
+        let all = &mut self.advertise;
+        for address in [&mut all.grpc, &mut all.http, &mut all.resp, &mut all.peer] {
+            *address = without_scheme(address).to_owned();
+        }
+        let advertised = self.advertised();
+        let others = [advertised.grpc, advertised.http, advertised.resp];
+        let mut warnings = Vec::new();
+        for (key, listen, address) in [
+            ("advertise.grpc", self.listen.grpc, &mut self.advertise.grpc),
+            ("advertise.http", self.listen.http, &mut self.advertise.http),
+            ("advertise.resp", self.listen.resp, &mut self.advertise.resp),
+        ] {
+            let given = host(address);
+            if is_host_port(address) && is_wildcard(given) {
+                let instead = address.replacen(given, &host_instead(listen, &others), 1);
+                warnings.push(format!(
+                    "{key} is {address}, which other machines cannot connect to: the node advertises \
+                     {instead} instead; set {key} to the address by which clients reach this node"
+                ));
+                *address = instead;
+            }
+        }
+        // This one stays: the cluster knows a node's place by it, and nodes of one machine do reach it.
+        let peer = &self.advertise.peer;
+        if is_wildcard(host(peer)) {
+            warnings.push(format!(
+                "advertise.peer is {peer}, which other machines cannot connect to: set advertise.peer \
+                 to the address by which the other nodes reach this node"
+            ));
+        }
+        warnings
+    }
+}

@@ -1,0 +1,167 @@
+//! The ways in which a value may be written: `"12"` for 12, `yes` for true, `WAL` for `wal`.
+//!
+//! A value is tried as it stands before any other spelling, so free text is never changed.
+
+use toml::{Table, Value};
+
+use super::addresses;
+use super::keys::{Values, plain, read};
+use crate::types::units::{size, time};
+
+/// From here on a number without a unit is surely bytes, not megabytes.
+const SURELY_BYTES: u64 = 1_000_000;
+/// Up to here a float holds every whole number.
+const FLOAT_EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+
+/// `Node.Data-Dir` is `node.data_dir`.
+pub(super) fn key(written: &str) -> String {
+    written.to_ascii_lowercase().replace('-', "_")
+}
+
+/// Text without the space and the quotes around it: files of variables pass both on.
+pub(super) fn unquoted(text: &str) -> &str {
+    let text = text.trim();
+    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or_else(|| inside('\'')).map_or(text, str::trim)
+}
+
+/// A boolean as TOML, Redis, YAML and shells write it.
+pub(super) fn switch(text: &str) -> Option<bool> {
+    match unquoted(text).to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Some(true),
+        "false" | "no" | "off" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+fn literal(text: &str) -> Option<Value> {
+    let table = format!("value = {text}").parse::<Table>().ok();
+    table.filter(|table| table.len() == 1)?.remove("value")
+}
+
+/// What the text of a variable or flag may stand for: text with quotes or brackets is TOML, other text is
+/// first of all itself, so that a zone may be called `1`.
+pub(super) fn readings(text: &str) -> Vec<Value> {
+    let itself = Value::String(text.to_owned());
+    match literal(text) {
+        Some(value @ (Value::String(_) | Value::Array(_))) => vec![value],
+        Some(value) => vec![itself, value],
+        None => vec![itself],
+    }
+}
+
+/// `12`, `"12"`, `012`, `12.0`, and `1e+06`, which is what Helm makes of a million.
+fn whole_number(value: &Value) -> Option<i64> {
+    match value {
+        Value::Integer(number) => Some(*number),
+        Value::Float(number) => {
+            (number.fract() == 0.0 && number.abs() <= FLOAT_EXACT_MAX).then_some(*number as i64)
+        }
+        // `10.000` is ten thousand in much of Europe.
+        Value::String(text) if unquoted(text).ends_with(".000") => None,
+        Value::String(text) => {
+            let text = unquoted(text);
+            text.parse().ok().or_else(|| whole_number(&literal(text).filter(|it| !it.is_str())?))
+        }
+        _ => None,
+    }
+}
+
+/// Whether it is a whole number without a unit, in quotes or not.
+pub(super) fn is_number(value: &Value) -> bool {
+    whole_number(value).is_some()
+}
+
+/// Whether `key` can be read from `value`, and is within its bounds then.
+pub(super) fn is_allowed(key: &str, value: &Value) -> bool {
+    read(Values::from([(key.to_owned(), value.clone())]))
+        .is_ok_and(|config| config.bounds().all(|bounds| bounds.key != key || bounds.holds))
+}
+
+/// Whether two values of `key` mean the same.
+pub(super) fn same(key: &str, one: &Value, other: &Value) -> bool {
+    let config = |value: &Value| read(Values::from([(key.to_owned(), value.clone())])).ok();
+    config(one) == config(other)
+}
+
+/// The value of `key` as its section reads it. `default` tells which kind of key it is.
+///
+/// # Errors
+/// What is wrong, to follow "KEY is VALUE, ".
+pub(super) fn value(key: &str, default: &Value, readings: &[Value]) -> Result<Value, String> {
+    let given = readings.last().expect("text is at least itself");
+    let shown = plain(default);
+    if default.is_str() && size::parse(&shown).is_ok() {
+        return size_of_key(key, given).map_err(|why| format!("which {why}"));
+    }
+    if default.is_str() && time::parse(&shown).is_ok() {
+        return duration_of_key(key, &shown, given).map_err(|why| format!("which {why}"));
+    }
+    let mut why = String::new();
+    for value in readings.iter().cloned().chain(respelled(key, default, &readings[0])) {
+        match read(Values::from([(key.to_owned(), value.clone())])) {
+            Ok(_) => return Ok(value),
+            Err(error) => why = explain(default, &value, error.message()),
+        }
+    }
+    Err(why)
+}
+
+/// A number alone is bytes, as in Redis and Kubernetes, unless it may as well be megabytes, as in memcached.
+fn size_of_key(key: &str, given: &Value) -> Result<Value, String> {
+    let number = whole_number(given);
+    let text = number.map_or_else(|| unquoted(&plain(given)).to_owned(), |it| it.to_string());
+    // Not `Mb/s`, which counts bits.
+    let is_rate = key.contains("_rate") && text.ends_with("B/s");
+    let bytes = size::parse(if is_rate { text.trim_end_matches("/s") } else { &text })?;
+    let mebibytes = Value::String(format!("{bytes}MiB"));
+    if number.is_some() && (1..SURELY_BYTES).contains(&bytes) && is_allowed(key, &mebibytes) {
+        return Err(format!("needs a unit, for example {mebibytes}"));
+    }
+    Ok(Value::String(size::print(bytes)))
+}
+
+/// A number alone is refused. The hint has the unit that was probably meant for this key.
+fn duration_of_key(key: &str, default: &str, given: &Value) -> Result<Value, String> {
+    if let Some(number @ 1..) = whole_number(given) {
+        let is_short = default.ends_with("ms") && default != "0ms";
+        let units = if is_short { ["ms", "s", "m"] } else { ["s", "ms", "m"] };
+        let hints = units.map(|unit| Value::String(format!("{number}{unit}")));
+        let hint = hints.iter().find(|hint| is_allowed(key, hint)).unwrap_or(&hints[0]);
+        return Err(format!("needs a unit, for example {hint}"));
+    }
+    time::parse(unquoted(&plain(given))).map(|time| Value::String(time::print(time)))
+}
+
+/// The value as the key wants it written, if it is of the right kind at all.
+fn respelled(key: &str, default: &Value, given: &Value) -> Option<Value> {
+    let word = |text: &str| unquoted(text).to_ascii_lowercase().replace(['_', ' '], "-").into();
+    match (default, given) {
+        (Value::Boolean(_), _) => switch(&plain(given)).map(Value::Boolean),
+        // `node.id` may be a word.
+        (Value::Integer(_), _) => {
+            whole_number(given).map(Value::Integer).or_else(|| given.as_str().map(word))
+        }
+        (_, Value::String(text)) if key.starts_with("listen.") => {
+            Some(addresses::to_listen_on(text).into())
+        }
+        (Value::String(_), Value::String(text)) => Some(word(text)),
+        (Value::String(_), Value::Integer(number)) => Some(number.to_string().into()),
+        _ => None,
+    }
+}
+
+/// What is wrong with a value, in the words of a person: serde speaks of types of Rust.
+fn explain(default: &Value, value: &Value, error: &str) -> String {
+    match (default, value) {
+        _ if error.contains("host name") => format!("which {}", error.trim_end()),
+        (Value::Integer(_), Value::Integer(_)) => "which is out of range".to_owned(),
+        (Value::Integer(_), _) => "not a whole number".to_owned(),
+        (Value::Boolean(_), _) => "not true or false".to_owned(),
+        _ if error.contains("socket address") => format!("not an address such as {default}"),
+        _ => match error.rsplit_once("expected ") {
+            Some((_, expected)) => format!("not {}", expected.replace('`', "")),
+            None => format!("which {error}"),
+        },
+    }
+}

@@ -1,0 +1,171 @@
+//! What each `RAFTCACHE_*` variable is: a setting, somebody else's, or a mistake that must not pass in silence.
+//!
+//! No message has the value of an unknown variable: it may be a password.
+
+use super::keys::Values;
+use super::names::{closest, near};
+use super::{Config, Problem, data_dir, short};
+
+const PREFIX: &str = "RAFTCACHE_";
+/// Separates sections in the name of a variable.
+const SEPARATOR: &str = "__";
+/// Of the command line.
+const ADDR: &str = "RAFTCACHE_ADDR";
+/// Ours, but no keys.
+const OTHERS: [&str; 3] = [ADDR, "RAFTCACHE_CONFIG", short::SWITCH];
+
+/// The variables of `docker-compose.yml` without the prefix, beside its ports. With each the key that it leads to there: if
+/// that key is not set, the variable was meant for the node itself.
+const OF_COMPOSE: [(&str, Option<&str>); 6] = [
+    ("IMAGE", None),
+    ("MEMORY", None),
+    ("NOFILE", None),
+    ("BIND", Some("listen.grpc")),
+    ("HOST", Some("advertise.grpc")),
+    ("SHARD_SIZE_MAX", Some("cluster.shard_size_max")),
+];
+
+/// Names that people guess, without the prefix, and that resemble no key.
+const GUESSES: [(&[&str], &str); 7] = [
+    (&["LOG", "LOG_LEVEL", "LOGLEVEL"], "log.filter"),
+    (&["DATA", "DIR", "DATADIR", "DATA_PATH"], "node.data_dir"),
+    (&["MAXMEMORY", "MAX_MEMORY"], "memory.process_max"),
+    (&["PORT", "GRPC_PORT", "GRPC_ADDR"], "listen.grpc"),
+    (&["HTTP_PORT", "HTTP_ADDR"], "listen.http"),
+    (&["RESP_PORT", "RESP_ADDR", "REDIS_PORT"], "listen.resp"),
+    (&["PEER_PORT", "PEER_ADDR", "RAFT_PORT"], "listen.peer"),
+];
+
+/// What a variable is to a node.
+pub(super) enum Meaning {
+    /// It has the form of a setting: `RAFTCACHE_NODE__ID` is `node.id`. The key may not exist.
+    Key(String),
+    /// It is this variable but for a letter, and is refused.
+    Misspelled(String),
+    /// It has the prefix, and nobody reads it.
+    Unknown,
+    /// It is read elsewhere, or by another program.
+    Foreign,
+}
+
+/// The variable that sets a key.
+pub(super) fn variable(key: &str) -> String {
+    format!("{PREFIX}{}", key.replace('.', SEPARATOR).to_ascii_uppercase())
+}
+
+pub(super) fn value<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    env.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+}
+
+/// The variables of this process, and a warning for each of ours that is left out because it is not UTF-8.
+pub(super) fn of_process() -> (Vec<(String, String)>, Vec<String>) {
+    let (mut env, mut warnings) = (Vec::new(), Vec::new());
+    for (name, value) in std::env::vars_os() {
+        let shown = name.to_string_lossy();
+        match name.to_str().zip(value.to_str()) {
+            Some((name, value)) => env.push((name.to_owned(), value.to_owned())),
+            None if shown.starts_with(PREFIX) && !OTHERS.contains(&&*shown) => {
+                warnings.push(format!("{} is ignored: it is not UTF-8", shown.escape_debug()));
+            }
+            None => {}
+        }
+    }
+    (env, warnings)
+}
+
+/// Whether Kubernetes has set it for a service whose name starts with `raftcache`.
+fn is_service_link(name: &str, value: &str) -> bool {
+    let words: Vec<&str> = name.split('_').collect();
+    let is_protocol = |word: &str| ["TCP", "UDP", "SCTP"].contains(&word);
+    let is_url = value.split_once("://").is_some_and(|(it, _)| is_protocol(&it.to_uppercase()));
+    (name.ends_with("_PORT") && is_url)
+        || words.windows(2).any(|pair| matches!(pair, ["SERVICE", "HOST" | "PORT"]))
+        || words.windows(3).any(|three| three[0] == "PORT" && is_protocol(three[2]))
+}
+
+pub(super) fn meaning(name: &str, value: &str, defaults: &Values) -> Meaning {
+    let Some(rest) = name.strip_prefix(PREFIX) else {
+        let has_prefix = name.trim().to_ascii_uppercase().starts_with(PREFIX);
+        return if has_prefix { Meaning::Unknown } else { Meaning::Foreign };
+    };
+    if OTHERS.contains(&name) || is_service_link(name, value) {
+        return Meaning::Foreign;
+    }
+    let key = rest.to_ascii_lowercase();
+    if key.contains(SEPARATOR) || defaults.contains_key(&key) {
+        return Meaning::Key(key.replace(SEPARATOR, "."));
+    }
+    let mut known = defaults.keys().map(|key| variable(key)).chain(OTHERS.map(str::to_owned));
+    let meant = known.find(|known| near(name, &known.replace(SEPARATOR, "_")));
+    meant.map_or(Meaning::Unknown, Meaning::Misspelled)
+}
+
+/// `Some` for a variable of `docker-compose.yml`, with its key.
+fn of_compose(rest: &str) -> Option<Option<&'static str>> {
+    let is_port = rest.split_once("_PORT_").is_some_and(|(protocol, node)| {
+        ["GRPC", "HTTP", "RESP"].contains(&protocol) && node.parse::<u16>().is_ok()
+    });
+    let known = OF_COMPOSE.iter().find(|(name, _)| *name == rest).map(|(_, key)| *key);
+    known.or(is_port.then_some(None))
+}
+
+/// The keys that an unknown name may stand for. `rest`: in capitals, without the prefix.
+fn guessed<'a>(rest: &str, defaults: &'a Values) -> Vec<&'a str> {
+    let guess = GUESSES.iter().find(|(names, _)| names.contains(&rest)).map(|(_, key)| *key);
+    if let Some(key) = guess.or(of_compose(rest).flatten()).or(short::key_of(rest)) {
+        return vec![key];
+    }
+    let name = rest.to_ascii_lowercase().replace(SEPARATOR, ".");
+    let ending = format!(".{name}");
+    let mut keys: Vec<&str> =
+        defaults.keys().map(String::as_str).filter(|key| key.ends_with(&ending)).collect();
+    if keys.is_empty() {
+        keys.extend(closest(&name, defaults.keys()));
+    }
+    keys
+}
+
+/// A warning for each variable that looks like ours and that nobody reads. `is_given`: whether a source has set a key.
+pub(super) fn ignored(
+    env: &[(String, String)],
+    defaults: &Values,
+    is_given: impl Fn(&str) -> bool,
+) -> Vec<Problem> {
+    let warning = |(name, value): &(String, String)| {
+        if name == data_dir::VARIABLE || !matches!(meaning(name, value, defaults), Meaning::Unknown)
+        {
+            return None;
+        }
+        let capitals = name.trim().to_ascii_uppercase();
+        let rest = capitals.strip_prefix(PREFIX)?;
+        if of_compose(rest).is_some_and(|key| key.is_none_or(&is_given)) {
+            return None;
+        }
+        let meant: Vec<String> = guessed(rest, defaults).into_iter().map(variable).collect();
+        let mut problem = "is no setting and is ignored".to_owned();
+        if !meant.is_empty() {
+            problem.push_str(&format!("; did you mean {}?", meant.join(" or ")));
+        }
+        Some(Problem::of(&name.escape_debug().to_string(), problem))
+    };
+    env.iter().filter_map(warning).collect()
+}
+
+/// A warning for each variable of this process that is meant for a node: `raftcache dev` reads none.
+pub fn ignored_by_dev() -> Vec<String> {
+    let (defaults, (env, mut warnings)) = (Config::default().values(), of_process());
+    for (name, value) in &env {
+        let is_for_a_node = match meaning(name, value, &defaults) {
+            Meaning::Key(_) | Meaning::Misspelled(_) => true,
+            Meaning::Unknown => {
+                !matches!(name.strip_prefix(PREFIX).and_then(of_compose), Some(None))
+            }
+            Meaning::Foreign => name != ADDR && OTHERS.contains(&name.as_str()),
+        };
+        if is_for_a_node {
+            let name = name.escape_debug();
+            warnings.push(format!("{name} is ignored: raftcache dev takes its flags only"));
+        }
+    }
+    warnings
+}
