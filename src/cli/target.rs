@@ -12,6 +12,7 @@ use tonic::{Request, Status};
 
 use super::exit::{self, Error};
 use super::ports::{Port, explain};
+use crate::config::parse_address;
 use crate::front::grpc::error_status::detail_of;
 use crate::front::http::page::StatusPage;
 use crate::pb;
@@ -20,6 +21,7 @@ use crate::pb::cache_service_client::CacheServiceClient;
 use crate::pb::error_detail::Outcome;
 use crate::types::NodeId;
 use crate::types::limits::{DEADLINE_MS_DEFAULT, FRAME_BYTES_MAX};
+use crate::types::units::time;
 use raftcache_client as client;
 
 /// Where the nodes of `raftcache dev` are.
@@ -43,10 +45,11 @@ pub struct Target {
 pub(super) struct TargetArgs {
     /// gRPC addresses of nodes; one that answers is enough
     #[arg(long, value_name = "HOST:PORT,...", env = "RAFTCACHE_ADDR", value_delimiter = ',',
-          default_values = ADDRS_DEFAULT)]
+          default_values = ADDRS_DEFAULT, value_parser = parse_address)]
     addr: Vec<String>,
-    /// Milliseconds to wait for the answer, over all attempts
-    #[arg(long, value_name = "MS", default_value_t = DEADLINE_MS_DEFAULT)]
+    /// Milliseconds to wait for the answer, over all attempts, or a duration such as 2s
+    #[arg(long, value_name = "MS", default_value_t = DEADLINE_MS_DEFAULT,
+          value_parser = time::parse_millis)]
     timeout_ms: u64,
     /// Answer in JSON
     #[arg(long)]

@@ -44,14 +44,14 @@ fn a_new_node_puts_its_data_where_the_guessed_variable_says() {
 #[test]
 fn a_node_with_data_keeps_its_directory_and_warns_whatever_its_filter() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
-    let grpc = format!("127.0.0.1:{}", ports[0]);
+    let grpc = format!(" http://127.0.0.1:{}", ports[0]);
     let ask = |args: &[&str]| raftcache(args, &[("RAFTCACHE_ADDR", &grpc)]);
     let node = serve(dir.path(), &ports, &[]);
-    assert!(ask(&["set", "k", "kept", "--timeout-ms", "60000"]).status.success());
+    assert!(ask(&["set", "k", "kept", "--timeout-ms", "1m"]).status.success());
     drop(node);
     let env = [("RAFTCACHE_DATA_DIR", "volume"), ("RAFTCACHE_LOG__FILTER", "error")];
     let _node = serve(dir.path(), &ports, &env);
-    assert_eq!(text(&ask(&["get", "k", "--timeout-ms", "60000"]).stdout).trim(), "kept");
+    assert_eq!(text(&ask(&["get", "k", "--timeout-ms", "1m"]).stdout).trim(), "kept");
     assert!(!dir.path().join("volume").exists());
     assert!(log(dir.path()).contains("RAFTCACHE_DATA_DIR is ignored"), "{}", log(dir.path()));
 }
