@@ -1,5 +1,6 @@
 //! Exit codes, and what is said of an error: one line, without a back-trace.
 
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use crate::config;
@@ -34,8 +35,21 @@ pub enum Error {
 
 /// Says what went wrong and gives the exit code; `yes_or_no`: of a command that knows 0 and 1 only.
 pub(super) fn tell(error: &anyhow::Error, yes_or_no: bool) -> ExitCode {
-    eprintln!("error: {error:#}");
+    // Where standard error is closed, only the exit code can tell.
+    _ = writeln!(std::io::stderr(), "error: {error:#}");
     ExitCode::from(if yes_or_no { NO } else { code(error) })
+}
+
+/// The exit code of a command that has written its result. A closed pipe must not turn a bad result into exit code 0.
+pub(super) fn after_answer(
+    written: anyhow::Result<()>,
+    succeeded: bool,
+) -> anyhow::Result<ExitCode> {
+    match written {
+        written if succeeded => written.map(|()| ExitCode::SUCCESS),
+        Ok(()) => Ok(ExitCode::from(NO)),
+        Err(error) => Err(anyhow::anyhow!("cannot write the answer: {error:#}")),
+    }
 }
 
 fn find<E: std::error::Error + Send + Sync + 'static>(error: &anyhow::Error) -> Option<&E> {
@@ -79,5 +93,14 @@ mod tests {
         let other: Result<(), _> = Err(std::io::Error::other("no disk")).context("cannot start");
         assert_eq!(of(other.unwrap_err()), NO);
         assert_eq!([of_reason("invalid_argument"), of_reason("no_leader")], [USAGE, UNAVAILABLE]);
+    }
+
+    #[test]
+    fn a_closed_pipe_does_not_hide_a_bad_result() {
+        assert_eq!(after_answer(Ok(()), true).unwrap(), ExitCode::SUCCESS);
+        assert_eq!(after_answer(Ok(()), false).unwrap(), ExitCode::from(NO));
+        let closed = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
+        let error = after_answer(Err(closed.into()), false).unwrap_err();
+        assert!(!error.is::<std::io::Error>() && code(&error) == NO, "{error}");
     }
 }

@@ -41,7 +41,8 @@ impl<'a> Progress<'a> {
                 bar.set_message(text);
             }
             Progress::Lines { out, told } if *told != text => {
-                writeln!(out, "{text}")?;
+                // Not `BrokenPipe` any more, which ends a command with exit code 0: its work is not done.
+                writeln!(out, "{text}").map_err(io::Error::other)?;
                 *told = text;
             }
             Progress::Lines { .. } => {}
@@ -71,5 +72,22 @@ mod tests {
         }
         drop(progress);
         assert_eq!(out, b"3 left\n2 left\n");
+    }
+
+    #[test]
+    fn a_closed_pipe_is_not_taken_for_the_end_of_the_answer() {
+        struct Closed;
+        impl Write for Closed {
+            fn write(&mut self, _: &[u8]) -> io::Result<usize> {
+                Err(io::ErrorKind::BrokenPipe.into())
+            }
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let mut closed = Closed;
+        let mut progress = Progress::Lines { out: &mut closed, told: String::new() };
+        let error = progress.show(1, "1 left".to_owned()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::Other);
     }
 }

@@ -194,6 +194,7 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
 }
 
 /// Gives the shard back what its replica on `from` held, and writes how much that was; without one it starts empty.
+/// Exit code 1 if the shard refuses some keys.
 ///
 /// # Errors
 /// If that cannot be, or the cluster does not take it.
@@ -228,8 +229,8 @@ pub async fn run_recover(
             part.refused += before.refused;
         }
         if part.next.is_none() {
-            target.show(&part, |part| render::recovery(part, from), out)?;
-            return Ok(ExitCode::SUCCESS);
+            let shown = target.show(&part, |part| render::recovery(part, from), out);
+            return exit::after_answer(shown, part.refused == 0);
         }
         all = Some(part);
     }

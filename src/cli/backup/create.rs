@@ -14,7 +14,6 @@ use tonic::{Request, Streaming};
 use super::connections::{Connections, NodeConnection, describe};
 use super::counts::Counts;
 use super::directory::{Directory, Manifest, Part};
-use super::report;
 use crate::cli::exit::Error;
 use crate::cli::progress::Progress;
 use crate::cli::target::Target;
@@ -112,7 +111,7 @@ impl Backup<'_, '_> {
             Err(problems) => {
                 let text = format!("no node answers ({problems})");
                 let left = self.directory.missing().len();
-                report(&mut self.progress, left, format!("retrying: {text}"))?;
+                self.progress.show(left, format!("retrying: {text}"))?;
                 return Ok(Some(Obstacle { text, unreachable: true }));
             }
         };
@@ -125,12 +124,12 @@ impl Backup<'_, '_> {
             }
             if !self.reported.contains_key(&shard) {
                 let text = format!("{left} slots left, shard {} is next", shard.0);
-                report(&mut self.progress, left, text)?;
+                self.progress.show(left, text)?;
             }
             let Err(mut obstacle) = self.copy_shard(shard, placement).await? else { continue };
             obstacle.text = format!("shard {}: {}", shard.0, obstacle.text);
             if self.reported.insert(shard, obstacle.clone()).as_ref() != Some(&obstacle) {
-                report(&mut self.progress, left, format!("retrying {}", obstacle.text))?;
+                self.progress.show(left, format!("retrying {}", obstacle.text))?;
             }
             last = Some(obstacle);
         }

@@ -18,9 +18,9 @@ pub use create::run_create;
 pub use restore::run_restore;
 pub use verify::run_verify;
 
+use super::block_on;
 use super::progress::Progress;
 use super::target::{Target, TargetArgs};
-use super::{block_on, exit};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -55,20 +55,5 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
             let (target, progress) = (Target::from(target), Progress::new(&mut err));
             block_on(run_restore(&target, &dir, progress, &mut out))
         }
-    }
-}
-
-/// Shows progress. A closed pipe is a failure here: the work is not done, so the command must not exit with 0.
-fn report(progress: &mut Progress<'_>, left: usize, text: String) -> anyhow::Result<()> {
-    let shown = progress.show(left, text);
-    Ok(shown.map_err(|error| exit::Error::Unavailable(format!("cannot show progress: {error}")))?)
-}
-
-/// The exit code of a command that has written its result. A closed pipe must not turn a bad result into exit code 0.
-fn exit_code(written: anyhow::Result<()>, succeeded: bool) -> anyhow::Result<ExitCode> {
-    match written {
-        written if succeeded => written.map(|()| ExitCode::SUCCESS),
-        Ok(()) => Ok(ExitCode::from(exit::NO)),
-        Err(error) => Err(anyhow::anyhow!("cannot write the answer: {error:#}")),
     }
 }

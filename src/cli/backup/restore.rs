@@ -15,8 +15,7 @@ use tonic::{Code, Request, Status};
 use super::connections::{Connections, NodeConnection, describe};
 use super::directory::{Directory, Part};
 use super::verify::Inventory;
-use super::{exit_code, report};
-use crate::cli::exit::Error;
+use crate::cli::exit::{Error, after_answer};
 use crate::cli::progress::Progress;
 use crate::cli::target::{Target, refused};
 use crate::core::machine::{ExportedEntry, Machine, Portion};
@@ -147,14 +146,14 @@ pub async fn run_restore(
     let parts = &directory.manifest().parts;
     for (part, at) in parts.iter().zip(1..) {
         let left = parts.len() + 1 - at;
-        report(&mut importer.progress, left, format!("part {at} of {}", parts.len()))?;
+        importer.progress.show(left, format!("part {at} of {}", parts.len()))?;
         let machine = directory.read(part).await?;
         importer.import(batches(part, &machine), left).await?;
     }
     let Importer { mut restored, progress, .. } = importer;
     drop(progress);
     restored.expired = inventory.counts.keys.saturating_sub(restored.done());
-    exit_code(target.show(&restored, Restored::text, out), restored.refused == 0)
+    after_answer(target.show(&restored, Restored::text, out), restored.refused == 0)
 }
 
 /// Sends batches to one node, and changes to another when that one fails.
@@ -192,7 +191,7 @@ impl Importer<'_, '_> {
                 let text = format!("stopped after {written} keys, run it again: {addr}: {failure}");
                 return Err(Error::Unavailable(text).into());
             }
-            report(&mut self.progress, parts_left, format!("retrying: {addr}: {failure}"))?;
+            self.progress.show(parts_left, format!("retrying: {addr}: {failure}"))?;
             if addr == self.node.addr {
                 self.change_node().await;
             }

@@ -9,7 +9,7 @@ use anyhow::{anyhow, ensure};
 
 use super::counts::Counts;
 use super::directory::{Directory, Manifest, Part};
-use super::{exit_code, report};
+use crate::cli::exit::after_answer;
 use crate::cli::progress::Progress;
 use crate::cli::render::{aligned, utc};
 use crate::core::slot::slot_of;
@@ -48,7 +48,7 @@ impl Inventory {
         for (part, at) in parts.iter().zip(1..) {
             // The bar goes on while `restore` writes the parts.
             let left = 2 * parts.len() + 1 - at;
-            report(progress, left, format!("verifying part {at} of {}", parts.len()))?;
+            progress.show(left, format!("verifying part {at} of {}", parts.len()))?;
             inventory.add_part(directory, part).await.map_err(damaged)?;
         }
         Ok(inventory)
@@ -104,7 +104,7 @@ pub async fn run_verify(dir: &Path, out: &mut impl Write) -> anyhow::Result<Exit
         intact = false;
         text += &format!("DAMAGED: {error}\n");
     }
-    exit_code(out.write_all(text.as_bytes()).map_err(Into::into), intact)
+    after_answer(out.write_all(text.as_bytes()).map_err(Into::into), intact)
 }
 
 fn row(part: &Part, counts: anyhow::Result<Counts>) -> Vec<String> {
