@@ -10,6 +10,9 @@
 //! What the old leader itself acknowledged it has applied, in this life (`leads_term`), and what its predecessors did
 //! is applied with the first entry of its own term.
 //!
+//! openraft's own check is never enough. It credits the answer to one append to the empty appends queued behind it
+//! (`InflightAppendQueue::drain_acked`), so an answer from before the read can pass for one from after it.
+//!
 //! Any majority will do. So once a heartbeat all voters are asked, and in between only those that answered first then.
 //! If they are slow or say no, the others are asked as well.
 
@@ -61,23 +64,26 @@ impl<M: StateMachine> Replica<M> {
     /// # Errors
     /// `NotLeader`, or `ReadFailed` if no majority answers in time.
     pub async fn confirm(&self, deadline: Instant) -> Result<(), Error> {
-        if self.is_confirmed(deadline).await {
-            return Ok(());
+        let settings = &self.inner.settings;
+        let mut patience = 2 * settings.heartbeat;
+        while !self.is_confirmed(deadline.min(now() + patience)).await {
+            // It has just been elected, or was cut off or followed by another: openraft waits, or says which.
+            self.barrier(deadline).await?;
+            // A majority seems to answer, perhaps slowly.
+            patience = settings.election_min;
         }
-        // It has just been elected, or was cut off or followed by another: openraft waits, or says which.
-        self.barrier(deadline).await
+        Ok(())
     }
 
-    async fn is_confirmed(&self, deadline: Instant) -> bool {
+    /// Whether a majority says by `until` that it has voted for no later leader.
+    async fn is_confirmed(&self, until: Instant) -> bool {
         let Some(vote) = self.own_vote() else { return false };
         if taken_out(Safeguard::ReadsConfirmed) {
             return true;
         }
         let voters = self.voters();
         let (inner, payload) = (&self.inner, encode_vote(&vote));
-        // Who has not answered by then is left to openraft, which waits for a lease.
         let asked = now();
-        let until = deadline.min(asked + 2 * inner.settings.heartbeat);
         let ask = |(replica, node): &(ReplicaId, NodeId)| {
             let (replica, frame) = (*replica, addressed(*replica, &payload));
             let context = &inner.context;

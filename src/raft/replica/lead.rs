@@ -66,8 +66,9 @@ impl<M: StateMachine> Replica<M> {
         Reason::NotLeader { group: self.inner.key.group, leader: leader.map(|l| l.node) }.into()
     }
 
-    /// Read index: after it returns, the local machine shows at least every write acknowledged
-    /// before the call. Only on the leader.
+    /// openraft's read index: waits until this replica has applied an entry of its term and hears a majority, or says
+    /// why it does not. It proves no leadership: openraft may credit an answer from before the call to an append that
+    /// was sent after it. Reads use `confirm`.
     pub async fn barrier(&self, deadline: Instant) -> Result<(), Error> {
         let late = || Error::from(Reason::ReadFailed { detail: "deadline passed".to_owned() });
         let asked = self.inner.raft.get_read_linearizer(ReadPolicy::ReadIndex);

@@ -235,7 +235,7 @@ impl<M: StateMachine> Replica<M> {
             }
             // The members that were seen are those of the group only if this replica led it then.
             Step::Done { .. } => {
-                let led = self.barrier(deadline).await;
+                let led = self.confirm(deadline).await;
                 led.map_err(|error| Error::Refused(error.to_string()))?;
                 // A change that was given up may have come after all.
                 if self.configuration()?.entry != seen.entry {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::codec::log_record::encode_batch;
 use crate::raft::frame_codec::decode_append;
 use crate::raft::mutant::{Safeguard, take_out};
-use crate::raft::settings::lease;
+use crate::raft::settings::{RaftSettings, lease};
 use crate::raft::testkit::*;
 use crate::transport::FrameKind;
 use crate::types::clock::now;
@@ -142,4 +142,51 @@ async fn an_append_that_nobody_got_prolongs_no_lease() {
         assert_eq!(group.replica().leased_term(), None, "seed {seed}");
     }
     assert!(prolonged > 0, "if openraft counts what arrived, its own time will do");
+}
+
+/// Two entries are on their way, and nothing that the leader sends after them arrives. The answer to the first commits
+/// it, so openraft queues an empty append, and credits the answer to the second to that one. Whether a read that began
+/// in between is confirmed: the followers may have elected another leader since they answered.
+async fn confirmed_by_earlier_answers(seed: u64) -> bool {
+    let settings = RaftSettings { heartbeat: ms(50), ..RaftSettings::default() };
+    let cluster = Cluster::with(Options { seed, settings, ..Options::default() }).await;
+    let (old, group) = cluster.leader(&[]).await;
+    put(&group, "k", "old").await.unwrap();
+    cluster.wait_equal().await;
+    tokio::time::sleep(ms(200)).await;
+    cluster.network.set_delay(ms(200)..ms(201));
+    let propose = async |wait| {
+        let batch = Batch { writes: vec![Command::Tick.into()], ..Batch::default() };
+        tokio::time::sleep(wait).await;
+        group.replica().propose(encode_batch(&batch), soon()).await.map(|_| ())
+    };
+    let read = async {
+        tokio::time::sleep(ms(40)).await;
+        cluster.wires[&old].tap(|_, _, _| Tapped::Lose);
+        group.replica().confirm(soon()).await
+    };
+    let (first, second, read) = tokio::join!(propose(ms(0)), propose(ms(30)), read);
+    first.and(second).expect("both entries arrived");
+    read.is_ok()
+}
+
+#[tokio::test(start_paused = true)]
+async fn answers_to_what_was_sent_before_a_read_do_not_confirm_it() {
+    for seed in SEEDS {
+        assert!(!confirmed_by_earlier_answers(seed).await, "seed {seed}");
+    }
+}
+
+/// Votes are confirmed later than two heartbeats, or not at the first attempt.
+#[tokio::test(start_paused = true)]
+async fn a_read_is_confirmed_by_a_later_round() {
+    let cluster = seeded(0).await;
+    let (node, group) = cluster.leader(&[]).await;
+    put(&group, "k", "v").await.unwrap();
+    let mut lost = 0;
+    cluster.wires[&node].tap(move |_, kind, _| {
+        lost += u32::from(kind == FrameKind::Confirm);
+        if kind == FrameKind::Confirm && lost <= 4 { Tapped::Lose } else { Tapped::Pass }
+    });
+    assert_eq!(get(&group, "k", Consistency::Quorum).await.unwrap(), Some(Bytes::from("v")));
 }
