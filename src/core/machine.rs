@@ -9,6 +9,7 @@ mod outgoing;
 mod prefetch;
 mod read;
 mod refill;
+mod retry_horizon;
 mod scan;
 mod store;
 mod walk;

@@ -70,6 +70,16 @@ impl RetryMemory {
         self.callers.settle(self.age_ms);
     }
 
+    /// Whether a reply to any part of this request is remembered.
+    pub fn knows(&self, once: &Once) -> bool {
+        self.of(once.asker).knows(once.id)
+    }
+
+    /// The sessions of nodes, with their ids.
+    pub fn sessions_of_nodes(&self) -> impl Iterator<Item = (u128, &Session)> {
+        self.nodes.iter()
+    }
+
     /// Sessions remembered.
     pub fn len(&self) -> usize {
         self.nodes.len() + self.callers.len()

@@ -28,7 +28,7 @@ use crate::types::limits::{
 };
 use crate::types::probe::{Probe, reached};
 use crate::types::reply_record::put_reply;
-use crate::types::{Once, Refusal, Reply};
+use crate::types::{Once, Refusal, Reply, RequestId};
 
 /// Sessions dropped for idleness by one log entry.
 const EXPIRE_STEP: usize = 64;
@@ -139,6 +139,17 @@ impl Sessions {
     /// Hash of all that decides a later answer: the replies, what was forgotten, and the order of use.
     pub fn digest(&self) -> u64 {
         fold(&[self.totals.digest, self.forgotten_ms, self.came_forgotten_ms])
+    }
+
+    /// Whether a reply to any part of this request is remembered.
+    pub fn knows(&self, id: RequestId) -> bool {
+        let session = self.sessions.peek(&id.session);
+        session.is_some_and(|session| session.replies().any(|known| known.sequence == id.sequence))
+    }
+
+    /// All sessions with their ids, the most recently used first.
+    pub fn iter(&self) -> impl Iterator<Item = (u128, &Session)> {
+        self.sessions.iter().map(|(id, session)| (*id, &**session))
     }
 
     /// What is known of a write that came under this name; using a session keeps it.

@@ -390,8 +390,9 @@ impl Batcher {
                 self.propose(stamp, vec![limit], Vec::new(), Vec::new()).await;
             }
             Decision::Propose(units) => {
-                let (writes, bytes, shares) = self.take_batch(units);
+                let (mut writes, bytes, shares) = self.take_batch(units);
                 if !writes.is_empty() {
+                    self.replica.with_machine(|machine| machine.limit_retry_ages(&mut writes));
                     let touches = self.touches.take_for(writes.len(), bytes);
                     self.propose(stamp, writes, touches, shares).await;
                 }

@@ -3,18 +3,22 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use raftcache::core::cluster::{ChangeShards, Order};
-use raftcache::service::Execute;
+use raftcache::service::{Execute, Request};
 use raftcache::types::clock::now;
+use raftcache::types::limits::SESSION_IDLE_MS_MAX;
 use raftcache::types::probe::{self, Probe};
-use raftcache::types::{GroupId, ShardId};
+use raftcache::types::{
+    Command, Condition, Delete, Error, GroupId, Named, Reason, RequestId, Room, Sent, ShardId,
+};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::book::Book;
 use crate::cluster::Cluster;
 use crate::plan::{Bug, Plan};
-use crate::run::{Clients, heals, in_virtual_time, started, try_all};
+use crate::run::{Clients, heals, in_virtual_time, settled, started, try_all};
 
 /// `SlotsGone` is the last one: then the source has forgotten them.
 const STEPS: [Probe; 5] = [
@@ -83,7 +87,7 @@ async fn kill_at(step: Probe, who: Victim, plan: Plan) -> Vec<String> {
         Err(problem) => violations.push(problem),
         Ok(killed) if killed.is_empty() => violations.push("nobody was there to be killed".into()),
         Ok(killed) => {
-            tokio::time::sleep(Duration::from_secs(3)).await;
+            sleep(Duration::from_secs(3)).await;
             for id in killed {
                 cluster.start(id).await;
             }
@@ -112,4 +116,52 @@ fn slots_move_whoever_is_killed_at_whichever_step() {
         let plan = Plan { nodes: 3, shards: 1, durable: true, reshards: true, ..plan };
         in_virtual_time(seed, kill_at(step, who, plan))
     });
+}
+
+/// Deletes the key of this number under a caller's request id.
+async fn delete(cluster: &Cluster, key: u128, session: u128, sent: Sent) -> Result<(), Error> {
+    let delete = Delete { key: Bytes::from(format!("key-{key}")), condition: Condition::Always };
+    let request = Request {
+        operation: Command::Delete(delete).into(),
+        request_id: Some(Named { id: RequestId { session, sequence: 0 }, sent }),
+        arrived: now(),
+        deadline: now() + Duration::from_secs(10),
+        trace: 0,
+        room: Room::default(),
+    };
+    cluster.life(1).expect("it runs").service.execute(request).await.map(drop)
+}
+
+/// The old shard has forgotten requests of ten minutes ago, and the new one is younger than that.
+#[test]
+fn a_new_shard_of_an_old_cluster_refuses_only_what_was_forgotten() {
+    let plan = Plan::new(5, Bug::None);
+    let plan = Plan { nodes: 1, shards: 1, reshards: true, drop_probability: 0.0, ..plan };
+    let ((), panics) = in_virtual_time(plan.seed, async {
+        let (cluster, began) = (started(plan).await.unwrap(), now());
+        for key in 0..20 {
+            delete(&cluster, key, key, Sent::Unsaid).await.unwrap();
+        }
+        // A group ages by at most a second an entry.
+        for _ in 0..SESSION_IDLE_MS_MAX / 1_000 + 10 {
+            sleep(Duration::from_secs(1)).await;
+            cluster.tick_everywhere().await;
+        }
+        let add = Order::ChangeShards(ChangeShards::Add { shards: 2 });
+        cluster.life(1).expect("it runs").service.order(add, now() + REACHED).await.unwrap();
+        let until = now() + REACHED;
+        while cluster.table().expect("it runs").owned_by(ShardId(1)).len() < 8_192 {
+            assert!(now() < until, "the slots do not move");
+            delete(&cluster, 0, 1_000 + began.elapsed().as_millis(), Sent::Unsaid).await.unwrap();
+            sleep(Duration::from_millis(20)).await;
+        }
+        settled(&cluster).await.unwrap();
+        for key in 0..20 {
+            assert_eq!(delete(&cluster, key, 100 + key, Sent::Unsaid).await, Ok(()), "key {key}");
+            let ms = u64::try_from(began.elapsed().as_millis()).unwrap();
+            let again = delete(&cluster, key, key, Sent::Before { ms }).await;
+            assert_eq!(again.map_err(|error| error.reason), Err(Reason::SessionExpired), "INV-6");
+        }
+    });
+    assert!(panics.is_empty(), "{panics:?}");
 }

@@ -102,7 +102,7 @@ impl Machine {
                 version: self.version,
                 ages_ms: self.retries.forgotten(),
             };
-            let sessions = self.retries.of_slots(&outgoing.slots);
+            let sessions = self.sessions_to_send(migration, &outgoing.slots);
             outgoing.rest = Some(Rest { changed, sessions, manifest });
         }
         self.outgoing = Some(outgoing);
