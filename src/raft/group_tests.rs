@@ -125,3 +125,48 @@ async fn followers_know_their_age() {
     assert!(matches!(error.reason, Reason::TooStale { age_ms: 3_000.., .. }), "{error}");
     assert!(get(follower, "a", Consistency::Stale).await.unwrap().is_some());
 }
+
+/// 50 keys are read again and again while new keys fill the shard five times. Returns how many of them are left.
+async fn read_keys_left(consistency: Consistency, at_leader: bool) -> usize {
+    let cluster = Cluster::start(RaftSettings::default(), 1 << 18).await;
+    let (node, leader) = cluster.leader(&[]).await;
+    let reader = &cluster.groups[&if at_leader { node } else { cluster.others(node)[0] }];
+    let (hot, value): (Vec<_>, _) =
+        ((0..50).map(|n| format!("hot-{n}")).collect(), "v".repeat(200));
+    // A follower needs a moment to know its age.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    leader
+        .write(hot.iter().map(|k| set(k, &value, Expiry::Never)).collect(), soon())
+        .await
+        .unwrap();
+    let mut left = 0;
+    for round in 0..100 {
+        let new = (0..50).map(|n| set(&format!("new-{round}-{n}"), &value, Expiry::Never));
+        leader.write(new.collect(), soon()).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        left = 0;
+        for key in &hot {
+            left += usize::from(get(reader, key, consistency).await.unwrap().is_some());
+        }
+    }
+    let stats = leader.replica().with_machine(|machine| machine.stats());
+    assert!(stats.evictions > 3 * stats.keys, "{stats:?}");
+    cluster.wait_equal().await;
+    left
+}
+
+const BOUNDED: Consistency = Consistency::Bounded { staleness_ms_max: 5_000 };
+
+#[tokio::test(start_paused = true)]
+async fn keys_read_at_the_leader_are_not_evicted_at_any_consistency() {
+    for consistency in [Consistency::Lease, BOUNDED, Consistency::Stale] {
+        assert_eq!(read_keys_left(consistency, true).await, 50, "{consistency:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_read_at_a_follower_are_not_evicted() {
+    for consistency in [BOUNDED, Consistency::Stale] {
+        assert_eq!(read_keys_left(consistency, false).await, 50, "{consistency:?}");
+    }
+}

@@ -19,7 +19,7 @@ use super::batcher::{BatchQueue, Batcher};
 use super::fill_tokens::FillTokens;
 use super::mutant::{Safeguard, taken_out};
 use super::replica::{Chunks, Replica, ReplicaDeps, StartError};
-use super::touches::Touches;
+use super::touches::{ReadReports, Touches};
 use crate::core::machine::{Due, Machine, MachineConfig, SHOWN_BEHIND_MS_MAX};
 use crate::types::clock::{Instant, now};
 use crate::types::probe::{Probe, reached};
@@ -57,6 +57,7 @@ struct Inner {
     throttle: Throttle,
     barrier: Arc<Barrier>,
     touches: Arc<Touches>,
+    read_reports: Arc<ReadReports>,
     fill_tokens: Arc<FillTokens>,
     /// Answers of `get_or_fill`, by what they are.
     fill_answers: IntCounterVec,
@@ -76,7 +77,7 @@ impl ShardGroup {
         ran_before: bool,
         deps: ReplicaDeps,
     ) -> Result<Self, StartError> {
-        let metrics = Arc::clone(&deps.metrics);
+        let (metrics, transport) = (Arc::clone(&deps.metrics), Arc::clone(&deps.transport));
         let fill_tokens = FillTokens::new(deps.settings.fills);
         let mut machine = Machine::new(machine);
         machine.watch(fill_tokens.clone());
@@ -103,6 +104,12 @@ impl ShardGroup {
             let serve = || Arc::clone(&reads).run(served.clone(), Arc::clone(&counted));
             stop.run_until_cancelled(task::restarted("read barrier", serve)).await;
         }));
+        let read_reports = Arc::new(ReadReports::default());
+        let (stop, reports, read) = (cancel.clone(), Arc::clone(&read_reports), replica.clone());
+        tasks.spawn(task::inherited("read reports", async move {
+            let report = || reports.run(&read, &transport);
+            stop.run_until_cancelled(task::restarted("read reports", report)).await;
+        }));
         let ticked = Mutex::new(None);
         let fill_answers = metrics.fill_answers.clone();
         let inner = Inner {
@@ -112,6 +119,7 @@ impl ShardGroup {
             throttle: Throttle::default(),
             barrier,
             touches,
+            read_reports,
             fill_tokens,
             fill_answers,
             ticked,
@@ -334,9 +342,17 @@ impl ShardGroup {
     /// `age_ms` was taken before: what is read afterwards can only be fresher. Taken again, it could be over the bound
     /// that it was held to.
     fn read_here(&self, queries: &[Query], age_ms: u64) -> (Vec<Answer>, Freshness) {
-        self.inner.replica.with_applied(|machine, term, index| {
+        let (inner, leads) = (&self.inner, self.inner.replica.is_leader());
+        inner.replica.with_applied(|machine, term, index| {
             let answers = queries.iter().map(|query| {
-                machine.read(query, 0).expect("nothing is due before the beginning of time")
+                let answer =
+                    machine.read(query, 0).expect("nothing is due before the beginning of time");
+                match wanted_touch(machine, query, &answer) {
+                    Some((hash, _)) if leads => inner.touches.push(hash),
+                    Some((hash, key)) => inner.read_reports.push(hash, key),
+                    None => {}
+                }
+                answer
             });
             let freshness = Freshness { term, index, age_ms, version: machine.version() };
             (answers.collect(), freshness)
@@ -377,6 +393,16 @@ fn late() -> Error {
     Reason::ReadFailed { detail: "deadline passed".to_owned() }.into()
 }
 
+/// The key that a read found, and its hash, if eviction wants to know of it.
+fn wanted_touch<'q>(
+    machine: &Machine,
+    query: &'q Query,
+    answer: &Answer,
+) -> Option<(u32, &'q [u8])> {
+    let key = query.key().filter(|_| answer.hit() == Some(true))?;
+    Some((machine.wants_touch(key)?, key))
+}
+
 /// Answers all reads at the leader, and says whether any was for a remaining time.
 fn answer(
     machine: &Machine,
@@ -388,9 +414,7 @@ fn answer(
     machine.prefetch(queries.iter().filter_map(Query::key));
     for query in queries {
         let answer = machine.read(query, now_ms)?;
-        if answer.hit() == Some(true)
-            && let Some(hash) = query.key().and_then(|key| machine.wants_touch(key))
-        {
+        if let Some((hash, _)) = wanted_touch(machine, query, &answer) {
             touches.push(hash);
         }
         shows_time |= matches!(&answer, Answer::Meta(Some(meta)) if meta.ttl_ms.is_some());

@@ -16,6 +16,7 @@ use super::replica::{ReplicaDeps, StartError};
 use super::send_rate::SendRate;
 use super::settings::RaftSettings;
 use super::shard_group::ShardGroup;
+use crate::codec::forward::{Left, Operations, Request, Response, Results};
 use crate::core::machine::MachineConfig;
 use crate::core::slot_set::SlotSet;
 use crate::storage::health::Reporter;
@@ -58,9 +59,23 @@ impl Handler for NodeHandler {
         let group = self.group.read().clone();
         Box::pin(async move {
             let group = group.ok_or_else(|| Refusal("no such group".to_owned()))?;
-            group.replica().handle(from, kind, payload).await
+            match kind {
+                FrameKind::Forward => serve_reads(&group, payload).await,
+                _ => group.replica().handle(from, kind, payload).await,
+            }
         })
     }
+}
+
+/// Serves forwarded reads as the service does.
+async fn serve_reads(group: &ShardGroup, payload: Bytes) -> Result<Bytes, Refusal> {
+    let Request { epoch, operations, .. } = Request::decode(payload).expect("a request");
+    let Operations::Reads { consistency, queries } = operations else { panic!("only reads") };
+    let results = match group.read(queries, consistency, soon()).await {
+        Ok((answers, freshness)) => Results::Reads { answers, freshness, left: Left::default() },
+        Err(error) => Results::Failed(error),
+    };
+    Ok(Response { epoch, results }.encode())
 }
 
 /// What becomes of a frame on its way out.

@@ -1,13 +1,17 @@
-//! Recency hints: hashes of keys that were read at the leader, waiting for a write to travel with.
+//! Recency hints: hashes of keys that were read, waiting at the leader for a write to travel with.
 //!
 //! Reads never pass through the log, so without hints a key that is only read would look idle and
 //! be evicted. Hints lost at a leader change cost a little hit ratio and nothing else.
+
+mod read_reports;
 
 use std::collections::{HashSet, VecDeque};
 
 use parking_lot::Mutex;
 
 use crate::types::limits::{TOUCHES_BYTES_PERCENT_MAX, TOUCHES_PENDING_MAX, TOUCHES_PER_WRITE_MAX};
+
+pub use read_reports::ReadReports;
 
 const TOUCH_BYTES: usize = 4;
 
