@@ -28,7 +28,7 @@ pub struct LifeClock {
 /// What a leader tells of log time (`core::log_time`), microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Told {
-    /// What a majority of the voters has reached.
+    /// Log time at the leader, whose clock a majority of the voters checks.
     pub majority_us: u64,
     /// How far ahead of it the follower's estimate may be.
     pub band_us: u64,

@@ -9,21 +9,21 @@ use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::frame_codec::Told;
+use super::frame_codec::{AnswerExtras, Told};
 use super::mutant::{Safeguard, taken_out};
 use super::types::TypeConfig;
-use crate::core::log_time::{GroupClock, Leading, Opening, Pace, Reading, RoundTrips, majority_of};
+use crate::core::log_time::{
+    ClockSample, GroupClock, LeaderTime, Leading, Opening, Pace, Reading, RoundTrips, majority_of,
+};
 use crate::transport::cluster_clock::ClusterClock;
 use crate::types::{ClockNews, ReplicaId};
 
 /// Microseconds of a millisecond.
 const MS: u64 = 1_000;
-/// A reading stands for so long: log time counts milliseconds.
+/// A reading goes on by the boot clock for so long before the majority is looked at again.
 const READING_US: u64 = MS;
 /// How long who waits for a stamp waits for an answer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// How often the estimate is let run towards the cluster's wall.
-const DISCIPLINE_US: u64 = 200 * MS;
 
 type ServerMetrics =
     openraft::alias::WatchReceiverOf<TypeConfig, openraft::metrics::RaftServerMetrics<TypeConfig>>;
@@ -67,7 +67,6 @@ struct State {
     group: GroupClock,
     round_trips: BTreeMap<ReplicaId, RoundTrips>,
     last: Option<Last>,
-    disciplined_us: u64,
 }
 
 impl State {
@@ -82,13 +81,6 @@ impl State {
         };
         let own = follower.and_then(|follower| self.round_trips.get(&follower)?.shortest_us());
         Pace { beat_us, round_trip_us: own.or_else(nearest).unwrap_or(0) }
-    }
-
-    fn discipline(&mut self, boot_us: u64, wall_us: Option<i64>, off_ms: Option<i64>) {
-        if boot_us.saturating_sub(self.disciplined_us) >= DISCIPLINE_US {
-            self.disciplined_us = boot_us;
-            self.group.discipline(boot_us, wall_us, off_ms);
-        }
     }
 }
 
@@ -164,7 +156,6 @@ impl LogClock {
         let mut state = self.state.lock();
         // Under the lock, so that it does not go back for the estimate.
         let boot_us = self.cluster.boot_us();
-        state.discipline(boot_us, wall_us, applied.off_ms);
         // Ids are never used twice: what is gone stays gone.
         let votes = |id: &ReplicaId| halves.iter().any(|half| half.contains(id));
         state.round_trips.retain(|id, _| votes(id));
@@ -187,7 +178,7 @@ impl LogClock {
             // Only where a test wants to see what comes of the leader's own wall.
             let wall_ms = i64::try_from(self.cluster.own_wall_ms()).unwrap_or(i64::MAX);
             let own_ms = u64::try_from(wall_ms.saturating_sub(off_ms)).unwrap_or(0);
-            last.reading.now_ms = own_ms.max(reading.now_ms);
+            last.reading.now_us = own_ms.saturating_mul(MS).max(reading.now_us);
             last.new_off_ms = None;
         }
         state.last = Some(last);
@@ -197,16 +188,19 @@ impl LogClock {
     /// Log time as the leader of `term` reads it; `None` if it must not stamp: too few voters answered in
     /// this term, or for too long.
     fn read(&self, term: u64) -> Option<Last> {
-        let boot_us = self.cluster.boot_us();
         let last = self.state.lock().last;
+        let boot_us = self.cluster.boot_us();
         let stands =
             |last: &Last| last.term == term && boot_us.saturating_sub(last.at_us) < READING_US;
-        last.filter(stands).or_else(|| self.look(term))
+        let Some(mut last) = last.filter(stands) else { return self.look(term) };
+        // A stamp from before a request arrived would begin its time to live early.
+        last.reading.now_us += boot_us.saturating_sub(last.at_us);
+        Some(last)
     }
 
     /// Log time now, milliseconds, for the leader of `term`; `None` as in `stamp`.
     pub fn now_ms(&self, term: u64) -> Option<u64> {
-        self.read(term).map(|last| last.reading.now_ms)
+        self.read(term).map(|last| last.reading.now_us / MS)
     }
 
     /// What the leader of `term` stamps an entry with; `opened` says that one of this term is applied.
@@ -222,12 +216,13 @@ impl LogClock {
         let counted_ms = counted_us.map(|us| us / MS);
         let news = ClockNews { off_unknown, off_ms: new_off_ms, counted_ms };
         let opens = off_unknown || counted_us.is_some();
-        Some(Stamp { term, at_ms: reading.now_ms, news, opens })
+        Some(Stamp { term, at_ms: reading.now_us / MS, news, opens })
     }
 
     /// An entry of `term` is applied that says what nobody counted.
     pub fn opened(&self, term: u64) {
-        self.state.lock().group.opened(term);
+        let mut state = self.state.lock();
+        state.group.opened(term, self.cluster.boot_us());
     }
 
     /// Waits until it makes sense to ask for a stamp again.
@@ -238,20 +233,20 @@ impl LogClock {
 
     /// What an append of the leader of `term` tells a follower, if it may tell anything.
     pub fn tell(&self, term: u64, follower: ReplicaId) -> Option<Told> {
-        let majority_us = self.read(term)?.reading.told_us?;
+        let reading = self.read(term)?.reading;
         let band_us = self.state.lock().pace(self.beat_us, Some(follower), 0).band_us();
-        Some(Told { majority_us, band_us })
+        reading.may_tell.then_some(Told { majority_us: reading.now_us, band_us })
     }
 
-    /// An append of the leader of `term` told this. `said_us` is when this replica gave the answer that the
-    /// append echoes, by its boot clock; `None` if that is not known.
-    pub fn hear(&self, term: u64, told: Told, said_us: Option<u64>) {
-        let (applied, wall_us) = ((self.applied)(), self.cluster.wall_us());
+    /// An append of the leader of `term` told this, and arrived at `arrived_us` of the boot clock. `said_us` is when
+    /// this replica gave the answer that the append echoes; `None` if that is not known.
+    pub fn hear(&self, term: u64, told: Told, arrived_us: u64, said_us: Option<u64>) {
         let mut state = self.state.lock();
         let boot_us = self.cluster.boot_us();
-        let age_us = said_us.map_or(u64::MAX, |said_us| boot_us.saturating_sub(said_us));
-        state.group.hear(term, boot_us, (told.majority_us, told.band_us), age_us);
-        state.discipline(boot_us, wall_us, applied.off_ms);
+        // It may have waited for the disk since.
+        let time_us = told.majority_us.saturating_add(boot_us.saturating_sub(arrived_us));
+        let age_us = said_us.map_or(u64::MAX, |said_us| arrived_us.saturating_sub(said_us));
+        state.group.hear(boot_us, LeaderTime { term, time_us, band_us: told.band_us, age_us });
     }
 
     /// This replica's estimate of log time, microseconds, for the answer to an append.
@@ -261,18 +256,19 @@ impl LogClock {
     }
 
     /// A follower answered an append that this replica sent at `asked_us` as the leader of `term`.
-    pub fn answered(
-        &self,
-        term: u64,
-        follower: ReplicaId,
-        estimate_us: Option<u64>,
-        asked_us: u64,
-    ) {
+    pub fn answered(&self, term: u64, follower: ReplicaId, answer: &AnswerExtras, asked_us: u64) {
         let mut state = self.state.lock();
         let boot_us = self.cluster.boot_us();
         let round_trip_us = boot_us.saturating_sub(asked_us);
         state.round_trips.entry(follower).or_default().heard(round_trip_us);
-        state.group.answered(term, follower, estimate_us, (asked_us, boot_us));
+        let sample = ClockSample {
+            estimate_us: answer.estimate_us,
+            life: answer.clock.life,
+            elapsed_ms: answer.clock.ms,
+            asked_us,
+            answered_us: boot_us,
+        };
+        state.group.answered(term, follower, sample);
         drop(state);
         // All who wait, and the one who is about to.
         self.answered.notify_waiters();

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::settings::RaftSettings;
 use super::shard_group::ShardGroup;
-use super::testkit::{Cluster, Options, WALL_MS, get, put, set, soon};
-use crate::types::clock::{Clock as _, now};
+use super::testkit::{Cluster, Options, Tapped, WALL_MS, get, put, set, soon};
+use crate::types::clock::{Clock as _, Instant, now};
 use crate::types::{
     Answer, Command, Consistency, Expiry, Inspect, Lock, Meta, NodeId, Query, Refusal, Reply, Write,
 };
@@ -16,7 +16,7 @@ use crate::types::{
 const HOUR_MS: i64 = 3_600_000;
 const HALF_AN_HOUR_MS: u64 = 1_800_000;
 const LOCK_MS: u64 = 600_000;
-/// How early or late something may end, besides 0.2 % of its time.
+/// How late something may expire, besides 0.2 % of its time; under a leader whose clock has a wrong rate, also how early.
 const WITHIN_MS: u64 = 500;
 
 async fn durable() -> Cluster {
@@ -106,9 +106,9 @@ async fn a_leader_that_restarts_an_hour_fast_ends_nothing() {
     cluster.crash(old).await;
     let (_, next) = cluster.leader(&[old]).await;
     put_for(&next, "short", Expiry::AfterMs(4_000)).await;
-    tokio::time::sleep(Duration::from_millis(4_000 - WITHIN_MS)).await;
+    tokio::time::sleep(Duration::from_millis(4_000 - 20)).await;
     assert!(get(&next, "short", Consistency::Linearizable).await.unwrap().is_some());
-    tokio::time::sleep(Duration::from_millis(2 * WITHIN_MS)).await;
+    tokio::time::sleep(Duration::from_millis(WITHIN_MS)).await;
     assert_eq!(get(&next, "short", Consistency::Linearizable).await.unwrap(), None);
 }
 
@@ -258,4 +258,139 @@ async fn an_idle_shard_proposes_six_entries_a_minute_if_something_ends_and_none_
     put_for(&leader, "k", Expiry::AfterMs(2_000)).await;
     seconds(5).await;
     assert_eq!(leader.replica().with_machine(|machine| machine.stats().keys), 0);
+}
+
+/// Checks that log time never runs ahead of time, from any entry to any later one: a key that the first entry sets
+/// would expire early by as much.
+#[derive(Default)]
+struct Stamps {
+    /// Of each entry: when it was sent, and its log time.
+    entries: Vec<(Instant, u64)>,
+}
+
+impl Stamps {
+    /// Writes one entry after another for so long, wherever the leader is.
+    async fn write_for(&mut self, cluster: &Cluster, time: Duration, case: &str) {
+        let until = now() + time;
+        while now() < until {
+            tokio::time::sleep(Duration::from_millis(7)).await;
+            let leader = cluster.groups.values().find(|group| group.replica().is_leader());
+            let (Some(leader), sent) = (leader, now()) else { continue };
+            let Ok(replies) = leader.write(vec![lock_for_1_ms()], soon()).await else { continue };
+            let Reply::Locked { deadline, .. } = &replies[0] else { continue };
+            let log_time_ms = deadline.log_ms().expect("a lock expires") - 1;
+            for (earlier, earlier_ms) in &self.entries {
+                let passed_ms = u64::try_from(earlier.elapsed().as_millis()).unwrap();
+                let counted_ms = log_time_ms - earlier_ms;
+                let ahead_ms = counted_ms.saturating_sub(passed_ms + passed_ms / 500 + 1);
+                assert_eq!(ahead_ms, 0, "{counted_ms} ms counted in {passed_ms} ms: {case}");
+            }
+            self.entries.push((sent, log_time_ms));
+        }
+    }
+}
+
+fn lock_for_1_ms() -> Write {
+    let (key, owner) = (Bytes::from_static(b"stamp"), Bytes::from_static(b"owner"));
+    Command::Lock(Lock { key, owner, ttl_ms: 1, locks_max: 64 }).into()
+}
+
+/// What changes while the only follower that answers is a busy one.
+#[derive(Clone, Copy, Debug)]
+enum Relief {
+    /// The other follower returns.
+    FollowerReturns,
+    /// The same, and takes over.
+    FollowerLeads,
+    /// The busy one takes over, and then the others do.
+    BusyOneLeads,
+    /// All restart, and measure the downtime by their wall clocks.
+    AllRestart,
+}
+
+/// One follower is cut off, and the other one restarts on a busy machine.
+async fn stamps_beside_a_busy_follower(seed: u64, relief: Relief) {
+    let mut cluster = Cluster::with(Options { seed, wal: true, ..Options::default() }).await;
+    let (first, _) = cluster.leader(&[]).await;
+    let [busy, away] = cluster.others(first)[..] else { panic!("three nodes") };
+    let (mut stamps, case) = (Stamps::default(), format!("{relief:?}, seed {seed}"));
+    let second = Duration::from_secs(1);
+    stamps.write_for(&cluster, second, &case).await;
+    cluster.isolate(away);
+    cluster.crash(busy).await;
+    cluster.network.set_slow(busy, Duration::ZERO..Duration::from_millis(60));
+    cluster.start_node(busy, true).await.expect("its log is there");
+    if let Relief::BusyOneLeads = relief {
+        cluster.network.set_slow(busy, Duration::from_millis(30)..Duration::from_millis(60));
+        lead(&cluster, busy).await;
+    }
+    let before = stamps.entries.len();
+    stamps.write_for(&cluster, 4 * second, &case).await;
+    assert!(stamps.entries.len() > before + 10, "two of three are a majority: {case}");
+    cluster.network.heal();
+    match relief {
+        Relief::FollowerReturns => {}
+        Relief::FollowerLeads | Relief::BusyOneLeads => drop(lead(&cluster, away).await),
+        Relief::AllRestart => {
+            for node in [first, busy, away] {
+                cluster.crash(node).await;
+            }
+            for node in [first, busy, away] {
+                cluster.start_node(node, true).await.expect("its log is there");
+            }
+            cluster.leader(&[]).await;
+        }
+    }
+    stamps.write_for(&cluster, 2 * second, &case).await;
+    // The first write waited for the group to begin.
+    let ((began, began_ms), (last, last_ms)) = (stamps.entries[1], *stamps.entries.last().unwrap());
+    let passed_ms = u64::try_from((last - began).as_millis()).unwrap();
+    assert!(last.elapsed() < second, "it goes on: {case}");
+    let behind_ms = passed_ms.saturating_sub(last_ms - began_ms);
+    assert!(behind_ms <= 200, "log time fell behind by {behind_ms} ms: {case}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_time_does_not_step_forward_when_a_follower_returns() {
+    for seed in 0..3 {
+        stamps_beside_a_busy_follower(seed, Relief::FollowerReturns).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_time_does_not_step_forward_when_the_leader_changes() {
+    for seed in 0..3 {
+        stamps_beside_a_busy_follower(seed, Relief::FollowerLeads).await;
+        stamps_beside_a_busy_follower(seed, Relief::BusyOneLeads).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_time_does_not_step_forward_when_all_restart() {
+    for seed in 0..3 {
+        stamps_beside_a_busy_follower(seed, Relief::AllRestart).await;
+    }
+}
+
+/// Answers stop for less than a leader goes on stamping without them.
+#[tokio::test(start_paused = true)]
+async fn a_lock_taken_while_no_follower_answers_is_held_for_its_time() {
+    let cluster = Cluster::start(RaftSettings::default(), 1 << 20).await;
+    let (node, leader) = cluster.leader(&[]).await;
+    seconds(2).await;
+    put(&leader, "k", "v").await.unwrap();
+    cluster.wires[&node].tap(|_, _, _| Tapped::Lose);
+    tokio::time::sleep(Duration::from_millis(400)).await;
+    cluster.wires[&node].untap();
+    let ask = |owner: &'static [u8]| {
+        let (key, owner) = (Bytes::from_static(b"l"), Bytes::from_static(owner));
+        write(&leader, Command::Lock(Lock { key, owner, ttl_ms: 3_000, locks_max: 64 }))
+    };
+    let sent = now();
+    assert!(matches!(ask(b"first").await, Reply::Locked { .. }));
+    while !matches!(ask(b"second").await, Reply::Locked { .. }) {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    let held_ms = sent.elapsed().as_millis();
+    assert!((3_000 - 7..3_100).contains(&held_ms), "held for {held_ms} ms");
 }

@@ -458,7 +458,7 @@ impl<M: StateMachine> PeerNetwork<M> {
                 return Err(unreachable_because(WHAT_SHORTENED));
             }
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                clock.answered(term, key.replica, answer.estimate_us, asked_us);
+                clock.answered(term, key.replica, &answer, asked_us);
             }
             if conflict && prev.is_none() {
                 // openraft would panic: every log agrees with an empty one.

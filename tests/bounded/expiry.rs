@@ -180,10 +180,9 @@ async fn cut_off_around_the_deadlines_with_clocks_10_s_ahead() {
     run(2_000, 10_000, false, false).await;
 }
 
-/// How long a key lives when its leader goes: at most its time and the skew of the clocks, plus
-/// the time without a leader; no less than its time less the skew.
+/// A key lives for its time when its leader goes, whatever the wall clocks of the others show.
 #[tokio::test(start_paused = true)]
-async fn skew_moves_a_deadline_by_no_more_than_itself() {
+async fn skew_moves_no_deadline() {
     for skew_ms in [-10_000, 0, 10_000] {
         let cluster = Cluster::start(Plan::simulated(11, 8 << 20)).await;
         let (old, leader) = cluster.leader(&[]).await;
@@ -192,12 +191,11 @@ async fn skew_moves_a_deadline_by_no_more_than_itself() {
         }
         // The others have been told log time by then. Here they know no wall to go by instead.
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let key = Bytes::from_static(b"k");
+        let (key, sent) = (Bytes::from_static(b"k"), now());
         leader
             .write(vec![set(key.clone(), "v", Expiry::AfterMs(60_000))], within(5))
             .await
             .unwrap();
-        let written = now();
         cluster.network.partition(&[&[old], &cluster.others(old)]);
         let (_, group) = cluster.leader(&[old]).await;
         loop {
@@ -205,11 +203,11 @@ async fn skew_moves_a_deadline_by_no_more_than_itself() {
             if found.unwrap()[0].is_none() {
                 break;
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let lived = i64::try_from((now() - written).as_millis()).unwrap();
+        let lived = (now() - sent).as_millis();
         println!("seed 11, skew {skew_ms} ms: a key of 60 s lived {lived} ms");
-        let error = lived - 60_000;
-        assert!((skew_ms.abs() + 500 >= error) && (error >= -skew_ms.abs() - 500), "{error} ms");
+        // 0.2 % either way; the millisecond of a stamp before, and half a second after.
+        assert!((60_000 - 121..=60_000 + 620).contains(&lived), "{lived} ms");
     }
 }

@@ -71,7 +71,7 @@ async fn crowd(fronts: &[String], key: &'static str) -> usize {
 }
 
 /// Position of the node that leads the shard of a key.
-async fn leader_of(cluster: &ProcessCluster, key: &str) -> usize {
+pub async fn leader_of(cluster: &ProcessCluster, key: &str) -> usize {
     let mut client = client(&cluster.members[0].grpc);
     let table = client.routing(pb::RoutingRequest::default()).await.unwrap().into_inner();
     let slot = u32::from(slot_of(key.as_bytes()).0);

@@ -8,6 +8,7 @@
 #[path = "../cluster/client.rs"]
 mod client;
 mod commands;
+mod expiry;
 mod fences;
 mod fills;
 #[path = "../cluster/harness.rs"]

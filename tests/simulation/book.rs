@@ -50,7 +50,7 @@ impl Era {
         violations.extend(self.history.check().err());
         violations.extend(self.counters.check());
         violations.extend(self.bounded.check(&self.history, plan, counts));
-        violations.extend(self.locks.check(plan, counts));
+        violations.extend(self.locks.check(plan, self.bounded.first_rate_change_ms(), counts));
         violations.extend(self.fills.check(&self.history));
         violations.extend(self.lifetimes.check(plan));
         violations

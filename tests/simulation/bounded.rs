@@ -40,6 +40,10 @@ impl BoundedReads {
         self.rates_changed_ms.push(at_ms);
     }
 
+    pub fn first_rate_change_ms(&self) -> Option<u64> {
+        self.rates_changed_ms.first().copied()
+    }
+
     pub fn len(&self) -> usize {
         self.reads.len()
     }

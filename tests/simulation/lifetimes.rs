@@ -6,14 +6,14 @@ use crate::plan::{Bug, Plan};
 /// How long such a key lives.
 pub const LONG_MS: u64 = 30 * 60 * 1_000;
 
-/// A time to live may end this much early, and by this share of it, on slow links.
-const EARLY_MS_MAX: u64 = 1_250;
+/// The drift by which a time to live may end early.
 const EARLY_PER_MILLE_MAX: u64 = 2;
+/// Stamps are whole milliseconds.
+const STAMP_MS: u64 = 1;
 
 /// The earliest moment at which what was given this long at `call_ms` may end.
 pub fn earliest_end(call_ms: u64, ttl_ms: u64) -> u64 {
-    let early = EARLY_MS_MAX + ttl_ms * EARLY_PER_MILLE_MAX / 1_000;
-    (call_ms + ttl_ms).saturating_sub(early)
+    (call_ms + ttl_ms).saturating_sub(STAMP_MS + (ttl_ms * EARLY_PER_MILLE_MAX).div_ceil(1_000))
 }
 
 /// What was done to such keys. Nobody deletes them.

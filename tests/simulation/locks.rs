@@ -6,6 +6,9 @@ use crate::book::{Counts, Span};
 use crate::lifetimes::earliest_end;
 use crate::plan::{Bug, Plan};
 
+/// How early a lock may end once a leader's clock has run at a wrong rate: a majority corrects it only when it answers.
+const WRONG_RATE_EARLY_MS: u64 = 1_000;
+
 /// What became of a command about a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Done {
@@ -72,10 +75,16 @@ impl Locks {
         }
     }
 
-    pub fn check(&self, plan: &Plan, counts: &mut Counts) -> Vec<String> {
+    /// `wrong_rate_ms` is when the clocks of a node first ran at a wrong rate.
+    pub fn check(
+        &self,
+        plan: &Plan,
+        wrong_rate_ms: Option<u64>,
+        counts: &mut Counts,
+    ) -> Vec<String> {
         // One node alone has nothing to hold the rate of its clock against (ADR 0015).
         let real_time = plan.looks_for(Bug::MajorityClock) && !(plan.nodes == 1 && self.fast_clock);
-        let judged = Judged { real_time, log_time: !plan.reshards };
+        let judged = Judged { real_time, log_time: !plan.reshards, wrong_rate_ms };
         let mut violations = Vec::new();
         for (key, events) in &self.keys {
             let before = self.tokens_before.get(key).copied().unwrap_or(0);
@@ -127,6 +136,7 @@ struct Judged {
     real_time: bool,
     /// Only while a lock stays in one group.
     log_time: bool,
+    wrong_rate_ms: Option<u64>,
 }
 
 /// How many locks went to another owner because their time was over.
@@ -161,7 +171,10 @@ fn check(events: &[Event], token_before: u64, judged: Judged) -> Result<u64, Str
             if judged.log_time && earlier.deadline_ms > later.first_ms {
                 return Err(format!("two owners at a time: {earlier:?} and {later:?}"));
             }
-            let earliest = earliest_end(earlier.last_call_ms, earlier.ttl_ms);
+            let mut earliest = earliest_end(earlier.last_call_ms, earlier.ttl_ms);
+            if judged.wrong_rate_ms.is_some_and(|since_ms| since_ms <= later.granted_ms) {
+                earliest = earliest.saturating_sub(WRONG_RATE_EARLY_MS);
+            }
             if judged.real_time && later.granted_ms < earliest {
                 return Err(format!(
                     "another owner before its time was over, which is not before {earliest} ms: \

@@ -9,7 +9,7 @@ use rand::RngExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::ttl::{slack_us, ttl_us};
+use super::ttl::shortest_us;
 use super::{Caller, Keys, Kind, Workload};
 use crate::check::layers::out_of_order;
 use crate::check::{Finding, Verdict, judge};
@@ -167,7 +167,7 @@ fn stored(steps: &[Timed<Step>]) -> Finding {
 fn ends(steps: &[Timed<Step>]) -> Finding {
     for held in steps {
         let Step::Held(token, ttl_ms) = held.step else { continue };
-        let surely = held.call.saturating_add(ttl_us(ttl_ms) - slack_us(ttl_ms));
+        let surely = held.call.saturating_add(shortest_us(ttl_ms));
         let lost = |one: &&Timed<Step>| match one.step {
             Step::Held(other, _) => other > token,
             Step::Lost(own) => own == token,
@@ -332,8 +332,9 @@ mod tests {
         assert_eq!(shown(run(&[FIRST, second])), [0, 1]);
         let given_back = (1, Step::Unlock(7), 1_000, i64::MAX);
         assert_eq!(run(&[FIRST, given_back, second]), Finding::Fine);
-        let late = (2, Step::Held(8, 5_000), 4_000, 4_010);
-        assert_eq!(run(&[FIRST, late]), Finding::Fine, "within what clocks may be off");
+        let next = |returned| (2, Step::Held(8, 5_000), 4_980, returned);
+        assert_eq!(run(&[FIRST, next(4_989)]), Finding::Fine, "within the drift");
+        assert_eq!(shown(run(&[FIRST, next(4_988)])), [0, 1]);
         assert_eq!(shown(run(&[FIRST, (1, Step::Lost(7), 100, 110)])), [0, 1]);
     }
 

@@ -42,15 +42,18 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<Step>> {
     })
 }
 
-/// How much a time to live may be off, microseconds: 0.2 % and a second and a quarter, which is what slow
-/// links may cost.
-pub(super) fn slack_us(ttl_ms: u64) -> i64 {
-    micros(Duration::from_millis(1_250) + Duration::from_millis(ttl_ms) / 500)
+/// How long a value or a lock lives at least, microseconds: its time less the drift of 0.2 % and the millisecond
+/// of a stamp.
+pub(super) fn shortest_us(ttl_ms: u64) -> i64 {
+    let ttl = Duration::from_millis(ttl_ms);
+    micros(ttl.saturating_sub(ttl / 500 + Duration::from_millis(1)))
 }
 
-/// A time to live, microseconds.
-pub(super) fn ttl_us(ttl_ms: u64) -> i64 {
-    micros(Duration::from_millis(ttl_ms))
+/// How long a value lives at most, microseconds: 0.2 % and a second and a quarter more, which is what slow links
+/// may cost.
+fn longest_us(ttl_ms: u64) -> i64 {
+    let ttl = Duration::from_millis(ttl_ms);
+    micros(ttl + ttl / 500 + Duration::from_millis(1_250))
 }
 
 fn micros(time: Duration) -> i64 {
@@ -91,7 +94,7 @@ fn times(steps: &[Timed<Step>]) -> Finding {
             // The last write before it, or any that may have come later: none was over yet.
             let lives = |one: &&Timed<Step>| {
                 written(one).is_none_or(|ttl_ms| {
-                    read.returned < one.call.saturating_add(ttl_us(ttl_ms) - slack_us(ttl_ms))
+                    read.returned < one.call.saturating_add(shortest_us(ttl_ms))
                 })
             };
             let known = steps
@@ -110,7 +113,7 @@ fn times(steps: &[Timed<Step>]) -> Finding {
             steps.iter().find(|one| matches!(one.step, Step::Write(own, _) if own == value));
         if let Some(write) = write
             && let Some(ttl_ms) = written(write)
-            && read.call > write.returned.saturating_add(ttl_us(ttl_ms) + slack_us(ttl_ms))
+            && read.call > write.returned.saturating_add(longest_us(ttl_ms))
         {
             return Finding::wrong("it lived too long", [write, read]);
         }
@@ -178,8 +181,8 @@ mod tests {
     fn a_value_ends_in_time() {
         let write = (Step::Write(1, 8_000), 0, 10);
         let (gone, there) = (Step::Read(None), Step::Read(Some(1)));
-        assert_eq!(run(&[write, (there, 9_000, 9_001), (gone, 7_000, 7_001)]), Finding::Fine);
-        assert!(matches!(run(&[write, (gone, 6_000, 6_001)]), Finding::Wrong(..)), "too early");
+        assert_eq!(run(&[write, (there, 9_000, 9_001), (gone, 7_982, 7_983)]), Finding::Fine);
+        assert!(matches!(run(&[write, (gone, 7_981, 7_982)]), Finding::Wrong(..)), "too early");
         assert!(matches!(run(&[write, (there, 9_500, 9_501)]), Finding::Wrong(..)), "too late");
         // The second one, of which nothing is known, may have come and gone.
         let short = (Step::Write(2, 500), 1_000, i64::MAX);

@@ -1,50 +1,88 @@
 //! A replica's own estimate of log time: the chain from one leader to the next.
+//!
+//! The estimate is a lower bound. A leader that begins with it continues every time to live of its predecessors
+//! without a step forward, and loses the time that the fastest recent append took on its way.
 
-use super::discipline::Slew;
-use super::{SLEW_PPM, parts};
+use super::{DRIFT_PPM, SLEW_PPM, parts};
+
+/// How much faster a follower's clock may run than the leader's log time. The estimate runs slower by this much while
+/// appends arrive, and each append raises it again.
+const DECAY_PPM: u64 = 2 * DRIFT_PPM + SLEW_PPM;
+
+/// Log time as an append carries it, microseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaderTime {
+    /// Term of the leader.
+    pub term: u64,
+    /// The leader's log time when it sent the append.
+    pub time_us: u64,
+    /// How far ahead of that an estimate may be.
+    pub band_us: u64,
+    /// Upper bound of how long the append was on its way; `u64::MAX` if unknown.
+    pub age_us: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Chain {
+    /// The newest term whose log time it follows.
+    term: u64,
+    /// Log time was at least `time_us` when the boot clock showed `at_us`.
+    time_us: u64,
+    at_us: u64,
+    /// Boot clock at the last append. Invariant: not before `at_us`.
+    heard_us: u64,
+}
+
+impl Chain {
+    fn at(&self, boot_us: u64) -> u64 {
+        let decay_us = parts(self.heard_us - self.at_us, DECAY_PPM);
+        self.time_us.saturating_add(boot_us.max(self.heard_us) - self.at_us - decay_us)
+    }
+}
 
 /// What a replica takes log time to be. In memory only: a replica that starts has none until a leader
 /// tells it, because nobody counted while it was stopped.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Estimate {
-    /// Log time and the boot clock when it was that, both in microseconds.
-    chain: Option<(u64, u64)>,
-    slew: Slew,
+    chain: Option<Chain>,
 }
 
 impl Estimate {
     /// The estimate now, microseconds; `None` without a chain.
     pub fn at(&self, boot_us: u64) -> Option<u64> {
-        let (value_us, at_us) = self.chain?;
-        let elapsed_us = boot_us.saturating_sub(at_us);
-        let slewed_us = parts(elapsed_us, SLEW_PPM);
-        Some(value_us.saturating_add(match self.slew {
-            Slew::Even => elapsed_us,
-            Slew::Faster => elapsed_us + slewed_us,
-            Slew::Slower => elapsed_us - slewed_us,
-        }))
+        self.chain.map(|chain| chain.at(boot_us))
     }
 
-    /// An append of the current term carried what a majority has reached, `told_us`. The estimate is
-    /// no less than that, and no more than the band ahead of it. `age_us` bounds from above how long
-    /// ago the leader said so, by this replica's own clock; `u64::MAX` where that is not known. What was
-    /// long on its way says nothing about now: it holds no estimate back, and begins none.
-    pub fn hear(&mut self, boot_us: u64, told_us: u64, band_us: u64, age_us: u64) {
-        let ceiling_us = told_us.saturating_add(band_us.max(age_us));
-        let value_us = match self.at(boot_us) {
-            Some(own_us) => own_us.clamp(told_us, ceiling_us),
-            // Said between then and now: it is taken to be half as old.
-            None if age_us <= band_us.saturating_mul(2) => told_us.saturating_add(age_us / 2),
-            None => return,
+    /// Log time of `term` is exactly this.
+    pub fn set(&mut self, term: u64, boot_us: u64, time_us: u64) {
+        self.chain = Some(Chain { term, time_us, at_us: boot_us, heard_us: boot_us });
+    }
+
+    /// Follows the leader. The estimate is at least the leader's time, and at most the band ahead of it. An append
+    /// that was long on its way holds no estimate back, and begins none.
+    pub fn hear(&mut self, boot_us: u64, leader: LeaderTime) {
+        let LeaderTime { term, time_us, band_us, age_us } = leader;
+        let Some(mut chain) = self.chain else {
+            if age_us <= band_us.saturating_mul(2) {
+                self.set(term, boot_us, time_us);
+            }
+            return;
         };
-        self.chain = Some((value_us, boot_us));
-    }
-
-    /// From now on the estimate runs so.
-    pub fn set_slew(&mut self, boot_us: u64, slew: Slew) {
-        if slew != self.slew {
-            self.chain = self.at(boot_us).map(|value_us| (value_us, boot_us));
-            self.slew = slew;
+        if term < chain.term {
+            return;
+        }
+        chain.heard_us = chain.heard_us.max(boot_us);
+        let own_us = chain.at(boot_us);
+        let mut next_us = own_us.min(time_us.saturating_add(band_us.max(age_us)));
+        if term > chain.term {
+            // The new leader began behind its predecessor, and times to live count from its stamps. The band limits
+            // what an append costs that was long on its way.
+            next_us = next_us.saturating_sub(band_us);
+        }
+        next_us = next_us.max(time_us);
+        match next_us == own_us && term == chain.term {
+            true => self.chain = Some(chain),
+            false => self.set(term, boot_us, next_us),
         }
     }
 }
@@ -56,51 +94,60 @@ mod tests {
 
     const BAND: u64 = 250 * MS;
 
-    #[test]
-    fn without_a_chain_it_takes_what_it_is_told() {
-        let mut estimate = Estimate::default();
-        assert_eq!(estimate.at(5), None);
-        estimate.hear(1_000, 10 * SECOND, BAND, u64::MAX);
-        assert_eq!(estimate.at(1_000), None, "not what may be a minute old");
-        estimate.hear(1_000, 70 * SECOND, BAND, 200 * MS);
-        assert_eq!(estimate.at(1_000), Some(70 * SECOND + 100 * MS));
-        assert_eq!(estimate.at(1_000 + SECOND), Some(71 * SECOND + 100 * MS));
+    fn told(term: u64, time_us: u64, age_us: u64) -> LeaderTime {
+        LeaderTime { term, time_us, band_us: BAND, age_us }
     }
 
     #[test]
-    fn it_is_raised_to_the_majority_and_held_to_the_band() {
+    fn a_chain_begins_at_the_leaders_time_and_not_after_it() {
         let mut estimate = Estimate::default();
-        estimate.hear(0, 0, BAND, 0);
-        estimate.hear(SECOND, 5 * SECOND, BAND, 0);
+        assert_eq!(estimate.at(5), None);
+        estimate.hear(1_000, told(1, 10 * SECOND, u64::MAX));
+        assert_eq!(estimate.at(1_000), None, "not what may be a minute old");
+        estimate.hear(1_000, told(1, 70 * SECOND, 200 * MS));
+        assert_eq!(estimate.at(1_000), Some(70 * SECOND));
+        assert_eq!(estimate.at(1_000 + SECOND), Some(71 * SECOND));
+    }
+
+    #[test]
+    fn it_is_raised_to_the_leaders_time_and_held_to_the_band() {
+        let mut estimate = Estimate::default();
+        estimate.hear(0, told(1, 0, 0));
+        estimate.hear(SECOND, told(1, 5 * SECOND, 0));
         assert_eq!(estimate.at(SECOND), Some(5 * SECOND), "behind: raised");
-        estimate.hear(3 * SECOND, 6_900 * MS, BAND, 0);
-        assert_eq!(estimate.at(3 * SECOND), Some(7 * SECOND), "within the band: its own");
-        estimate.hear(60 * SECOND, 8 * SECOND, BAND, 0);
+        estimate.hear(3 * SECOND, told(1, 6_900 * MS, 0));
+        assert_eq!(estimate.at(3 * SECOND), Some(6_994 * MS), "a slow append: its own");
+        estimate.hear(60 * SECOND, told(1, 8 * SECOND, 0));
         assert_eq!(estimate.at(60 * SECOND), Some(8 * SECOND + BAND), "ahead: held");
     }
 
     #[test]
-    fn what_was_long_on_its_way_holds_nothing_back() {
+    fn an_append_that_was_long_on_its_way_costs_at_most_the_band() {
         let mut estimate = Estimate::default();
-        estimate.hear(0, 0, BAND, 0);
-        estimate.hear(60 * SECOND, 100 * MS, BAND, 60 * SECOND);
-        assert_eq!(estimate.at(60 * SECOND), Some(60 * SECOND));
+        estimate.hear(0, told(1, 0, 0));
+        estimate.hear(60 * SECOND, told(1, 100 * MS, 60 * SECOND));
+        assert_eq!(estimate.at(60 * SECOND), Some(59_820 * MS));
+        estimate.hear(60 * SECOND, told(2, 200 * MS, 60 * SECOND));
+        assert_eq!(estimate.at(60 * SECOND), Some(59_820 * MS - BAND));
     }
 
     #[test]
-    fn a_slew_is_a_thousandth_and_is_lost_in_no_rounding() {
+    fn it_follows_a_new_leader_back_and_the_old_one_no_more() {
         let mut estimate = Estimate::default();
-        estimate.hear(0, 0, BAND, 0);
-        estimate.set_slew(0, Slew::Faster);
-        for beat in 1..=1_000 {
-            let at = beat * 150 * MS;
-            let own = estimate.at(at).expect("a chain");
-            estimate.hear(at, own, BAND, 0);
+        estimate.hear(0, told(1, 0, 0));
+        estimate.hear(SECOND, told(2, 940 * MS, 0));
+        assert_eq!(estimate.at(SECOND), Some(940 * MS));
+        estimate.hear(SECOND, told(1, SECOND, 0));
+        assert_eq!(estimate.at(SECOND), Some(940 * MS));
+    }
+
+    #[test]
+    fn a_clock_that_is_faster_than_the_leaders_does_not_run_ahead() {
+        let mut estimate = Estimate::default();
+        for beat in 0..1_000 {
+            let (boot_us, time_us) = (beat * 150_150, beat * 149_700);
+            estimate.hear(boot_us, told(1, time_us, 0));
+            assert_eq!(estimate.at(boot_us), Some(time_us));
         }
-        assert_eq!(estimate.at(150 * SECOND), Some(150 * SECOND + 150 * MS));
-        estimate.set_slew(150 * SECOND, Slew::Slower);
-        assert_eq!(estimate.at(250 * SECOND), Some(250 * SECOND + 50 * MS));
-        estimate.set_slew(250 * SECOND, Slew::Even);
-        assert_eq!(estimate.at(251 * SECOND), Some(251 * SECOND + 50 * MS));
     }
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::discipline::{Discipline, Slew};
-use super::estimate::Estimate;
-use super::majority::{Majority, Opening, View};
+use super::discipline::{Discipline, Slew, SlewedClock};
+use super::estimate::{Estimate, LeaderTime};
+use super::majority::{ClockSample, Majority, Opening, View};
+use super::rate_check::RateCheck;
 use super::{MS, Pace};
 use crate::types::ReplicaId;
 
@@ -28,28 +29,21 @@ pub struct Leading<'a> {
 }
 
 impl Leading<'_> {
-    /// Log time by the cluster's wall.
+    /// Log time by the cluster's wall, where that and `off` are known.
     fn by_wall_us(&self) -> Option<u64> {
-        by_wall_us(self.wall_us, self.off_ms)
+        let by_wall_us = self.wall_us?.saturating_sub(self.off_ms?.saturating_mul(1_000));
+        Some(u64::try_from(by_wall_us).unwrap_or(0))
     }
-}
-
-/// Log time by the cluster's wall, where that and `off` are known.
-fn by_wall_us(wall_us: Option<i64>, off_ms: Option<i64>) -> Option<u64> {
-    let by_wall_us = wall_us?.saturating_sub(off_ms?.saturating_mul(1_000));
-    Some(u64::try_from(by_wall_us).unwrap_or(0))
 }
 
 /// Log time at the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Reading {
-    /// What entries are stamped with, and what reads are held against, milliseconds.
-    pub now_ms: u64,
-    /// What a majority has reached, microseconds, for the followers; `None` while too few answer, and until what
-    /// nobody counted is in the log: a chain that began with it would hide it from the next leader.
-    pub told_us: Option<u64>,
-    /// A majority answered lately.
-    pub fresh: bool,
+    /// What entries are stamped with, and what reads are held against, microseconds.
+    pub now_us: u64,
+    /// Appends may carry it. False until what nobody counted is in the log: a chain that began with it would hide
+    /// it from the next leader.
+    pub may_tell: bool,
     /// What entries say besides until one of this term is applied.
     pub opening: Opening,
 }
@@ -61,19 +55,25 @@ pub struct NewOff {
     pub off_ms: i64,
 }
 
+/// Log time of a term that has begun.
+#[derive(Debug)]
+struct Running {
+    clock: SlewedClock,
+    check: RateCheck,
+    discipline: Discipline,
+    opening: Opening,
+    /// Invariant: only grows. What was read last, microseconds.
+    shown_us: u64,
+}
+
 #[derive(Debug)]
 struct Term {
     term: u64,
+    /// Collects answers until the term is `running`.
     majority: Majority,
-    discipline: Discipline,
-    /// Invariant: only grows. What was read last, milliseconds.
-    shown_ms: u64,
+    running: Option<Running>,
     /// What the first entries say is applied.
     opened: bool,
-    /// The majority's time holds what nobody counted, and no applied entry says so yet.
-    guesses: bool,
-    /// This replica had no chain before, and has that for one.
-    began: bool,
 }
 
 /// The clock of one replica of a group.
@@ -86,123 +86,94 @@ pub struct GroupClock {
 impl GroupClock {
     /// This replica's estimate, microseconds, for the answer to an append; `None` without a chain.
     pub fn estimate_us(&self, boot_us: u64) -> Option<u64> {
-        let began = self.leads.as_ref().is_some_and(|led| led.guesses && led.began);
-        self.estimate.at(boot_us).filter(|_| !began)
+        self.estimate.at(boot_us)
     }
 
     /// An entry of `term` that says what nobody counted is applied.
-    pub fn opened(&mut self, term: u64) {
-        if let Some(led) = self.leads.as_mut().filter(|led| led.term == term) {
-            (led.opened, led.guesses) = (true, false);
+    pub fn opened(&mut self, term: u64, boot_us: u64) {
+        let Some(led) = self.leads.as_mut().filter(|led| led.term == term) else { return };
+        if let Some(running) = &led.running
+            && !std::mem::replace(&mut led.opened, true)
+        {
+            self.estimate.set(term, boot_us, running.clock.at(boot_us));
         }
     }
 
-    /// The leadership is over. What began with a guess that no entry tells of is no chain.
-    fn leave(&mut self) {
-        if self.leads.take().is_some_and(|led| led.guesses && led.began) {
-            self.estimate = Estimate::default();
+    /// An append carried the leader's log time. One of a term before the one that this replica leads by now
+    /// says nothing.
+    pub fn hear(&mut self, boot_us: u64, leader: LeaderTime) {
+        if self.leads.as_ref().is_none_or(|led| led.term < leader.term) {
+            self.leads = None;
+            self.estimate.hear(boot_us, leader);
         }
     }
 
-    /// An append of the leader of `term` carried what a majority has reached, and the band (see
-    /// `Estimate::hear`). One of a term before the one that this replica leads by now says nothing.
-    pub fn hear(&mut self, term: u64, boot_us: u64, (told_us, band_us): (u64, u64), age_us: u64) {
-        if self.leads.as_ref().is_some_and(|led| led.term >= term) {
-            return;
-        }
-        self.leave();
-        self.estimate.hear(boot_us, told_us, band_us, age_us);
-    }
-
-    /// Lets the estimate run towards the cluster's wall.
-    pub fn discipline(&mut self, boot_us: u64, wall_us: Option<i64>, off_ms: Option<i64>) {
-        let own_us = self.estimate.at(boot_us);
-        self.estimate.set_slew(boot_us, Slew::towards(by_wall_us(wall_us, off_ms), own_us));
-    }
-
-    /// A follower answered an append that this replica sent as the leader of `term` at `asked_us`.
-    pub fn answered(
-        &mut self,
-        term: u64,
-        replica: ReplicaId,
-        estimate_us: Option<u64>,
-        (asked_us, at_us): (u64, u64),
-    ) {
-        if let Some(led) = self.term(term) {
-            led.majority.answered(replica, estimate_us, (asked_us, at_us), led.guesses);
+    /// A follower answered an append that this replica sent as the leader of `term`.
+    pub fn answered(&mut self, term: u64, replica: ReplicaId, sample: ClockSample) {
+        match self.term(term) {
+            Some(Term { running: Some(running), .. }) => running.check.answered(replica, sample),
+            Some(led) => led.majority.answered(replica, sample),
+            None => {}
         }
     }
 
     /// Log time now, for the leader of `term`; `None` while it must not stamp: too few voters
-    /// answered in this term, or for too long. What it stamped then would be committed when they are
-    /// back, with a time to live that began before it was asked for.
+    /// answered in this term, or for too long, so nobody checks its clock.
     pub fn read(&mut self, term: u64, around: &Leading<'_>) -> Option<Reading> {
-        let own_us = self.estimate.at(around.boot_us);
-        let log_time_us = around.log_time_ms.saturating_mul(MS);
+        let (boot_us, own_us) = (around.boot_us, self.estimate.at(around.boot_us));
         let mut view = View {
-            boot_us: around.boot_us,
+            boot_us,
             own: around.own,
-            own_us,
             halves: around.halves,
-            log_time_us,
+            log_time_us: around.log_time_ms.saturating_mul(MS),
             by_wall_us: around.by_wall_us(),
             pace: around.pace,
         };
-        let mut look = self.term(term)?.majority.look(&view)?;
-        if own_us.is_none() {
-            // The chain of this replica begins with its term.
-            self.estimate.hear(around.boot_us, look.majority_us, around.pace.band_us(), 0);
-            view.own_us = self.estimate.at(around.boot_us);
-            let led = self.term(term)?;
-            led.began = true;
-            look = led.majority.look(&view)?;
-        }
         let led = self.term(term)?;
-        led.guesses = look.opening != Opening::default() && !led.opened;
-        let guesses = led.guesses;
-        if look.age_us > around.pace.stale_us() {
-            return None;
+        if led.running.is_none() {
+            let (time_us, opening) = led.majority.open(&view, own_us)?;
+            led.running = Some(Running {
+                clock: SlewedClock::new(boot_us, time_us),
+                check: RateCheck::new(led.majority.samples()),
+                discipline: Discipline::default(),
+                opening,
+                shown_us: time_us,
+            });
         }
+        let running = led.running.as_mut()?;
         // Entries in flight are stamped with what is not applied yet.
-        led.shown_ms = led.shown_ms.max(look.ahead_us.max(log_time_us) / MS);
-        let now_ms = led.shown_ms;
-        let fresh = look.age_us <= around.pace.fresh_us();
-        if fresh && !guesses {
-            // The leader is a follower of its own, under the same rule, while it is heard.
-            self.estimate.hear(around.boot_us, look.majority_us, around.pace.band_us(), 0);
+        view.log_time_us = view.log_time_us.max(running.shown_us);
+        let by_us = running.check.check(&view, running.clock.at(boot_us))?;
+        running.clock.correct(boot_us, by_us);
+        let time_us = running.clock.at(boot_us);
+        running.clock.set_slew(boot_us, Slew::towards(view.by_wall_us, time_us));
+        running.shown_us = view.log_time_us.max(time_us);
+        let may_tell = led.opened || running.opening == Opening::default();
+        let reading = Reading { now_us: running.shown_us, may_tell, opening: running.opening };
+        if may_tell {
+            self.estimate.set(term, boot_us, reading.now_us);
         }
-        let told_us = (fresh && !guesses).then_some(look.majority_us);
-        Some(Reading { now_ms, told_us, fresh, opening: look.opening })
+        Some(reading)
     }
 
-    /// The `off` to log, where the cluster's wall is another one for a while. `reading` is what `read`
-    /// gave: while too few voters answer, log time stands still and says nothing about the wall.
+    /// The `off` to log, where the cluster's wall is another one. `reading` is what `read` gave.
     pub fn new_off(
         &mut self,
         term: u64,
         around: &Leading<'_>,
         reading: &Reading,
     ) -> Option<NewOff> {
-        let led = self.term(term)?;
-        let now_us = reading.now_ms.saturating_mul(MS);
-        let (boot_us, wall_us) = (around.boot_us, around.wall_us.filter(|_| reading.fresh));
-        let off_ms = led.discipline.new_off_ms(boot_us, wall_us, now_us, around.off_ms)?;
+        let discipline = &mut self.term(term)?.running.as_mut()?.discipline;
+        let (boot_us, wall_us) = (around.boot_us, around.wall_us);
+        let off_ms = discipline.new_off_ms(boot_us, wall_us, reading.now_us, around.off_ms)?;
         Some(NewOff { off_ms })
     }
 
     /// What is counted in `term`; `None` for a term before the one led.
     fn term(&mut self, term: u64) -> Option<&mut Term> {
         if self.leads.as_ref().is_none_or(|led| led.term < term) {
-            self.leave();
-            self.leads = Some(Term {
-                term,
-                majority: Majority::new(),
-                discipline: Discipline::default(),
-                shown_ms: 0,
-                opened: false,
-                guesses: false,
-                began: false,
-            });
+            self.leads =
+                Some(Term { term, majority: Majority::default(), running: None, opened: false });
         }
         self.leads.as_mut().filter(|led| led.term == term)
     }
@@ -210,7 +181,7 @@ impl GroupClock {
 
 #[cfg(test)]
 mod tests {
-    use super::super::SECOND;
+    use super::super::{SECOND, WALL_MARGIN_US};
     use super::*;
 
     fn around<'a>(halves: &'a [BTreeSet<ReplicaId>], boot_us: u64) -> Leading<'a> {
@@ -225,23 +196,32 @@ mod tests {
         }
     }
 
+    /// An answer of a follower whose clock is the leader's.
+    fn sample(estimate_us: Option<u64>, (asked_us, answered_us): (u64, u64)) -> ClockSample {
+        ClockSample { estimate_us, life: 1, elapsed_ms: asked_us / MS, asked_us, answered_us }
+    }
+
+    fn told(term: u64, time_us: u64) -> LeaderTime {
+        LeaderTime { term, time_us, band_us: 250 * MS, age_us: 0 }
+    }
+
     #[test]
     fn one_node_alone_counts_by_its_own_clock() {
         let halves = [BTreeSet::from([ReplicaId(1)])];
         let mut clock = GroupClock::default();
         let first = clock.read(1, &around(&halves, SECOND)).expect("a new group");
-        assert_eq!((first.now_ms, first.opening.off_unknown), (0, true));
+        assert_eq!((first.now_us, first.opening.off_unknown), (0, true));
         let later = clock.read(1, &around(&halves, 11 * SECOND)).expect("open");
-        assert_eq!((later.now_ms, later.told_us, later.fresh), (10_000, None, true));
-        clock.opened(1);
-        let told = clock.read(1, &around(&halves, 11 * SECOND)).expect("open").told_us;
-        assert_eq!(told, Some(10 * SECOND), "the log says that it began");
+        assert_eq!((later.now_us, later.may_tell), (10 * SECOND, false));
+        clock.opened(1, 11 * SECOND);
+        let opened = clock.read(1, &around(&halves, 11 * SECOND)).expect("open");
+        assert!(opened.may_tell, "the log says that it began");
 
         let mut restarted = GroupClock::default();
         let found = |boot_us| Leading { log_time_ms: 70_000, ..around(&halves, boot_us) };
         assert_eq!(restarted.read(2, &found(SECOND)), None, "a wall may still be found");
         let first = restarted.read(2, &found(2 * SECOND)).expect("waited");
-        assert_eq!((first.now_ms, first.opening.off_unknown), (70_000, true));
+        assert_eq!((first.now_us, first.opening.off_unknown), (70 * SECOND, true));
     }
 
     /// Everybody restarted, the walls are an hour ahead, and the leader is lost before an entry says that
@@ -249,29 +229,29 @@ mod tests {
     #[test]
     fn what_nobody_counted_is_no_chain_before_the_log_says_so() {
         let halves = [(1..=3).map(ReplicaId).collect::<BTreeSet<_>>()];
-        let known = |boot_us| Leading {
+        let known = |boot_us: u64| Leading {
             log_time_ms: 1_000,
             off_ms: Some(0),
-            wall_us: Some(3_601_000_000),
+            wall_us: Some((3_601 * SECOND + WALL_MARGIN_US + boot_us).cast_signed()),
             ..around(&halves, boot_us)
         };
         let (mut first, mut second) = (GroupClock::default(), GroupClock::default());
-        first.answered(1, ReplicaId(2), None, (0, 0));
-        first.answered(1, ReplicaId(3), None, (0, 0));
+        first.answered(1, ReplicaId(2), sample(None, (0, 0)));
+        first.answered(1, ReplicaId(3), sample(None, (0, 0)));
         let reading = first.read(1, &known(0)).expect("all answered");
-        assert_eq!((reading.now_ms, reading.told_us), (3_601_000, None));
+        assert_eq!((reading.now_us, reading.may_tell), (3_601 * SECOND, false));
         assert_eq!(reading.opening.counted_us, Some(SECOND));
         assert_eq!(first.estimate_us(0), None, "it is no chain");
         // Followers that answer so still count, and time goes on.
-        first.answered(1, ReplicaId(2), None, (200 * MS, 200 * MS));
+        first.answered(1, ReplicaId(2), sample(None, (200 * MS, 200 * MS)));
         let later = first.read(1, &known(200 * MS)).expect("a majority answers");
-        assert_eq!((later.now_ms, later.opening), (3_601_200, reading.opening));
+        assert_eq!((later.now_us / MS, later.opening), (3_601_200, reading.opening));
         let leading = Leading { own: ReplicaId(2), ..known(SECOND) };
-        second.answered(2, ReplicaId(1), first.estimate_us(SECOND), (SECOND, SECOND));
-        second.answered(2, ReplicaId(3), None, (SECOND, SECOND));
+        second.answered(2, ReplicaId(1), sample(first.estimate_us(SECOND), (SECOND, SECOND)));
+        second.answered(2, ReplicaId(3), sample(None, (SECOND, SECOND)));
         let next = second.read(2, &leading).expect("all answered");
         assert_eq!(next.opening, reading.opening, "and is said again");
-        first.opened(1);
+        first.opened(1, SECOND);
         assert!(first.estimate_us(SECOND).is_some());
     }
 
@@ -279,21 +259,21 @@ mod tests {
     fn a_leader_that_hears_nobody_counts_on_and_stamps_nothing() {
         let halves = [(1..=3).map(ReplicaId).collect::<BTreeSet<_>>()];
         let mut clock = GroupClock::default();
-        clock.hear(1, 0, (100 * SECOND, 250 * MS), 0);
-        clock.answered(2, ReplicaId(2), Some(100 * SECOND), (0, 0));
+        clock.hear(0, told(1, 100 * SECOND));
+        clock.answered(2, ReplicaId(2), sample(Some(100 * SECOND), (0, 0)));
         let begun = clock.read(2, &around(&halves, 0)).expect("two agree");
-        assert_eq!((begun.now_ms, begun.told_us), (100_000, Some(100 * SECOND)));
+        assert_eq!((begun.now_us, begun.may_tell), (100 * SECOND, true));
         let late = clock.read(2, &around(&halves, 450 * MS)).expect("open");
-        assert_eq!((late.now_ms, late.told_us), (100_250, None));
+        assert_eq!(late.now_us, 100_450 * MS, "it does not stand still while it stamps");
         assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), None, "nobody answers");
         assert_eq!(clock.estimate_us(60 * SECOND), Some(160 * SECOND));
-        clock.answered(2, ReplicaId(3), Some(101 * SECOND), (0, 60 * SECOND));
+        clock.answered(2, ReplicaId(3), sample(Some(101 * SECOND), (0, 60 * SECOND)));
         assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), None, "a minute on its way");
-        clock.answered(2, ReplicaId(2), Some(160 * SECOND), (60 * SECOND, 60 * SECOND));
+        clock.answered(2, ReplicaId(2), sample(Some(160 * SECOND), (60 * SECOND, 60 * SECOND)));
         let healed = clock.read(2, &around(&halves, 60 * SECOND)).expect("open");
-        assert_eq!(healed.now_ms, 160_000);
+        assert_eq!(healed.now_us, 160 * SECOND);
         assert_eq!(clock.read(1, &around(&halves, 60 * SECOND)), None, "an earlier term");
-        clock.hear(1, 60 * SECOND, (170 * SECOND, 250 * MS), 0);
+        clock.hear(60 * SECOND, told(1, 170 * SECOND));
         assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), Some(healed), "it leads on");
     }
 }

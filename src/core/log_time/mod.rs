@@ -1,9 +1,11 @@
 //! Log time: a majority clock that counts elapsed time.
 //!
-//! Log time `L` counts elapsed time since the group began and only grows. Each replica keeps its own
-//! estimate of it in memory (`Estimate`). The leader takes the estimate that a majority of the
-//! voters has reached (`Majority`), sends it with each append, and stamps entries with it. So no
-//! minority of clocks, whatever they show, can move log time.
+//! Log time `L` counts elapsed time since the group began and only grows. It never runs ahead of time, but
+//! for the drift: a step forward would expire every key early that was set before it.
+//!
+//! Within a term log time runs by the leader's clock, which a majority corrects only if its rate is wrong
+//! (`RateCheck`). Each append carries it, and each replica keeps a lower bound of it in memory (`Estimate`).
+//! The next leader begins with its own estimate, unless a majority contradicts that (`Majority`).
 //!
 //! Wall time is `L + off`. `off` is replicated, or unknown. It follows what a majority of the nodes'
 //! wall clocks agree on ([`PeerClocks`], `Discipline`); log time itself never leaps to a wall clock
@@ -19,13 +21,15 @@ mod group_clock;
 mod majority;
 mod pace;
 mod peer_clocks;
+mod rate_check;
 mod report;
 #[cfg(test)]
 mod tests;
 mod wall;
 
+pub use estimate::LeaderTime;
 pub use group_clock::{GroupClock, Leading, NewOff, Reading};
-pub use majority::Opening;
+pub use majority::{ClockSample, Opening};
 pub use pace::{Pace, RoundTrips};
 pub use peer_clocks::{Own, PeerClocks, Pong};
 pub use report::Deviation;
@@ -39,11 +43,11 @@ pub const SECOND: u64 = 1_000 * MS;
 pub const AGREE_US: u64 = 500 * MS;
 /// How far the rate of a sound clock may be from that of time, parts of a million.
 pub const DRIFT_PPM: u64 = 1_000;
-/// How much faster or slower an estimate runs towards the cluster's wall, parts of a million.
+/// How much faster or slower log time runs towards the cluster's wall, parts of a million.
 pub const SLEW_PPM: u64 = 1_000;
-/// How far the leader's own clock goes on beyond what a majority answered last. `X` of the rules.
-pub const AHEAD_US_MIN: u64 = 250 * MS;
-/// How far an estimate may be ahead of the majority's, between two nodes close to one another.
+/// Log time may be this far behind the cluster's wall. So a term that has only walls to go by begins this far behind.
+pub const WALL_MARGIN_US: u64 = AGREE_US / 4;
+/// How far an estimate may be ahead of the leader's log time, between two nodes close to one another.
 pub const BAND_US_MIN: u64 = 250 * MS;
 /// The same between nodes far from one another.
 pub const BAND_US_MAX: u64 = SECOND;
@@ -51,7 +55,7 @@ pub const BAND_US_MAX: u64 = SECOND;
 /// how much time passed.
 pub const WAIT_US: u64 = SECOND;
 
-const _: () = assert!(BAND_US_MIN <= BAND_US_MAX && AHEAD_US_MIN <= AGREE_US);
+const _: () = assert!(BAND_US_MIN <= BAND_US_MAX && WALL_MARGIN_US < AGREE_US);
 
 /// Voters that are a majority.
 pub(crate) fn majority_of(voters: usize) -> usize {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{AGREE_US, AHEAD_US_MIN, BAND_US_MAX, BAND_US_MIN};
+use super::{AGREE_US, BAND_US_MAX, BAND_US_MIN};
 
 /// Round trips that are remembered.
 const KEPT: usize = 16;
@@ -38,28 +38,23 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// How far an estimate may be ahead of the leader's. What the leader sends is as old as a
-    /// heartbeat and a round trip: a band below that would slow sound clocks down.
+    /// How far an estimate may be from the leader's log time while both clocks are sound: a heartbeat
+    /// and two round trips.
     pub fn band_us(&self) -> u64 {
         let band_us = self.fresh_us().max(self.round_trip_us.saturating_mul(2));
         band_us.clamp(BAND_US_MIN, BAND_US_MAX.max(self.beat_us.saturating_mul(2)))
     }
 
     /// How long ago the appends were sent that a majority answered, while messages come as usual.
-    pub fn fresh_us(&self) -> u64 {
+    fn fresh_us(&self) -> u64 {
         let round_trip_us = self.round_trip_us.saturating_mul(2).min(BAND_US_MAX);
         BAND_US_MIN.max(round_trip_us.saturating_add(self.beat_us.saturating_mul(3) / 2))
     }
 
-    /// The same for a leader that stamps: by this much a time to live could begin before it was asked
-    /// for.
+    /// How long a leader goes on stamping by its own clock after it sent the appends that a majority answered.
     pub fn stale_us(&self) -> u64 {
-        self.fresh_us().max(self.ahead_us() + AGREE_US / 2)
-    }
-
-    /// How far the leader's clock goes on by itself beyond the last answers.
-    pub fn ahead_us(&self) -> u64 {
-        AHEAD_US_MIN.max(self.beat_us.saturating_mul(3) / 2)
+        let beats_us = BAND_US_MIN.max(self.beat_us.saturating_mul(3) / 2);
+        self.fresh_us().max(beats_us + AGREE_US / 2)
     }
 }
 

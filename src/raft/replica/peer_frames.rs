@@ -108,6 +108,7 @@ impl<M: StateMachine> Replica<M> {
     async fn handle_append(&self, payload: Bytes) -> Result<Bytes, Refusal> {
         let inner = &self.inner;
         let (began, arrived) = (now(), inner.freshness.arrived());
+        let arrived_us = inner.context.clock.boot_us();
         let (request, extras) = decode_append(payload).map_err(refuse)?;
         if self.lacks(&request.vote, extras.acknowledged) {
             // Beside the flag the answer counts for nothing.
@@ -124,7 +125,7 @@ impl<M: StateMachine> Replica<M> {
         let response = inner.raft.append_entries(request).await.map_err(refuse)?;
         let is_led = !matches!(response, AppendEntriesResponse::HigherVote(_));
         if is_led && let Some(told) = extras.told {
-            inner.context.clock.hear(term, told, inner.freshness.said_us(extras.echo));
+            inner.context.clock.hear(term, told, arrived_us, inner.freshness.said_us(extras.echo));
         }
         if response.is_success() {
             self.heard();

@@ -15,12 +15,16 @@ const TICK_US: u64 = 50 * MS;
 /// What a scenario promises.
 #[derive(Clone, Copy, Debug)]
 pub struct Promises {
-    /// Times to live end no earlier than they should.
-    pub not_early: bool,
-    /// Nor later.
+    /// How early times to live may end beside 0.2 %, milliseconds.
+    pub early_ms: u64,
+    /// The same for locks.
+    pub lock_early_ms: u64,
+    /// Times to live end within `within_ms` after their time.
     pub not_late: bool,
-    /// Wall times are those of a majority.
-    pub wall: bool,
+    /// Each change of the leader may add one way of a message to that.
+    pub slow_elections: bool,
+    /// How far a time of day may be from the majority's, milliseconds.
+    pub wall_ms: u64,
     /// Beside 0.2 %, milliseconds.
     pub within_ms: u64,
 }
@@ -30,10 +34,12 @@ pub struct Promises {
 pub struct Worst {
     pub early_ms: u64,
     pub late_ms: u64,
+    /// The same, less one way of a message for each change of the leader.
+    pub late_beside_elections_ms: u64,
     pub wall_ms: u64,
     /// How much a remaining time rose.
     pub rose_ms: u64,
-    pub locks_given_away: u64,
+    pub lock_early_ms: u64,
     pub backwards: u64,
     pub keys_ended: u64,
     pub locks_passed_on: u64,
@@ -46,9 +52,12 @@ impl Worst {
         Worst {
             early_ms: self.early_ms.max(other.early_ms),
             late_ms: self.late_ms.max(other.late_ms),
+            late_beside_elections_ms: self
+                .late_beside_elections_ms
+                .max(other.late_beside_elections_ms),
             wall_ms: self.wall_ms.max(other.wall_ms),
             rose_ms: self.rose_ms.max(other.rose_ms),
-            locks_given_away: self.locks_given_away + other.locks_given_away,
+            lock_early_ms: self.lock_early_ms.max(other.lock_early_ms),
             backwards: self.backwards + other.backwards,
             keys_ended: self.keys_ended + other.keys_ended,
             locks_passed_on: self.locks_passed_on + other.locks_passed_on,
@@ -60,12 +69,14 @@ impl Worst {
     /// Which promises it broke.
     pub fn broken(&self, promises: Promises) -> Vec<&'static str> {
         let within = promises.within_ms;
+        let late_ms =
+            if promises.slow_elections { self.late_beside_elections_ms } else { self.late_ms };
         let all = [
-            (promises.not_early && self.early_ms > within, EARLY),
-            (promises.not_late && self.late_ms > within, LATE),
-            (promises.wall && self.wall_ms > within + 500, "a wall time was not the majority's"),
+            (self.early_ms > promises.early_ms, EARLY),
+            (promises.not_late && late_ms > within, LATE),
+            (self.wall_ms > promises.wall_ms, "a wall time was not the majority's"),
             (self.rose_ms > 0, "a remaining time rose"),
-            (self.locks_given_away > 0, LOCK_LOST),
+            (self.lock_early_ms > promises.lock_early_ms, LOCK_LOST),
             (self.backwards > 0, "log time went back"),
         ];
         all.into_iter().filter(|(broken, _)| *broken).map(|(_, what)| what).collect()
@@ -76,7 +87,6 @@ impl Worst {
 #[derive(Debug)]
 pub struct Clients {
     pub worst: Worst,
-    within_ms: u64,
     ticked_us: u64,
     written_us: u64,
     /// Since when there is a leader that commits: what was due before is not late.
@@ -88,10 +98,9 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn new(within_ms: u64) -> Self {
+    pub fn new() -> Self {
         Clients {
             worst: Worst::default(),
-            within_ms,
             ticked_us: 0,
             written_us: 0,
             served_us: 0,
@@ -139,10 +148,11 @@ impl Clients {
             self.served_us = true_us;
         }
         let Some(reading) = reading else { return };
+        let (now_ms, lost_ms) = (reading.now_us / MS, world.state.lost_ms);
         let served_ms = (true_us - self.served_us) / MS;
         let shown_at_ms = match world.rule {
             super::world::Rule::Majority => log_time_ms,
-            super::world::Rule::LeadersWall => reading.now_ms.max(log_time_ms),
+            super::world::Rule::LeadersWall => now_ms.max(log_time_ms),
         };
         let mut wait = false;
         let wall_us = (BEGIN_US + true_us).cast_signed() + self.wall_ahead_us;
@@ -153,7 +163,7 @@ impl Clients {
             // How far beyond its end it is, negative before.
             let over_ms = match key.ends {
                 Ends::After(ttl_ms) => {
-                    let since_us = true_us - if ended { key.asked_us } else { key.set_us };
+                    let since_us = true_us - key.set_us;
                     let since_ms = since_us.cast_signed() / 1_000;
                     let over_ms = since_ms - ttl_ms.cast_signed();
                     over_ms.signum() * (over_ms.abs() - ttl_ms.cast_signed() / 500).max(0)
@@ -161,12 +171,15 @@ impl Clients {
                 Ends::AtWall(wall_ms) => wall_us / 1_000 - wall_ms,
             };
             // A read that begins now waits for a tick where the clock has passed the deadline.
-            let alive = key.deadline_ms > log_time_ms.max(reading.now_ms);
+            let alive = key.deadline_ms > log_time_ms.max(now_ms);
             let wrong = ended && over_ms < 0 || alive && over_ms > 0;
             let off_ms = over_ms.unsigned_abs().min(if ended { u64::MAX } else { served_ms });
             match key.ends {
-                Ends::After(_) if wrong && ended => worst.early_ms = worst.early_ms.max(off_ms),
-                Ends::After(_) if wrong => worst.late_ms = worst.late_ms.max(off_ms),
+                Ends::After(_) if wrong && !ended => {
+                    worst.late_ms = worst.late_ms.max(off_ms);
+                    let beside_ms = off_ms.saturating_sub(lost_ms - key.lost_ms);
+                    worst.late_beside_elections_ms = worst.late_beside_elections_ms.max(beside_ms);
+                }
                 Ends::AtWall(_) if wrong && wall_stands => {
                     worst.wall_ms = worst.wall_ms.max(off_ms)
                 }
@@ -174,8 +187,7 @@ impl Clients {
             }
             worst.keys_ended += u64::from(ended);
             // A read: it waits for a tick where log time is behind.
-            wait |=
-                !ended && (key.deadline_ms <= reading.now_ms || reading.now_ms > log_time_ms + 250);
+            wait |= !ended && (key.deadline_ms <= now_ms || now_ms > log_time_ms + 250);
             if !ended && !wait {
                 let shown_ms = key.deadline_ms.saturating_sub(shown_at_ms);
                 let last_ms = key.shown_ms.replace(shown_ms).unwrap_or(shown_ms);
@@ -191,10 +203,9 @@ impl Clients {
 
     /// What came of it.
     pub fn conclude(mut self, world: &World) -> Worst {
-        let early =
-            |(after_ms, ttl_ms): &&(u64, u64)| after_ms + self.within_ms < ttl_ms - ttl_ms / 500;
         let changes = &world.state.changes_of_owner;
-        self.worst.locks_given_away = changes.iter().filter(early).count() as u64;
+        self.worst.early_ms = world.state.early_ms;
+        self.worst.lock_early_ms = changes.iter().copied().max().unwrap_or(0);
         self.worst.locks_passed_on = changes.len() as u64;
         self.worst.backwards = world.state.backwards;
         self.worst.refused = world.state.refused;

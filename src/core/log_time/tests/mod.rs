@@ -17,16 +17,26 @@ const HOUR_US: f64 = 3_600e6;
 const SECONDS: u64 = 1_800;
 const SEEDS: u64 = 2;
 
-const ALL: Promises = Promises { not_early: true, not_late: true, wall: true, within_ms: 500 };
+/// While every clock runs at the right rate, nothing ends early.
+const ALL: Promises = Promises {
+    early_ms: 0,
+    lock_early_ms: 0,
+    not_late: true,
+    slow_elections: false,
+    wall_ms: 1_000,
+    within_ms: 500,
+};
+/// A leader whose clock has a wrong rate goes by it from one heartbeat to the next.
+const WRONG_RATE: Promises = Promises { early_ms: 250, lock_early_ms: 250, ..ALL };
 /// Locks, order and remaining times alone.
-const LOCKS: Promises = Promises { not_early: false, not_late: false, wall: false, within_ms: 500 };
+const LOCKS: Promises = Promises { early_ms: u64::MAX, not_late: false, wall_ms: u64::MAX, ..ALL };
 
 /// What a scenario does at each whole second.
 type Faults = fn(&mut World, &mut Clients);
 
-fn run(rule: Rule, nodes: usize, seed: u64, within_ms: u64, faults: Faults) -> Worst {
+fn run(rule: Rule, nodes: usize, seed: u64, faults: Faults) -> Worst {
     let mut world = World::new(rule, nodes, seed);
-    let mut clients = Clients::new(within_ms);
+    let mut clients = Clients::new();
     while world.second() < SECONDS {
         world.step();
         if world.true_us.is_multiple_of(SECOND) {
@@ -38,11 +48,11 @@ fn run(rule: Rule, nodes: usize, seed: u64, within_ms: u64, faults: Faults) -> W
 }
 
 /// All seeds of a scenario, with three and with five nodes.
-fn worst(rule: Rule, within_ms: u64, faults: Faults) -> Worst {
+fn worst(rule: Rule, faults: Faults) -> Worst {
     let mut worst = Worst::default();
     for nodes in [3, 5] {
         for seed in 1..=SEEDS {
-            worst = worst.with(run(rule, nodes, seed, within_ms, faults));
+            worst = worst.with(run(rule, nodes, seed, faults));
         }
     }
     worst
@@ -50,7 +60,7 @@ fn worst(rule: Rule, within_ms: u64, faults: Faults) -> Worst {
 
 /// The rules keep the promises, and the run had something to keep.
 fn keeps(name: &str, promises: Promises, faults: Faults) -> Worst {
-    let worst = worst(Rule::Majority, promises.within_ms, faults);
+    let worst = worst(Rule::Majority, faults);
     println!("{name}: {worst:?}");
     let broken = worst.broken(promises);
     assert!(broken.is_empty(), "{name}: {broken:?}: {worst:?}");
@@ -60,7 +70,7 @@ fn keeps(name: &str, promises: Promises, faults: Faults) -> Worst {
 
 /// The rule of before breaks this one.
 fn broke(name: &str, promises: Promises, what: &[&str], faults: Faults) {
-    let worst = run(Rule::LeadersWall, 3, 1, promises.within_ms, faults);
+    let worst = run(Rule::LeadersWall, 3, 1, faults);
     println!("{name}, by the leader's wall: {worst:?}");
     let broken = worst.broken(promises);
     assert!(what.iter().all(|what| broken.contains(what)), "{name}: {broken:?}: {worst:?}");
@@ -157,10 +167,11 @@ fn half_rate(world: &mut World, clients: &mut Clients) {
 
 #[test]
 fn one_leads_at_double_and_at_half_rate() {
-    keeps("rate 2 leads", ALL, double_rate);
-    keeps("rate 0.5 leads", ALL, half_rate);
-    broke("rate 2 leads", ALL, &[EARLY], double_rate);
-    broke("rate 0.5 leads", ALL, &[LATE], half_rate);
+    keeps("rate 2 leads", WRONG_RATE, double_rate);
+    // A node whose rate is wrong knows no wall, so it logs no `off` for what its elections lose. A real one hands over.
+    keeps("rate 0.5 leads", Promises { wall_ms: 1_500, ..WRONG_RATE }, half_rate);
+    broke("rate 2 leads", WRONG_RATE, &[EARLY], double_rate);
+    broke("rate 0.5 leads", WRONG_RATE, &[LATE], half_rate);
 }
 
 /// The leader's wall leaps by an hour to and fro.
@@ -222,7 +233,38 @@ fn slow(world: &mut World, clients: &mut Clients) {
 
 #[test]
 fn links_are_slow() {
-    keeps("slow links", Promises { within_ms: 1_250, ..ALL }, slow);
+    keeps(
+        "slow links",
+        Promises { within_ms: 1_250, wall_ms: 1_750, slow_elections: true, ..ALL },
+        slow,
+    );
+}
+
+/// A minority is down, and another node restarts on a busy machine. Then the minority returns.
+fn busy_follower(world: &mut World, _: &mut Clients) {
+    let (nodes, round) = (world.nodes.len(), world.second() % 60);
+    if round == 10 {
+        let leader = world.leader.unwrap_or(0);
+        for down in 1..=nodes / 2 {
+            world.nodes[(leader + down) % nodes].life = Life::Down;
+        }
+        let busy = (leader + nodes - 1) % nodes;
+        world.nodes[busy].start();
+        world.busy = Some((busy, 90 * MS));
+    }
+    if round == 40 {
+        for node in world.nodes.iter_mut().filter(|node| node.life == Life::Down) {
+            node.life = Life::Up;
+            node.start();
+        }
+        world.busy = None;
+    }
+    elections(world, 60);
+}
+
+#[test]
+fn the_majority_depends_on_a_busy_follower() {
+    keeps("a busy follower", ALL, busy_follower);
 }
 
 /// Nothing arrives for up to a minute, and then all of it.
@@ -275,7 +317,7 @@ fn all_leap(world: &mut World, clients: &mut Clients) {
 
 #[test]
 fn all_walls_leap() {
-    let promises = Promises { wall: false, ..ALL };
+    let promises = Promises { wall_ms: u64::MAX, ..ALL };
     keeps("all walls leap", promises, all_leap);
     broke("all walls leap", promises, &[LOCK_LOST], all_leap);
 }

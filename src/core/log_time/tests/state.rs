@@ -38,6 +38,8 @@ pub struct Key {
     pub asked_us: u64,
     pub set_us: u64,
     pub ends: Ends,
+    /// `State::lost_ms` when it was set.
+    pub lost_ms: u64,
     /// What was shown last of its remaining time.
     pub shown_ms: Option<u64>,
 }
@@ -64,10 +66,20 @@ pub struct State {
     pub off_ms: Option<i64>,
     pub keys: Vec<Key>,
     pub locks: Vec<Option<Lock>>,
-    /// True time between two owners of a lock, and what the first was given it for, milliseconds.
-    pub changes_of_owner: Vec<(u64, u64)>,
+    /// For each lock that went to another owner: `early_ms` of that.
+    pub changes_of_owner: Vec<u64>,
+    /// The worst `early_ms` of any key.
+    pub early_ms: u64,
+    /// What changes of the leader may have cost: one way of a message each.
+    pub lost_ms: u64,
     pub refused: u64,
     pub backwards: u64,
+}
+
+/// How long before its time, less 0.2 % and the millisecond of a stamp, something ends. Both moments are those at which
+/// the entries were proposed, so that the time to commit hides nothing.
+fn early_ms(ttl_ms: u64, set_us: u64, ended_us: u64) -> u64 {
+    (ttl_ms - ttl_ms / 500 - 1).saturating_sub((ended_us - set_us) / MS)
 }
 
 impl State {
@@ -85,12 +97,20 @@ impl State {
             self.off_ms = None;
         }
         self.off_ms = entry.off_ms.or(self.off_ms);
-        let asked_us = entry.asked_us;
+        let (asked_us, lost_ms) = (entry.asked_us, self.lost_ms);
+        for key in &self.keys {
+            if let Ends::After(ttl_ms) = key.ends
+                && (before_ms + 1..=self.log_time_ms).contains(&key.deadline_ms)
+            {
+                self.early_ms = self.early_ms.max(early_ms(ttl_ms, key.asked_us, asked_us));
+            }
+        }
         let new = |deadline_ms, ends| Key {
             deadline_ms,
             asked_us,
             set_us: true_us,
             ends,
+            lost_ms,
             shown_ms: None,
         };
         match entry.op {
@@ -105,11 +125,11 @@ impl State {
                 }
                 None => self.refused += 1,
             },
-            Op::Lock { number, ttl_ms } => self.lock(number, ttl_ms, asked_us, true_us),
+            Op::Lock { number, ttl_ms } => self.lock(number, ttl_ms, asked_us),
         }
     }
 
-    fn lock(&mut self, number: usize, ttl_ms: u64, asked_us: u64, true_us: u64) {
+    fn lock(&mut self, number: usize, ttl_ms: u64, asked_us: u64) {
         let log_time_ms = self.log_time_ms;
         if self.locks.len() <= number {
             self.locks.resize(number + 1, None);
@@ -119,7 +139,7 @@ impl State {
             return;
         }
         if let Some(held) = held {
-            self.changes_of_owner.push(((true_us - held.granted_us) / MS, held.ttl_ms));
+            self.changes_of_owner.push(early_ms(held.ttl_ms, held.granted_us, asked_us));
         }
         let deadline_ms = log_time_ms + ttl_ms;
         self.locks[number] = Some(Lock { deadline_ms, granted_us: asked_us, ttl_ms });

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::present::Present;
 use super::state::{Entry, Op, State};
 use crate::core::log_time::{
-    GroupClock, Leading, MS, Opening, Own, Pace, PeerClocks, Pong, Reading, RoundTrips, SECOND,
-    majority_of,
+    ClockSample, GroupClock, LeaderTime, Leading, MS, Opening, Own, Pace, PeerClocks, Pong,
+    Reading, RoundTrips, SECOND, majority_of,
 };
 use crate::types::{NodeId, ReplicaId};
 
@@ -18,7 +18,6 @@ use crate::types::{NodeId, ReplicaId};
 pub const STEP_US: u64 = 50 * MS;
 const BEAT_US: u64 = 150 * MS;
 const PING_US: u64 = 2 * SECOND;
-const DISCIPLINE_US: u64 = 200 * MS;
 const ELECTION_US: u64 = SECOND;
 /// What true time begins at: 2027-01-15, about.
 pub const BEGIN_US: u64 = 1_800_000_000 * SECOND;
@@ -176,6 +175,8 @@ pub struct World {
     messages: VecDeque<(u64, usize, usize, Message)>,
     /// Shortest and longest way of a message.
     pub delay_us: (u64, u64),
+    /// A node on a busy machine: messages from and to it take up to this much longer.
+    pub busy: Option<(usize, u64)>,
     /// Nothing arrives before then.
     pub stalled_until_us: u64,
     pub elections: u64,
@@ -202,6 +203,7 @@ impl World {
             applied_term: 0,
             messages: VecDeque::new(),
             delay_us: (100, 2 * MS),
+            busy: None,
             stalled_until_us: 0,
             elections: 0,
             entries: 0,
@@ -225,12 +227,6 @@ impl World {
         self.deliver();
         for at in 0..self.nodes.len() {
             self.ping(at);
-            if !self.true_us.is_multiple_of(DISCIPLINE_US) {
-                continue;
-            }
-            let (node, (_, off_ms)) = (&self.nodes[at], self.history[self.nodes[at].applied]);
-            let (boot_us, wall_us) = (node.boot(), self.cluster_wall(at));
-            self.nodes[at].clock.discipline(boot_us, wall_us, off_ms);
         }
         self.elect_if_needed();
         if let Some(leader) = self.leader
@@ -269,11 +265,17 @@ impl World {
         }
         self.term += 1;
         self.elections += 1;
+        self.state.lost_ms += self.one_way_us() / MS;
         self.leader = Some(at);
         self.proposals = Proposals::default();
         self.nodes[at].term = self.term;
         self.nodes[at].applied = self.history.len() - 1;
         self.append(at);
+    }
+
+    /// The longest way of a message, as steps deliver it.
+    fn one_way_us(&self) -> u64 {
+        (self.delay_us.1 + self.busy.map_or(0, |(_, us)| us)).next_multiple_of(STEP_US)
     }
 
     /// The cluster's wall as a node knows it.
@@ -301,7 +303,8 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: usize, message: Message) {
-        let (least, most) = self.delay_us;
+        let busy = self.busy.filter(|(node, _)| [from, to].contains(node));
+        let (least, most) = (self.delay_us.0, self.delay_us.1 + busy.map_or(0, |(_, us)| us));
         let at_us = self.true_us + least + self.random.below(most - least + 1);
         self.messages.push_back((at_us, from, to, message));
     }
@@ -335,7 +338,8 @@ impl World {
                 if let Some(told_us) = told_us {
                     let said = echo.filter(|(starts, _)| *starts == node.starts);
                     let age_us = said.map_or(u64::MAX, |(_, at)| boot_us.saturating_sub(at));
-                    node.clock.hear(term, boot_us, (told_us, band_us), age_us);
+                    node.clock
+                        .hear(boot_us, LeaderTime { term, time_us: told_us, band_us, age_us });
                 }
                 let (estimate_us, echo) = (node.clock.estimate_us(boot_us), (node.starts, boot_us));
                 self.send(to, from, Message::Answer { term, seq, estimate_us, echo, sent_us });
@@ -348,7 +352,10 @@ impl World {
                 node.round_trips.entry(from).or_default().heard(boot_us - sent_us);
                 node.echoes.insert(from, echo);
                 let replica = ReplicaId(from as u64);
-                node.clock.answered(term, replica, estimate_us, (sent_us, boot_us));
+                let (life, elapsed_ms, asked_us, answered_us) =
+                    (echo.0, echo.1 / MS, sent_us, boot_us);
+                let sample = ClockSample { estimate_us, life, elapsed_ms, asked_us, answered_us };
+                node.clock.answered(term, replica, sample);
                 let known = self.proposals.acknowledged.entry(from).or_default();
                 *known = seq.max(*known);
                 self.commit();
@@ -375,7 +382,7 @@ impl World {
     }
 
     fn append(&mut self, leader: usize) {
-        let told_us = self.read().and_then(|reading| reading.told_us);
+        let told_us = self.read().filter(|reading| reading.may_tell).map(|reading| reading.now_us);
         let node = &mut self.nodes[leader];
         let sent_us = node.boot();
         node.beat_at_us = sent_us + BEAT_US;
@@ -398,7 +405,7 @@ impl World {
             let wall_us = u64::try_from(node.wall()).unwrap_or(0);
             let now_ms = node.present.now_ms(self.term, node.boot(), wall_us, log_time_ms);
             let opening = Opening::default();
-            return Some(Reading { now_ms, told_us: None, fresh: true, opening });
+            return Some(Reading { now_us: now_ms * MS, may_tell: false, opening });
         }
         self.with_leading(leader, (log_time_ms, off_ms), |clock, term, around| {
             clock.read(term, around)
@@ -428,8 +435,13 @@ impl World {
         let (Some(reading), Some(leader)) = (self.read(), self.leader) else { return false };
         let opening =
             if self.applied_term == self.term { Opening::default() } else { reading.opening };
-        let mut entry =
-            Entry { stamp_ms: reading.now_ms, opening, off_ms: None, op, asked_us: self.true_us };
+        let mut entry = Entry {
+            stamp_ms: reading.now_us / MS,
+            opening,
+            off_ms: None,
+            op,
+            asked_us: self.true_us,
+        };
         if self.rule == Rule::Majority && self.applied_term == self.term {
             let now = self.history[self.nodes[leader].applied];
             let new = self.with_leading(leader, now, |clock, term, around| {
@@ -457,7 +469,8 @@ impl World {
             self.history.push((self.state.log_time_ms, self.state.off_ms));
             self.applied_term = self.term;
             if let Some(leader) = self.leader {
-                self.nodes[leader].clock.opened(self.term);
+                let boot_us = self.nodes[leader].boot();
+                self.nodes[leader].clock.opened(self.term, boot_us);
                 self.nodes[leader].applied = self.history.len() - 1;
             }
         }
@@ -472,7 +485,7 @@ impl World {
     pub fn stuck(&self) -> bool {
         let oldest = self.proposals.pending.front();
         oldest.is_some_and(|(_, entry)| {
-            self.true_us - entry.asked_us > 2 * self.delay_us.1 + 4 * STEP_US
+            self.true_us - entry.asked_us > 2 * self.one_way_us() + 2 * STEP_US
         })
     }
 
