@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::controller::Cluster;
 use crate::front::front_limits::ClientLimits;
+use crate::front::http::http_options::HttpOptions;
 use crate::front::resp::resp_options::RespOptions;
 use crate::front::task::Shutdown;
 use crate::raft::settings::RaftSettings;
@@ -50,6 +51,8 @@ pub struct Config {
     pub limits: Limits,
     /// Connections and requests of clients.
     pub clients: ClientLimits,
+    /// The HTTP port.
+    pub http: HttpOptions,
     /// The port for Redis clients.
     pub resp: RespOptions,
     /// What memory the process takes.

@@ -97,6 +97,11 @@ pub(super) fn value(key: &str, default: &Value, readings: &[Value]) -> Result<Va
     if default.is_str() && time::parse(&shown).is_ok() {
         return duration_of_key(key, &shown, given).map_err(|why| format!("which {why}"));
     }
+    // A time whose default the node chooses.
+    let is_auto = |text: &str| unquoted(text).eq_ignore_ascii_case("auto");
+    if is_auto(&shown) && !is_auto(&plain(given)) && is_allowed(key, &"1s".into()) {
+        return duration_of_key(key, &shown, given).map_err(|why| format!("which {why}"));
+    }
     let mut why = String::new();
     for value in readings.iter().cloned().chain(respelled(key, default, &readings[0])) {
         match read(Values::from([(key.to_owned(), value.clone())])) {

@@ -243,3 +243,18 @@ fn the_file_is_read_as_editors_save_it() {
         assert!(error.contains(says), "{error}");
     }
 }
+
+#[test]
+fn a_time_whose_default_is_auto_is_read_as_other_times_are() {
+    let idle = |text| loaded(vec![set("clients.idle_timeout", text)]).config.clients.idle_timeout;
+    assert_eq!(idle("10 min").explicit(), Some(time::secs(600)));
+    assert_eq!(idle("Auto").explicit(), None);
+    let told = told("[clients]\nidle_timeout = 300\n", &[], vec![]).concat();
+    assert!(told.contains("needs a unit, for example \"300s\""), "{told}");
+}
+
+#[test]
+fn host_names_for_browsers_may_come_from_a_variable() {
+    let loaded = with_variables(&[("RAFTCACHE_HTTP__ALLOWED_HOSTS", "cache.example, proxy")]);
+    assert_eq!(loaded.config.http.allowed_hosts, ["cache.example", "proxy"]);
+}

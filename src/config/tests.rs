@@ -289,6 +289,7 @@ fn old_defaults_are_the_present_ones() {
         "cluster.linearizable_reads",
         "cluster.on_majority_loss",
         "cluster.replace_after",
+        "http.allowed_hosts",
         "memory.process_max",
         "memory.verify_every",
         "raft.snapshot_rate_max",
@@ -298,7 +299,15 @@ fn old_defaults_are_the_present_ones() {
     assert_eq!(old.len() + since.len(), now.len(), "a key that is new since stands here");
     for (name, new) in RENAMED {
         let told = told("", &[], vec![set(name, &old[name].to_string())]);
-        let (value, from) = (&now[new], "(from flag --set)");
+        // For gRPC and HTTP, "auto" is the old default.
+        let clients = Config::default().clients;
+        let auto = |timeout| crate::types::units::time::print(timeout).into();
+        let value: toml::Value = match new {
+            "clients.handshake_timeout" => auto(clients.handshake_timeout.duration()),
+            "clients.idle_timeout" => auto(clients.idle_timeout.duration()),
+            _ => now[new].clone(),
+        };
+        let from = "(from flag --set)";
         assert_eq!(told, [format!("{name} is {new} now: {value} {from}")]);
     }
 }
@@ -371,7 +380,8 @@ fn every_number_is_bounded() {
     let mut ranges = Config::ranges();
     for (key, value) in Config::default().values() {
         let text = value.as_str().unwrap_or_default();
-        if !value.is_integer() && !text.starts_with(|c: char| c.is_ascii_digit()) {
+        let is_auto = text == "auto" && key.ends_with("_timeout");
+        if !value.is_integer() && !is_auto && !text.starts_with(|c: char| c.is_ascii_digit()) {
             continue;
         }
         if key == "node.id" || key.starts_with("listen.") {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::resp::resp_options::RespOptions;
+use super::socket::timeout::QuietTimeout;
 use super::task::Shutdown;
 use crate::types::commands::fields::Limits;
 use crate::types::limits::{
@@ -45,7 +46,7 @@ section! {
         /// A longer deadline is shortened to this.
         #[serde(with = "time")]
         deadline_max: Duration = time::ms(DEADLINE_MS_MAX), time::ms(1)..=time::secs(600);
-        /// Open connections at one front end; the next is closed at once.
+        /// Open connections at one front end. The next is closed at once, unless a quiet Redis connection makes room.
         connections_max: usize = 10_000, 1..=1_000_000;
         /// Open connections from one address at one front end.
         connections_per_address_max: usize = 10_000, 1..=1_000_000;
@@ -65,11 +66,9 @@ section! {
         #[serde(with = "size")]
         connection_replies_size_max: usize = 64 << 20, 1..=1 << 40;
         /// A connection that has not made itself understood by then is closed.
-        #[serde(with = "time")]
-        handshake_timeout: Duration = time::secs(10), time::ms(10)..=time::secs(600);
+        handshake_timeout: QuietTimeout<10> = QuietTimeout::AUTO, time::ms(10).into()..=time::secs(600).into();
         /// A connection without a request for this long is closed.
-        #[serde(with = "time")]
-        idle_timeout: Duration = time::secs(600), time::ms(10)..=time::secs(86_400);
+        idle_timeout: QuietTimeout<600> = QuietTimeout::AUTO, time::ms(10).into()..=time::secs(86_400).into();
         /// A connection whose client takes nothing of its answers for this long is closed.
         #[serde(with = "time")]
         stall_timeout: Duration = time::secs(20), time::ms(10)..=time::secs(600);

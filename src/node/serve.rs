@@ -15,7 +15,7 @@ use super::memory_guard;
 use crate::config::Config;
 use crate::controller::Standing;
 use crate::front::task::Shutdown;
-use crate::front::{FrontHandle, FrontLimits, serve_grpc, serve_http, serve_resp};
+use crate::front::{FrontHandle, FrontLimits, serve_grpc, serve_http_with, serve_resp};
 use crate::service::Execute;
 use crate::transport::server;
 use crate::types::NodeId;
@@ -72,7 +72,14 @@ pub async fn start(config: &Config) -> anyhow::Result<Served> {
         shutdown: config.shutdown,
     };
     let grpc = serve_grpc(grpc, Arc::clone(&service), front, &metrics, fronts_cancel.clone());
-    let http = serve_http(http, Arc::clone(&service), front, &metrics, fronts_cancel.clone());
+    let http = serve_http_with(
+        &config.http,
+        http,
+        Arc::clone(&service),
+        front,
+        &metrics,
+        fronts_cancel.clone(),
+    );
     let resp = serve_resp(resp, service, front, id, &metrics, fronts_cancel.clone());
     let times = config.shutdown;
     Ok(Served { node, data, grpc, http, resp, peers, fronts_cancel, peers_cancel, times })

@@ -10,6 +10,7 @@ mod fake;
 mod grpc_json;
 mod http_pages;
 mod pipeline;
+mod quiet;
 mod reflection;
 mod routing;
 mod stop;

@@ -35,7 +35,7 @@ async fn ends(mut socket: TcpStream) {
 #[tokio::test]
 async fn half_a_handshake_is_closed_at_both_front_ends() {
     let mut limits = FrontLimits::default();
-    limits.clients.handshake_timeout = Duration::from_millis(1_500);
+    limits.clients.handshake_timeout = Duration::from_millis(1_500).into();
     let fronts = FrontEnds::open_with(limits).await;
     let mut silent = vec![TcpStream::connect(fronts.grpc_addr).await.unwrap()];
     let mut half = TcpStream::connect(fronts.grpc_addr).await.unwrap();
@@ -60,7 +60,7 @@ async fn half_a_handshake_is_closed_at_both_front_ends() {
 #[tokio::test]
 async fn an_idle_connection_is_closed_and_one_at_work_is_not() {
     let mut limits = FrontLimits::default();
-    limits.clients.idle_timeout = Duration::from_millis(1_500);
+    limits.clients.idle_timeout = Duration::from_millis(1_500).into();
     let fronts = FrontEnds::open_with(limits).await;
     let mut idle = fronts.client().await;
     idle.health(pb::HealthRequest {}).await.unwrap();

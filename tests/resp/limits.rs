@@ -130,9 +130,10 @@ async fn a_command_may_have_as_many_words_as_redis_takes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_never_ends_a_command_is_not_waited_for() {
-    let nodes =
-        Nodes::start(1, |config| config.clients.handshake_timeout = Duration::from_millis(300))
-            .await;
+    let nodes = Nodes::start(1, |config| {
+        config.clients.handshake_timeout = Duration::from_millis(300).into()
+    })
+    .await;
     let started = now();
     let mut client = nodes.client(0).await;
     // A byte at a time, without an end.

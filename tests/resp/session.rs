@@ -135,6 +135,10 @@ async fn what_tools_ask_first_is_answered() {
     // A page in a browser can send this to any port: what follows the head must not be done.
     client.send(b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET from a-page\r\n").await;
     assert!(client.rest().await.starts_with("-ERR unknown command 'POST'"));
+    // Whatever its method is.
+    let mut page = nodes.client(0).await;
+    page.send(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\nSET from a-page\r\n").await;
+    assert!(!page.rest().await.contains("+OK"));
     assert_eq!(nodes.client(0).await.ask("GET from").await, Reply::Nil);
     nodes.stop().await;
 }

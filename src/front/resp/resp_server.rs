@@ -33,7 +33,8 @@ pub fn serve_resp<S: Execute>(
     let port = listener.local_addr().map_or(0, |address| address.port());
     let quiet = quiet_after(&cancel, &limits);
     let mut listener =
-        Listener::new(listener, "resp", None, limits.clients, metrics, quiet.clone());
+        Listener::new(listener, "resp", None, limits.clients, metrics, quiet.clone())
+            .keeping_quiet();
     let resp = Arc::new(Resp {
         front: FrontEnd::new(service, limits, metrics),
         node,

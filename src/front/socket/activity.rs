@@ -4,10 +4,15 @@
 //! way and whether their answers are taken ([`super::visitor`]). Four things close a connection:
 //! its client did not make itself understood in time (slow or half handshakes), asked for nothing
 //! for a long time, does not end what it began to ask, or does not take the answers to what it asked for.
+//! The first two spare Redis clients by default; their quiet connections are closed only to make room for new ones
+//! ([`super::places`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::task::Waker;
 use std::time::Duration;
+
+use futures_util::task::AtomicWaker;
 
 use crate::front::front_limits::ClientLimits;
 use crate::types::Error;
@@ -32,15 +37,28 @@ pub struct ConnTimeouts {
 impl ConnTimeouts {
     /// As the limits say; a front end whose protocol has a preface says how long that is.
     pub fn new(limits: &ClientLimits, greeting_bytes: Option<usize>) -> Self {
-        let us = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         ConnTimeouts {
-            handshake_us: us(limits.handshake_timeout),
-            idle_us: us(limits.idle_timeout),
+            handshake_us: us(limits.handshake_timeout.duration()),
+            idle_us: us(limits.idle_timeout.duration()),
             stall_us: us(limits.stall_timeout),
             whole_us: us(limits.deadline_max),
             greeting_bytes,
         }
     }
+
+    /// For a protocol whose clients expect a quiet connection to stay open: only the time-outs that an operator
+    /// has set close one.
+    pub fn keeping_quiet(limits: &ClientLimits) -> Self {
+        ConnTimeouts {
+            handshake_us: limits.handshake_timeout.explicit().map_or(u64::MAX, us),
+            idle_us: limits.idle_timeout.explicit().map_or(u64::MAX, us),
+            ..ConnTimeouts::new(limits, None)
+        }
+    }
+}
+
+fn us(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Why a connection is closed; names in metrics.
@@ -52,6 +70,8 @@ pub enum Closed {
     Idle,
     /// Its client does not take its answers, or does not end a request.
     Stalled,
+    /// It was quiet, and a new connection needed its place.
+    Reclaimed,
 }
 
 impl Closed {
@@ -61,6 +81,7 @@ impl Closed {
             Closed::Handshake => "handshake",
             Closed::Idle => "idle",
             Closed::Stalled => "stalled",
+            Closed::Reclaimed => "reclaimed",
         }
     }
 }
@@ -89,6 +110,10 @@ pub struct Activity {
     offered: AtomicUsize,
     /// Last time one was offered to a client that had taken all, or taken.
     taken_us: AtomicU64,
+    /// Its place went to another connection.
+    reclaimed: AtomicBool,
+    /// The task that waits to read, and must learn of that.
+    reader: AtomicWaker,
 }
 
 impl Activity {
@@ -109,6 +134,8 @@ impl Activity {
             operations: AtomicUsize::new(0),
             offered: AtomicUsize::new(0),
             taken_us: AtomicU64::new(0),
+            reclaimed: AtomicBool::new(false),
+            reader: AtomicWaker::new(),
         }
     }
 
@@ -183,6 +210,34 @@ impl Activity {
         assert!(before > 0, "what was not offered was taken");
     }
 
+    /// Whether its client has sent its preface or a whole request.
+    pub(super) fn has_greeted(&self) -> bool {
+        self.greeted.load(Ordering::Relaxed)
+    }
+
+    /// Time since its last request ended, or since it was accepted; zero while a request is under way.
+    pub(super) fn quiet_for(&self) -> Duration {
+        if self.requests.load(Ordering::Relaxed) > 0 || self.half_us.load(Ordering::Relaxed) > 0 {
+            return Duration::ZERO;
+        }
+        Duration::from_micros(self.now_us().saturating_sub(self.used_us.load(Ordering::Relaxed)))
+    }
+
+    /// Ends the connection's input. A request that was read before is still answered.
+    pub(super) fn reclaim(&self) {
+        self.reclaimed.store(true, Ordering::Release);
+        self.reader.wake();
+    }
+
+    pub(super) fn is_reclaimed(&self) -> bool {
+        self.reclaimed.load(Ordering::Acquire)
+    }
+
+    /// Has `reclaim` wake this task. Ask `is_reclaimed` afterwards.
+    pub(super) fn wake_on_reclaim(&self, waker: &Waker) {
+        self.reader.register(waker);
+    }
+
     /// What its replies hold that were not taken.
     pub fn replies(&self) -> &Arc<Share> {
         &self.replies
@@ -212,10 +267,13 @@ impl Activity {
         if let Some(since_us) = blocked_us {
             due(since_us, stall_us, Closed::Stalled)?;
         }
-        if !self.greeted.load(Ordering::Relaxed) {
-            due(0, handshake_us, Closed::Handshake)?;
-        } else if self.requests.load(Ordering::Relaxed) == 0 {
-            due(self.used_us.load(Ordering::Relaxed), idle_us, Closed::Idle)?;
+        if self.requests.load(Ordering::Relaxed) == 0 {
+            // Without a time-out for the handshake, the one for idleness counts from the start.
+            if !self.has_greeted() && handshake_us != u64::MAX {
+                due(0, handshake_us, Closed::Handshake)?;
+            } else {
+                due(self.used_us.load(Ordering::Relaxed), idle_us, Closed::Idle)?;
+            }
             let half_us = self.half_us.load(Ordering::Relaxed);
             if half_us > 0 {
                 // Neither silence nor one byte after the other holds what others could have.
@@ -256,12 +314,8 @@ mod tests {
     const S: u64 = 1_000_000;
 
     fn activity(greeting_bytes: Option<usize>) -> Activity {
-        let limits = ClientLimits {
-            handshake_timeout: Duration::from_secs(10),
-            idle_timeout: Duration::from_secs(600),
-            stall_timeout: Duration::from_secs(20),
-            ..ClientLimits::default()
-        };
+        let limits =
+            ClientLimits { stall_timeout: Duration::from_secs(20), ..ClientLimits::default() };
         let replies = Replies::new(usize::MAX, usize::MAX, &Metrics::new());
         Activity::new(ConnTimeouts::new(&limits, greeting_bytes), 2, replies.share())
     }

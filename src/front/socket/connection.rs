@@ -33,7 +33,8 @@ pub struct Connection {
     /// Until the first byte: a stopping node waits for no first request.
     silent: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     open: IntGauge,
-    closed: IntCounterVec,
+    /// Until the connection is counted: a server may read again after the end.
+    closed: Option<IntCounterVec>,
     _place: Place,
 }
 
@@ -41,7 +42,7 @@ impl Connection {
     /// A connection accepted now.
     pub(super) fn new(
         socket: TcpStream,
-        activity: Activity,
+        activity: Arc<Activity>,
         open: IntGauge,
         closed: IntCounterVec,
         cancel: CancellationToken,
@@ -52,7 +53,6 @@ impl Connection {
         let look_us = activity.verdict(0, None).unwrap_or(0);
         let look = Box::pin(tokio::time::sleep_until(activity.at(look_us)));
         let silent = Some(Box::pin(cancel.cancelled_owned()));
-        let activity = Arc::new(activity);
         let blocked_us = None;
         Connection {
             socket: Corked::new(socket),
@@ -62,7 +62,7 @@ impl Connection {
             blocked_us,
             silent,
             open,
-            closed,
+            closed: Some(closed),
             _place: place,
         }
     }
@@ -106,8 +106,9 @@ impl Connection {
         }
     }
 
-    fn count(&self, why: Closed) {
-        self.closed.with_label_values(&[why.name()]).inc();
+    fn count(&mut self, why: Closed) {
+        let Some(closed) = self.closed.take() else { return };
+        closed.with_label_values(&[why.name()]).inc();
         tracing::debug!(why = why.name(), "connection closed");
     }
 
@@ -117,7 +118,7 @@ impl Connection {
         self.count(why);
         match why {
             // Nothing read and no error: end of file.
-            Closed::Handshake | Closed::Idle => Poll::Ready(Ok(())),
+            Closed::Handshake | Closed::Idle | Closed::Reclaimed => Poll::Ready(Ok(())),
             Closed::Stalled => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
         }
     }
@@ -168,6 +169,10 @@ impl AsyncRead for Connection {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        if this.activity.is_reclaimed() {
+            // End of file. The listener has counted it.
+            return Poll::Ready(Ok(()));
+        }
         let before = buf.filled().len();
         if let Poll::Ready(read) = Pin::new(&mut this.socket).poll_read(cx, buf) {
             this.silent = None;
@@ -180,6 +185,10 @@ impl AsyncRead for Connection {
             && silent.as_mut().poll(cx).is_ready()
         {
             this.silent = None;
+            return Poll::Ready(Ok(()));
+        }
+        this.activity.wake_on_reclaim(cx.waker());
+        if this.activity.is_reclaimed() {
             return Poll::Ready(Ok(()));
         }
         this.poll_blocked(cx)

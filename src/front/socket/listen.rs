@@ -1,7 +1,7 @@
 //! Accepts connections of a front end, counts them, and closes those past a limit at once (INV-8).
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,13 +9,14 @@ use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
 use futures_util::{Stream, stream};
 use prometheus::{IntCounter, IntCounterVec, IntGauge};
-use rustix::net::sockopt::set_socket_send_buffer_size;
+use rustix::io::Errno;
+use rustix::net::sockopt::{self, set_socket_send_buffer_size};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use super::activity::{Activity, ConnTimeouts};
+use super::activity::{Activity, Closed, ConnTimeouts};
 use super::connection::Connection;
-use super::places::{Full, Places};
+use super::places::{Full, Place, Places};
 use super::visitor::Visitor;
 use crate::front::front_limits::ClientLimits;
 use crate::types::metrics::Metrics;
@@ -26,6 +27,11 @@ use crate::types::room::Replies;
 const SEND_BUFFER_BYTES: usize = 512 * 1024;
 /// How long to wait when the process has no descriptors left to accept with.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// TCP keepalive of quiet connections, as Redis has it by default: the first probe after five minutes, and the end
+/// after three probes without an answer.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(100);
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// A listening socket with a limit of connections.
 #[derive(Debug)]
@@ -34,6 +40,8 @@ pub struct Listener {
     protocol: &'static str,
     limits: ClientLimits,
     timeouts: ConnTimeouts,
+    /// See [`Listener::keeping_quiet`].
+    keeps_quiet: bool,
     places: Arc<Places>,
     replies: Arc<Replies>,
     open: IntGauge,
@@ -60,6 +68,7 @@ impl Listener {
             protocol,
             limits,
             timeouts: ConnTimeouts::new(&limits, greeting_bytes),
+            keeps_quiet: false,
             places: Arc::default(),
             replies: Replies::new(
                 limits.replies_size_max,
@@ -74,6 +83,12 @@ impl Listener {
         }
     }
 
+    /// Leaves quiet connections open, unless an operator has set a time-out or connections run short.
+    #[must_use]
+    pub fn keeping_quiet(self) -> Self {
+        Listener { timeouts: ConnTimeouts::keeping_quiet(&self.limits), keeps_quiet: true, ..self }
+    }
+
     /// The next connection within the limits.
     pub async fn next(&mut self) -> (Connection, SocketAddr) {
         loop {
@@ -86,14 +101,37 @@ impl Listener {
                 Err(error) if is_of_the_peer(&error) => {}
                 Err(error) => {
                     tracing::warn!(protocol = self.protocol, %error, "cannot accept a connection");
+                    if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) {
+                        self.reclaim(None);
+                    }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
         }
     }
 
+    /// Closes a quiet connection, of `address` if one is given. False if there is none to close.
+    fn reclaim(&self, address: Option<IpAddr>) -> bool {
+        let reclaimed = self.keeps_quiet && self.places.reclaim(address);
+        if reclaimed {
+            self.closed.with_label_values(&[Closed::Reclaimed.name()]).inc();
+        }
+        reclaimed
+    }
+
+    /// A free place, or that of a quiet connection.
+    fn place(&self, address: IpAddr, activity: &Arc<Activity>) -> Result<Place, Full> {
+        let take = || self.places.take(address, activity, &self.limits);
+        take().or_else(|full| {
+            let same_address = (full == Full::Address).then_some(address);
+            if self.reclaim(same_address) { take() } else { Err(full) }
+        })
+    }
+
     fn admit(&self, socket: TcpStream, peer: SocketAddr) -> Option<Connection> {
-        let place = match self.places.take(peer.ip(), &self.limits) {
+        let (in_flight_max, replies) = (self.limits.connection_in_flight_max, self.replies.share());
+        let activity = Arc::new(Activity::new(self.timeouts, in_flight_max, replies));
+        let place = match self.place(peer.ip(), &activity) {
             Ok(place) => place,
             Err(full) => {
                 match full {
@@ -111,8 +149,11 @@ impl Listener {
             tracing::debug!(protocol = self.protocol, %peer, %error, "peer left while it was accepted");
             return None;
         }
-        let (in_flight_max, replies) = (self.limits.connection_in_flight_max, self.replies.share());
-        let activity = Activity::new(self.timeouts, in_flight_max, replies);
+        if self.keeps_quiet
+            && let Err(error) = enable_keepalive(&socket)
+        {
+            tracing::debug!(protocol = self.protocol, %peer, %error, "no TCP keepalive");
+        }
         let (open, closed) = (self.open.clone(), self.closed.clone());
         Some(Connection::new(socket, activity, open, closed, self.cancel.clone(), place))
     }
@@ -124,6 +165,14 @@ impl Listener {
             Some((Ok(connection), listener))
         })
     }
+}
+
+/// Has the kernel end the connection of a client whose machine is gone, which no time-out would.
+fn enable_keepalive(socket: &TcpStream) -> Result<(), Errno> {
+    sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES)?;
+    sockopt::set_socket_keepalive(socket, true)
 }
 
 /// The connection was gone before it was accepted: no fault of this node.

@@ -5,4 +5,5 @@ pub mod activity;
 pub(super) mod connection;
 pub mod listen;
 mod places;
+pub mod timeout;
 pub mod visitor;

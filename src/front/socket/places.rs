@@ -1,26 +1,39 @@
-//! How many may be connected to a front end, in all and from one address (INV-8).
+//! How many may be connected to a front end, in all and from one address (INV-8), and which quiet connection
+//! makes room for a new one.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::activity::Activity;
 use crate::front::front_limits::ClientLimits;
+use crate::types::clock::{Instant, now};
+
+/// A connection must be quiet for so long before it is closed for a new one. Without that, more clients than
+/// places would close each other's connections in turn.
+const QUIET_MIN: Duration = Duration::from_secs(10);
+/// Least time between two scans of all connections, however many new ones arrive.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Who is connected. One a front end.
 #[derive(Debug, Default)]
 pub(super) struct Places {
-    /// parking_lot: held for a look-up in a map, never across an await.
+    /// parking_lot: never held across an await.
     taken: Mutex<Taken>,
 }
 
 #[derive(Debug, Default)]
 struct Taken {
-    /// Invariant: the sum of `by_address`.
-    all: usize,
-    /// Invariant: no zero in it.
+    next_id: u64,
+    connections: HashMap<u64, (IpAddr, Arc<Activity>)>,
+    /// Invariant: counts `connections`, and has no zero in it.
     by_address: HashMap<IpAddr, usize>,
+    /// Connections that were quiet at the last scan. The last one is closed first.
+    quiet: Vec<(IpAddr, u64)>,
+    scanned: Option<Instant>,
 }
 
 /// Which limit a newcomer met.
@@ -34,45 +47,103 @@ pub(super) enum Full {
 #[derive(Debug)]
 pub(super) struct Place {
     places: Arc<Places>,
-    address: IpAddr,
+    id: u64,
 }
 
 impl Places {
     pub(super) fn take(
         self: &Arc<Self>,
         address: IpAddr,
+        activity: &Arc<Activity>,
         limits: &ClientLimits,
     ) -> Result<Place, Full> {
         let mut taken = self.taken.lock();
-        if taken.all >= limits.connections_max {
-            return Err(Full::FrontEnd);
-        }
         let of_address = taken.by_address.get(&address).copied().unwrap_or(0);
-        if of_address >= limits.connections_per_address_max {
+        // First, because closing a connection of another address does not help against this limit.
+        if of_address >= limits.connections_per_address_max
+            && limits.connections_per_address_max < limits.connections_max
+        {
             return Err(Full::Address);
         }
-        taken.all += 1;
+        if taken.connections.len() >= limits.connections_max {
+            return Err(Full::FrontEnd);
+        }
+        let id = taken.next_id;
+        taken.next_id += 1;
+        taken.connections.insert(id, (address, Arc::clone(activity)));
         taken.by_address.insert(address, of_address + 1);
-        Ok(Place { places: Arc::clone(self), address })
+        Ok(Place { places: Arc::clone(self), id })
+    }
+
+    /// Closes one quiet connection, of `address` if one is given, and frees its place at once. Connections that
+    /// never sent a request go first, then those that were quiet for longest. False if none is quiet enough.
+    pub(super) fn reclaim(&self, address: Option<IpAddr>) -> bool {
+        let mut taken = self.taken.lock();
+        taken.scan();
+        let fits = |(from, _): &(IpAddr, u64)| address.is_none_or(|address| address == *from);
+        while let Some(at) = taken.quiet.iter().rposition(fits) {
+            let (_, id) = taken.quiet.remove(at);
+            // It may have left or spoken since the scan.
+            if let Some((_, activity)) = taken.connections.get(&id)
+                && activity.quiet_for() >= QUIET_MIN
+            {
+                activity.reclaim();
+                taken.release(id);
+                return true;
+            }
+        }
+        false
+    }
+}
+
+impl Taken {
+    fn scan(&mut self) {
+        if self.scanned.is_some_and(|scanned| now() - scanned < SCAN_INTERVAL) {
+            return;
+        }
+        self.scanned = Some(now());
+        let ranked = self.connections.iter().filter_map(|(id, (address, activity))| {
+            let quiet = activity.quiet_for();
+            (quiet >= QUIET_MIN).then(|| (!activity.has_greeted(), quiet, *address, *id))
+        });
+        let mut ranked: Vec<_> = ranked.collect();
+        ranked.sort_unstable();
+        self.quiet = ranked.into_iter().map(|(_, _, address, id)| (address, id)).collect();
+    }
+
+    /// Does nothing for a connection whose place was reclaimed.
+    fn release(&mut self, id: u64) {
+        let Some((address, _)) = self.connections.remove(&id) else { return };
+        let of_address = self.by_address.get_mut(&address).expect("every connection is counted");
+        *of_address -= 1;
+        if *of_address == 0 {
+            self.by_address.remove(&address);
+        }
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut taken = self.places.taken.lock();
-        taken.all -= 1;
-        let of_address = taken.by_address.get(&self.address).copied().unwrap_or(0);
-        assert!(of_address > 0, "a place was given back twice");
-        match of_address {
-            1 => taken.by_address.remove(&self.address),
-            more => taken.by_address.insert(self.address, more - 1),
-        };
+        self.places.taken.lock().release(self.id);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::front::socket::activity::ConnTimeouts;
+    use crate::types::metrics::Metrics;
+    use crate::types::room::Replies;
+
+    fn address(last: u8) -> IpAddr {
+        IpAddr::from([10, 0, 0, last])
+    }
+
+    fn activity() -> Arc<Activity> {
+        let replies = Replies::new(usize::MAX, usize::MAX, &Metrics::new());
+        let timeouts = ConnTimeouts::keeping_quiet(&ClientLimits::default());
+        Arc::new(Activity::new(timeouts, 1, replies.share()))
+    }
 
     #[test]
     fn places_are_counted_in_all_and_by_address() {
@@ -82,16 +153,49 @@ mod tests {
             ..ClientLimits::default()
         };
         let places = Arc::new(Places::default());
-        let address = |last| IpAddr::from([10, 0, 0, last]);
-        let take = |last| places.take(address(last), &limits);
+        let take = |last| places.take(address(last), &activity(), &limits);
         let (first, _second) = (take(1).unwrap(), take(1).unwrap());
         assert_eq!(take(1).unwrap_err(), Full::Address);
         let third = take(2).unwrap();
         assert_eq!(take(3).unwrap_err(), Full::FrontEnd);
+        assert_eq!(take(1).unwrap_err(), Full::Address, "a place of another address is no help");
         drop(first);
         drop(third);
         let _fourth = take(1).unwrap();
         let taken = places.taken.lock();
-        assert_eq!((taken.all, taken.by_address.len()), (2, 1), "who left leaves no trace");
+        let counts = (taken.connections.len(), taken.by_address.len());
+        assert_eq!(counts, (2, 1), "who left leaves no trace");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_quiet_connections_are_reclaimed_and_unused_ones_first() {
+        let (places, limits) = (Arc::new(Places::default()), ClientLimits::default());
+        let all = [(); 6].map(|()| activity());
+        let [oldest, older, unused, busy, half, elsewhere] = &all;
+        let from = |one: &Arc<Activity>| address(if Arc::ptr_eq(one, elsewhere) { 2 } else { 1 });
+        let held = all.each_ref().map(|one| places.take(from(one), one, &limits).unwrap());
+        let request = |one: &Activity| {
+            one.request_began();
+            one.request_ended();
+        };
+        busy.request_began();
+        half.half_read(true);
+        for one in [oldest, older, elsewhere] {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            request(one);
+        }
+        assert!(!places.reclaim(None), "none was quiet for long enough");
+        tokio::time::sleep(QUIET_MIN).await;
+        let reclaimed = || all.each_ref().map(|one| one.is_reclaimed());
+        assert!(places.reclaim(Some(address(2))) && !places.reclaim(Some(address(2))));
+        assert_eq!(reclaimed(), [false, false, false, false, false, true]);
+        assert!(places.reclaim(None) && unused.is_reclaimed() && !oldest.is_reclaimed());
+        assert!(places.reclaim(None) && oldest.is_reclaimed());
+        request(older);
+        assert!(!places.reclaim(None), "it has spoken since the scan");
+        assert_eq!(reclaimed(), [true, false, true, false, false, true]);
+        assert_eq!(places.taken.lock().connections.len(), 3);
+        drop(held);
+        assert!(places.taken.lock().by_address.is_empty());
     }
 }

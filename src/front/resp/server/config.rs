@@ -31,6 +31,8 @@ fn settings<S: Execute>(resp: &Resp<S>) -> Vec<(&'static str, String)> {
         "wal-async" => ("yes", "everysec"),
         _ => ("no", "no"),
     };
+    // As in Redis, 0 means never.
+    let idle_timeout = limits.clients.idle_timeout.explicit().unwrap_or_default();
     vec![
         ("appendfsync", appendfsync.to_owned()),
         ("appendonly", appendonly.to_owned()),
@@ -41,7 +43,7 @@ fn settings<S: Execute>(resp: &Resp<S>) -> Vec<(&'static str, String)> {
         ("port", resp.port.to_string()),
         ("proto-max-bulk-len", limits.resp.command.bulk_max.to_string()),
         ("save", String::new()),
-        ("timeout", limits.clients.idle_timeout.as_secs().to_string()),
+        ("timeout", idle_timeout.as_millis().div_ceil(1_000).to_string()),
     ]
 }
 
