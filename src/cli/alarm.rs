@@ -49,9 +49,10 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// If no node answers.
 pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let alarms = target.ask(target.page()).await?.table.alarms;
-    let none = alarms.is_empty();
-    show(target, alarms, out)?;
+    let page = target.ask(target.page()).await?;
+    let page = AlarmsPage { alarms: page.table.alarms, move_stalled: page.status.move_stalled };
+    let none = page.alarms.is_empty() && page.move_stalled.is_none();
+    show(target, &page, out)?;
     Ok(if none { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
 }
 
@@ -67,14 +68,21 @@ pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow:
         .alarm_ack(target.request(request))
         .await
         .map_err(|status| refused(&status, "acknowledged"))?;
-    let alarms: Option<Vec<Alarm>> = answer.into_inner().alarms.into_iter().map(alarm).collect();
+    let answer = answer.into_inner();
+    let alarms: Option<Vec<Alarm>> = answer.alarms.into_iter().map(alarm).collect();
     let newer = || exit::Error::Unavailable("the node knows newer alarms than this program".into());
-    show(target, alarms.ok_or_else(newer)?, out)?;
+    let move_stalled = Some(answer.move_stalled).filter(|text| !text.is_empty());
+    show(target, &AlarmsPage { alarms: alarms.ok_or_else(newer)?, move_stalled }, out)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(target: &Target, alarms: Vec<Alarm>, out: &mut impl Write) -> anyhow::Result<()> {
-    target.show(&AlarmsPage { alarms }, |page| render::alarms(&page.alarms, ALARMS_MAX), out)
+fn show(target: &Target, page: &AlarmsPage, out: &mut impl Write) -> anyhow::Result<()> {
+    let text = |page: &AlarmsPage| match &page.move_stalled {
+        None => render::alarms(&page.alarms, ALARMS_MAX),
+        Some(why) if page.alarms.is_empty() => format!("move_stalled: {why}\n"),
+        Some(why) => format!("{}move_stalled: {why}\n", render::alarms(&page.alarms, ALARMS_MAX)),
+    };
+    target.show(page, text, out)
 }
 
 /// `None` for a kind that a newer node may know.

@@ -102,8 +102,9 @@ pub fn slots(page: &SlotsPage) -> String {
 
 /// Renders what a shard got back of what its replica on a node held.
 pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
-    let ShardRecovery { shard, replica, set_aside_unix_ms, written, present, refused, .. } =
-        recovery;
+    let ShardRecovery {
+        shard, replica, set_aside_unix_ms, written, present, refused, evicted, ..
+    } = recovery;
     let mut text = format!(
         "shard {} has {written} keys again that replica {} held, set aside on node {} at {}\n",
         shard.0,
@@ -118,6 +119,9 @@ pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
     if *refused > 0 {
         writeln!(text, "{refused} are LOST: they are too large for the shard")
             .expect("a String takes everything");
+    }
+    if *evicted > 0 {
+        writeln!(text, "{evicted} keys were EVICTED meanwhile").expect("a String takes everything");
     }
     text
 }

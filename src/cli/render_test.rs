@@ -40,6 +40,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         warnings: Vec::new(),
         durability: "wal".to_owned(),
         peers: 2,
+        move_stalled: None,
         peers_connected: 2,
         snapshot_rate_max: 0,
         replicas,

@@ -2,6 +2,7 @@
 //! `remove` and `split-hot`, and `raftcache migrations`: how many there are, and which slots move for that. `raftcache
 //! shard recover`: what becomes of one that lost its majority.
 
+use std::collections::HashMap;
 use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -39,7 +40,9 @@ pub(super) enum Command {
     /// Refused while fewer nodes take replicas than a shard has: see `raftcache node list`.
     Add(AddArgs),
     /// Give the slots of a shard back to the others, and wait until it has ended.
-    Remove(ChangeArgs),
+    ///
+    /// Refused if the others have no room for its keys.
+    Remove(RemoveArgs),
     /// Give half of the slots of a shard to a new one, and wait until it has them.
     ///
     /// Refused while fewer nodes take replicas than a shard has: see `raftcache node list`.
@@ -58,6 +61,9 @@ pub(super) struct RecoverArgs {
     /// Start a shard empty that waits for this command (`cluster.on_majority_loss`)
     #[arg(long)]
     empty: bool,
+    /// Write the keys also if the cluster has no room for them, and evicts
+    #[arg(long, conflicts_with = "empty")]
+    allow_eviction: bool,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -77,6 +83,15 @@ pub(super) struct ChangeArgs {
     shard: u16,
     #[command(flatten)]
     wait: WaitArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct RemoveArgs {
+    #[command(flatten)]
+    change: ChangeArgs,
+    /// Remove it also if the others have no room for its keys, and evict
+    #[arg(long)]
+    allow_eviction: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -117,29 +132,39 @@ pub(super) struct TransferArgs {
 pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List(target) => block_on(run_list(&target.into(), &mut stdout())),
-        Command::Add(AddArgs { count, wait }) => change(Change::AddShards(count.into()), wait),
-        Command::Remove(ChangeArgs { shard, wait }) => {
-            change(Change::RemoveShard(shard.into()), wait)
+        Command::Add(AddArgs { count, wait }) => {
+            change(Change::AddShards(count.into()), false, wait)
+        }
+        Command::Remove(RemoveArgs { change: ChangeArgs { shard, wait }, allow_eviction }) => {
+            change(Change::RemoveShard(shard.into()), allow_eviction, wait)
         }
         Command::SplitHot(ChangeArgs { shard, wait }) => {
-            change(Change::SplitShard(shard.into()), wait)
+            change(Change::SplitShard(shard.into()), false, wait)
         }
-        Command::Recover(RecoverArgs { shard, from, target, .. }) => {
+        Command::Recover(RecoverArgs { shard, from, allow_eviction, target, .. }) => {
             let from = from.map(NodeId);
-            block_on(run_recover(&target.into(), ShardId(shard), from, &mut stdout()))
+            block_on(run_recover(
+                &target.into(),
+                ShardId(shard),
+                from,
+                allow_eviction,
+                &mut stdout(),
+            ))
         }
     }
 }
 
-fn change(change: Change, wait: WaitArgs) -> anyhow::Result<ExitCode> {
+fn change(change: Change, allow_eviction: bool, wait: WaitArgs) -> anyhow::Result<ExitCode> {
     let (mut out, mut err) = (stdout(), stderr());
     let progress = (!wait.no_wait).then(|| Progress::new(&mut err));
-    block_on(run_slots(&wait.target.into(), Some(change), progress, &mut out))
+    let order = pb::SlotsChangeRequest { change: Some(change), allow_eviction };
+    block_on(run_slots(&wait.target.into(), order, progress, &mut out))
 }
 
 pub(super) fn run_migrations(args: MigrationsArgs) -> anyhow::Result<ExitCode> {
     let change = args.cancel.then_some(Change::Stop(true));
-    block_on(run_slots(&args.target.into(), change, None, &mut stdout()))
+    let order = pb::SlotsChangeRequest { change, allow_eviction: false };
+    block_on(run_slots(&args.target.into(), order, None, &mut stdout()))
 }
 
 /// Changes the shards, if that is asked for, and writes which slots are on their way. With `progress` it waits until all
@@ -149,22 +174,27 @@ pub(super) fn run_migrations(args: MigrationsArgs) -> anyhow::Result<ExitCode> {
 /// If no node can be reached, or the one that is asked refuses; if no slot moves on for long.
 pub async fn run_slots(
     target: &Target,
-    change: Option<Change>,
+    order: pb::SlotsChangeRequest,
     progress: Option<Progress<'_>>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
-    let send = |mut admin: Admin, change| async move {
-        admin.slots_change(target.request(pb::SlotsChangeRequest { change })).await
-    };
+    let send =
+        |mut admin: Admin, order| async move { admin.slots_change(target.request(order)).await };
     let mut session = AdminSession::open(target).await?;
-    let answer = session.order(|admin| send(admin, change)).await?;
+    let mut answer = session.order(|admin| send(admin, order)).await?;
     let mut page: SlotsPage = json(&answer.json)?;
     if let Some(mut progress) = progress {
         let (mut left, mut since) = (page.left, now());
         while page.left > 0 || !page.migrations.is_empty() {
             progress.show(page.left, format!("{} slots move", page.left))?;
             tokio::time::sleep(LOOK_EVERY).await;
-            page = json(&session.poll(|admin| send(admin, None)).await?.json)?;
+            let planned = answer.planned_slots;
+            answer = session.poll(|admin| send(admin, pb::SlotsChangeRequest::default())).await?;
+            page = json(&answer.json)?;
+            if is_cancelled(order.change, &planned, &answer.planned_slots, page.left) {
+                let text = "the move was cancelled before its end: see raftcache shard list";
+                return Err(exit::Error::Unavailable(text.to_owned()).into());
+            }
             if page.left != left {
                 (left, since) = (page.left, now());
             }
@@ -176,6 +206,22 @@ pub async fn run_slots(
     }
     target.show(&page, render::slots, out)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Whether `raftcache migrations --cancel` came between two answers, by the slots that they plan for each shard. Every
+/// other order changes which shards are planned. A node that sends no plan shows nothing.
+fn is_cancelled(
+    change: Option<Change>,
+    before: &HashMap<u32, u32>,
+    after: &HashMap<u32, u32>,
+    left: usize,
+) -> bool {
+    if let Some(Change::RemoveShard(shard)) = change {
+        return after.contains_key(&shard);
+    }
+    let all_stay = !before.is_empty() && before.keys().all(|shard| after.contains_key(shard));
+    let newest = |planned: &HashMap<u32, u32>| planned.keys().max().copied();
+    left == 0 && all_stay && newest(before) == newest(after) && before != after
 }
 
 pub(super) fn run_leader(command: LeaderCommand) -> anyhow::Result<ExitCode> {
@@ -202,6 +248,7 @@ pub async fn run_recover(
     target: &Target,
     shard: ShardId,
     from: Option<NodeId>,
+    allow_eviction: bool,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
     let shard_id = shard.0.into();
@@ -217,7 +264,8 @@ pub async fn run_recover(
     loop {
         let next = all.as_ref().and_then(|all| all.next).unwrap_or(0);
         let replica_id = all.as_ref().map_or(0, |all| all.replica.0);
-        let order = pb::ShardRecoverRequest { shard_id, empty: false, next, replica_id };
+        let order =
+            pb::ShardRecoverRequest { shard_id, empty: false, next, replica_id, allow_eviction };
         let mut request = Request::new(order);
         request.set_timeout(RECOVERS);
         let answer = admin.shard_recover(request).await;
@@ -227,10 +275,14 @@ pub async fn run_recover(
             part.written += before.written;
             part.present += before.present;
             part.refused += before.refused;
+            part.evicted += before.evicted;
         }
         if part.next.is_none() {
             let shown = target.show(&part, |part| render::recovery(part, from), out);
-            return exit::after_answer(shown, part.refused == 0);
+            return exit::after_answer(
+                shown,
+                part.refused == 0 && (part.evicted == 0 || allow_eviction),
+            );
         }
         all = Some(part);
     }

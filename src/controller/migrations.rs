@@ -4,6 +4,8 @@
 //! and begun anew. What is decided is brought to its end by the leaders of both groups, each in its own log. So it does
 //! not matter how many of them are at work, or how old what they know is.
 
+mod stall;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,17 +17,21 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+pub use self::stall::MoveAlarm;
+use self::stall::StallWatch;
 use super::driver::REPORT;
 use super::handle::{Controller, internal};
 use crate::core::catch_up::{CatchUp, CatchUpStep, REST_BYTES_MAX};
 use crate::core::cluster::{
     ClusterCommand, ClusterReply, DecideMigration, EndMigration, StartMigration,
 };
+use crate::core::machine::Machine;
 use crate::core::table::{Migration, Phase, RoutingTable};
 use crate::raft::runtime::draw;
 use crate::raft::shard_group::{Leaving, ShardGroup};
-use crate::service::Service;
+use crate::service::{Execute as _, Service};
 use crate::types::clock::{Instant, now};
+use crate::types::limits::QUOTA_TIMES_MAX;
 use crate::types::units::time::millis;
 use crate::types::{
     Command, Consistency, Error, Migrate, MigrationId, MigrationStep, Query, Reply, RoutingEpoch,
@@ -40,6 +46,8 @@ const BYTES_MAX: u64 = 8 * 1024 * 1024;
 const BEGIN: Duration = Duration::from_secs(10);
 /// Longest that one part may take.
 const PART: Duration = Duration::from_secs(5);
+/// Migrations that fail in a row before the writers of very large slots are paused.
+const FAILED_BEFORE_PAUSE: u32 = 2;
 /// The slots may be fenced for so many times as long as a part took, and for this long in any case. Each time that it was
 /// not enough it is twice as long.
 const FENCE_ROUNDS: u32 = 16;
@@ -86,8 +94,9 @@ impl Migrations {
         }
     }
 
-    /// Moves slots until cancelled.
-    pub async fn run(self, cancel: CancellationToken) {
+    /// Moves slots until cancelled, and raises `alarm` while they do not move.
+    pub async fn run(self, alarm: MoveAlarm, cancel: CancellationToken) {
+        let mut stalls = StallWatch::new(alarm, self.service.status().snapshot_rate_max);
         let mut tables = self.controller.table();
         let (mut busy, mut work) = (BTreeSet::new(), FuturesUnordered::new());
         let (mut last, mut since) = (None, now());
@@ -97,6 +106,7 @@ impl Migrations {
             if last != Some(turn) {
                 (last, since) = (Some(turn), now());
             }
+            stalls.observe(&table);
             if table.target.is_empty() {
                 self.portion_bytes.lock().clear();
             }
@@ -262,6 +272,10 @@ impl Migrations {
         };
         self.ask(start.to, step(MigrationStep::Begin), now() + BEGIN).await?;
         let mut leaving = group.follow(migration, start.slots.clone());
+        let failed = self.failed.lock().get(&start.from).copied().unwrap_or(0);
+        if failed >= FAILED_BEFORE_PAUSE && self.nears_staging_limit(group) {
+            leaving.pause_writes();
+        }
         let slowest = self.catch_up(start, &mut leaving, step).await?;
         // Both must be there: until it is decided nobody serves the slots. After so much the target may have to make room
         // in its log first.
@@ -269,7 +283,6 @@ impl Migrations {
         let stands = ClusterCommand::StartMigration(start.clone());
         self.controller.changed(stands, now() + REPORT).await?;
         let fenced = now();
-        let failed = self.failed.lock().get(&start.from).copied().unwrap_or(0);
         let at_least = FENCE_MIN.saturating_mul(1 << failed.min(8)).min(FENCE_MAX);
         let until = fenced + (FENCE_ROUNDS * slowest).clamp(at_least, FENCE_MAX);
         self.log(group, step(MigrationStep::Fence), until).await?;
@@ -290,6 +303,13 @@ impl Migrations {
             }
         }
         Ok(fenced)
+    }
+
+    /// A target stages at most the largest quota, and counts a changed entry beside its old version. Slots that are nearly
+    /// as large fit only while they do not change.
+    fn nears_staging_limit(&self, group: &ShardGroup) -> bool {
+        let first = self.controller.table().borrow().formed.bytes_max;
+        group.replica().with_machine(Machine::bytes) > (QUOTA_TIMES_MAX - 1) * first
     }
 
     fn portion_bytes(&self, from: ShardId) -> u64 {

@@ -28,7 +28,7 @@ pub use driver::Driver;
 pub use founders::{Founders, FoundersFile, FoundersStore, MemoryFounders};
 pub use handle::{Controller, ControllerSettings, Standing};
 pub use host::{ControllerHost, HostError, ReplicaHost};
-pub use migrations::Migrations;
+pub use migrations::{Migrations, MoveAlarm};
 pub use quotas::Quotas;
 pub use settings::Cluster;
 

@@ -1,9 +1,6 @@
 //! Gives each group of this node its quota, and tells the controller what the groups that are led here need
 //! (docs/adr/0024-quotas.md).
 
-mod usage;
-
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,12 +14,12 @@ use super::driver::REPORT;
 use super::handle::Controller;
 use crate::core::cluster::ClusterCommand;
 use crate::core::machine::Machine;
-use crate::core::quota_policy::{Demand, QuotaPool, Supply, excess_bytes, report_due};
-use crate::core::table::{RoutingTable, ShardPlacement};
+use crate::core::quota_policy::{Demand, QuotaPool, Supply, excess_bytes, may_grow, report_due};
+use crate::core::table::{Phase, RoutingTable};
 use crate::raft::shard_group::{LimitPlan, ShardGroup};
-use crate::service::{Execute as _, Service};
+use crate::service::{Execute as _, Service, ShardUsage};
 use crate::types::clock::{Instant, now};
-use crate::types::{Command, Error, ReplicaId, SetLimit, ShardId, Write};
+use crate::types::{Command, Error, SetLimit, ShardId, Write};
 
 /// How often a leader looks at its group when nothing wakes it.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -30,6 +27,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const TRIM_EVERY: Duration = Duration::from_millis(500);
 /// For so long after a migration its keys may be counted twice, and the source's quota is on its way to the target.
 const SETTLE: Duration = Duration::from_secs(2);
+/// A shard whose bytes have not changed for so long is idle.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// Logical bytes that one log entry may evict: the group does nothing else meanwhile.
 const EVICTED_MAX: u64 = 1024 * 1024;
 
@@ -49,10 +48,16 @@ struct LeaderState {
     evicts: bool,
     /// The quota that the last report was about.
     reported_quota: u64,
+    /// Logical bytes that it holds, and since when.
+    held: (u64, Instant),
+    /// Until then the source of slots that came may still offer their quota.
+    source_until: Instant,
+    /// Slots of the cluster that were still to move at the last look.
+    slots_to_move: usize,
     /// Not before then does it evict down to its quota.
     trim_at: Instant,
-    /// Counters of evictions of the other shards, when they were last asked.
-    evictions_seen: BTreeMap<ReplicaId, u64>,
+    /// What the shards said when they were last asked.
+    usage: ShardUsage,
 }
 
 impl LeaderState {
@@ -61,9 +66,24 @@ impl LeaderState {
             evictions: group.replica().with_machine(Machine::removed).0,
             evicts: false,
             reported_quota: 0,
+            held: (0, now()),
+            source_until: now(),
+            slots_to_move: 0,
             trim_at: now() + SETTLE,
-            evictions_seen: BTreeMap::new(),
+            usage: ShardUsage::default(),
         }
+    }
+
+    /// Whether slots come whose source will offer their quota once it has dropped them. Not in a cache so full that this
+    /// shard evicts: there the source's own writes take that memory.
+    fn awaits_source(&mut self, table: &RoutingTable, shard: ShardId) -> bool {
+        let mut all = table.migrations.values();
+        if all
+            .any(|known| known.to == shard && known.phase != Phase::Aborted && !known.source_ended)
+        {
+            self.source_until = now() + LOOK_EVERY;
+        }
+        now() < self.source_until && !self.evicts && may_grow(table, &table.shards[&shard])
     }
 }
 
@@ -100,18 +120,18 @@ impl Quotas {
             leading.take_if(|_| !leads);
             // The table may show another generation.
             let placement = table.shards.get(&shard);
-            if let Some(placement) =
-                placement.filter(|of| of.all().any(|r| r.replica == key.replica))
-            {
-                // A follower too: it has the plan before its first write as a leader.
+            if placement.is_some_and(|of| of.all().any(|placed| placed.replica == key.replica)) {
                 let supply = self.supply(&table, shard);
-                group.quota().follow(plan(&table, shard, placement, supply, &group));
-                if leads {
-                    let state = leading.get_or_insert_with(|| LeaderState::new(&group));
-                    if let Err(error) = self.lead(&table, shard, supply, &group, state).await {
-                        tracing::debug!(shard = shard.0, %error, "quota: looked at again");
-                        sleep(LOOK_EVERY).await;
-                    }
+                let mut state =
+                    leads.then(|| leading.get_or_insert_with(|| LeaderState::new(&group)));
+                let awaits = state.as_mut().is_some_and(|state| state.awaits_source(&table, shard));
+                // A follower too: it has the plan before its first write as a leader.
+                group.quota().follow(plan(&table, shard, supply != Supply::None || awaits, &group));
+                if let Some(state) = state
+                    && let Err(error) = self.lead(&table, shard, supply, &group, state).await
+                {
+                    tracing::debug!(shard = shard.0, %error, "quota: looked at again");
+                    sleep(LOOK_EVERY).await;
                 }
             }
             tokio::select! {
@@ -145,14 +165,18 @@ impl Quotas {
         let (stats, staged_bytes) = group.replica().with_machine(look);
         let evicted = std::mem::replace(&mut state.evictions, stats.evictions) != stats.evictions;
         state.evicts = (state.evicts || evicted) && stats.bytes + table.quota_step() > quota;
-        if !table.migrations.is_empty() {
+        let left = table.slots_to_move();
+        if std::mem::replace(&mut state.slots_to_move, left) != left || holds_keys_twice(table) {
             state.trim_at = now() + SETTLE;
+        }
+        if state.held.0 != stats.bytes {
+            state.held = (stats.bytes, now());
         }
         let demand = Demand {
             bytes: stats.bytes.max(group.quota().demand()),
             staged_bytes,
             evicts: state.evicts,
-            quota_changed: quota != state.reported_quota,
+            is_steady: quota != state.reported_quota || state.held.1.elapsed() >= IDLE_AFTER,
         };
         let report = report_due(table, shard, supply, demand);
         if let Some(report) = report {
@@ -160,8 +184,8 @@ impl Quotas {
         }
         state.reported_quota = quota;
         if stats.bytes <= quota {
-            state.evictions_seen.clear();
-        } else if now() >= state.trim_at {
+            state.usage = ShardUsage::default();
+        } else if now() >= state.trim_at && staged_bytes == 0 {
             self.trim(shard, group, state).await?;
         }
         Ok(())
@@ -175,23 +199,19 @@ impl Quotas {
         state: &mut LeaderState,
     ) -> Result<(), Error> {
         let before = Arc::clone(&self.controller.table().borrow());
-        let usage = self.controller.shard_usage(&before, self.service.status().replicas).await;
+        let usage = self.service.usage().await;
         state.trim_at = now() + TRIM_EVERY;
         let table = Arc::clone(&self.controller.table().borrow());
-        if !table.migrations.is_empty() || table.last_migration != before.last_migration {
+        if holds_keys_twice(&before) || table.slots != before.slots {
             return Ok(());
         }
-        let seen = usage.values().map(|of| (of.replica, of.evictions)).collect();
-        let seen = std::mem::replace(&mut state.evictions_seen, seen);
-        let evicting =
-            usage.iter().filter(|(_, of)| seen.get(&of.replica).is_some_and(|n| *n < of.evictions));
-        let evicting: BTreeSet<ShardId> = evicting.map(|(shard, _)| *shard).collect();
-        let held = usage.iter().map(|(shard, of)| (*shard, of.bytes)).collect();
-        let excess = excess_bytes(&table, shard, &held, &evicting);
-        let Some(own) = usage.get(&shard).filter(|_| excess > 0) else { return Ok(()) };
+        let (held, evicted) = (usage.bytes(), usage.evicted_since(&state.usage));
+        state.usage = usage;
+        let excess = excess_bytes(&table, shard, &held, &evicted.into_keys().collect());
+        let Some(bytes) = held.get(&shard).copied().filter(|_| excess > 0) else { return Ok(()) };
         let least = group.replica().with_machine(Machine::bytes_max_least);
-        let wanted = (own.bytes - excess).max(least.next_multiple_of(table.quota_step()));
-        let mut bytes_max = group.replica().with_machine(Machine::bytes_max).min(own.bytes);
+        let wanted = (bytes - excess).max(least.next_multiple_of(table.quota_step()));
+        let mut bytes_max = group.replica().with_machine(Machine::bytes_max).min(bytes);
         while bytes_max > wanted {
             bytes_max = bytes_max.saturating_sub(EVICTED_MAX).max(wanted);
             let limit = Write::from(Command::SetLimit(SetLimit { bytes_max }));
@@ -203,18 +223,14 @@ impl Quotas {
     }
 }
 
-fn plan(
-    table: &RoutingTable,
-    shard: ShardId,
-    placement: &ShardPlacement,
-    supply: Supply,
-    group: &ShardGroup,
-) -> LimitPlan {
+/// Whether a source still holds keys that another shard owns by now.
+fn holds_keys_twice(table: &RoutingTable) -> bool {
+    table.migrations.values().any(|known| known.phase == Phase::Committed && !known.source_ended)
+}
+
+fn plan(table: &RoutingTable, shard: ShardId, may_grow: bool, group: &ShardGroup) -> LimitPlan {
     let step = table.quota_step();
     // By whole steps, or it would change with every lock.
     let least = group.replica().with_machine(Machine::bytes_max_least).next_multiple_of(step);
-    // The source of slots that came offers their quota as soon as it has dropped them.
-    let receives = table.migrations.values().any(|migration| migration.to == shard);
-    let may_grow = supply != Supply::None || receives;
-    LimitPlan { bytes_max: placement.quota.bytes_max.max(least), step, may_grow }
+    LimitPlan { bytes_max: table.shards[&shard].quota.bytes_max.max(least), step, may_grow }
 }

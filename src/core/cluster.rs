@@ -489,6 +489,10 @@ impl Form {
 }
 
 #[cfg(test)]
+mod capacity_tests;
+#[cfg(test)]
 mod moves_tests;
+#[cfg(test)]
+mod quota_policy_tests;
 #[cfg(test)]
 mod tests;

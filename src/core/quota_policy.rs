@@ -94,7 +94,8 @@ fn asked_for(table: &RoutingTable, placement: &ShardPlacement) -> u64 {
     if placement.quota.wants { table.quota_step() } else { 0 }
 }
 
-fn may_grow(table: &RoutingTable, placement: &ShardPlacement) -> bool {
+/// Whether a quota is below the largest one.
+pub fn may_grow(table: &RoutingTable, placement: &ShardPlacement) -> bool {
     placement.quota.bytes_max + table.quota_step() <= QUOTA_TIMES_MAX * table.formed.bytes_max
 }
 
@@ -107,8 +108,8 @@ pub struct Demand {
     pub staged_bytes: u64,
     /// It has evicted since it last had a step free.
     pub evicts: bool,
-    /// Its quota has changed since it last reported.
-    pub quota_changed: bool,
+    /// Its unused bytes do not swing with writes: its quota has just changed, or it is idle.
+    pub is_steady: bool,
 }
 
 /// What the leader of `shard` has to report; `None` if the table shows it.
@@ -136,7 +137,7 @@ pub fn report_due(
         0 => table.wants_memory(),
         _ if steps <= shown => steps < shown,
         // Half a step more, so that a shard at the border of a step does not report with every write.
-        _ => demand.quota_changed || unused >= (shown + 1) * step + step / 2,
+        _ => demand.is_steady || unused >= (shown + 1) * step + step / 2,
     };
     // A smaller quota is confirmed at once: the limit follows as far as it can without evicting, and see `excess_bytes`.
     (wants != quota.wants || !quota.is_in_force() || offers).then_some(ReportQuota {
@@ -151,8 +152,8 @@ pub fn report_due(
 /// Logical bytes that `shard` has to evict of what it holds above its quota. `held` has the bytes of every shard that
 /// answered, `evicting` the shards that evict.
 ///
-/// Moves leave a shard above its quota. It stays there as long as the cluster has room for all keys and no write needs
-/// the memory.
+/// Moves leave a shard above its quota. It stays there as long as the cluster has room for all keys and no other shard
+/// needs the memory.
 pub fn excess_bytes(
     table: &RoutingTable,
     shard: ShardId,
@@ -161,21 +162,22 @@ pub fn excess_bytes(
 ) -> u64 {
     let Some(placement) = table.shards.get(&shard) else { return 0 };
     let bytes = |shard: &ShardId| held.get(shard).copied().unwrap_or(0);
-    let over = |shards: &[ShardId], slack: u64| {
+    let above = |shard: &ShardId| bytes(shard).saturating_sub(table.shards[shard].quota.bytes_max);
+    // Each of these shards that is above its quota gives up the same share of that.
+    let share = |shards: &[ShardId], slack: u64| {
         let budget = shards.len() as u64 * table.formed.bytes_max;
-        (shards.iter().map(bytes).sum::<u64>() + slack).saturating_sub(budget)
+        let excess = (shards.iter().map(bytes).sum::<u64>() + slack).saturating_sub(budget);
+        let all_above = shards.iter().map(above).sum::<u64>().max(1);
+        let share = u128::from(above(&shard)) * u128::from(excess.min(all_above));
+        share.div_ceil(all_above.into()) as u64
     };
     let on_node = |node: NodeId| {
         let here = table.shards.iter().filter(|(_, of)| of.all().any(|placed| placed.node == node));
         let here: Vec<ShardId> = here.map(|(shard, _)| *shard).collect();
+        let is_needed = here.iter().any(|other| *other != shard && evicting.contains(other));
         // Shards that evict stay a little below their limits.
-        if here.iter().any(|shard| evicting.contains(shard)) {
-            over(&here, table.quota_step())
-        } else {
-            0
-        }
+        if is_needed { share(&here, table.quota_step()) } else { 0 }
     };
     let all: Vec<ShardId> = table.shards.keys().copied().collect();
-    let excess = placement.nodes().into_iter().map(on_node).fold(over(&all, 0), u64::max);
-    excess.min(bytes(&shard).saturating_sub(placement.quota.bytes_max))
+    placement.nodes().into_iter().map(on_node).fold(share(&all, 0), u64::max)
 }

@@ -102,6 +102,9 @@ pub struct ShardOrder {
     /// Where to go on in its data, as the last answer said.
     #[serde(default)]
     pub next: u32,
+    /// Write the keys also if the cluster has no room for them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_eviction: bool,
 }
 
 /// Shards are to come, go or be split: `/admin/slots`. With none of these it only asks what is on its way.
@@ -120,6 +123,9 @@ pub struct SlotsOrder {
     /// Slots stay where they are now.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stop: bool,
+    /// Remove the shard also if the others have no room for its keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_eviction: bool,
 }
 
 /// What is answered to it.
@@ -243,19 +249,24 @@ impl SlotsOrder {
             }
         };
         let order = match self {
-            SlotsOrder { add: None, remove: None, split: None, stop: false } => return Ok(table),
-            SlotsOrder { add: Some(add), remove: None, split: None, stop: false } => {
+            SlotsOrder { add: None, remove: None, split: None, stop: false, .. } => {
+                return Ok(table);
+            }
+            SlotsOrder { add: Some(add), remove: None, split: None, stop: false, .. } => {
                 Order::AddShards(fitting(add)?)
             }
-            SlotsOrder { add: None, remove: Some(shard), split: None, stop: false } => {
+            SlotsOrder { add: None, remove: Some(shard), split: None, stop: false, .. } => {
+                if !self.allow_eviction {
+                    return service.remove_shard(shard_id(shard)?, deadline).await;
+                }
                 Order::ChangeShards(ChangeShards::Remove(shard_id(shard)?))
             }
-            SlotsOrder { add: None, remove: None, split: Some(shard), stop: false } => {
+            SlotsOrder { add: None, remove: None, split: Some(shard), stop: false, .. } => {
                 let shard = shard_id(shard)?;
                 fitting(1)?;
                 Order::SplitShard(shard)
             }
-            SlotsOrder { add: None, remove: None, split: None, stop: true } => {
+            SlotsOrder { add: None, remove: None, split: None, stop: true, .. } => {
                 Order::ChangeShards(ChangeShards::Stop)
             }
             _ => return Err(invalid("body", "names more than one change")),
@@ -280,7 +291,8 @@ impl ShardOrder {
             return Ok(ShardOrderAnswer::Restarted(ShardsPage::new(&table)));
         }
         let replica = self.replica.map(ReplicaId);
-        let recover = RecoverShard { shard, replica, next: self.next };
+        let recover =
+            RecoverShard { shard, replica, next: self.next, allow_eviction: self.allow_eviction };
         let recovered = service.recover_shard(recover, deadline).await?;
         Ok(ShardOrderAnswer::Recovered(recovered))
     }

@@ -15,11 +15,13 @@ use super::handler::PeerHandler;
 use super::host::Host;
 use super::host_roles::ControlHost;
 use super::{
-    clock_guard, host_lost, last_majority, leftovers, memory_check, memory_guard, quorum_guard,
-    storage_guard,
+    above_quota, clock_guard, host_lost, last_majority, leftovers, memory_check, memory_guard,
+    quorum_guard, storage_guard,
 };
 use crate::config::Config;
-use crate::controller::{Controller, ControllerSettings, Driver, Migrations, Quotas, ReplicaHost};
+use crate::controller::{
+    Controller, ControllerSettings, Driver, Migrations, MoveAlarm, Quotas, ReplicaHost,
+};
 use crate::core::cluster::Order;
 use crate::core::cluster::alarms::{AckAlarms, Alarm};
 use crate::core::table::{NodeInfo, RoutingTable};
@@ -50,6 +52,7 @@ struct Status {
     host: Arc<Host>,
     controller: Controller,
     stops: Arc<Mutex<Stops>>,
+    move_alarm: MoveAlarm,
 }
 
 impl StatusSource for Status {
@@ -83,7 +86,14 @@ impl StatusSource for Status {
     fn warnings(&self) -> Vec<String> {
         let mut warnings = self.host.warnings();
         warnings.extend(self.controller.ignored_settings());
+        warnings.extend(self.move_stalled());
+        let table = Arc::clone(&self.controller.table().borrow());
+        warnings.extend(above_quota::notes(&table, &self.host.registry));
         warnings
+    }
+
+    fn move_stalled(&self) -> Option<String> {
+        self.move_alarm.get()
     }
 
     fn durability(&self) -> &'static str {
@@ -194,7 +204,7 @@ impl Node {
         // Set once, right here.
         let _ = host.table.set(controller.table());
         let _ = host.standing.set(controller.standing());
-        let stops = Arc::new(Mutex::new(Stops::No));
+        let (stops, move_alarm) = (Arc::new(Mutex::new(Stops::No)), MoveAlarm::default());
         let epoch_seen = Arc::new(watch::Sender::new(RoutingEpoch(0)));
         let service = Service::new(Parts {
             node: NodeId(config.node.id),
@@ -208,6 +218,7 @@ impl Node {
                 host: Arc::clone(&host),
                 controller: controller.clone(),
                 stops: Arc::clone(&stops),
+                move_alarm: move_alarm.clone(),
             }),
             control: Arc::new(Control { controller: controller.clone(), host: Arc::clone(&host) }),
             session_seed: environment.session_seed,
@@ -226,7 +237,7 @@ impl Node {
         let (counted, memory) = (Arc::clone(&metrics), (environment.memory, limit));
         let guard = memory_guard::run(service.clone(), counted, memory, driver_cancel.clone());
         guards.push(task::spawn("memory guard", guard));
-        guards.extend(balance_shards(&controller, &service, &driver_cancel));
+        guards.extend(balance_shards(&controller, &service, move_alarm, &driver_cancel));
         let clocks = ask_for_clocks(&host, &controller, environment.transport, &cancel);
         task::spawn(
             "epochs",
@@ -340,12 +351,13 @@ impl Node {
 fn balance_shards(
     controller: &Controller,
     service: &Service<ShardGroup>,
+    move_alarm: MoveAlarm,
     cancel: &CancellationToken,
 ) -> [JoinHandle<Option<()>>; 2] {
     let migrations = Migrations::new(controller.clone(), service.clone());
     let quotas = Quotas::new(controller.clone(), service.clone());
     [
-        task::spawn("migrations", migrations.run(cancel.clone())),
+        task::spawn("migrations", migrations.run(move_alarm, cancel.clone())),
         task::spawn("quotas", quotas.run(cancel.clone())),
     ]
 }

@@ -3,6 +3,7 @@
 //! `core` puts a node together from what it stands on (`environment`): a transport, disks, a clock.
 //! `serve` gives it the real ones and opens the front ends; simulations give it theirs.
 
+mod above_quota;
 mod clock_guard;
 pub mod core;
 pub mod dev;

@@ -88,6 +88,17 @@ async fn a_controller_that_does_not_answer_costs_one_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_quota_that_grows_makes_writes_wait_again() {
+    let (_cluster, leader) = full(true).await;
+    let (began, value) = (now(), value());
+    for n in 0..4 {
+        put(&leader, &format!("more {n}"), &value).await.unwrap();
+        leader.quota().follow(plan(FIRST - n * STEP, true));
+    }
+    assert!(began.elapsed() < 2 * HOLD_MAX, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_read_of_a_key_that_is_due_does_not_wait_behind_held_writes() {
     let (_cluster, leader) = full(true).await;
     leader.write(vec![set("brief", "v", Expiry::AfterMs(100))], soon()).await.unwrap();

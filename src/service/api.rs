@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::import::{Import, Imported};
 use super::shard_recovery::{RecoverShard, ShardRecovery};
+use super::usage::{ImportCheck, ShardUsage};
 use crate::core::cluster::Order;
 use crate::core::cluster::alarms::{AckAlarms, Alarm};
 use crate::core::table::RoutingTable;
@@ -296,6 +297,37 @@ pub trait Execute: Send + Sync + 'static {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
+    /// What the shards hold, by all nodes that answer within a second.
+    fn usage(&self) -> impl Future<Output = ShardUsage> + Send {
+        std::future::ready(ShardUsage::default())
+    }
+
+    /// Whether keys of so many logical bytes, by slot, can be imported without evicting.
+    fn check_import(&self, slot_bytes: &[u64]) -> impl Future<Output = ImportCheck> + Send {
+        let _ = slot_bytes;
+        std::future::ready(ImportCheck::default())
+    }
+
+    /// Whether each of these keys exists, whatever this node's `limits` are.
+    fn exist(
+        &self,
+        keys: &[bytes::Bytes],
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Vec<bool>, Error>> + Send {
+        let _ = (keys, deadline);
+        std::future::ready(Err(Reason::NotReady.into()))
+    }
+
+    /// Orders the removal of a shard, unless the other shards have no room for its keys.
+    fn remove_shard(
+        &self,
+        shard: ShardId,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<std::sync::Arc<RoutingTable>, Error>> + Send {
+        let _ = (shard, deadline);
+        std::future::ready(Err(Reason::NotReady.into()))
+    }
+
     /// Reads all memory of the replicas here and compares it with what was written; answers each.
     fn verify(&self) -> impl Future<Output = Vec<Verified>> + Send {
         std::future::ready(Vec::new())
@@ -341,6 +373,9 @@ pub struct NodeStatus {
     /// What an operator should see to although the node serves.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// The text of the alarm `move_stalled`, while it is active. Each node raises and ends it by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub move_stalled: Option<String>,
     /// Durability of the shards, as `durability` of the configuration names it; empty if unknown.
     #[serde(default)]
     pub durability: String,

@@ -34,6 +34,7 @@ use super::service_options::Options;
 use super::shard_recovery::{RecoverShard, ShardRecovery};
 use super::shards::{Caller, Shards, Unit};
 use super::status::{self, StatusSource};
+use super::usage::{ImportCheck, ShardUsage};
 use crate::core::cluster::Order;
 use crate::core::cluster::alarms::{AckAlarms, Alarm};
 use crate::core::table::RoutingTable;
@@ -251,6 +252,26 @@ impl<G: LocalGroup> Execute for Service<G> {
 
     async fn import(&self, import: Import, deadline: Instant) -> Result<Imported, Error> {
         Ok(self.inner.import(import, deadline).await)
+    }
+
+    async fn usage(&self) -> ShardUsage {
+        self.inner.usage().await
+    }
+
+    async fn check_import(&self, slot_bytes: &[u64]) -> ImportCheck {
+        self.inner.check_import(slot_bytes).await
+    }
+
+    async fn exist(&self, keys: &[bytes::Bytes], deadline: Instant) -> Result<Vec<bool>, Error> {
+        self.inner.exist(keys, deadline).await
+    }
+
+    async fn remove_shard(
+        &self,
+        shard: ShardId,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        self.inner.remove_shard(shard, deadline).await
     }
 
     async fn verify(&self) -> Vec<Verified> {

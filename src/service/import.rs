@@ -295,7 +295,7 @@ impl<G: LocalGroup> Inner<G> {
     }
 
     /// Executes an operation without the node's defaults, and under no limits but those of the log's format.
-    async fn execute_unchanged(
+    pub(super) async fn execute_unchanged(
         &self,
         operation: Operation,
         deadline: Instant,

@@ -22,6 +22,7 @@ mod service_options;
 mod shard_recovery;
 mod shards;
 mod status;
+mod usage;
 mod values;
 
 pub use admission::{Admission, AdmissionLimits, Permit};
@@ -37,6 +38,7 @@ pub use registry::Registry;
 pub use service_options::{ForwardLimits, Options};
 pub use shard_recovery::{RecoverShard, ShardRecovery, Survivor};
 pub use status::StatusSource;
+pub use usage::{ImportCheck, ShardUsage, no_room};
 
 pub use crate::types::commands::fields::Limits;
 

@@ -5,18 +5,21 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
 use super::execute::Inner;
 use super::import::Import;
 use super::local_group::LocalGroup;
+use super::usage::no_room;
 use crate::core::cluster::Order;
+use crate::core::keyspace::Entry;
 use crate::core::machine::{Machine, Portion};
 use crate::core::slot::slot_of;
 use crate::types::clock::{Instant, now};
 use crate::types::units::time::millis;
-use crate::types::{Error, Generation, Reason, ReplicaId, ShardId, SlotSet};
+use crate::types::{Error, Generation, Reason, ReplicaId, SLOTS, ShardId, SlotSet};
 
 /// Least time that is left when another portion begins: more than one takes.
 const PORTION_TIME: Duration = Duration::from_secs(2);
@@ -53,6 +56,9 @@ pub struct ShardRecovery {
     pub present: u64,
     /// Keys that are too large for the shard.
     pub refused: u64,
+    /// Keys that the cluster evicted meanwhile.
+    #[serde(default)]
+    pub evicted: u64,
     /// Where to go on; none if that was all.
     pub next: Option<u32>,
 }
@@ -66,6 +72,8 @@ pub struct RecoverShard {
     pub replica: Option<ReplicaId>,
     /// Where to go on in it, as the last answer said; 0 to begin.
     pub next: u32,
+    /// Write the keys also if the cluster has no room for them.
+    pub allow_eviction: bool,
 }
 
 impl<G: LocalGroup> Inner<G> {
@@ -75,7 +83,7 @@ impl<G: LocalGroup> Inner<G> {
         recover: RecoverShard,
         deadline: Instant,
     ) -> Result<ShardRecovery, Error> {
-        let RecoverShard { shard, replica, next } = recover;
+        let RecoverShard { shard, replica, next, .. } = recover;
         let refused = |what: &str| {
             let problem = format!("{what} {}", shard.0);
             Error::from(Reason::InvalidArgument { field: "shard", problem })
@@ -103,10 +111,14 @@ impl<G: LocalGroup> Inner<G> {
     async fn write_back(
         &self,
         survivor: &Survivor,
-        (RecoverShard { shard, next, .. }, lost): (RecoverShard, SlotSet),
+        (RecoverShard { shard, next, allow_eviction, .. }, lost): (RecoverShard, SlotSet),
         deadline: Instant,
     ) -> Result<ShardRecovery, Error> {
         let read_at = now();
+        if next == 0 && !allow_eviction {
+            self.check_room_for(survivor, &lost, deadline).await?;
+        }
+        let before = self.usage().await;
         // The last portion needs time to wait for a shard that refuses writes for a while.
         let reserve = PORTION_TIME.max(deadline.saturating_duration_since(read_at) / 3);
         let (machine, taken_ms) = (&survivor.machine, survivor.set_aside_unix_ms);
@@ -117,6 +129,7 @@ impl<G: LocalGroup> Inner<G> {
             written: 0,
             present: 0,
             refused: 0,
+            evicted: 0,
             next: Some(next),
         };
         let mut places = (next..machine.places()).peekable();
@@ -138,6 +151,42 @@ impl<G: LocalGroup> Inner<G> {
                 break;
             }
         }
+        recovery.evicted = self.usage().await.evicted_since(&before).into_values().sum();
         Ok(recovery)
+    }
+
+    /// Refuses a recovery that would evict.
+    async fn check_room_for(
+        &self,
+        survivor: &Survivor,
+        lost: &SlotSet,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let comes_back = |entry: &&Entry| {
+            !entry.is_lock()
+                && entry.is_alive(survivor.log_time_ms)
+                && lost.contains(slot_of(entry.key()))
+        };
+        let entries: Vec<&Entry> = survivor.machine.entries().filter(comes_back).collect();
+        let mut slot_bytes = vec![0; usize::from(SLOTS)];
+        for entry in &entries {
+            slot_bytes[usize::from(slot_of(entry.key()).0)] += entry.bytes();
+        }
+        if self.check_import(&slot_bytes).await.shortage.is_none() {
+            return Ok(());
+        }
+        // Keys that were written since the loss take no more room.
+        for entries in entries.chunks(PORTION.writes_max) {
+            let keys: Vec<Bytes> =
+                entries.iter().map(|entry| Bytes::copy_from_slice(entry.key())).collect();
+            for (entry, exists) in entries.iter().zip(self.exist(&keys, deadline).await?) {
+                slot_bytes[usize::from(slot_of(entry.key()).0)] -=
+                    u64::from(exists) * entry.bytes();
+            }
+        }
+        self.check_import(&slot_bytes)
+            .await
+            .shortage
+            .map_or(Ok(()), |shortage| Err(no_room(&shortage)))
     }
 }

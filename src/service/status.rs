@@ -31,6 +31,11 @@ pub trait StatusSource: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// See `NodeStatus::move_stalled`.
+    fn move_stalled(&self) -> Option<String> {
+        None
+    }
+
     /// Durability of the shards, as the configuration names it; empty if that is not known.
     fn durability(&self) -> &'static str;
 
@@ -113,6 +118,7 @@ pub(super) fn assemble(
         stops: source.stops(),
         not_ready_because,
         warnings: source.warnings(),
+        move_stalled: source.move_stalled(),
         durability: source.durability().to_owned(),
         peers,
         peers_connected,

@@ -9,7 +9,7 @@ use raftcache_client::{Batch, Client};
 use crate::backup::connect;
 use crate::harness::{FORMS, ProcessCluster, Shape};
 use crate::moves::moving;
-use crate::orders::raftcache;
+use crate::orders::{ask, raftcache};
 use crate::process::until;
 use crate::turn;
 
@@ -90,6 +90,154 @@ async fn a_hash_tag_larger_than_a_new_shard_moves_whole() {
     raftcache(&cluster, 0, &["shard", "remove", &fullest(&cluster).await]);
     within_budget(&cluster, 4).await;
     assert_eq!(missing(&client, "{acme}:", 640).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hash_tag_that_fills_the_largest_quota_moves_under_writes() {
+    let _turn = turn().await;
+    let flags = &["--shard-size-max", "2MiB", "--set", "raft.snapshot_rate_max=8MiB"];
+    let cluster =
+        ProcessCluster::start(Shape { nodes: 1, shards: 6, flags, ..Shape::new("memory") }).await;
+    let client = connect(&cluster).await;
+    write(&client, "{acme}:", 1_100).await;
+    raftcache(&cluster, 0, &["shard", "remove", &fullest(&cluster).await, "--no-wait"]);
+    let moved = until("the slots have moved", FORMS, async || (!moving(&cluster).1).then_some(()));
+    let writes = async {
+        loop {
+            write(&client, "{acme}:", 1_100).await;
+        }
+    };
+    tokio::select! { () = moved => {}, () = writes => {} }
+    assert!(missing(&client, "{acme}:", 1_100).await < 200, "1,024 fit, and it evicted ahead");
+}
+
+/// What a command says that is refused for want of room.
+fn refusal(cluster: &ProcessCluster, args: &[&str]) -> String {
+    let output = ask(cluster, 0, args);
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(
+        output.status.code() == Some(2) && said.contains("--allow-eviction"),
+        "{args:?}: {said}"
+    );
+    said
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_whose_keys_do_not_fit_the_others_is_removed_only_with_the_flag() {
+    let _turn = turn().await;
+    let (cluster, client) = small("memory").await;
+    write(&client, "page ", 896).await;
+    let said = refusal(&cluster, &["shard", "remove", "1"]);
+    assert!(
+        said.contains("the keys take 7MiB, and the shards would have 6MiB (3 of 2MiB)"),
+        "{said}"
+    );
+    assert_eq!((moving(&cluster).1, missing(&client, "page ", 896).await), (false, 0));
+    raftcache(&cluster, 0, &["shard", "remove", "1", "--allow-eviction"]);
+    until("the keys fit", FORMS, async || {
+        let bytes: u64 = shards(&cluster).await.iter().map(|replica| replica.bytes).sum();
+        (bytes <= 6 * MIB).then_some(())
+    })
+    .await;
+    assert!(
+        missing(&client, "page ", 896).await <= 128 + 3 * 16,
+        "the difference, to a step a shard"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_evicts_only_with_the_flag() {
+    let _turn = turn().await;
+    let (first, client) = small("memory").await;
+    write(&client, "{acme}:", 640).await;
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().to_str().unwrap();
+    raftcache(&first, 0, &["backup", "create", dir]);
+    drop((first, client));
+
+    let (cluster, client) = small("wal").await;
+    let restore = ["backup", "restore", dir];
+    assert!(raftcache(&cluster, 0, &restore).starts_with("640 keys are there again"));
+    assert_eq!(missing(&client, "{acme}:", 640).await, 0);
+    assert!(
+        raftcache(&cluster, 0, &restore).contains("640 were there already"),
+        "they need no room"
+    );
+
+    for n in 0..640 {
+        client.delete(format!("{{acme}}:{n}")).await.unwrap();
+    }
+    write(&client, "page ", 512).await;
+    let said = refusal(&cluster, &restore);
+    assert!(said.contains("the keys take 9MiB, and the shards would have 8MiB"), "{said}");
+    assert_eq!(missing(&client, "{acme}:", 640).await, 640, "nothing was written");
+    let said = raftcache(&cluster, 0, &[&restore[..], &["--allow-eviction"]].concat());
+    assert!(said.contains("keys were EVICTED"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_evicts_only_with_the_flag() {
+    let _turn = turn().await;
+    let (mut cluster, client) = small("wal").await;
+    write(&client, "{acme}:", 640).await;
+    let shard = fullest(&cluster).await;
+    for at in [0, 1] {
+        cluster.stop(at).await;
+        std::fs::remove_dir_all(cluster.data_dir(at).join("wal")).unwrap();
+    }
+    (0..2).for_each(|at| cluster.launch(at));
+    cluster.all_ready().await;
+    let recover = ["shard", "recover", &shard, "--from", "3"];
+    let said = until("the survivor is set aside, and read", FORMS, async || {
+        let output = ask(&cluster, 0, &recover);
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    })
+    .await;
+    assert!(said.contains("has 640 keys again"), "{said}");
+    assert_eq!(missing(&client, "{acme}:", 640).await, 0);
+    assert!(
+        raftcache(&cluster, 0, &recover).contains("640 were there already"),
+        "they need no room"
+    );
+
+    for n in 0..640 {
+        client.delete(format!("{{acme}}:{n}")).await.unwrap();
+    }
+    write(&client, "page ", 512).await;
+    let said = refusal(&cluster, &recover);
+    assert!(said.contains("the keys take 9MiB, and the shards would have 8MiB"), "{said}");
+    let said = raftcache(&cluster, 0, &[&recover[..], &["--allow-eviction"]].concat());
+    assert!(said.contains("keys were EVICTED"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_that_is_cancelled_does_not_exit_with_0() {
+    let _turn = turn().await;
+    let flags = &["--set", "raft.snapshot_rate_max=1MiB"];
+    let cluster =
+        ProcessCluster::start(Shape { nodes: 1, shards: 4, flags, ..Shape::new("memory") }).await;
+    let client = connect(&cluster).await;
+    // Far more than is sent until the order is cancelled.
+    for n in 0..30 {
+        client.set(format!("{{acme}}:{n}"), vec![b'v'; 1_000_000]).await.unwrap();
+    }
+    let shard = fullest(&cluster).await;
+    for command in ["remove", "split-hot"] {
+        let output = std::thread::scope(|scope| {
+            let waits = scope.spawn(|| ask(&cluster, 0, &["shard", command, &shard]));
+            while !waits.is_finished() {
+                if moving(&cluster).1 {
+                    raftcache(&cluster, 0, &["migrations", "--cancel"]);
+                }
+            }
+            waits.join().unwrap()
+        });
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            output.status.code() == Some(3) && said.contains("was cancelled"),
+            "{command}: {said}"
+        );
+    }
 }
 
 /// Adds a shard to one whose keys are overwritten faster than slots may be sent.

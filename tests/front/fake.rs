@@ -210,6 +210,7 @@ impl Execute for Fake {
             warnings: Vec::new(),
             durability: "memory".to_owned(),
             peers: 2,
+            move_stalled: None,
             peers_connected: 1,
             snapshot_rate_max: 0,
             replicas: vec![replica],

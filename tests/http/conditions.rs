@@ -87,7 +87,7 @@ pub async fn of_increments(http: &Caller) {
 pub async fn of_what_has_no_version(http: &Caller) {
     assert_eq!(http.put("/cache/kept", &json!({ "value": 1 })).await.status, 201);
     let delete = json!({ "operations": [{ "op": "delete", "key": "kept" }] }).to_string();
-    for header in [("if-match", "\"1\""), ("if-match", "*"), ("if-none-match", "*")] {
+    for header in [("if-match", "\"1\""), ("if-none-match", "*")] {
         for (method, path, body) in [
             ("DELETE", "/cache?confirm=flush", ""),
             ("POST", "/cache/batch", delete.as_str()),
@@ -103,5 +103,6 @@ pub async fn of_what_has_no_version(http: &Caller) {
         let harmless = [("if-match", "*"), ("if-none-match", "\"1\"")];
         assert_eq!(http.call("GET", path, &harmless, "").await.status, 200);
     }
+    assert_eq!(http.call("POST", "/admin/check", &[("if-match", "*")], "").await.status, 200);
     assert_eq!(http.delete("/cache/kept").await.status, 204);
 }

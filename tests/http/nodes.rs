@@ -134,7 +134,7 @@ pub async fn slots(node: &OneNode) {
     // Over gRPC it is the same.
     while http.post(SLOTS, &json!({})).await.json() != before {
         if http.post(SLOTS, &json!({})).await.json()["left"] == 0 {
-            let request = pb::SlotsChangeRequest { change: change.take() };
+            let request = pb::SlotsChangeRequest { change: change.take(), ..Default::default() };
             let answer = admin.slots_change(request).await.unwrap().into_inner();
             let answer: serde_json::Value = serde_json::from_str(&answer.json).unwrap();
             assert_eq!(answer.as_object().unwrap().len(), 3, "{answer:#}");

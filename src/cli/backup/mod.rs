@@ -4,6 +4,7 @@ mod connections;
 mod counts;
 mod create;
 pub mod directory;
+mod fit;
 mod restore;
 #[cfg(test)]
 mod tests;
@@ -32,7 +33,15 @@ pub(super) enum Command {
         dir: PathBuf,
     },
     /// Write the keys of a backup into a cluster, of any number of shards. Keys that exist stay as they are; deleted keys come back.
-    Restore(Args),
+    ///
+    /// Refused if the cluster has no room for them.
+    Restore {
+        #[command(flatten)]
+        args: Args,
+        /// Write the keys also if the cluster has no room for them, and evicts
+        #[arg(long)]
+        allow_eviction: bool,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -51,9 +60,9 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
             block_on(run_create(&target, &dir, progress, &mut out))
         }
         Command::Verify { dir } => block_on(run_verify(&dir, &mut out)),
-        Command::Restore(Args { dir, target }) => {
+        Command::Restore { args: Args { dir, target }, allow_eviction } => {
             let (target, progress) = (Target::from(target), Progress::new(&mut err));
-            block_on(run_restore(&target, &dir, progress, &mut out))
+            block_on(run_restore(&target, &dir, allow_eviction, progress, &mut out))
         }
     }
 }

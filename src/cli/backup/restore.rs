@@ -14,6 +14,7 @@ use tonic::{Code, Request, Status};
 
 use super::connections::{Connections, NodeConnection, describe};
 use super::directory::{Directory, Part};
+use super::fit;
 use super::verify::Inventory;
 use crate::cli::exit::{Error, after_answer};
 use crate::cli::progress::Progress;
@@ -22,11 +23,12 @@ use crate::core::machine::{ExportedEntry, Machine, Portion};
 use crate::core::slot::slot_of;
 use crate::front::http::page::StatusPage;
 use crate::pb;
+use crate::service::no_room;
 use crate::types::ValueKind;
 use crate::types::clock::{Clock as _, SystemClock, now};
 
 /// Deadline of one request. The node retries within it, and then says which entries are left.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The command gives up after this long without a restored key.
 const STALLED_MAX: Duration = Duration::from_secs(300);
 /// Pause after a request that left entries unfinished.
@@ -53,6 +55,8 @@ pub struct Restored {
     pub why: Option<String>,
     /// Locks in the backup, which are never restored.
     pub locks: u64,
+    /// Keys that the cluster evicted meanwhile: restored ones, or its own.
+    pub evicted: u64,
 }
 
 impl Restored {
@@ -102,7 +106,7 @@ impl Restored {
     }
 
     fn text(&self) -> String {
-        let Restored { written, present, expired, refused, why, locks } = self;
+        let Restored { written, present, expired, refused, why, locks, evicted } = self;
         let mut text = format!("{written} keys are there again\n");
         if *present > 0 {
             text += &format!("{present} were there already and stay as they are\n");
@@ -113,6 +117,9 @@ impl Restored {
         if *locks > 0 {
             text += &format!("{locks} locks are not restored: they may have other owners by now\n");
         }
+        if *evicted > 0 {
+            text += &format!("{evicted} keys were EVICTED meanwhile\n");
+        }
         if let Some(why) = why {
             text += &format!("{refused} are LOST: {why}\n");
         }
@@ -121,14 +128,15 @@ impl Restored {
 }
 
 /// Writes the keys of the backup in `dir` that are not there, and how many that were. Exit code 1 if the cluster refuses
-/// some for good.
+/// some for good, or evicts without `allow_eviction`.
 ///
 /// # Errors
-/// If there is no whole backup, or it is damaged: then nothing was written. If the cluster does not take it: it may be
+/// If there is no whole backup, it is damaged, or it does not fit: then nothing was written. If the cluster does not take it: it may be
 /// called again.
 pub async fn run_restore(
     target: &Target,
     dir: &Path,
+    allow_eviction: bool,
     mut progress: Progress<'_>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
@@ -138,6 +146,13 @@ pub async fn run_restore(
     let node = connections.first(&connections.all_addrs(), accepts_restore).await;
     let node =
         node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))?;
+    let before = match allow_eviction {
+        true => fit::check(&node, Vec::new()).await?,
+        false => fit::check_backup(&node, &directory, &inventory).await?,
+    };
+    if let Some(shortage) = &before.shortage {
+        return Err(Error::Usage(format!("{} (not restored)", no_room(shortage))).into());
+    }
     // The first change to the cluster. Every check comes before it.
     let raise = target.request(pb::VersionsRaiseRequest { above: inventory.version.0 });
     node.admin().versions_raise(raise).await.map_err(|status| refused(&status, "restored"))?;
@@ -150,10 +165,20 @@ pub async fn run_restore(
         let machine = directory.read(part).await?;
         importer.import(batches(part, &machine), left).await?;
     }
-    let Importer { mut restored, progress, .. } = importer;
+    let Importer { mut restored, progress, connections, .. } = importer;
     drop(progress);
+    let check = async |node: NodeConnection, _| {
+        fit::check(&node, Vec::new()).await.map_err(|error| error.to_string())
+    };
+    let after = connections.first(&connections.all_addrs(), check).await.map_err(|problems| {
+        Error::Unavailable(format!(
+            "all keys were sent, but no node says whether any was evicted ({problems})"
+        ))
+    })?;
+    restored.evicted = after.usage.evicted_since(&before.usage).into_values().sum();
     restored.expired = inventory.counts.keys.saturating_sub(restored.done());
-    after_answer(target.show(&restored, Restored::text, out), restored.refused == 0)
+    let whole = restored.refused == 0 && (restored.evicted == 0 || allow_eviction);
+    after_answer(target.show(&restored, Restored::text, out), whole)
 }
 
 /// Sends batches to one node, and changes to another when that one fails.
@@ -233,7 +258,7 @@ async fn send(
 }
 
 /// The keys of a part that are still alive, the next to be evicted first.
-fn batches(part: &Part, machine: &Machine) -> impl Iterator<Item = Entries> {
+pub(super) fn batches(part: &Part, machine: &Machine) -> impl Iterator<Item = Entries> {
     let mut places = machine.places_by_age().into_iter().peekable();
     let batches = std::iter::from_fn(move || {
         places.peek()?;

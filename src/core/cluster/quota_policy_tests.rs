@@ -25,7 +25,7 @@ fn settle(cluster: &mut Cluster, demands: &[Demand]) -> usize {
             let (table, shard) = (cluster.machine.table(), ShardId(at as u16));
             let quota = table.shards[&shard].quota.bytes_max;
             demand.evicts &= demand.bytes + table.quota_step() > quota;
-            let demand = Demand { quota_changed: quota != reported[at], ..*demand };
+            let demand = Demand { is_steady: quota != reported[at], ..*demand };
             reported[at] = quota;
             let supply = QuotaPool::of(&table).supply(&table, shard);
             if let Some(report) = report_due(&table, shard, supply, demand) {
@@ -96,8 +96,10 @@ fn a_shard_above_its_quota_evicts_only_what_the_cluster_or_a_write_has_no_room_f
     let nodes = table.shards[&large].nodes().into_iter();
     let smallest = nodes.map(|node| table.held_by(node) as u64 * first).min().unwrap();
     assert_eq!(excess(smallest, 0, &[]), 0, "no write needs the memory");
-    assert_eq!(excess(smallest, 0, &[large]), step, "one of its nodes is full");
-    assert_eq!(excess(2 * first, 0, &[large]), 0, "its nodes have room");
+    assert_eq!(excess(smallest, 0, &[large]), 0, "its own limit bounds it");
+    let all: Vec<ShardId> = table.shards.keys().copied().collect();
+    assert_eq!(excess(smallest, 0, &all), step, "one of its nodes is full");
+    assert_eq!(excess(2 * first, 0, &all), 0, "its nodes have room");
     assert_eq!(excess(2 * first, first - step, &[]), first - 5 * step);
     assert_eq!(excess(first + step, 2 * first, &[]), step, "never below its quota");
 }

@@ -212,10 +212,6 @@ impl RoutingTable {
 }
 
 #[cfg(test)]
-#[path = "quota_policy_tests.rs"]
-mod policy_tests;
-
-#[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 

@@ -13,7 +13,7 @@ use super::{error_status, import};
 use crate::core::cluster::alarms::{Alarm, AlarmKind};
 use crate::front::alarm_ack::Ack;
 use crate::front::front_end::FrontEnd;
-use crate::front::http::page::{CheckPage, StatusPage};
+use crate::front::http::page::{CheckPage, SlotsPage, StatusPage};
 use crate::front::orders::{
     Change, LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder, shard_id,
 };
@@ -61,7 +61,8 @@ impl<S: Execute> pb::admin_service_server::AdminService for AdminGrpc<S> {
         _request: Request<pb::AlarmListRequest>,
     ) -> Result<Response<pb::AlarmListResponse>, Status> {
         let alarms = self.front.table().alarms.active().iter().map(alarm).collect();
-        Ok(self.answer(pb::AlarmListResponse { alarms }))
+        let move_stalled = self.front.service.status().move_stalled.unwrap_or_default();
+        Ok(self.answer(pb::AlarmListResponse { alarms, move_stalled }))
     }
 
     async fn alarm_ack(
@@ -75,7 +76,9 @@ impl<S: Execute> pb::admin_service_server::AdminService for AdminGrpc<S> {
             Err(error) => Err(error),
         };
         let active = active.map_err(|error| self.refused(&error))?;
-        Ok(self.answer(pb::AlarmAckResponse { alarms: active.iter().map(alarm).collect() }))
+        let alarms = active.iter().map(alarm).collect();
+        let move_stalled = self.front.service.status().move_stalled.unwrap_or_default();
+        Ok(self.answer(pb::AlarmAckResponse { alarms, move_stalled }))
     }
 
     async fn node_change(
@@ -151,9 +154,9 @@ impl<S: Execute> pb::admin_service_server::AdminService for AdminGrpc<S> {
     ) -> Result<Response<pb::ShardRecoverResponse>, Status> {
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
-        let pb::ShardRecoverRequest { shard_id, empty, next, replica_id } = message;
+        let pb::ShardRecoverRequest { shard_id, empty, next, replica_id, allow_eviction } = message;
         let replica = Some(replica_id).filter(|replica| *replica != 0);
-        let order = ShardOrder { shard: shard_id.into(), empty, replica, next };
+        let order = ShardOrder { shard: shard_id.into(), empty, replica, next, allow_eviction };
         let json = self.json(order.perform(&*self.front.service, deadline).await)?;
         Ok(self.answer(pb::ShardRecoverResponse { json }))
     }
@@ -165,7 +168,7 @@ impl<S: Execute> pb::admin_service_server::AdminService for AdminGrpc<S> {
         use pb::slots_change_request::Change as Wire;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
-        let none = SlotsOrder::default();
+        let none = SlotsOrder { allow_eviction: message.allow_eviction, ..SlotsOrder::default() };
         let order = match message.change {
             None => none,
             Some(Wire::AddShards(add)) => SlotsOrder { add: Some(add.into()), ..none },
@@ -173,8 +176,12 @@ impl<S: Execute> pb::admin_service_server::AdminService for AdminGrpc<S> {
             Some(Wire::SplitShard(shard)) => SlotsOrder { split: Some(shard.into()), ..none },
             Some(Wire::Stop(stop)) => SlotsOrder { stop, ..none },
         };
-        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
-        Ok(self.answer(pb::SlotsChangeResponse { json }))
+        let table = order.execute(&*self.front.service, deadline).await;
+        let table = table.map_err(|error| self.refused(&error))?;
+        let json = self.json(Ok(SlotsPage::new(&table)))?;
+        let planned = table.planned_slots().into_iter();
+        let planned_slots = planned.map(|(shard, slots)| (shard.0.into(), slots as u32)).collect();
+        Ok(self.answer(pb::SlotsChangeResponse { json, planned_slots }))
     }
 
     type BackupStream = BoxStream<'static, Result<pb::BackupChunk, Status>>;
@@ -209,6 +216,23 @@ impl<S: Execute> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let raised = self.front.service.raise_versions(Version(message.above), deadline).await;
         let above = raised.map_err(|error| self.refused(&error))?.0;
         Ok(self.answer(pb::VersionsRaiseResponse { above }))
+    }
+
+    async fn restore_check(
+        &self,
+        request: Request<pb::RestoreCheckRequest>,
+    ) -> Result<Response<pb::RestoreCheckResponse>, Status> {
+        let (_, extensions, message) = request.into_parts();
+        let (service, deadline) = (&self.front.service, deadline(&self.front, &extensions));
+        import::check_counts(&message).map_err(|error| self.refused(&error))?;
+        let mut answer = pb::RestoreCheckResponse::default();
+        if message.keys.is_empty() {
+            answer.json = self.json(Ok(service.check_import(&message.slot_bytes).await))?;
+        } else {
+            let exist = service.exist(&message.keys, deadline).await;
+            answer.exist = exist.map_err(|error| self.refused(&error))?;
+        }
+        Ok(self.answer(answer))
     }
 
     async fn restore(

@@ -1,11 +1,11 @@
-//! The messages of `AdminService.Restore`.
+//! The messages of `AdminService.Restore` and `RestoreCheck`.
 
 use crate::core::machine::ExportedEntry;
 use crate::front::validate::invalid;
 use crate::pb;
 use crate::service::{Import, Imported};
 use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
-use crate::types::{Error, Value, ValueKind};
+use crate::types::{Error, SLOTS, Value, ValueKind};
 
 /// Checks a request as a whole. The service refuses a bad entry alone.
 ///
@@ -21,6 +21,22 @@ pub(super) fn check(request: pb::RestoreRequest) -> Result<Import, Error> {
         return Err(invalid("now_unix_ms", "is required"));
     }
     Ok(Import { entries: entries.into_iter().map(entry).collect(), now_unix_ms })
+}
+
+/// # Errors
+/// `InvalidArgument` with the field and its limit.
+pub(super) fn check_counts(request: &pb::RestoreCheckRequest) -> Result<(), Error> {
+    let too_many = |field, count, most| Err(invalid(field, format!("are {count}, at most {most}")));
+    match (request.slot_bytes.len(), request.keys.len()) {
+        (1.., 1..) => Err(invalid("keys", "must be empty where slot_bytes are given")),
+        (slots, _) if slots > usize::from(SLOTS) => {
+            too_many("slot_bytes", slots, usize::from(SLOTS))
+        }
+        (_, keys) if keys > TRANSACTION_OPERATIONS_MAX => {
+            too_many("keys", keys, TRANSACTION_OPERATIONS_MAX)
+        }
+        _ => Ok(()),
+    }
 }
 
 fn entry(message: pb::RestoreEntry) -> ExportedEntry {
@@ -60,5 +76,16 @@ mod tests {
         assert_eq!(checked(1_024, 1).unwrap().entries.len(), 1_024);
         assert_eq!(checked(1_025, 1).unwrap_err(), "entries: are 1025, at most 1024");
         assert_eq!(checked(1, 0).unwrap_err(), "now_unix_ms: is required");
+        let counted = |slots, keys| {
+            let request = pb::RestoreCheckRequest {
+                slot_bytes: vec![0; slots],
+                keys: vec!["k".into(); keys],
+            };
+            check_counts(&request).map_err(|error| error.to_string())
+        };
+        assert_eq!((counted(16_384, 0), counted(0, 1_024)), (Ok(()), Ok(())));
+        assert_eq!(counted(16_385, 0).unwrap_err(), "slot_bytes: are 16385, at most 16384");
+        assert_eq!(counted(0, 1_025).unwrap_err(), "keys: are 1025, at most 1024");
+        assert!(counted(1, 1).is_err());
     }
 }

@@ -11,7 +11,8 @@ use crate::service::Execute;
 
 pub(super) async fn list<S: Execute>(State(http): Shared<S>) -> Response {
     let alarms = http.front.table().alarms.active().to_vec();
-    axum::Json(AlarmsPage { alarms }).into_response()
+    let move_stalled = http.front.service.status().move_stalled;
+    axum::Json(AlarmsPage { alarms, move_stalled }).into_response()
 }
 
 pub(super) async fn ack<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
@@ -25,6 +26,7 @@ impl<S: Execute> Http<S> {
         let which = ack.checked().map_err(refused)?;
         let acknowledged = self.front.service.acknowledge(which, deadline).await;
         let alarms = acknowledged.map_err(refused)?;
-        Ok(axum::Json(AlarmsPage { alarms }).into_response())
+        let move_stalled = self.front.service.status().move_stalled;
+        Ok(axum::Json(AlarmsPage { alarms, move_stalled }).into_response())
     }
 }

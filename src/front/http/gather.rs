@@ -44,7 +44,9 @@ impl ClusterStatus {
     /// Every node answered and is ready, and no alarm is active.
     pub fn healthy(&self) -> bool {
         self.table.alarms.is_empty()
-            && self.nodes.iter().all(|report| report.status.as_ref().is_some_and(|s| s.ready))
+            && self.nodes.iter().all(|report| {
+                report.status.as_ref().is_some_and(|s| s.ready && s.move_stalled.is_none())
+            })
     }
 }
 

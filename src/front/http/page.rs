@@ -53,6 +53,9 @@ pub struct TableSummary {
 pub struct AlarmsPage {
     /// What an operator has not acknowledged yet, oldest first.
     pub alarms: Vec<Alarm>,
+    /// See `NodeStatus::move_stalled`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub move_stalled: Option<String>,
 }
 
 /// A node of the table.

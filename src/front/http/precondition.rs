@@ -122,15 +122,15 @@ pub(super) fn of_delete(headers: &HeaderMap) -> Result<Asked, Error> {
     if_match.map_or(Ok(Asked::If(Condition::Always)), |tags| of_match(&tags))
 }
 
-/// The conditions of a request that is not about one key. Its resource has no tag, so none can match. A read
-/// is answered unless it names a tag in `If-Match`. A write is refused with any condition: its caller relies on a
-/// guard that nobody would check.
+/// The conditions of a request that is not about one key. Its resource has no tag, so none can match. It exists,
+/// so `If-Match: *` holds. A write is also refused with `If-None-Match`: its caller relies on a guard that nobody would
+/// check.
 ///
 /// # Errors
 /// `precondition_failed`, with the name of the header.
 pub(super) fn of_unversioned(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
     let writes = !method.is_safe();
-    let name = if headers.get_all(header::IF_MATCH).iter().any(|tags| writes || tags != "*") {
+    let name = if headers.get_all(header::IF_MATCH).iter().any(|tags| tags != "*") {
         "If-Match"
     } else if writes && headers.contains_key(header::IF_NONE_MATCH) {
         "If-None-Match"

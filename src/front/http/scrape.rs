@@ -51,6 +51,8 @@ impl Scrape {
             refresh(&metrics, replica);
         }
         refresh_cluster(&metrics, table);
+        let stalled = metrics.alarms_active.with_label_values(&["move_stalled"]);
+        stalled.set(i64::from(status.move_stalled.is_some()));
         TextEncoder::new().encode_to_string(&metrics.gather())
     }
 }

@@ -20,7 +20,7 @@ use crate::types::clock::{Instant, now};
 use crate::types::limits::BATCH_WRITES_MAX;
 use crate::types::{Command, MigrationStep, Write, watch};
 
-/// Longest that writes wait while the quota does not change: longer than the controller takes to elect a leader, shorter
+/// Longest that writes wait while the quota does not grow: longer than the controller takes to elect a leader, shorter
 /// than a request's default deadline. Then the shard evicts.
 pub(in crate::raft) const HOLD_MAX: Duration = Duration::from_secs(3);
 /// Pause before a limit is proposed again that was not applied.
@@ -77,11 +77,11 @@ pub(super) enum Decision {
     WaitForApply(u64),
 }
 
-/// A hold, or one that ran out, with the planned and the actual limit that it was for.
+/// A hold, or one that ran out, with the planned limit that it began at.
 #[derive(Clone, Copy, Debug)]
 struct Hold {
     until: Instant,
-    limits: (u64, u64),
+    quota: u64,
 }
 
 /// The batcher's side of the quota.
@@ -187,13 +187,11 @@ impl LimitGate {
         if first_is_exclusive {
             return Decision::Propose(1);
         }
-        let limits = (plan.bytes_max, limit);
-        self.hold.take_if(|hold| {
-            hold.limits != limits || bytes + plan.step <= limit && hold.until <= now()
-        });
+        let has_step = bytes + plan.step <= limit;
+        self.hold.take_if(|hold| hold.quota < plan.bytes_max || has_step && hold.until <= now());
         let holds = plan.may_grow && self.hold.is_none_or(|hold| now() < hold.until);
         match self.units_that_fit(machine, backlog, holds) {
-            0 if self.in_flight.is_empty() => self.hold_back(machine, backlog, limits),
+            0 if self.in_flight.is_empty() => self.hold_back(machine, backlog, plan.bytes_max),
             0 => Decision::Wait,
             units => {
                 // Ticks that pass a write do not end its hold.
@@ -230,13 +228,13 @@ impl LimitGate {
         &mut self,
         machine: &Machine,
         backlog: &mut VecDeque<Pending>,
-        limits: (u64, u64),
+        quota: u64,
     ) -> Decision {
         let demand = machine.bytes() + backlog[0].growth;
         if self.link.demand.swap(demand, Ordering::Relaxed) != demand {
             self.link.demand_changed.notify_one();
         }
-        let hold = *self.hold.get_or_insert_with(|| Hold { until: now() + HOLD_MAX, limits });
+        let hold = *self.hold.get_or_insert_with(|| Hold { until: now() + HOLD_MAX, quota });
         let of_node =
             |unit: &Pending| !unit.writes.iter().any(|write| write.command.kind().is_of_clients());
         match backlog.iter().position(of_node).and_then(|at| backlog.remove(at)) {

@@ -19,12 +19,12 @@ pub(super) struct Throttle {
     bound: watch::Sender<Option<ChangedBound>>,
 }
 
-/// Writes to `slots` wait while more than `bytes` of them have changed and are not sent.
+/// Writes to `slots` wait while more than `bytes` of them have changed and are not sent; without `bytes`, in any case.
 #[derive(Debug)]
 struct ChangedBound {
     migration: MigrationId,
     slots: SlotSet,
-    bytes: u64,
+    bytes: Option<u64>,
 }
 
 impl Throttle {
@@ -63,7 +63,7 @@ impl ShardGroup {
     ) -> Result<(), Error> {
         let waits = |bound: &ChangedBound| {
             let behind = self.inner.replica.with_machine(|machine| machine.behind(bound.migration));
-            behind.is_some_and(|behind| behind.changed_bytes > bound.bytes)
+            behind.is_some_and(|behind| Some(behind.changed_bytes) > bound.bytes)
                 && writes.iter().any(|write| Slots::of(&write.command).are_in(&bound.slots))
         };
         let mut bound = self.inner.throttle.bound.subscribe();
@@ -101,6 +101,15 @@ impl Leaving {
     /// From now on writes to the slots wait while more than `bytes` of them have changed and are not sent. Those that wait
     /// look again with each call.
     pub fn throttle(&self, bytes: u64) {
+        self.bound(Some(bytes));
+    }
+
+    /// From now on all writes to the slots wait.
+    pub fn pause_writes(&self) {
+        self.bound(None);
+    }
+
+    fn bound(&self, bytes: Option<u64>) {
         let bound = ChangedBound { migration: self.migration, slots: self.slots.clone(), bytes };
         self.group.inner.throttle.set(Some(bound));
     }

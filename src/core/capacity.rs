@@ -1,0 +1,81 @@
+//! Whether the cluster has room for what an operator orders (docs/adr/0024-quotas.md). Each function answers the
+//! figures for the operator if it has not.
+
+use std::collections::BTreeMap;
+
+use super::table::RoutingTable;
+use crate::types::limits::QUOTA_TIMES_MAX;
+use crate::types::units::size::print_rounded;
+use crate::types::{NodeId, ShardId};
+
+/// Logical bytes of each shard. One that is missing in `held` may be full, if it has slots.
+fn bytes_by_shard(table: &RoutingTable, held: &BTreeMap<ShardId, u64>) -> BTreeMap<ShardId, u64> {
+    let of = |shard: &ShardId| match held.get(shard) {
+        Some(bytes) => *bytes,
+        None if table.slots.contains(shard) => table.shards[shard].quota.bytes_max,
+        None => 0,
+    };
+    table.shards.keys().map(|shard| (*shard, of(shard))).collect()
+}
+
+/// Whether `bytes` fit the shards that stay.
+fn cluster_shortage(table: &RoutingTable, bytes: u64, without: Option<ShardId>) -> Option<String> {
+    let stay = table.shards.iter().filter(|(shard, of)| !of.leaves && Some(**shard) != without);
+    let stay = stay.count() as u64;
+    let budget = stay * table.formed.bytes_max;
+    // The controller refuses to remove the last one.
+    (bytes > budget && stay > 0).then(|| {
+        let (bytes, budget) = (print_rounded(bytes), print_rounded(budget));
+        let each = print_rounded(table.formed.bytes_max);
+        format!("the keys take {bytes}, and the shards would have {budget} ({stay} of {each})")
+    })
+}
+
+/// Whether the other shards can hold the keys of `shard`. `held` has the logical bytes of each shard that answered.
+pub fn removal_shortage(
+    table: &RoutingTable,
+    held: &BTreeMap<ShardId, u64>,
+    shard: ShardId,
+) -> Option<String> {
+    table.shards.get(&shard)?;
+    cluster_shortage(table, bytes_by_shard(table, held).values().sum(), Some(shard))
+}
+
+/// Whether keys of so many logical bytes, by slot, can be written beside what is `held`. Unlike keys that move, they need
+/// their shards' quotas on every node.
+pub fn import_shortage(
+    table: &RoutingTable,
+    held: &BTreeMap<ShardId, u64>,
+    slot_bytes: &[u64],
+) -> Option<String> {
+    let (mut needs, mut growing) = (bytes_by_shard(table, held), Vec::new());
+    for (owner, bytes) in table.slots.iter().zip(slot_bytes).filter(|(_, bytes)| **bytes > 0) {
+        needs.entry(*owner).and_modify(|need| *need = need.saturating_add(*bytes));
+        growing.push(*owner);
+    }
+    growing.sort_unstable();
+    growing.dedup();
+    let total = needs.values().fold(0, |sum: u64, need| sum.saturating_add(*need));
+    if let Some(shortage) = cluster_shortage(table, total, None).filter(|_| !growing.is_empty()) {
+        return Some(shortage);
+    }
+    growing.retain(|shard| needs[shard] > table.shards[shard].quota.bytes_max);
+    let quota_max = QUOTA_TIMES_MAX * table.formed.bytes_max;
+    if let Some(shard) = growing.iter().find(|shard| needs[shard] > quota_max) {
+        let (bytes, most) = (print_rounded(needs[shard]), print_rounded(quota_max));
+        return Some(format!("the keys of {shard} take {bytes}, and one shard can grow to {most}"));
+    }
+    let on_node = |node: NodeId| {
+        let here = table.shards.iter().filter(|(_, of)| of.all().any(|placed| placed.node == node));
+        let quota = |(shard, _): (&ShardId, _)| {
+            needs[shard].max(table.quota_min()).next_multiple_of(table.quota_step())
+        };
+        let (quotas, budget) =
+            (here.map(quota).sum(), table.held_by(node) as u64 * table.formed.bytes_max);
+        (quotas > budget).then(|| {
+            let (quotas, budget) = (print_rounded(quotas), print_rounded(budget));
+            format!("the shards on {node} need quotas of {quotas}, and it has {budget}")
+        })
+    };
+    growing.iter().flat_map(|shard| table.shards[shard].nodes()).find_map(on_node)
+}

@@ -1,0 +1,25 @@
+//! Tells the operator of shards that moves have left above their quotas (docs/adr/0024-quotas.md).
+
+use crate::core::machine::Machine;
+use crate::core::table::RoutingTable;
+use crate::raft::shard_group::ShardGroup;
+use crate::service::Registry;
+use crate::types::GroupId;
+use crate::types::units::size::print_rounded;
+
+/// A note for each shard here that holds more than a step above its quota.
+pub(super) fn notes(table: &RoutingTable, registry: &Registry<ShardGroup>) -> Vec<String> {
+    // While slots move, or a shard asks for memory, quotas still change.
+    if !table.target.is_empty() || table.wants_memory() {
+        return Vec::new();
+    }
+    let note = |(id, group): (GroupId, ShardGroup)| {
+        let (bytes, quota) =
+            (group.replica().with_machine(Machine::bytes), table.placement(id)?.quota.bytes_max);
+        (bytes > quota + table.quota_step()).then(|| {
+            let (bytes, quota) = (print_rounded(bytes), print_rounded(quota));
+            format!("{id} holds {bytes} with a quota of {quota}: it evicts the rest if writes need the memory")
+        })
+    };
+    registry.all().into_iter().filter_map(note).collect()
+}

@@ -1,0 +1,203 @@
+//! What the shards hold, and the check for room before an operator's command.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use super::api::{Multi, Operation, ReplicaStatus, Response};
+use super::execute::Inner;
+use super::local_group::LocalGroup;
+use crate::core::capacity::{import_shortage, removal_shortage};
+use crate::core::cluster::{ChangeShards, Order};
+use crate::core::table::RoutingTable;
+use crate::types::clock::{Instant, now};
+use crate::types::{
+    Answer, Error, Inspect, Query, Reason, ReplicaId, ShardAnswer, ShardId, TransactionStep,
+};
+
+/// Longest wait for the status of another node.
+const ANSWER: Duration = Duration::from_secs(1);
+
+/// What one replica holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct ReplicaUsage {
+    replica: ReplicaId,
+    /// Logical bytes.
+    bytes: u64,
+    /// Keys evicted since the replica started.
+    evictions: u64,
+}
+
+/// What the replicas that answered hold.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ShardUsage {
+    /// The most advanced replica of each shard comes first.
+    shards: BTreeMap<ShardId, Vec<ReplicaUsage>>,
+}
+
+impl ShardUsage {
+    /// Of the replicas that `table` names.
+    fn new(table: &RoutingTable, mut replicas: Vec<ReplicaStatus>) -> Self {
+        replicas.retain(|of| {
+            table.group(of.group).is_some_and(|group| group.find(of.replica).is_some())
+        });
+        replicas.sort_by_key(|of| std::cmp::Reverse((of.applied_index, of.role == "leader")));
+        let mut shards: BTreeMap<ShardId, Vec<ReplicaUsage>> = BTreeMap::new();
+        for of in replicas {
+            let usage =
+                ReplicaUsage { replica: of.replica, bytes: of.bytes, evictions: of.evictions };
+            if let Some(shard) = of.group.shard() {
+                shards.entry(shard).or_default().push(usage);
+            }
+        }
+        ShardUsage { shards }
+    }
+
+    /// Logical bytes of each shard of which a replica answered.
+    pub fn bytes(&self) -> BTreeMap<ShardId, u64> {
+        self.shards.iter().filter_map(|(shard, of)| Some((*shard, of.first()?.bytes))).collect()
+    }
+
+    /// Keys evicted since `before`, of each shard that evicted any.
+    pub fn evicted_since(&self, before: &ShardUsage) -> BTreeMap<ShardId, u64> {
+        let of_shard = |(shard, then): (&ShardId, &Vec<ReplicaUsage>)| {
+            // Each replica counts by itself, and from 0 when it restarts.
+            let since = |then: &ReplicaUsage| {
+                let now = self.shards.get(shard)?.iter().find(|now| now.replica == then.replica)?;
+                now.evictions.checked_sub(then.evictions)
+            };
+            Some((*shard, then.iter().find_map(since).filter(|keys| *keys > 0)?))
+        };
+        before.shards.iter().filter_map(of_shard).collect()
+    }
+}
+
+/// Answer of `Execute::check_import`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ImportCheck {
+    /// The figures, if the keys do not fit.
+    pub shortage: Option<String>,
+    /// What the shards hold now.
+    pub usage: ShardUsage,
+}
+
+/// The refusal of a command that would evict.
+pub fn no_room(shortage: &str) -> Error {
+    let problem = format!(
+        "is needed, as keys would be evicted: {shortage}. Add shards, or pass --allow-eviction"
+    );
+    Reason::InvalidArgument { field: "allow_eviction", problem }.into()
+}
+
+impl<G: LocalGroup> Inner<G> {
+    /// See `Execute::usage`.
+    pub(super) async fn usage(&self) -> ShardUsage {
+        let (router, until) = (&self.shards.router, now() + ANSWER);
+        let table = router.table();
+        let others = table
+            .nodes
+            .keys()
+            .filter(|node| **node != self.shards.node && router.is_connected(**node));
+        // A node that is down says nothing; the other replicas of its shards do.
+        let others = join_all(others.map(|node| router.peer_status(*node, until))).await;
+        let replicas = others.into_iter().flatten().flat_map(|node| node.replicas);
+        ShardUsage::new(&table, replicas.chain(self.shards.status.replicas()).collect())
+    }
+
+    /// See `Execute::check_import`.
+    pub(super) async fn check_import(&self, slot_bytes: &[u64]) -> ImportCheck {
+        let usage = self.usage().await;
+        let shortage = import_shortage(&self.shards.router.table(), &usage.bytes(), slot_bytes);
+        ImportCheck { shortage, usage }
+    }
+
+    /// See `Execute::remove_shard`.
+    pub(super) async fn remove_shard(
+        &self,
+        shard: ShardId,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        let order = |change| self.control.order(Order::ChangeShards(change), deadline);
+        let held = self.usage().await.bytes();
+        let table = self.shards.router.table();
+        if table.shards.get(&shard).is_none_or(|placement| placement.leaves) {
+            // Ordered before: a refusal would say that nothing happens.
+            return order(ChangeShards::Remove(shard)).await;
+        }
+        if let Some(shortage) = removal_shortage(&table, &held, shard) {
+            return Err(no_room(&shortage));
+        }
+        let table = order(ChangeShards::Remove(shard)).await?;
+        // Another removal may have been ordered since the check.
+        let Some(shortage) = removal_shortage(&table, &held, shard) else { return Ok(table) };
+        Err(match order(ChangeShards::Stop).await {
+            Ok(_) => no_room(&format!(
+                "{shortage}; another shard was being removed too, and all moves are cancelled"
+            )),
+            Err(error) => Reason::Lost {
+                detail: format!("{shortage}; run raftcache migrations --cancel: {error}"),
+            }
+            .into(),
+        })
+    }
+
+    /// See `Execute::exist`.
+    pub(super) async fn exist(
+        &self,
+        keys: &[Bytes],
+        deadline: Instant,
+    ) -> Result<Vec<bool>, Error> {
+        let options = &self.shards.options;
+        let batch_max =
+            options.limits.transaction_operations_max.min(options.admission.requests_max);
+        let mut exist = Vec::with_capacity(keys.len());
+        for keys in keys.chunks(batch_max) {
+            let inspect =
+                |key: &Bytes| TransactionStep::Read(Query::Inspect(Inspect { key: key.clone() }));
+            let multi = Multi { steps: keys.iter().map(inspect).collect(), ..Multi::default() };
+            let Response::Multi(answers) =
+                self.execute_unchanged(Operation::Multi(multi), deadline).await?
+            else {
+                return Err(ShardAnswer::mismatch());
+            };
+            for answer in answers {
+                exist.push(matches!(
+                    answer?,
+                    ShardAnswer::Read { answer: Answer::Meta(Some(_)), .. }
+                ));
+            }
+        }
+        Ok(exist)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn usage(evictions: &[(u64, u64)]) -> ShardUsage {
+        let replica = |(id, evictions): &(u64, u64)| ReplicaUsage {
+            replica: ReplicaId(*id),
+            bytes: 0,
+            evictions: *evictions,
+        };
+        ShardUsage {
+            shards: BTreeMap::from([(ShardId(0), evictions.iter().map(replica).collect())]),
+        }
+    }
+
+    #[test]
+    fn evictions_are_counted_by_a_replica_that_ran_all_the_time() {
+        let before = usage(&[(1, 100), (2, 7)]);
+        let since =
+            |now: &[(u64, u64)]| usage(now).evicted_since(&before).into_values().sum::<u64>();
+        assert_eq!(since(&[(2, 9), (1, 100)]), 0, "a follower caught up");
+        assert_eq!(since(&[(2, 12), (1, 105)]), 5);
+        assert_eq!(since(&[(2, 12), (1, 0)]), 5, "the first one restarted");
+        assert_eq!(since(&[(2, 12), (3, 40)]), 5, "it was replaced");
+    }
+}
