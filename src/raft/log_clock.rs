@@ -234,7 +234,7 @@ impl LogClock {
     /// What an append of the leader of `term` tells a follower, if it may tell anything.
     pub fn tell(&self, term: u64, follower: ReplicaId) -> Option<Told> {
         let reading = self.read(term)?.reading;
-        let band_us = self.state.lock().pace(self.beat_us, Some(follower), 0).band_us();
+        let band_us = self.state.lock().pace(self.beat_us, Some(follower), 0).band_to_send_us();
         reading.may_tell.then_some(Told { majority_us: reading.now_us, band_us })
     }
 

@@ -16,10 +16,19 @@ pub struct LeaderTime {
     pub term: u64,
     /// The leader's log time when it sent the append.
     pub time_us: u64,
-    /// How far ahead of that an estimate may be.
+    /// How far ahead of that an estimate may be. Its lowest bit is `is_own_clock`.
     pub band_us: u64,
     /// Upper bound of how long the append was on its way; `u64::MAX` if unknown.
     pub age_us: u64,
+}
+
+impl LeaderTime {
+    /// Whether `time_us` is the leader's own clock. A leader of an earlier release sends what its followers answered
+    /// before, which raises no estimate again that decayed or was lowered. Its band is always even: a sum of doubled
+    /// round trips and of multiples of 500 microseconds.
+    fn is_own_clock(&self) -> bool {
+        self.band_us & 1 == 1
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +38,7 @@ struct Chain {
     /// Log time was at least `time_us` when the boot clock showed `at_us`.
     time_us: u64,
     at_us: u64,
-    /// Boot clock at the last append. Invariant: not before `at_us`.
+    /// Boot clock at the last append that carried the leader's own clock. Invariant: not before `at_us`.
     heard_us: u64,
 }
 
@@ -71,10 +80,12 @@ impl Estimate {
         if term < chain.term {
             return;
         }
-        chain.heard_us = chain.heard_us.max(boot_us);
+        if leader.is_own_clock() {
+            chain.heard_us = chain.heard_us.max(boot_us);
+        }
         let own_us = chain.at(boot_us);
         let mut next_us = own_us.min(time_us.saturating_add(band_us.max(age_us)));
-        if term > chain.term {
+        if term > chain.term && leader.is_own_clock() {
             // The new leader began behind its predecessor, and times to live count from its stamps. The band limits
             // what an append costs that was long on its way.
             next_us = next_us.saturating_sub(band_us);
@@ -89,10 +100,10 @@ impl Estimate {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{MS, SECOND};
+    use super::super::{MS, Pace, SECOND};
     use super::*;
 
-    const BAND: u64 = 250 * MS;
+    const BAND: u64 = 250 * MS + 1;
 
     fn told(term: u64, time_us: u64, age_us: u64) -> LeaderTime {
         LeaderTime { term, time_us, band_us: BAND, age_us }
@@ -139,6 +150,19 @@ mod tests {
         assert_eq!(estimate.at(SECOND), Some(940 * MS));
         estimate.hear(SECOND, told(1, SECOND, 0));
         assert_eq!(estimate.at(SECOND), Some(940 * MS));
+    }
+
+    #[test]
+    fn it_loses_no_time_under_leaders_that_send_its_own_answers_back() {
+        let pace = Pace { beat_us: 150 * MS, round_trip_us: 333 };
+        assert_eq!(pace.band_to_send_us(), BAND);
+        let (mut estimate, mut answered_us) = (Estimate::default(), 0);
+        for beat in 0..1_000 {
+            let echo = told(1 + beat / 100, answered_us, pace.beat_us);
+            estimate.hear(beat * pace.beat_us, LeaderTime { band_us: pace.band_us(), ..echo });
+            answered_us = estimate.at(beat * pace.beat_us).expect("a chain");
+            assert_eq!(answered_us, beat * pace.beat_us);
+        }
     }
 
     #[test]

@@ -202,7 +202,7 @@ mod tests {
     }
 
     fn told(term: u64, time_us: u64) -> LeaderTime {
-        LeaderTime { term, time_us, band_us: 250 * MS, age_us: 0 }
+        LeaderTime { term, time_us, band_us: 250 * MS + 1, age_us: 0 }
     }
 
     #[test]

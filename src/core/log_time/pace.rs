@@ -45,6 +45,12 @@ impl Pace {
         band_us.clamp(BAND_US_MIN, BAND_US_MAX.max(self.beat_us.saturating_mul(2)))
     }
 
+    /// The band as appends carry it: odd, which says that the time beside it is the leader's own clock
+    /// (`LeaderTime::is_own_clock`).
+    pub fn band_to_send_us(&self) -> u64 {
+        self.band_us() | 1
+    }
+
     /// How long ago the appends were sent that a majority answered, while messages come as usual.
     fn fresh_us(&self) -> u64 {
         let round_trip_us = self.round_trip_us.saturating_mul(2).min(BAND_US_MAX);

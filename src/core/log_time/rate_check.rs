@@ -39,9 +39,9 @@ struct Follower {
     /// `sample` has not narrowed `offset` yet.
     is_new: bool,
     /// The leader's corrected clock less the follower's, by the answers before `sample`. `None` until the follower
-    /// is compared for the first time in its life.
+    /// is compared for the first time since it started or returned.
     offset: Option<Bounds>,
-    /// Boot clock at its first answer in this life.
+    /// Boot clock at its first answer since then.
     first_us: u64,
     /// Since when a majority has contradicted it by more than the band.
     outvoted_us: Option<u64>,
@@ -137,7 +137,10 @@ impl RateCheck {
             self.admit_restarted(view, time_us);
             self.vote(view)
         })?;
-        for follower in self.followers.values_mut().filter(|known| known.sample.is_fresh(view)) {
+        // The majority went on without the others. One that was paused meanwhile would take that time back as soon
+        // as the majority needs it, so it returns as one that restarted.
+        self.followers.retain(|_, known| known.sample.is_fresh(view));
+        for follower in self.followers.values_mut() {
             follower.settle(view, correction);
         }
         if correction < self.correction && !std::mem::replace(&mut self.was_fast, true) {
@@ -168,7 +171,7 @@ impl RateCheck {
         view.halves.iter().map(of_half).min().flatten()
     }
 
-    /// The majority needs followers that answer for the first time in their life. Their clocks say nothing of the time
+    /// The majority needs followers that have just restarted or returned. Their clocks say nothing of the time
     /// since log time was last read. That time counts as far as their estimate or the cluster's wall confirms it.
     fn admit_restarted(&mut self, view: &View<'_>, time_us: u64) {
         let is_waiting =
@@ -282,6 +285,21 @@ mod tests {
                 }
                 assert_eq!(leader.time_ms(boot_ms), Some(boot_ms));
             }
+        }
+    }
+
+    #[test]
+    fn a_follower_that_was_paused_takes_no_time_back_when_the_majority_needs_it() {
+        const PAUSE_MS: u64 = 3_600_000;
+        let mut leader = Leader::new();
+        for boot_ms in (0..=PAUSE_MS).step_by(150) {
+            leader.answered(3, boot_ms, boot_ms);
+            assert_eq!(leader.time_ms(boot_ms), Some(boot_ms));
+        }
+        for boot_ms in (PAUSE_MS + 600..PAUSE_MS + 5_000).step_by(150) {
+            leader.by_wall_us = Some(boot_ms * MS);
+            leader.answered(2, boot_ms - PAUSE_MS, boot_ms);
+            assert_eq!(leader.time_ms(boot_ms), Some(boot_ms));
         }
     }
 

@@ -389,7 +389,7 @@ impl World {
         self.proposals.seq += 1;
         let (term, seq, applied) = (self.term, self.proposals.seq, self.nodes[leader].applied);
         for to in (0..self.nodes.len()).filter(|to| *to != leader) {
-            let band_us = self.pace(leader, Some(to)).band_us();
+            let band_us = self.pace(leader, Some(to)).band_to_send_us();
             let echo = self.nodes[leader].echoes.get(&to).copied();
             let append = Message::Append { term, seq, applied, told_us, band_us, echo, sent_us };
             self.send(leader, to, append);
