@@ -70,9 +70,9 @@ impl RetryMemory {
         self.callers.settle(self.age_ms);
     }
 
-    /// Whether a reply to any part of this request is remembered.
-    pub fn knows(&self, once: &Once) -> bool {
-        self.of(once.asker).knows(once.id)
+    /// Whether its session says that this part of a request, about these slots, was or may have been applied.
+    pub fn knows(&self, once: &Once, slots: &Slots) -> bool {
+        self.of(once.asker).knows(once, slots)
     }
 
     /// The sessions of nodes, with their ids.

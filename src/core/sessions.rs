@@ -28,7 +28,7 @@ use crate::types::limits::{
 };
 use crate::types::probe::{Probe, reached};
 use crate::types::reply_record::put_reply;
-use crate::types::{Once, Refusal, Reply, RequestId};
+use crate::types::{Once, Refusal, Reply};
 
 /// Sessions dropped for idleness by one log entry.
 const EXPIRE_STEP: usize = 64;
@@ -141,10 +141,11 @@ impl Sessions {
         fold(&[self.totals.digest, self.forgotten_ms, self.came_forgotten_ms])
     }
 
-    /// Whether a reply to any part of this request is remembered.
-    pub fn knows(&self, id: RequestId) -> bool {
-        let session = self.sessions.peek(&id.session);
-        session.is_some_and(|session| session.replies().any(|known| known.sequence == id.sequence))
+    /// Whether its session says that this part of a request, about these slots, was or may have been applied.
+    pub fn knows(&self, once: &Once, slots: &Slots) -> bool {
+        let session = self.sessions.peek(&once.id.session);
+        session
+            .is_some_and(|known| known.look(once.id.sequence, once.part, slots, None) != Seen::New)
     }
 
     /// All sessions with their ids, the most recently used first.

@@ -9,6 +9,7 @@
 //! A panic while serving costs the entries in flight their answers (`Lost`), not the group its life.
 
 pub(super) mod limit;
+mod retry_horizon;
 mod take;
 
 use std::collections::VecDeque;
@@ -206,6 +207,8 @@ pub struct Batcher {
     gate: LimitGate,
     backlog: VecDeque<Pending>,
     in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Shares)>>,
+    /// A panic dropped entries from `in_flight`, and no later one is applied yet.
+    has_untracked_entries: bool,
     #[cfg(test)]
     panics: Arc<AtomicU8>,
 }
@@ -261,6 +264,7 @@ impl Batcher {
             gate,
             backlog: VecDeque::new(),
             in_flight: FuturesOrdered::new(),
+            has_untracked_entries: false,
             #[cfg(test)]
             panics,
         };
@@ -271,6 +275,7 @@ impl Batcher {
     /// is queued; callers of the entries in flight hear `Lost`, which is the truth.
     pub async fn run(mut self) {
         while task::guarded("batcher", self.serve()).await.is_none() {
+            self.has_untracked_entries |= !self.in_flight.is_empty();
             self.in_flight = FuturesOrdered::new();
             self.gate.forget_in_flight();
             self.opening = None;
@@ -325,14 +330,17 @@ impl Batcher {
         }
     }
 
-    /// What the shard's limit allows now. A replica that does not lead refuses its backlog in `propose_next`.
+    /// What may be proposed now. A replica that does not lead refuses its backlog in `propose_next`.
     fn decide(&mut self) -> Decision {
         let Some(term) = self.replica.leader_term() else {
             self.gate.stand_by();
             return if self.backlog.is_empty() { Decision::Wait } else { Decision::Propose(0) };
         };
         self.replica.with_applied(|machine, applied_term, applied| {
-            self.gate.check(machine, (applied_term != term).then_some(applied), &mut self.backlog)
+            let replays = (applied_term != term).then_some(applied);
+            let decision = self.gate.check(machine, replays, &mut self.backlog);
+            let in_flight = self.in_flight.len();
+            retry_horizon::wait_if_needed(decision, machine, &self.backlog, in_flight, replays)
         })
     }
 
@@ -392,7 +400,7 @@ impl Batcher {
             Decision::Propose(units) => {
                 let (mut writes, bytes, shares) = self.take_batch(units);
                 if !writes.is_empty() {
-                    self.replica.with_machine(|machine| machine.limit_retry_ages(&mut writes));
+                    self.limit_retry_ages(stamp.term, &mut writes);
                     let touches = self.touches.take_for(writes.len(), bytes);
                     self.propose(stamp, writes, touches, shares).await;
                 }
@@ -494,6 +502,7 @@ impl Batcher {
         self.panic_if_asked(2);
         self.gate.on_answered();
         let concluded = self.replica.conclude(result);
+        self.has_untracked_entries &= concluded.is_err();
         if let Some(term) = self.opening.take()
             && concluded.is_ok()
         {

@@ -81,35 +81,51 @@ impl Machine {
         std::iter::once(marker).chain(self.retries.of_slots(slots)).collect()
     }
 
+    /// Whether `limit_retry_ages` may have to change one of these writes.
+    pub fn has_retry_ages_to_limit<'a>(&self, writes: impl Iterator<Item = &'a Write>) -> bool {
+        let accepted = self.accepted_ages();
+        let mut ids = writes.filter_map(|write| write.request_id.as_ref());
+        ids.any(|once| once.age_ms_max.is_some_and(|ms| ms > accepted.of(once.asker)))
+    }
+
     /// For the leader, just before it proposes `writes`: see the module's text.
+    ///
+    /// Every entry before them must be applied (INV-6). One in flight could bring the reply to a request, the next
+    /// drop it, and with a lowered age the retry would count as new.
     pub fn limit_retry_ages(&self, writes: &mut [Write]) {
-        let ages = self.retries.ages();
-        // The entry that makes sealed slots owned may be in flight.
-        let is_sealed = self.ownership.moves().any(|(_, standing)| standing == Standing::Sealed);
-        let came = Horizons::since(ages.age_ms, ages.came_forgotten_ms);
+        let accepted = self.accepted_ages();
         let mut markers = None;
         for Write { request_id, command } in writes {
             let Some(once) = request_id else { continue };
             let Some(age_ms_max) = once.age_ms_max else { continue };
-            let mut accepted_ms = came.of(once.asker);
-            if is_sealed {
-                accepted_ms = accepted_ms.min(ages.age_ms.saturating_sub(1));
+            let accepted_ms = accepted.of(once.asker);
+            if age_ms_max <= accepted_ms || matches!(command, Command::Migrate(_)) {
+                continue;
             }
-            // A known request keeps its age: an entry in flight may drop its reply.
-            if age_ms_max <= accepted_ms
-                || matches!(command, Command::Migrate(_))
-                || self.retries.knows(once)
-            {
+            let slots = Slots::of(command);
+            // Its session answers it, whatever its age.
+            if self.retries.knows(once, &slots) {
                 continue;
             }
             let markers = markers.get_or_insert_with(|| self.markers());
-            let horizons = match Slots::of(command) {
+            let horizons = match slots {
                 Slots::All => self.horizons(self.ownership.owned().iter(), markers),
                 slots => self.horizons(slots.as_slice().iter().copied(), markers),
             };
             if age_ms_max <= horizons.of(once.asker) {
                 once.age_ms_max = Some(accepted_ms);
             }
+        }
+    }
+
+    /// The highest ages that apply does not refuse for what other groups forgot.
+    fn accepted_ages(&self) -> Horizons {
+        let ages = self.retries.ages();
+        let came = Horizons::since(ages.age_ms, ages.came_forgotten_ms);
+        // The next write may make sealed slots owned.
+        match self.ownership.moves().any(|(_, standing)| standing == Standing::Sealed) {
+            true => came.min(Horizons::since(ages.age_ms, [1, 1])),
+            false => came,
         }
     }
 

@@ -154,6 +154,24 @@ fn a_slot_on_its_way_is_refused_as_not_owned_and_served_right_after() {
     }
 }
 
+#[test]
+fn each_part_of_a_request_is_applied_once_on_a_new_shard() {
+    let (mut source, mut target) = (old_shard(), shard(SlotSet::empty()));
+    let part = |key, part| {
+        let write = request(key, 2, Asker::Caller, Sent::Unsaid);
+        Write { request_id: write.request_id.map(|once| Once { part, ..once }), ..write }
+    };
+    FIRST.run(&mut source, &mut target);
+    let first = propose(&mut target, part("k", 0));
+    Move { migration: 2, key: "other" }.run(&mut source, &mut target);
+    assert_eq!(propose(&mut target, part("other", 0)), EXPIRED, "parted in another way");
+    let second = propose(&mut target, part("other", 1));
+    assert!(matches!([&first, &second], [Reply::Set { .. }, Reply::Set { .. }]), "{second:?}");
+    assert_eq!(propose(&mut target, part("k", 0)), first);
+    assert_eq!(propose(&mut target, part("other", 1)), second);
+    assert_eq!(propose(&mut target, part("k", 2)), EXPIRED, "INV-6");
+}
+
 /// INV-6: the source forgot session 1 a moment ago, for lack of room.
 #[test]
 fn what_the_source_forgot_lately_is_refused_for_its_slots_alone() {
