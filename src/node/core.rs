@@ -239,10 +239,8 @@ impl Node {
         guards.push(task::spawn("memory guard", guard));
         guards.extend(balance_shards(&controller, &service, move_alarm, &driver_cancel));
         let clocks = ask_for_clocks(&host, &controller, environment.transport, &cancel);
-        task::spawn(
-            "epochs",
-            watch_epochs(epoch_seen.subscribe(), controller.clone(), cancel.clone()),
-        );
+        let epochs = watch_epochs(epoch_seen.subscribe(), controller.clone(), cancel.clone());
+        task::spawn("epochs", epochs);
         let controller_task = task::spawn("controller", controller.clone().run());
         Ok(Node {
             service,

@@ -11,7 +11,7 @@ use crate::harness::{FORMS, ProcessCluster, Shape};
 use crate::moves::moving;
 use crate::orders::{ask, raftcache};
 use crate::process::until;
-use crate::turn;
+use crate::{half_a_turn, turn};
 
 const MIB: u64 = 1 << 20;
 /// Bytes of a page: 128 of them take one mebibyte of a shard.
@@ -212,7 +212,7 @@ async fn a_recovery_evicts_only_with_the_flag() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_that_is_cancelled_does_not_exit_with_0() {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let flags = &["--set", "raft.snapshot_rate_max=1MiB"];
     let cluster =
         ProcessCluster::start(Shape { nodes: 1, shards: 4, flags, ..Shape::new("memory") }).await;
@@ -242,7 +242,7 @@ async fn a_move_that_is_cancelled_does_not_exit_with_0() {
 
 /// Adds a shard to one whose keys are overwritten faster than slots may be sent.
 async fn add_a_shard_under_writes(prefix: &str, keys: usize, command: [&str; 3]) {
-    let _turn = turn().await;
+    let _turn = half_a_turn().await;
     let flags = &["--set", "raft.snapshot_rate_max=2MiB"];
     let shape = Shape { nodes: 1, shards: 1, flags, ..Shape::new("memory") };
     let cluster = ProcessCluster::start(shape).await;
