@@ -48,7 +48,8 @@ pub(super) fn read(path: &Path) -> Result<Table, String> {
 
 /// The text, and whether every byte could be decoded.
 fn decode(bytes: &[u8]) -> (String, bool) {
-    let (body, unit): (&[u8], fn([u8; 2]) -> u16) = match bytes {
+    type Unit = fn([u8; 2]) -> u16;
+    let (body, unit): (&[u8], Unit) = match bytes {
         [0xff, 0xfe, body @ ..] => (body, u16::from_le_bytes),
         [0xfe, 0xff, body @ ..] => (body, u16::from_be_bytes),
         // Without a byte order mark: TOML starts with ASCII, and has no NUL.
