@@ -12,6 +12,7 @@
 
 mod book;
 mod bounded;
+mod capacity;
 mod choose;
 mod client;
 mod cluster;
