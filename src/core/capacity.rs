@@ -38,7 +38,17 @@ pub fn removal_shortage(
     shard: ShardId,
 ) -> Option<String> {
     table.shards.get(&shard)?;
-    cluster_shortage(table, bytes_by_shard(table, held).values().sum(), Some(shard))
+    let shortage = cluster_shortage(table, bytes_by_shard(table, held).values().sum(), Some(shard));
+    shortage.map(|figures| with_silent(table, held, figures))
+}
+
+/// Adds to the figures that they may be too high.
+fn with_silent(table: &RoutingTable, held: &BTreeMap<ShardId, u64>, figures: String) -> String {
+    let is_silent = |shard: &&ShardId| !held.contains_key(shard) && table.slots.contains(shard);
+    match table.shards.keys().filter(is_silent).count() {
+        0 => figures,
+        silent => format!("{figures}; shards that did not answer count as full ({silent})"),
+    }
 }
 
 /// Whether keys of so many logical bytes, by slot, can be written beside what is `held`. Unlike keys that move, they need
@@ -48,7 +58,16 @@ pub fn import_shortage(
     held: &BTreeMap<ShardId, u64>,
     slot_bytes: &[u64],
 ) -> Option<String> {
-    let (mut needs, mut growing) = (bytes_by_shard(table, held), Vec::new());
+    let shortage = quota_shortage(table, bytes_by_shard(table, held), slot_bytes);
+    shortage.map(|figures| with_silent(table, held, figures))
+}
+
+fn quota_shortage(
+    table: &RoutingTable,
+    mut needs: BTreeMap<ShardId, u64>,
+    slot_bytes: &[u64],
+) -> Option<String> {
+    let mut growing = Vec::new();
     for (owner, bytes) in table.slots.iter().zip(slot_bytes).filter(|(_, bytes)| **bytes > 0) {
         needs.entry(*owner).and_modify(|need| *need = need.saturating_add(*bytes));
         growing.push(*owner);

@@ -30,10 +30,8 @@ fn a_shard_may_go_if_the_others_hold_all_keys_together() {
     assert_eq!(removal_shortage(&table, &held(&[3 * MIB, 0, 0, 0]), ShardId(0)), None);
     let shortage = removal_shortage(&table, &held(&[3 * MIB, MIB, 0, 0]), ShardId(3));
     assert_eq!(shortage.unwrap(), "the keys take 4MiB, and the shards would have 3MiB (3 of 1MiB)");
-    assert!(
-        removal_shortage(&table, &held(&[MIB / 2]), ShardId(0)).is_some(),
-        "the silent may be full"
-    );
+    let silent = removal_shortage(&table, &held(&[MIB / 2]), ShardId(0)).unwrap();
+    assert!(silent.ends_with("shards that did not answer count as full (3)"), "{silent}");
 
     cluster.done(ClusterCommand::ChangeShards(ChangeShards::Remove(ShardId(3))));
     let (table, keys) = (cluster.machine.table(), held(&[3 * MIB, 0, 0, 0]));
