@@ -137,7 +137,7 @@ cover: ## Say which lines the tests within the library reach; wants cargo-llvm-c
 	$(CARGO) llvm-cov --locked --lib
 
 fuzz: ## Coverage-guided random input for every parser, FUZZ_S seconds each (600); wants a C++ compiler
-	@FUZZ_S="$(FUZZ_S)" CARGO="$(CARGO)" tests/fuzz/guided/run.sh $(FUZZ_TARGETS)
+	@FUZZ_S="$(FUZZ_S)" CARGO="$(CARGO)" tests/fuzz/run.sh $(FUZZ_TARGETS)
 
 fmt: ## Format the source
 	$(CARGO) fmt --all

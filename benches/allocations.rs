@@ -4,23 +4,19 @@
 //! allocated are nearly all copies of the value, so the last column says how often it is copied. The figures hardly
 //! change from run to run; heartbeats are in them.
 
-#![allow(missing_docs)]
 #![allow(clippy::unwrap_used, reason = "shared with tests, whose helpers may panic")]
-
-#[path = "../tests/support/shard.rs"]
-mod shard;
 
 use std::alloc::System;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftcache::metrics::Metrics;
 use raftcache::storage::raft_engine_wal::RaftEngineWal;
 use raftcache::storage::sled_wal::SledWal;
 use raftcache::storage::wal::{FlushMode, Wal};
-use raftcache::types::Expiry;
-use raftcache::types::metrics::Metrics;
-use shard::{Cluster, Plan, set, within};
+use raftcache_core::types::Expiry;
+use raftcache_test_support::shard::{Cluster, Plan, set, within};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
 #[global_allocator]

@@ -3,26 +3,22 @@
 //! Codec (one log record), apply (the state machine), snapshot (walk and restore), batcher (a group
 //! of three replicas in one process over the simulated network: no sockets, no processes).
 
-#![allow(missing_docs)]
 #![allow(clippy::unwrap_used, reason = "shared with tests, whose helpers may panic")]
-
-#[path = "../tests/support/shard.rs"]
-mod shard;
 
 use std::hint::black_box;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use raftcache::codec::log_record::{decode_batch, encode_batch};
-use raftcache::codec::resp::encode::{Output, Protocol};
-use raftcache::codec::resp::parse::{Parser, RequestLimits};
-use raftcache::codec::resp::value::RespValue;
-use raftcache::core::machine::{Machine, MachineConfig};
-use raftcache::core::restore::MachineRestorer;
-use raftcache::core::slot_set::SlotSet;
-use raftcache::types::{Batch, Expiry, Write};
-use shard::{Cluster, Plan, Random, set, within};
+use raftcache_core::codec::log_record::{decode_batch, encode_batch};
+use raftcache_core::codec::resp::encode::{Output, Protocol};
+use raftcache_core::codec::resp::parse::{Parser, RequestLimits};
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::types::slot_set::SlotSet;
+use raftcache_core::types::{Batch, Expiry, Write};
+use raftcache_test_support::shard::{Cluster, Plan, Random, set, within};
 
 const VALUE_BYTES: usize = 64;
 const KEYS: u64 = 100_000;

@@ -9,17 +9,16 @@ use std::process::Command as Process;
 
 use anyhow::{Context as _, ensure};
 use bytes::{Bytes, BytesMut};
-use raftcache::codec::log_record::encode_batch;
-use raftcache::codec::resp::encode::{Output, Protocol};
-use raftcache::codec::resp::parse::{Parser, RequestLimits};
-use raftcache::codec::resp::value::RespValue;
-use raftcache::core::machine::{Machine, MachineConfig};
-use raftcache::core::slot_set::SlotSet;
-use raftcache::types::{Batch, Expiry};
+use raftcache_core::codec::log_record::encode_batch;
+use raftcache_core::codec::resp::encode::{Output, Protocol};
+use raftcache_core::codec::resp::parse::{Parser, RequestLimits};
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::types::slot_set::SlotSet;
+use raftcache_core::types::{Batch, Expiry};
+use raftcache_test_support::shard;
 
 #[allow(missing_docs, clippy::unwrap_used, reason = "shared with tests")]
-#[path = "../tests/support/shard.rs"]
-mod shard;
 
 /// Operations of one round, and rounds that are counted.
 const KEYS: usize = 256;

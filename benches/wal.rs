@@ -14,12 +14,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
+use raftcache::metrics::Metrics;
+use raftcache::runtime::clock::now;
 use raftcache::storage::raft_engine_wal::RaftEngineWal;
 use raftcache::storage::sled_wal::SledWal;
 use raftcache::storage::wal::{FlushMode, LogRecord, Wal, WalOp};
-use raftcache::types::clock::now;
-use raftcache::types::metrics::Metrics;
-use raftcache::types::{GroupId, LogKey, ReplicaId};
+use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 

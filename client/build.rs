@@ -3,8 +3,9 @@
 use protox::prost::Message as _;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo:rerun-if-changed=../proto/cache.proto");
-    let files = protox::compile(["cache.proto"], ["../proto"])?;
+    // A link to the workspace's `proto/`; a package holds a copy.
+    println!("cargo:rerun-if-changed=proto/cache.proto");
+    let files = protox::compile(["cache.proto"], ["proto"])?;
     if cfg!(feature = "server") {
         // Imports included: it serves gRPC reflection.
         let out = std::env::var("OUT_DIR")?;

@@ -12,7 +12,8 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::config::{Log, LogFormat};
-use crate::types::task::{self, hook_panics};
+use crate::runtime::task;
+use crate::runtime::task::hook_panics;
 
 /// What holds unless `log.filter` says otherwise. openraft calls it an error that a replica which was stopped answers no
 /// more, or that its heartbeats find it gone; whoever asked it gets that as an answer. raft-engine warns of a "Corruption"
@@ -21,7 +22,7 @@ const FILTER: &str = "error,openraft::raft::raft_inner=off,\
     openraft::core::heartbeat::worker=off,raft_engine::file_pipe_log::pipe_builder=error";
 
 /// Target of the warnings about settings.
-const SETTINGS: &str = "raftcache::config";
+const SETTINGS: &str = "crate::config";
 
 /// Why nothing would be said.
 #[derive(Debug, thiserror::Error)]

@@ -2,13 +2,12 @@
 //! their attempts.
 
 use bytes::Bytes;
+use raftcache_common::slot::{Slot, slot_of};
 
 use super::messages;
 use super::requests::{Consistency, Only};
 use crate::pb;
 use crate::pb::batch_operation::Operation;
-use crate::shared::slot::Slot;
-use crate::shared::slot::slot_of;
 
 /// One operation of several.
 #[derive(Clone, Debug)]

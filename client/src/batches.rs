@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use raftcache_common::slot::slot_of;
 
 use super::answers::{Found, Value};
 use super::ask::{Answer, Ask};
@@ -25,9 +26,7 @@ use super::done::{Done, Transacted};
 use super::error::{Error, Failure};
 use super::messages;
 use super::requests::{Consistency, GetOptions};
-use crate::Outcome;
-use crate::pb;
-use crate::shared::slot::slot_of;
+use crate::{Outcome, pb};
 
 /// Parts of one batch that are under way at once.
 const PARTS_TOGETHER_MAX: usize = 64;

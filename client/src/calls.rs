@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use raftcache_common::limits::MESSAGE_BYTES_MAX;
+use raftcache_common::slot::Slot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::ask::{Answer, Ask};
@@ -15,8 +17,6 @@ use super::requests::Consistency;
 use super::router::{Choice, Router};
 use super::sessions::Sessions;
 use crate::shared::clock::{Instant, now};
-use crate::shared::limits::MESSAGE_BYTES_MAX;
-use crate::shared::slot::Slot;
 use crate::shared::task;
 
 #[derive(Debug)]
@@ -95,6 +95,12 @@ const REQUEST_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 256;
 const DEADLINE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 impl Client {
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub fn router(&self) -> &Router {
+        &self.inner.router
+    }
+
     /// Learns the routing table from a seed. A cluster that has not formed yet is no error;
     /// operations wait for it until their deadline.
     ///

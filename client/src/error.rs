@@ -6,8 +6,7 @@ use prost::Message as _;
 use tonic::{Code, Status};
 
 use super::answers::duration;
-use crate::Outcome;
-use crate::pb;
+use crate::{Outcome, pb};
 
 /// A failed operation.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -51,7 +50,7 @@ impl Error {
 
 /// What one attempt failed with.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Failure {
+pub struct Failure {
     /// Of this attempt alone.
     pub outcome: Outcome,
     /// As in [`Error`].

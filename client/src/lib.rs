@@ -33,6 +33,7 @@
 //! The rules of trying again are in `attempts`, the stream that callers share in `lane`, what is known of
 //! the cluster in `table` and `router`.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod answers;
 mod ask;
@@ -56,8 +57,6 @@ mod sessions;
 #[doc(hidden)]
 pub mod shared;
 mod table;
-#[cfg(test)]
-mod tests;
 
 pub use answers::{Found, Value};
 pub use batch::{Batch, Watch};
@@ -76,4 +75,7 @@ pub use requests::{
     Consistency, DeleteOptions, Ends, ExpireOptions, Expiry, FillOptions, GetOptions,
     GetOrFillOptions, Only, ScanOptions, SetOptions, When,
 };
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub use router::Router;
 pub use shared::outcome::Outcome;

@@ -26,7 +26,8 @@ macro_rules! value_form {
     };
 }
 
-pub(super) use {message, value_form};
+pub(super) use message;
+pub(super) use value_form;
 
 pub(super) fn key(key: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(key.as_ref())

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftcache_common::limits::READS_REPLY_BYTES_MAX;
 use tokio::sync::Semaphore;
 use tonic::transport::{Channel, Endpoint};
 
@@ -13,13 +14,11 @@ use super::breaker::Breaker;
 use super::error::{Error, Failure, UNREACHABLE};
 use super::lane::Lane;
 use super::options::{CallMode, Options};
-use crate::Outcome;
-use crate::pb;
 use crate::pb::cache_service_client::CacheServiceClient;
 use crate::pb::pipeline_request::Operation;
 use crate::pb::pipeline_response::Result as Reply;
 use crate::shared::clock::{Instant, now};
-use crate::shared::limits::READS_REPLY_BYTES_MAX;
+use crate::{Outcome, pb};
 
 /// How often a keepalive probe is sent on a silent connection, and how long its answer may take. Servers
 /// of gRPC do not like to be asked more often.
@@ -42,7 +41,7 @@ struct Connection {
 
 /// See the module's text.
 #[derive(Debug)]
-pub(super) struct Node {
+pub struct Node {
     /// `host:port`.
     pub address: String,
     call_mode: CallMode,
@@ -118,7 +117,7 @@ impl Node {
     }
 
     /// One attempt of an operation.
-    pub async fn call(&self, ask: Ask, until: Instant) -> Result<Answered, Failure> {
+    pub(crate) async fn call(&self, ask: Ask, until: Instant) -> Result<Answered, Failure> {
         let connection = self.connection();
         // One that waits at the node would take a place on the stream all that time, and many of them
         // all places: each goes as a call of its own.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::shared::limits;
+use raftcache_common::limits;
 
 /// A table is never left unasked for longer.
 const REFRESH_EVERY_MAX: Duration = Duration::from_secs(24 * 3_600);

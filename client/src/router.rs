@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use raftcache_common::slot::Slot;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +16,6 @@ use super::options::Options;
 use super::table::Table;
 use crate::pb;
 use crate::shared::clock::now;
-use crate::shared::slot::Slot;
 
 /// Least time between two looks at the routing table, however many ask for one.
 const REFRESH_PAUSE: Duration = Duration::from_millis(20);
@@ -24,7 +24,7 @@ const NODES_MAX: usize = 1024;
 
 /// What a client has done; for measurements and tests.
 #[derive(Debug, Default)]
-pub(super) struct Counts {
+pub struct Counts {
     pub attempts: AtomicU64,
     pub retries: AtomicU64,
     pub hedges: AtomicU64,
@@ -33,7 +33,7 @@ pub(super) struct Counts {
 
 /// Where the next attempt goes.
 #[derive(Clone, Debug)]
-pub(super) struct Choice {
+pub struct Choice {
     pub node: Arc<Node>,
     /// Its id, if it is one of the table.
     pub id: Option<u64>,
@@ -48,7 +48,7 @@ impl Choice {
 
 /// See the module's text.
 #[derive(Debug)]
-pub(super) struct Router {
+pub struct Router {
     options: Options,
     /// Not async: cloned out of.
     table: RwLock<Arc<Table>>,
@@ -58,6 +58,7 @@ pub(super) struct Router {
     /// Newest epoch that any answer carried.
     epoch_seen: AtomicU64,
     stale: Notify,
+    /// Counters of attempts, retries and refreshes.
     pub counts: Counts,
 }
 
@@ -89,7 +90,7 @@ impl Router {
     }
 
     /// Goes on by so many turns.
-    #[cfg(test)]
+    #[cfg(feature = "testing")]
     pub fn take_turns(&self, turns: usize) {
         self.turn.fetch_add(turns, Ordering::Relaxed);
     }

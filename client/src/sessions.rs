@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftcache_common::limits::SESSION_REPLIES_MAX;
 
 use crate::pb;
-use crate::shared::limits::SESSION_REPLIES_MAX;
 
 /// Sessions of one client: more than 100,000 writes in flight.
 const SESSIONS_MAX: usize = 1024;

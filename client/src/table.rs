@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use raftcache_common::slot::{SLOTS, Slot};
 
 use crate::pb;
-use crate::shared::slot::{SLOTS, Slot};
 
 /// One shard.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ struct Shard {
 
 /// Which node serves which slot.
 #[derive(Debug, Default)]
-pub(super) struct Table {
+pub struct Table {
     /// 0 if there is none yet.
     pub epoch: u64,
     /// Name of the cluster.

@@ -13,11 +13,11 @@ use raftcache_jepsen::check::{Judgement, Told, overall};
 use raftcache_jepsen::cluster::{Cluster, Compose, Node, Processes, Shape, Table};
 use raftcache_jepsen::foreign::Library;
 use raftcache_jepsen::history::History;
-use raftcache_jepsen::nemesis::{self, Nemesis};
+use raftcache_jepsen::nemesis::Nemesis;
 use raftcache_jepsen::report::numbers::Numbers;
 use raftcache_jepsen::run::{Ended, Plan, judge, run};
 use raftcache_jepsen::workloads::{Kind, capacity};
-use raftcache_jepsen::{binary, demo, report};
+use raftcache_jepsen::{binary, demo, nemesis, report};
 
 /// Faults that are told with their longest gap.
 const FAULTS_TOLD: usize = 12;

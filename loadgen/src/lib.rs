@@ -17,23 +17,20 @@ pub mod options;
 pub mod plot;
 pub mod report;
 pub mod shared;
-#[cfg(test)]
-mod testing;
 pub mod timer;
 pub mod workload;
-
-pub use options::{Options, Sizes, System, Target, Via};
-pub use report::{Report, Run};
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context as _;
+pub use options::{Options, Sizes, System, Target, Via};
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::shared::clock::{Instant, now};
 use raftcache_client::shared::task;
 use raftcache_client::{CallMode, Client};
+pub use report::{Report, Run};
 use tokio::task::JoinHandle;
 
 use self::drive::{Lane, Single};
@@ -290,3 +287,6 @@ async fn watch(shared: &Shared) -> Vec<Sample> {
     }
     samples
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -147,7 +147,7 @@ fn throughput(area: &Area<'_>, runs: &[Run]) -> Drawn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{options, run};
+    use crate::tests::{options, run};
 
     const DATE: &str = "2026-01-02";
 

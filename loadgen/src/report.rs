@@ -257,7 +257,7 @@ impl fmt::Display for Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{options, run};
+    use crate::tests::{options, run};
 
     #[test]
     fn one_table_holds_all_and_warns() {

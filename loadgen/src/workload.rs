@@ -88,7 +88,7 @@ impl Workload {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::options;
+    use crate::tests::options;
 
     #[test]
     fn shares_and_sizes_are_as_asked_for_and_repeat_by_the_seed() {

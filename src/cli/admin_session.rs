@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
+use raftcache_core::types::RoutingEpoch;
 use tokio::time::{sleep, timeout};
 use tonic::{Response, Status};
 
 use super::exit;
 use super::target::{Admin, Target, refused};
 use crate::front::http::page::StatusPage;
-use crate::types::RoutingEpoch;
-use crate::types::clock::{Instant, now};
+use crate::runtime::clock::{Instant, now};
 
 /// Pause between two searches for a node.
 const SEARCH_EVERY: Duration = Duration::from_millis(200);

@@ -3,15 +3,16 @@
 use std::io::{Write, stdout};
 use std::process::ExitCode;
 
+use raftcache_core::cluster::machine::alarms::{Alarm, AlarmKind};
+use raftcache_core::cluster::table::ReplicaPlacement;
+use raftcache_core::types::limits::ALARMS_MAX;
+use raftcache_core::types::{Generation, NodeId, ReplicaId, ShardId};
+
 use super::target::{Target, TargetArgs, refused};
 use super::{block_on, exit, render};
-use crate::core::cluster::alarms::{Alarm, AlarmKind};
-use crate::core::table::ReplicaPlacement;
 use crate::front::alarm_ack::Ack;
 use crate::front::http::page::AlarmsPage;
 use crate::pb;
-use crate::types::limits::ALARMS_MAX;
-use crate::types::{Generation, NodeId, ReplicaId, ShardId};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {

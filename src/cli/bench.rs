@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use raftcache_core::types::units::{size, time};
 use raftcache_loadgen::keys::Distribution;
 use raftcache_loadgen::{Options, Sizes, System, Target, Via, plot};
 use tokio::runtime::{Builder, Runtime};
@@ -13,8 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::ports::{self, Port};
 use super::render;
 use crate::config::parse_address;
-use crate::types::clock::{Clock as _, SystemClock};
-use crate::types::units::{size, time};
+use crate::runtime::clock::{Clock as _, SystemClock};
 
 /// Closed loop unless a rate is given: each caller sends its next operation when the last one was
 /// answered.

@@ -4,13 +4,13 @@ use std::io::{Write, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use raftcache_core::types::NodeId;
 use tonic::Request;
 
 use super::target::{Target, TargetArgs, json, refused};
 use super::{block_on, render};
 use crate::front::http::page::NodesPage;
 use crate::pb;
-use crate::types::NodeId;
 
 /// Longest that it may take: a leader of the old one is looked for first.
 const RECOVERS: Duration = Duration::from_secs(60);

@@ -6,14 +6,14 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::ValueEnum;
+use raftcache_core::types::limits;
+use raftcache_core::types::units::size;
 
 use super::exit::Error;
 use super::signals;
 use crate::config::dev_cluster::DevOptions;
 use crate::config::{Config, Durability, Log, Runtime};
 use crate::node;
-use crate::types::limits;
-use crate::types::units::size;
 
 /// Shape of the cluster.
 #[derive(Debug, clap::Args)]
@@ -48,7 +48,7 @@ pub struct Args {
     /// Start in memory on directories that hold logs: these are moved to their subdirectory set-aside
     #[arg(long)]
     discard_logs: bool,
-    /// Which log lines, for example info,raftcache::raft=debug
+    /// Which log lines, for example info,crate::raft=debug
     #[arg(long, value_name = "DIRECTIVES", default_value = "info,openraft=error")]
     log_filter: String,
 }

@@ -3,8 +3,9 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use crate::config;
 use raftcache_client as client;
+
+use crate::config;
 
 /// Shown by `--help`.
 pub(super) const HELP: &str = "\

@@ -13,13 +13,13 @@ use clap::ValueEnum;
 use raftcache_client::{
     Client, Consistency, DeleteOptions, Expiry, GetOptions, Only, Options, Read, SetOptions, Value,
 };
+use raftcache_core::types::limits;
+use raftcache_core::types::units::time;
 use serde_json::json;
 
 use super::block_on;
 use super::exit::{Error, NO};
 use super::target::{Target, TargetArgs};
-use crate::types::limits;
-use crate::types::units::time;
 
 /// Where a command writes.
 #[derive(Debug)]

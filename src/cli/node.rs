@@ -5,6 +5,8 @@ use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use raftcache_core::types::NodeId;
+
 use super::admin_session::AdminSession;
 use super::progress::Progress;
 use super::target::{Admin, Target, TargetArgs, json};
@@ -12,7 +14,6 @@ use super::{block_on, exit, render};
 use crate::front::http::page::{MovesPage, NodeState, NodeSummary, NodesPage, StatusPage};
 use crate::front::orders::{Change, NodeOrder};
 use crate::pb;
-use crate::types::NodeId;
 
 /// How often a node that is drained is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

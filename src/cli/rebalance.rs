@@ -10,7 +10,7 @@ use super::target::{Admin, Target, TargetArgs, json};
 use super::{block_on, exit, render};
 use crate::front::http::page::MovesPage;
 use crate::pb;
-use crate::types::clock::now;
+use crate::runtime::clock::now;
 
 /// How often it is looked whether replicas still move.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -2,17 +2,18 @@
 
 use std::fmt::Write as _;
 
-use crate::core::cluster::alarms::Alarm;
-use crate::core::cluster::preview::NewLeader;
-use crate::core::table::Phase;
+use raftcache_core::cluster::machine::alarms::Alarm;
+use raftcache_core::cluster::machine::preview::NewLeader;
+use raftcache_core::cluster::table::Phase;
+use raftcache_core::types::ids::names;
+use raftcache_core::types::units::size;
+use raftcache_core::types::{GroupId, NodeId};
+
 use crate::front::http::gather::{ClusterStatus, NodeReport};
 use crate::front::http::page::{
     CheckPage, MoveSummary, MovesPage, NodeState, NodeSummary, ShardSummary, SlotsPage,
 };
 use crate::service::{ReplicaStatus, ShardRecovery};
-use crate::types::ids::names;
-use crate::types::units::size;
-use crate::types::{GroupId, NodeId};
 
 /// Alarms that a status shows.
 const STATUS_ALARMS_MAX: usize = 16;
@@ -297,5 +298,4 @@ pub(super) fn aligned(head: &[&str], rows: Vec<Vec<String>>) -> String {
 }
 
 #[cfg(test)]
-#[path = "render_test.rs"]
 mod tests;

@@ -4,12 +4,12 @@ use std::io::{IsTerminal as _, Write, stdout};
 use std::process::ExitCode;
 
 use bytes::Bytes;
+use raftcache_client::ScanOptions;
 use serde_json::json;
 
 use super::block_on;
 use super::keys::{Streams, connect, exit, streams};
 use super::target::{Target, TargetArgs};
-use raftcache_client::ScanOptions;
 
 /// Keys that a shard looks at for one page.
 const PAGE_KEYS: u32 = 1_000;

@@ -63,7 +63,7 @@ pub struct Args {
     /// auto, human or json
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
-    /// For example info,raftcache::raft=debug
+    /// For example info,crate::raft=debug
     #[arg(long, value_name = "DIRECTIVES")]
     log_filter: Option<String>,
     /// Any other key, for example --set raft.heartbeat=100ms
@@ -126,7 +126,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     crate::telemetry::init(&loaded.config.log).context("cannot set up logging")?;
-    crate::types::task::only_node(loaded.config.node.id);
+    crate::runtime::task::only_node(loaded.config.node.id);
     crate::telemetry::warn_of_settings(&loaded.warnings);
     crate::node::open_files::raise();
     crate::node::open_files::check(&loaded.config);

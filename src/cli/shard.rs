@@ -7,6 +7,7 @@ use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use raftcache_core::types::{GroupId, NodeId, ShardId};
 use tokio::time::timeout;
 use tonic::Request;
 
@@ -18,9 +19,8 @@ use super::{block_on, exit, render};
 use crate::front::http::page::SlotsPage;
 use crate::pb;
 use crate::pb::slots_change_request::Change;
+use crate::runtime::clock::now;
 use crate::service::ShardRecovery;
-use crate::types::clock::now;
-use crate::types::{GroupId, NodeId, ShardId};
 
 /// How often it is looked whether the leader has changed, or slots still move.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

@@ -5,7 +5,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Runtime;
-use crate::types::{task, watchdog};
+use crate::runtime::{task, watchdog};
 
 /// Exit code of a process that did not wait for its graceful stop.
 const FORCED: i32 = 130;

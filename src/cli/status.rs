@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_core::types::units::time;
 
 use super::target::{Target, TargetArgs, health as health_of, page};
 use super::{block_on, exit, render};
@@ -12,7 +13,6 @@ use crate::config::parse_address;
 use crate::front::http::gather::{ClusterStatus, gather_from};
 use crate::front::http::page::NodeSummary;
 use crate::pb::health_response::Status;
-use crate::types::units::time;
 
 /// Shorter than the time-outs of those who call health checks, so that the reason gets out.
 const HEALTH_TIMEOUT_MS: u64 = 2_000;

@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::future::{join_all, select_ok};
+use raftcache_client as client;
+use raftcache_core::types::NodeId;
+use raftcache_core::types::limits::{DEADLINE_MS_DEFAULT, FRAME_BYTES_MAX};
+use raftcache_core::types::units::time;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::transport::{Channel, Endpoint};
@@ -19,10 +23,6 @@ use crate::pb;
 use crate::pb::admin_service_client::AdminServiceClient;
 use crate::pb::cache_service_client::CacheServiceClient;
 use crate::pb::error_detail::Outcome;
-use crate::types::NodeId;
-use crate::types::limits::{DEADLINE_MS_DEFAULT, FRAME_BYTES_MAX};
-use crate::types::units::time;
-use raftcache_client as client;
 
 /// Where the nodes of `raftcache dev` are.
 const ADDRS_DEFAULT: [&str; 3] = ["127.0.0.1:8080", "127.0.0.1:8082", "127.0.0.1:8084"];

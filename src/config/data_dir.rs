@@ -5,13 +5,13 @@
 
 use std::path::{Path, PathBuf};
 
+use raftcache_core::types::NodeId;
 use rustix::fs::{Access, access};
 
 use super::spelling::unquoted;
 use super::{Node, variables};
 use crate::storage::disk::RealDisk;
 use crate::storage::identity::{self, Error};
-use crate::types::NodeId;
 
 pub(super) const KEY: &str = "node.data_dir";
 /// What people guess from the flag `--data-dir`.

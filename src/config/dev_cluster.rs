@@ -3,9 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use raftcache_core::types::limits;
+
 use super::{Config, Durability, Listen, Node, Problem, Wal};
 use crate::controller::Cluster;
-use crate::types::limits;
 
 /// What `raftcache dev` may be asked for.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use raftcache_core::types::section::Section;
 use serde::Serialize;
 use toml::{Table, Value};
 
 use super::Config;
-use crate::types::section::Section;
 
 /// Values by key, such as `node.id`.
 pub(super) type Values = BTreeMap<String, Value>;
@@ -66,7 +66,7 @@ fn table(section: &impl Serialize) -> Table {
 }
 
 fn bounds<S: Section + Serialize>(name: &str, section: &S) -> Vec<Bounds> {
-    let bound = |bound: crate::types::section::Bound<S>| {
+    let bound = |bound: raftcache_core::types::section::Bound<S>| {
         let end = |section| plain(&table(section)[bound.key]);
         let range = format!("{} to {}", end(&bound.least), end(&bound.most));
         Bounds { key: format!("{name}.{}", bound.key), holds: bound.holds, range }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use raftcache_core::types::units::{size, time};
 use toml::{Table, Value};
 
 use super::keys::{Values, flat, read};
@@ -11,7 +12,6 @@ use super::names::{closest, new_name};
 use super::spelling::{self, readings};
 use super::variables::{self, Meaning, variable};
 use super::{Config, Error, Problem, data_dir, short, toml_file};
-use crate::types::units::{size, time};
 
 /// Everything a configuration is made of. The environment is passed in, so that tests have their own.
 #[derive(Clone, Debug, Default)]

@@ -21,8 +21,6 @@ mod sections;
 mod short;
 mod spelling;
 #[cfg(test)]
-mod spelling_tests;
-#[cfg(test)]
 mod tests;
 mod toml_file;
 mod variables;

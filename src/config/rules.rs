@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 
+use raftcache_core::types::units::{size, time};
 use toml::Value;
 use tracing_subscriber::EnvFilter;
 
 use super::addresses::is_host_port;
 use super::keys::{Values, plain};
 use super::{Config, Durability, Wal};
-use crate::types::units::{size, time};
 
 /// Longest zone name, bytes.
 const ZONE_BYTES_MAX: usize = 64;

@@ -5,6 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use raftcache_core::section;
+use raftcache_core::types::commands::fields::{CacheSettings, Limits};
+use raftcache_core::types::units::{size, time};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -14,12 +17,9 @@ use crate::front::http::http_options::HttpOptions;
 use crate::front::resp::resp_options::RespOptions;
 use crate::front::task::Shutdown;
 use crate::raft::settings::RaftSettings;
+use crate::runtime::watchdog;
 use crate::service::{AdmissionLimits, ForwardLimits};
 use crate::transport::transport_options::PeerOptions;
-use crate::types::commands::fields::{CacheSettings, Limits};
-use crate::types::section::section;
-use crate::types::units::{size, time};
-use crate::types::watchdog;
 
 /// The whole configuration of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -234,7 +234,7 @@ section! {
         /// How lines look.
         format: LogFormat = LogFormat::Auto;
         /// Which lines, as directives of `tracing-subscriber`'s `EnvFilter`, for example
-        /// `info,raftcache::raft=debug`.
+        /// `info,crate::raft=debug`.
         filter: String = "info,openraft=error".to_owned();
     }
 }

@@ -1,9 +1,10 @@
 //! Names of the environment that other caches use. They are taken where `RAFTCACHE_SHORT_ENV` is true;
 //! docs/configuration.md has the table for people.
 
+use raftcache_core::types::units::time;
+
 use super::spelling::{switch, unquoted};
 use super::{Problem, variables};
-use crate::types::units::time;
 
 /// Says whether they are taken.
 pub(super) const SWITCH: &str = "RAFTCACHE_SHORT_ENV";

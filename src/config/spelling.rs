@@ -2,11 +2,11 @@
 //!
 //! A value is tried as it stands before any other spelling, so free text is never changed.
 
+use raftcache_core::types::units::{size, time};
 use toml::{Table, Value};
 
 use super::addresses;
 use super::keys::{Values, plain, read};
-use crate::types::units::{size, time};
 
 /// From here on a number without a unit is surely bytes, not megabytes.
 const SURELY_BYTES: u64 = 1_000_000;

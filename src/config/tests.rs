@@ -1,5 +1,7 @@
 //! Golden output, precedence, environment and bad input of the configuration.
 
+pub(crate) mod spellings;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -301,7 +303,7 @@ fn old_defaults_are_the_present_ones() {
         let told = told("", &[], vec![set(name, &old[name].to_string())]);
         // For gRPC and HTTP, "auto" is the old default.
         let clients = Config::default().clients;
-        let auto = |timeout| crate::types::units::time::print(timeout).into();
+        let auto = |timeout| raftcache_core::types::units::time::print(timeout).into();
         let value: toml::Value = match new {
             "clients.handshake_timeout" => auto(clients.handshake_timeout.duration()),
             "clients.idle_timeout" => auto(clients.idle_timeout.duration()),

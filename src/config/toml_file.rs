@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use raftcache_core::types::units::size;
 use toml::Table;
 
 use super::keys::flat;
-use crate::types::units::size;
 
 /// Far above any configuration; it ends the reading of a device or a log that was named by mistake.
 const FILE_BYTES_MAX: u64 = 16 << 20;

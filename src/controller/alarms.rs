@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
+use raftcache_core::cluster::machine::ClusterCommand;
+use raftcache_core::cluster::machine::alarms::{Alarms, RaiseAlarm};
+use raftcache_core::types::Error;
+
 use super::handle::Controller;
-use crate::core::cluster::ClusterCommand;
-use crate::core::cluster::alarms::{Alarms, RaiseAlarm};
-use crate::types::Error;
-use crate::types::clock::Instant;
+use crate::runtime::clock::Instant;
 
 impl Controller {
     /// Has the controller keep an alarm until an operator acknowledges it. Telling it again changes

@@ -4,6 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::cluster::machine::{ClusterCommand, NODES_MAX};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::cluster_record::decode_command;
+use raftcache_core::types::{Error, NodeId, Outcome, Reason};
 use tokio::time::timeout_at;
 
 use super::founders::Founders;
@@ -11,12 +15,8 @@ use super::handle::{ATTEMPT, Controller};
 use super::messages::{
     ControlAnswer, ControlRequest, Hello, TableAnswer, TableRequest, decode, encode,
 };
-use crate::codec::cluster_record::decode_command;
-use crate::core::cluster::{ClusterCommand, NODES_MAX};
-use crate::core::table::RoutingTable;
-use crate::transport::{FrameKind, Refusal, other_cluster};
-use crate::types::clock::now;
-use crate::types::{Error, NodeId, Outcome, Reason};
+use crate::runtime::clock::now;
+use crate::transport::{FrameKind, PeerRefusal, other_cluster};
 
 /// Longest a peer's table request is kept waiting for a newer table.
 const TABLE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ impl Controller {
         from: NodeId,
         kind: FrameKind,
         payload: Bytes,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, PeerRefusal> {
         match kind {
             FrameKind::Hello => self.on_hello(&decode(&payload, "hello")?),
             FrameKind::Control => {
@@ -42,11 +42,11 @@ impl Controller {
                 self.saw_epoch(from, request.epoch);
                 Ok(encode(&self.on_table(request).await))
             }
-            kind => Err(Refusal(format!("{kind:?} is not for the controller"))),
+            kind => Err(PeerRefusal(format!("{kind:?} is not for the controller"))),
         }
     }
 
-    fn on_hello(&self, hello: &Hello) -> Result<Bytes, Refusal> {
+    fn on_hello(&self, hello: &Hello) -> Result<Bytes, PeerRefusal> {
         check_hello(hello)?;
         if let Some(theirs) = self.foreign(hello) {
             // It hears whose node this is, and no more is done with it.
@@ -163,12 +163,12 @@ impl Controller {
 }
 
 /// Refuses founders that cannot be, and more peers than there are.
-pub(super) fn check_hello(hello: &Hello) -> Result<(), Refusal> {
+pub(super) fn check_hello(hello: &Hello) -> Result<(), PeerRefusal> {
     if !hello.founders.as_ref().is_none_or(Founders::is_valid) {
-        return Err(Refusal("hello: founders are malformed".to_owned()));
+        return Err(PeerRefusal("hello: founders are malformed".to_owned()));
     }
     match hello.peers.len() <= NODES_MAX {
         true => Ok(()),
-        false => Err(Refusal(format!("hello: more than {NODES_MAX} peers"))),
+        false => Err(PeerRefusal(format!("hello: more than {NODES_MAX} peers"))),
     }
 }

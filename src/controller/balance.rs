@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::core::table::{ReplicaPlacement, RoutingTable};
-use crate::types::clock::Instant;
-use crate::types::{GroupId, LogKey, NodeId, ReplicaId};
+use raftcache_core::cluster::table::{ReplicaPlacement, RoutingTable};
+use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
+
+use crate::runtime::clock::Instant;
 
 /// A leadership must have lasted this long before it is given away: no flapping.
 const STABLE: Duration = Duration::from_secs(10);
@@ -104,9 +105,11 @@ fn preferred(table: &RoutingTable, key: LogKey) -> Option<ReplicaId> {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::cluster::table::ShardPlacement;
+    use raftcache_core::types::{Generation, NodeId, ShardId};
+
     use super::*;
-    use crate::core::table::ShardPlacement;
-    use crate::types::{Generation, NodeId, ShardId, clock};
+    use crate::runtime::clock;
 
     fn key(shard: u16, replica: u64) -> LogKey {
         LogKey { group: GroupId::of_shard(ShardId(shard)), replica: ReplicaId(replica) }

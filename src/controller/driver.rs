@@ -4,6 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, ReportLost};
+use raftcache_core::cluster::reconcile::{Action, abandoned, diff, wanted};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::ids::names;
+use raftcache_core::types::limits::LOST_REPORTED_MAX;
+use raftcache_core::types::{Generation, GroupId, LogKey, NodeId, ReplicaId, RoutingEpoch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -13,14 +20,7 @@ use super::host::{HostError, ReplicaHost};
 use super::membership::BACKOFF;
 use super::replacements::Replacements;
 use super::silence::Silence;
-use crate::core::cluster::{ClusterCommand, ClusterReply, ReportLost};
-use crate::core::reconcile::{Action, abandoned, diff, wanted};
-use crate::core::table::RoutingTable;
-use crate::types::clock::{Instant, now};
-use crate::types::ids::names;
-use crate::types::limits::LOST_REPORTED_MAX;
-use crate::types::probe::{Probe, reached};
-use crate::types::{Generation, GroupId, LogKey, NodeId, ReplicaId, RoutingEpoch};
+use crate::runtime::clock::{Instant, now};
 
 /// How often leaderships are looked at.
 const BALANCE_EVERY: Duration = Duration::from_secs(1);

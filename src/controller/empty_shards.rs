@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_core::cluster::machine::{ClusterCommand, EndMigration, ReportLost, ReportSilent};
+use raftcache_core::cluster::table::{Phase, ReplicaPlacement, RoutingTable};
+use raftcache_core::codec::cluster_record::encode_command;
+use raftcache_core::types::{Error, GroupId, NodeId, ShardId};
 use tokio::time::sleep;
 
 use super::driver::REPORT;
 use super::handle::{Controller, decode_reply};
 use super::operator::epoch_of;
-use crate::codec::cluster_record::encode_command;
-use crate::core::cluster::{ClusterCommand, EndMigration, ReportLost, ReportSilent};
-use crate::core::table::{Phase, ReplicaPlacement, RoutingTable};
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
-use crate::types::clock::{Instant, now};
-use crate::types::{Error, GroupId, NodeId, ShardId};
+use crate::runtime::clock::{Instant, now};
 
 /// How often the controller's leader looks for such shards.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_core::cluster::machine::lineage_of;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{GroupId, NodeId, RoutingEpoch};
 use tokio::time::{sleep, timeout};
 
 use super::founders::Founders;
 use super::handle::Controller;
 use super::membership::{BACKOFF, HELLO_TIMEOUT, POLL_INTERVAL};
 use super::messages::{TableAnswer, TableRequest, decode, encode};
-use crate::core::cluster::lineage_of;
-use crate::core::table::RoutingTable;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
+use crate::runtime::clock::now;
 use crate::transport::FrameKind;
-use crate::types::clock::now;
-use crate::types::{GroupId, NodeId, RoutingEpoch};
 
 /// Longest a peer keeps a table request waiting.
 const TABLE_WAIT: Duration = Duration::from_secs(4);

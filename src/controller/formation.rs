@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 
+use raftcache_core::cluster::machine::Founder;
+use raftcache_core::types::NodeId;
+
 use super::founders::Founders;
 use super::messages::Hello;
-use crate::core::cluster::Founder;
-use crate::types::NodeId;
 
 /// Why this node cannot take part; an operator has to act.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

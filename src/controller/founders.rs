@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftcache_core::cluster::machine::{Founder, NODE_ID_MAX};
+use raftcache_core::types::NodeId;
+use raftcache_core::types::limits::CONTROLLER_REPLICAS_MAX;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
-
-use crate::core::cluster::{Founder, NODE_ID_MAX};
-use crate::types::NodeId;
-use crate::types::limits::CONTROLLER_REPLICAS_MAX;
 
 /// The controller's first voters and the name that follows from them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -183,8 +182,9 @@ impl FoundersStore for MemoryFounders {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::wire::hex;
+
     use super::*;
-    use crate::types::wire::hex;
 
     fn founders(nodes: &[u64]) -> Founders {
         let founder = |node: &u64| Founder { node: NodeId(*node), store_id: u128::from(*node) + 9 };

@@ -6,6 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Founder, Recover};
+use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
+use raftcache_core::codec::cluster_record;
+use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, ReplicaId, RoutingEpoch};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
@@ -19,17 +23,13 @@ use super::settings::Cluster;
 use super::shard_orders::ShardOrders;
 pub use super::standing::Standing;
 use super::waiting::TELL_EVERY;
-use crate::codec::cluster_record;
-use crate::core::cluster::{ClusterCommand, ClusterReply, Founder, Recover};
-use crate::core::table::{NodeInfo, RoutingTable};
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::machine::Applied;
 use crate::raft::replica::Replica;
+use crate::runtime::clock::{Instant, SharedClock, now};
+use crate::runtime::log_limit::LogLimit;
+use crate::runtime::watch;
 use crate::transport::{self, FrameKind, SharedTransport};
-use crate::types::clock::{Instant, SharedClock, now};
-use crate::types::log_limit::LogLimit;
-use crate::types::watch;
-use crate::types::{Error, GroupId, NodeId, Outcome, Reason, ReplicaId, RoutingEpoch};
 
 /// Longest one attempt to reach the controller's leader may take.
 pub(super) const ATTEMPT: Duration = Duration::from_secs(2);

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use raftcache_core::cluster::membership::{Replacement, Step};
+use raftcache_core::cluster::reconcile::StartReplica;
+use raftcache_core::types::{Error, LogKey, NodeId, ReplicaId};
 
 use super::balance::Leadership;
-use crate::core::membership::{Replacement, Step};
-use crate::core::reconcile::StartReplica;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::{Replica, members};
-use crate::types::clock::Instant;
-use crate::types::{Error, LogKey, NodeId, ReplicaId};
+use crate::runtime::clock::Instant;
 
 /// Why a node could not do what the driver asked.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Form, RegisterNode};
+use raftcache_core::types::ReplicaId;
 use tokio::time::{sleep, timeout};
 
 use super::answer::check_hello;
 use super::formation::{Missing, Verdict};
 use super::handle::{Controller, Standing};
 use super::messages::{Hello, decode, encode};
-use crate::core::cluster::{ClusterCommand, ClusterReply, Form, RegisterNode};
+use crate::runtime::backoff::Backoff;
+use crate::runtime::clock::now;
 use crate::transport::FrameKind;
-use crate::types::ReplicaId;
-use crate::types::backoff::Backoff;
-use crate::types::clock::now;
 
 /// Longest a seed may take to answer a hello.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,13 +1,13 @@
 //! What controllers tell each other: hello, control, table. A change needs a new peer protocol.
 
 use bytes::Bytes;
+use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
+use raftcache_core::types::{NodeId, RoutingEpoch};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::founders::Founders;
-use crate::core::table::{NodeInfo, RoutingTable};
-use crate::transport::Refusal;
-use crate::types::{NodeId, RoutingEpoch};
+use crate::transport::PeerRefusal;
 
 /// Who I am and what I know; both the question and the answer of a hello.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -71,10 +71,10 @@ pub fn encode<T: Serialize>(message: &T) -> Bytes {
 }
 
 /// Decodes a message of a peer.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, Refusal> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, PeerRefusal> {
     match postcard::take_from_bytes(bytes) {
         Ok((message, [])) => Ok(message),
-        Ok(_) | Err(_) => Err(Refusal(format!("{what}: malformed"))),
+        Ok(_) | Err(_) => Err(PeerRefusal(format!("{what}: malformed"))),
     }
 }
 
@@ -82,9 +82,10 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T
 mod tests {
     use std::collections::BTreeMap;
 
+    use raftcache_core::cluster::machine::Founder;
+    use raftcache_core::types::wire::hex;
+
     use super::*;
-    use crate::core::cluster::Founder;
-    use crate::types::wire::hex;
 
     fn hello() -> Hello {
         let info = NodeInfo {

@@ -14,6 +14,18 @@ use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use raftcache_core::cluster::machine::{
+    ClusterCommand, ClusterReply, DecideMigration, EndMigration, StartMigration,
+};
+use raftcache_core::cluster::table::{Migration, Phase, RoutingTable};
+use raftcache_core::shard::catch_up::{CatchUp, CatchUpStep, REST_BYTES_MAX};
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::limits::QUOTA_TIMES_MAX;
+use raftcache_core::types::units::time::millis;
+use raftcache_core::types::{
+    Command, Consistency, Error, Migrate, MigrationId, MigrationStep, Query, Reply, RoutingEpoch,
+    ShardId, Size, SlotSet, Write,
+};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -21,22 +33,10 @@ pub use self::stall::MoveAlarm;
 use self::stall::StallWatch;
 use super::driver::REPORT;
 use super::handle::{Controller, internal};
-use crate::core::catch_up::{CatchUp, CatchUpStep, REST_BYTES_MAX};
-use crate::core::cluster::{
-    ClusterCommand, ClusterReply, DecideMigration, EndMigration, StartMigration,
-};
-use crate::core::machine::Machine;
-use crate::core::table::{Migration, Phase, RoutingTable};
 use crate::raft::runtime::draw;
 use crate::raft::shard_group::{Leaving, ShardGroup};
+use crate::runtime::clock::{Instant, now};
 use crate::service::{Execute as _, Service};
-use crate::types::clock::{Instant, now};
-use crate::types::limits::QUOTA_TIMES_MAX;
-use crate::types::units::time::millis;
-use crate::types::{
-    Command, Consistency, Error, Migrate, MigrationId, MigrationStep, Query, Reply, RoutingEpoch,
-    ShardId, Size, SlotSet, Write,
-};
 
 /// Cache entries of one migration, and their logical bytes, but for a slot that has more by itself: the target takes them
 /// over in one go, and for so long it does nothing else.
@@ -436,7 +436,7 @@ async fn again(error: Error, until: Instant) -> Result<(), Error> {
     if !error.retryable() || now() + AGAIN >= until {
         return Err(error);
     }
-    if let crate::types::Reason::NotLeader { .. } = error.reason {
+    if let raftcache_core::types::Reason::NotLeader { .. } = error.reason {
         return Err(error);
     }
     sleep(AGAIN).await;

@@ -33,4 +33,4 @@ pub use quotas::Quotas;
 pub use settings::Cluster;
 
 #[cfg(test)]
-mod cluster_tests;
+pub(crate) mod tests;

@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
+use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::machine::{
+    ChangeNode, ClusterCommand, ClusterReply, NodeChange, Order,
+};
+use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
+use raftcache_core::types::{Error, NodeId, Reason, RoutingEpoch};
 use tokio::time::timeout_at;
 
 use super::handle::{Controller, internal};
 use super::membership::HELLO_TIMEOUT;
 use super::messages::{Hello, decode, encode};
-use crate::core::cluster::alarms::{AckAlarms, Alarm};
-use crate::core::cluster::{ChangeNode, ClusterCommand, ClusterReply, NodeChange, Order};
-use crate::core::table::{NO_STORE, RoutingTable};
+use crate::runtime::clock::{Instant, now};
 use crate::transport::FrameKind;
-use crate::types::clock::{Instant, now};
-use crate::types::{Error, NodeId, Reason, RoutingEpoch};
 
 /// Fields that the controller's machine finds fault with.
 const FIELDS: [&str; 4] = ["ids", "node", "shard", "shards"];

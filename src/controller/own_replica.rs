@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 use tokio::time::sleep;
 
 use super::handle::{Controller, Standing};
 use super::host::HostError;
 use super::membership::BACKOFF;
-use crate::core::table::RoutingTable;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
-use crate::types::{Error, NodeId, Reason, ReplicaId};
 
 impl Controller {
     /// Runs one replica after the other, as they are placed here. Never comes back. A `founder` has one from the
@@ -169,8 +169,9 @@ fn placed(table: &RoutingTable, node: NodeId, current: Option<ReplicaId>) -> Opt
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::cluster::table::{Replacing, ReplicaPlacement};
+
     use super::*;
-    use crate::core::table::{Replacing, ReplicaPlacement};
 
     #[test]
     fn a_lost_replica_is_never_begun_and_the_one_that_joins_comes_first() {

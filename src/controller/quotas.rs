@@ -7,19 +7,21 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use raftcache_core::cluster::machine::ClusterCommand;
+use raftcache_core::cluster::quota_policy::{
+    Demand, QuotaPool, Supply, excess_bytes, may_grow, report_due,
+};
+use raftcache_core::cluster::table::{Phase, RoutingTable};
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::{Command, Error, SetLimit, ShardId, Write};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::driver::REPORT;
 use super::handle::Controller;
-use crate::core::cluster::ClusterCommand;
-use crate::core::machine::Machine;
-use crate::core::quota_policy::{Demand, QuotaPool, Supply, excess_bytes, may_grow, report_due};
-use crate::core::table::{Phase, RoutingTable};
 use crate::raft::shard_group::{LimitPlan, ShardGroup};
+use crate::runtime::clock::{Instant, now};
 use crate::service::{Execute as _, Service, ShardUsage};
-use crate::types::clock::{Instant, now};
-use crate::types::{Command, Error, SetLimit, ShardId, Write};
 
 /// How often a leader looks at its group when nothing wakes it.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

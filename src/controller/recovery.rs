@@ -9,19 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_core::cluster::machine::alarms::AckAlarms;
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Recover};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::cluster_record;
+use raftcache_core::types::ids::names;
+use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch};
 use tokio::time::{sleep, timeout_at};
 
 use super::driver::REPORT;
 use super::founders::FoundersStore;
 use super::handle::Controller;
 use super::membership::POLL_INTERVAL;
-use crate::codec::cluster_record;
-use crate::core::cluster::alarms::AckAlarms;
-use crate::core::cluster::{ClusterCommand, ClusterReply, Recover};
-use crate::core::table::RoutingTable;
-use crate::types::clock::{Instant, now};
-use crate::types::ids::names;
-use crate::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch};
+use crate::runtime::clock::{Instant, now};
 
 /// How long a leader of the controller is looked for, if there is time: much longer than an election.
 const LOOKS_FOR_LEADER: Duration = Duration::from_secs(10);
@@ -212,9 +212,10 @@ impl Controller {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, ShardPlacement};
+    use raftcache_core::types::{Generation, ShardId};
+
     use super::*;
-    use crate::core::table::{NodeInfo, ReplicaPlacement, ShardPlacement};
-    use crate::types::{Generation, ShardId};
 
     #[test]
     fn a_majority_must_be_named_of_other_nodes_that_exist() {

@@ -6,19 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_core::cluster::machine::{
+    BeginReplacement, ClusterCommand, ClusterReply, EndReplacement, Majority, ReportVoters,
+};
+use raftcache_core::cluster::membership::{Replacement, Step};
+use raftcache_core::cluster::table::{GroupReplicas, Replacing, RoutingTable};
+use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 
 use super::driver::REPORT;
 use super::handle::{Controller, Standing};
 use super::host::ReplicaHost;
 use super::membership::BACKOFF;
-use crate::core::cluster::{
-    BeginReplacement, ClusterCommand, ClusterReply, EndReplacement, Majority, ReportVoters,
-};
-use crate::core::membership::{Replacement, Step};
-use crate::core::table::{GroupReplicas, Replacing, RoutingTable};
-use crate::types::clock::{Instant, now};
-use crate::types::probe::{Probe, reached};
-use crate::types::{GroupId, LogKey, ReplicaId};
+use crate::runtime::clock::{Instant, now};
 
 /// Longest one change of a group's voters may take before it is looked at anew.
 const CHANGE: Duration = Duration::from_secs(2);

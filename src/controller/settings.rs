@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
+use raftcache_core::section;
+use raftcache_core::types::limits;
+use raftcache_core::types::units::{size, time};
 use serde::{Deserialize, Deserializer};
-
-use crate::core::table::{LinearizableReads, OnMajorityLoss};
-use crate::types::limits;
-use crate::types::section::section;
-use crate::types::units::{size, time};
 
 section! {
     /// The cluster a node belongs to: section `cluster`. Most of it counts when the cluster is

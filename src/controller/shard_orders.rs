@@ -15,19 +15,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use raftcache_core::cluster::machine::preview::nodes_of_new_shards;
+use raftcache_core::cluster::machine::{ChangeShards, ClusterCommand, ClusterReply, Order};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::cluster_record::{decode_command, encode_command, encode_reply};
+use raftcache_core::types::{Error, NodeId, Outcome, Reason, ShardId};
 use tokio::sync::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::time::{sleep, timeout_at};
 
 use super::handle::{ATTEMPT, Controller, PAUSE, decode_reply};
 use super::operator::epoch_of;
-use crate::codec::cluster_record::{decode_command, encode_command, encode_reply};
-use crate::core::cluster::preview::nodes_of_new_shards;
-use crate::core::cluster::{ChangeShards, ClusterCommand, ClusterReply, Order};
-use crate::core::table::RoutingTable;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
-use crate::types::clock::{Instant, now};
-use crate::types::{Error, NodeId, Outcome, Reason, ShardId};
+use crate::runtime::clock::{Instant, now};
 
 /// Changes nothing. When it is applied, so is every entry that was proposed before it.
 const READ_SHARDS: ClusterCommand = ClusterCommand::ChangeShards(ChangeShards::Add { shards: 0 });

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raftcache_core::cluster::machine::ReportSilent;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{LogKey, NodeId, ReplicaId};
+
 use super::balance::Leadership;
-use crate::core::cluster::ReportSilent;
-use crate::core::table::RoutingTable;
-use crate::types::clock::Instant;
-use crate::types::{LogKey, NodeId, ReplicaId};
+use crate::runtime::clock::Instant;
 
 /// A replica that is to join holds up whatever else its shard needs, and has nothing to lose yet.
 const JOINS_AFTER: Duration = Duration::from_secs(60);
@@ -70,9 +71,11 @@ impl Silence {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::cluster::table::{Replacing, ReplicaPlacement, ShardPlacement};
+    use raftcache_core::types::{Generation, GroupId, ShardId};
+
     use super::*;
-    use crate::core::table::{Replacing, ReplicaPlacement, ShardPlacement};
-    use crate::types::{Generation, GroupId, ShardId, clock};
+    use crate::runtime::clock;
 
     const AFTER: Duration = Duration::from_secs(300);
 

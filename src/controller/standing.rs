@@ -1,6 +1,6 @@
 //! Where a node stands with its cluster.
 
-use crate::types::RoutingEpoch;
+use raftcache_core::types::RoutingEpoch;
 
 /// Where this node stands with its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]

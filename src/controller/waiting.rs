@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use raftcache_core::cluster::table::{Formed, RoutingTable};
+use raftcache_core::types::Error;
+use raftcache_core::types::units::size;
+
 use super::handle::{Controller, Standing};
 use super::settings::Cluster;
-use crate::core::table::{Formed, RoutingTable};
-use crate::types::Error;
-use crate::types::clock::{Instant, now};
-use crate::types::units::size;
+use crate::runtime::clock::{Instant, now};
 
 /// A node that waits for less says nothing: the others start a moment later, or elect a leader.
 const TELL_AFTER: Duration = Duration::from_secs(5);

@@ -1,11 +1,11 @@
 //! What the front ends share of alarms: which are acknowledged.
 
+use raftcache_core::cluster::machine::alarms::AckAlarms;
+use raftcache_core::types::Error;
+use raftcache_core::types::limits::ALARMS_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::validate::invalid;
-use crate::core::cluster::alarms::AckAlarms;
-use crate::types::Error;
-use crate::types::limits::ALARMS_MAX;
 
 /// What is acknowledged; the body of `POST /admin/alarms/ack`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

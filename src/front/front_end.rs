@@ -6,15 +6,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{CallerRequestId, Error, OperationKind, Reason};
 use tracing::{Instrument as _, Span};
 
 use super::FrontLimits;
 use super::socket::activity::Activity;
-use crate::core::table::RoutingTable;
+use crate::metrics::Metrics;
+use crate::reply_budget::ReplyBudget;
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::task;
 use crate::service::{Execute, Operation, Request, Response};
-use crate::types::clock::{Instant, now};
-use crate::types::metrics::Metrics;
-use crate::types::{Error, Named, OperationKind, Reason, Room, task};
 
 /// An answer leaves this much before the caller stops waiting (or an eighth of its time, if that
 /// is less), so that it hears the true outcome and not only its own time-out.
@@ -24,7 +26,7 @@ const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(20);
 const FAILURE_BYTES_MAX: usize = 256;
 
 /// An operation and the identity under which it may be retried.
-pub type Checked = (Operation, Option<Named>);
+pub type Checked = (Operation, Option<CallerRequestId>);
 
 /// The service behind a front end, with the front end's limits and measurements.
 #[derive(Debug)]
@@ -96,8 +98,8 @@ impl<S: Execute> FrontEnd<S> {
     }
 
     /// Room for the reply to a gRPC call that has so many results: as much as its client takes.
-    pub fn grpc_room(&self, activity: Option<&Activity>, results: usize) -> Room {
-        let Some(activity) = activity else { return Room::default() };
+    pub fn grpc_room(&self, activity: Option<&Activity>, results: usize) -> ReplyBudget {
+        let Some(activity) = activity else { return ReplyBudget::default() };
         let bytes_max = self.limits.clients.grpc_reply_max;
         let bytes_max = bytes_max.saturating_sub(results * FAILURE_BYTES_MAX);
         activity.replies().room(bytes_max).written_out()
@@ -120,7 +122,7 @@ impl<S: Execute> FrontEnd<S> {
         kind: OperationKind,
         checked: Result<Checked, Error>,
         call: Call<'_>,
-        room: &Room,
+        room: &ReplyBudget,
     ) -> Result<Response, Error> {
         self.in_flight.inc();
         let mut running = Running {
@@ -151,7 +153,7 @@ impl<S: Execute> FrontEnd<S> {
         kind: OperationKind,
         checked: Result<Checked, Error>,
         call: Call<'_>,
-        room: &Room,
+        room: &ReplyBudget,
     ) -> Result<Response, Error> {
         let Call { arrived, deadline, trace, activity } = call;
         let held = activity.map(Activity::operation).transpose();

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use super::resp::resp_options::RespOptions;
-use super::socket::timeout::QuietTimeout;
-use super::task::Shutdown;
-use crate::types::commands::fields::Limits;
-use crate::types::limits::{
+use raftcache_core::section;
+use raftcache_core::types::commands::fields::Limits;
+use raftcache_core::types::limits::{
     DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX,
     PIPELINE_IN_FLIGHT_MAX, STREAMS_PER_CONNECTION_MAX,
 };
-use crate::types::section::section;
-use crate::types::units::{size, time};
+use raftcache_core::types::units::{size, time};
+
+use super::resp::resp_options::RespOptions;
+use super::socket::timeout::QuietTimeout;
+use super::task::Shutdown;
 
 /// The sections of the configuration that the front ends read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

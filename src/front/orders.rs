@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
+use raftcache_core::cluster::machine::{
+    ChangeNode, ChangeShards, NODE_ID_MAX, NodeChange, Order, TransferLeader,
+};
+use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
+use raftcache_core::types::limits::SHARDS_MAX;
+use raftcache_core::types::{Error, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::validate::invalid;
-use crate::core::cluster::{
-    ChangeNode, ChangeShards, NODE_ID_MAX, NodeChange, Order, TransferLeader,
-};
-use crate::core::table::{NO_STORE, RoutingTable};
 use crate::front::http::page::{MovesPage, NodesPage, ShardsPage, SlotsPage};
+use crate::runtime::clock::Instant;
 use crate::service::{Execute, RecoverShard, ShardRecovery};
-use crate::types::clock::Instant;
-use crate::types::limits::SHARDS_MAX;
-use crate::types::{Error, NodeId, ReplicaId, ShardId};
 
 /// What is to become of a node: `/admin/nodes`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use raftcache_core::section;
+use raftcache_core::types::units::time;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::FrontLimits;
-use crate::types::section::section;
-use crate::types::task::spawn;
-use crate::types::units::time;
+use crate::runtime::task::spawn;
 
 section! {
     /// How a node stops on SIGTERM: section `shutdown`.

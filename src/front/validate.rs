@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::types::limits::PATTERN_BYTES_MAX;
+use raftcache_core::types::{Error, Reason, RequestId};
 
 use super::FrontLimits;
-use crate::types::limits::PATTERN_BYTES_MAX;
-use crate::types::{Error, Reason, RequestId};
 
 /// The last millisecond of the year 9999, where calendars of other languages end.
 pub const EXPIRE_AT_MS_MAX: u64 = 253_402_300_799_999;

@@ -1,11 +1,12 @@
 //! Tells the operator of shards that moves have left above their quotas (docs/adr/0024-quotas.md).
 
-use crate::core::machine::Machine;
-use crate::core::table::RoutingTable;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::GroupId;
+use raftcache_core::types::units::size::print_rounded;
+
 use crate::raft::shard_group::ShardGroup;
 use crate::service::Registry;
-use crate::types::GroupId;
-use crate::types::units::size::print_rounded;
 
 /// A note for each shard here that holds more than a step above its quota.
 pub(super) fn notes(table: &RoutingTable, registry: &Registry<ShardGroup>) -> Vec<String> {

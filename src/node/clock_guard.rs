@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::time::log_time::Deviation;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::host::Host;
-use crate::core::log_time::Deviation;
-use crate::types::clock::now;
-use crate::types::mutant::{Safeguard, taken_out};
+use crate::runtime::clock::now;
 
 /// How often is looked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

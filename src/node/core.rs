@@ -7,6 +7,10 @@ use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
+use raftcache_core::types::{Error, NodeId, ReplicaId, RoutingEpoch, ShardId};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -22,14 +26,14 @@ use crate::config::Config;
 use crate::controller::{
     Controller, ControllerSettings, Driver, Migrations, MoveAlarm, Quotas, ReplicaHost,
 };
-use crate::core::cluster::Order;
-use crate::core::cluster::alarms::{AckAlarms, Alarm};
-use crate::core::table::{NodeInfo, RoutingTable};
 use crate::front::task::Shutdown;
+use crate::metrics::Metrics;
 use crate::raft::heartbeat::Heartbeats;
 use crate::raft::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
 use crate::raft::send_rate::SendRate;
 use crate::raft::shard_group::ShardGroup;
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::{task, watch};
 use crate::service::{
     ClusterControl, Options, Parts, Registry, ReplicaStatus, Service, StatusSource, Stops,
     Survivor, Verified,
@@ -39,10 +43,6 @@ use crate::storage::shortened_replicas::ShortenedReplicas;
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::transport::cluster_clock::ClusterClock;
 use crate::transport::{Handler, SharedTransport};
-use crate::types::clock::{Instant, now};
-use crate::types::metrics::Metrics;
-use crate::types::watch;
-use crate::types::{Error, NodeId, ReplicaId, RoutingEpoch, ShardId, task};
 
 /// Heartbeats after which every leader has heard what this node's replicas say of themselves.
 const HEARD_BEATS: u32 = 2;
@@ -75,7 +75,7 @@ impl StatusSource for Status {
         reasons
     }
 
-    fn out_of_reach(&self) -> std::collections::BTreeSet<crate::types::GroupId> {
+    fn out_of_reach(&self) -> std::collections::BTreeSet<raftcache_core::types::GroupId> {
         self.host.out_of_reach()
     }
 

@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::serve::{self, Served};
 use crate::config::Config;
-use crate::types::clock::now;
-use crate::types::{task, watchdog};
+use crate::runtime::clock::now;
+use crate::runtime::{task, watchdog};
 
 /// How often the wait for the cluster is shown.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -4,10 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use raftcache_core::types::{GroupId, NodeId};
 
 use super::memory_guard;
 use crate::config::{Config, Durability, WalEngine};
 use crate::controller::{FoundersFile, FoundersStore};
+use crate::metrics::Metrics;
+use crate::runtime::clock::{SharedClock, SystemClock};
 use crate::storage::disk::{Disk, RealDisk};
 use crate::storage::health::{NodeStorage, StorageHealth};
 use crate::storage::identity::{self, DirLock, Identity, boot_id};
@@ -19,9 +22,6 @@ use crate::storage::wal::{self, FlushMode, Wal};
 use crate::storage::wal_slot::WalSlot;
 use crate::transport::SharedTransport;
 use crate::transport::tcp_peer::TcpTransport;
-use crate::types::clock::{SharedClock, SystemClock};
-use crate::types::metrics::Metrics;
-use crate::types::{GroupId, NodeId};
 
 /// Transport, disks, clock and identity of a node.
 #[derive(Clone, Debug)]
@@ -226,8 +226,9 @@ fn open_wal(
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::{LogKey, ReplicaId};
+
     use super::*;
-    use crate::types::{LogKey, ReplicaId};
 
     #[tokio::test]
     async fn logs_that_a_mode_would_drop_are_kept_and_the_flag_is_named() {

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use raftcache_core::types::{GroupId, NodeId};
 
 use super::host::Host;
 use crate::controller::Controller;
 use crate::raft::shard_group::ShardGroup;
 use crate::service::{Execute as _, Registry, Service};
-use crate::transport::{FrameKind, Handler, Refusal};
-use crate::types::{GroupId, NodeId};
+use crate::transport::{FrameKind, Handler, PeerRefusal};
 
 /// Serves what peers send to this node.
 pub struct PeerHandler {
@@ -29,7 +29,7 @@ impl Handler for PeerHandler {
         group: GroupId,
         kind: FrameKind,
         payload: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
         match kind {
             FrameKind::Append
             | FrameKind::Vote
@@ -52,7 +52,7 @@ impl Handler for PeerHandler {
             FrameKind::Status => {
                 let status = serde_json::to_vec(&self.service.status());
                 Box::pin(async move {
-                    status.map(Bytes::from).map_err(|error| Refusal(error.to_string()))
+                    status.map(Bytes::from).map_err(|error| PeerRefusal(error.to_string()))
                 })
             }
         }
@@ -66,8 +66,8 @@ impl PeerHandler {
         group: GroupId,
         kind: FrameKind,
         payload: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let absent = move || Refusal(format!("{group} does not run here"));
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        let absent = move || PeerRefusal(format!("{group} does not run here"));
         if group == GroupId::CONTROLLER {
             let replica = self.host.controller_replica();
             return Box::pin(async move {

@@ -5,11 +5,13 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use raftcache_core::cluster::reconcile::StartReplica;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::machine::{MachineConfig, versions_from};
+use raftcache_core::types::{Error, LogKey, NodeId, Reason, ShardId};
 
 use crate::controller::{HostError, Standing};
-use crate::core::machine::{MachineConfig, versions_from};
-use crate::core::reconcile::StartReplica;
-use crate::core::table::RoutingTable;
+use crate::metrics::Metrics;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::heartbeat::Heartbeats;
 use crate::raft::lost_replicas::LostReplicas;
@@ -17,6 +19,8 @@ use crate::raft::replica::{Replica, ReplicaDeps, StartError};
 use crate::raft::send_rate::SendRate;
 use crate::raft::settings::RaftSettings;
 use crate::raft::shard_group::ShardGroup;
+use crate::runtime::clock::{Instant, SharedClock};
+use crate::runtime::watch;
 use crate::service::Registry;
 use crate::storage::health::{NodeStorage, Reporter};
 use crate::storage::identity;
@@ -26,10 +30,6 @@ use crate::storage::snapshot_files::SnapshotFiles;
 use crate::storage::wal_slot::WalSlot;
 use crate::transport::SharedTransport;
 use crate::transport::cluster_clock::ClusterClock;
-use crate::types::clock::{Instant, SharedClock};
-use crate::types::metrics::Metrics;
-use crate::types::watch;
-use crate::types::{Error, LogKey, NodeId, Reason, ShardId};
 
 /// Replicas of one node.
 pub struct Host {

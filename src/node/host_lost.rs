@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_core::types::{GroupId, LogKey};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::host::Host;
 use crate::controller::HostError;
-use crate::types::{GroupId, LogKey};
 
 /// Between two attempts to stop a replica and to note it.
 const RETRY: Duration = Duration::from_millis(500);

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use raftcache_core::cluster::membership::{Replacement, Step};
+use raftcache_core::cluster::reconcile::StartReplica;
+use raftcache_core::types::{Error, GroupId, LogKey, NodeId, Reason, ReplicaId};
 
 use super::host::{Host, disk_failed};
 use crate::controller::balance::Leadership;
 use crate::controller::{ControllerHost, HostError, ReplicaHost};
-use crate::core::membership::{Replacement, Step};
-use crate::core::reconcile::StartReplica;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::lost_replicas::LostReplica;
 use crate::raft::machine::StateMachine;
 use crate::raft::replica::{Replica, StartError, members};
-use crate::types::clock::Instant;
-use crate::types::{Error, GroupId, LogKey, NodeId, Reason, ReplicaId};
+use crate::runtime::clock::Instant;
 
 /// A follower that lacks no more entries than this may be handed the leadership.
 const CAUGHT_UP_ENTRIES_MAX: u64 = 64;

@@ -5,19 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use raftcache_core::cluster::table::{Migration, Phase, RoutingTable, ShardPlacement};
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::shard::ownership;
+use raftcache_core::types::ids::names;
+use raftcache_core::types::{GroupId, MigrationId, ShardId};
+
 use super::clock_guard::told;
 use super::host::Host;
 use crate::controller::Standing;
-use crate::core::machine::Machine;
-use crate::core::ownership;
-use crate::core::table::{Migration, Phase, RoutingTable, ShardPlacement};
 use crate::raft::lost_replicas::LostReplica;
 use crate::raft::machine::StateMachine;
 use crate::raft::quorum::{Quorum, QuorumState};
 use crate::raft::replica::Replica;
 use crate::service::{ReplicaStatus, StatusSource};
-use crate::types::ids::names;
-use crate::types::{GroupId, MigrationId, ShardId};
 
 /// A leader may be missing for so many times as long as a majority may be silent: an election whose votes were
 /// split once is over by then.

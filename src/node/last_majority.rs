@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
+use raftcache_core::types::ids::names;
+use raftcache_core::types::{GroupId, NodeId};
 use tokio::time::sleep;
 
-use crate::core::table::{RoutingTable, ShardPlacement};
 use crate::raft::shard_group::ShardGroup;
+use crate::runtime::clock::now;
 use crate::service::{Execute, NodeStatus, Service, Stops};
 use crate::transport::{FrameKind, SharedTransport};
-use crate::types::clock::now;
-use crate::types::ids::names;
-use crate::types::{GroupId, NodeId};
 
 /// Between two looks at the others.
 const LOOK: Duration = Duration::from_millis(500);
@@ -110,10 +110,11 @@ async fn look(service: &Service<ShardGroup>, transport: &SharedTransport) -> BTr
 mod tests {
     use std::collections::BTreeMap;
 
+    use raftcache_core::cluster::table::ReplicaPlacement;
+    use raftcache_core::types::{Generation, ReplicaId, ShardId};
+
     use super::*;
-    use crate::core::table::ReplicaPlacement;
     use crate::service::ReplicaStatus;
-    use crate::types::{Generation, ReplicaId, ShardId};
 
     const SHARD: GroupId = GroupId::of_shard(ShardId(0));
 

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use raftcache_core::types::ids::names;
+use raftcache_core::types::{GroupId, NodeId};
+
 use super::host::Host;
 use crate::raft::replica::Leader;
-use crate::types::clock::{Instant, now};
-use crate::types::ids::names;
-use crate::types::{GroupId, NodeId};
+use crate::runtime::clock::{Instant, now};
 
 const NEXT_LINE: Duration = Duration::from_secs(1);
 
@@ -62,8 +63,9 @@ impl Host {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::{ReplicaId, ShardId};
+
     use super::*;
-    use crate::types::{ReplicaId, ShardId};
 
     #[tokio::test(start_paused = true)]
     async fn changes_are_told_once_and_those_of_one_second_together() {

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use raftcache_core::types::limits::SHARDS_MAX;
+use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 
 use super::host::{Host, disk_failed};
 use crate::controller::HostError;
@@ -12,14 +14,13 @@ use crate::storage::replicas_started::ReplicasStarted;
 use crate::storage::shortened_replicas::ShortenedReplicas;
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::storage::wal::Wal;
-use crate::types::limits::SHARDS_MAX;
-use crate::types::{GroupId, LogKey, ReplicaId};
 
 /// Replicas of one group that a report of lost ones names, the newest: one is placed on this node, and
 /// another while it takes its place. Ids grow, so that what is left out is older than these.
 const REPORTED_A_GROUP: usize = 4;
-const _: () =
-    assert!(REPORTED_A_GROUP * SHARDS_MAX as usize <= crate::types::limits::LOST_REPORTED_MAX);
+const _: () = assert!(
+    REPORTED_A_GROUP * SHARDS_MAX as usize <= raftcache_core::types::limits::LOST_REPORTED_MAX
+);
 
 /// Everything that replicas of shards leave. Blocks on the device.
 struct Leftovers {

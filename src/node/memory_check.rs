@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_core::cluster::machine::alarms::{AlarmKind, RaiseAlarm};
+use raftcache_core::cluster::table::ReplicaPlacement;
+use raftcache_core::shard::keyspace::EntryId;
+use raftcache_core::types::{GroupId, LogKey};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::host::Host;
 use crate::controller::Controller;
-use crate::core::cluster::alarms::{AlarmKind, RaiseAlarm};
-use crate::core::keyspace::EntryId;
-use crate::core::table::ReplicaPlacement;
+use crate::runtime::clock::{Instant, now};
 use crate::service::Verified;
-use crate::types::clock::{Instant, now};
-use crate::types::{GroupId, LogKey};
 
 /// How often some of it is read.
 const EVERY: Duration = Duration::from_secs(1);

@@ -6,15 +6,15 @@
 use std::fs::read_to_string;
 use std::time::Duration;
 
+use raftcache_core::types::units::size;
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
+use crate::metrics::Metrics;
 use crate::raft::shard_group::ShardGroup;
 use crate::service::Service;
-use crate::types::metrics::Metrics;
-use crate::types::units::size;
 
 /// How often is looked: a node that is written to as fast as it can be takes some mebibytes in that time.
 const LOOK: Duration = Duration::from_millis(50);

@@ -25,5 +25,6 @@ mod storage_guard;
 pub mod store_list;
 mod survivor;
 
-pub use self::core::Node;
 pub use environment::Environment;
+
+pub use self::core::Node;

@@ -6,15 +6,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_core::types::GroupId;
+use raftcache_core::types::ids::names;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::host::Host;
 use super::leader_log::LeaderLog;
 use crate::raft::quorum::{Quorum, QuorumState};
-use crate::types::GroupId;
-use crate::types::clock::{Instant, now};
-use crate::types::ids::names;
+use crate::runtime::clock::{Instant, now};
 
 /// How often is looked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -132,8 +132,9 @@ impl Host {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::ShardId;
+
     use super::*;
-    use crate::types::ShardId;
 
     #[tokio::test(start_paused = true)]
     async fn one_line_tells_it_and_one_that_it_is_over() {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use raftcache_core::types::NodeId;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
@@ -18,7 +19,6 @@ use crate::front::task::Shutdown;
 use crate::front::{FrontHandle, FrontLimits, serve_grpc, serve_http_with, serve_resp};
 use crate::service::Execute;
 use crate::transport::server;
-use crate::types::NodeId;
 
 /// Connections that wait to be accepted; the system may allow fewer.
 const BACKLOG: u32 = 1024;

@@ -14,10 +14,10 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::host::Host;
+use crate::runtime::backoff::Backoff;
+use crate::runtime::clock::{Instant, now};
 use crate::storage::disk::offload;
 use crate::storage::health::LowSpace;
-use crate::types::backoff::Backoff;
-use crate::types::clock::{Instant, now};
 
 /// How often the space is looked at.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
+use raftcache_core::types::{GroupId, LogKey};
 use serde::Serialize;
 
 use crate::controller::{FoundersFile, FoundersStore};
 use crate::storage::disk::{Disk, RealDisk};
-use crate::storage::identity;
 use crate::storage::replicas_started::ReplicasStarted;
-use crate::storage::set_aside;
-use crate::types::{GroupId, LogKey};
+use crate::storage::{identity, set_aside};
 
 /// A replica that is kept and not served.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -129,11 +128,12 @@ fn file_bytes(path: &Path) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::ReplicaId;
+
     use super::*;
     use crate::config::{Config, Durability};
     use crate::node::Environment;
     use crate::storage::set_aside::{Why, set_aside};
-    use crate::types::ReplicaId;
 
     #[tokio::test]
     async fn a_directory_says_whose_it_is_and_what_it_keeps() {

@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_core::cluster::reconcile::abandoned;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::types::{Error, GroupId, LogKey, Reason, ReplicaId, ShardId, SlotSet};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep, timeout_at};
 
 use super::host::{Host, disk_failed};
 use crate::controller::HostError;
-use crate::core::machine::{Machine, MachineConfig};
-use crate::core::reconcile::abandoned;
-use crate::core::table::RoutingTable;
 use crate::raft::replica::survivor::left_by;
+use crate::runtime::clock::Instant;
 use crate::service::Survivor;
 use crate::storage::replicas_started::SetAside;
-use crate::types::clock::Instant;
-use crate::types::{Error, GroupId, LogKey, Reason, ReplicaId, ShardId, SlotSet};
 
 /// How soon it is looked again whether the replica was set aside.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

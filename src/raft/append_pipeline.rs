@@ -14,7 +14,7 @@ use super::entry_codec::entry_bytes;
 use super::machine::StateMachine;
 use super::network::{PeerNetwork, Rpc};
 use super::types::{LogId, TypeConfig};
-use crate::types::clock::{Instant, now};
+use crate::runtime::clock::{Instant, now};
 
 /// A commit index that advanced waits this long for entries to travel with. openraft asks for an
 /// append of its own for it as soon as the stream is polled, which would double the frames of a

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prometheus::Histogram;
+use raftcache_core::types::{Error, Reason};
 use tokio::sync::{Notify, oneshot};
 
 use super::machine::StateMachine;
 use super::replica::Replica;
 use super::settings::RaftSettings;
-use crate::types::clock::{Instant, now};
-use crate::types::metrics::Metrics;
-use crate::types::{Error, Reason};
+use crate::metrics::Metrics;
+use crate::runtime::clock::{Instant, now};
 
 struct Waiter {
     queued_at: Instant,

@@ -22,25 +22,26 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
+use raftcache_core::codec::log_record::{encode_batch, write_bytes};
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::time::queue_delay::DelayLimits;
+use raftcache_core::types::limits::BATCH_WRITES_MAX;
+use raftcache_core::types::{
+    Batch, ClockUpdate, Command, Error, Reason, Reply, SetLimit, Write, positions,
+};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::limit::{Decision, LimitGate, QuotaLink};
 use super::delay::{DelayWatch, refusal};
 use super::log_clock::Stamp;
 use super::machine::Applied;
-use super::mutant::{Safeguard, taken_out};
 use super::replica::{Replica, WriteResult};
 use super::touches::Touches;
-use crate::codec::log_record::{encode_batch, write_bytes};
-use crate::core::machine::Machine;
-use crate::core::queue_delay::DelayLimits;
-use crate::types::claim::Claim;
-use crate::types::clock::{Instant, now};
-use crate::types::limits::BATCH_WRITES_MAX;
-use crate::types::metrics::Metrics;
-use crate::types::{
-    Batch, ClockNews, Command, Error, Reason, Reply, SetLimit, Write, positions, task,
-};
+use crate::metrics::Metrics;
+use crate::runtime::claim::Claim;
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::task;
 
 /// Turns of the scheduler an entry waits at most for operations that are about to be queued.
 const GATHER_TURNS_MAX: usize = 4;
@@ -443,7 +444,7 @@ impl Batcher {
     async fn tick_if_due(&mut self) {
         let Some(next_ms) = self.replica.with_machine(Machine::next_deadline_ms) else { return };
         let Ok(Some(stamp)) = self.stamp() else { return };
-        let has_news = stamp.news != ClockNews::default();
+        let has_news = stamp.news != ClockUpdate::default();
         if next_ms <= stamp.at_ms || has_news || self.proposed_at.elapsed() >= IDLE_TICK {
             self.tick_alone().await;
         }
@@ -470,7 +471,7 @@ impl Batcher {
     ) {
         #[cfg(test)]
         self.panic_if_asked(1);
-        #[cfg(debug_assertions)]
+        #[cfg(feature = "testing")]
         let touches = if taken_out(Safeguard::LoggedTouches) {
             self.replica.tamper(|machine| machine.touch_unlogged(&touches));
             Vec::new()

@@ -1,20 +1,35 @@
 //! The cache's machine behind a shard's group: decode, apply, snapshot.
 
 use bytes::Bytes;
+use raftcache_core::codec::log_record::decode_batch;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::types::wire;
 
 use super::machine::{Applied, Removed, Restorer, StateMachine};
-use crate::codec::log_record::decode_batch;
-use crate::core::machine::Machine;
-use crate::core::restore::MachineRestorer;
-use crate::types::mutant::own_ms;
-use crate::types::wire;
+
+/// The bug that `Safeguard::LoggedTime` prevents: a replica applies an entry by its own clock.
+#[cfg(feature = "testing")]
+fn stamped_by_own_clock(mut batch: raftcache_core::types::Batch) -> raftcache_core::types::Batch {
+    use raftcache_core::testing::mutant::{Safeguard, taken_out};
+
+    use crate::runtime::clock::{Instant, now};
+
+    thread_local!(static BEGAN: Instant = now());
+    if taken_out(Safeguard::LoggedTime) {
+        let elapsed = BEGAN.with(|began| now().saturating_duration_since(*began));
+        batch.stamp_ms += u64::from(elapsed.subsec_millis());
+    }
+    batch
+}
 
 impl StateMachine for Machine {
     type Restorer = MachineRestorer;
 
     fn apply(&mut self, _index: u64, payload: Bytes) -> Result<Applied, wire::Error> {
-        let mut batch = decode_batch(payload)?;
-        batch.stamp_ms += own_ms();
+        let batch = decode_batch(payload)?;
+        #[cfg(feature = "testing")]
+        let batch = stamped_by_own_clock(batch);
         let mut replies = Vec::with_capacity(batch.writes.len());
         Machine::apply(self, &batch, &mut replies);
         assert_eq!(replies.len(), batch.writes.len(), "one reply for each write");
@@ -45,8 +60,8 @@ impl StateMachine for Machine {
         Machine::log_time_ms(self)
     }
 
-    fn off_ms(&self) -> Option<i64> {
-        Machine::off_ms(self)
+    fn wall_offset_ms(&self) -> Option<i64> {
+        Machine::wall_offset_ms(self)
     }
 
     fn take_dropped(&mut self) -> Option<Box<dyn Send>> {

@@ -3,12 +3,12 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use raftcache_core::cluster::machine::ClusterMachine;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::cluster_record;
+use raftcache_core::types::wire;
 
 use super::machine::{Applied, Restorer, StateMachine};
-use crate::codec::cluster_record;
-use crate::core::cluster::ClusterMachine;
-use crate::core::table::RoutingTable;
-use crate::types::wire;
 
 /// Decodes commands, applies them, encodes replies. Its state is small: a snapshot is one chunk,
 /// whatever size is asked for.
@@ -80,11 +80,12 @@ impl Restorer for ClusterRestorer {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Form, Founder};
+    use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
+    use raftcache_core::types::limits::SHARD_BYTES_MAX_FLOOR;
+    use raftcache_core::types::{NodeId, RoutingEpoch};
+
     use super::*;
-    use crate::core::cluster::{ClusterCommand, ClusterReply, Form, Founder};
-    use crate::core::table::{LinearizableReads, OnMajorityLoss};
-    use crate::types::limits::SHARD_BYTES_MAX_FLOOR;
-    use crate::types::{NodeId, RoutingEpoch};
 
     fn form() -> Bytes {
         let command = cluster_record::encode_command(&ClusterCommand::Form(Form {

@@ -150,7 +150,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::super::settings::RaftSettings;
-    use super::super::testkit::{Cluster, Options, put};
+    use crate::raft::tests::kit::{Cluster, Options, put};
 
     /// A snapshot writes the whole shard, and competes with the log for the disk.
     #[tokio::test(start_paused = true)]

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use crate::runtime::task;
 use crate::storage::snapshot_files::SnapshotFiles;
-use crate::types::task;
 
 /// Drops it on a thread that may block.
 pub(super) fn drop_elsewhere(files: &Arc<SnapshotFiles>, dropped: Option<Box<dyn Send>>) {

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use prometheus::Histogram;
+use raftcache_core::time::queue_delay::{DelayLimits, QueueDelay, Verdict};
+use raftcache_core::types::Error;
 
-use crate::core::queue_delay::{DelayLimits, QueueDelay, Verdict};
-use crate::types::Error;
-use crate::types::clock::{Instant, now};
+use crate::runtime::clock::{Instant, now};
 
 /// What delay a queue may have: the longest wait that is nobody's concern, and how long the waits must
 /// have been longer before anyone is refused.

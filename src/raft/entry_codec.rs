@@ -4,10 +4,10 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::EntryPayload;
+use raftcache_core::types::wire::{Error, get_u8};
+use raftcache_core::types::{ReplicaId, wire};
 
 use super::types::{Entry, LogId, Payload, Vote, log_id, term_of};
-use crate::types::wire::{self, Error};
-use crate::types::{ReplicaId, wire::get_u8};
 
 const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
@@ -36,6 +36,7 @@ pub fn entry_bytes(entry: &Entry) -> u64 {
 }
 
 /// Appends the payload of an entry.
+#[cfg(feature = "testing")]
 pub fn put_payload(out: &mut BytesMut, entry: &Entry) {
     let (tag, rest) = payload_parts(entry);
     out.reserve(1 + rest.len());
@@ -147,10 +148,10 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use openraft::Membership;
+    use raftcache_core::types::NodeId;
 
     use super::*;
     use crate::raft::types::ReplicaNode;
-    use crate::types::NodeId;
 
     fn normal(bytes: &'static [u8]) -> Entry {
         Entry {

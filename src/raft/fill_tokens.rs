@@ -15,17 +15,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-
-use crate::core::slot::slot_of;
-use crate::core::watcher::Watcher;
-use crate::types::clock::{Instant, now};
-use crate::types::limits::{
+use raftcache_core::section;
+use raftcache_core::shard::watcher::Watcher;
+use raftcache_core::types::limits::{
     WHAT_FILL_KEYS_BYTES, WHAT_FILL_TOKENS, WHAT_FILL_WAITERS, WHAT_FILL_WAITERS_KEY,
 };
-use crate::types::section::section;
-use crate::types::units::{size, time};
-use crate::types::watch;
-use crate::types::{Error, SlotSet};
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::units::{size, time};
+use raftcache_core::types::{Error, SlotSet};
+
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::watch;
 
 section! {
     /// Who fills missing keys of one group, and who waits for it (INV-8): section `raft.fills`.
@@ -303,5 +303,4 @@ impl Watcher for FillTokens {
 }
 
 #[cfg(test)]
-#[path = "fill_tokens_tests.rs"]
 mod tests;

@@ -2,6 +2,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use raftcache_core::types::limits::APPEND_BYTES_MAX;
+use raftcache_core::types::wire::Error;
+use raftcache_core::types::{ReplicaId, wire};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -11,9 +14,6 @@ use super::entry_codec::{
 };
 use super::types::{Entry, LogId, TypeConfig, term_of};
 use crate::transport::Pieces;
-use crate::types::ReplicaId;
-use crate::types::limits::APPEND_BYTES_MAX;
-use crate::types::wire::{self, Error};
 
 /// A replica's own clock, with the life of the replica that it counts in: a clock of an earlier life
 /// says nothing of what the replica holds now.

@@ -18,13 +18,13 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::time::clock_rate::{RateMeter, age_bound_ms};
 
 use super::frame_codec::{AppendExtras, LifeClock};
-use super::mutant::{Safeguard, taken_out};
 use super::runtime::random_u64;
-use crate::core::clock_rate::{RateMeter, age_bound_ms};
 use crate::transport::cluster_clock::ClusterClock;
-use crate::types::probe::{Probe, reached};
 
 /// When an append arrived, by the follower's own clock, microseconds since its start.
 #[derive(Clone, Copy, Debug)]
@@ -172,7 +172,7 @@ impl FreshnessTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::clock::SimClock;
+    use crate::runtime::sim_clock::SimClock;
 
     const TERM: u64 = 4;
 

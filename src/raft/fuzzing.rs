@@ -8,6 +8,7 @@ use openraft::EntryPayload;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
+use raftcache_core::types::{NodeId, ReplicaId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,7 +24,6 @@ use super::state_store::{StoredMeta, encode_meta};
 use super::types::{
     Entry, Payload, ReplicaNode, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id,
 };
-use crate::types::{NodeId, ReplicaId};
 
 type Membership = openraft::Membership<ReplicaId, ReplicaNode>;
 

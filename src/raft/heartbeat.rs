@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::types::task;
+use crate::runtime::task;
 
 /// Something that beats while it leads, and may campaign while nobody leads.
 pub trait Beat: Send + Sync {

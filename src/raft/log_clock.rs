@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::time::log_time::{
+    ClockSample, GroupClock, LeaderTime, Leading, Opening, Pace, Reading, RoundTrips, majority_of,
+};
+use raftcache_core::types::{ClockUpdate, ReplicaId};
 use tokio::sync::Notify;
 
 use super::frame_codec::{AnswerExtras, Told};
-use super::mutant::{Safeguard, taken_out};
 use super::types::TypeConfig;
-use crate::core::log_time::{
-    ClockSample, GroupClock, LeaderTime, Leading, Opening, Pace, Reading, RoundTrips, majority_of,
-};
 use crate::transport::cluster_clock::ClusterClock;
-use crate::types::{ClockNews, ReplicaId};
 
 /// Microseconds of a millisecond.
 const MS: u64 = 1_000;
@@ -36,7 +36,7 @@ pub struct AppliedTime {
     /// Log time, milliseconds.
     pub log_time_ms: u64,
     /// Wall time less log time, milliseconds, if that is known.
-    pub off_ms: Option<i64>,
+    pub wall_offset_ms: Option<i64>,
 }
 
 /// What an entry is stamped with.
@@ -47,7 +47,7 @@ pub struct Stamp {
     /// Log time, milliseconds.
     pub at_ms: u64,
     /// What else it says of time.
-    pub news: ClockNews,
+    pub news: ClockUpdate,
     /// The first entry of a term says what nobody counted: no other may be proposed before it is applied.
     pub opens: bool,
 }
@@ -59,7 +59,7 @@ struct Last {
     at_us: u64,
     reading: Reading,
     /// The `off` to log, milliseconds, if it is another one than what is applied.
-    new_off_ms: Option<i64>,
+    new_wall_offset_ms: Option<i64>,
 }
 
 #[derive(Debug, Default)]
@@ -165,21 +165,27 @@ impl LogClock {
             own: self.own,
             halves: &halves,
             log_time_ms: applied.log_time_ms,
-            off_ms: applied.off_ms,
+            wall_offset_ms: applied.wall_offset_ms,
             wall_us,
             pace: state.pace(self.beat_us, None, voters),
         };
         let reading = state.group.read(term, &around)?;
         // Asked for at each heartbeat: a wall that has gone elsewhere is believed after two seconds.
-        let new_off = state.group.new_off(term, &around, &reading);
-        let mut last =
-            Last { term, at_us: boot_us, reading, new_off_ms: new_off.map(|new| new.off_ms) };
-        if let Some(off_ms) = applied.off_ms.filter(|_| taken_out(Safeguard::MajorityClock)) {
+        let new_wall_offset = state.group.new_wall_offset(term, &around, &reading);
+        let mut last = Last {
+            term,
+            at_us: boot_us,
+            reading,
+            new_wall_offset_ms: new_wall_offset.map(|new| new.wall_offset_ms),
+        };
+        if let Some(wall_offset_ms) =
+            applied.wall_offset_ms.filter(|_| taken_out(Safeguard::MajorityClock))
+        {
             // Only where a test wants to see what comes of the leader's own wall.
             let wall_ms = i64::try_from(self.cluster.own_wall_ms()).unwrap_or(i64::MAX);
-            let own_ms = u64::try_from(wall_ms.saturating_sub(off_ms)).unwrap_or(0);
+            let own_ms = u64::try_from(wall_ms.saturating_sub(wall_offset_ms)).unwrap_or(0);
             last.reading.now_us = own_ms.saturating_mul(MS).max(reading.now_us);
-            last.new_off_ms = None;
+            last.new_wall_offset_ms = None;
         }
         state.last = Some(last);
         Some(last)
@@ -207,15 +213,16 @@ impl LogClock {
     /// `None` while it must not: too few voters answered in this term, or for too long; or a group begins, and
     /// its first entries would say that nobody knows the time of day, a moment before somebody does.
     pub fn stamp(&self, term: u64, opened: bool) -> Option<Stamp> {
-        if self.cluster.may_know_soon() && (self.applied)().off_ms.is_none() {
+        if self.cluster.may_know_soon() && (self.applied)().wall_offset_ms.is_none() {
             return None;
         }
-        let Last { reading, new_off_ms, .. } = self.read(term)?;
-        let Opening { off_unknown, counted_us } =
+        let Last { reading, new_wall_offset_ms, .. } = self.read(term)?;
+        let Opening { wall_offset_unknown, counted_us } =
             if opened { Opening::default() } else { reading.opening };
         let counted_ms = counted_us.map(|us| us / MS);
-        let news = ClockNews { off_unknown, off_ms: new_off_ms, counted_ms };
-        let opens = off_unknown || counted_us.is_some();
+        let news =
+            ClockUpdate { wall_offset_unknown, wall_offset_ms: new_wall_offset_ms, counted_ms };
+        let opens = wall_offset_unknown || counted_us.is_some();
         Some(Stamp { term, at_ms: reading.now_us / MS, news, opens })
     }
 

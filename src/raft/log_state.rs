@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
+use raftcache_core::types::LogKey;
+
 use super::entry_codec::{decode_log_id, decode_parts, decode_vote, entry_bytes};
 use super::types::{Entry, LogId, Vote, log_id};
 use crate::storage::wal::{self, Recovered};
-use crate::types::LogKey;
 
 /// One log as it stands in memory.
 #[derive(Debug, Default)]

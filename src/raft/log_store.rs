@@ -12,15 +12,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::types::LogKey;
+use raftcache_core::types::limits::APPEND_BYTES_MAX;
 use tokio::sync::Notify;
 
 use super::entry_codec::{encode_log_id, encode_vote, entry_bytes, payload_parts};
 use super::log_state::{State, restore};
-use super::mutant::{Safeguard, taken_out};
 use super::types::{Entry, LogId, TypeConfig, Vote, term_of, vote_for_nobody};
 use crate::storage::wal::{self, LogRecord, Recovered, Wal, WalOp};
-use crate::types::LogKey;
-use crate::types::limits::APPEND_BYTES_MAX;
 
 /// The log of one replica. Cheap to clone.
 #[derive(Clone, Debug)]

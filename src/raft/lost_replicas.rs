@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::types::{LogKey, NodeId, watch};
+use raftcache_core::types::{LogKey, NodeId};
+
+use crate::runtime::watch;
 
 /// Longest list: far more replicas than a node and its peers ever run. Past it they are logged only.
 const LISTED_MAX: usize = 4_096;
@@ -65,8 +67,9 @@ impl LostReplicas {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::{GroupId, ReplicaId};
+
     use super::*;
-    use crate::types::{GroupId, ReplicaId};
 
     #[test]
     fn a_replica_is_listed_once_and_the_list_is_bounded() {

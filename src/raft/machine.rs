@@ -1,9 +1,8 @@
 //! What the Raft layer asks of a state machine: apply, snapshot in chunks, restore.
 
 use bytes::Bytes;
+use raftcache_core::types::{Reply, wire};
 use serde::{Deserialize, Serialize};
-
-use crate::types::{Reply, wire};
 
 /// What applying one entry answers; openraft hands it back to the proposer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -58,7 +57,7 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     }
 
     /// Wall time less log time, milliseconds; `None` if it is not known, or entries carry no time.
-    fn off_ms(&self) -> Option<i64> {
+    fn wall_offset_ms(&self) -> Option<i64> {
         None
     }
 

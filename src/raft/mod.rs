@@ -15,7 +15,7 @@ mod entry_codec;
 pub mod fill_tokens;
 mod frame_codec;
 mod freshness;
-#[doc(hidden)]
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod heartbeat;
 mod log_clock;
@@ -38,25 +38,5 @@ mod state_store;
 mod touches;
 mod types;
 
-use crate::types::mutant;
-
 #[cfg(test)]
-mod fill_tests;
-#[cfg(test)]
-mod group_tests;
-#[cfg(test)]
-mod limit_tests;
-#[cfg(test)]
-mod log_time_tests;
-#[cfg(test)]
-mod overload_tests;
-#[cfg(test)]
-mod quorum_tests;
-#[cfg(test)]
-mod suite_tests;
-#[cfg(test)]
-mod testkit;
-#[cfg(test)]
-mod trap_tests;
-#[cfg(test)]
-mod word_tests;
+pub(crate) mod tests;

@@ -20,6 +20,9 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
+use raftcache_core::testing::mutant::{Safeguard, fails_early, taken_out};
+use raftcache_core::types::units::time::millis;
+use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId, wire};
 
 use super::acknowledged::Acknowledged;
 use super::append_pipeline::AppendPipeline;
@@ -32,7 +35,6 @@ use super::log_clock::LogClock;
 use super::log_store::LogStore;
 use super::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
 use super::machine::StateMachine;
-use super::mutant::{Safeguard, fails_early, taken_out};
 use super::quorum::{QuorumTracker, since};
 use super::replica::members::BEHIND_MAX;
 use super::send_rate::SendRate;
@@ -40,11 +42,9 @@ use super::settings::RaftSettings;
 use super::snapshot_send::send_snapshot;
 use super::state_store::{SnapshotData, SnapshotOf, stored};
 use super::types::{LogId, ReplicaNode, TypeConfig, Vote, first_log_id, term_of};
+use crate::runtime::clock::{Instant, now};
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::transport::{self, FrameKind, SharedTransport};
-use crate::types::clock::{Instant, now};
-use crate::types::units::time::millis;
-use crate::types::{GroupId, LogKey, NodeId, ReplicaId, wire};
 
 pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 

@@ -3,7 +3,7 @@
 use openraft::{OptionalSend, OptionalSync};
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 
-use crate::types::watch::{Receiver, Ref, Sender, channel};
+use crate::runtime::watch::{Receiver, Ref, Sender, channel};
 
 /// Makes openraft's watches.
 #[derive(Debug)]

@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::types::ReplicaId;
 use tokio::sync::Notify;
 
-use crate::types::ReplicaId;
-use crate::types::clock::{Instant, now};
-use crate::types::mutant::{Safeguard, taken_out};
+use crate::runtime::clock::{Instant, now};
 
 /// Voters remembered, above those of any group (5, and 5 more while they are replaced).
 const VOTERS_MAX: usize = 32;

@@ -22,6 +22,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use openraft::Raft;
 use openraft::errors::{InitializeError, RaftError};
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::types::units::time::millis;
+use raftcache_core::types::{Error, LogKey, NodeId, Reason, ReplicaId};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -41,23 +44,20 @@ use super::log_clock::{AppliedTime, LogClock};
 use super::log_store::LogStore;
 use super::lost_replicas::LostReplicas;
 use super::machine::StateMachine;
-use super::mutant::{Safeguard, taken_out};
 use super::network::{NetworkContext, NetworkFactory};
 use super::send_rate::SendRate;
 use super::settings::RaftSettings;
 use super::snapshot_receive::SnapshotReceiver;
 use super::state_store::{SharedMachine, StateStore, snapshot_on_disk};
 use super::types::{LogId, ReplicaNode, TypeConfig, term_of};
+use crate::metrics::Metrics;
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::{task, watch};
 use crate::storage::health::Reporter;
 use crate::storage::snapshot_files::{self, SnapshotFiles};
 use crate::storage::wal::{self, Wal};
 use crate::transport::SharedTransport;
 use crate::transport::cluster_clock::ClusterClock;
-use crate::types::clock::{Instant, now};
-use crate::types::metrics::Metrics;
-use crate::types::units::time::millis;
-use crate::types::watch;
-use crate::types::{Error, LogKey, NodeId, Reason, ReplicaId, task};
 
 /// How long a snapshot is waited for until another one is asked for: openraft builds one at a time, and forgets who asks
 /// meanwhile.
@@ -363,7 +363,7 @@ fn log_clock<M: StateMachine>(
         AppliedTime {
             term: state.applied.map_or(0, |id| term_of(&id)),
             log_time_ms: state.machine.log_time_ms(),
-            off_ms: state.machine.off_ms(),
+            wall_offset_ms: state.machine.wall_offset_ms(),
         }
     };
     let cluster = Arc::clone(&deps.clock);

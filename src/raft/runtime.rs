@@ -16,7 +16,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::ordered_watch::OrderedWatch;
-use crate::types::task;
+use crate::runtime::task;
 
 thread_local! {
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::sleep_until;
 
-use crate::types::clock::{Instant, now};
+use crate::runtime::clock::{Instant, now};
 
 /// Shared by all replicas of a node. Cheap to clone.
 #[derive(Clone, Debug)]

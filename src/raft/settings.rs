@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
+use raftcache_core::section;
+use raftcache_core::time::queue_delay::DelayLimits;
+use raftcache_core::types::limits;
+use raftcache_core::types::units::{size, time};
 
 use super::delay;
 use super::fill_tokens::FillLimits;
-use crate::core::queue_delay::DelayLimits;
-use crate::types::limits;
-use crate::types::section::section;
-use crate::types::units::{size, time};
 
 /// Beyond the longest election time-out: how long nobody may be heard of before there is no quorum.
 const NO_QUORUM_MARGIN: Duration = Duration::from_millis(500);

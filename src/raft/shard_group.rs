@@ -7,6 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::IntCounterVec;
+use raftcache_core::shard::machine::{Due, Machine, MachineConfig, SHOWN_BEHIND_MS_MAX};
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::{
+    Answer, Command, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply, Write,
+};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -17,16 +23,10 @@ use super::barrier::Barrier;
 pub use super::batcher::limit::{LimitPlan, QuotaLink};
 use super::batcher::{BatchQueue, Batcher};
 use super::fill_tokens::FillTokens;
-use super::mutant::{Safeguard, taken_out};
 use super::replica::{Chunks, Replica, ReplicaDeps, StartError};
 use super::touches::{ReadReports, Touches};
-use crate::core::machine::{Due, Machine, MachineConfig, SHOWN_BEHIND_MS_MAX};
-use crate::types::clock::{Instant, now};
-use crate::types::probe::{Probe, reached};
-use crate::types::{
-    Answer, Command, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply, Write,
-    task,
-};
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::task;
 
 /// A remaining time that is shown by a log time so far behind, milliseconds, asks for a tick; beyond
 /// `SHOWN_BEHIND_MS_MAX` the read waits for it.
@@ -143,7 +143,7 @@ impl ShardGroup {
 
     /// Flips a bit of a value in the memory of this replica, as a broken module does: for tests. False if the key is
     /// not there.
-    #[cfg(debug_assertions)]
+    #[cfg(feature = "testing")]
     pub fn damage(&self, key: &[u8]) -> bool {
         self.inner.replica.tamper(|machine| machine.damage(key))
     }

@@ -39,11 +39,12 @@ pub fn check_install<M: StateMachine>(
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::shard::machine::{Machine, MachineConfig};
+    use raftcache_core::types::Batch;
+    use raftcache_core::types::slot_set::SlotSet;
+
     use super::*;
-    use crate::core::machine::{Machine, MachineConfig};
-    use crate::core::slot_set::SlotSet;
     use crate::raft::types::log_id;
-    use crate::types::Batch;
 
     #[test]
     fn a_newer_snapshot_reaches_further() {

@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use openraft::Raft;
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::types::LogKey;
 use tokio::sync::Mutex;
 
 use super::deferred_drop::drop_elsewhere;
 use super::frame_codec::encode;
 use super::log_store::LogStore;
 use super::machine::{Restorer, StateMachine};
-use super::mutant::{Safeguard, taken_out};
 use super::snapshot_checks::{follows, log_time_grows};
 use super::snapshot_send::{SnapshotFrame, decode_frame};
 use super::state_store::{
@@ -21,8 +22,7 @@ use super::state_store::{
 use super::types::{SnapshotMeta, TypeConfig, Vote, term_of};
 use crate::storage::health::Reporter;
 use crate::storage::snapshot_files::{self, Life, SnapshotFiles, SnapshotWriter};
-use crate::transport::Refusal;
-use crate::types::LogKey;
+use crate::transport::PeerRefusal;
 
 struct Incoming<M: StateMachine> {
     id: u64,
@@ -48,8 +48,8 @@ pub struct SnapshotReceiver<M: StateMachine> {
     installs: AtomicBool,
 }
 
-fn refuse(what: impl std::fmt::Display) -> Refusal {
-    Refusal(format!("snapshot: {what}"))
+fn refuse(what: impl std::fmt::Display) -> PeerRefusal {
+    PeerRefusal(format!("snapshot: {what}"))
 }
 
 impl<M: StateMachine> SnapshotReceiver<M> {
@@ -79,7 +79,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
     }
 
     /// A chunk that cannot be kept: the leader begins again later.
-    fn not_written(&self, error: &snapshot_files::Error) -> Refusal {
+    fn not_written(&self, error: &snapshot_files::Error) -> PeerRefusal {
         self.storage.hiccup("snapshot", &format!("snapshot received for {}: {error}", self.key));
         refuse(error)
     }
@@ -89,7 +89,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         &self,
         raft: &Raft<TypeConfig, StateStore<M>>,
         payload: Bytes,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, PeerRefusal> {
         let (id, sequence, frame) = decode_frame(payload).map_err(refuse)?;
         let mut incoming = self.incoming.lock().await;
         match frame {
@@ -112,7 +112,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         }
     }
 
-    async fn begin(&self, id: u64, vote: Vote, meta: &[u8]) -> Result<Incoming<M>, Refusal> {
+    async fn begin(&self, id: u64, vote: Vote, meta: &[u8]) -> Result<Incoming<M>, PeerRefusal> {
         let meta = postcard::from_bytes(meta).map_err(refuse)?;
         let (files, key, life) = (Arc::clone(&self.files), self.key, self.life);
         let begun = self.files.offload(move || files.begin(key, life, "received")).await;
@@ -120,7 +120,11 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         Ok(Incoming { id, next: 1, vote, meta, restorer: M::Restorer::default(), writer })
     }
 
-    async fn chunk(&self, mut transfer: Incoming<M>, chunk: Bytes) -> Result<Incoming<M>, Refusal> {
+    async fn chunk(
+        &self,
+        mut transfer: Incoming<M>,
+        chunk: Bytes,
+    ) -> Result<Incoming<M>, PeerRefusal> {
         let kept = self.files.offload(move || {
             let written = transfer.writer.append_chunk(chunk.clone());
             let restored = transfer.restorer.push(chunk);
@@ -135,7 +139,12 @@ impl<M: StateMachine> SnapshotReceiver<M> {
 
     /// Refuses what openraft would panic at, and what no leader of this group sends: a snapshot from
     /// beyond its leader's term, or one that contradicts what is committed here.
-    fn check_grows(&self, meta: &SnapshotMeta, vote: &Vote, machine: &M) -> Result<(), Refusal> {
+    fn check_grows(
+        &self,
+        meta: &SnapshotMeta,
+        vote: &Vote,
+        machine: &M,
+    ) -> Result<(), PeerRefusal> {
         let last = meta.last_log_id.ok_or_else(|| refuse("it holds nothing"))?;
         let term = vote.leader_id.term;
         if term_of(&last) > term {
@@ -154,7 +163,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         &self,
         raft: &Raft<TypeConfig, StateStore<M>>,
         transfer: Incoming<M>,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, PeerRefusal> {
         let mut machine = Box::new(transfer.restorer.finish().map_err(refuse)?);
         if taken_out(Safeguard::TakeOverLast) {
             machine.take_over(&self.machine.read().machine);
@@ -182,7 +191,7 @@ fn take_current<M: StateMachine>(
     incoming: &mut Option<Incoming<M>>,
     id: u64,
     sequence: u64,
-) -> Result<Incoming<M>, Refusal> {
+) -> Result<Incoming<M>, PeerRefusal> {
     match incoming.as_ref() {
         None => return Err(refuse("no transfer under way")),
         Some(present) if present.id != id => {

@@ -8,17 +8,17 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
+use raftcache_core::types::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
+use raftcache_core::types::{NodeId, ReplicaId, wire};
 
 use super::frame_codec::{addressed, decode};
 use super::network::NetworkContext;
 use super::runtime::random_u64;
 use super::state_store::encode_meta;
 use super::types::{SnapshotMeta, TypeConfig, Vote};
+use crate::runtime::clock::now;
 use crate::storage::snapshot_files::{SnapshotFile, SnapshotFiles};
 use crate::transport::{self, FrameKind};
-use crate::types::clock::now;
-use crate::types::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
-use crate::types::{NodeId, ReplicaId, wire};
 
 /// Longest wait for the answer to a chunk: a lost one is noticed long before the transfer's end,
 /// whose answer comes after the snapshot is installed.

@@ -9,21 +9,22 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, S
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::RwLock;
 use prometheus::Histogram;
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
+use raftcache_core::types::{LogKey, wire};
 use serde::{Deserialize, Serialize};
 
 use super::builds::Builds;
 use super::deferred_drop::drop_elsewhere;
 use super::digests::Digests;
 use super::machine::{Applied, Removed, Restorer, StateMachine};
-use super::mutant::{Safeguard, taken_out};
 use super::snapshot_checks::check_install;
 use super::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::metrics::Metrics;
+use crate::runtime::{task, watch};
 use crate::storage::health::Reporter;
 use crate::storage::snapshot_files::{Life, SnapshotFile, SnapshotFiles, SnapshotWriter};
-use crate::types::limits::SNAPSHOT_CHUNK_BYTES;
-use crate::types::metrics::Metrics;
-use crate::types::probe::{Probe, reached};
-use crate::types::{LogKey, task, watch, wire};
 
 /// Entries that are applied before other tasks get the thread. At a start openraft replays the whole log without
 /// waiting for anything: the node would answer nobody meanwhile, and its watchdog would end it.
@@ -581,12 +582,12 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use openraft::Membership;
+    use raftcache_core::types::{GroupId, NodeId, ReplicaId};
 
     use super::*;
     use crate::raft::cluster_machine::ClusterStateMachine;
     use crate::raft::types::{ReplicaNode, log_id};
     use crate::storage::sim_files::SimFiles;
-    use crate::types::{GroupId, NodeId, ReplicaId};
 
     fn store() -> StateStore<ClusterStateMachine> {
         let key = LogKey { group: GroupId(1), replica: ReplicaId(1) };

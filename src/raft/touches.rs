@@ -8,9 +8,9 @@ mod read_reports;
 use std::collections::{HashSet, VecDeque};
 
 use parking_lot::Mutex;
-
-use crate::types::limits::{TOUCHES_BYTES_PERCENT_MAX, TOUCHES_PENDING_MAX, TOUCHES_PER_WRITE_MAX};
-
+use raftcache_core::types::limits::{
+    TOUCHES_BYTES_PERCENT_MAX, TOUCHES_PENDING_MAX, TOUCHES_PER_WRITE_MAX,
+};
 pub use read_reports::ReadReports;
 
 const TOUCH_BYTES: usize = 4;

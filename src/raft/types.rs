@@ -5,11 +5,11 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::RaftLeaderId;
+use raftcache_core::types::{NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use super::machine::Applied;
 use super::runtime::SeededRuntime;
-use crate::types::{NodeId, ReplicaId};
 
 /// Payload of a normal entry: encoded once by the proposer, the same bytes in every log and frame.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

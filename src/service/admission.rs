@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::IntCounter;
+use raftcache_core::section;
+use raftcache_core::types::error::RETRY_AFTER;
+use raftcache_core::types::limits::{ADMISSION_DELAY_IN_FLIGHT_MIN, WHAT_MEMORY};
+use raftcache_core::types::units::{size, time};
+use raftcache_core::types::{Error, Reason};
 use tokio::sync::Notify;
 
+use crate::metrics::Metrics;
 use crate::raft::delay::{self, DelayWatch};
-use crate::types::clock::Instant;
-use crate::types::error::RETRY_AFTER;
-use crate::types::limits::{ADMISSION_DELAY_IN_FLIGHT_MIN, WHAT_MEMORY};
-use crate::types::metrics::Metrics;
-use crate::types::section::section;
-use crate::types::units::{size, time};
-use crate::types::{Error, Reason};
+use crate::runtime::clock::Instant;
 
 section! {
     /// What a node takes on at once: section `admission`.
@@ -192,7 +192,7 @@ impl Drop for Permit<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::clock::now;
+    use crate::runtime::clock::now;
 
     const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -239,7 +239,7 @@ mod tests {
             admission.admit_arrived(1, 1, arrived).unwrap_err()
         };
         assert!(error.retry_after.is_some());
-        assert_eq!(error.outcome(), crate::types::Outcome::Rejected);
+        assert_eq!(error.outcome(), raftcache_core::types::Outcome::Rejected);
         drop(admission.admit_arrived(1, 1, now()).unwrap());
         tokio::time::sleep(INTERVAL).await;
         drop(admission.admit_arrived(1, 1, now()).unwrap());
@@ -260,7 +260,7 @@ mod tests {
         admission.memory_full(Some(7));
         let error = admission.admit_growth().unwrap_err();
         assert_eq!(error.reason, Reason::ResourceExhausted { what: WHAT_MEMORY, limit: 7 });
-        assert_eq!(error.outcome(), crate::types::Outcome::Rejected);
+        assert_eq!(error.outcome(), raftcache_core::types::Outcome::Rejected);
         let _reads = admission.admit(1, 0).expect("what is read is served");
         admission.memory_full(None);
         admission.admit_growth().unwrap();

@@ -3,20 +3,21 @@
 use std::future::Future;
 
 use bytes::Bytes;
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{
+    CallerRequestId, Command, Consistency, Error, GroupId, NodeId, OperationKind, Query, Reason,
+    ReplicaId, Reply, ShardAnswer, ShardId, ShardOp, TransactionStep, Version, Watch,
+};
 use serde::{Deserialize, Serialize};
 
 use super::import::{Import, Imported};
 use super::shard_recovery::{RecoverShard, ShardRecovery};
 use super::usage::{ImportCheck, ShardUsage};
-use crate::core::cluster::Order;
-use crate::core::cluster::alarms::{AckAlarms, Alarm};
-use crate::core::table::RoutingTable;
 use crate::raft::replica::Chunks;
-use crate::types::clock::Instant;
-use crate::types::{
-    Command, Consistency, Error, GroupId, Named, NodeId, OperationKind, Query, Reason, ReplicaId,
-    Reply, Room, ShardAnswer, ShardId, ShardOp, TransactionStep, Version, Watch,
-};
+use crate::reply_budget::ReplyBudget;
+use crate::runtime::clock::Instant;
 
 /// One operation of a client.
 #[derive(Clone, Debug)]
@@ -25,7 +26,7 @@ pub struct Request {
     pub operation: Operation,
     /// Identity under which it may be retried; without one the node makes its own for its internal
     /// retries.
-    pub request_id: Option<Named>,
+    pub request_id: Option<CallerRequestId>,
     /// When it came in, as far back as the front end can tell: what passed since is waiting.
     pub arrived: Instant,
     /// When the caller stops waiting.
@@ -33,7 +34,7 @@ pub struct Request {
     /// Under which id logs follow it on every node it passes; 0 if nobody follows it.
     pub trace: u128,
     /// What its answer takes room of.
-    pub room: Room,
+    pub room: ReplyBudget,
 }
 
 /// What a client may ask for: an operation of one shard, or what the service makes several of.
@@ -475,9 +476,8 @@ pub struct Verified {
 
 /// A group as people know it.
 mod shard_of_group {
+    use raftcache_core::types::{GroupId, ShardId};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    use crate::types::{GroupId, ShardId};
 
     pub(super) fn serialize<S: Serializer>(group: &GroupId, to: S) -> Result<S::Ok, S::Error> {
         group.shard().serialize(to)

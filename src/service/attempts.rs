@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use crate::types::backoff::Backoff;
-use crate::types::{Error, GroupId, NodeId, Outcome, Reason, ShardId};
+use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, ShardId};
+
+use crate::runtime::backoff::Backoff;
 
 /// Hints followed in a row without a pause: two nodes that point at each other must not make a
 /// busy loop.
@@ -229,9 +230,9 @@ impl Attempts {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use raftcache_core::types::RoutingEpoch;
 
     use super::*;
-    use crate::types::RoutingEpoch;
 
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)

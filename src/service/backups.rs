@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::shard::machine::{version_epoch, versions_from};
+use raftcache_core::types::{
+    Command, Error, GroupId, RaiseVersions, Reason, Reply, ShardAnswer, ShardId, Version,
+};
 
 use super::execute::Inner;
 use super::local_group::LocalGroup;
-use crate::core::cluster::Order;
-use crate::core::machine::{version_epoch, versions_from};
 use crate::raft::replica::Chunks;
-use crate::types::clock::Instant;
-use crate::types::{
-    Command, Error, GroupId, RaiseVersions, Reason, Reply, ShardAnswer, ShardId, Version,
-};
+use crate::runtime::clock::Instant;
 
 impl<G: LocalGroup> Inner<G> {
     /// See `Execute::back_up`.

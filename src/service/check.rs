@@ -1,12 +1,13 @@
 //! What is refused before anything is done with it. The limits of a single command stand beside it, in
 //! `types::commands`.
 
+use raftcache_core::cluster::table::LinearizableReads;
+use raftcache_core::shard::keyspace::slot_of_position;
+use raftcache_core::types::commands::check_scan;
+use raftcache_core::types::commands::fields::{CacheSettings, Limits, invalid};
+use raftcache_core::types::{Command, Consistency, Error, Query, ShardOp, TransactionStep};
+
 use super::api::{Multi, Operation};
-use crate::core::keyspace::slot_of_position;
-use crate::core::table::LinearizableReads;
-use crate::types::commands::check_scan;
-use crate::types::commands::fields::{CacheSettings, Limits, invalid};
-use crate::types::{Command, Consistency, Error, Query, ShardOp, TransactionStep};
 
 /// Refuses what is past a limit.
 ///
@@ -107,12 +108,12 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-
-    use super::*;
-    use crate::types::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
-    use crate::types::{
+    use raftcache_core::types::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
+    use raftcache_core::types::{
         Condition, Expire, ExpireCondition, Expiry, Increment, Reason, Set, Value, ValueKind,
     };
+
+    use super::*;
 
     fn set(key: usize, value: Vec<u8>, kind: ValueKind, expiry: Expiry) -> Operation {
         let value = Value { data: value.into(), kind };

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, ShardId};
 
 use super::shard_recovery::Survivor;
-use crate::core::cluster::Order;
-use crate::core::cluster::alarms::{AckAlarms, Alarm};
-use crate::core::table::RoutingTable;
-use crate::types::clock::Instant;
-use crate::types::{Error, NodeId, Reason, ReplicaId, ShardId};
+use crate::runtime::clock::Instant;
 
 /// Reaches the controller.
 pub trait ClusterControl: Send + Sync + 'static {

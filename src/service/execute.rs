@@ -17,6 +17,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::commands::fields::{CacheSettings, Limits};
+use raftcache_core::types::{
+    Command, Consistency, Error, GroupId, NodeId, Query, Reason, Reply, RoutingEpoch, ShardId,
+    ShardOp, Version,
+};
 
 use super::admission::Admission;
 use super::api::{Execute, NodeStatus, Operation, Request, Response, Verified};
@@ -35,19 +43,11 @@ use super::shard_recovery::{RecoverShard, ShardRecovery};
 use super::shards::{Caller, Shards, Unit};
 use super::status::{self, StatusSource};
 use super::usage::{ImportCheck, ShardUsage};
-use crate::core::cluster::Order;
-use crate::core::cluster::alarms::{AckAlarms, Alarm};
-use crate::core::table::RoutingTable;
+use crate::metrics::Metrics;
 use crate::raft::replica::Chunks;
-use crate::transport::{Refusal, SharedTransport};
-use crate::types::clock::Instant;
-use crate::types::commands::fields::{CacheSettings, Limits};
-use crate::types::metrics::Metrics;
-use crate::types::watch;
-use crate::types::{
-    Command, Consistency, Error, GroupId, NodeId, Query, Reason, Reply, RoutingEpoch, ShardId,
-    ShardOp, Version,
-};
+use crate::runtime::clock::Instant;
+use crate::runtime::watch;
+use crate::transport::{PeerRefusal, SharedTransport};
 
 /// What a service is made of.
 pub struct Parts<G> {
@@ -184,7 +184,7 @@ impl<G: LocalGroup> Service<G> {
         from: NodeId,
         group: GroupId,
         payload: Bytes,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, PeerRefusal> {
         serve_frame(&self.inner.shards, &self.inner.admission, from, group, payload).await
     }
 

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::keyspace::slot_of_position;
+use raftcache_core::types::{
+    Answer, Command, Consistency, Error, Flush, Keys, Outcome, Query, Reason, Reply, SLOTS, Scan,
+    ShardAnswer, ShardId, ShardOp, Size, Slot, SlotSet,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::api::{Response, ScanRequest};
 use super::local_group::LocalGroup;
 use super::router::{Route, Seen};
 use super::shards::{Caller, Shards, Unit};
-use crate::core::keyspace::slot_of_position;
-use crate::core::table::RoutingTable;
-use crate::types::clock::{Instant, now};
-use crate::types::room::is_left_out;
-use crate::types::{
-    Answer, Command, Consistency, Error, Flush, Keys, Outcome, Query, Reason, Reply, SLOTS, Scan,
-    ShardAnswer, ShardId, ShardOp, Size, Slot, SlotSet,
-};
+use crate::reply_budget::is_left_out;
+use crate::runtime::clock::{Instant, now};
 
 /// Longest pause before shards are asked anew whose slots were on their way.
 const MOVED_PAUSE: Duration = Duration::from_millis(10);

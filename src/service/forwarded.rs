@@ -6,21 +6,21 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::codec::forward::{
+    Left, Operations, Request, Response, Results, answer_bytes, reply_bytes,
+};
+use raftcache_core::types::limits::{
+    FRAME_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
+};
+use raftcache_core::types::{Error, FillAnswer, GroupId, NodeId, Reason, Reply, Write, reply};
 use tracing::Instrument;
 
 use super::admission::Admission;
 use super::local_group::LocalGroup;
 use super::shards::Shards;
 use super::values;
-use crate::codec::forward::{
-    Left, Operations, Request, Response, Results, answer_bytes, reply_bytes,
-};
-use crate::transport::Refusal;
-use crate::types::clock::{Instant, now};
-use crate::types::limits::{
-    FRAME_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
-};
-use crate::types::{Error, FillAnswer, GroupId, NodeId, Reason, Reply, Write, reply};
+use crate::runtime::clock::{Instant, now};
+use crate::transport::PeerRefusal;
 
 /// Longest time a peer may have us work on a frame.
 const DEADLINE_MS_MAX: u64 = 60_000;
@@ -40,9 +40,9 @@ pub(super) async fn serve_frame<G: LocalGroup>(
     from: NodeId,
     group: GroupId,
     payload: Bytes,
-) -> Result<Bytes, Refusal> {
+) -> Result<Bytes, PeerRefusal> {
     let bytes = payload.len();
-    let request = Request::decode(payload).map_err(|error| Refusal(error.to_string()))?;
+    let request = Request::decode(payload).map_err(|error| PeerRefusal(error.to_string()))?;
     shards.router.learn_epoch(request.epoch);
     let span = tracing::debug_span!(
         "serve_forward", origin = %from, %group, batch = request.batch,

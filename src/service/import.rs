@@ -8,18 +8,19 @@
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use raftcache_core::shard::machine::ExportedEntry;
+use raftcache_core::types::commands::fields::{CacheSettings, Limits};
+use raftcache_core::types::units::time::millis;
+use raftcache_core::types::{
+    Answer, Command, Condition, Consistency, Error, Expiry, Fill, FillAnswer, GetOrFill, Inspect,
+    Outcome, Query, Reason, Reply, Set, ShardAnswer, ShardOp, TransactionStep,
+};
 
 use super::api::{Multi, Operation, Request, Response};
 use super::execute::Inner;
 use super::local_group::LocalGroup;
-use crate::core::machine::ExportedEntry;
-use crate::types::clock::{Instant, now};
-use crate::types::commands::fields::{CacheSettings, Limits};
-use crate::types::units::time::millis;
-use crate::types::{
-    Answer, Command, Condition, Consistency, Error, Expiry, Fill, FillAnswer, GetOrFill, Inspect,
-    Outcome, Query, Reason, Reply, Room, Set, ShardAnswer, ShardOp, TransactionStep,
-};
+use crate::reply_budget::ReplyBudget;
+use crate::runtime::clock::{Instant, now};
 
 /// Least pause before refused entries are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -302,7 +303,7 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<Response, Error> {
         let limits = Limits { ttl_max: Duration::MAX, ..Limits::default() };
         let cache = CacheSettings { default_ttl: Duration::ZERO };
-        let (arrived, room) = (now(), Room::default());
+        let (arrived, room) = (now(), ReplyBudget::default());
         let request = Request { operation, request_id: None, arrived, deadline, trace: 0, room };
         self.execute_with(request, &limits, &cache).await
     }

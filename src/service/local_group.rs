@@ -2,13 +2,14 @@
 
 use std::future::Future;
 
-use crate::raft::replica::Chunks;
-use crate::raft::shard_group::ShardGroup;
-use crate::types::clock::Instant;
-use crate::types::{
+use raftcache_core::types::{
     Answer, Consistency, Error, FillAnswer, Freshness, GetOrFill, NodeId, Query, Reason, Reply,
     Write,
 };
+
+use crate::raft::replica::Chunks;
+use crate::raft::shard_group::ShardGroup;
+use crate::runtime::clock::Instant;
 
 /// A group's replica on this node. Clones are handles to the same replica.
 pub trait LocalGroup: Clone + Send + Sync + 'static {

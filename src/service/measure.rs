@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use prometheus::{IntCounter, IntCounterVec};
-
-use crate::types::limits::{
+use raftcache_core::types::limits::{
     WHAT_DISK_SPACE, WHAT_FILL_KEYS_BYTES, WHAT_FILL_TOKENS, WHAT_FILL_WAITERS,
     WHAT_FILL_WAITERS_KEY, WHAT_FORWARD_WAITING, WHAT_LOCKS, WHAT_LOG_WITHOUT_SNAPSHOT,
     WHAT_MEMORY,
 };
-use crate::types::metrics::Metrics;
-use crate::types::room::is_left_out;
-use crate::types::{Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer};
+use raftcache_core::types::{Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer};
+
+use crate::metrics::Metrics;
+use crate::reply_budget::is_left_out;
 
 /// What errors call a limit, and its short word in metrics.
 const LIMITS: [(&str, &str); 21] = [

@@ -34,33 +34,12 @@ pub use cluster_control::{ClusterControl, NoController};
 pub use execute::{Parts, Service};
 pub use import::{Import, Imported};
 pub use local_group::LocalGroup;
+pub use raftcache_core::types::commands::fields::Limits;
 pub use registry::Registry;
 pub use service_options::{ForwardLimits, Options};
 pub use shard_recovery::{RecoverShard, ShardRecovery, Survivor};
 pub use status::StatusSource;
 pub use usage::{ImportCheck, ShardUsage, no_room};
 
-pub use crate::types::commands::fields::Limits;
-
-#[cfg(test)]
-mod fake;
-#[cfg(test)]
-mod fake_net;
-#[cfg(test)]
-mod import_tests;
-#[cfg(test)]
-mod lock_tests;
-#[cfg(test)]
-mod machine_fake;
-#[cfg(test)]
-mod multi_tests;
-#[cfg(test)]
-mod quorum_tests;
-#[cfg(test)]
-mod random_tests;
-#[cfg(test)]
-mod room_tests;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod work_tests;

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
+use raftcache_core::types::limits::FIELD_WORK;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{
+    Command, Consistency, Error, Reason, Reply, ShardAnswer, ShardId, ShardOp, Slot, Transaction,
+    TransactionStep, Watch, Write,
+};
 
 use super::api::{Multi, Response};
 use super::local_group::LocalGroup;
 use super::router::Route;
 use super::shards::{Caller, Shards, Unit};
-use crate::core::slot::slot_of;
-use crate::types::limits::FIELD_WORK;
-use crate::types::room::is_left_out;
-use crate::types::{
-    Command, Consistency, Error, Reason, Reply, ShardAnswer, ShardId, ShardOp, Slot, Transaction,
-    TransactionStep, Watch, Write,
-};
+use crate::reply_budget::is_left_out;
 
 type Results = Vec<(usize, Result<ShardAnswer, Error>)>;
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::types::GroupId;
-use crate::types::watch;
+use raftcache_core::types::GroupId;
+
+use crate::runtime::watch;
 
 /// The groups that run on this node. Clones share one registry. Readers hold the lock for one
 /// look-up in a map; who waits for a group to appear is woken by a change.

@@ -16,9 +16,8 @@
 //! a second time.
 
 use parking_lot::Mutex;
-
-use crate::types::limits::{SESSION_REPLIES_MAX, SESSIONS_MAX};
-use crate::types::{Error, RequestId};
+use raftcache_core::types::limits::{SESSION_REPLIES_MAX, SESSIONS_MAX};
+use raftcache_core::types::{Error, RequestId};
 
 /// Numbers in use within one session: half of what a group remembers, so that even a number that
 /// was given back just now is still remembered when a late copy of it arrives.
@@ -134,9 +133,9 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use proptest::prelude::*;
+    use raftcache_core::types::Reason;
 
     use super::*;
-    use crate::types::Reason;
 
     proptest! {
         /// The window: at no time do the numbers in use within a session, and the newest one ever

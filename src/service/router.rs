@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
+use raftcache_core::types::{GroupId, NodeId, RoutingEpoch, ShardId, Slot};
 use tokio::time::sleep_until;
 
 use super::api::NodeStatus;
 use super::local_group::LocalGroup;
 use super::registry::Registry;
-use crate::core::table::{LinearizableReads, RoutingTable};
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::watch;
 use crate::transport::{FrameKind, SharedTransport};
-use crate::types::clock::{Instant, now};
-use crate::types::watch;
-use crate::types::{GroupId, NodeId, RoutingEpoch, ShardId, Slot};
 
 /// How long the local replica's word that there is no leader is trusted before other replicas are
 /// asked: it may itself be cut off.

@@ -1,11 +1,12 @@
 //! What a user may set of the service.
 
+use raftcache_core::section;
+use raftcache_core::types::commands::fields::{CacheSettings, Limits};
+use raftcache_core::types::limits::FORWARD_WAITING_MAX;
+use raftcache_core::types::units::size;
+
 use super::admission::AdmissionLimits;
 use crate::raft::settings::RaftSettings;
-use crate::types::commands::fields::{CacheSettings, Limits};
-use crate::types::limits::FORWARD_WAITING_MAX;
-use crate::types::section::section;
-use crate::types::units::size;
 
 /// The sections of the configuration that the service reads.
 #[derive(Clone, PartialEq, Eq, Debug)]

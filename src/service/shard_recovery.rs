@@ -6,6 +6,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::shard::keyspace::Entry;
+use raftcache_core::shard::machine::{Machine, Portion};
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::units::time::millis;
+use raftcache_core::types::{Error, Generation, Reason, ReplicaId, SLOTS, ShardId, SlotSet};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
@@ -13,13 +19,7 @@ use super::execute::Inner;
 use super::import::Import;
 use super::local_group::LocalGroup;
 use super::usage::no_room;
-use crate::core::cluster::Order;
-use crate::core::keyspace::Entry;
-use crate::core::machine::{Machine, Portion};
-use crate::core::slot::slot_of;
-use crate::types::clock::{Instant, now};
-use crate::types::units::time::millis;
-use crate::types::{Error, Generation, Reason, ReplicaId, SLOTS, ShardId, SlotSet};
+use crate::runtime::clock::{Instant, now};
 
 /// Least time that is left when another portion begins: more than one takes.
 const PORTION_TIME: Duration = Duration::from_secs(2);

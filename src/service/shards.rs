@@ -5,6 +5,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::keyspace::slot_of_position;
+use raftcache_core::shard::session::Slots;
+use raftcache_core::types::error::RETRY_AFTER;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{
+    Answer, CallerRequestId, Command, Consistency, Error, GetOrFill, GroupId, IdempotencyKey,
+    NodeId, Origin, Query, Reason, Sent, ShardAnswer, ShardId, ShardOp, Slot, Write,
+};
 
 use super::attempts::{Attempts, Next};
 use super::forward::Forwarder;
@@ -14,17 +23,9 @@ use super::request_ids::{Lease, RequestIds};
 use super::router::{Located, Route, Router, Target};
 use super::service_options::Options;
 use super::status::StatusSource;
-use super::values::{self, Ahead};
-use crate::core::keyspace::slot_of_position;
-use crate::core::session::Slots;
-use crate::core::slot::slot_of;
-use crate::core::table::RoutingTable;
-use crate::types::clock::{Instant, now};
-use crate::types::error::RETRY_AFTER;
-use crate::types::{
-    Answer, Asker, Command, Consistency, Error, GetOrFill, GroupId, Named, NodeId, Once, Query,
-    Reason, Room, Sent, ShardAnswer, ShardId, ShardOp, Slot, Write,
-};
+use super::values::{self, Reservation};
+use crate::reply_budget::ReplyBudget;
+use crate::runtime::clock::{Instant, now};
 
 /// What is told of a shard elsewhere, of whose nodes no majority is connected: at least as long as the
 /// connections take to find out.
@@ -47,20 +48,20 @@ pub(super) struct Shards<G> {
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
     /// The caller's id. The parts of one request that go to different groups share it.
-    pub(super) request_id: Option<Named>,
+    pub(super) request_id: Option<CallerRequestId>,
     /// Which part of its request it is: the position of its first operation. Groups remember each part
     /// by itself.
     pub(super) part: u16,
     pub(super) deadline: Instant,
     pub(super) trace: u128,
     /// What the answer takes room of.
-    pub(super) room: Room,
+    pub(super) room: ReplyBudget,
 }
 
 impl Caller {
     /// A node itself, for which nobody waits.
     pub(super) fn of_node(deadline: Instant) -> Self {
-        Caller { request_id: None, part: 0, deadline, trace: 0, room: Room::default() }
+        Caller { request_id: None, part: 0, deadline, trace: 0, room: ReplyBudget::default() }
     }
 }
 
@@ -275,16 +276,16 @@ impl<G: LocalGroup> Shards<G> {
     }
 
     /// Room for what a write will answer, before it is begun.
-    async fn ahead(&self, local: &G, write: &Write, caller: &Caller) -> Result<Ahead, Error> {
+    async fn ahead(&self, local: &G, write: &Write, caller: &Caller) -> Result<Reservation, Error> {
         if !values::shows_any(write) || values::may_be_done(write) {
-            return Ahead::take(&caller.room, 0);
+            return Reservation::take(&caller.room, 0);
         }
         let lengths =
             Box::pin(values::lengths(local, std::slice::from_ref(write), caller.deadline)).await;
         let bytes = lengths.into_iter().sum();
         match values::too_long(write, bytes) {
             Some(error) => Err(error),
-            None => Ahead::take(&caller.room, bytes),
+            None => Reservation::take(&caller.room, bytes),
         }
     }
 
@@ -448,7 +449,7 @@ impl<'a> Run<'a> {
         Ok(match &self.unit.operation {
             ShardOp::Write(write) => {
                 let command = write.command.clone();
-                ShardOp::Write(Write { request_id: self.once(ids, with_id)?, command })
+                ShardOp::Write(Write { request_id: self.idempotency_key(ids, with_id)?, command })
             }
             ShardOp::GetOrFill(ask) => {
                 // What was waited at a leader that is none any more counts.
@@ -461,19 +462,23 @@ impl<'a> Run<'a> {
     }
 
     /// Under which name a write is sent.
-    fn once(&mut self, ids: &'a RequestIds, with_id: bool) -> Result<Option<Once>, Error> {
+    fn idempotency_key(
+        &mut self,
+        ids: &'a RequestIds,
+        with_id: bool,
+    ) -> Result<Option<IdempotencyKey>, Error> {
         let caller = &self.unit.caller;
         if with_id && caller.request_id.is_none() && self.lease.is_none() {
             self.lease = Some(ids.take()?);
             self.attempts.has_request_id();
         }
-        let (id, asker, sent) = match (caller.request_id, &self.lease) {
-            (Some(named), _) => (named.id, Asker::Caller, named.sent),
-            (None, Some(lease)) => (lease.id(), Asker::Node, Sent::First),
+        let (id, origin, sent) = match (caller.request_id, &self.lease) {
+            (Some(named), _) => (named.id, Origin::Caller, named.sent),
+            (None, Some(lease)) => (lease.id(), Origin::Node, Sent::First),
             (None, None) => return Ok(None),
         };
         let age_ms_max = self.sent(sent).age_ms_max();
-        Ok(Some(Once { id, part: caller.part, asker, age_ms_max }))
+        Ok(Some(IdempotencyKey { id, part: caller.part, origin, age_ms_max }))
     }
 
     /// Whether it was sent before: as the caller says, or by this node since.

@@ -2,11 +2,11 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{GroupId, NodeId};
 
 use super::api::{NodeStatus, ReplicaStatus, Stops, Verified};
 use super::registry::Registry;
-use crate::core::table::RoutingTable;
-use crate::types::{GroupId, NodeId};
 
 /// What the service cannot know by itself.
 pub trait StatusSource: Send + Sync + 'static {

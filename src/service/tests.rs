@@ -1,18 +1,29 @@
 //! The service over a fake shard and a fake network, under virtual time.
 
+pub(crate) mod fake;
+pub(crate) mod fake_net;
+pub(crate) mod imports;
+pub(crate) mod locks;
+pub(crate) mod lost_quorum;
+pub(crate) mod machine_fake;
+pub(crate) mod multi_key;
+pub(crate) mod random;
+pub(crate) mod reply_budgets;
+pub(crate) mod work;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_core::codec::forward as frames;
+use raftcache_core::types::*;
 use tokio::time::{advance, timeout};
 
-use super::fake::*;
+use super::tests::fake::*;
 use super::*;
-use crate::codec::forward as frames;
 use crate::raft::settings::RaftSettings;
-use crate::types::clock::now;
-use crate::types::task::spawn;
-use crate::types::*;
+use crate::runtime::clock::now;
+use crate::runtime::task::spawn;
 
 fn reason(result: Result<Response, Error>) -> Reason {
     result.expect_err("it must fail").reason
@@ -74,7 +85,7 @@ async fn the_leader_moves_while_a_write_is_under_way_and_it_is_applied_once() {
         let asked = cluster.asked();
         assert_eq!(asked.len(), 2);
         assert_eq!(asked[0].id, asked[1].id, "the same request id");
-        assert_eq!((asked[0].asker, asked[0].age_ms_max), (Asker::Node, None), "the first time");
+        assert_eq!((asked[0].origin, asked[0].age_ms_max), (Origin::Node, None), "the first time");
         assert!(asked[1].age_ms_max >= Some(120_000), "the first may have been applied");
         assert_eq!(cluster.metrics[&NodeId(1)].retried.get(), 1);
     }
@@ -114,7 +125,7 @@ async fn a_callers_id_is_kept_and_a_second_call_gets_the_first_answer() {
     assert_eq!(first, second);
     assert_eq!(cluster.applied(), 1);
     let unsaid = Sent::Unsaid.age_ms_max();
-    assert!(cluster.asked().iter().all(|asked| asked.asker == Asker::Caller));
+    assert!(cluster.asked().iter().all(|asked| asked.origin == Origin::Caller));
     assert!(cluster.asked().iter().all(|asked| asked.age_ms_max == unsaid));
 }
 
@@ -126,7 +137,7 @@ async fn a_callers_word_on_its_request_goes_to_the_shard() {
     for (sent, first) in said {
         let cluster = Cluster::new(3, &[1, 2, 3], Some(1));
         cluster.fault(Fault::LoseBeforeApply);
-        let request = Request { request_id: Some(Named { id, sent }), ..set("a", 1000) };
+        let request = Request { request_id: Some(CallerRequestId { id, sent }), ..set("a", 1000) };
         cluster.node(1).execute(request).await.unwrap();
         let asked: Vec<_> = cluster.asked().iter().map(|asked| asked.age_ms_max).collect();
         assert_eq!((asked.len(), asked[0]), (2, first));
@@ -207,14 +218,14 @@ async fn unknown_never_becomes_rejected() {
     // The second attempt is refused for good: that says nothing about the first.
     let cluster = Cluster::new(3, &[1, 2, 3], Some(1));
     cluster.fault(Fault::LoseBeforeApply);
-    cluster.fault(Fault::Refuse(Refusal::TooLarge { bytes: 2, bytes_max: 1 }));
+    cluster.fault(Fault::Refuse(PeerRefusal::TooLarge { bytes: 2, bytes_max: 1 }));
     let error = cluster.node(2).execute(set("a", 500)).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     // With nothing before it, the same refusal is definite.
-    cluster.fault(Fault::Refuse(Refusal::TooLarge { bytes: 2, bytes_max: 1 }));
+    cluster.fault(Fault::Refuse(PeerRefusal::TooLarge { bytes: 2, bytes_max: 1 }));
     let definite = reason(cluster.node(2).execute(set("a", 500)).await);
     assert_eq!(definite, Reason::TooLarge { bytes: 2, bytes_max: 1 });
-    cluster.fault(Fault::Refuse(Refusal::SessionExpired));
+    cluster.fault(Fault::Refuse(PeerRefusal::SessionExpired));
     assert_eq!(reason(cluster.node(2).execute(set("a", 500)).await), Reason::SessionExpired);
 }
 
@@ -341,7 +352,7 @@ async fn a_newer_epoch_in_an_answer_is_told_and_a_new_table_wakes_the_waiter() {
     assert_eq!(*cluster.epochs[&NodeId(2)].borrow(), RoutingEpoch(7));
     // A refusal at apply with a newer epoch: told, and tried again when the table is there.
     let epoch = RoutingEpoch(9);
-    cluster.fault(Fault::Refuse(Refusal::NotOwner { epoch }));
+    cluster.fault(Fault::Refuse(PeerRefusal::NotOwner { epoch }));
     let (service, request) = (cluster.node(2), set("b", 1000));
     let run = spawn("test", async move { service.execute(request).await });
     let mut told = cluster.epochs[&NodeId(2)].clone();
@@ -355,7 +366,7 @@ async fn a_newer_epoch_in_an_answer_is_told_and_a_new_table_wakes_the_waiter() {
 #[tokio::test(start_paused = true)]
 async fn before_the_cluster_formed_a_request_waits_and_then_says_not_ready() {
     let cluster = Cluster::new(1, &[1], Some(1));
-    let empty = Arc::new(crate::core::table::RoutingTable::default());
+    let empty = Arc::new(raftcache_core::cluster::table::RoutingTable::default());
     cluster.tables[&NodeId(1)].send_replace(empty);
     assert_eq!(reason(cluster.node(1).execute(set("a", 200)).await), Reason::NotReady);
     let status = cluster.node(1).status();
@@ -469,12 +480,12 @@ async fn a_forwarded_operation_is_not_forwarded_again_and_garbage_is_refused() {
 async fn a_forwarding_task_that_panics_hangs_nobody_and_begins_afresh() {
     let cluster = Cluster::new(2, &[1], Some(1));
     let service = cluster.node(2);
-    let panics = crate::types::task::panics();
+    let panics = crate::runtime::task::panics();
     cluster.cut(1, Cut::Panic);
     // Not sent as far as anyone can tell, so the node may try again under its own id, and does.
     service.execute(set("a", 2_000)).await.unwrap();
     assert_eq!(cluster.applied(), 1);
-    assert!(crate::types::task::panics() > panics);
+    assert!(crate::runtime::task::panics() > panics);
     service.execute(set("b", 2_000)).await.unwrap();
     assert_eq!(cluster.applied(), 2);
 }

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use raftcache_core::cluster::capacity::{import_shortage, removal_shortage};
+use raftcache_core::cluster::machine::{ChangeShards, Order};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{
+    Answer, Error, Inspect, Query, Reason, ReplicaId, ShardAnswer, ShardId, TransactionStep,
+};
 use serde::{Deserialize, Serialize};
 
 use super::api::{Multi, Operation, ReplicaStatus, Response};
 use super::execute::Inner;
 use super::local_group::LocalGroup;
-use crate::core::capacity::{import_shortage, removal_shortage};
-use crate::core::cluster::{ChangeShards, Order};
-use crate::core::table::RoutingTable;
-use crate::types::clock::{Instant, now};
-use crate::types::{
-    Answer, Error, Inspect, Query, Reason, ReplicaId, ShardAnswer, ShardId, TransactionStep,
-};
+use crate::runtime::clock::{Instant, now};
 
 /// Longest wait for the status of another node.
 const ANSWER: Duration = Duration::from_secs(1);

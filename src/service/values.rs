@@ -5,14 +5,15 @@
 //! changes between the look and the write, its reply is given and counted as it is.
 
 use bytes::Bytes;
-
-use super::local_group::LocalGroup;
-use crate::types::clock::Instant;
-use crate::types::limits::TRANSACTION_REPLY_BYTES_MAX;
-use crate::types::{
-    Answer, Asker, Command, Consistency, Error, FillAnswer, Inspect, Query, Reason, Room,
+use raftcache_core::types::limits::TRANSACTION_REPLY_BYTES_MAX;
+use raftcache_core::types::{
+    Answer, Command, Consistency, Error, FillAnswer, Inspect, Origin, Query, Reason,
     TransactionStep, Write,
 };
+
+use super::local_group::LocalGroup;
+use crate::reply_budget::ReplyBudget;
+use crate::runtime::clock::Instant;
 
 /// Bytes of the values that each write will answer, going by those that are there now.
 pub(super) async fn lengths<G: LocalGroup>(
@@ -52,14 +53,15 @@ fn shown_keys(write: &Write) -> impl Iterator<Item = &Bytes> {
 
 /// Whether a write may have been applied before: then it gets its first reply, whatever that weighs.
 pub(super) fn may_be_done(write: &Write) -> bool {
-    write.request_id.is_some_and(|once| once.age_ms_max.is_some())
+    write.request_id.is_some_and(|idempotency_key| idempotency_key.age_ms_max.is_some())
 }
 
 /// A transaction would answer more than one may. What a caller named is begun all the same, and its steps
 /// are refused one by one when it is applied: under its name it cannot be done in parts.
 pub(super) fn too_long(write: &Write, bytes: usize) -> Option<Error> {
     let Command::Transaction(transaction) = &write.command else { return None };
-    let named = write.request_id.is_some_and(|once| once.asker == Asker::Caller);
+    let named =
+        write.request_id.is_some_and(|idempotency_key| idempotency_key.origin == Origin::Caller);
     let too_long = bytes > TRANSACTION_REPLY_BYTES_MAX && transaction.steps.len() > 1 && !named;
     too_long.then(|| {
         let bytes_max = TRANSACTION_REPLY_BYTES_MAX as u64;
@@ -69,29 +71,29 @@ pub(super) fn too_long(write: &Write, bytes: usize) -> Option<Error> {
 
 /// Room taken for the answer to an operation before it is known; given back when it is, or there is none.
 #[derive(Debug)]
-pub(super) struct Ahead {
-    room: Room,
+pub(super) struct Reservation {
+    room: ReplyBudget,
     bytes: usize,
 }
 
-impl Ahead {
+impl Reservation {
     /// For values of so many bytes.
     ///
     /// # Errors
     /// If there is no room: nothing must be begun.
-    pub(super) fn take(room: &Room, bytes: usize) -> Result<Self, Error> {
+    pub(super) fn take(room: &ReplyBudget, bytes: usize) -> Result<Self, Error> {
         if bytes > 0 {
             room.take(bytes)?;
         }
-        Ok(Ahead { room: room.clone(), bytes })
+        Ok(Reservation { room: room.clone(), bytes })
     }
 
     /// The same where it must be given.
-    pub(super) fn hold(room: &Room, bytes: usize) -> Self {
+    pub(super) fn hold(room: &ReplyBudget, bytes: usize) -> Self {
         if bytes > 0 {
             room.hold(bytes);
         }
-        Ahead { room: room.clone(), bytes }
+        Reservation { room: room.clone(), bytes }
     }
 
     /// Bytes that it is for.
@@ -107,7 +109,7 @@ impl Ahead {
     }
 }
 
-impl Drop for Ahead {
+impl Drop for Reservation {
     fn drop(&mut self) {
         if self.bytes > 0 {
             self.room.give_back(self.bytes);
@@ -120,7 +122,7 @@ impl Drop for Ahead {
 ///
 /// # Errors
 /// If there is no room.
-pub(super) fn read(room: &Room, mut answer: Answer, is_part: bool) -> Result<Answer, Error> {
+pub(super) fn read(room: &ReplyBudget, mut answer: Answer, is_part: bool) -> Result<Answer, Error> {
     room.take(answer.payload_bytes())?;
     if is_part {
         answer.detach();
@@ -132,7 +134,7 @@ pub(super) fn read(room: &Room, mut answer: Answer, is_part: bool) -> Result<Ans
 ///
 /// # Errors
 /// If there is no room for the value: nothing has changed.
-pub(super) fn fill_answer(room: &Room, fill_answer: &FillAnswer) -> Result<(), Error> {
+pub(super) fn fill_answer(room: &ReplyBudget, fill_answer: &FillAnswer) -> Result<(), Error> {
     let bytes = fill_answer.payload_bytes();
     match fill_answer {
         FillAnswer::Hit(_) | FillAnswer::Stale { .. } => room.take(bytes),

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
+use raftcache_core::types::LogKey;
+
 pub use super::store_record::Numbered;
 use super::wal::Error;
-use crate::types::LogKey;
 
 /// One change of what an engine holds. Those of a batch are done in order, all or none.
 #[derive(Debug)]

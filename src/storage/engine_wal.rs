@@ -7,15 +7,15 @@
 //! checked at open, and what does not fit is damage, never a shorter log.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::fs::File;
-use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
+use std::{fmt, io};
 
 use parking_lot::Mutex;
+use raftcache_core::types::LogKey;
+use raftcache_core::types::limits::WAL_MANIFEST_FULL_EVERY;
 
 use super::engine::Engine;
 use super::flush_mark::FlushMark;
@@ -26,9 +26,8 @@ use super::reclaimer::Reclaimer;
 use super::sled_wal::Sled;
 use super::store_record as record;
 use super::wal::{Done, Error, FlushMode, Recovered, Wal, WalOp};
-use crate::types::limits::WAL_MANIFEST_FULL_EVERY;
-use crate::types::metrics::Metrics;
-use crate::types::{LogKey, task};
+use crate::metrics::Metrics;
+use crate::runtime::task;
 
 /// Subdirectories of all engines: a store holds one of them.
 const ENGINES: [&str; 2] = [Sled::NAME, RaftEngine::NAME];

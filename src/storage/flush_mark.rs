@@ -73,8 +73,9 @@ impl FlushMark {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::wire::hex;
+
     use super::*;
-    use crate::types::wire::hex;
 
     /// A change of these bytes needs a new format of data directories (`identity`).
     #[test]

@@ -10,6 +10,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
+use raftcache_core::types::limits::{
+    WAL_BATCH_BYTES_MAX, WAL_MANIFEST_FULL_EVERY, WAL_MANIFESTS_KEPT, WAL_QUEUE_MAX,
+};
+use raftcache_core::types::{LogKey, limits};
 
 use super::engine::{Change, Engine, Until};
 use super::flush_mark::FlushMark;
@@ -17,12 +21,8 @@ use super::log_state::LogState;
 use super::reclaimer::{Passes, Reclaimer};
 use super::store_record::{self as record, Manifest};
 use super::wal::{Done, Error, FlushMode, WalOp};
-use crate::types::clock::{Instant, now};
-use crate::types::limits::{
-    WAL_BATCH_BYTES_MAX, WAL_MANIFEST_FULL_EVERY, WAL_MANIFESTS_KEPT, WAL_QUEUE_MAX,
-};
-use crate::types::metrics::Metrics;
-use crate::types::{LogKey, limits};
+use crate::metrics::Metrics;
+use crate::runtime::clock::{Instant, now};
 
 /// After a batch, commit indexes wait this long for an append to be written with. By themselves they would cost a
 /// wake-up and a write for each entry.

@@ -4,13 +4,13 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 
 use super::raft_engine_directory::{self as directory, Directory};
 use super::replicas_started::{SetAside, Sets};
 use super::store_record::{self as record, Head};
 use super::wal::{LogRecord, WalOp};
 use super::{identity, replicas_started, shortened_replicas, snapshot_format};
-use crate::types::{GroupId, LogKey, NodeId, ReplicaId};
 
 const KEY: LogKey = LogKey { group: GroupId(3), replica: ReplicaId(300) };
 

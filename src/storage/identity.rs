@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use raftcache_core::types::wire::{get_bytes, get_u8, get_u64, put_bytes};
+use raftcache_core::types::{NodeId, wire};
 
 use super::disk::{self, Disk};
-use crate::types::NodeId;
-use crate::types::wire::{self, get_bytes, get_u8, get_u64, put_bytes};
 
 /// Of the directory as a whole: it changes also where what a logged entry does has changed, for a replica
 /// that applies old entries anew would differ from one that had applied them (INV-3).
@@ -361,8 +361,9 @@ impl DirLock {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::wire::hex;
+
     use super::*;
-    use crate::types::wire::hex;
 
     /// A change of these bytes needs another `FORMAT`.
     #[test]

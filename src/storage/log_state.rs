@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 
+use raftcache_core::types::LogKey;
+
 use super::engine::{Change, Stored};
 use super::log_image::{LogImage, check_append};
 use super::store_record::{self as record, Head};
 use super::wal::{Error, LogRecord, Recovered, WalOp};
-use crate::types::LogKey;
 
 /// Bytes of entries after which a record is closed and the next begun. Well below sled's segment
 /// of 16 MiB: a larger value becomes a file of its own, with a flush of its own.

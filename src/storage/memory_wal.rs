@@ -1,7 +1,8 @@
 //! The log engine of `memory` durability: keeps nothing.
 
+use raftcache_core::types::LogKey;
+
 use super::wal::{Done, Error, Recovered, Wal, WalOp};
-use crate::types::LogKey;
 
 /// Keeps nothing and acknowledges at once, on the caller's thread. The Raft layer holds the
 /// entries that are not purged in RAM; a replica that loses them rejoins under a new id.
@@ -46,9 +47,9 @@ mod tests {
     use std::sync::mpsc;
 
     use bytes::Bytes;
+    use raftcache_core::types::{GroupId, ReplicaId};
 
     use super::*;
-    use crate::types::{GroupId, ReplicaId};
 
     #[test]
     fn acknowledges_at_once_and_keeps_nothing() {

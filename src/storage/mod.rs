@@ -11,7 +11,7 @@ pub mod engine;
 pub mod engine_wal;
 mod flush_mark;
 mod flusher;
-#[doc(hidden)]
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod health;
 pub mod identity;
@@ -25,7 +25,9 @@ mod reclaimer;
 pub mod replicas_started;
 pub mod set_aside;
 pub mod shortened_replicas;
+#[cfg(feature = "testing")]
 pub mod sim_files;
+#[cfg(feature = "testing")]
 pub mod sim_wal;
 mod sled_files;
 pub mod sled_wal;
@@ -37,20 +39,4 @@ pub mod wal;
 pub mod wal_slot;
 
 #[cfg(test)]
-mod damage_tests;
-#[cfg(test)]
-mod disk_faults;
-#[cfg(test)]
-mod failing_tests;
-#[cfg(test)]
-mod kill_tests;
-#[cfg(test)]
-mod reclaim_tests;
-#[cfg(test)]
-mod sim_tests;
-#[cfg(test)]
-mod snapshot_tests;
-#[cfg(test)]
-mod wal_model;
-#[cfg(test)]
-mod wal_suite;
+pub(crate) mod tests;

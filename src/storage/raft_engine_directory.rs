@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::types::wire::{self, get_varint, put_varint};
-use crate::types::{GroupId, LogKey, ReplicaId};
+use raftcache_core::types::wire::{get_varint, put_varint};
+use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
 
 use super::store_record::{self as record, Error};
 

@@ -22,23 +22,21 @@
 //!   records may come back after a restart: those below the head are passed over.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::fs::File;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use parking_lot::Mutex;
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryMode};
+use raftcache_core::types::LogKey;
 use rustix::io::Errno;
 
 use super::engine::{Change, Engine, Numbered, ReclaimSizes, Stored, Until, Visit};
 use super::engine_wal::EngineWal;
 use super::raft_engine_directory::{self as directory, Directory, META};
-use super::raft_engine_files as files;
-use super::store_record as record;
 use super::wal::Error;
-use crate::types::LogKey;
+use super::{raft_engine_files as files, store_record as record};
 
 /// Key of a log's head.
 const HEAD: &[u8] = b"head";
@@ -387,9 +385,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::metrics::Metrics;
+    use crate::storage::tests::wal_suite::{key, submit};
     use crate::storage::wal::{FlushMode, LogRecord, Wal, WalOp};
-    use crate::storage::wal_suite::{key, submit};
-    use crate::types::metrics::Metrics;
 
     #[test]
     fn a_full_disk_is_told_in_the_words_of_the_system() {

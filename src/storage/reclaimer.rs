@@ -12,7 +12,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::engine::{Engine, ReclaimSizes};
 use super::flusher::{Shared, catch_panic};
-use crate::types::task;
+use crate::runtime::task;
 
 /// Passes that the flusher waits for in a row. raft-engine rewrites a long log in the tenth.
 const AWAITED_PASSES_MAX: usize = 10;

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use raftcache_core::types::wire::{get_u8, get_varint, put_varint};
+use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
 
 use super::disk::{self, Disk};
 use super::identity::{Error, seal, unseal};
-use crate::types::wire::{self, get_u8, get_varint, put_varint};
-use crate::types::{GroupId, LogKey, ReplicaId};
 
 const FORMAT: u8 = 3;
 const FILE: &str = "replicas";
@@ -226,9 +226,10 @@ impl ReplicasStarted {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::wire::hex;
+
     use super::*;
     use crate::storage::disk::RealDisk;
-    use crate::types::wire::hex;
 
     fn key(group: u32, replica: u64) -> LogKey {
         LogKey { group: GroupId(group), replica: ReplicaId(replica) }

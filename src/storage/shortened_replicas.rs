@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
+use raftcache_core::types::wire::get_u8;
+use raftcache_core::types::{LogKey, wire};
 
 use super::disk::{self, Disk};
 use super::identity::{Error, seal, unseal};
 use super::replicas_started::{get_keys, put_keys};
-use crate::types::LogKey;
-use crate::types::wire::{self, get_u8};
 
 const FORMAT: u8 = 1;
 const FILE: &str = "shortened";
@@ -82,10 +82,11 @@ impl ShortenedReplicas {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::wire::hex;
+    use raftcache_core::types::{GroupId, ReplicaId};
+
     use super::*;
     use crate::storage::disk::RealDisk;
-    use crate::types::wire::hex;
-    use crate::types::{GroupId, ReplicaId};
 
     /// A change of these bytes needs another `FORMAT`.
     #[test]

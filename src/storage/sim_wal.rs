@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftcache_core::types::LogKey;
 
 use super::log_image::LogImage;
 use super::wal::{Done, Error, Recovered, Wal, WalOp};
-use crate::types::LogKey;
-use crate::types::task::spawn;
+use crate::runtime::task::spawn;
 
 /// One node's disk: outlives the node's crashes.
 #[derive(Debug)]

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftcache_core::types::LogKey;
 
 use super::engine::{Change, Engine, Stored, Until, Visit};
 use super::engine_wal::EngineWal;
@@ -14,7 +15,6 @@ use super::sled_files::SledFiles;
 use super::store_record as record;
 use super::wal::Error;
 pub use super::wal::FlushMode;
-use crate::types::LogKey;
 
 /// sled's page cache: the logs are read once, at open. Its default is 1 GiB.
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;

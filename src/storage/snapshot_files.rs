@@ -1,20 +1,19 @@
 //! Snapshot files: at most one current file for each log key, replaced as a whole.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fmt, io};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftcache_core::types::{LogKey, wire};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{Disk, FileReader};
 use super::snapshot_format::{self as format, End, Kind};
 pub use super::snapshot_writer::SnapshotWriter;
-use crate::types::{LogKey, wire};
 
 /// Why a snapshot could not be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -208,8 +207,8 @@ fn parse_name(name: &str) -> Option<LogKey> {
 fn parse_stem(stem: &str) -> Option<LogKey> {
     let (group, replica) = stem.split_once('-')?;
     Some(LogKey {
-        group: crate::types::GroupId(group.strip_prefix('g')?.parse().ok()?),
-        replica: crate::types::ReplicaId(replica.strip_prefix('r')?.parse().ok()?),
+        group: raftcache_core::types::GroupId(group.strip_prefix('g')?.parse().ok()?),
+        replica: raftcache_core::types::ReplicaId(replica.strip_prefix('r')?.parse().ok()?),
     })
 }
 

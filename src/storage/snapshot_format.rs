@@ -14,9 +14,8 @@
 //! be trusted before the chunks are read.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-
-use crate::types::wire::{self, get_bytes, get_u32, get_u64, get_varint, put_bytes, put_varint};
-use crate::types::{GroupId, LogKey, ReplicaId};
+use raftcache_core::types::wire::{get_bytes, get_u32, get_u64, get_varint, put_bytes, put_varint};
+use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
 
 /// First and last bytes of a file; the last of them is the version.
 pub(super) const MAGIC: [u8; 8] = *b"rcsnap\0\x01";

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftcache_core::types::LogKey;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{Disk, FileWriter};
 use super::snapshot_files::{Error, Life, Lives};
 use super::snapshot_format::{self as format, End, Kind};
-use crate::types::LogKey;
 
 /// Bytes after which a snapshot is synced. A flush of the write-ahead log queues at the device
 /// behind a sync, and one sync of a whole shard holds it up for hundreds of milliseconds.

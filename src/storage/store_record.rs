@@ -12,11 +12,11 @@
 //! The key is under the checksum, so that a value found under another key is damage as well.
 
 use bytes::{BufMut, Bytes};
+use raftcache_core::types::wire::{get_bytes, get_u8, get_varint, put_bytes, put_varint};
+use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
 
 use super::log_image::LogImage;
 use super::wal::{LogRecord, WalOp};
-use crate::types::wire::{self, get_bytes, get_u8, get_varint, put_bytes, put_varint};
-use crate::types::{GroupId, LogKey, ReplicaId};
 
 const FORMAT: u8 = 1;
 /// Bytes before a sealed body: checksum and format.

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::types::LogKey;
+use raftcache_core::types::LogKey;
 
 /// Why a log could not be written or read.
 #[derive(Clone, Debug, thiserror::Error)]

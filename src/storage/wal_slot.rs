@@ -1,14 +1,13 @@
 //! The place of a log store that may fail and be opened again.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use parking_lot::Mutex;
+use raftcache_core::types::LogKey;
 
 use super::health::{Reporter, StorageHealth};
 use super::wal::{Done, Error, Recovered, Wal, WalOp};
-use crate::types::LogKey;
 
 /// Opens the engine on what the disk holds.
 pub type Open = Box<dyn Fn() -> Result<Arc<dyn Wal>, Error> + Send + Sync>;

@@ -13,12 +13,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use raftcache_core::time::log_time::{Deviation, Own, PeerClocks, Pong};
+use raftcache_core::types::{GroupId, NodeId, wire};
 use tokio_util::sync::CancellationToken;
 
 use super::{FrameKind, SharedTransport};
-use crate::core::log_time::{Deviation, Own, PeerClocks, Pong};
-use crate::types::clock::{Instant, SharedClock, now};
-use crate::types::{GroupId, NodeId, task, wire};
+use crate::runtime::clock::{Instant, SharedClock, now};
+use crate::runtime::task;
 
 /// A wall before this shows that nobody has set it: 2024-01-01, microseconds since the Unix epoch.
 const WALL_EARLIEST_US: i64 = 1_704_067_200_000_000;
@@ -221,9 +222,9 @@ mod tests {
     use futures_util::future::BoxFuture;
 
     use super::*;
+    use crate::runtime::sim_clock::SimClock;
     use crate::transport::sim::SimNetwork;
-    use crate::transport::{Handler, Refusal};
-    use crate::types::clock::SimClock;
+    use crate::transport::{Handler, PeerRefusal};
 
     const WALL_MS: u64 = 1_800_000_000_000;
 
@@ -236,7 +237,7 @@ mod tests {
             _: GroupId,
             kind: FrameKind,
             _: Bytes,
-        ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
             assert_eq!(kind, FrameKind::Clock);
             let answer = self.0.answer();
             Box::pin(async move { Ok(answer) })

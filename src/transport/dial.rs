@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use raftcache_core::types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -18,10 +19,9 @@ use super::link::{Link, Queue};
 use super::transport_options::PeerOptions;
 use super::yield_once::YieldOnce;
 use super::{other_cluster, other_protocol};
-use crate::types::NodeId;
-use crate::types::backoff::Backoff;
-use crate::types::clock::now;
-use crate::types::metrics::Metrics;
+use crate::metrics::Metrics;
+use crate::runtime::backoff::Backoff;
+use crate::runtime::clock::now;
 
 /// A peer that is unreachable for so long is told of: it is more than a restart, or a start before the
 /// others'.

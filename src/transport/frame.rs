@@ -11,9 +11,8 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-
-use crate::types::GroupId;
-use crate::types::limits::FRAME_BYTES_MAX;
+use raftcache_core::types::GroupId;
+use raftcache_core::types::limits::FRAME_BYTES_MAX;
 
 /// With these bytes each side begins.
 pub const MAGIC: [u8; 4] = *b"RCPH";
@@ -137,9 +136,10 @@ impl Frame {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::wire::hex;
+
     use super::*;
     use crate::transport::{FrameKind, PROTOCOL_VERSION};
-    use crate::types::wire::hex;
 
     /// A change of these bytes needs a new protocol version.
     #[test]

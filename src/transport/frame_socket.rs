@@ -13,7 +13,7 @@ use tokio_util::io::poll_read_buf;
 
 use super::frame::{Frame, HEAD_BYTES, Status};
 use super::transport_options::PeerOptions;
-use crate::types::clock::{Instant, now};
+use crate::runtime::clock::{Instant, now};
 
 /// Room for one read. A frame that fits is copied out of it, so that what keeps a payload keeps no more than that.
 const READ_BYTES: usize = 64 * 1024;
@@ -211,10 +211,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
 mod tests {
     use std::future::poll_fn;
 
+    use raftcache_core::types::GroupId;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
-    use crate::types::GroupId;
 
     fn socket(stream: DuplexStream) -> FrameSocket<DuplexStream> {
         FrameSocket::new(stream, &PeerOptions::default())

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use parking_lot::Mutex;
+use raftcache_core::types::limits::FRAME_BYTES_MAX;
+use raftcache_core::types::{GroupId, NodeId};
 use tokio::sync::oneshot;
 
 use super::frame::{Frame, Status};
 use super::transport_options::PeerOptions;
 use super::{Error, FrameKind, Pieces};
-use crate::types::clock::Instant;
-use crate::types::limits::FRAME_BYTES_MAX;
-use crate::types::{GroupId, NodeId};
+use crate::runtime::clock::Instant;
 
 type Answer = Result<Bytes, Error>;
 

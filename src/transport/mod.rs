@@ -12,7 +12,9 @@ pub mod frame_socket;
 pub mod link;
 pub mod peer_connection;
 pub mod server;
+#[cfg(feature = "testing")]
 pub mod sim;
+#[cfg(feature = "testing")]
 mod sim_link;
 pub mod tcp_peer;
 pub mod transport_options;
@@ -23,9 +25,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raftcache_client::shared::yield_once;
+use raftcache_core::types::{GroupId, NodeId};
 
-use crate::types::clock::Instant;
-use crate::types::{GroupId, NodeId};
+use crate::runtime::clock::Instant;
 
 /// What a frame asks for. Tags go over the wire, append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
@@ -150,7 +152,7 @@ pub enum Error {
 /// A peer's handler refuses a frame (unknown group, malformed, stopping): nothing was done.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Refusal(pub String);
+pub struct PeerRefusal(pub String);
 
 /// Version of the peer protocol: of `frame` and of what the payloads hold. Nodes of unequal
 /// versions do not talk.
@@ -173,7 +175,7 @@ pub trait Handler: Send + Sync + 'static {
         group: GroupId,
         kind: FrameKind,
         payload: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>>;
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
 }
 
 /// Calls peers. One multiplexed, ordered connection for each ordered pair of nodes; frames queued
@@ -242,8 +244,4 @@ fn other_protocol((own, protocol): (NodeId, u32), theirs: &frame::Hello) -> Stri
 }
 
 #[cfg(test)]
-mod sim_tests;
-#[cfg(test)]
-mod tcp_cluster_tests;
-#[cfg(test)]
-mod tcp_tests;
+pub(crate) mod tests;

@@ -11,6 +11,8 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, Stream as _};
+use raftcache_core::types::limits::FRAME_BYTES_MAX;
+use raftcache_core::types::{GroupId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -18,10 +20,8 @@ use super::frame::{Frame, Status};
 use super::frame_socket::FrameSocket;
 use super::transport_options::PeerOptions;
 use super::yield_once::YieldOnce;
-use super::{FrameKind, Handler, Refusal, other_cluster};
-use crate::types::limits::FRAME_BYTES_MAX;
-use crate::types::metrics::Metrics;
-use crate::types::{GroupId, NodeId};
+use super::{FrameKind, Handler, PeerRefusal, other_cluster};
+use crate::metrics::Metrics;
 
 /// Reads before the answers so far are sent.
 const READS_PER_TURN: usize = 16;
@@ -53,7 +53,7 @@ pub struct Connection {
     step: YieldOnce,
 }
 
-type Answer = std::thread::Result<Result<Bytes, Refusal>>;
+type Answer = std::thread::Result<Result<Bytes, PeerRefusal>>;
 
 /// A handler at work, and whom to answer.
 struct Running {
@@ -116,7 +116,7 @@ impl Connection {
             }
             let (id, size_bytes) = (frame.id, frame.size_bytes());
             let Some(kind) = FrameKind::from_tag(frame.kind) else {
-                let refusal = Refusal(format!("unknown frame kind {}", frame.kind));
+                let refusal = PeerRefusal(format!("unknown frame kind {}", frame.kind));
                 self.finish(id, Ok(Err(refusal)));
                 continue;
             };
@@ -152,12 +152,12 @@ impl Connection {
 
     /// Groups of different clusters have the same numbers: what does not come from this node's own
     /// cluster is refused, all but the hellos by which nodes find their cluster.
-    fn foreign(&self, kind: FrameKind) -> Option<Refusal> {
+    fn foreign(&self, kind: FrameKind) -> Option<PeerRefusal> {
         let ours = self.handler.cluster_id();
         if ours == 0 || self.cluster_id == ours || kind == FrameKind::Hello {
             return None;
         }
-        Some(Refusal(match self.cluster_id {
+        Some(PeerRefusal(match self.cluster_id {
             0 => {
                 format!("{} does not name its cluster, this node belongs to {ours:032x}", self.from)
             }
@@ -174,7 +174,7 @@ impl Connection {
                 (Status::Failed, Bytes::from(text))
             }
             Ok(Ok(payload)) => (Status::Answer, payload),
-            Ok(Err(Refusal(text))) => (Status::Refused, Bytes::from(text)),
+            Ok(Err(PeerRefusal(text))) => (Status::Refused, Bytes::from(text)),
             // What it did before it panicked is unknown, so it must not read as refused.
             Err(panic) => {
                 self.metrics.panics.inc();

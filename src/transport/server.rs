@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_core::types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -17,10 +18,9 @@ use super::frame::{HELLO_BYTES, Hello};
 use super::peer_connection::{Connection, hang_up};
 use super::transport_options::PeerOptions;
 use super::{Handler, other_cluster, other_protocol};
-use crate::types::NodeId;
-use crate::types::log_limit::LogLimit;
-use crate::types::metrics::Metrics;
-use crate::types::task::{guarded, spawn};
+use crate::metrics::Metrics;
+use crate::runtime::log_limit::LogLimit;
+use crate::runtime::task::{guarded, spawn};
 
 /// How long connections may take to close once the server is told to stop.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_000);

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use parking_lot::Mutex;
+use raftcache_core::types::limits::FRAME_BYTES_MAX;
+use raftcache_core::types::{GroupId, NodeId};
 use tokio::sync::oneshot;
 
 use super::sim_link::{Parcel, SimLink};
 use super::{Error, FrameKind, Handler, SharedTransport, Transport};
-use crate::types::clock::{Instant, now};
-use crate::types::limits::FRAME_BYTES_MAX;
-use crate::types::random::Random;
-use crate::types::{GroupId, NodeId};
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::random::Random;
 
 /// Says whether a frame passes; asked when it is sent, and for its answer as well. It must not
 /// call the network.

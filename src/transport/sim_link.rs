@@ -6,22 +6,21 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use raftcache_client::shared::task::spawn;
+use raftcache_core::types::{GroupId, NodeId};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::sim::{Fate, SimNetwork};
-use super::{Error, FrameKind, Refusal};
-use crate::types::clock::{Instant, now};
-use crate::types::{GroupId, NodeId};
+use super::{Error, FrameKind, PeerRefusal};
+use crate::runtime::clock::{Instant, now};
 
 /// What a handler's future ends with; `Err` is its panic.
-type Handled = std::thread::Result<Result<Bytes, Refusal>>;
+type Handled = std::thread::Result<Result<Bytes, PeerRefusal>>;
 
 /// A frame and its caller.
 pub(super) struct Parcel {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use parking_lot::RwLock;
+use raftcache_core::types::{GroupId, NodeId};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -14,10 +15,9 @@ use super::dial::Dialer;
 use super::link::Link;
 use super::transport_options::PeerOptions;
 use super::{Error, FrameKind, Pieces, Transport};
-use crate::types::clock::Instant;
-use crate::types::metrics::Metrics;
-use crate::types::task::spawn;
-use crate::types::{GroupId, NodeId};
+use crate::metrics::Metrics;
+use crate::runtime::clock::Instant;
+use crate::runtime::task::spawn;
 
 /// Calls peers over TCP. Dropping it ends its connections.
 #[derive(Debug)]

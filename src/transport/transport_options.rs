@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use raftcache_core::section;
+use raftcache_core::types::limits::{FRAME_BYTES_MAX, PEER_QUEUE_MAX};
+use raftcache_core::types::units::{size, time};
+
 use super::PROTOCOL_VERSION;
-use crate::types::limits::{FRAME_BYTES_MAX, PEER_QUEUE_MAX};
-use crate::types::section::section;
-use crate::types::units::{size, time};
 
 section! {
     /// Both sides of the connections between nodes: section `peer`.

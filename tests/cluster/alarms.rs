@@ -4,12 +4,12 @@
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use raftcache_test_support::client::{client, set, within};
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 use serde_json::Value;
 
-use crate::client::{client, set, within};
 use crate::half_a_turn;
-use crate::harness::{FORMS, ProcessCluster, Shape};
-use crate::process::until;
 
 const SHARDS: usize = 4;
 

@@ -4,19 +4,19 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use raftcache::types::clock::{Clock as _, SystemClock, now};
-use raftcache::types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use raftcache::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::{
     Batch, Client, Done, Expiry, FillAnswer, FillOptions, Found, GetOptions, GetOrFillOptions,
     Locked, Options, SetOptions, Value,
 };
+use raftcache_core::types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::ports::free_ports;
+use raftcache_test_support::process::{Process, until};
 
 use crate::half_a_turn;
-use crate::harness::{FORMS, ProcessCluster, Shape};
 use crate::load::{Load, PATIENT};
 use crate::orders::{ask, raftcache};
-use crate::ports::free_ports;
-use crate::process::{Process, until};
 
 /// Keys, unless `RAFTCACHE_BACKUP_KEYS` says how many.
 const KEYS: usize = 3_000;

@@ -4,17 +4,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use raftcache::front::http::gather::http_get;
-use raftcache::types::clock::now;
-use raftcache::types::limits::VALUE_BYTES_MAX;
+use raftcache::runtime::clock::now;
+use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_test_support::client::{client, get, set, value};
+use raftcache_test_support::commands::{grpcurls, readme, run};
+use raftcache_test_support::grpc_json::{JsonClient, Reflection};
+use raftcache_test_support::harness::FORMS;
+use raftcache_test_support::ports::free_ports;
+use raftcache_test_support::process::{Process, until};
 use tonic::Code;
 
-use crate::client::{client, get, set, value};
-use crate::commands::{grpcurls, readme, run};
-use crate::grpc_json::{JsonClient, Reflection};
 use crate::half_a_turn;
-use crate::harness::FORMS;
-use crate::ports::free_ports;
-use crate::process::{Process, until};
 
 /// `dev` with its ports.
 struct Dev {

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache::types::clock::now;
+use raftcache::runtime::clock::now;
+use raftcache_test_support::client::{client, get, set, value};
+use raftcache_test_support::harness::{ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 
 use crate::backup::{DEFAULT_TTL, check_special_keys, connect, write_special_keys};
-use crate::client::{client, get, set, value};
 use crate::half_a_turn;
-use crate::harness::{ProcessCluster, Shape};
-use crate::process::until;
 
 const SOON: Duration = Duration::from_secs(60);
 const KEYS: usize = 12;

@@ -5,11 +5,11 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache::types::clock::now;
+use raftcache::runtime::clock::now;
+use raftcache_test_support::harness::{ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 
-use crate::harness::{ProcessCluster, Shape};
 use crate::load::{BRIEF, Load};
-use crate::process::until;
 use crate::turn;
 
 const KEYS: usize = 96;

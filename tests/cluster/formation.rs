@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use raftcache::types::clock::now;
-use raftcache::types::{GroupId, ReplicaId};
+use raftcache::runtime::clock::now;
+use raftcache_core::types::{GroupId, ReplicaId};
+use raftcache_test_support::client::{client, get, set, value};
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 
-use crate::client::{client, get, set, value};
 use crate::half_a_turn;
-use crate::harness::{FORMS, ProcessCluster, Shape};
-use crate::process::until;
 
 fn small(durability: &'static str) -> Shape {
     Shape { shards: 4, ..Shape::new(durability) }

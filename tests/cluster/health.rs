@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raftcache::front::http::gather::http_get;
-use raftcache::types::clock::{Instant, now};
-use raftcache::types::task::spawn;
+use raftcache::runtime::clock::{Instant, now};
+use raftcache::runtime::task::spawn;
+use raftcache_test_support::client::{client, set, within};
+use raftcache_test_support::harness::{ProcessCluster, Shape};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::client::{client, set, within};
-use crate::harness::{ProcessCluster, Shape};
 use crate::load::{BRIEF, Load};
 use crate::turn;
 
@@ -204,10 +204,13 @@ async fn back(cluster: &mut ProcessCluster) {
     }
     assert_eq!(serving(&cluster.members[SURVIVOR].grpc).await, ServingStatus::Serving);
     let kept = client(&cluster.members[SURVIVOR].grpc)
-        .get(within(crate::client::get("kept"), Duration::from_secs(5)))
+        .get(within(raftcache_test_support::client::get("kept"), Duration::from_secs(5)))
         .await
         .unwrap();
-    assert_eq!(crate::client::value(kept.into_inner()).as_deref(), Some(&b"here"[..]));
+    assert_eq!(
+        raftcache_test_support::client::value(kept.into_inner()).as_deref(),
+        Some(&b"here"[..])
+    );
 }
 
 async fn start() -> ProcessCluster {

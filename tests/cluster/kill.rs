@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftcache::types::ShardId;
+use raftcache_core::types::ShardId;
+use raftcache_test_support::harness::{ProcessCluster, Shape};
 
-use crate::harness::{ProcessCluster, Shape};
 use crate::load::{BRIEF, Load, Seen, patience};
 use crate::turn;
 

@@ -12,17 +12,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftcache::core::ring;
-use raftcache::core::slot::slot_of;
 use raftcache::pb;
-use raftcache::types::ShardId;
-use raftcache::types::clock::{Instant, now};
-use raftcache::types::task::spawn;
+use raftcache::runtime::clock::{Instant, now};
+use raftcache::runtime::task::spawn;
+use raftcache_core::cluster::ring;
+use raftcache_core::types::ShardId;
+use raftcache_core::types::slot::slot_of;
+use raftcache_test_support::client::{Client, client, get, set, value, within};
+use raftcache_test_support::harness::ProcessCluster;
+use raftcache_test_support::process::until;
 use tokio::task::JoinHandle;
-
-use crate::client::{Client, client, get, set, value, within};
-use crate::harness::ProcessCluster;
-use crate::process::until;
 
 /// How long a call may take before its caller asks another node, where nodes stand still.
 pub const BRIEF: Duration = Duration::from_secs(1);

@@ -6,11 +6,11 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use raftcache::front::http::gather::http_get;
-use raftcache::types::clock::now;
+use raftcache::runtime::clock::now;
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 use serde_json::Value;
 
-use crate::harness::{FORMS, ProcessCluster, Shape};
-use crate::process::until;
 use crate::turn;
 
 /// Lines of a healthy start, at most.

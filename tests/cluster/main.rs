@@ -2,38 +2,32 @@
 //!
 //! Each test has a whole cluster to itself. Those that measure it run alone, the others two at a time.
 
-#![allow(missing_docs)]
 #![allow(clippy::unwrap_used, reason = "helpers of tests may panic as tests do")]
 
 mod alarms;
+mod application;
 mod backup;
-mod client;
-#[path = "../support/commands.rs"]
-mod commands;
+mod containers;
 mod dev;
 mod directories;
 mod disk;
 mod formation;
-#[path = "../support/grpc_json.rs"]
-mod grpc_json;
-mod harness;
 mod health;
 mod kill;
 mod load;
+mod locks;
 mod logs;
-mod mount;
 mod move_steps;
 mod moves;
 mod nodes;
 mod orders;
+mod overload;
 mod pages;
-#[path = "../support/ports.rs"]
-mod ports;
-mod process;
 mod quotas;
 mod refusals;
 mod restored;
 mod rounds;
+mod smart_client;
 mod stop;
 mod trace;
 

@@ -1,22 +1,21 @@
 //! Processes are killed at each step of a migration, where a failpoint holds them. Atomic batches, locks, scans and
 //! flushes go on through it, and in the end no slot is left fenced.
-#![cfg(debug_assertions)]
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache::types::probe::Probe;
-use raftcache::types::{GroupId, ShardId};
 use raftcache_client::{Batch, Client, Consistency, Locked, Outcome, ScanOptions};
+use raftcache_core::testing::probe::Probe;
+use raftcache_core::types::{GroupId, ShardId};
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::{Process, until};
 use tokio_util::sync::CancellationToken;
 
 use crate::backup::connect;
 use crate::half_a_turn;
-use crate::harness::{FORMS, ProcessCluster, Shape};
 use crate::moves::moving;
 use crate::orders::raftcache;
-use crate::process::{Process, until};
 
 const STEPS: [Probe; 5] = [
     Probe::SlotsStaged,

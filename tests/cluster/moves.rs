@@ -2,12 +2,12 @@
 //! whoever got them, begins anew. Afterwards every slot is where it shall be, and is served.
 
 use raftcache_client::Batch;
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 use serde_json::Value;
 
 use crate::backup::connect;
-use crate::harness::{FORMS, ProcessCluster, Shape};
 use crate::orders::raftcache;
-use crate::process::until;
 use crate::turn;
 
 const KEYS: usize = 20_000;

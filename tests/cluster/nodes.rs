@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use raftcache::front::http::page::{NodeState, NodeSummary};
 use raftcache::service::ReplicaStatus;
-use raftcache::types::GroupId;
+use raftcache_core::types::GroupId;
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 
-use crate::harness::{FORMS, ProcessCluster, Shape};
 use crate::load::{Load, PATIENT, patience};
-use crate::process::until;
 use crate::turn;
 
 /// Longest time that a key may not be written while replicas move, and what `patience` adds.

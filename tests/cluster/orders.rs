@@ -7,12 +7,12 @@ use std::process::{Child, Command, Output, Stdio};
 use bytes::Bytes;
 use http::Method;
 use raftcache::front::http::gather::http_call;
-use raftcache::types::GroupId;
+use raftcache_core::types::GroupId;
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 
 use crate::half_a_turn;
-use crate::harness::{FORMS, ProcessCluster, Shape};
 use crate::load::{Load, PATIENT};
-use crate::process::until;
 
 const SHARDS: u16 = 6;
 

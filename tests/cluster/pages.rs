@@ -4,10 +4,11 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use crate::client::{client, get, set, within};
+use raftcache_test_support::client::{client, get, set, within};
+use raftcache_test_support::harness::{ProcessCluster, Shape};
+use raftcache_test_support::process::until;
+
 use crate::half_a_turn;
-use crate::harness::{ProcessCluster, Shape};
-use crate::process::until;
 
 fn raftcache(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_raftcache")).args(args).env_clear().output().unwrap()
@@ -162,7 +163,8 @@ fn file_round_trip(file: &Path, run: impl Fn(usize, &[&str]) -> (i32, String)) {
 async fn the_cluster_page_does_not_depend_on_advertised_http_addresses() {
     let _turn = half_a_turn().await;
     let mut cluster = ProcessCluster::prepare(Shape { shards: 2, ..Shape::new("memory") });
-    let unreachable = format!("advertise.http=127.0.0.1:{}", crate::ports::free_ports(1, 1)[0]);
+    let unreachable =
+        format!("advertise.http=127.0.0.1:{}", raftcache_test_support::ports::free_ports(1, 1)[0]);
     (0..3).for_each(|at| cluster.launch_with(at, &["--set", &unreachable]));
     cluster.all_ready().await;
     for at in 0..3 {

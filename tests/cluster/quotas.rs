@@ -5,12 +5,12 @@ use std::cell::Cell;
 use futures_util::future::join_all;
 use raftcache::service::ReplicaStatus;
 use raftcache_client::{Batch, Client};
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 
 use crate::backup::connect;
-use crate::harness::{FORMS, ProcessCluster, Shape};
 use crate::moves::moving;
 use crate::orders::{ask, raftcache};
-use crate::process::until;
 use crate::{half_a_turn, turn};
 
 const MIB: u64 = 1 << 20;

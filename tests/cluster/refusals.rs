@@ -3,10 +3,11 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
+use raftcache_test_support::harness::{ProcessCluster, Shape};
+use raftcache_test_support::ports::free_ports;
+use raftcache_test_support::process::{Process, until};
+
 use crate::half_a_turn;
-use crate::harness::{ProcessCluster, Shape};
-use crate::ports::free_ports;
-use crate::process::{Process, until};
 
 const ENDS: Duration = Duration::from_secs(10);
 

@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::client::{client, get, set, value, within};
-use crate::harness::{FORMS, ProcessCluster, Shape};
-use crate::process::until;
+use raftcache_test_support::client::{client, get, set, value, within};
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
+
 use crate::turn;
 
 const KEYS: usize = 64;

@@ -8,10 +8,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use raftcache::types::clock::now;
-use raftcache::types::random::Random;
+use raftcache::runtime::clock::now;
+use raftcache::runtime::random::Random;
+use raftcache_test_support::harness::{ProcessCluster, Shape};
 
-use crate::harness::{ProcessCluster, Shape};
 use crate::load::{BRIEF, Load, patience};
 use crate::turn;
 

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftcache_test_support::harness::{ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 use redis::AsyncCommands as _;
 use redis::cluster::ClusterClient;
 use tokio::task::JoinSet;
 
-use crate::harness::{ProcessCluster, Shape};
 use crate::load::{Load, PATIENT, patience};
-use crate::process::until;
 use crate::turn;
 
 /// Longest time that a key may not be written, and what `patience` adds. That leaderships are handed

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use raftcache_test_support::client::{Client, client, get, set};
+use raftcache_test_support::harness::{ProcessCluster, Shape};
+use raftcache_test_support::process::until;
 use tonic::metadata::MetadataValue;
 
-use crate::client::{Client, client, get, set};
 use crate::half_a_turn;
-use crate::harness::{ProcessCluster, Shape};
-use crate::process::until;
 
 /// Log lines of a node that carry this trace id in the span of this name.
 fn lines(cluster: &mut ProcessCluster, at: usize, span: &str, id: &str) -> usize {

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use raftcache::raft::shard_group::ShardGroup;
-use raftcache::types::{Consistency, Expiry, Reason, Reply, task};
+use raftcache::runtime::task;
+use raftcache_core::types::{Consistency, Expiry, Reason, Reply};
+use raftcache_test_support::shard::{Random, read, set, within};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-
-use crate::shard::{Random, read, set, within};
 
 const WRITERS: u64 = 64;
 const HOT_VALUE: usize = 1024;

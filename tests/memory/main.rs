@@ -5,9 +5,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-#[path = "../support/shard.rs"]
-mod shard;
-
 mod feed;
 mod wal_disk;
 mod watch;
@@ -16,17 +13,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use feed::{Fed, Feed};
 use peak_alloc::PeakAlloc;
+use raftcache::metrics::Metrics;
 use raftcache::raft::settings::RaftSettings;
+use raftcache::runtime::clock::now;
+use raftcache::runtime::task;
 use raftcache::storage::sled_wal::{FlushMode, SledWal};
 use raftcache::storage::wal::Wal;
-use raftcache::types::NodeId;
-use raftcache::types::clock::now;
-use raftcache::types::metrics::Metrics;
-use raftcache::types::task;
-
-use feed::{Fed, Feed};
-use shard::{Cluster, NODES, Plan};
+use raftcache_core::types::NodeId;
+use raftcache_test_support::shard::{Cluster, NODES, Plan};
 use watch::{MIB, Peaks, disk_bytes, watch};
 
 #[global_allocator]

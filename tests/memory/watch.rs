@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raftcache::raft::shard_group::ShardGroup;
-use raftcache::types::task;
+use raftcache::runtime::task;
+use raftcache_test_support::shard::Cluster;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::ALLOCATOR;
-use crate::shard::Cluster;
 
 pub const MIB: u64 = 1024 * 1024;
 

@@ -7,7 +7,7 @@ mod operator;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::types::random::Random;
+use raftcache::runtime::random::Random;
 use tokio_util::sync::CancellationToken;
 
 use self::dataset::{Dataset, FAST_WRITERS, LOST, RESTORE};

@@ -1,6 +1,6 @@
 //! What a client does next.
 
-use raftcache::types::Consistency;
+use raftcache_core::types::Consistency;
 
 use crate::client::{Client, Held};
 use crate::intent::Intent;

@@ -4,11 +4,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache::reply_budget::ReplyBudget;
+use raftcache::runtime::clock::{Instant, now};
+use raftcache::runtime::random::Random;
 use raftcache::service::{Execute, Operation, Request, Response};
-use raftcache::types::clock::{Instant, now};
-use raftcache::types::limits::SESSION_REPLIES_MAX;
-use raftcache::types::random::Random;
-use raftcache::types::{Consistency, Error, Named, Outcome, Reason, RequestId, Room, Sent};
+use raftcache_core::types::limits::SESSION_REPLIES_MAX;
+use raftcache_core::types::{
+    CallerRequestId, Consistency, Error, Outcome, Reason, RequestId, Sent,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;
@@ -189,7 +192,7 @@ impl Client {
                 0 => Sent::First,
                 _ => Sent::First.again_after(now() - sent_at),
             };
-            let named = request_id.map(|id| Named { id, sent });
+            let named = request_id.map(|id| CallerRequestId { id, sent });
             match self.try_once(key, intent, named).await {
                 Tried::Answered(node, mut response) => {
                     if unknown {
@@ -216,7 +219,12 @@ impl Client {
         if unknown { Ended::Unknown } else { Ended::Rejected }
     }
 
-    async fn try_once(&mut self, key: &str, intent: &Intent, request_id: Option<Named>) -> Tried {
+    async fn try_once(
+        &mut self,
+        key: &str,
+        intent: &Intent,
+        request_id: Option<CallerRequestId>,
+    ) -> Tried {
         self.execute(operation(self.id, key, intent), request_id).await
     }
 
@@ -224,7 +232,7 @@ impl Client {
     pub(crate) async fn execute(
         &mut self,
         operation: Operation,
-        request_id: Option<Named>,
+        request_id: Option<CallerRequestId>,
     ) -> Tried {
         let mut running = self.cluster.running();
         running.retain(|id| self.through.contains(id));
@@ -246,7 +254,7 @@ impl Client {
             arrived: now(),
             deadline,
             trace: 0,
-            room: Room::default(),
+            room: ReplyBudget::default(),
         };
         let execute = life.process.task("request", async { life.service.execute(request).await });
         tokio::select! {
@@ -287,7 +295,7 @@ impl Client {
         let Some(first) = self.answered.remove(at) else { return true };
         self.book.counts.lock().late_retries += 1;
         let sent = Sent::First.again_after(now() - first.sent_at);
-        let named = Named { id: first.request_id, sent };
+        let named = CallerRequestId { id: first.request_id, sent };
         let tried = self.try_once(&first.key, &first.intent, Some(named)).await;
         let Tried::Answered(node, response) = tried else { return false };
         self.book.note(format_args!("client {} again {} {response:?}", self.id, first.key));
@@ -307,7 +315,7 @@ impl Client {
         let key = "count-0";
         let (mut answered, sent_at) = (None, now());
         for sequence in 0..SESSION_REPLIES_MAX as u64 + 16 {
-            let named = Named { id: RequestId { sequence, ..first }, sent: Sent::First };
+            let named = CallerRequestId { id: RequestId { sequence, ..first }, sent: Sent::First };
             let span = self.book.begin();
             let tried = self.try_once(key, &Intent::Add, Some(named)).await;
             let span = self.book.end(span);

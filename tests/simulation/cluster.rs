@@ -12,11 +12,15 @@ use parking_lot::Mutex;
 use raftcache::config::{self, Addresses, Config};
 use raftcache::controller;
 use raftcache::controller::founders::MemoryFounders;
-use raftcache::core::slot::slot_of;
-use raftcache::core::table::{RoutingTable, ShardPlacement};
+use raftcache::metrics::Metrics;
 use raftcache::node::{Environment, Node};
 use raftcache::raft::settings::RaftSettings;
 use raftcache::raft::shard_group::ShardGroup;
+use raftcache::runtime::clock::now;
+use raftcache::runtime::random::Random;
+use raftcache::runtime::sim_clock::SimClock;
+use raftcache::runtime::sim_process::SimProcess;
+use raftcache::runtime::task;
 use raftcache::service::{Execute, NodeStatus, ReplicaStatus, Service};
 use raftcache::storage::disk::{Disk, FileReader, FileWriter};
 use raftcache::storage::health::{NodeStorage, StorageHealth};
@@ -25,12 +29,10 @@ use raftcache::storage::sim_wal::{DiskCopy, SimDisk, SimWal};
 use raftcache::storage::wal::Wal;
 use raftcache::storage::wal_slot::WalSlot;
 use raftcache::transport::sim::SimNetwork;
-use raftcache::transport::{FrameKind, Handler, Refusal};
-use raftcache::types::clock::{SimClock, now};
-use raftcache::types::metrics::Metrics;
-use raftcache::types::random::Random;
-use raftcache::types::sim_process::SimProcess;
-use raftcache::types::{Command, Generation, GroupId, NodeId, ShardId, Write, task};
+use raftcache::transport::{FrameKind, Handler, PeerRefusal};
+use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{Command, Generation, GroupId, NodeId, ShardId, Write};
 use tokio_util::sync::CancellationToken;
 
 use crate::fills::Leading;
@@ -110,7 +112,7 @@ impl Handler for LifeHandler {
         group: GroupId,
         kind: FrameKind,
         payload: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
         let handler = Arc::clone(&self.handler);
         let handle = async move { handler.handle(from, group, kind, payload).await };
         Box::pin(self.process.task("frame", handle))

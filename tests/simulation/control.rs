@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use raftcache::core::cluster::{ChangeNode, ChangeShards, NodeChange, Order};
-use raftcache::core::table::RoutingTable;
+use raftcache::runtime::clock::now;
 use raftcache::service::{Execute, NodeStatus};
-use raftcache::transport::{FrameKind, Handler, Refusal};
-use raftcache::types::clock::now;
-use raftcache::types::probe::{self, Probe};
-use raftcache::types::{Error, GroupId, NodeId, Outcome, ShardId};
+use raftcache::transport::{FrameKind, Handler, PeerRefusal};
+use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Order};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::testing::probe;
+use raftcache_core::testing::probe::Probe;
+use raftcache_core::types::{Error, GroupId, NodeId, Outcome, ShardId};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -159,10 +160,10 @@ impl Handler for WithoutController {
         group: GroupId,
         kind: FrameKind,
         payload: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
         let is_raft = !matches!(kind, FrameKind::Hello | FrameKind::Table | FrameKind::Clock);
         if group == GroupId::CONTROLLER && is_raft {
-            return Box::pin(async { Err(Refusal("not now".to_owned())) });
+            return Box::pin(async { Err(PeerRefusal("not now".to_owned())) });
         }
         self.0.handle(from, group, kind, payload)
     }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::core::cluster::alarms::AlarmKind;
 use raftcache::raft::runtime::seed_thread;
+use raftcache::reply_budget::ReplyBudget;
+use raftcache::runtime::clock::now;
 use raftcache::service::{Execute, NodeStatus, Operation, Request, Response};
-use raftcache::types::clock::now;
-use raftcache::types::{
-    Command, Condition, Consistency, Error, Expiry, Get, GroupId, NodeId, Outcome, Query, Room,
-    Set, ShardAnswer, ShardOp, Value, ValueKind,
+use raftcache_core::cluster::machine::alarms::AlarmKind;
+use raftcache_core::types::{
+    Command, Condition, Consistency, Error, Expiry, Get, GroupId, NodeId, Outcome, Query, Set,
+    ShardAnswer, ShardOp, Value, ValueKind,
 };
 
 use crate::book::Book;
@@ -54,8 +55,14 @@ async fn until(what: &str, met: impl Fn() -> bool) {
 async fn ask(cluster: &Cluster, id: u64, operation: Operation) -> Result<Response, Error> {
     let service = cluster.life(id).unwrap().service.clone();
     let (arrived, deadline) = (now(), now() + DEADLINE);
-    let request =
-        Request { operation, request_id: None, arrived, deadline, trace: 0, room: Room::default() };
+    let request = Request {
+        operation,
+        request_id: None,
+        arrived,
+        deadline,
+        trace: 0,
+        room: ReplyBudget::default(),
+    };
     service.execute(request).await
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raftcache::types::MigrationId;
+use raftcache_core::types::MigrationId;
 
 use crate::book::Span;
 use crate::history::{Event, History};

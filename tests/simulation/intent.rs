@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raftcache::service::{Multi, Operation};
-use raftcache::types::{
+use raftcache_core::types::{
     Command, Condition, Consistency, Delete, Expiry, Fill, Get, GetOrFill, Increment, Lock, Query,
     Renew, Set, ShardOp, TransactionStep, Unlock, Value, ValueKind, Version, Watch, Write,
 };

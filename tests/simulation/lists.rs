@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache::service::Response;
-use raftcache::types::{
+use raftcache_core::types::{
     Append, Command, Get, Outcome, Query, ShardAnswer, TransactionStep, Value, ValueKind,
 };
 use raftcache_jepsen::check::Finding;

@@ -4,10 +4,7 @@
 //! `SEED=123 cargo test --test simulation replay -- --nocapture` replays one seed; with `RUST_LOG`
 //! set it also shows what the nodes logged. `BUG=EchoLife` puts a bug of `mutants.rs` back.
 
-// Probes, mutants and pauses need them; the profile `simulation` is a release that has them.
-#![cfg(debug_assertions)]
 #![recursion_limit = "256"]
-#![allow(missing_docs)]
 #![allow(clippy::unwrap_used, reason = "helpers of tests may panic as tests do")]
 
 mod book;
@@ -22,6 +19,7 @@ mod disks;
 mod fills;
 mod history;
 mod intent;
+mod interleavings;
 mod lifetimes;
 mod lists;
 mod locks;
@@ -33,8 +31,10 @@ mod record;
 mod run;
 mod scans;
 mod scenarios;
+mod shard_group;
 mod shrink;
 mod slots;
+mod slots_model;
 mod steps;
 mod trace;
 
@@ -43,7 +43,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use mutants::{Bug, MUTANTS};
 use plan::Plan;
-use raftcache::types::probe::Probe;
+use raftcache_core::testing::probe::Probe;
 use run::{Outcome, run};
 
 /// As the server has it.

@@ -7,7 +7,7 @@
 
 use std::sync::Mutex;
 
-use raftcache::types::mutant::Safeguard;
+use raftcache_core::testing::mutant::Safeguard;
 
 use crate::plan::Plan;
 use crate::run::run;

@@ -7,11 +7,11 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::core::cluster::{ChangeNode, ChangeShards, NodeChange, Order};
+use raftcache::runtime::clock::now;
+use raftcache::runtime::random::Random;
 use raftcache::service::Execute;
-use raftcache::types::NodeId;
-use raftcache::types::clock::now;
-use raftcache::types::random::Random;
+use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Order};
+use raftcache_core::types::NodeId;
 
 pub use self::deposed::MARGIN_PPM;
 use self::kinds::Fault::{self, *};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use raftcache::core::table::LinearizableReads;
-use raftcache::types::random::Random;
+use raftcache::runtime::random::Random;
+use raftcache_core::cluster::table::LinearizableReads;
 
 pub use crate::mutants::Bug;
 

@@ -1,7 +1,7 @@
 //! What an operation and its answer say about the history.
 
 use raftcache::service::Response;
-use raftcache::types::{
+use raftcache_core::types::{
     Answer, Consistency, Error, FillAnswer, Found, Outcome, Reply, ShardAnswer,
 };
 

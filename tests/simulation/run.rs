@@ -10,13 +10,14 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use raftcache::raft::runtime::seed_thread;
+use raftcache::runtime::clock::now;
+use raftcache::runtime::random::Random;
+use raftcache::runtime::task;
 use raftcache::service::{Execute, ReplicaStatus};
-use raftcache::types::clock::now;
-use raftcache::types::mutant::take_out;
-use raftcache::types::probe::{self, Probe};
-use raftcache::types::random::Random;
-use raftcache::types::task;
-use raftcache::types::{GroupId, NodeId};
+use raftcache_core::testing::mutant::take_out;
+use raftcache_core::testing::probe;
+use raftcache_core::testing::probe::Probe;
+use raftcache_core::types::{GroupId, NodeId};
 use tokio_util::sync::CancellationToken;
 
 use crate::book::{Book, Counts};
@@ -58,7 +59,7 @@ pub struct Outcome {
 
 /// Remembers the panics of this thread's tasks, which openraft and tokio keep to themselves.
 pub fn watch_panics() {
-    static ONCE: std::sync::Once = std::sync::Once::new();
+    static ONCE: std::sync::IdempotencyKey = std::sync::IdempotencyKey::new();
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
@@ -70,7 +71,7 @@ pub fn watch_panics() {
 
 /// Prints what the nodes log, if `RUST_LOG` asks for it.
 fn show_logs() {
-    static ONCE: std::sync::Once = std::sync::Once::new();
+    static ONCE: std::sync::IdempotencyKey = std::sync::IdempotencyKey::new();
     if std::env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         ONCE.call_once(|| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache::service::{Operation, Response, ScanRequest};
-use raftcache::types::Consistency;
+use raftcache_core::types::Consistency;
 use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;

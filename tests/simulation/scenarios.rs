@@ -7,16 +7,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use raftcache::core::cluster::{ChangeNode, ChangeShards, NodeChange, Order};
 use raftcache::raft::shard_group::ShardGroup;
+use raftcache::runtime::clock::{Instant, now};
+use raftcache::runtime::random::Random;
 use raftcache::service::{Execute, Response};
 use raftcache::transport::sim::SimNetwork;
-use raftcache::transport::{FrameKind, Handler, Refusal};
-use raftcache::types::clock::{Instant, now};
-use raftcache::types::mutant::{Safeguard, take_out};
-use raftcache::types::probe::{self, Probe};
-use raftcache::types::random::Random;
-use raftcache::types::{Command, Error, GroupId, NodeId, ShardId};
+use raftcache::transport::{FrameKind, Handler, PeerRefusal};
+use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Order};
+use raftcache_core::testing::mutant::{Safeguard, take_out};
+use raftcache_core::testing::probe;
+use raftcache_core::testing::probe::Probe;
+use raftcache_core::types::{Command, Error, GroupId, NodeId, ShardId};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -291,8 +292,8 @@ impl Handler for Refuses {
         _: GroupId,
         _: FrameKind,
         _: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        Box::pin(async { Err(Refusal("no such replica".to_owned())) })
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        Box::pin(async { Err(PeerRefusal("no such replica".to_owned())) })
     }
 }
 
@@ -326,7 +327,7 @@ impl Handler for Lags {
         group: GroupId,
         kind: FrameKind,
         payload: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
         let is_log = matches!(kind, FrameKind::Append | FrameKind::Snapshot);
         match is_log && group == self.0 {
             true => Refuses.handle(from, group, kind, payload),
@@ -400,7 +401,7 @@ impl Handler for Arrivals {
         _: GroupId,
         _: FrameKind,
         payload: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
         self.0.lock().push(now());
         Box::pin(async { Ok(payload) })
     }

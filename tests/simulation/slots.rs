@@ -4,13 +4,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::core::cluster::{ChangeShards, Order};
+use raftcache::reply_budget::ReplyBudget;
+use raftcache::runtime::clock::now;
 use raftcache::service::{Execute, Request};
-use raftcache::types::clock::now;
-use raftcache::types::limits::SESSION_IDLE_MS_MAX;
-use raftcache::types::probe::{self, Probe};
-use raftcache::types::{
-    Command, Condition, Delete, Error, GroupId, Named, Reason, RequestId, Room, Sent, ShardId,
+use raftcache_core::cluster::machine::{ChangeShards, Order};
+use raftcache_core::testing::probe;
+use raftcache_core::testing::probe::Probe;
+use raftcache_core::types::limits::SESSION_IDLE_MS_MAX;
+use raftcache_core::types::{
+    CallerRequestId, Command, Condition, Delete, Error, GroupId, Reason, RequestId, Sent, ShardId,
 };
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -123,11 +125,11 @@ async fn delete(cluster: &Cluster, key: u128, session: u128, sent: Sent) -> Resu
     let delete = Delete { key: Bytes::from(format!("key-{key}")), condition: Condition::Always };
     let request = Request {
         operation: Command::Delete(delete).into(),
-        request_id: Some(Named { id: RequestId { session, sequence: 0 }, sent }),
+        request_id: Some(CallerRequestId { id: RequestId { session, sequence: 0 }, sent }),
         arrived: now(),
         deadline: now() + Duration::from_secs(10),
         trace: 0,
-        room: Room::default(),
+        room: ReplyBudget::default(),
     };
     cluster.life(1).expect("it runs").service.execute(request).await.map(drop)
 }

@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftcache::core::cluster::{ChangeNode, NodeChange, Order};
-use raftcache::core::table::ReplicaPlacement;
+use raftcache::runtime::clock::now;
 use raftcache::service::Execute;
-use raftcache::types::clock::now;
-use raftcache::types::probe::{self, Probe};
-use raftcache::types::{GroupId, NodeId, ShardId};
+use raftcache_core::cluster::machine::{ChangeNode, NodeChange, Order};
+use raftcache_core::cluster::table::ReplicaPlacement;
+use raftcache_core::testing::probe;
+use raftcache_core::testing::probe::Probe;
+use raftcache_core::types::{GroupId, NodeId, ShardId};
 
 use crate::book::Book;
 use crate::cluster::Cluster;

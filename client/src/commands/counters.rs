@@ -1,6 +1,7 @@
 //! Values that are numbers.
 
 use bytes::Bytes;
+use raftcache_common::slot::slot_of;
 
 use super::reply;
 use crate::batch::Batch;
@@ -10,7 +11,6 @@ use crate::messages::{self, message};
 use crate::pb;
 use crate::pb::batch_operation::Operation as Part;
 use crate::pb::pipeline_request::Operation;
-use crate::shared::slot::slot_of;
 
 /// What a number has become.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

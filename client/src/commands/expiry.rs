@@ -1,6 +1,7 @@
 //! When keys end.
 
 use bytes::Bytes;
+use raftcache_common::slot::slot_of;
 
 use super::reply;
 use crate::answers::{Found, at_ms};
@@ -14,7 +15,6 @@ use crate::pb::batch_operation::Operation as Part;
 use crate::pb::expire_request::Expiry;
 use crate::pb::pipeline_request::Operation;
 use crate::requests::{Ends, ExpireOptions, When};
-use crate::shared::slot::slot_of;
 
 /// What became of a change of a key's end.
 #[derive(Clone, PartialEq, Eq, Debug)]

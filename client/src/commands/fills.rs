@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_common::slot::slot_of;
 
 use super::strings::Written;
 use super::{other_answer, reply};
@@ -16,7 +17,6 @@ use crate::pb;
 use crate::pb::pipeline_request::Operation;
 use crate::pb::pipeline_response::Result as Reply;
 use crate::requests::{Ends, FillOptions, GetOrFillOptions};
-use crate::shared::slot::slot_of;
 
 /// A value, or who is to work it out.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_common::slot::slot_of;
 
 use super::reply;
 use crate::answers::duration;
@@ -14,7 +15,6 @@ use crate::messages::{self, message};
 use crate::pb;
 use crate::pb::batch_operation::Operation as Part;
 use crate::pb::pipeline_request::Operation;
-use crate::shared::slot::slot_of;
 
 /// Who has a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -8,6 +8,8 @@ pub(super) mod locks;
 pub(super) mod scan;
 pub(super) mod strings;
 
+use raftcache_common::slot::Slot;
+
 use super::ask::{Answer, Ask};
 use super::calls::{Client, Task};
 use super::error::{Error, Failure};
@@ -16,7 +18,6 @@ use super::sessions::Ticket;
 use crate::pb;
 use crate::pb::pipeline_request::Operation;
 use crate::pb::pipeline_response::Result as Reply;
-use crate::shared::slot::Slot;
 
 /// An answer of another kind than was asked for.
 pub(crate) fn other_answer<T>(asked: &str) -> Result<T, Failure> {

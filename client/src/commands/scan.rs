@@ -1,15 +1,14 @@
 //! What is about all keys.
 
 use bytes::Bytes;
+use raftcache_common::slot::{SLOTS, Slot};
 
 use super::other_answer;
 use crate::ask::{Answer, Ask};
 use crate::calls::{Client, Task};
 use crate::error::Error;
-use crate::messages;
-use crate::pb;
 use crate::requests::{Consistency, ScanOptions};
-use crate::shared::slot::{SLOTS, Slot};
+use crate::{messages, pb};
 
 /// Any node gathers what all shards say: each is asked as often as it has replicas.
 fn anywhere() -> Slot {

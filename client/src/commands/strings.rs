@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_common::slot::slot_of;
 
 use super::reply;
 use crate::answers::{Found, Value, duration, value_of};
@@ -15,7 +16,6 @@ use crate::pb;
 use crate::pb::batch_operation::Operation as Part;
 use crate::pb::pipeline_request::Operation;
 use crate::requests::{Expiry, GetOptions, Only, SetOptions};
-use crate::shared::slot::slot_of;
 
 /// What became of a set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

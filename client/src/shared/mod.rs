@@ -7,13 +7,12 @@ pub mod clock;
 pub mod codec;
 #[cfg(feature = "cork")]
 pub mod cork;
-pub mod limits;
-pub mod outcome;
 pub mod random;
-pub mod slot;
 pub mod task;
 #[cfg(feature = "cork")]
 pub mod yield_once;
 
 // For `claim`, which a test compiles over the atomics of a model checker instead.
 use std::sync::atomic;
+
+pub use raftcache_common::{limits, outcome, slot};

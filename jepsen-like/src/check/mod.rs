@@ -10,10 +10,10 @@ pub mod search;
 use std::fmt;
 use std::time::Duration;
 
+pub use search::Search;
+
 use crate::history::{Error, FAILED, History, Keys, Outcome, Timed};
 use crate::workloads::Kind;
-
-pub use search::Search;
 
 /// What is to be said of a workload.
 #[derive(Clone, PartialEq, Debug)]

@@ -10,15 +10,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+pub use compose::Compose;
+pub use processes::{Damage, Processes, Shape};
+pub use proxy::Impairment;
 use raftcache_client::pb;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::shared::clock::now;
 use raftcache_client::shared::slot::slot_of;
 use rand::rngs::SmallRng;
-
-pub use compose::Compose;
-pub use processes::{Damage, Processes, Shape};
-pub use proxy::Impairment;
 pub use slow_disk::SlowDisk;
 
 use crate::wire;

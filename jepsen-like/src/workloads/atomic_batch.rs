@@ -1,13 +1,12 @@
 //! Several keys at once, over all shards: each is read or written by itself, and is linearizable by itself.
 //! A history has each of them as an operation of its own; those of one batch have one process and one time.
 
+/// The same as of `register`, without `swap`.
+pub use super::register::Op;
 use super::{Caller, Keys, Kind, Values, Workload, number};
 use crate::check::{Search, Verdict, judge, register};
 use crate::history::{Error, History};
 use crate::wire::{Answered, Command, Failure, Reply};
-
-/// The same as of `register`, without `swap`.
-pub use super::register::Op;
 
 /// Linearizable, key by key.
 ///

@@ -23,13 +23,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
+pub use caller::Caller;
 use serde::{Deserialize, Serialize};
 
 use crate::check::{Search, Verdict};
 use crate::cluster::Table;
 use crate::history::{Error, History};
-
-pub use caller::Caller;
 
 /// A workload by name.
 #[derive(

@@ -4,8 +4,9 @@ use anyhow::Context;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::pb::pipeline_request::Operation;
 use raftcache_client::pb::pipeline_response::Result as Answer;
-use raftcache_client::pb::{GetRequest, PipelineRequest, PipelineResponse, SetRequest};
-use raftcache_client::pb::{get_request, set_request};
+use raftcache_client::pb::{
+    GetRequest, PipelineRequest, PipelineResponse, SetRequest, get_request, set_request,
+};
 use raftcache_client::shared::cork;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

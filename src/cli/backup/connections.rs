@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
@@ -16,7 +17,6 @@ use crate::front::http::page::StatusPage;
 use crate::pb;
 use crate::pb::admin_service_client::AdminServiceClient;
 use crate::pb::cache_service_client::CacheServiceClient;
-use crate::types::limits::FRAME_BYTES_MAX;
 
 /// Pause before a node that cannot do the job is asked again.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

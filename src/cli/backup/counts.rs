@@ -2,11 +2,10 @@
 //! yet, keys of slots that have moved away, and keys of slots that another part covers.
 
 use bytes::Bytes;
-
-use crate::core::keyspace::{Refill, Shape, logical_bytes};
-use crate::core::slot::slot_of;
-use crate::core::snapshot_record::{Record, get_record};
-use crate::types::{SlotSet, wire};
+use raftcache_core::shard::keyspace::{Refill, Shape, logical_bytes};
+use raftcache_core::shard::snapshot_record::{Record, get_record};
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{SlotSet, wire};
 
 /// The entries of a part's slots that were alive when it was taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

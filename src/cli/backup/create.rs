@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use raftcache_core::shard::snapshot_record::{Chunk, Header};
+use raftcache_core::types::units::size;
+use raftcache_core::types::{GroupId, ShardId, SlotSet, Version};
 use tokio::time::timeout;
 use tonic::{Request, Streaming};
 
@@ -17,12 +20,9 @@ use super::directory::{Directory, Manifest, Part};
 use crate::cli::exit::Error;
 use crate::cli::progress::Progress;
 use crate::cli::target::Target;
-use crate::core::snapshot_record::{Chunk, Header};
 use crate::front::http::page::StatusPage;
 use crate::pb;
-use crate::types::clock::{Clock as _, SystemClock, now};
-use crate::types::units::size;
-use crate::types::{GroupId, ShardId, SlotSet, Version};
+use crate::runtime::clock::{Clock as _, SystemClock, now};
 
 /// Longest until a leader confirms that it leads, and until the next chunk comes.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,24 +1,23 @@
 //! The directory of a backup: a snapshot of each shard, as replicas write it, and `backup.json`, which says which slots are
 //! to be read from which.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::shard::snapshot_record;
+use raftcache_core::types::{GroupId, LogKey, ReplicaId, ShardId, SlotSet, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::exit::Error;
 use crate::cli::render::utc;
-use crate::core::machine::Machine;
-use crate::core::restore::MachineRestorer;
-use crate::core::snapshot_record;
 use crate::storage::disk::{Disk as _, RealDisk};
 use crate::storage::identity::DirLock;
 use crate::storage::snapshot_files::{SnapshotFiles, SnapshotWriter, is_unfinished_snapshot};
-use crate::types::{GroupId, LogKey, ReplicaId, ShardId, SlotSet, Version};
 
 const MANIFEST: &str = "backup.json";
 /// The next manifest while it is written. Not `backup.tmp`, which may be the user's.

@@ -1,5 +1,7 @@
 //! Whether the cluster has room for a backup, and whether it evicted all the same.
 
+use raftcache_core::shard::keyspace::{Refill, logical_bytes};
+use raftcache_core::types::slot::slot_of;
 use tonic::Request;
 
 use super::connections::NodeConnection;
@@ -7,8 +9,6 @@ use super::directory::Directory;
 use super::restore::{REQUEST_TIMEOUT, batches};
 use super::verify::Inventory;
 use crate::cli::target::{json, refused};
-use crate::core::keyspace::{Refill, logical_bytes};
-use crate::core::slot::slot_of;
 use crate::pb;
 use crate::service::ImportCheck;
 

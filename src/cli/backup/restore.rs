@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use raftcache_core::shard::machine::{ExportedEntry, Machine, Portion};
+use raftcache_core::types::ValueKind;
+use raftcache_core::types::slot::slot_of;
 use serde::Serialize;
 use tonic::{Code, Request, Status};
 
@@ -19,13 +22,10 @@ use super::verify::Inventory;
 use crate::cli::exit::{Error, after_answer};
 use crate::cli::progress::Progress;
 use crate::cli::target::{Target, refused};
-use crate::core::machine::{ExportedEntry, Machine, Portion};
-use crate::core::slot::slot_of;
 use crate::front::http::page::StatusPage;
 use crate::pb;
+use crate::runtime::clock::{Clock as _, SystemClock, now};
 use crate::service::no_room;
-use crate::types::ValueKind;
-use crate::types::clock::{Clock as _, SystemClock, now};
 
 /// Deadline of one request. The node retries within it, and then says which entries are left.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

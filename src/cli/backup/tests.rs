@@ -6,15 +6,15 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use bytes::Bytes;
+use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::shard::snapshot_record::{Chunk, Header};
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::*;
 
 use super::directory::{Directory, Part};
 use super::verify::Inventory;
 use super::{Counts, run_verify};
 use crate::cli::progress::Progress;
-use crate::core::machine::{Machine, MachineConfig};
-use crate::core::slot::slot_of;
-use crate::core::snapshot_record::{Chunk, Header};
-use crate::types::*;
 
 const KEYS: u64 = 100;
 /// Logical bytes of each key.

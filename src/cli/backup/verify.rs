@@ -6,16 +6,16 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{anyhow, ensure};
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::units::size;
+use raftcache_core::types::{SLOTS, SlotSet, Version};
 
 use super::counts::Counts;
 use super::directory::{Directory, Manifest, Part};
 use crate::cli::exit::after_answer;
 use crate::cli::progress::Progress;
 use crate::cli::render::{aligned, utc};
-use crate::core::slot::slot_of;
-use crate::types::clock::{Clock as _, SystemClock};
-use crate::types::units::size;
-use crate::types::{SLOTS, SlotSet, Version};
+use crate::runtime::clock::{Clock as _, SystemClock};
 
 /// What a verified backup holds.
 #[derive(Clone, Debug)]

@@ -5,20 +5,20 @@ use std::collections::VecDeque;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use raftcache_core::cluster::machine::EndReplacement;
+use raftcache_core::cluster::membership::{Replacement, Step};
+use raftcache_core::cluster::reconcile::StartReplica;
+use raftcache_core::cluster::table::{NodeInfo, Replacing, ReplicaPlacement, ShardPlacement};
+use raftcache_core::codec::cluster_record;
+use raftcache_core::types::{Error, Generation, GroupId, Reason, RoutingEpoch, ShardId};
 
 use super::*;
-use crate::codec::cluster_record;
 use crate::controller::balance::Leadership;
 use crate::controller::handle::tests::{Peers, controller};
 use crate::controller::messages::{ControlAnswer, ControlRequest, decode, encode};
-use crate::core::cluster::EndReplacement;
-use crate::core::membership::{Replacement, Step};
-use crate::core::reconcile::StartReplica;
-use crate::core::table::{NodeInfo, Replacing, ReplicaPlacement, ShardPlacement};
 use crate::raft::replica::members;
+use crate::runtime::{task, watch};
 use crate::transport::FrameKind;
-use crate::types::watch;
-use crate::types::{Error, Generation, GroupId, Reason, RoutingEpoch, ShardId, task};
 
 /// A replica, and the members its group began with.
 type Initialized = (LogKey, Vec<(ReplicaId, NodeId)>);

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use raftcache_core::cluster::table::NodeInfo;
+use raftcache_core::types::RoutingEpoch;
+use raftcache_core::types::limits::CONTROLLER_REPLICAS_MAX;
 
 use super::*;
-use crate::core::table::NodeInfo;
-use crate::types::RoutingEpoch;
-use crate::types::limits::CONTROLLER_REPLICAS_MAX;
 
 /// A node's data directory: survives a kill, not a wipe.
 #[derive(Clone, Debug)]

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use raftcache_core::cluster::machine::NODES_MAX;
+use raftcache_core::cluster::table::Formed;
 
 use super::*;
 use crate::controller::founders::{Founders, MemoryFounders};
 use crate::controller::host::HostError;
 use crate::controller::messages::{Hello, TableAnswer, TableRequest};
-use crate::core::cluster::NODES_MAX;
-use crate::core::table::Formed;
-use crate::types::task;
+use crate::runtime::task;
 
 /// What a scripted peer does with a frame; `None` keeps silent until the deadline.
 type Script =
@@ -135,7 +135,7 @@ fn settings(node: u64) -> ControllerSettings {
             ..Cluster::default()
         },
         seed: 1,
-        clock: crate::types::clock::SimClock::new(0),
+        clock: crate::runtime::sim_clock::SimClock::new(0),
     }
 }
 
@@ -160,7 +160,7 @@ fn table(epoch: u64) -> RoutingTable {
 }
 
 fn command() -> ClusterCommand {
-    ClusterCommand::RegisterNode(crate::core::cluster::RegisterNode {
+    ClusterCommand::RegisterNode(raftcache_core::cluster::machine::RegisterNode {
         node: NodeId(9),
         info: info(9),
         incarnation: 1,

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftcache_core::cluster::table::{Phase, RoutingTable};
+use raftcache_core::types::MigrationId;
 
-use crate::core::table::{Phase, RoutingTable};
-use crate::types::MigrationId;
-use crate::types::clock::{Instant, now};
+use crate::runtime::clock::{Instant, now};
 
 /// Longest time in which no slot has to arrive: some elections, and some migrations that are given up.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
@@ -88,11 +88,11 @@ impl StallWatch {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::cluster::table::{Migration, ShardPlacement};
+    use raftcache_core::types::{Generation, ShardId, SlotSet};
     use tokio::time::advance;
 
     use super::*;
-    use crate::core::table::{Migration, ShardPlacement};
-    use crate::types::{Generation, ShardId, SlotSet};
 
     const SOURCE_BYTES: u64 = 100;
 

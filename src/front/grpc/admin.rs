@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
+use raftcache_core::cluster::machine::alarms::{Alarm, AlarmKind};
+use raftcache_core::types::{Error, Reason, Version};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use super::service::deadline;
 use super::{error_status, import};
-use crate::core::cluster::alarms::{Alarm, AlarmKind};
 use crate::front::alarm_ack::Ack;
 use crate::front::front_end::FrontEnd;
 use crate::front::http::page::{CheckPage, SlotsPage, StatusPage};
@@ -20,7 +21,6 @@ use crate::front::orders::{
 use crate::front::validate::invalid;
 use crate::pb;
 use crate::service::Execute;
-use crate::types::{Error, Reason, Version};
 
 /// Serves `cache.AdminService` by `S`.
 #[derive(Debug)]

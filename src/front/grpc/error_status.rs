@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use prost::Message as _;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{Error, NodeId, Outcome, Reason, RoutingEpoch};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
 use super::fields;
-use crate::core::table::RoutingTable;
 use crate::front::validate;
 use crate::pb;
-use crate::types::{Error, NodeId, Outcome, Reason, RoutingEpoch};
 
 /// The gRPC code of a reason.
 ///

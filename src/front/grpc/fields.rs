@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use raftcache_core::types::{
+    CallerRequestId, Condition, Consistency, Error, Found, Freshness, Sent, Value, ValueKind,
+    Version,
+};
+
 use crate::front::validate::{self, invalid};
 use crate::pb;
-use crate::types::{
-    Condition, Consistency, Error, Found, Freshness, Named, Sent, Value, ValueKind, Version,
-};
 
 /// The key of a message, checked.
 macro_rules! key_of {
@@ -24,8 +26,8 @@ macro_rules! key_of {
 /// The value of a message, checked.
 macro_rules! value_of {
     ($limits:expr, $message:ident, $form:expr) => {{
+        use raftcache_core::types::{Value, ValueKind};
         use $crate::pb::$message::ValueForm;
-        use $crate::types::{Value, ValueKind};
         let (data, kind) = match $form {
             Some(ValueForm::Value(text)) => (bytes::Bytes::from(text), ValueKind::Text),
             Some(ValueForm::ValueBytes(bytes)) => (bytes, ValueKind::Bytes),
@@ -38,7 +40,8 @@ macro_rules! value_of {
     }};
 }
 
-pub(super) use {key_of, value_of};
+pub(super) use key_of;
+pub(super) use value_of;
 
 /// A length of time that is not negative.
 pub fn duration(field: &'static str, ttl: pb::Ttl) -> Result<Duration, Error> {
@@ -91,7 +94,7 @@ pub(super) fn consistency(
     }
 }
 
-pub(super) fn request_id(id: Option<pb::RequestId>) -> Result<Option<Named>, Error> {
+pub(super) fn request_id(id: Option<pb::RequestId>) -> Result<Option<CallerRequestId>, Error> {
     use pb::request_id::Sent as Said;
     let Some(said) = id else { return Ok(None) };
     let sent = match said.sent {
@@ -101,7 +104,7 @@ pub(super) fn request_id(id: Option<pb::RequestId>) -> Result<Option<Named>, Err
         Some(Said::SentBeforeMs(ms)) => Sent::Before { ms },
     };
     let id = validate::request_id(&said.session, said.sequence)?;
-    Ok(Some(Named { id, sent }))
+    Ok(Some(CallerRequestId { id, sent }))
 }
 
 pub(super) fn token(token: u64) -> Result<u64, Error> {

@@ -20,11 +20,11 @@ use crate::front::socket::activity::HTTP2_GREETING_BYTES;
 use crate::front::socket::listen::Listener;
 use crate::front::socket::visitor::VisitedLayer;
 use crate::front::task::{FrontHandle, grace, quiet_after};
+use crate::metrics::Metrics;
 use crate::pb::admin_service_server::AdminServiceServer;
 use crate::pb::cache_service_server::CacheServiceServer;
+use crate::runtime::task::spawn;
 use crate::service::Execute;
-use crate::types::metrics::Metrics;
-use crate::types::task::spawn;
 
 /// HTTP/2 window of a stream, bytes: a large value travels without a pause. A client can make a
 /// node hold no more than the window of its connection beside the messages being put together.

@@ -1,11 +1,12 @@
 //! The messages of `AdminService.Restore` and `RestoreCheck`.
 
-use crate::core::machine::ExportedEntry;
+use raftcache_core::shard::machine::ExportedEntry;
+use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
+use raftcache_core::types::{Error, SLOTS, Value, ValueKind};
+
 use crate::front::validate::invalid;
 use crate::pb;
 use crate::service::{Import, Imported};
-use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
-use crate::types::{Error, SLOTS, Value, ValueKind};
 
 /// Checks a request as a whole. The service refuses a bad entry alone.
 ///

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use futures_util::stream::FuturesUnordered;
+use raftcache_core::types::{Error, Reason};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 
@@ -19,9 +20,9 @@ use crate::front::front_end::{Call, FrontEnd};
 use crate::front::socket::activity::Activity;
 use crate::front::validate;
 use crate::pb;
+use crate::reply_budget::ReplyBudget;
+use crate::runtime::clock::{Instant, now};
 use crate::service::Execute;
-use crate::types::clock::{Instant, now};
-use crate::types::{Error, Reason, Room};
 
 /// What the client reads.
 pub type PipelineStream =
@@ -85,7 +86,7 @@ struct Answered {
     weight: Weight,
     reply: pb::PipelineResponse,
     /// Given back when the reply is handed out: from then on its bytes are counted.
-    room: Room,
+    room: ReplyBudget,
 }
 
 /// What a request counts for while it is in flight.
@@ -256,7 +257,7 @@ async fn answer<S: Execute>(
     request: pb::PipelineRequest,
     (arrived, ends): (Instant, Option<Instant>),
     caller: &Caller,
-    room: &Room,
+    room: &ReplyBudget,
 ) -> Result<Answer, Error> {
     let timeout = request.timeout.map(|t| fields::duration("timeout", t)).transpose()?;
     let deadline = front.deadline(arrived, timeout);

@@ -1,10 +1,10 @@
 //! The routing table as clients read it: `Routing` of `cache.proto`.
 
 use bytes::Bytes;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{NodeId, ShardId};
 
-use crate::core::table::RoutingTable;
 use crate::pb;
-use crate::types::{NodeId, ShardId};
 
 /// The answer to a client that holds the table of `known_epoch` (0: none). `leader` says who leads a
 /// shard, as far as is known.
@@ -56,8 +56,9 @@ fn ranges(slots: &[ShardId]) -> Vec<pb::RoutingSlots> {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::{RoutingEpoch, SLOTS};
+
     use super::*;
-    use crate::types::{RoutingEpoch, SLOTS};
 
     #[test]
     fn ranges_cover_every_slot_once() {

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{Error, OperationKind, Reason};
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
@@ -11,15 +13,12 @@ use super::commands::transaction::CheckedMany;
 use super::commands::{ShardRequest, scan, transaction};
 use super::pipeline::{self, PipelineStream};
 use super::{error_status, routing};
-use crate::core::table::RoutingTable;
-use crate::front::FrontLimits;
 use crate::front::front_end::{Call, Checked, FrontEnd};
 use crate::front::socket::visitor::Visitor;
-use crate::front::validate;
+use crate::front::{FrontLimits, validate};
 use crate::pb;
+use crate::runtime::clock::{Instant, now};
 use crate::service::{self, Execute, NodeStatus};
-use crate::types::clock::{Instant, now};
-use crate::types::{Error, OperationKind, Reason};
 
 /// When a request came in, before its message was read, on which connection, and how long its caller
 /// waits.

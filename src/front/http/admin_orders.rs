@@ -3,6 +3,7 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use raftcache_core::types::Error;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -15,9 +16,8 @@ use super::problem::Problem;
 use crate::front::orders::{
     LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder,
 };
+use crate::runtime::clock::Instant;
 use crate::service::Execute;
-use crate::types::Error;
-use crate::types::clock::Instant;
 
 /// One for each order: what it is called, and the body that it takes.
 macro_rules! orders {

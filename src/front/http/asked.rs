@@ -5,15 +5,16 @@ use std::time::Duration;
 use axum::extract::ConnectInfo;
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
+use raftcache_core::types::{Consistency, Error};
 
 use super::path::Parameters;
 use super::seconds;
 use crate::front::front_end::{Call, FrontEnd};
 use crate::front::socket::visitor::Visitor;
 use crate::front::validate::{self, invalid};
+use crate::reply_budget::ReplyBudget;
+use crate::runtime::clock::now;
 use crate::service::Execute;
-use crate::types::clock::now;
-use crate::types::{Consistency, Error, Room};
 
 /// How long the caller waits: seconds with fractions.
 const REQUEST_TIMEOUT: &str = "request-timeout";
@@ -29,13 +30,13 @@ pub(super) struct Asked {
     parts: Parts,
     visitor: Option<Visitor>,
     /// What its answer takes room of.
-    pub(super) room: Room,
+    pub(super) room: ReplyBudget,
 }
 
 impl Asked {
     pub(super) fn new(parts: Parts) -> Self {
         let visitor = parts.extensions.get::<ConnectInfo<Visitor>>().map(|info| info.0.clone());
-        let room = parts.extensions.get::<Room>().cloned().unwrap_or_default();
+        let room = parts.extensions.get::<ReplyBudget>().cloned().unwrap_or_default();
         Asked { parts, visitor, room }
     }
 

@@ -4,6 +4,8 @@ use std::fmt;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
+use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
+use raftcache_core::types::{Consistency, Error, OperationKind, Reply, ShardAnswer, Watch};
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
@@ -12,8 +14,8 @@ use super::batch_operation::{Sent, Verb, key_of, of_operation};
 use super::batch_results::results;
 use super::body::{is_json, not_json, parsed};
 use super::handler::{Http, Shared, answered};
+use super::idempotency::with_id;
 use super::json_version::VersionArgument;
-use super::once::with_id;
 use super::path::Parameters;
 use super::precondition;
 use super::problem::Problem;
@@ -22,8 +24,6 @@ use crate::front::FrontLimits;
 use crate::front::front_end::Checked;
 use crate::front::validate::invalid;
 use crate::service::{self, Execute, Multi, Operation};
-use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
-use crate::types::{Consistency, Error, OperationKind, Reply, ShardAnswer, Watch};
 
 pub(super) async fn batch<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
     answered(http.batch(request).await)

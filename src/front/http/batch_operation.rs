@@ -1,6 +1,11 @@
 //! One operation of a batch: JSON to a step.
 
 use bytes::Bytes;
+use raftcache_core::types::limits::FLOAT_BYTES_MAX;
+use raftcache_core::types::{
+    Append, Command, Condition, Delete, Error, Expire, ExpireCondition, Expiry, Get, Increment,
+    IncrementFloat, Inspect, Query, Reason, Set, TransactionStep, Value, ValueKind, Version,
+};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -9,11 +14,6 @@ use super::seconds::expiry_of;
 use super::value::{Text, given, of_base64, one_value};
 use crate::front::FrontLimits;
 use crate::front::validate::{self, invalid};
-use crate::types::limits::FLOAT_BYTES_MAX;
-use crate::types::{
-    Append, Command, Condition, Delete, Error, Expire, ExpireCondition, Expiry, Get, Increment,
-    IncrementFloat, Inspect, Query, Reason, Set, TransactionStep, Value, ValueKind, Version,
-};
 
 /// What an operation of a batch does; also tells how its answer is shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]

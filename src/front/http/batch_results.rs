@@ -1,5 +1,7 @@
 //! Answers of the service as JSON: those of a batch, one for each operation, and those of an increment.
 
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{Answer, Error, Found, Reply, ShardAnswer};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -7,8 +9,6 @@ use super::batch_operation::Verb;
 use super::json_version::VersionMembers;
 use super::problem::Problem;
 use super::value::Entry;
-use crate::core::table::RoutingTable;
-use crate::types::{Answer, Error, Found, Reply, ShardAnswer};
 
 /// The answer to a batch.
 #[derive(Debug, Serialize)]

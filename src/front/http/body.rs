@@ -9,16 +9,16 @@ use axum::http::{HeaderMap, header};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use prometheus::IntCounter;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::Error;
 use serde::Deserialize;
 use tokio::time::timeout_at;
 
 use super::problem::{Oddity, Problem};
-use crate::core::table::RoutingTable;
 use crate::front::front_limits::ClientLimits;
 use crate::front::validate::invalid;
-use crate::types::Error;
-use crate::types::clock::{Instant, now};
-use crate::types::metrics::Metrics;
+use crate::metrics::Metrics;
+use crate::runtime::clock::{Instant, now};
 
 /// How much of a refused body is read on, and for how long.
 const SKIP_BYTES_MAX: usize = 16 * 1024 * 1024;

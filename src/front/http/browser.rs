@@ -10,10 +10,10 @@
 use std::net::IpAddr;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use raftcache_core::cluster::table::RoutingTable;
 
 use super::http_options::HttpOptions;
 use super::problem::{Oddity, Problem};
-use crate::core::table::RoutingTable;
 
 /// Fetch Metadata (<https://www.w3.org/TR/fetch-metadata/>). Browsers send it over HTTPS and to loopback only.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -133,9 +133,10 @@ fn quoted(value: Option<&HeaderValue>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::cluster::table::NodeInfo;
+    use raftcache_core::types::NodeId;
+
     use super::*;
-    use crate::core::table::NodeInfo;
-    use crate::types::NodeId;
 
     const FIREFOX: &str = "Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0";
 

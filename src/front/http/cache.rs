@@ -4,13 +4,17 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use raftcache_core::types::{
+    Command, Condition, Delete, Error, Found, Freshness, Get, OperationKind, Query, Reply,
+    ShardAnswer, TransactionStep, ValueKind, Watch,
+};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::asked::{Asked, CONSISTENCY, MAX_STALENESS, consistency};
 use super::body::{json_or_empty, parsed};
 use super::handler::{Http, Shared, answered};
-use super::once::with_id;
+use super::idempotency::with_id;
 use super::path::{self, Parameters};
 use super::precondition::{self, OfGet, etag, etag_as, never};
 use super::problem::Problem;
@@ -19,10 +23,6 @@ use super::{batch_operation, batch_results};
 use crate::front::FrontLimits;
 use crate::front::validate::invalid;
 use crate::service::{self, Execute, Multi, Operation};
-use crate::types::{
-    Command, Condition, Delete, Error, Found, Freshness, Get, OperationKind, Query, Reply,
-    ShardAnswer, TransactionStep, ValueKind, Watch,
-};
 
 const RAW: &str = "raw";
 

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use raftcache_core::cluster::machine::alarms::Alarm;
+use raftcache_core::types::{Error, Generation, GroupId, NodeId, ReplicaId, RoutingEpoch, ShardId};
 use serde::Serialize;
 
 use super::gather::{ClusterStatus, GATHERS_MAX, NodeReport, gather_from};
 use super::handler::{Http, Shared};
 use super::page::{NodeSummary, ShardSummary, StatusPage};
 use super::problem::Problem;
-use crate::core::cluster::alarms::Alarm;
+use crate::runtime::clock::now;
 use crate::service::{Execute, ReplicaStatus};
-use crate::types::clock::now;
-use crate::types::{Error, Generation, GroupId, NodeId, ReplicaId, RoutingEpoch, ShardId};
 
 /// How long to wait for another node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);

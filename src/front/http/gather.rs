@@ -8,14 +8,14 @@ use futures_util::future::join_all;
 use http::Method;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
+use raftcache_core::types::NodeId;
+use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 
 use super::page::{NodeSummary, StatusPage, TableSummary};
+use crate::runtime::task::spawn;
 use crate::service::NodeStatus;
-use crate::types::NodeId;
-use crate::types::limits::FRAME_BYTES_MAX;
-use crate::types::task::spawn;
 
 /// Callers that ask the other nodes at the same time; the next is refused.
 pub(super) const GATHERS_MAX: usize = 8;

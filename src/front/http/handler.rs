@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use prometheus::IntCounter;
+use raftcache_core::types::{Error, OperationKind, ShardAnswer};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
@@ -16,9 +17,8 @@ use super::problem::{Problem, plain};
 use super::scrape::Scrape;
 use crate::front::FrontLimits;
 use crate::front::front_end::{Checked, FrontEnd};
+use crate::metrics::Metrics;
 use crate::service::{self, Execute};
-use crate::types::metrics::Metrics;
-use crate::types::{Error, OperationKind, ShardAnswer};
 
 /// What the handlers share.
 pub(super) struct Http<S> {

@@ -17,9 +17,9 @@ use crate::front::FrontLimits;
 use crate::front::socket::listen::Listener;
 use crate::front::socket::visitor::{Visitor, visited};
 use crate::front::task::{FrontHandle, grace, quiet_after};
+use crate::metrics::Metrics;
+use crate::runtime::task::spawn;
 use crate::service::Execute;
-use crate::types::metrics::Metrics;
-use crate::types::task::spawn;
 
 /// [`serve_http_with`] the default options.
 pub fn serve_http<S: Execute>(

@@ -3,11 +3,10 @@
 
 use std::fmt;
 
+use raftcache_core::types::Version;
 use serde::de::{Error, Unexpected, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::types::Version;
 
 /// The members `version` and `version_str` of an answer; for `#[serde(flatten)]`.
 #[derive(Clone, Copy, Debug, Serialize)]

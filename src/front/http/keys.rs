@@ -4,17 +4,17 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use raftcache_core::types::{Error, OperationKind, Reply, ShardAnswer};
 use serde::Serialize;
 
 use super::asked::{Asked, CONSISTENCY, MAX_STALENESS, consistency};
 use super::handler::{Http, Shared, answered};
-use super::once::with_id;
+use super::idempotency::with_id;
 use super::path::Parameters;
 use super::problem::Problem;
 use super::value::Base64;
 use crate::front::validate::invalid;
 use crate::service::{self, Execute, Operation, ScanRequest};
-use crate::types::{Error, OperationKind, Reply, ShardAnswer};
 
 const CURSOR: &str = "cursor";
 const COUNT: &str = "count";

@@ -2,7 +2,7 @@
 //!
 //! [`browser`] refuses what web pages send.
 //! A call comes in through [`cache`], [`put`], [`batch`] or [`keys`]; [`asked`] reads its head and [`body`] what
-//! it brings; [`value`] and [`precondition`] translate; [`once`] makes a request id of its
+//! it brings; [`value`] and [`precondition`] translate; [`idempotency_key`] makes a request id of its
 //! `Idempotency-Key`. What fails goes back as a [`problem`].
 
 mod admin_alarms;
@@ -20,9 +20,9 @@ pub mod gather;
 mod handler;
 pub mod http_options;
 pub mod http_server;
+mod idempotency;
 mod json_version;
 mod keys;
-mod once;
 pub mod page;
 mod pages;
 mod path;
@@ -45,8 +45,8 @@ use axum::routing::{MethodRouter, get, post};
 use self::handler::Http;
 use self::problem::{Oddity, Problem};
 use super::FrontLimits;
+use crate::metrics::Metrics;
 use crate::service::Execute;
-use crate::types::metrics::Metrics;
 
 /// The OpenAPI 3.1 document, as it is served. Written by hand: it is read more often than the front end
 /// changes, and `tests/http` holds it to what is served.

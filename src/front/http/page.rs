@@ -1,15 +1,17 @@
 //! The JSON of `GET /ready`, and that of `GET /status`: what a node knows of itself, and the routing
 //! table in short.
 
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::machine::alarms::Alarm;
+use raftcache_core::cluster::machine::preview::{NewLeader, plan};
+use raftcache_core::cluster::table::{Phase, ReplicaPlacement, RoutingTable};
+use raftcache_core::types::{
+    Error, Generation, MigrationId, NodeId, Reason, RoutingEpoch, ShardId,
+};
 use serde::{Deserialize, Serialize};
 
-use crate::core::cluster::Order;
-use crate::core::cluster::alarms::Alarm;
-use crate::core::cluster::preview::{NewLeader, plan};
-use crate::core::table::{Phase, ReplicaPlacement, RoutingTable};
 use crate::front::validate::invalid;
 use crate::service::{Execute, NodeStatus, Verified};
-use crate::types::{Error, Generation, MigrationId, NodeId, Reason, RoutingEpoch, ShardId};
 
 /// Answer of `GET /status`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -6,14 +6,15 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::Reason;
 use serde_json::{Value, json};
 
 use super::handler::Shared;
 use super::page::{ReadyPage, StatusPage};
 use super::problem::Problem;
-use crate::core::table::RoutingTable;
+use crate::runtime::watchdog;
 use crate::service::{Execute, NodeStatus};
-use crate::types::{Reason, watchdog};
 
 /// The process lives: its runtime makes progress. Says nothing of the cluster.
 pub(super) async fn health<S: Execute>(State(http): Shared<S>) -> Response {
@@ -66,8 +67,9 @@ pub(super) async fn status<S: Execute>(State(http): Shared<S>) -> Response {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::NodeId;
+
     use super::*;
-    use crate::types::NodeId;
 
     #[test]
     fn a_runtime_that_stands_still_is_not_alive() {

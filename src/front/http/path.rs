@@ -3,9 +3,9 @@
 use axum::http::Uri;
 use bytes::Bytes;
 use percent_encoding::percent_decode;
+use raftcache_core::types::Error;
 
 use crate::front::{FrontLimits, validate};
-use crate::types::Error;
 
 /// The key of `/cache/{key}` and `/cache/{key}/increment`: one segment of the path, decoded. `%2F` is a
 /// slash of the key.

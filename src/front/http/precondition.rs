@@ -5,10 +5,10 @@
 //! write that names either means the version.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use raftcache_core::types::{Condition, Error, Version};
 
 use super::problem::{Oddity, Problem};
 use crate::front::validate::invalid;
-use crate::types::{Condition, Error, Version};
 
 /// Ends the tag of the bytes alone.
 const RAW: &str = "-raw";

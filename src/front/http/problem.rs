@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{Error, NodeId, Outcome, Reason, Version};
 use serde::Serialize;
 
 use super::json_version::current_version_members;
-use crate::core::table::RoutingTable;
 use crate::front::validate;
-use crate::types::{Error, NodeId, Outcome, Reason, Version};
 
 /// Whether the operation was surely not applied; on every answer that is an error.
 const OUTCOME: HeaderName = HeaderName::from_static("raftcache-outcome");
@@ -85,7 +85,7 @@ fn title_of(reason: &Reason) -> &'static str {
         Reason::NotFinite => "The sum is not finite",
         Reason::ReplyTooLarge { .. } => "The answers of the request are too large",
         Reason::CrossShard { .. } => "The keys belong to several shards",
-        Reason::WrongKind => "The key is a lock, or is none",
+        Reason::WrongKind => "The key holds the wrong kind of value",
         Reason::OutdatedToken => "Something happened to the key since the token was given",
         Reason::NoWallTime => "The time of day is not known",
         Reason::Internal { .. } => "A fault of the node; it may have been applied",

@@ -4,6 +4,9 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use raftcache_core::types::{
+    Command, Condition, Error, Expiry, OperationKind, Reply, Set, ShardAnswer, Value, ValueKind,
+};
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -11,8 +14,8 @@ use serde_json::value::RawValue;
 use super::asked::Asked;
 use super::body::{is_json, media_type, parsed};
 use super::handler::{Http, Shared, answered};
+use super::idempotency::with_id;
 use super::json_version::VersionString;
-use super::once::with_id;
 use super::path::{self, Parameters};
 use super::precondition::{self, etag, never};
 use super::problem::Problem;
@@ -21,9 +24,6 @@ use super::value::{Text, given, one_value};
 use crate::front::FrontLimits;
 use crate::front::validate::{self, invalid};
 use crate::service::{Execute, Operation};
-use crate::types::{
-    Command, Condition, Error, Expiry, OperationKind, Reply, Set, ShardAnswer, Value, ValueKind,
-};
 
 const TTL: &str = "ttl";
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, TextEncoder};
+use raftcache_core::cluster::machine::alarms::AlarmKind;
+use raftcache_core::cluster::table::RoutingTable;
 
-use crate::core::cluster::alarms::AlarmKind;
-use crate::core::table::RoutingTable;
+use crate::metrics::Metrics;
+use crate::runtime::task;
 use crate::service::{NodeStatus, ReplicaStatus};
-use crate::types::metrics::Metrics;
-use crate::types::task;
 
 /// Renders the metrics of a node.
 #[derive(Debug)]

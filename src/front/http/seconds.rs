@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use raftcache_core::types::{Error, Expiry};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use crate::front::FrontLimits;
 use crate::front::validate::{self, invalid};
-use crate::types::{Error, Expiry};
 
 /// What stands for a time to live that is kept as it is.
 const KEEP: &str = "keep";

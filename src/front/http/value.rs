@@ -11,14 +11,14 @@ use base64::Engine as _;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use raftcache_core::types::limits::JSON_DEPTH_MAX;
+use raftcache_core::types::{Error, Found, Value, ValueKind};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use super::json_version::VersionMembers;
 use super::seconds::OfMs;
 use crate::front::validate::invalid;
-use crate::types::limits::JSON_DEPTH_MAX;
-use crate::types::{Error, Found, Value, ValueKind};
 
 /// Whether arrays and objects stand within each other deeper than they may. `text` is JSON.
 pub fn too_deep(text: &str) -> bool {
@@ -175,8 +175,9 @@ pub(super) fn one_value(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn raw(text: &str) -> &RawValue {
         serde_json::from_str(text).unwrap()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::types::metrics::Metrics;
+use crate::metrics::Metrics;
 
 /// Bytes of one connection that are not counted: what every connection has.
 const FREE_BYTES: usize = 64 * 1024;

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftcache_core::codec::resp::encode::Protocol;
 use tokio_util::sync::CancellationToken;
 
 use super::pause::Pause;
 use super::rate::Rate;
 use super::usage::Usage;
-use crate::codec::resp::encode::Protocol;
-use crate::types::clock::{Instant, now};
+use crate::runtime::clock::{Instant, now};
 
 /// The clients of one front end.
 #[derive(Debug)]

@@ -1,8 +1,7 @@
 //! All commands of the front end, as `COMMAND INFO` and `COMMAND DOCS` of Redis 7.0 tell of them.
 
 use bytes::Bytes;
-
-use crate::codec::resp::value::RespValue;
+use raftcache_core::codec::resp::value::RespValue;
 
 /// One command, or one subcommand of a container. See
 /// <https://redis.io/docs/latest/commands/command/>.

@@ -11,6 +11,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_core::codec::resp::parse::{Parsed, Parser, ProtocolError};
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::Reason;
+
 use super::budget::Share;
 use super::clients::{Ends, Holds};
 use super::fault::fault;
@@ -20,13 +24,10 @@ use super::shared::Resp;
 use super::turn::Turn;
 use super::wire::{Event, Wire};
 use super::{dispatch, server};
-use crate::codec::resp::parse::{Parsed, Parser, ProtocolError};
-use crate::codec::resp::value::RespValue;
 use crate::front::socket::activity::Activity;
 use crate::front::socket::connection::Connection;
+use crate::runtime::clock::{Instant, now};
 use crate::service::Execute;
-use crate::types::Reason;
-use crate::types::clock::{Instant, now};
 
 /// See the module's text.
 pub(super) struct Connected<S> {
@@ -125,7 +126,7 @@ impl<S: Execute> Connected<S> {
                 match over.run_until_cancelled(next).await.transpose()? {
                     None => return Ok(self.over()),
                     Some(Event::End) => return Ok(End::Done),
-                    Some(Event::Read | Event::Room) => since = self.activity.read_at(),
+                    Some(Event::Read | Event::ReplyBudget) => since = self.activity.read_at(),
                 }
                 if let Some(end) = self.room().await? {
                     return Ok(end);
@@ -303,7 +304,7 @@ impl<S: Execute> Connected<S> {
             let line = if room { output_bytes_max } else { 0 };
             let drained = async {
                 match line {
-                    0 => self.wire.drain().await.map(|()| Event::Room),
+                    0 => self.wire.drain().await.map(|()| Event::ReplyBudget),
                     line => self.wire.next(line).await,
                 }
             };

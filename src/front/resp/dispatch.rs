@@ -1,6 +1,10 @@
 //! What is to be done about one command: answered at once, planned, queued behind `MULTI`, or refused.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::parse::{OverLimit, Parsed};
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::Consistency;
+use raftcache_core::types::units::time::millis;
 
 use super::command_table::{self, Command, shown};
 use super::plan::{Context, Plan};
@@ -8,12 +12,8 @@ use super::session::{Session, own};
 use super::shared::Resp;
 use super::turn::Turn;
 use super::{commands, redirect, server};
-use crate::codec::resp::parse::{Parsed, Refusal};
-use crate::codec::resp::value::RespValue;
 use crate::front::FrontLimits;
 use crate::service::Execute;
-use crate::types::Consistency;
-use crate::types::units::time::millis;
 
 /// Most bytes of the arguments that the error for an unknown command repeats, as Redis has it.
 const UNKNOWN_ARGUMENTS_BYTES_MAX: usize = 128;
@@ -122,22 +122,22 @@ fn ill_formed(session: &mut Session, args: &[Bytes], error: RespValue) -> Turn {
 }
 
 /// The error for a command that is past a limit: the limit by its name.
-fn past_limit(limits: &FrontLimits, refusal: &Refusal) -> RespValue {
+fn past_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
     let (of_command, of_data) = (&limits.resp.command, &limits.commands);
     RespValue::error(match refusal {
-        Refusal::Words { count } => {
+        OverLimit::Words { count } => {
             let max = of_command.arguments_max;
             format!(
                 "ERR command: has {count} words; at most {max} are allowed (resp.command.arguments_max)"
             )
         }
-        Refusal::Together => {
+        OverLimit::Together => {
             let max = of_command.request_max;
             format!(
                 "ERR command: has more bytes than the {max} that are allowed (resp.command.request_max)"
             )
         }
-        Refusal::Word { command, at, bytes } => {
+        OverLimit::Word { command, at, bytes } => {
             let command = command_table::find(command).filter(|_| *at > 0);
             let has_keys = command.is_some_and(|c| c.first_key > 0 || c.counts_keys());
             let (field, max, key) = match command {

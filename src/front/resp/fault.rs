@@ -4,8 +4,8 @@
 //! `UNKNOWN` that the command may have taken effect (INV-5): under any other it surely has not. See
 //! `docs/resp.md`.
 
-use crate::codec::resp::value::RespValue;
-use crate::types::{Error, Outcome, Reason};
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::{Error, Outcome, Reason};
 
 /// The error reply for a failed operation.
 pub fn fault(error: &Error) -> RespValue {

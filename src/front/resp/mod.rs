@@ -16,8 +16,6 @@ mod parts;
 mod pause;
 mod pending;
 mod pipeline;
-#[cfg(test)]
-mod pipeline_tests;
 pub mod plan;
 pub mod procedure;
 mod rate;
@@ -27,9 +25,10 @@ pub mod resp_server;
 mod server;
 mod session;
 mod shared;
-#[cfg(test)]
-mod test_service;
 mod transaction;
 mod turn;
 mod usage;
 mod wire;
+
+#[cfg(test)]
+pub(crate) mod tests;

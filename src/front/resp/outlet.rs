@@ -1,9 +1,8 @@
 //! Where the replies of a connection go, and who is waited for while they do.
 
+use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::codec::resp::value::RespValue;
 use tokio_util::sync::CancellationToken;
-
-use crate::codec::resp::encode::Protocol;
-use crate::codec::resp::value::RespValue;
 
 /// The way to the client.
 pub(super) trait Outlet: Send {

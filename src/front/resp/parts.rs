@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
+use raftcache_core::types::commands::fields::Limits;
+use raftcache_core::types::{Command, Error, ShardAnswer, TransactionStep};
 
 use super::pending::lacking;
-use crate::types::commands::fields::Limits;
-use crate::types::room::{ANSWER_OVERHEAD_BYTES, is_left_out};
-use crate::types::{Command, Error, ShardAnswer, TransactionStep};
+use crate::reply_budget::{ANSWER_OVERHEAD_BYTES, is_left_out};
 
 type Answered = Result<ShardAnswer, Error>;
 
@@ -172,8 +172,9 @@ fn keys_of(step: &TransactionStep) -> impl Iterator<Item = &Bytes> {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::{Answer, Condition, Delete, Freshness, Get, Query, Reason, Reply};
+
     use super::*;
-    use crate::types::{Answer, Condition, Delete, Freshness, Get, Query, Reason, Reply};
 
     fn work(commands: &[usize]) -> Work {
         let get = Query::Get(Get { key: Bytes::from_static(b"k") });

@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use raftcache_core::codec::resp::parse::Parsed;
+
 use super::command_table;
 use super::session::Session;
-use crate::codec::resp::parse::Parsed;
-use crate::types::clock::{Instant, now};
-use crate::types::watch;
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::watch;
 
 /// A pause that is longer has no end but `CLIENT UNPAUSE`.
 const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
@@ -144,9 +145,9 @@ fn kind(session: &Session, request: &Parsed) -> Option<(&'static str, bool)> {
 mod tests {
     use futures_util::FutureExt;
 
-    use super::super::test_service::{front, session};
     use super::*;
     use crate::front::FrontLimits;
+    use crate::front::resp::tests::{front, session};
 
     fn request(line: &'static str) -> Parsed {
         Parsed::Words(line.split(' ').map(|word| word.as_bytes().into()).collect())

@@ -1,9 +1,10 @@
 //! How the reply to a command comes about, once the steps it came to are done.
 
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::{Error, Reason, ShardAnswer};
+
 use super::fault::fault;
 use super::plan::{RenderAll, RenderOne};
-use crate::codec::resp::value::RespValue;
-use crate::types::{Error, Reason, ShardAnswer};
 
 /// See the module's text.
 pub(super) enum Pending {

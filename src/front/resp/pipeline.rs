@@ -12,6 +12,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::codec::resp::parse::Parsed;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::{Consistency, Error, Reason, ShardOp, TransactionStep};
 
 use super::outlet::Outlet;
 use super::parts::Work;
@@ -22,15 +26,11 @@ use super::shared::Resp;
 use super::transaction::{self, Exec};
 use super::turn::Turn;
 use super::{dispatch, server};
-use crate::codec::resp::encode::Protocol;
-use crate::codec::resp::parse::Parsed;
-use crate::codec::resp::value::RespValue;
 use crate::front::front_end::Call;
 use crate::front::socket::activity::Activity;
+use crate::reply_budget::{Held, ReplyBudget, is_left_out};
+use crate::runtime::clock::{Instant, now};
 use crate::service::{Execute, Multi, Operation, Response};
-use crate::types::clock::{Instant, now};
-use crate::types::room::{Held, is_left_out};
-use crate::types::{Consistency, Error, Reason, Room, ShardOp, TransactionStep};
 
 /// See the module's text.
 pub(super) struct Pipeline<'a, S, O> {
@@ -141,7 +141,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
 
     /// Room for the answers to one request. Each has its own: what is still under way when its time is over
     /// gives back what it took then.
-    fn room(&self, bytes_max: usize) -> Room {
+    fn room(&self, bytes_max: usize) -> ReplyBudget {
         let room = self.activity.map(|activity| activity.replies().room(bytes_max).waiting());
         room.unwrap_or_default()
     }
@@ -340,7 +340,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
     async fn execute_alone(
         &mut self,
         operation: Operation,
-        room: &Room,
+        room: &ReplyBudget,
     ) -> Result<Response, Error> {
         let deadline = self.call().deadline;
         let done = self.execute_until(operation, deadline, room).await;
@@ -351,7 +351,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
         &mut self,
         operation: Operation,
         deadline: Instant,
-        room: &Room,
+        room: &ReplyBudget,
     ) -> Result<Response, Error> {
         let kind = operation.kind();
         let call = Call { deadline, ..self.call() };
@@ -383,3 +383,6 @@ fn is_long(value: &RespValue) -> bool {
         _ => false,
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,10 +1,11 @@
 //! What a data command of Redis becomes: operations, and how their answers are shown.
 
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::{Consistency, Error, ShardAnswer, TransactionStep};
+
 use super::procedure::Procedure;
-use crate::codec::resp::value::RespValue;
 use crate::front::FrontLimits;
 use crate::service::{Operation, Response};
-use crate::types::{Consistency, Error, ShardAnswer, TransactionStep};
 
 /// Shows the answer of one step. A closure that captures nothing costs no allocation.
 pub type RenderOne = Box<dyn FnOnce(Result<ShardAnswer, Error>) -> RespValue + Send>;

@@ -1,17 +1,18 @@
 //! Commands that take several operations one after the other.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
+use raftcache_core::types::limits::SCAN_KEYS_MAX;
+use raftcache_core::types::{Consistency, Error, OperationKind, SLOTS, ShardAnswer, Slot};
 
 use super::fault::fault;
 use super::shared::Resp;
-use crate::codec::resp::value::RespValue;
-use crate::core::keyspace::{slot_position, slot_position_last};
 use crate::front::front_end::{Call, FrontEnd};
 use crate::front::validate;
+use crate::reply_budget::ReplyBudget;
+use crate::runtime::clock::now;
 use crate::service::{Execute, Operation, Response, ScanRequest};
-use crate::types::clock::now;
-use crate::types::limits::SCAN_KEYS_MAX;
-use crate::types::{Consistency, Error, OperationKind, Room, SLOTS, ShardAnswer, Slot};
 
 /// What a key counts for in an answer of `KEYS` besides its bytes.
 const KEY_OVERHEAD_BYTES: usize = 32;
@@ -43,7 +44,7 @@ impl Procedure {
         self,
         resp: &Resp<S>,
         call: Call<'_>,
-        room: &Room,
+        room: &ReplyBudget,
     ) -> RespValue {
         let done = match self {
             Procedure::Keys { pattern, consistency } => {
@@ -59,7 +60,7 @@ impl Procedure {
 
 async fn keys<S: Execute>(
     resp: &Resp<S>,
-    (mut call, room): (Call<'_>, &Room),
+    (mut call, room): (Call<'_>, &ReplyBudget),
     pattern: Option<Bytes>,
     consistency: Consistency,
 ) -> Result<RespValue, Error> {
@@ -92,7 +93,7 @@ async fn keys<S: Execute>(
 /// Begins at a random position and goes round once, so that it finds a key if there is one.
 async fn random_key<S: Execute>(
     front: &FrontEnd<S>,
-    (mut call, room): (Call<'_>, &Room),
+    (mut call, room): (Call<'_>, &ReplyBudget),
     consistency: Consistency,
 ) -> Result<RespValue, Error> {
     let slot = Slot(rand::random_range(0..SLOTS));
@@ -114,7 +115,7 @@ async fn random_key<S: Execute>(
 
 async fn scanned<S: Execute>(
     front: &FrontEnd<S>,
-    (call, room): (&mut Call<'_>, &Room),
+    (call, room): (&mut Call<'_>, &ReplyBudget),
     scan: ScanRequest,
 ) -> Result<(u64, Vec<Bytes>), Error> {
     let checked = Ok((Operation::Scan(scan), None));

@@ -2,15 +2,15 @@
 //! (<https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/>, "MOVED Redirection").
 
 use bytes::Bytes;
+use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::ShardId;
+use raftcache_core::types::slot::slot_of;
 
 use super::command_table::Command;
 use super::session::Session;
 use super::shared::Resp;
-use crate::codec::resp::value::RespValue;
-use crate::core::slot::slot_of;
-use crate::core::table::{NodeInfo, RoutingTable};
 use crate::service::Execute;
-use crate::types::ShardId;
 
 /// Redis's text where the keys of a command belong to several slots.
 pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -61,11 +61,12 @@ pub(super) fn address(info: &NodeInfo) -> Option<(&str, u16)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::test_service::{ask, front, session};
+    use raftcache_core::cluster::table::{ReplicaPlacement, ShardPlacement};
+    use raftcache_core::types::{Generation, NodeId, ReplicaId, SLOTS};
+
     use super::*;
-    use crate::core::table::{ReplicaPlacement, ShardPlacement};
     use crate::front::FrontLimits;
-    use crate::types::{Generation, NodeId, ReplicaId, SLOTS};
+    use crate::front::resp::tests::{ask, front, session};
 
     /// As Redis prints an IPv6 address: without brackets, also before a port.
     #[tokio::test]

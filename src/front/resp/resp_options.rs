@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use raftcache_core::codec::resp::parse::RequestLimits;
+use raftcache_core::section;
+use raftcache_core::types::units::{size, time};
 use serde::{Deserialize, Serialize};
-
-use crate::codec::resp::parse::RequestLimits;
-use crate::types::section::section;
-use crate::types::units::{size, time};
 
 /// What a Redis client is answered for a key that another node leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

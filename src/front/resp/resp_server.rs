@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raftcache_core::types::NodeId;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -13,11 +14,10 @@ use crate::front::front_end::FrontEnd;
 use crate::front::socket::listen::Listener;
 use crate::front::task::quiet_after;
 use crate::front::{FrontHandle, FrontLimits};
+use crate::metrics::Metrics;
+use crate::runtime::clock::SystemClock;
+use crate::runtime::task::spawn;
 use crate::service::Execute;
-use crate::types::NodeId;
-use crate::types::clock::SystemClock;
-use crate::types::metrics::Metrics;
-use crate::types::task::spawn;
 
 /// Serves Redis clients on `listener` until `cancel` is cancelled. Then each connection answers the commands
 /// it is working on, refuses those that are on their way, and ends; those that come in within

@@ -7,13 +7,13 @@
 //! add nothing but another limit.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::{Consistency, Watch};
 
 use super::clients::Listed;
 use super::resp_options::Redirect;
 use super::usage::Usage;
-use crate::codec::resp::encode::Protocol;
-use crate::codec::resp::value::RespValue;
-use crate::types::{Consistency, Watch};
 
 /// See the module's text.
 pub(super) struct Session {

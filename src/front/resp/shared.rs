@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use raftcache_core::types::NodeId;
 use tokio_util::sync::CancellationToken;
 
 use super::budget::Budget;
 use super::clients::Clients;
 use crate::front::front_end::FrontEnd;
-use crate::types::NodeId;
-use crate::types::clock::SharedClock;
-use crate::types::metrics::Metrics;
+use crate::metrics::Metrics;
+use crate::runtime::clock::SharedClock;
 
 /// See the module's text.
 pub(super) struct Resp<S> {

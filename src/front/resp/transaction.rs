@@ -7,6 +7,10 @@
 //! belong to one shard.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::{
+    Answer, Consistency, Error, Inspect, Query, Reply, ShardAnswer, TransactionStep, Watch,
+};
 
 use super::fault::fault;
 use super::pending::{Pending, lacking, odd};
@@ -16,11 +20,7 @@ use super::shared::Resp;
 use super::turn::Turn;
 use super::usage::Usage;
 use super::{command_table, dispatch};
-use crate::codec::resp::value::RespValue;
 use crate::service::{Execute, Multi, Operation, Response};
-use crate::types::{
-    Answer, Consistency, Error, Inspect, Query, Reply, ShardAnswer, TransactionStep, Watch,
-};
 
 /// Keys that are to be watched and are not yet, and what reads their versions.
 ///

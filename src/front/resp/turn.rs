@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::Consistency;
 
 use super::plan::Plan;
 use super::session::Session;
-use crate::codec::resp::value::RespValue;
-use crate::types::Consistency;
 
 /// See the module's text.
 pub(super) enum Turn {

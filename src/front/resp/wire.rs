@@ -7,14 +7,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
+use raftcache_core::codec::resp::value::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio_util::sync::CancellationToken;
 
 use super::outlet::Outlet;
-use crate::codec::resp::encode::{Output, Protocol, SLICES_MAX};
-use crate::codec::resp::value::RespValue;
 use crate::front::socket::connection::Connection;
-use crate::types::room::Held;
+use crate::reply_budget::Held;
 
 /// Room for one read of a connection that says little.
 const READ_BYTES_MIN: usize = 4 * 1024;
@@ -50,7 +50,7 @@ pub(super) enum Event {
     /// The client will say nothing more.
     End,
     /// So little waits to be written that the connection may go on.
-    Room,
+    ReplyBudget,
 }
 
 impl Wire {
@@ -86,11 +86,11 @@ impl Wire {
             let wrote = self.poll_write(cx)?;
             if full {
                 let room = wrote.is_ready() || self.output.len() <= output_bytes_max;
-                return if room { Poll::Ready(Ok(Event::Room)) } else { Poll::Pending };
+                return if room { Poll::Ready(Ok(Event::ReplyBudget)) } else { Poll::Pending };
             }
             match self.poll_read(cx) {
                 // Everything was taken: the connection is idle from now on.
-                Poll::Pending if waited && wrote.is_ready() => Poll::Ready(Ok(Event::Room)),
+                Poll::Pending if waited && wrote.is_ready() => Poll::Ready(Ok(Event::ReplyBudget)),
                 read => read,
             }
         })
@@ -108,7 +108,7 @@ impl Wire {
             while self.input.len() < READ_BYTES_MAX {
                 match ready!(self.poll_read(cx)) {
                     Ok(Event::End) => return Poll::Ready(()),
-                    Ok(Event::Read | Event::Room) => {}
+                    Ok(Event::Read | Event::ReplyBudget) => {}
                     Err(error) => {
                         self.failed = Some(error);
                         return Poll::Ready(());

@@ -13,11 +13,11 @@ use std::task::Waker;
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
+use raftcache_core::types::Error;
 
 use crate::front::front_limits::ClientLimits;
-use crate::types::Error;
-use crate::types::clock::{Instant, now};
-use crate::types::room::Share;
+use crate::reply_budget::Share;
+use crate::runtime::clock::{Instant, now};
 
 /// Bytes of an HTTP/2 connection preface (24) and the head of the first frame (9), RFC 9113,
 /// section 3.4: who has sent them speaks HTTP/2, and is asked for signs of life from then on.
@@ -306,10 +306,11 @@ impl Drop for OnConnection<'_> {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::Reason;
+
     use super::*;
-    use crate::types::Reason;
-    use crate::types::metrics::Metrics;
-    use crate::types::room::Replies;
+    use crate::metrics::Metrics;
+    use crate::reply_budget::Replies;
 
     const S: u64 = 1_000_000;
 

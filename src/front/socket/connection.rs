@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use prometheus::{IntCounterVec, IntGauge};
+use raftcache_client::shared::cork::Corked;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
@@ -18,8 +19,7 @@ use tonic::transport::server::Connected;
 use super::activity::{Activity, Closed};
 use super::places::Place;
 use super::visitor::Visitor;
-use crate::types::clock::Instant;
-use raftcache_client::shared::cork::Corked;
+use crate::runtime::clock::Instant;
 
 /// A client's connection; its place is free again when it is dropped.
 pub struct Connection {

@@ -19,8 +19,8 @@ use super::connection::Connection;
 use super::places::{Full, Place, Places};
 use super::visitor::Visitor;
 use crate::front::front_limits::ClientLimits;
-use crate::types::metrics::Metrics;
-use crate::types::room::Replies;
+use crate::metrics::Metrics;
+use crate::reply_budget::Replies;
 
 /// What the kernel holds of replies for one client: by itself it takes up to 4 MiB, which no budget counts and a
 /// container pays for. Enough for 500 MB/s with a round trip of a millisecond.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::activity::Activity;
 use crate::front::front_limits::ClientLimits;
-use crate::types::clock::{Instant, now};
+use crate::runtime::clock::{Instant, now};
 
 /// A connection must be quiet for so long before it is closed for a new one. Without that, more clients than
 /// places would close each other's connections in turn.
@@ -132,8 +132,8 @@ impl Drop for Place {
 mod tests {
     use super::*;
     use crate::front::socket::activity::ConnTimeouts;
-    use crate::types::metrics::Metrics;
-    use crate::types::room::Replies;
+    use crate::metrics::Metrics;
+    use crate::reply_budget::Replies;
 
     fn address(last: u8) -> IpAddr {
         IpAddr::from([10, 0, 0, last])

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use raftcache_core::types::units::time;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::types::units::time;
 
 const AUTO: &str = "auto";
 

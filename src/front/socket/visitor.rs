@@ -14,8 +14,7 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use super::activity::Activity;
-use crate::types::Room;
-use crate::types::room::Held;
+use crate::reply_budget::{Held, ReplyBudget};
 
 /// The connection that a request came on; an extension of each request.
 #[derive(Clone, Debug)]
@@ -50,7 +49,7 @@ pub struct Answer<B> {
     /// `None`: nobody knows on which connection it travels.
     visit: Option<Visit>,
     /// What the values of the next piece hold, if anything is known of them.
-    room: Option<Room>,
+    room: Option<ReplyBudget>,
 }
 
 /// Bytes on their way to a client, with what is held for them.
@@ -71,7 +70,7 @@ fn on_the_way(bytes: Bytes, held: Held) -> Bytes {
 }
 
 impl<B> Answer<B> {
-    fn new(body: B, visit: Option<Visit>, room: Option<Room>) -> Self {
+    fn new(body: B, visit: Option<Visit>, room: Option<ReplyBudget>) -> Self {
         let mut answer = Answer { body, offered: false, visit, room };
         answer.offer();
         answer
@@ -170,7 +169,7 @@ where
         let answer = self.inner.call(request);
         async move {
             let mut answer = answer.await?;
-            let room = answer.extensions_mut().remove::<Room>();
+            let room = answer.extensions_mut().remove::<ReplyBudget>();
             Ok(answer.map(|body| Answer::new(body, visit, room)))
         }
         .boxed()
@@ -193,8 +192,8 @@ pub async fn visited(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::metrics::Metrics;
-    use crate::types::room::Replies;
+    use crate::metrics::Metrics;
+    use crate::reply_budget::Replies;
 
     #[test]
     fn what_is_on_the_way_is_counted_until_its_last_byte_is_gone() {

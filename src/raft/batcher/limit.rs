@@ -10,15 +10,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use prometheus::Histogram;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::limits::BATCH_WRITES_MAX;
+use raftcache_core::types::{Command, MigrationStep, Write};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
 use super::Pending;
-use crate::core::machine::Machine;
 use crate::raft::replica::Replica;
-use crate::types::clock::{Instant, now};
-use crate::types::limits::BATCH_WRITES_MAX;
-use crate::types::{Command, MigrationStep, Write, watch};
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::watch;
 
 /// Longest that writes wait while the quota does not grow: longer than the controller takes to elect a leader, shorter
 /// than a request's default deadline. Then the shard evicts.

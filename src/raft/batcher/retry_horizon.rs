@@ -3,10 +3,11 @@
 
 use std::collections::VecDeque;
 
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::Write;
+
 use super::limit::Decision;
 use super::{Batcher, Pending};
-use crate::core::machine::Machine;
-use crate::types::Write;
 
 /// Holds back writes whose age may have to be lowered until every entry before them is applied. `replays` is the
 /// applied index while entries of earlier terms are still to be applied.
@@ -41,5 +42,4 @@ impl Batcher {
 }
 
 #[cfg(test)]
-#[path = "retry_horizon_tests.rs"]
 mod tests;

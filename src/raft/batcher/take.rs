@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
+use raftcache_core::types::limits::BATCH_WORK_BYTES_MAX;
+use raftcache_core::types::{Error, Write};
+
 use super::{Batcher, Pending, Shares, is_tick};
-use crate::types::limits::BATCH_WORK_BYTES_MAX;
-use crate::types::{Error, Write};
 
 impl Batcher {
     /// Takes at most so many units off the backlog, until the entry is full, skipping those whose caller left and

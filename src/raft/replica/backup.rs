@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, once, try_unfold};
+use raftcache_core::types::Error;
 
 use super::{Replica, StateMachine, internal};
 use crate::raft::state_store::stored;
+use crate::runtime::clock::{Instant, now};
 use crate::storage::snapshot_files::SnapshotFile;
-use crate::types::Error;
-use crate::types::clock::{Instant, now};
 
 /// Longest that a snapshot may take to be written.
 const WRITTEN: Duration = Duration::from_secs(1_800);

@@ -23,17 +23,17 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::types::{Error, NodeId, ReplicaId};
 use tokio::time::timeout_at;
 
 use super::{Replica, StateMachine};
 use crate::raft::entry_codec::encode_vote;
 use crate::raft::frame_codec::addressed;
-use crate::raft::mutant::{Safeguard, taken_out};
 use crate::raft::quorum::since;
 use crate::raft::types::Vote;
+use crate::runtime::clock::{Instant, now};
 use crate::transport::FrameKind;
-use crate::types::clock::{Instant, now};
-use crate::types::{Error, NodeId, ReplicaId};
 
 /// The answers of a voter.
 const YES: &[u8] = &[1];

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::TransferLeaderRequest;
+use raftcache_core::types::limits::{WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT};
+use raftcache_core::types::units::time::millis;
+use raftcache_core::types::{Error, Reason};
 
 use super::{Replica, StateMachine};
 use crate::raft::compactor;
 use crate::raft::frame_codec::decode;
 use crate::raft::types::{LogId, TypeConfig};
-use crate::transport::Refusal;
-use crate::types::clock::Instant;
-use crate::types::limits::{WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT};
-use crate::types::units::time::millis;
-use crate::types::{Error, Reason};
+use crate::runtime::clock::Instant;
+use crate::transport::PeerRefusal;
 
 /// Election time-outs without a leader after which even a reluctant replica campaigns: a leader that
 /// only reads is better than none.
@@ -144,14 +144,14 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Refuses to take over while it would rather not lead.
-    pub(super) fn check_willing(&self, payload: &Bytes) -> Result<(), Refusal> {
+    pub(super) fn check_willing(&self, payload: &Bytes) -> Result<(), PeerRefusal> {
         let request: TransferLeaderRequest<TypeConfig> =
-            decode(payload, "transfer").map_err(|error| Refusal(error.to_string()))?;
+            decode(payload, "transfer").map_err(|error| PeerRefusal(error.to_string()))?;
         // The frame goes to every voter: to the others it says that the old leader's lease is over.
         // A refusal costs an election. One that leaves still has the time to hand over once more.
         let refuses = self.is_reluctant() && !self.inner.pressure.leaves.load(Ordering::Acquire);
         if refuses && *request.to_node_id() == self.inner.key.replica {
-            return Err(Refusal(
+            return Err(PeerRefusal(
                 "its disk has little space, or its clock is wrong: it does not take over"
                     .to_owned(),
             ));

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::types::clock::{Instant, now};
+use crate::runtime::clock::{Instant, now};
 
 /// When a replica heard of its leader, and whether openraft's timer runs.
 #[derive(Debug)]

@@ -10,18 +10,18 @@ use super::peer_frames::refuse;
 use super::{Replica, StateMachine};
 use crate::raft::frame_codec::decode;
 use crate::raft::types::{Entry, TypeConfig, first_log_id, vote_for_nobody};
-use crate::transport::Refusal;
+use crate::transport::PeerRefusal;
 
 impl<M: StateMachine> Replica<M> {
     /// Stores the entry that follows the request of a candidate who has no other, and gives the request to vote on.
     pub(super) async fn learn_members(
         &self,
         payload: &[u8],
-    ) -> Result<VoteRequest<TypeConfig>, Refusal> {
+    ) -> Result<VoteRequest<TypeConfig>, PeerRefusal> {
         let (mut request, entry): (VoteRequest<TypeConfig>, Entry) =
             decode(payload, "first vote").map_err(refuse)?;
         if entry.log_id != first_log_id() {
-            return Err(Refusal(format!("{} is not the first entry", entry.log_id)));
+            return Err(PeerRefusal(format!("{} is not the first entry", entry.log_id)));
         }
         let (vote, entries) = (vote_for_nobody(), vec![entry]);
         let append = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };

@@ -6,13 +6,13 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use openraft::impls::ProgressResponder;
 use openraft::raft::linearizable_read::Linearizer;
+use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::{Error, Reason, ReplicaId};
 
 use super::{Replica, StateMachine, internal};
 use crate::raft::machine::Applied;
 use crate::raft::types::{Payload, TypeConfig};
-use crate::types::clock::{Instant, now};
-use crate::types::probe::{Probe, reached};
-use crate::types::{Error, Reason, ReplicaId};
+use crate::runtime::clock::{Instant, now};
 
 type ReadError = RaftError<TypeConfig, LinearizableReadError<TypeConfig>>;
 pub(in crate::raft) type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;

@@ -12,8 +12,9 @@
 
 use std::sync::atomic::Ordering;
 
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+
 use super::{Replica, StateMachine};
-use crate::raft::mutant::{Safeguard, taken_out};
 use crate::raft::settings;
 
 /// No term is above it: there is no lease.

@@ -12,14 +12,14 @@ use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, Membership};
+use raftcache_core::cluster::membership::{LogPosition, Members, Replacement, Seen, Step};
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::{LogKey, Outcome, ReplicaId};
 
 use super::{Replica, StateMachine};
-use crate::core::membership::{LogPosition, Members, Replacement, Seen, Step};
-use crate::raft::mutant::{Safeguard, taken_out};
 use crate::raft::types::{LogId, ReplicaNode, StoredMembership, TypeConfig, term_of};
-use crate::types::clock::{Instant, now};
-use crate::types::probe::{Probe, reached};
-use crate::types::{LogKey, Outcome, ReplicaId};
+use crate::runtime::clock::{Instant, now};
 
 /// Entries that a replica may lack when it becomes a voter: what is written while it answers.
 pub(in crate::raft) const BEHIND_MAX: u64 = 256;

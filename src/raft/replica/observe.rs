@@ -3,14 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use openraft::async_runtime::WatchReceiver;
+use raftcache_core::time::clock_rate::{EVEN_PPM, age_bound_ms};
+use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 
 use super::{Replica, StateMachine};
-use crate::core::clock_rate::{EVEN_PPM, age_bound_ms};
 use crate::raft::compactor;
 use crate::raft::send_rate::SendRate;
 use crate::raft::types::term_of;
-use crate::types::clock::now;
-use crate::types::{Error, NodeId, Reason, ReplicaId};
+use crate::runtime::clock::now;
 
 /// Who leads a group, as this replica believes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,7 +68,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Changes the machine behind the log's back.
-    #[cfg(debug_assertions)]
+    #[cfg(feature = "testing")]
     pub(in crate::raft) fn tamper<T>(&self, change: impl FnOnce(&mut M) -> T) -> T {
         change(&mut self.inner.machine.write().machine)
     }

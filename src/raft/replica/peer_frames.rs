@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::types::{NodeId, ReplicaId, wire};
 
 use super::members::BEHIND_MAX;
 use super::{Replica, StateMachine};
@@ -13,11 +15,10 @@ use crate::raft::entry_codec::decode_vote;
 use crate::raft::frame_codec::{
     AnswerExtras, decode, decode_append, encode, encode_append_response,
 };
-use crate::raft::mutant::{Safeguard, taken_out};
 use crate::raft::types::{TypeConfig, first_log_id};
-use crate::transport::{FrameKind, Refusal};
-use crate::types::clock::now;
-use crate::types::{NodeId, ReplicaId, task, wire};
+use crate::runtime::clock::now;
+use crate::runtime::task;
+use crate::transport::{FrameKind, PeerRefusal};
 
 impl<M: StateMachine> Replica<M> {
     /// Serves a Raft frame (append, vote, pre-vote, transfer, confirmation, snapshot) of a peer.
@@ -26,7 +27,7 @@ impl<M: StateMachine> Replica<M> {
         _from: NodeId,
         kind: FrameKind,
         payload: Bytes,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, PeerRefusal> {
         let raft = &self.inner.raft;
         let payload = take_target(payload, self.inner.key.replica)?;
         if kind == FrameKind::Append {
@@ -62,7 +63,7 @@ impl<M: StateMachine> Replica<M> {
             }
             // Boxed: every frame would carry its size.
             FrameKind::Snapshot => Box::pin(self.inner.receiver.handle(raft, payload)).await,
-            other => Err(Refusal(format!("{other:?} is not a Raft frame"))),
+            other => Err(PeerRefusal(format!("{other:?} is not a Raft frame"))),
         }
     }
 
@@ -70,17 +71,17 @@ impl<M: StateMachine> Replica<M> {
         &self,
         payload: &Bytes,
         what: &'static str,
-    ) -> Result<VoteRequest<TypeConfig>, Refusal> {
+    ) -> Result<VoteRequest<TypeConfig>, PeerRefusal> {
         let request: VoteRequest<TypeConfig> = decode(payload, what).map_err(refuse)?;
         self.inner.context.quorum.voter(request.vote.leader_id.voted_for);
         Ok(request)
     }
 
     /// After a restart a replica neither votes nor campaigns for a while (`RaftSettings::restart_guard`).
-    fn check_guard(&self) -> Result<(), Refusal> {
+    fn check_guard(&self) -> Result<(), PeerRefusal> {
         match self.inner.guard_until {
             Some(until) if now() < until => {
-                Err(Refusal("restarted a moment ago, and does not vote yet".to_owned()))
+                Err(PeerRefusal("restarted a moment ago, and does not vote yet".to_owned()))
             }
             _ => Ok(()),
         }
@@ -91,7 +92,7 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// A log of which nothing is committed takes entries all the same: no snapshot shortens it, and only an entry of a
     /// new leader commits or replaces what is in it (Ongaro 2014, section 3.6.2). The leaders' own bound holds for it.
-    fn check_log_bound(&self) -> Result<(), Refusal> {
+    fn check_log_bound(&self) -> Result<(), PeerRefusal> {
         let (log, settings) = (&self.inner.log, &self.inner.settings);
         let held = log.bytes();
         let bytes_max = compactor::follower_max(settings.snapshot_log_size, self.live_bytes());
@@ -102,10 +103,10 @@ impl<M: StateMachine> Replica<M> {
         if held < bytes_max || !can_shrink() {
             return Ok(());
         }
-        Err(Refusal(format!("the log holds {held} bytes, the bound is {bytes_max}")))
+        Err(PeerRefusal(format!("the log holds {held} bytes, the bound is {bytes_max}")))
     }
 
-    async fn handle_append(&self, payload: Bytes) -> Result<Bytes, Refusal> {
+    async fn handle_append(&self, payload: Bytes) -> Result<Bytes, PeerRefusal> {
         let inner = &self.inner;
         let (began, arrived) = (now(), inner.freshness.arrived());
         let arrived_us = inner.context.clock.boot_us();
@@ -159,7 +160,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// INV-3 is broken: stop this replica rather than serve what differs from the leader.
-    fn diverged(&self, mismatch: Mismatch) -> Refusal {
+    fn diverged(&self, mismatch: Mismatch) -> PeerRefusal {
         let key = self.inner.key;
         if !self.inner.cancel.is_cancelled() {
             self.inner.metrics.digest_mismatches.inc();
@@ -172,19 +173,19 @@ impl<M: StateMachine> Replica<M> {
                 }
             });
         }
-        Refusal(format!("replica {key} differs from its leader at index {}", mismatch.index))
+        PeerRefusal(format!("replica {key} differs from its leader at index {}", mismatch.index))
     }
 }
 
 /// Checks that a frame is for this replica, not for another one of the group that lived here.
-fn take_target(mut payload: Bytes, own: ReplicaId) -> Result<Bytes, Refusal> {
+fn take_target(mut payload: Bytes, own: ReplicaId) -> Result<Bytes, PeerRefusal> {
     let target = wire::get_u64(&mut payload, "target replica").map_err(refuse)?;
     if target != own.0 && !taken_out(Safeguard::TargetReplica) {
-        return Err(Refusal(format!("{} does not run here, {own} does", ReplicaId(target))));
+        return Err(PeerRefusal(format!("{} does not run here, {own} does", ReplicaId(target))));
     }
     Ok(payload)
 }
 
-pub(super) fn refuse(error: impl std::fmt::Display) -> Refusal {
-    Refusal(error.to_string())
+pub(super) fn refuse(error: impl std::fmt::Display) -> PeerRefusal {
+    PeerRefusal(error.to_string())
 }

@@ -9,12 +9,13 @@
 
 use std::sync::atomic::Ordering;
 
+use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::probe::{Probe, reached};
+
 use super::{Replica, StateMachine};
 use crate::raft::lost_replicas::{LostReplica, WHAT_SHORTENED};
-use crate::raft::mutant::{Safeguard, taken_out};
 use crate::raft::types::{LogId, Vote};
-use crate::transport::Refusal;
-use crate::types::probe::{Probe, reached};
+use crate::transport::PeerRefusal;
 
 impl<M: StateMachine> Replica<M> {
     /// True once this replica found its log shorter than what it acknowledged.
@@ -23,9 +24,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Refuses what only a replica with a whole log may do.
-    pub(super) fn check_whole(&self) -> Result<(), Refusal> {
+    pub(super) fn check_whole(&self) -> Result<(), PeerRefusal> {
         if self.is_shortened() {
-            return Err(Refusal(WHAT_SHORTENED.to_owned()));
+            return Err(PeerRefusal(WHAT_SHORTENED.to_owned()));
         }
         Ok(())
     }

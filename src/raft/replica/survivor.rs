@@ -4,6 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use openraft::{EntryPayload, RaftLogReader as _};
+use raftcache_core::types::LogKey;
+use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 
 use super::{Replica, StateMachine};
 use crate::raft::log_state;
@@ -11,8 +13,6 @@ use crate::raft::state_store::{damaged, encode_meta, read_chunks, stored_meta};
 use crate::raft::types::{Entry, SnapshotMeta};
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::storage::wal::Wal;
-use crate::types::LogKey;
-use crate::types::limits::SNAPSHOT_CHUNK_BYTES;
 
 /// The machine as the snapshot of the replica has it, `empty` if there is none, with everything that its log holds
 /// behind that. What was never committed is among it: nobody can say any more which of it was acknowledged. Blocks on

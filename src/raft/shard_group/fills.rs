@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use raftcache_core::shard::machine::{Due, Refillable, Refilled};
+use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::{Command, Error, FillAnswer, GetOrFill, Reason, Write};
 use tokio::time::sleep_until;
 
 use super::ShardGroup;
-use crate::core::machine::{Due, Refillable, Refilled};
 use crate::raft::fill_tokens::{Entered, Waiter};
 use crate::raft::runtime::draw;
-use crate::types::clock::{Instant, now};
-use crate::types::probe::{Probe, reached};
-use crate::types::{Command, Error, FillAnswer, GetOrFill, Reason, Write};
+use crate::runtime::clock::{Instant, now};
 
 /// An answer leaves this much before its caller stops waiting, or an eighth of its time if that is
 /// less.
@@ -167,8 +167,9 @@ impl ShardGroup {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::{Found, Value, ValueKind, Version};
+
     use super::*;
-    use crate::types::{Found, Value, ValueKind, Version};
 
     fn value(stale_ms: Option<u64>, fresh_ms: Option<u64>) -> Refilled {
         let value = Value { data: "v".into(), kind: ValueKind::Text };

@@ -2,14 +2,15 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use raftcache_core::shard::machine::{Behind, Machine};
+use raftcache_core::shard::outgoing::Rest;
+use raftcache_core::shard::session::Slots;
+use raftcache_core::types::{Error, MigrationId, Part, Reason, SlotSet, Write};
 use tokio::time::timeout_at;
 
 use super::ShardGroup;
-use crate::core::machine::{Behind, Machine};
-use crate::core::outgoing::Rest;
-use crate::core::session::Slots;
-use crate::types::clock::Instant;
-use crate::types::{Error, MigrationId, Part, Reason, SlotSet, Write, watch};
+use crate::runtime::clock::Instant;
+use crate::runtime::watch;
 
 /// Slows the writers of slots that change faster than they are sent (`core::catch_up`).
 #[derive(Debug, Default)]

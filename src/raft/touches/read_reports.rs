@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftcache_core::codec::forward::{Operations, Request};
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::units::time::millis;
+use raftcache_core::types::{Consistency, Inspect, Query, RoutingEpoch};
 use tokio::sync::Notify;
 
-use crate::codec::forward::{Operations, Request};
-use crate::core::machine::Machine;
 use crate::raft::replica::Replica;
+use crate::runtime::clock::now;
 use crate::transport::{FrameKind, SharedTransport};
-use crate::types::clock::now;
-use crate::types::units::time::millis;
-use crate::types::{Consistency, Inspect, Query, RoutingEpoch};
 
 /// Keys in one report, and their bytes. More are not reported until they are read again.
 const KEYS_MAX: usize = 512;

@@ -14,26 +14,27 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use prometheus::{Histogram, IntCounter};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::forward::{Left, Operations, Request, Response};
+use raftcache_core::codec::log_record::write_bytes;
+use raftcache_core::types::limits::BATCH_WRITES_MAX;
+use raftcache_core::types::{
+    Consistency, Error, GroupId, NodeId, Outcome, Reason, RoutingEpoch, Sent, ShardAnswer, ShardId,
+    ShardOp, Write,
+};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use crate::codec::forward::{Left, Operations, Request, Response};
-use crate::codec::log_record::write_bytes;
-use crate::core::table::RoutingTable;
 use crate::raft::delay::DelayWatch;
 use crate::raft::settings::RaftSettings;
+use crate::reply_budget::ReplyBudget;
+use crate::runtime::claim::Claim;
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::watch;
 use crate::service::service_options::ForwardLimits;
-use crate::service::values::{Ahead, may_be_done};
+use crate::service::values::{Reservation, may_be_done};
 use crate::transport::{self, FrameKind, SharedTransport};
-use crate::types::claim::Claim;
-use crate::types::clock::{Instant, now};
-use crate::types::limits::BATCH_WRITES_MAX;
-use crate::types::watch;
-use crate::types::{
-    Consistency, Error, GroupId, NodeId, Outcome, Reason, Room, RoutingEpoch, Sent, ShardAnswer,
-    ShardId, ShardOp, Write,
-};
 
 /// One operation on its way.
 #[derive(Debug)]
@@ -51,9 +52,9 @@ pub(super) struct Outgoing {
     /// It was served already, and its answer did not fit the frame.
     pub(super) served: bool,
     /// What its answer takes room of.
-    pub(super) room: Room,
+    pub(super) room: ReplyBudget,
     /// Room for a value that did not fit an earlier frame, as long as it was then.
-    pub(super) ahead: Option<Ahead>,
+    pub(super) ahead: Option<Reservation>,
     pub(super) reply: oneshot::Sender<Result<ShardAnswer, Error>>,
 }
 
@@ -78,10 +79,11 @@ impl Outgoing {
     /// It is served and goes again: a write may have been applied.
     pub(super) fn again(&mut self) {
         self.served = true;
-        if let ShardOp::Write(Write { request_id: Some(once), .. }) = &mut self.operation
-            && once.age_ms_max.is_none()
+        if let ShardOp::Write(Write { request_id: Some(idempotency_key), .. }) = &mut self.operation
+            && idempotency_key.age_ms_max.is_none()
         {
-            once.age_ms_max = Sent::First.again_after(self.queued_at.elapsed()).age_ms_max();
+            idempotency_key.age_ms_max =
+                Sent::First.again_after(self.queued_at.elapsed()).age_ms_max();
         }
     }
 
@@ -115,10 +117,10 @@ impl Outgoing {
         }
         // Who may have sent it before must not be told that it was rejected.
         if matches!(&self.operation, ShardOp::Write(write) if may_be_done(write)) {
-            self.ahead = Some(Ahead::hold(&self.room, bytes));
+            self.ahead = Some(Reservation::hold(&self.room, bytes));
             return Some(self);
         }
-        match Ahead::take(&self.room, bytes) {
+        match Reservation::take(&self.room, bytes) {
             Ok(ahead) => self.ahead = Some(ahead),
             Err(error) => {
                 let error = honest(&self, error);
@@ -311,7 +313,8 @@ impl Lanes {
                 break;
             }
             lane.in_flight += 1;
-            let long = sent.iter().filter_map(|outgoing| outgoing.ahead.as_ref()).map(Ahead::bytes);
+            let long =
+                sent.iter().filter_map(|outgoing| outgoing.ahead.as_ref()).map(Reservation::bytes);
             let long_bytes = long.fold(0, usize::saturating_add);
             self.long_bytes += long_bytes;
             self.flying.push(send(&self.links, self.to, id, (sent, long_bytes)));

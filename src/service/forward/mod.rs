@@ -7,25 +7,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use raftcache_core::codec::forward::{Operations, Request, Response, Results};
+use raftcache_core::types::limits::WHAT_FORWARD_WAITING;
+use raftcache_core::types::{
+    Error, FillAnswer, GetOrFill, GroupId, NodeId, Reason, ShardAnswer, ShardId, ShardOp,
+};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::lanes::Links;
 use self::lanes::{ANSWERS_FREE_BYTES, Held, Lanes, Outgoing, frame_bytes, left_ms};
 use super::shards::Caller;
-use super::values::{self, Ahead};
-use crate::codec::forward::{Operations, Request, Response, Results};
+use super::values::{self, Reservation};
+use crate::runtime::claim::Claim;
+use crate::runtime::clock::now;
+use crate::runtime::task::spawn;
 use crate::transport::{self, FrameKind};
-use crate::types::claim::Claim;
-use crate::types::clock::now;
-use crate::types::limits::WHAT_FORWARD_WAITING;
-use crate::types::task::spawn;
-use crate::types::{
-    Error, FillAnswer, GetOrFill, GroupId, NodeId, Reason, ShardAnswer, ShardId, ShardOp,
-};
-
-pub(super) use self::lanes::Links;
 
 /// Sends operations to other nodes.
 #[derive(Debug)]
@@ -144,7 +143,7 @@ impl Forwarder {
         ask: GetOrFill,
         caller: &Caller,
     ) -> Result<ShardAnswer, Error> {
-        let mut ahead = Ahead::take(&caller.room, 0)?;
+        let mut ahead = Reservation::take(&caller.room, 0)?;
         loop {
             let room = ANSWERS_FREE_BYTES + ahead.bytes();
             match self.call_within(to, at, ask.clone(), caller, room).await? {
@@ -157,7 +156,7 @@ impl Forwarder {
                 }
                 Err(bytes) => {
                     drop(ahead);
-                    ahead = Ahead::take(&caller.room, bytes)?;
+                    ahead = Reservation::take(&caller.room, bytes)?;
                 }
             }
         }

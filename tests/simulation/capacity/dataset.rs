@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
-use raftcache::core::slot::slot_of;
-use raftcache::core::table::RoutingTable;
+use raftcache::runtime::clock::now;
+use raftcache::runtime::random::Random;
 use raftcache::service::{Multi, Operation, Response};
-use raftcache::types::clock::now;
-use raftcache::types::random::Random;
-use raftcache::types::{
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{
     Command, Condition, Expiry, Get, Outcome, Query, Set, ShardId, Slot, TransactionStep, Value,
     ValueKind,
 };

@@ -4,11 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::core::table::RoutingTable;
 use raftcache::front::orders::{NodeOrder, SlotsOrder};
-use raftcache::types::clock::{Instant, now};
-use raftcache::types::random::Random;
-use raftcache::types::{NodeId, ShardId, Slot};
+use raftcache::runtime::clock::{Instant, now};
+use raftcache::runtime::random::Random;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{NodeId, ShardId, Slot};
 use serde_json::{Value, from_value, json};
 
 use super::dataset::usage;

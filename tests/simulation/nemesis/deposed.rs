@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache::runtime::clock::now;
 use raftcache::transport::FrameKind;
-use raftcache::types::Consistency;
-use raftcache::types::clock::now;
+use raftcache_core::types::Consistency;
 
 use super::Nemesis;
 use crate::client::Client;

@@ -1,10 +1,13 @@
 //! Values that are numbers.
 
+use raftcache_core::types::{
+    Command, Error, Increment, IncrementFloat, OperationKind, Reply, ShardAnswer,
+};
+
 use super::{CheckedOne, ShardRequest};
 use crate::front::FrontLimits;
 use crate::front::grpc::fields::{key_of, request_id};
 use crate::pb;
-use crate::types::{Command, Error, Increment, IncrementFloat, OperationKind, Reply, ShardAnswer};
 
 impl ShardRequest for pb::IncrementRequest {
     type Response = pb::IncrementResponse;

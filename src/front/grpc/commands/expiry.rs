@@ -1,13 +1,14 @@
 //! When keys end.
 
+use raftcache_core::types::{
+    Command, Error, Expire, ExpireCondition, Expiry, OperationKind, Reply, ShardAnswer,
+};
+
 use super::{CheckedOne, ShardRequest};
 use crate::front::FrontLimits;
 use crate::front::grpc::fields::{duration, entry, key_of, request_id, version};
 use crate::front::validate::{self, invalid};
 use crate::pb;
-use crate::types::{
-    Command, Error, Expire, ExpireCondition, Expiry, OperationKind, Reply, ShardAnswer,
-};
 
 impl ShardRequest for pb::ExpireRequest {
     type Response = pb::ExpireResponse;

@@ -1,14 +1,15 @@
 //! Keys that one caller fills while the others wait.
 
+use raftcache_core::types::limits::{LEASE_BETA_MILLI_MAX, LEASE_WAIT_MS_MAX};
+use raftcache_core::types::{
+    Command, Error, Expiry, Fill, FillAnswer, GetOrFill, OperationKind, ShardAnswer, ShardOp,
+};
+
 use super::{CheckedOne, ShardRequest};
 use crate::front::FrontLimits;
 use crate::front::grpc::fields::{duration, entry, key_of, request_id, token, ttl_of_ms, value_of};
 use crate::front::validate::{self, invalid};
 use crate::pb;
-use crate::types::limits::{LEASE_BETA_MILLI_MAX, LEASE_WAIT_MS_MAX};
-use crate::types::{
-    Command, Error, Expiry, Fill, FillAnswer, GetOrFill, OperationKind, ShardAnswer, ShardOp,
-};
 
 impl ShardRequest for pb::GetOrFillRequest {
     type Response = pb::GetOrFillResponse;

@@ -1,5 +1,10 @@
 //! Keys, whatever they hold.
 
+use raftcache_core::types::{
+    Answer, Command, Condition, Delete, Error, Inspect, OperationKind, Query, Reply, ShardAnswer,
+    ShardOp, ValueKind,
+};
+
 use super::{CheckedOne, ShardRequest};
 use crate::front::FrontLimits;
 use crate::front::grpc::fields::{
@@ -7,10 +12,6 @@ use crate::front::grpc::fields::{
 };
 use crate::front::validate::invalid;
 use crate::pb;
-use crate::types::{
-    Answer, Command, Condition, Delete, Error, Inspect, OperationKind, Query, Reply, ShardAnswer,
-    ShardOp, ValueKind,
-};
 
 impl ShardRequest for pb::InspectRequest {
     type Response = pb::InspectResponse;

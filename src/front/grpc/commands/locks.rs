@@ -1,16 +1,16 @@
 //! Locks.
 
 use bytes::Bytes;
+use raftcache_core::types::limits::{LOCK_OWNER_BYTES_MAX, LOCK_TTL_MS_MAX, LOCKS_MAX};
+use raftcache_core::types::{
+    Command, Error, Lock, OperationKind, Renew, Reply, ShardAnswer, Unlock, Version,
+};
 
 use super::{CheckedOne, ShardRequest};
 use crate::front::FrontLimits;
 use crate::front::grpc::fields::{duration, key_of, request_id, token, ttl_of_ms, version};
 use crate::front::validate::{self, invalid};
 use crate::pb;
-use crate::types::limits::{LOCK_OWNER_BYTES_MAX, LOCK_TTL_MS_MAX, LOCKS_MAX};
-use crate::types::{
-    Command, Error, Lock, OperationKind, Renew, Reply, ShardAnswer, Unlock, Version,
-};
 
 impl ShardRequest for pb::LockRequest {
     type Response = pb::LockResponse;

@@ -9,12 +9,12 @@ pub mod scan;
 mod strings;
 pub mod transaction;
 
-use crate::front::FrontLimits;
-use crate::pb;
-use crate::types::{Error, Named, OperationKind, ShardAnswer, ShardOp};
-
 pub use pb::pipeline_request::Operation as Asked;
 pub use pb::pipeline_response::Result as Answered;
+use raftcache_core::types::{CallerRequestId, Error, OperationKind, ShardAnswer, ShardOp};
+
+use crate::front::FrontLimits;
+use crate::pb;
 
 /// A message that asks for one operation of one key.
 pub trait ShardRequest: Sized {
@@ -38,7 +38,7 @@ pub trait ShardRequest: Sized {
 }
 
 /// An operation that was checked, and the identity under which it may be retried.
-pub type CheckedOne = Result<(ShardOp, Option<Named>), Error>;
+pub type CheckedOne = Result<(ShardOp, Option<CallerRequestId>), Error>;
 
 /// How an operation is answered.
 pub type Answering = fn(ShardAnswer) -> Result<Answered, Error>;

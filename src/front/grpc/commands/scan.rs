@@ -1,12 +1,12 @@
 //! What is about all keys.
 
 use bytes::Bytes;
+use raftcache_core::types::{Error, Reply, ShardAnswer};
 
 use crate::front::front_end::Checked;
 use crate::front::grpc::fields::{consistency, request_id};
 use crate::pb;
 use crate::service::{Operation, Response, ScanRequest};
-use crate::types::{Error, Reply, ShardAnswer};
 
 /// Keys that a scan looks at where its caller does not say, as in Redis.
 const SCAN_COUNT_DEFAULT: u32 = 10;

@@ -1,17 +1,17 @@
 //! Values as a whole or in part.
 
+use raftcache_core::types::{
+    Answer, Append, Command, Error, Expiry, Found, Get, GetRange, OperationKind, Query, Reply, Set,
+    SetRange, ShardAnswer, ShardOp,
+};
+
 use super::{CheckedOne, ShardRequest};
-use crate::front::FrontLimits;
 use crate::front::grpc::fields::{
     condition, consistency, duration, entry, freshness_message, key_of, request_id, ttl_of_ms,
     value_form, value_of, version,
 };
-use crate::front::validate;
+use crate::front::{FrontLimits, validate};
 use crate::pb;
-use crate::types::{
-    Answer, Append, Command, Error, Expiry, Found, Get, GetRange, OperationKind, Query, Reply, Set,
-    SetRange, ShardAnswer, ShardOp,
-};
 
 impl ShardRequest for pb::GetRequest {
     type Response = pb::GetResponse;

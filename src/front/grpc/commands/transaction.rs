@@ -1,7 +1,11 @@
 //! Several operations as one request, atomic or not.
 
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{
+    Consistency, Error, Get, Query, Reply, ShardAnswer, ShardOp, TransactionStep, Version, Watch,
+};
+
 use super::{Answered, Answering, Asked, ShardRequest as _, of_batch, read, to_batch};
-use crate::core::table::RoutingTable;
 use crate::front::FrontLimits;
 use crate::front::front_end::Checked;
 use crate::front::grpc::error_status;
@@ -9,9 +13,6 @@ use crate::front::grpc::fields::{condition, consistency, key_of, request_id};
 use crate::front::validate::invalid;
 use crate::pb;
 use crate::service::{Multi, Operation, Response};
-use crate::types::{
-    Consistency, Error, Get, Query, Reply, ShardAnswer, ShardOp, TransactionStep, Version, Watch,
-};
 
 /// A request of several operations, and how each is answered.
 pub type CheckedMany = (Checked, Vec<Answering>);

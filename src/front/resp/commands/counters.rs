@@ -1,16 +1,16 @@
 //! `INCR`, `DECR`, `INCRBY`, `DECRBY`, `INCRBYFLOAT`.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::limits::FLOAT_BYTES_MAX;
+use raftcache_core::types::{
+    Command, Error, Increment, IncrementFloat, Reply, ShardAnswer, TransactionStep,
+};
 
 use super::parse::{key, whole};
 use super::show;
-use crate::codec::resp::value::RespValue;
 use crate::front::resp::command_table;
 use crate::front::resp::plan::{Context, Plan};
-use crate::types::limits::FLOAT_BYTES_MAX;
-use crate::types::{
-    Command, Error, Increment, IncrementFloat, Reply, ShardAnswer, TransactionStep,
-};
 
 /// `INCR key`, `DECR key`, `INCRBY key number`, `DECRBY key number`.
 pub fn increment(
@@ -57,9 +57,10 @@ fn float(result: Result<ShardAnswer, Error>) -> RespValue {
 
 #[cfg(test)]
 mod tests {
-    use super::super::test_plans::*;
+    use raftcache_core::types::{Reason, Version};
+
     use super::*;
-    use crate::types::{Reason, Version};
+    use crate::front::resp::commands::tests::*;
 
     fn delta(words: &[&str]) -> i64 {
         match step(words) {

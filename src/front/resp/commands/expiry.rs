@@ -1,15 +1,17 @@
 //! When keys end: `EXPIRE` and its kin, `PERSIST`, `GETEX`, `TTL` and its kin.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::{
+    Command, Expire, ExpireCondition, Expiry, Meta, Reason, TransactionStep,
+};
 
 use super::parse::{is, key, syntax, whole};
 use super::time::Unit;
 use super::{show, steps};
-use crate::codec::resp::value::RespValue;
 use crate::front::resp::command_table;
 use crate::front::resp::fault::fault;
 use crate::front::resp::plan::{Context, Plan};
-use crate::types::{Command, Expire, ExpireCondition, Expiry, Meta, Reason, TransactionStep};
 
 /// `EXPIRE key time [NX | XX | GT | LT]`. A time that is over deletes the key.
 pub fn expire(
@@ -143,9 +145,10 @@ fn seconds(ms: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::test_plans::*;
+    use raftcache_core::types::{Answer, Deadline, Query, Reply, ValueKind, Version};
+
     use super::*;
-    use crate::types::{Answer, Deadline, Query, Reply, ValueKind, Version};
+    use crate::front::resp::commands::tests::*;
 
     fn of(words: &[&str]) -> (Expiry, ExpireCondition) {
         match step(words) {

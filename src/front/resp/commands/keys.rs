@@ -2,18 +2,18 @@
 //! `OBJECT` and `MEMORY USAGE` tell of them.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::shard::keyspace::logical_bytes;
+use raftcache_core::types::{
+    Answer, Command, Condition, CopyKey, Delete, Error, GetRange, Query, Reply, ShardAnswer,
+    TransactionStep,
+};
 
 use super::parse::{is, key, syntax, whole};
 use super::strings::{compared, comparison};
 use super::{show, steps};
-use crate::codec::resp::value::RespValue;
-use crate::core::keyspace::logical_bytes;
 use crate::front::resp::command_table;
 use crate::front::resp::plan::{Context, Plan};
-use crate::types::{
-    Answer, Command, Condition, CopyKey, Delete, Error, GetRange, Query, Reply, ShardAnswer,
-    TransactionStep,
-};
 
 /// Redis's text, but for the digests.
 const NO_COMPARISON: &str = "ERR Invalid condition. Use IFEQ or IFNE";
@@ -295,10 +295,13 @@ fn encoding(result: Result<ShardAnswer, Error>) -> RespValue {
 
 #[cfg(test)]
 mod tests {
-    use super::super::test_plans::*;
+    use raftcache_core::types::{
+        Answer, Deadline, Freshness, Meta, Reason, Reply, ValueKind, Version,
+    };
+
     use super::*;
+    use crate::front::resp::commands::tests::*;
     use crate::front::resp::fault::NOT_INTEGER;
-    use crate::types::{Answer, Deadline, Freshness, Meta, Reason, Reply, ValueKind, Version};
 
     fn meta() -> Meta {
         let (version, kind) = (Version(1), ValueKind::Bytes);

@@ -10,17 +10,15 @@ mod scan;
 mod show;
 mod steps;
 mod strings;
-#[cfg(test)]
-mod test_plans;
 mod time;
 
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
 
 use super::command_table;
 use super::plan::{Context, Plan};
-use crate::codec::resp::value::RespValue;
 
 /// Translates a command (or subcommand) whose arity is right.
 type Translation =
@@ -95,3 +93,6 @@ fn of_name(name: &str) -> Option<Translation> {
         _ => return None,
     })
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

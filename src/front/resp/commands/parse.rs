@@ -1,12 +1,12 @@
 //! How words are read, and the errors of Redis where they are wrong.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::{Value, ValueKind};
 
-use crate::codec::resp::value::RespValue;
 use crate::front::resp::fault::{NOT_INTEGER, fault};
 use crate::front::resp::plan::Context;
 use crate::front::validate;
-use crate::types::{Value, ValueKind};
 
 /// Whether an argument is this word; the case does not matter. What follows a zero byte is not looked at,
 /// as in Redis, which compares C strings here.

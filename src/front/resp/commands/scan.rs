@@ -1,18 +1,18 @@
 //! `KEYS`, `SCAN`, `RANDOMKEY`, `DBSIZE`, `FLUSHDB`, `FLUSHALL`: what is about all keys of the cluster.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::limits::SCAN_KEYS_MAX;
+use raftcache_core::types::{Reply, ShardAnswer};
 
 use super::parse::{c_string, is, syntax, whole};
 use super::show;
-use crate::codec::resp::value::RespValue;
 use crate::front::resp::command_table;
 use crate::front::resp::fault::fault;
 use crate::front::resp::plan::{Context, Plan};
 use crate::front::resp::procedure::Procedure;
 use crate::front::validate;
 use crate::service::{Operation, Response, ScanRequest};
-use crate::types::limits::SCAN_KEYS_MAX;
-use crate::types::{Reply, ShardAnswer};
 
 /// Keys a call of `SCAN` looks at without `COUNT`.
 const COUNT_DEFAULT: u32 = 10;
@@ -138,9 +138,10 @@ fn cursor(arg: &[u8]) -> Result<u64, RespValue> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::test_plans::*;
+    use raftcache_core::types::limits::PATTERN_BYTES_MAX;
+
     use super::*;
-    use crate::types::limits::PATTERN_BYTES_MAX;
+    use crate::front::resp::commands::tests::*;
 
     fn request(words: &[&str]) -> ScanRequest {
         match operation(words) {

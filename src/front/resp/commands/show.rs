@@ -1,8 +1,9 @@
 //! How answers are shown.
 
-use crate::codec::resp::value::RespValue;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::{Answer, Error, Found, Meta, Outcome, Reply, ShardAnswer};
+
 use crate::front::resp::fault::{fault, partly};
-use crate::types::{Answer, Error, Found, Meta, Outcome, Reply, ShardAnswer};
 
 /// Shows an answer, or the failure in its place. `show` gives `None` for an answer that does not belong
 /// to the question: a fault of this node.
@@ -150,8 +151,9 @@ pub fn was(result: Result<ShardAnswer, Error>) -> RespValue {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::Reason;
+
     use super::*;
-    use crate::types::Reason;
 
     #[test]
     fn what_may_have_been_applied_is_told_whichever_shard_fails_first() {

@@ -1,8 +1,7 @@
 //! The steps that commands become.
 
 use bytes::Bytes;
-
-use crate::types::{
+use raftcache_core::types::{
     Command, Condition, Delete, Expire, ExpireCondition, Expiry, Get, Inspect, Query, Set,
     TransactionStep, Value,
 };

@@ -3,20 +3,20 @@
 use std::mem::discriminant;
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::{
+    Answer, Append, Command, Condition, Error, Expiry, GetRange, Query, Reason, Reply, Set,
+    SetRange, ShardAnswer, TransactionStep, Watch,
+};
 
 use super::parse::{is, key, syntax, value, whole};
 use super::time::Unit;
 use super::{show, steps};
-use crate::codec::resp::value::RespValue;
 use crate::front::resp::command_table;
 use crate::front::resp::fault::{fault, partly};
 use crate::front::resp::plan::{Context, Plan};
 use crate::front::validate;
 use crate::service::{Multi, Operation, Response};
-use crate::types::{
-    Answer, Append, Command, Condition, Error, Expiry, GetRange, Query, Reason, Reply, Set,
-    SetRange, ShardAnswer, TransactionStep, Watch,
-};
 
 /// Redis's text for a value that would be too long; its limit is 512 MB, ours
 /// `limits.value_max`.
@@ -387,9 +387,10 @@ fn set_all(result: Result<Response, Error>) -> RespValue {
 
 #[cfg(test)]
 mod tests {
-    use super::super::test_plans::*;
+    use raftcache_core::types::{Answer, Found, Freshness, Reply, Version};
+
     use super::*;
-    use crate::types::{Answer, Found, Freshness, Reply, Version};
+    use crate::front::resp::commands::tests::*;
 
     #[test]
     fn a_part_that_is_not_there_is_empty() {

@@ -1,13 +1,13 @@
 //! When a key ends, as words say it.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::Expiry;
 
 use super::parse::{is, whole};
-use crate::codec::resp::value::RespValue;
 use crate::front::resp::fault::fault;
 use crate::front::resp::plan::Context;
 use crate::front::validate;
-use crate::types::Expiry;
 
 /// How a time is meant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,8 +1,7 @@
 //! What the arguments of these commands are read with.
 
 use bytes::Bytes;
-
-use crate::codec::resp::value::RespValue;
+use raftcache_core::codec::resp::value::RespValue;
 
 /// A whole number of the client's.
 ///

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
 
 use super::args::{integer, is, syntax_error};
-use crate::codec::resp::value::RespValue;
 use crate::front::resp::clients::{Filter, Told};
 use crate::front::resp::command_table::{Command, shown};
 use crate::front::resp::resp_options::Redirect;

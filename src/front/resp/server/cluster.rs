@@ -10,12 +10,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
+use raftcache_core::types::limits::SCAN_KEYS_MAX;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{
+    Answer, Consistency, Error, NodeId, Query, SLOTS, Scan, ShardAnswer, ShardId, Size, Slot,
+};
 
 use super::args::integer;
-use crate::codec::resp::value::RespValue;
-use crate::core::keyspace::{slot_position, slot_position_last};
-use crate::core::slot::slot_of;
-use crate::core::table::RoutingTable;
 use crate::front::resp::command_table::Command;
 use crate::front::resp::fault::fault;
 use crate::front::resp::pending::odd;
@@ -25,10 +29,6 @@ use crate::front::resp::session::Session;
 use crate::front::resp::shared::Resp;
 use crate::front::resp::turn::Turn;
 use crate::service::{Execute, Operation, Response};
-use crate::types::limits::SCAN_KEYS_MAX;
-use crate::types::{
-    Answer, Consistency, Error, NodeId, Query, SLOTS, Scan, ShardAnswer, ShardId, Size, Slot,
-};
 
 pub(super) fn run<S: Execute>(
     resp: &Resp<S>,
@@ -123,11 +123,12 @@ struct Map {
 impl Map {
     fn of<S: Execute>(resp: &Resp<S>) -> Map {
         let table = resp.front.table();
-        let leader = |(shard, placement): (&ShardId, &crate::core::table::ShardPlacement)| {
-            let preferred = placement.replicas.first().map(|replica| replica.node);
-            let leader = resp.front.service.leader(*shard).or(preferred)?;
-            table.nodes.contains_key(&leader).then_some((*shard, leader))
-        };
+        let leader =
+            |(shard, placement): (&ShardId, &raftcache_core::cluster::table::ShardPlacement)| {
+                let preferred = placement.replicas.first().map(|replica| replica.node);
+                let leader = resp.front.service.leader(*shard).or(preferred)?;
+                table.nodes.contains_key(&leader).then_some((*shard, leader))
+            };
         let leaders = table.shards.iter().filter_map(leader).collect();
         let service = &resp.front.service;
         let shards = table.shards.keys().copied();

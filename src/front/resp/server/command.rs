@@ -1,11 +1,11 @@
 //! `COMMAND`: which commands there are, from the one table.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::shard::glob;
 
 use super::access::{categories, key_flags, key_flags_of_call};
 use super::args::{is, syntax_error};
-use crate::codec::resp::value::RespValue;
-use crate::core::glob;
 use crate::front::resp::command_table::{self, COMMANDS, Command};
 use crate::front::resp::fault::fault;
 use crate::front::validate;

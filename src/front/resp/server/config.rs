@@ -2,15 +2,15 @@
 //! configuration.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::shard::glob;
+use raftcache_core::types::limits::CONFIG_PATTERNS_MAX;
 
-use crate::codec::resp::value::RespValue;
-use crate::core::glob;
 use crate::front::resp::command_table::{Command, shown};
 use crate::front::resp::fault::fault;
 use crate::front::resp::shared::Resp;
 use crate::front::validate;
 use crate::service::Execute;
-use crate::types::limits::CONFIG_PATTERNS_MAX;
 
 pub(super) fn run<S: Execute>(resp: &Resp<S>, command: &Command, args: &[Bytes]) -> RespValue {
     let words = args.get(2..).unwrap_or_default();

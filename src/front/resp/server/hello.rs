@@ -1,11 +1,11 @@
 //! `PING`, `HELLO`, `AUTH`, `SELECT`, `READONLY`: a connection as Redis without a password has it.
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::codec::resp::value::RespValue;
 
 use super::args::{integer, is, syntax_error};
 use super::client::set_name;
-use crate::codec::resp::encode::Protocol;
-use crate::codec::resp::value::RespValue;
 use crate::front::resp::command_table::shown;
 use crate::front::resp::session::Session;
 use crate::front::resp::turn::Turn;

@@ -6,13 +6,13 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
 
 use super::args::is;
 use super::hello::REDIS_VERSION;
-use crate::codec::resp::value::RespValue;
 use crate::front::resp::shared::Resp;
+use crate::metrics::process;
 use crate::service::{Execute, NodeStatus, ReplicaStatus};
-use crate::types::process;
 
 type Fields = Vec<(String, String)>;
 
@@ -199,8 +199,9 @@ fn keyspace(status: &NodeStatus) -> Fields {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::{GroupId, NodeId, ReplicaId, ShardId};
+
     use super::*;
-    use crate::types::{GroupId, NodeId, ReplicaId, ShardId};
 
     fn replica(shard: u16, role: &str, keys: u64, expiring: (u64, u64)) -> ReplicaStatus {
         ReplicaStatus {

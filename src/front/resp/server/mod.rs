@@ -12,14 +12,13 @@ mod info;
 mod time;
 
 use bytes::Bytes;
-
 pub(super) use info::info;
+use raftcache_core::codec::resp::value::RespValue;
 
 use super::command_table::Command;
 use super::session::Session;
 use super::shared::Resp;
 use super::turn::Turn;
-use crate::codec::resp::value::RespValue;
 use crate::service::Execute;
 
 /// Takes up a command that is no data command.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::codec::resp::value::RespValue;
 
 use super::args::{integer, is};
-use crate::codec::resp::value::RespValue;
 use crate::front::resp::shared::Resp;
 use crate::front::resp::turn::Turn;
 use crate::service::Execute;

@@ -1,0 +1,492 @@
+//! The controller's state machine: nodes, settings, and the routing table it publishes. Pure.
+
+mod controller_replicas;
+mod leaders;
+mod losses;
+mod migrations;
+mod moves;
+pub mod preview;
+mod quotas;
+mod recovery;
+mod replacements;
+mod stores;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use self::alarms::{AckAlarms, RaiseAlarm};
+pub use self::leaders::TransferLeader;
+pub use self::losses::ReportLost;
+pub use self::migrations::{ChangeShards, DecideMigration, EndMigration, StartMigration};
+pub use self::moves::{ChangeNode, NodeChange, ReportSilent};
+pub use self::quotas::ReportQuota;
+pub use self::recovery::{Recover, lineage_of};
+pub use self::replacements::{BeginReplacement, EndReplacement, Majority, ReportVoters};
+use super::placement::plan;
+use super::ring;
+use super::table::{
+    Formed, Genesis, LinearizableReads, NO_STORE, NodeInfo, OnMajorityLoss, ReplicaPlacement,
+    RoutingTable, ShardPlacement,
+};
+use crate::testing::mutant::{Safeguard, taken_out};
+use crate::types::limits::{CONTROLLER_REPLICAS_MAX, SHARD_BYTES_MAX_FLOOR, SHARDS_MAX};
+use crate::types::{Generation, NodeId, ReplicaId, RoutingEpoch, ShardId, wire};
+
+pub mod alarms;
+
+/// Version of the snapshot's encoding.
+const SNAPSHOT_FORMAT: u8 = 12;
+/// Largest node id, so that replica ids counted on from node ids never overflow.
+pub const NODE_ID_MAX: u64 = u32::MAX as u64;
+/// Most replicas of a shard.
+pub const SHARD_REPLICAS_MAX: u16 = 5;
+/// Nodes the registry holds before it refuses more.
+pub const NODES_MAX: usize = 256;
+
+/// A change of cluster state. Encoded by `codec::cluster_record`, append only.
+///
+/// Invariant: applying a command again changes nothing, so one whose outcome is unknown may be
+/// proposed again.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ClusterCommand {
+    /// A node tells who and where it is, after each start.
+    RegisterNode(RegisterNode),
+    /// The cluster is formed; shards are placed once enough nodes have registered.
+    Form(Form),
+    /// Replicas are gone.
+    ReportLost(ReportLost),
+    /// A group's log has the voters that a replacement asked for, or those of before for good.
+    EndReplacement(EndReplacement),
+    /// What a replica's log says of its group's voters.
+    ReportVoters(ReportVoters),
+    /// A node tells what an operator must know.
+    RaiseAlarm(RaiseAlarm),
+    /// An operator has seen alarms.
+    AckAlarms(AckAlarms),
+    /// An operator drains a node, takes it back or removes it.
+    ChangeNode(ChangeNode),
+    /// A replica has not answered for long.
+    ReportSilent(ReportSilent),
+    /// A group's leader is about to begin a replacement.
+    BeginReplacement(BeginReplacement),
+    /// An operator wants another node to lead a shard.
+    TransferLeader(TransferLeader),
+    /// An operator wants leaderships to be spread over the nodes as evenly as they can.
+    SpreadLeaders,
+    /// First command of a controller that takes the place of one which lost its majority.
+    Recover(Box<Recover>),
+    /// An operator decided what becomes of a shard that waits for it: it starts again empty.
+    RestartShard(ShardId),
+    /// An operator wants more shards, or fewer.
+    ChangeShards(ChangeShards),
+    /// A backup is about to come back: every shard gives versions of this epoch or a later one, in later generations too.
+    RaiseVersions(u32),
+    /// The leader of a shard begins to give slots away.
+    StartMigration(StartMigration),
+    /// It has given them, or gives up.
+    DecideMigration(DecideMigration),
+    /// A group has nothing left to do for a migration.
+    EndMigration(EndMigration),
+    /// A group needs more memory, or less.
+    ReportQuota(ReportQuota),
+}
+
+/// What operators want of a cluster that is formed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Order {
+    /// To drain a node, to take it back, to work on it, to remove or to replace it.
+    ChangeNode(ChangeNode),
+    /// To have another node lead a shard.
+    TransferLeader(TransferLeader),
+    /// To spread leaderships over the nodes.
+    SpreadLeaders,
+    /// To have a shard start again empty that lost its majority and waits.
+    RestartShard(ShardId),
+    /// To have a number of shards in all, or fewer shards.
+    ChangeShards(ChangeShards),
+    /// To create so many shards, however many there are.
+    AddShards(u16),
+    /// To create a shard that takes half of the slots of this one.
+    SplitShard(ShardId),
+    /// To have every shard give versions of this epoch or a later one.
+    RaiseVersions(u32),
+}
+
+impl Order {
+    /// The command that carries the order out in the cluster that `table` describes.
+    pub fn command(self, table: &RoutingTable) -> ClusterCommand {
+        let with =
+            |more: u16| u16::try_from(table.shards.len()).unwrap_or(u16::MAX).saturating_add(more);
+        match self {
+            Order::AddShards(count) => {
+                ClusterCommand::ChangeShards(ChangeShards::Add { shards: with(count) })
+            }
+            Order::SplitShard(shard) => {
+                ClusterCommand::ChangeShards(ChangeShards::Split { shard, shards: with(1) })
+            }
+            Order::ChangeNode(change) => ClusterCommand::ChangeNode(change),
+            Order::TransferLeader(transfer) => ClusterCommand::TransferLeader(transfer),
+            Order::SpreadLeaders => ClusterCommand::SpreadLeaders,
+            Order::RestartShard(shard) => ClusterCommand::RestartShard(shard),
+            Order::ChangeShards(change) => ClusterCommand::ChangeShards(change),
+            Order::RaiseVersions(epoch) => ClusterCommand::RaiseVersions(epoch),
+        }
+    }
+}
+
+/// A node tells who and where it is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RegisterNode {
+    /// The node.
+    pub node: NodeId,
+    /// Its store, addresses and zone.
+    pub info: NodeInfo,
+    /// Its restart count: a late command of an earlier life is refused.
+    pub incarnation: u64,
+    /// Replicas of shards that ran on this node in earlier lives and whose logs are gone, as in
+    /// `ReportLost`. In the same entry, so that no table shows this life beside them.
+    pub lost: Vec<ReplicaId>,
+}
+
+/// First command of a cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Form {
+    /// Name of the cluster, not 0.
+    pub cluster_id: u128,
+    /// The controller's first voters.
+    pub founders: Vec<Founder>,
+    /// Nodes that must be registered before shards are placed.
+    pub nodes_min: u16,
+    /// Number of shards.
+    pub shards: u16,
+    /// Replicas of a shard wanted; with fewer nodes there are as many as nodes.
+    pub replicas: u16,
+    /// Logical bytes of a shard.
+    pub bytes_max: u64,
+    /// What linearizable reads rest on.
+    pub reads: LinearizableReads,
+    /// What becomes of a shard that lost its majority for good.
+    pub on_majority_loss: OnMajorityLoss,
+    /// Shards' hash seeds are drawn from it.
+    pub seed: u64,
+}
+
+/// One of the controller's first voters. Its replica id is its node id.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Founder {
+    /// The node.
+    pub node: NodeId,
+    /// The store that holds its log.
+    pub store_id: u128,
+}
+
+impl Founder {
+    /// Its replica of the controller.
+    pub fn placement(&self) -> ReplicaPlacement {
+        ReplicaPlacement { replica: ReplicaId(self.node.0), node: self.node }
+    }
+}
+
+/// What applying a command answers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ClusterReply {
+    /// Done, or done before.
+    Done {
+        /// Epoch that shows it.
+        epoch: RoutingEpoch,
+    },
+    /// The opposite was decided before, and stands.
+    Otherwise {
+        /// Epoch that shows it.
+        epoch: RoutingEpoch,
+    },
+    /// The cluster has not formed yet.
+    NotFormed,
+    /// The node id is registered with another store, and this one does not take its place yet.
+    StoreConflict {
+        /// The store that is known.
+        known: u128,
+        /// Why not, and what would change that.
+        why: String,
+    },
+    /// The store was given up, and the node's replicas have been replaced: it can never register again.
+    StoreRetired,
+    /// A later life of the node has registered.
+    Superseded {
+        /// Its restart count.
+        incarnation: u64,
+    },
+    /// The cluster was formed under another name.
+    OtherCluster {
+        /// Its name.
+        cluster_id: u128,
+    },
+    /// The command breaks a limit.
+    Invalid {
+        /// Field and limit.
+        problem: String,
+    },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct Settings {
+    founders: Vec<Founder>,
+    seed: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct State {
+    /// Index of the last command. Invariant: only grows.
+    applied: u64,
+    table: RoutingTable,
+    /// Invariant: above every replica id ever handed out.
+    next_replica: u64,
+    /// Invariant: above every shard ever made.
+    next_shard: u16,
+    /// Groups that start again empty get a generation above this one: a controller that was lost may have given those
+    /// up to it.
+    generations_from: u32,
+    incarnations: BTreeMap<NodeId, u64>,
+    /// Stores that others took the place of, the oldest first: they never register again.
+    retired_stores: VecDeque<u128>,
+    settings: Settings,
+    /// Wall time of the leader that proposed the last command, milliseconds since 1970. For people
+    /// to read: nothing is decided by it.
+    unix_ms: u64,
+}
+
+impl State {
+    /// Seed of the key hash, one for all groups: so a key has one position wherever it lives. It was drawn at random when
+    /// the cluster formed, for xxh3 can be collided on purpose.
+    fn hash_seed(&self) -> u64 {
+        let known = self.table.shards.values().next().map(|placement| placement.hash_seed);
+        known.unwrap_or_else(|| xxh3_64_with_seed(b"keys", self.settings.seed))
+    }
+
+    /// A new replica on a node, under an id that was never used.
+    fn replica_on(&mut self, node: NodeId) -> ReplicaPlacement {
+        let replica = ReplicaId(self.next_replica);
+        self.next_replica += 1;
+        ReplicaPlacement { replica, node }
+    }
+}
+
+/// The controller's state machine.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ClusterMachine {
+    state: State,
+    /// `state.table` as last published. Invariant: equal to it between calls.
+    published: Arc<RoutingTable>,
+}
+
+impl ClusterMachine {
+    /// The table as applied.
+    pub fn table(&self) -> Arc<RoutingTable> {
+        Arc::clone(&self.published)
+    }
+
+    /// Applies the command of the entry at `index`, proposed when its leader's clock showed `unix_ms`.
+    pub fn apply(&mut self, index: u64, unix_ms: u64, command: ClusterCommand) -> ClusterReply {
+        assert!(index > self.state.applied, "entry {index} was applied before");
+        self.state.applied = index;
+        self.state.unix_ms = unix_ms;
+        let before = self.state.table.clone();
+        let refused = match command {
+            ClusterCommand::RegisterNode(register) => self.register(register),
+            ClusterCommand::Form(form) => self.form(form),
+            ClusterCommand::ReportLost(report) => self.report_lost(&report),
+            ClusterCommand::EndReplacement(end) => self.end_replacement(&end),
+            ClusterCommand::ReportVoters(report) => self.report_voters(report),
+            ClusterCommand::RaiseAlarm(raise) => self.raise(raise),
+            ClusterCommand::AckAlarms(which) => self.acknowledge(which),
+            ClusterCommand::ChangeNode(change) => self.change_node(change),
+            ClusterCommand::ReportSilent(report) => self.report_silent(report),
+            ClusterCommand::BeginReplacement(begin) => self.begin_replacement(&begin),
+            ClusterCommand::TransferLeader(transfer) => self.transfer_leader(transfer),
+            ClusterCommand::SpreadLeaders => self.spread_leaders(),
+            ClusterCommand::Recover(recover) => self.recover(*recover),
+            ClusterCommand::RestartShard(shard) => self.restart_shard(shard),
+            ClusterCommand::ChangeShards(change) => self.change_shards(change),
+            ClusterCommand::RaiseVersions(epoch) => self.raise_versions(epoch),
+            ClusterCommand::StartMigration(start) => self.start_migration(start),
+            ClusterCommand::DecideMigration(decide) => self.decide_migration(decide),
+            ClusterCommand::EndMigration(end) => self.end_migration(end),
+            ClusterCommand::ReportQuota(report) => self.report_quota(report),
+        };
+        if refused.is_none() {
+            self.place();
+            self.settle_shards();
+            self.heal();
+            self.move_replicas();
+            self.move_controller();
+            self.share_memory();
+        }
+        if self.state.table != before {
+            assert!(refused.is_none(), "a refused command changes nothing");
+            self.state.table.epoch.0 += 1;
+            assert!(self.state.table.is_consistent(), "every slot has an owner that exists");
+            self.published = Arc::new(self.state.table.clone());
+        }
+        refused.unwrap_or(ClusterReply::Done { epoch: self.published.epoch })
+    }
+
+    fn form(&mut self, form: Form) -> Option<ClusterReply> {
+        let known = self.state.table.cluster_id;
+        if known != 0 {
+            let other = known != form.cluster_id;
+            return other.then_some(ClusterReply::OtherCluster { cluster_id: known });
+        }
+        if let Err(problem) = form.check() {
+            return Some(ClusterReply::Invalid { problem });
+        }
+        let table = &mut self.state.table;
+        table.cluster_id = form.cluster_id;
+        table.controller = form.founders.iter().map(Founder::placement).collect();
+        let founders_max = form.founders.iter().map(|founder| founder.node.0).max();
+        self.state.next_replica = founders_max.unwrap_or(0) + 1;
+        table.formed = Formed {
+            nodes_min: form.nodes_min,
+            shards: form.shards,
+            replicas: form.replicas,
+            bytes_max: form.bytes_max,
+            reads: form.reads,
+            on_majority_loss: form.on_majority_loss,
+        };
+        self.state.settings = Settings { founders: form.founders, seed: form.seed };
+        None
+    }
+
+    fn register(&mut self, register: RegisterNode) -> Option<ClusterReply> {
+        let RegisterNode { node, info, incarnation, lost } = register;
+        if self.state.table.cluster_id == 0 {
+            return Some(ClusterReply::NotFormed);
+        }
+        if !(1..=NODE_ID_MAX).contains(&node.0) {
+            let problem = format!("node: {} is not in 1..={NODE_ID_MAX}", node.0);
+            return Some(ClusterReply::Invalid { problem });
+        }
+        if info.store_id == NO_STORE {
+            return Some(ClusterReply::Invalid { problem: "store_id: 0 means none".to_owned() });
+        }
+        let replaced = match self.replaced_store(node, &info) {
+            Ok(replaced) => replaced,
+            Err(reply) => return Some(reply),
+        };
+        if let Err(problem) = self.check_lost(&lost) {
+            return Some(ClusterReply::Invalid { problem });
+        }
+        let known = self.state.incarnations.get(&node).copied();
+        match known {
+            Some(known) if known > incarnation && replaced.is_none() => {
+                return Some(ClusterReply::Superseded { incarnation: known });
+            }
+            None if self.state.incarnations.len() >= NODES_MAX => {
+                let problem = format!("node: the cluster has {NODES_MAX} nodes, the most");
+                return Some(ClusterReply::Invalid { problem });
+            }
+            Some(_) | None => {}
+        }
+        if let Some(replaced) = replaced {
+            self.give_up_store(node, replaced);
+        }
+        self.state.incarnations.insert(node, incarnation);
+        self.state.table.nodes.insert(node, info);
+        self.state.table.heard_of(node);
+        if !lost.is_empty() && taken_out(Safeguard::LostReplicaIds) {
+            self.lose(&self.placed_on(node));
+        }
+        self.lose(&lost);
+        None
+    }
+
+    /// Places the shards, once, as soon as enough nodes are known.
+    fn place(&mut self) {
+        let table = &self.state.table;
+        let formed = table.formed;
+        let enough = table.nodes.len() >= usize::from(formed.nodes_min);
+        if table.cluster_id == 0 || !table.shards.is_empty() || !enough || table.nodes.is_empty() {
+            return;
+        }
+        let sites = table.nodes.iter().map(|(node, info)| (*node, info.site())).collect();
+        let plan = plan(&sites, formed.shards, formed.replicas);
+        let shards: Vec<ShardId> = (0..formed.shards).map(ShardId).collect();
+        self.state.table.slots = ring::assign(&shards);
+        self.state.next_shard = formed.shards;
+        let seed = self.state.hash_seed();
+        for (shard, nodes) in shards.into_iter().zip(plan) {
+            let replicas = nodes.into_iter().map(|node| self.state.replica_on(node)).collect();
+            let placement = ShardPlacement::new(Generation(1), formed.bytes_max, seed, replicas);
+            let slots = self.state.table.owned_by(shard);
+            let genesis = Genesis { slots, ..Genesis::default() };
+            self.state.table.shards.insert(shard, placement.begins(genesis));
+        }
+    }
+
+    /// Hash of the replicated state (INV-3).
+    pub fn digest(&self) -> u64 {
+        xxh3_64(&self.encode_snapshot())
+    }
+
+    /// The whole state.
+    pub fn encode_snapshot(&self) -> Bytes {
+        let encoded = postcard::to_stdvec(&(SNAPSHOT_FORMAT, &self.state));
+        encoded.expect("plain data into a vector cannot fail").into()
+    }
+
+    /// Reads what `encode_snapshot` wrote.
+    pub fn decode_snapshot(bytes: &[u8]) -> Result<Self, wire::Error> {
+        const WHAT: &str = "cluster snapshot";
+        let (format, state) = bytes.split_first().ok_or(wire::Error::Short { what: WHAT })?;
+        if *format != SNAPSHOT_FORMAT {
+            return Err(wire::Error::Tag { what: WHAT, tag: u64::from(*format) });
+        }
+        match postcard::take_from_bytes::<State>(state) {
+            Ok((state, [])) if state.table.is_consistent() => {
+                Ok(ClusterMachine { published: Arc::new(state.table.clone()), state })
+            }
+            Ok(_) | Err(_) => Err(wire::Error::Malformed { what: WHAT }),
+        }
+    }
+}
+
+impl Form {
+    /// Checks the limits; the error names the field and the limit.
+    pub fn check(&self) -> Result<(), String> {
+        let nodes: Vec<u64> = self.founders.iter().map(|founder| founder.node.0).collect();
+        if self.cluster_id == 0 {
+            return Err("cluster_id: 0 means none".to_owned());
+        }
+        if !(1..=CONTROLLER_REPLICAS_MAX).contains(&nodes.len())
+            || !nodes.is_sorted_by(|a, b| a < b)
+            || !nodes.iter().all(|node| (1..=NODE_ID_MAX).contains(node))
+        {
+            let problem = format!(
+                "founders: {nodes:?} are not 1..={CONTROLLER_REPLICAS_MAX} ascending node ids in \
+                 1..={NODE_ID_MAX}"
+            );
+            return Err(problem);
+        }
+        if usize::from(self.nodes_min) > NODES_MAX {
+            return Err(format!("nodes_min: {} is more than {NODES_MAX}", self.nodes_min));
+        }
+        if !(1..=SHARDS_MAX).contains(&self.shards) {
+            return Err(format!("shards: {} is not in 1..={SHARDS_MAX}", self.shards));
+        }
+        if !(1..=SHARD_REPLICAS_MAX).contains(&self.replicas) {
+            return Err(format!("replicas: {} is not in 1..={SHARD_REPLICAS_MAX}", self.replicas));
+        }
+        if self.bytes_max < SHARD_BYTES_MAX_FLOOR {
+            let problem =
+                format!("bytes_max: {} is less than {SHARD_BYTES_MAX_FLOOR}", self.bytes_max);
+            return Err(problem);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,211 @@
+//! Replicas whose logs are gone: what the cluster makes of it.
+
+use std::collections::BTreeSet;
+
+use super::replacements::Majority;
+use super::{ClusterMachine, ClusterReply};
+use crate::cluster::placement::next_of;
+use crate::cluster::table::{Genesis, OnMajorityLoss, ShardPlacement};
+use crate::testing::probe::{Probe, reached};
+use crate::types::limits::LOST_REPORTED_MAX;
+use crate::types::{Generation, NodeId, ReplicaId, ShardId};
+
+/// A node tells that replicas are gone: its own, whose logs it does not find, or another node's,
+/// which answered its leader with a log shorter than what it had acknowledged.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReportLost {
+    /// Who tells. It must be registered.
+    pub node: NodeId,
+    /// Its restart count: a late report of an earlier life is refused, the next life tells itself.
+    pub incarnation: u64,
+    /// The replicas, at most `LOST_REPORTED_MAX`. Replica ids are never used twice, so what is said
+    /// of one stays true. One that is lost already, or not placed anywhere any more, changes nothing.
+    pub replicas: Vec<ReplicaId>,
+}
+
+impl ClusterMachine {
+    pub(super) fn report_lost(&mut self, report: &ReportLost) -> Option<ClusterReply> {
+        if self.state.table.cluster_id == 0 {
+            return Some(ClusterReply::NotFormed);
+        }
+        match self.state.incarnations.get(&report.node) {
+            None => {
+                let problem = format!("node: {} is not registered", report.node.0);
+                return Some(ClusterReply::Invalid { problem });
+            }
+            Some(known) if *known > report.incarnation => {
+                return Some(ClusterReply::Superseded { incarnation: *known });
+            }
+            Some(_) => {}
+        }
+        if let Err(problem) = self.check_lost(&report.replicas) {
+            return Some(ClusterReply::Invalid { problem });
+        }
+        self.lose(&report.replicas);
+        None
+    }
+
+    /// An id that was never given is refused: it would be lost before it is given.
+    pub(super) fn check_lost(&self, replicas: &[ReplicaId]) -> Result<(), String> {
+        if replicas.len() > LOST_REPORTED_MAX {
+            let count = replicas.len();
+            return Err(format!("replicas: {count} are more than {LOST_REPORTED_MAX}"));
+        }
+        match replicas.iter().find(|replica| replica.0 >= self.state.next_replica) {
+            Some(unknown) => Err(format!("replicas: {} was never given to a replica", unknown.0)),
+            None => Ok(()),
+        }
+    }
+
+    /// Replicas that the table places on a node, whether they ever ran or not.
+    pub(super) fn placed_on(&self, node: NodeId) -> Vec<ReplicaId> {
+        let all = self.state.table.shards.values().flat_map(|placement| &placement.replicas);
+        all.filter(|replica| replica.node == node).map(|replica| replica.replica).collect()
+    }
+
+    /// The logs of these replicas are gone. A shard that keeps a majority goes on without them; one
+    /// that does not starts again empty, in a new generation (INV-7), or waits until an operator has it do so.
+    pub(super) fn lose(&mut self, replicas: &[ReplicaId]) {
+        for shard in self.without_majority(replicas) {
+            match self.state.table.formed.on_majority_loss {
+                OnMajorityLoss::Empty => self.begin_anew(shard),
+                OnMajorityLoss::Wait => self.wait(shard),
+            }
+        }
+    }
+
+    /// The same, of replicas that an operator gave up: nobody is asked again.
+    pub(super) fn give_up(&mut self, replicas: &[ReplicaId]) {
+        for shard in self.without_majority(replicas) {
+            self.begin_anew(shard);
+        }
+    }
+
+    /// An operator decided what becomes of a shard that waits: it starts again empty, and may get back what a replica
+    /// still has.
+    pub(super) fn restart_shard(&mut self, shard: ShardId) -> Option<ClusterReply> {
+        let invalid = |what: &str| {
+            Some(ClusterReply::Invalid { problem: format!("shard: {what} {}", shard.0) })
+        };
+        match self.state.table.shards.get(&shard) {
+            None => return invalid("there is no shard"),
+            Some(placement) if !placement.waits => return invalid("nobody has to decide about"),
+            Some(_) => {}
+        }
+        self.begin_anew(shard);
+        None
+    }
+
+    /// Notes that the logs of these replicas are gone. Shards that have no majority then; of those that wait already
+    /// only the ones that had such a replica.
+    fn without_majority(&mut self, replicas: &[ReplicaId]) -> Vec<ShardId> {
+        let gone: BTreeSet<ReplicaId> = replicas.iter().copied().collect();
+        let table = &mut self.state.table;
+        let controller = table.controller_group().all().map(|placed| placed.replica);
+        let controller: Vec<ReplicaId> = controller.filter(|id| gone.contains(id)).collect();
+        table.lost.extend(controller);
+        let mut without_majority = Vec::new();
+        for (shard, placement) in &table.shards {
+            let here = placement.all().map(|replica| replica.replica);
+            let here: Vec<ReplicaId> = here.filter(|replica| gone.contains(replica)).collect();
+            table.lost.extend(&here);
+            match placement.majority(&table.lost) {
+                Majority::Held => reached(Probe::MinorityLost),
+                Majority::Lost if !placement.waits || !here.is_empty() => {
+                    without_majority.push(*shard);
+                }
+                Majority::Lost | Majority::Doubtful => {}
+            }
+        }
+        without_majority
+    }
+
+    fn wait(&mut self, shard: ShardId) {
+        self.abort_all_of(shard);
+        let table = &mut self.state.table;
+        let Some(placement) = table.shards.get_mut(&shard) else { return };
+        placement.waits = true;
+        let generation = placement.generation;
+        table.alarms.majority_lost(shard, (generation, generation), self.state.unix_ms);
+    }
+
+    /// The shard starts again empty: under new ids, and where a node is not there on another one.
+    fn begin_anew(&mut self, shard: ShardId) {
+        reached(Probe::NewGeneration);
+        self.abort_all_of(shard);
+        let table = &self.state.table;
+        let placement = &table.shards[&shard];
+        let mut nodes: Vec<NodeId> = placement.replicas.iter().map(|placed| placed.node).collect();
+        for at in 0..nodes.len() {
+            if !table.answers(nodes[at])
+                && let Some(other) = next_of(&table.sites(), &table.held(), &nodes, None)
+            {
+                nodes[at] = other;
+            }
+        }
+        let before = placement.generation;
+        let generation = Generation(before.0.max(self.state.generations_from) + 1);
+        let (bytes_max, leaves) = (placement.bytes_max, placement.leaves);
+        let quota = placement.quota.of_next_generation(bytes_max);
+        // Also above those of generations that a lost controller may have begun.
+        let version_epoch = placement.version_epoch.max(generation.0.saturating_sub(2)) + 1;
+        let old: Vec<ReplicaId> = placement.all().map(|placed| placed.replica).collect();
+        let replicas = nodes.into_iter().map(|node| self.state.replica_on(node)).collect();
+        let hash_seed = self.state.hash_seed();
+        let table = &mut self.state.table;
+        let (slots, migrations_after) = (table.owned_by(shard), table.last_migration);
+        let genesis = Genesis { slots, version_epoch, migrations_after };
+        table.lost.retain(|replica| !old.contains(replica));
+        table.alarms.majority_lost(shard, (before, generation), self.state.unix_ms);
+        let placement = ShardPlacement::new(generation, bytes_max, hash_seed, replicas);
+        table.shards.insert(shard, ShardPlacement { leaves, quota, ..placement.begins(genesis) });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::ClusterCommand;
+    use super::super::tests::{Cluster, placed_on, report};
+    use super::*;
+    use crate::cluster::machine::NodeChange;
+    use crate::cluster::machine::tests::moves::change;
+    use crate::cluster::table::RoutingTable;
+
+    /// Shards that wait, and the generations of all.
+    fn state(table: &RoutingTable) -> (Vec<u16>, Vec<u32>) {
+        let waits = table.shards.iter().filter(|(_, placement)| placement.waits);
+        let generations = table.shards.values().map(|placement| placement.generation.0);
+        (waits.map(|(shard, _)| shard.0).collect(), generations.collect())
+    }
+
+    #[test]
+    fn a_shard_waits_until_an_operator_decides() {
+        let mut cluster = Cluster::formed_for(3, 2, OnMajorityLoss::Wait);
+        let restart = |shard| ClusterCommand::RestartShard(ShardId(shard));
+        let refused = cluster.apply(restart(0));
+        assert!(matches!(refused, ClusterReply::Invalid { .. }), "it has a majority: {refused:?}");
+        let first = cluster.machine.table();
+        // At once: else the first begins to be replaced.
+        cluster.done(report(1, 1, &[1, 2].map(|node| placed_on(&first, node)).concat()));
+        let table = cluster.machine.table();
+        assert_eq!(state(&table), (vec![0, 1], vec![1, 1]));
+        let before = |table: &RoutingTable| table.shards[&ShardId(1)].clone();
+        let alarm = table.alarms.active()[0].to_string();
+        assert!(alarm.contains("raftcache shard recover 0"), "{alarm}");
+        // Said again, or of another shard, it changes nothing.
+        cluster.done(report(1, 1, &placed_on(&first, 1)));
+        cluster.done(restart(0));
+        let table = cluster.machine.table();
+        assert_eq!(state(&table), (vec![1], vec![2, 1]));
+        assert_eq!(before(&table).replicas, before(&first).replicas, "who survives stays");
+        assert!(
+            table.alarms.active().iter().any(|alarm| alarm.to_string().contains("began empty"))
+        );
+        let refused = cluster.apply(restart(0));
+        assert!(matches!(refused, ClusterReply::Invalid { .. }), "{refused:?}");
+        // Whoever gives up a node's data says so of the shards there.
+        let replace = NodeChange::Replace { store_id: 33, accept_data_loss: true };
+        cluster.done(change(3, replace));
+        assert_eq!(state(&cluster.machine.table()).0, [0; 0]);
+    }
+}

@@ -1,0 +1,366 @@
+//! Nodes that come, go and fall silent: replicas that are there move to other nodes, a few at a time.
+//!
+//! A move is a replacement (`replacements`) whose old replica is alive. What the table wants is said by
+//! `core::placement`, so whoever stops a move halfway changes nothing of where it all ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{ClusterMachine, ClusterReply};
+use crate::cluster::placement::{Sites, level_leaders, misplaced, next_of};
+use crate::cluster::table::{Replacing, ReplicaPlacement, RoutingTable, ShardPlacement};
+use crate::types::ids::names;
+use crate::types::limits::{MOVED_MAX, MOVES_MAX};
+use crate::types::{GroupId, NodeId, ReplicaId, ShardId};
+
+/// An operator wants this of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ChangeNode {
+    /// The node.
+    pub node: NodeId,
+    /// What is to become of it.
+    pub change: NodeChange,
+}
+
+/// What is to become of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NodeChange {
+    /// Its replicas go to other nodes, and it gets none.
+    Drain,
+    /// It takes replicas, as every node does that nobody drained or works on.
+    Join,
+    /// An operator works on it: it hands its leaderships over and keeps its replicas, also while it is away.
+    Maintain,
+    /// The cluster forgets it. It must hold nothing.
+    Remove,
+    /// Its data directory is gone for good: its replicas are replaced, and it may come back with another one.
+    Replace {
+        /// The directory that is meant. If the node has another one by now it is done. An operator leaves `NO_STORE`,
+        /// and the node that takes the order fills in what it knows.
+        store_id: u128,
+        /// Also where a shard has no majority then and starts again empty.
+        accept_data_loss: bool,
+    },
+}
+
+/// The leader of a group tells that a replica has not answered for long.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReportSilent {
+    /// The group.
+    pub group: GroupId,
+    /// The replica: one that votes, or the one that is to join.
+    pub replica: ReplicaId,
+}
+
+impl ClusterMachine {
+    /// A second time it changes nothing; what is not there any more is removed.
+    pub(super) fn change_node(&mut self, change: ChangeNode) -> Option<ClusterReply> {
+        let ChangeNode { node, change } = change;
+        if self.state.table.cluster_id == 0 {
+            return Some(ClusterReply::NotFormed);
+        }
+        let replaces = match change {
+            NodeChange::Replace { store_id, accept_data_loss } => {
+                self.may_replace(node, store_id, accept_data_loss)
+            }
+            NodeChange::Drain | NodeChange::Join | NodeChange::Maintain | NodeChange::Remove => {
+                Ok(())
+            }
+        };
+        let state = &mut self.state;
+        let may = match change {
+            NodeChange::Remove => state.table.may_remove(node),
+            NodeChange::Replace { .. } => replaces,
+            NodeChange::Drain | NodeChange::Join | NodeChange::Maintain
+                if !state.table.nodes.contains_key(&node) =>
+            {
+                Err(format!("the cluster has no node {}", node.0))
+            }
+            NodeChange::Drain => state.table.may_drain(node),
+            NodeChange::Maintain => state.table.may_maintain(node),
+            NodeChange::Join => Ok(()),
+        };
+        if let Err(problem) = may {
+            return Some(ClusterReply::Invalid { problem: format!("node: {problem}") });
+        }
+        match change {
+            NodeChange::Drain => {
+                state.table.draining.insert(node);
+                state.table.maintenance.remove(&node);
+            }
+            NodeChange::Join => {
+                state.table.draining.remove(&node);
+                state.table.maintenance.remove(&node);
+                state.table.heard_of(node);
+            }
+            NodeChange::Maintain => {
+                state.table.maintenance.insert(node);
+                state.table.heard_of(node);
+            }
+            NodeChange::Remove => {
+                state.table.nodes.remove(&node);
+                state.table.draining.remove(&node);
+                state.table.maintenance.remove(&node);
+                state.table.heard_of(node);
+                state.incarnations.remove(&node);
+            }
+            NodeChange::Replace { store_id, .. } => self.give_up_store(node, store_id),
+        }
+        None
+    }
+
+    /// Of a replica that is placed nowhere any more it changes nothing. Where others take over, the one that was
+    /// reported moves first: perhaps it alone is silent, and its node lives.
+    pub(super) fn report_silent(&mut self, report: ReportSilent) -> Option<ClusterReply> {
+        let ReportSilent { group, replica } = report;
+        let table = &mut self.state.table;
+        let members = table.group(group)?;
+        let node = members.find(replica)?.node;
+        let is_placed = members.placed.iter().any(|placed| placed.replica == replica);
+        // It keeps what it has, but one that is to join there has nothing to lose yet.
+        if is_placed && table.maintenance.contains(&node) {
+            return None;
+        }
+        table.silent.insert(node);
+        if is_placed {
+            table.gone.insert(node);
+            if let Some(shard) = group.shard()
+                && let Some(to) = table.takes_over(&table.shards[&shard], replica)
+            {
+                self.begin_move(shard, replica, to);
+            }
+        }
+        None
+    }
+
+    fn begin_move(&mut self, shard: ShardId, leaves: ReplicaId, to: NodeId) {
+        let joins = self.state.replica_on(to);
+        let placement = self.state.table.shards.get_mut(&shard).expect("it was found there");
+        placement.replacing = Some(Replacing { moves: true, ..Replacing::new(joins, leaves) });
+    }
+
+    /// Takes back what cannot be done or must wait, and begins what is to move next.
+    pub(super) fn move_replicas(&mut self) {
+        self.state.table.take_back();
+        // A shard without a majority waits for nodes to come back, and holds up no other.
+        let is_moving = |table: &RoutingTable, placement: &ShardPlacement| {
+            let moves = placement.replacing.as_ref().is_some_and(|replacing| replacing.moves);
+            moves && table.can_change(placement)
+        };
+        let table = &self.state.table;
+        let moving = table.shards.values().filter(|shard| is_moving(table, shard)).count();
+        for _ in moving..MOVES_MAX {
+            let Some((shard, leaves, to)) = self.state.table.next_move() else { break };
+            self.begin_move(shard, leaves, to);
+        }
+    }
+}
+
+impl RoutingTable {
+    /// It is there again.
+    pub(super) fn heard_of(&mut self, node: NodeId) {
+        self.silent.remove(&node);
+        self.gone.remove(&node);
+    }
+
+    /// A replica is no member of its group, and its group has committed that.
+    pub(super) fn note_moved(&mut self, replica: ReplicaId) {
+        self.moved.insert(replica);
+        let oldest = self.moved.iter().copied().find(|id| *id != replica);
+        if let Some(oldest) = oldest.filter(|_| self.moved.len() > MOVED_MAX) {
+            self.moved.remove(&oldest);
+        }
+    }
+
+    /// 0 before shards are placed.
+    pub(super) fn replicas_per_shard(&self) -> usize {
+        self.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(0)
+    }
+
+    fn may_drain(&self, node: NodeId) -> Result<(), String> {
+        let others = self.nodes.keys().filter(|id| **id != node && self.takes_replicas(**id));
+        let (others, needed) = (others.count(), self.replicas_per_shard());
+        if others >= needed || self.held_by(node) == 0 || self.draining.contains(&node) {
+            return Ok(());
+        }
+        Err(format!(
+            "{} cannot be drained: {others} other nodes take replicas, and shards have {needed}; add a node first",
+            node.0
+        ))
+    }
+
+    /// Whether every shard keeps a quorum while the node is away.
+    fn may_maintain(&self, node: NodeId) -> Result<(), String> {
+        if self.draining.contains(&node) {
+            return Err(format!("{} is drained; join it first", node.0));
+        }
+        let there = |placed: &&ReplicaPlacement| placed.node != node && !self.is_unsure(placed);
+        let needs = |group: &GroupId| {
+            let placed = self.group(*group).map_or(&[][..], |group| group.placed);
+            placed.iter().any(|placed| placed.node == node)
+                && placed.iter().filter(there).count() <= placed.len() / 2
+        };
+        let shards = self.shards.keys().map(|shard| GroupId::of_shard(*shard));
+        let groups: BTreeSet<GroupId> = shards.chain([GroupId::CONTROLLER]).filter(needs).collect();
+        if groups.is_empty() || self.maintenance.contains(&node) {
+            return Ok(());
+        }
+        Err(format!(
+            "{} cannot be away: {} would have no quorum without it",
+            node.0,
+            names(&groups)
+        ))
+    }
+
+    fn may_remove(&self, node: NodeId) -> Result<(), String> {
+        let held = self.held_by(node);
+        if held > 0 {
+            return Err(format!("{} holds {held} replicas; drain it first", node.0));
+        }
+        if self.controller_group().all().any(|placed| placed.node == node) {
+            let can_leave = self.controller_can_leave(node) || self.controller_replacing.is_some();
+            let help = if can_leave { "drain it first" } else { "add a node that can take it" };
+            return Err(format!("{} holds a replica of the controller; {help}", node.0));
+        }
+        Ok(())
+    }
+
+    /// The node that should hold what takes the place of a lost replica: its own, if that takes replicas; `None` if
+    /// no node can.
+    pub(super) fn heals_on(
+        &self,
+        placement: &ShardPlacement,
+        old: ReplicaPlacement,
+    ) -> Option<NodeId> {
+        if self.keeps_replicas(old.node) {
+            return Some(old.node);
+        }
+        next_of(&self.sites(), &self.held(), &others(&placement.replicas, old.replica), None)
+    }
+
+    /// Nodes that take replicas.
+    pub(super) fn sites(&self) -> Sites {
+        let takers = self.nodes.iter().filter(|(node, _)| self.takes_replicas(**node));
+        takers.map(|(node, info)| (*node, info.site())).collect()
+    }
+
+    /// Replicas that each node will hold once all that moves has moved.
+    pub(super) fn held(&self) -> BTreeMap<NodeId, usize> {
+        let mut held = BTreeMap::new();
+        for placement in self.shards.values() {
+            let going = placement.replacing.as_ref().filter(|replacing| !replacing.take_back);
+            let leaves = going.map(|replacing| replacing.leaves);
+            let stay = placement.replicas.iter().filter(|placed| Some(placed.replica) != leaves);
+            for placed in stay.chain(going.map(|replacing| &replacing.joins)) {
+                *held.entry(placed.node).or_default() += 1;
+            }
+        }
+        held
+    }
+
+    /// A replica that does not answer, or whose log is gone.
+    pub(super) fn is_missing(&self, placed: &ReplicaPlacement) -> bool {
+        !self.answers(placed.node) || self.lost.contains(&placed.replica)
+    }
+
+    /// One that is missing, or may be any moment because somebody works on its node.
+    pub(super) fn is_unsure(&self, placed: &ReplicaPlacement) -> bool {
+        self.is_missing(placed) || self.maintenance.contains(&placed.node)
+    }
+
+    /// Whether a majority of the shard can decide that its voters change, and one of the new voters as well.
+    fn can_change(&self, placement: &ShardPlacement) -> bool {
+        let there = || placement.replicas.iter().filter(|placed| !self.is_missing(placed));
+        let new = placement.replacing.as_ref().map_or(there().count(), |replacing| {
+            let stay = there().filter(|placed| placed.replica != replacing.leaves);
+            stay.count() + usize::from(!self.is_missing(&replacing.joins))
+        });
+        there().count().min(new) > placement.replicas.len() / 2
+    }
+
+    /// Whether a majority of a shard is there without this replica, and none of its replicas is being replaced.
+    pub(super) fn can_spare(&self, shard: ShardId, replica: ReplicaId) -> bool {
+        let Some(placement) = self.shards.get(&shard) else { return false };
+        let mut others = placement.replicas.iter().filter(|placed| placed.replica != replica);
+        let count = placement.replicas.len();
+        placement.replacing.is_none()
+            && others.clone().count() + 1 == count
+            && others.by_ref().filter(|placed| !self.is_missing(placed)).count() > count / 2
+    }
+
+    /// The node that can take over from a replica that is gone.
+    fn takes_over(&self, placement: &ShardPlacement, replica: ReplicaId) -> Option<NodeId> {
+        if placement.replacing.is_some() || !self.can_change(placement) {
+            return None;
+        }
+        next_of(&self.sites(), &self.held(), &others(&placement.replicas, replica), None)
+    }
+
+    /// The replica that has to move most urgently, and where to. Where one is missing only that one moves: to change
+    /// the others needs majorities that the shard may not have.
+    fn next_move(&self) -> Option<(ShardId, ReplicaId, NodeId)> {
+        for (shard, placement) in self.shards.iter().filter(|_| !self.gone.is_empty()) {
+            let gone = placement.replicas.iter().find(|placed| self.gone.contains(&placed.node));
+            let Some(gone) = gone else { continue };
+            if let Some(to) = self.takes_over(placement, gone.replica) {
+                return Some((*shard, gone.replica, to));
+            }
+        }
+        let (sites, held) = (self.sites(), self.held());
+        let nodes = |placement: &ShardPlacement| {
+            let may_move = |placed: &ReplicaPlacement| {
+                // While one voter becomes another the shard needs both: too dear for a little evenness.
+                !self.is_unsure(placed)
+                    && (placement.replicas.len() > 1 || !self.takes_replicas(placed.node))
+            };
+            let is_whole = placement.replacing.is_none() && placement.replicas.iter().all(may_move);
+            is_whole.then(|| placement.replicas.iter().map(|placed| placed.node).collect())
+        };
+        let placed: Vec<Option<Vec<NodeId>>> = self.shards.values().map(nodes).collect();
+        let next = misplaced(&sites, &held, placed.iter().map(Option::as_deref))?;
+        let (shard, placement) = self.shards.iter().nth(next.shard)?;
+        Some((*shard, placement.replicas.get(next.replica)?.replica, next.to))
+    }
+
+    /// A replica does not join after all where its node takes none any more and another one could; and one that can
+    /// stay where it is does not move while another of its shard is missing.
+    fn take_back(&mut self) {
+        let hindered = |placement: &ShardPlacement| {
+            let replacing =
+                placement.replacing.as_ref().filter(|replacing| !replacing.take_back)?;
+            let old =
+                placement.replicas.iter().find(|placed| placed.replica == replacing.leaves)?;
+            let mut others =
+                placement.replicas.iter().filter(|placed| placed.replica != old.replica);
+            let waits = replacing.moves && !self.is_missing(old);
+            let heals = waits && others.any(|placed| self.is_unsure(placed));
+            let joins = replacing.joins.node;
+            let refused = match replacing.moves {
+                true => !self.takes_replicas(joins),
+                false => !self.keeps_replicas(joins) && self.heals_on(placement, *old).is_some(),
+            };
+            Some(heals || refused)
+        };
+        let back = self.shards.iter().filter(|(_, placement)| hindered(placement) == Some(true));
+        for shard in back.map(|(shard, _)| *shard).collect::<Vec<_>>() {
+            let replacing = self.shards.get_mut(&shard).and_then(|shard| shard.replacing.as_mut());
+            replacing.expect("it was found there").take_back = true;
+        }
+    }
+
+    /// Spreads the first places, which say who should lead, over the nodes that hold replicas now.
+    pub(super) fn level_leaders(&mut self) {
+        let nodes =
+            |placement: &ShardPlacement| placement.replicas.iter().map(|r| r.node).collect();
+        let mut placed: Vec<Vec<NodeId>> = self.shards.values().map(nodes).collect();
+        level_leaders(&mut placed);
+        for (placement, nodes) in self.shards.values_mut().zip(placed) {
+            placement.replicas.sort_by_key(|replica| nodes.iter().position(|n| *n == replica.node));
+        }
+    }
+}
+
+/// Nodes of the other replicas of a group.
+pub(super) fn others(placed: &[ReplicaPlacement], replica: ReplicaId) -> Vec<NodeId> {
+    let others = placed.iter().filter(|placed| placed.replica != replica);
+    others.map(|placed| placed.node).collect()
+}

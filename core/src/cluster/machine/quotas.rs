@@ -1,0 +1,325 @@
+//! The memory of the nodes, shared by the shards on them.
+//!
+//! All shards begin with the same quota (`Formed::bytes_max`), and a node has as much for each replica on it. A shard that
+//! is almost full gets more where others do with less. What counts is the limit in the log of its group, which its leader
+//! changes (`types::SetLimit`); this machine says what it shall be. A smaller one counts only when the leader has confirmed
+//! it, so the quotas on a node never exceed its memory, except while replicas move. `core::quota_policy` has the leader's
+//! side (docs/adr/0024-quotas.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{ClusterMachine, ClusterReply};
+use crate::cluster::table::{RoutingTable, ShardPlacement};
+use crate::types::limits::QUOTA_TIMES_MAX;
+use crate::types::{Generation, NodeId, ShardId};
+
+/// The leader of a shard tells what limit its log has, and what its group needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReportQuota {
+    /// The shard.
+    pub shard: ShardId,
+    /// Generation of its group.
+    pub generation: Generation,
+    /// Limit in force, logical bytes.
+    pub bytes_max: u64,
+    /// It is almost full.
+    pub wants: bool,
+    /// Logical bytes that it can do without.
+    pub spare: u64,
+}
+
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
+}
+
+/// Memory of each node that none of its shards has, logical bytes; below 0 they have more than there is.
+#[derive(Clone)]
+struct Free(BTreeMap<NodeId, i64>);
+
+impl Free {
+    fn has(&self, node: NodeId, bytes: u64) -> bool {
+        self.0.get(&node).is_none_or(|free| *free >= signed(bytes))
+    }
+
+    fn add(&mut self, nodes: &BTreeSet<NodeId>, bytes: i64) {
+        for node in nodes {
+            *self.0.entry(*node).or_default() += bytes;
+        }
+    }
+}
+
+impl ClusterMachine {
+    /// Of another generation it changes nothing.
+    pub(super) fn report_quota(&mut self, report: ReportQuota) -> Option<ClusterReply> {
+        let placement = self.state.table.shards.get_mut(&report.shard)?;
+        if placement.generation != report.generation {
+            return None;
+        }
+        let quota = &mut placement.quota;
+        if report.bytes_max <= quota.bytes_max {
+            quota.held = quota.bytes_max;
+        }
+        (quota.wants, quota.spare) = (report.wants, report.spare);
+        None
+    }
+
+    /// Gives a step to each shard that wants one and whose nodes have it, or asks other shards for it. Who has least comes
+    /// first.
+    pub(super) fn share_memory(&mut self) {
+        let table = &mut self.state.table;
+        table.reduce_quotas();
+        let (step, largest) = (table.quota_step(), QUOTA_TIMES_MAX * table.formed.bytes_max);
+        let want = |(shard, placement): (&ShardId, &ShardPlacement)| {
+            let quota = placement.quota;
+            let may = quota.wants && quota.is_in_force() && quota.bytes_max + step <= largest;
+            may.then_some((quota.bytes_max, *shard))
+        };
+        let want: BTreeSet<(u64, ShardId)> = table.shards.iter().filter_map(want).collect();
+        if want.is_empty() {
+            return;
+        }
+        let mut free = table.free(|shard| shard.quota.held);
+        // Once the leaders that were asked have told that they have less.
+        let soon = |shard: &ShardPlacement| match shard.waits {
+            true => shard.quota.held,
+            false => shard.quota.bytes_max,
+        };
+        let mut soon = table.free(soon);
+        // Somebody with less waits for memory of these.
+        let mut reserved: BTreeSet<NodeId> = BTreeSet::new();
+        for (_, shard) in want {
+            let nodes = table.shards[&shard].nodes();
+            if !nodes.is_disjoint(&reserved) {
+                continue;
+            }
+            if nodes.iter().all(|node| free.has(*node, step)) {
+                table.grant(shard);
+                free.add(&nodes, -signed(step));
+                soon.add(&nodes, -signed(step));
+            } else if table.ask_for(shard, &nodes, &mut soon) {
+                reserved.extend(nodes);
+            }
+        }
+    }
+}
+
+impl RoutingTable {
+    /// What a quota changes by, logical bytes.
+    pub fn quota_step(&self) -> u64 {
+        (self.formed.bytes_max / 16).max(1)
+    }
+
+    /// The smallest quota: the largest cache entry fits several times.
+    pub fn quota_min(&self) -> u64 {
+        self.formed.bytes_max / 4
+    }
+
+    /// Whether a shard wants more than it has.
+    pub fn wants_memory(&self) -> bool {
+        self.shards.values().any(|placement| placement.quota.wants)
+    }
+
+    fn free(&self, bytes: impl Fn(&ShardPlacement) -> u64) -> Free {
+        let mut free = Free(BTreeMap::new());
+        for placement in self.shards.values() {
+            free.add(&placement.nodes(), signed(self.formed.bytes_max) - signed(bytes(placement)));
+        }
+        free
+    }
+
+    /// Where replicas went to a node that has no room for their quotas. Not before all have moved: a node that is still
+    /// filling up has little of its own.
+    fn reduce_quotas(&mut self) {
+        let begin = self.formed.bytes_max;
+        let moves = self.shards.values().any(|placement| placement.replacing.is_some());
+        if moves || self.shards.values().all(|placement| placement.quota.bytes_max <= begin) {
+            return;
+        }
+        let mut free = self.free(|shard| shard.quota.bytes_max);
+        while let Some(node) = free.0.iter().find(|(_, free)| **free < 0).map(|(node, _)| *node) {
+            // There is one: all others have no more than the node has for them.
+            let Some(shard) = self.first_to_give(node, begin, |_, _| true) else { return };
+            self.give_up(shard, &mut free);
+        }
+    }
+
+    fn grant(&mut self, shard: ShardId) {
+        let step = self.quota_step();
+        if let Some(placement) = self.shards.get_mut(&shard) {
+            let quota = &mut placement.quota;
+            quota.bytes_max += step;
+            // It tells again if that is not enough.
+            (quota.held, quota.wants) = (quota.bytes_max, false);
+        }
+    }
+
+    /// Takes a step from a shard; it is free when its leader has told that the smaller limit is in force.
+    fn give_up(&mut self, shard: ShardId, soon: &mut Free) {
+        let step = self.quota_step();
+        if let Some(placement) = self.shards.get_mut(&shard) {
+            let quota = &mut placement.quota;
+            quota.bytes_max = quota.bytes_max.saturating_sub(step);
+            quota.spare = quota.spare.saturating_sub(step);
+            soon.add(&placement.nodes(), signed(step));
+        }
+    }
+
+    /// Asks other shards for what a shard needs on each of its nodes. False if some node has nobody who gives.
+    fn ask_for(&mut self, shard: ShardId, of: &BTreeSet<NodeId>, soon: &mut Free) -> bool {
+        let step = self.quota_step();
+        let (mut donors, mut then) = (BTreeSet::new(), soon.clone());
+        for node in of {
+            if then.has(*node, step) {
+                continue;
+            }
+            let Some(donor) = self.donor(shard, *node, &donors) else { return false };
+            then.add(&self.shards[&donor].nodes(), signed(step));
+            donors.insert(donor);
+        }
+        donors.into_iter().for_each(|donor| self.give_up(donor, soon));
+        true
+    }
+
+    /// Who gives memory of a node to a shard. One that would have to evict keeps more than that shard gets.
+    fn donor(&self, to: ShardId, node: NodeId, but: &BTreeSet<ShardId>) -> Option<ShardId> {
+        let keeps = self.shards[&to].quota.bytes_max + self.quota_step();
+        self.first_to_give(node, keeps, |shard, placement| {
+            let is_other = shard != to && !but.contains(&shard);
+            is_other && !placement.waits && placement.quota.is_in_force()
+        })
+    }
+
+    /// The shard on a node that can best do with a step less: the one that can spare most, or else the one with most, if
+    /// it keeps so much.
+    fn first_to_give(
+        &self,
+        node: NodeId,
+        keeps: u64,
+        may: impl Fn(ShardId, &ShardPlacement) -> bool,
+    ) -> Option<ShardId> {
+        let (step, min) = (self.quota_step(), self.quota_min());
+        let gives = |(shard, placement): (&ShardId, &ShardPlacement)| {
+            let quota = placement.quota;
+            let spares = if quota.spare >= step { quota.spare } else { 0 };
+            let least = if spares > 0 { min } else { keeps.max(min) };
+            let can = quota.bytes_max >= least + step
+                && placement.nodes().contains(&node)
+                && may(*shard, placement);
+            can.then_some((spares, quota.bytes_max, *shard))
+        };
+        self.shards.iter().filter_map(gives).max().map(|(_, _, shard)| shard)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::cluster::machine::ClusterCommand;
+    use crate::cluster::machine::tests::Cluster;
+
+    fn quota(cluster: &Cluster, shard: u16) -> u64 {
+        cluster.machine.table().shards[&ShardId(shard)].quota.bytes_max
+    }
+
+    /// The leader of a shard sets the limit that the table names, and tells what its group needs.
+    fn report(cluster: &mut Cluster, shard: u16, wants: bool, spare: u64) {
+        let (table, shard) = (cluster.machine.table(), ShardId(shard));
+        let placement = &table.shards[&shard];
+        let (generation, bytes_max) = (placement.generation, placement.quota.bytes_max);
+        let report = ReportQuota { shard, generation, bytes_max, wants, spare };
+        cluster.done(ClusterCommand::ReportQuota(report));
+    }
+
+    #[test]
+    fn a_full_shard_gets_what_others_can_spare_once_they_have_given_it() {
+        let mut cluster = Cluster::formed(3, 3);
+        let (begin, step) = (quota(&cluster, 0), cluster.machine.table().quota_step());
+        report(&mut cluster, 1, false, 3 * step);
+        report(&mut cluster, 0, true, 0);
+        assert_eq!((quota(&cluster, 0), quota(&cluster, 1)), (begin, begin - step), "asked for");
+        report(&mut cluster, 0, true, 0);
+        assert_eq!(quota(&cluster, 1), begin - step, "once");
+        report(&mut cluster, 1, false, 2 * step);
+        assert_eq!(quota(&cluster, 0), begin + step, "given");
+        assert!(!cluster.machine.table().wants_memory(), "until it tells again");
+    }
+
+    #[test]
+    fn a_late_report_of_another_generation_changes_nothing() {
+        let mut cluster = Cluster::formed(3, 3);
+        let before = cluster.machine.table();
+        let (shard, generation) = (ShardId(0), Generation(9));
+        let late = ReportQuota { shard, generation, bytes_max: 1, wants: true, spare: 0 };
+        cluster.done(ClusterCommand::ReportQuota(late));
+        assert_eq!(cluster.machine.table(), before);
+    }
+
+    #[test]
+    fn if_all_are_full_they_become_equal_and_rest() {
+        let mut cluster = Cluster::formed(3, 3);
+        let (begin, step) = (quota(&cluster, 0), cluster.machine.table().quota_step());
+        for _ in 0..40 {
+            report(&mut cluster, 0, true, 0);
+            for shard in [1, 2] {
+                let spare = quota(&cluster, shard) / 2;
+                report(&mut cluster, shard, false, spare);
+            }
+        }
+        assert!(quota(&cluster, 0) > begin + 4 * step, "{}", quota(&cluster, 0));
+        let mut last = Vec::new();
+        for _ in 0..80 {
+            (0..3).for_each(|shard| report(&mut cluster, shard, true, 0));
+            last.push([0, 1, 2].map(|shard| quota(&cluster, shard)));
+        }
+        let end = last[last.len() - 1];
+        assert!(end.iter().all(|quota| quota.abs_diff(begin) <= 2 * step), "{end:?}");
+        assert!(last.iter().rev().take(20).all(|quotas| *quotas == end), "they rest");
+    }
+
+    proptest! {
+        // Each case is thousands of commands.
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
+        /// Where shards share some of their nodes only, nobody gives in vain, again and again.
+        #[test]
+        fn full_shards_rest_on_any_number_of_nodes(
+            nodes in 3..6u64, shards in 2..9u16, first in 0..9u16, steps in 0..20usize
+        ) {
+            let mut cluster = Cluster::formed(nodes, shards);
+            let step = cluster.machine.table().quota_step();
+            // One has become large.
+            for _ in 0..steps {
+                report(&mut cluster, first % shards, true, 0);
+                for shard in (0..shards).filter(|shard| *shard != first % shards) {
+                    let spare = quota(&cluster, shard).saturating_sub(4 * step);
+                    report(&mut cluster, shard, false, spare);
+                }
+            }
+            let mut seen = Vec::new();
+            for _ in 0..100 {
+                (0..shards).for_each(|shard| report(&mut cluster, shard, true, 0));
+                seen.push((0..shards).map(|shard| quota(&cluster, shard)).collect::<Vec<_>>());
+            }
+            prop_assert!(seen[80..].iter().all(|quotas| *quotas == seen[80]), "{:?}", &seen[80..]);
+        }
+
+        /// Whatever shards tell, in any order.
+        #[test]
+        fn no_node_promises_more_than_it_has(
+            reports in proptest::collection::vec((0..6u16, any::<bool>(), 0..12u64), 0..200)
+        ) {
+            let mut cluster = Cluster::formed(5, 6);
+            let step = cluster.machine.table().quota_step();
+            for (shard, wants, steps) in reports {
+                report(&mut cluster, shard, wants, steps * step);
+                let table = cluster.machine.table();
+                let free = table.free(|shard| shard.quota.held);
+                prop_assert!(free.0.into_values().all(|free| free >= 0));
+                let min = table.quota_min();
+                prop_assert!(table.shards.values().all(|shard| shard.quota.bytes_max >= min));
+            }
+        }
+    }
+}

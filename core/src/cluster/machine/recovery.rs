@@ -1,0 +1,221 @@
+//! A controller that lost its majority for good begins again, on one node, from the newest routing table that is left.
+//!
+//! What the lost one may have decided and told nobody who is left must not come back under the same numbers: replica
+//! ids, epochs and generations go on far above. So whoever still follows the old one learns better as soon as it sees
+//! the new table.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{ClusterMachine, ClusterReply, NODE_ID_MAX, Settings, State};
+use crate::cluster::placement::{Sites, next_of};
+use crate::cluster::table::{ReplicaPlacement, RoutingTable};
+use crate::types::{MigrationId, NodeId, ReplicaId, RoutingEpoch};
+
+/// Epochs and replica ids count on from 2^48 for the first controller that was begun anew, from twice that for the next.
+/// Far above them all are those of a cluster that never lost its controller.
+const LINEAGE_BITS: u32 = 48;
+/// Two that are begun anew at the same time, by mistake, give no number twice: each begins at a multiple of 2^24.
+const ATTEMPT_BITS: u32 = 24;
+const _: () = assert!(NODE_ID_MAX < 1 << LINEAGE_BITS);
+/// Generations that the lost controller may have begun and told nobody who is left. Few: fencing tokens grow by 2^40
+/// with each, and are exact in JSON up to 2^53.
+const GENERATIONS_UNSEEN_MAX: u32 = 3;
+/// Shards that it may have made.
+const SHARDS_UNSEEN_MAX: u16 = 1024;
+/// Replicas that the new controller is to have.
+const REPLICAS: usize = 3;
+
+/// How often the controller had been begun anew when it gave this id.
+pub fn lineage_of(replica: ReplicaId) -> u64 {
+    replica.0 >> LINEAGE_BITS
+}
+
+/// First command of a controller that takes the place of one which lost its majority.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Recover {
+    /// The newest table that is left, as `RoutingTable::recovered` made it.
+    pub table: RoutingTable,
+    /// Hash seeds of groups that begin anew are drawn from it.
+    pub seed: u64,
+    /// Nodes whose data directories are gone for good. Shards without a majority on the others start again empty.
+    pub gone: BTreeSet<NodeId>,
+}
+
+impl ClusterMachine {
+    /// Only of a machine that has seen nothing. A second time it changes nothing.
+    pub(super) fn recover(&mut self, recover: Recover) -> Option<ClusterReply> {
+        let Recover { table, seed, gone } = recover;
+        let known = self.state.table.cluster_id;
+        if known != 0 {
+            let other = known != table.cluster_id || self.state.table.epoch < table.epoch;
+            return other.then_some(ClusterReply::OtherCluster { cluster_id: known });
+        }
+        if table.cluster_id == 0 || !table.is_consistent() || !table.is_placed_well() {
+            let problem = "table: it is of no cluster".to_owned();
+            return Some(ClusterReply::Invalid { problem });
+        }
+        let generations = table.shards.values().map(|placement| placement.generation.0);
+        let last_shard = table.shards.keys().last().map_or(0, |shard| shard.0);
+        self.state = State {
+            applied: self.state.applied,
+            next_replica: table.highest_replica().0 + 1,
+            next_shard: last_shard.saturating_add(SHARDS_UNSEEN_MAX),
+            generations_from: generations.max().unwrap_or(0) + GENERATIONS_UNSEEN_MAX,
+            // Each may say by itself how often it was started.
+            incarnations: table.nodes.keys().map(|node| (*node, 0)).collect(),
+            settings: Settings { founders: Vec::new(), seed },
+            unix_ms: self.state.unix_ms,
+            table,
+            ..State::default()
+        };
+        // All at once: a shard that loses one after the other would begin to heal in between.
+        let known = |node: &NodeId| Some((*node, self.state.table.nodes.get(node)?.store_id));
+        let stores: Vec<(NodeId, u128)> = gone.iter().filter_map(known).collect();
+        for (node, store_id) in stores {
+            self.give_up_store(node, store_id);
+        }
+        None
+    }
+}
+
+impl RoutingTable {
+    /// How often the controller of this cluster was begun anew.
+    pub fn lineage(&self) -> u64 {
+        self.epoch.0 >> LINEAGE_BITS
+    }
+
+    /// The highest replica id that the table names.
+    pub fn highest_replica(&self) -> ReplicaId {
+        let groups = self.shards.values().flat_map(|placement| placement.all());
+        let placed = groups.chain(self.controller_group().all()).map(|placed| placed.replica);
+        let named = self.lost.iter().chain(&self.moved).copied();
+        placed.chain(named).max().unwrap_or(ReplicaId(0))
+    }
+
+    /// Every group has replicas, each on a node of its own.
+    fn is_placed_well(&self) -> bool {
+        let is_well = |placed: &[ReplicaPlacement]| {
+            let nodes: BTreeSet<NodeId> = placed.iter().map(|replica| replica.node).collect();
+            !placed.is_empty() && nodes.len() == placed.len()
+        };
+        is_well(&self.controller) && self.shards.values().all(|shard| is_well(&shard.replicas))
+    }
+
+    /// The table with which a new controller begins on `node`, under its first replica. Where there are enough nodes it
+    /// has two more places, whose replicas count as lost: it fills them like any others. `attempt` is random.
+    pub fn recovered(&self, node: NodeId, attempt: u64) -> RoutingTable {
+        let attempt = (attempt % (1 << (LINEAGE_BITS - ATTEMPT_BITS))) << ATTEMPT_BITS;
+        let first = ((self.lineage() + 1) << LINEAGE_BITS) + attempt;
+        let all: Sites = self.nodes.iter().map(|(id, info)| (*id, info.site())).collect();
+        let there = |id: &NodeId| self.takes_replicas(*id);
+        let likely: Sites =
+            all.iter().filter(|(id, _)| there(id)).map(|(id, site)| (*id, site.clone())).collect();
+        let mut nodes = vec![node];
+        while all.len() >= REPLICAS && nodes.len() < REPLICAS {
+            let next = |sites: &Sites| next_of(sites, &BTreeMap::new(), &nodes, None);
+            let Some(next) = next(&likely).or_else(|| next(&all)) else { break };
+            nodes.push(next);
+        }
+        let places = (first..).map(ReplicaId).zip(nodes);
+        let controller: Vec<ReplicaPlacement> =
+            places.map(|(replica, node)| ReplicaPlacement { replica, node }).collect();
+        let before: BTreeSet<ReplicaId> =
+            self.controller_group().all().map(|placed| placed.replica).collect();
+        let lost = self.lost.difference(&before).copied();
+        let mut migrations = self.migrations.clone();
+        migrations.values_mut().for_each(|migration| migration.doubtful = true);
+        RoutingTable {
+            epoch: RoutingEpoch(first),
+            // Those that the lost controller began and told nobody who is left are older.
+            last_migration: MigrationId(first),
+            migrations,
+            lost: lost.chain(controller.iter().skip(1).map(|placed| placed.replica)).collect(),
+            controller,
+            controller_replacing: None,
+            ..self.clone()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{Cluster, register, register_new};
+    use super::super::{ClusterCommand, EndReplacement};
+    use super::*;
+    use crate::cluster::table::ShardPlacement;
+    use crate::types::{Generation, GroupId};
+
+    fn recover(table: &RoutingTable, node: u64, gone: &[u64]) -> Cluster {
+        let table = table.recovered(NodeId(node), u64::MAX);
+        let gone = gone.iter().copied().map(NodeId).collect();
+        let mut cluster = Cluster::default();
+        let command = ClusterCommand::Recover(Box::new(Recover { table, seed: 9, gone }));
+        cluster.done(command.clone());
+        let begun = cluster.machine.table();
+        cluster.done(command);
+        assert_eq!(cluster.machine.table(), begun, "said again");
+        cluster
+    }
+
+    /// The disks of nodes 2 and 3 are gone, and with them two of the controller's replicas.
+    #[test]
+    fn it_gets_its_replicas_back_and_nothing_old_can_be_taken_for_new() {
+        let old = Cluster::formed(3, 4).machine.table();
+        let mut cluster = recover(&old, 1, &[2, 3]);
+        let table = cluster.machine.table();
+        assert!(table.epoch > RoutingEpoch(1 << 48) && table.lineage() == 1);
+        assert_eq!(table.slots, old.slots);
+        assert!(table.controller.iter().all(|placed| placed.replica.0 >= 1 << 48));
+        // A shard without a majority begins anew, in a generation that nobody can have seen.
+        assert!(table.shards.values().all(|shard| shard.generation == Generation(5)));
+        assert!(table.controller_replacing.is_none(), "nobody is there yet");
+
+        cluster.done(register(1, 1));
+        for node in [2, 3] {
+            cluster.done(register_new(node, 0));
+            let table = cluster.machine.table();
+            let replacing = table.controller_replacing.as_ref().expect("a place is empty");
+            let (group, joins) = (GroupId::CONTROLLER, replacing.joins.replica);
+            let end = EndReplacement { group, joins, joined: true };
+            cluster.done(ClusterCommand::EndReplacement(end));
+        }
+        let table = cluster.machine.table();
+        assert!(table.controller_replacing.is_none());
+        assert!(table.controller.iter().all(|placed| !table.lost.contains(&placed.replica)));
+        assert!(table.shards.values().all(|shard| shard.generation == Generation(5)));
+    }
+
+    #[test]
+    fn shards_with_a_majority_go_on() {
+        let old = Cluster::formed(5, 5).machine.table();
+        let table = recover(&old, 5, &[1]).machine.table();
+        let kept = |shard: &ShardPlacement| shard.generation == Generation(1);
+        assert!(table.shards.values().all(kept));
+        assert!(table.shards.values().filter(|shard| shard.replacing.is_some()).count() > 0);
+    }
+
+    #[test]
+    fn a_cluster_of_two_begins_with_one_replica_and_a_second_time_goes_higher() {
+        let old = Cluster::formed(2, 1).machine.table();
+        let once = recover(&old, 2, &[]).machine.table();
+        assert_eq!(once.controller.len(), 1);
+        let twice = recover(&once, 1, &[]).machine.table();
+        assert!(twice.lineage() == 2 && twice.controller[0].replica > once.highest_replica());
+        let other = old.recovered(NodeId(1), 7).controller[0].replica;
+        assert!(other.0.abs_diff(once.controller[0].replica.0) >= 1 << 24, "begun by mistake");
+    }
+
+    #[test]
+    fn a_table_that_would_stop_the_machine_is_refused() {
+        let table = Cluster::formed(3, 1).machine.table().recovered(NodeId(1), 0);
+        let mut none = table.clone();
+        none.shards.values_mut().for_each(|shard| shard.replicas.clear());
+        let mut twice = table;
+        twice.controller[1].node = NodeId(1);
+        for table in [RoutingTable::default(), none, twice] {
+            let recover = Recover { table, seed: 1, gone: BTreeSet::new() };
+            let reply = Cluster::default().apply(ClusterCommand::Recover(Box::new(recover)));
+            assert!(matches!(reply, ClusterReply::Invalid { .. }), "{reply:?}");
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! `core::capacity` on tables of the controller's machine.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::capacity::{import_shortage, removal_shortage};
+use crate::cluster::machine::tests::Cluster;
+use crate::cluster::machine::{ChangeShards, ClusterCommand};
+use crate::cluster::table::RoutingTable;
+use crate::types::{SLOTS, ShardId};
+
+const MIB: u64 = 1 << 20;
+
+fn held(bytes: &[u64]) -> BTreeMap<ShardId, u64> {
+    (0..).map(ShardId).zip(bytes.iter().copied()).collect()
+}
+
+/// So many bytes in the first slot of each shard.
+fn slot_bytes(table: &RoutingTable, bytes: &[u64]) -> Vec<u64> {
+    let mut slots = vec![0; usize::from(SLOTS)];
+    for (shard, bytes) in held(bytes) {
+        slots[table.slots.iter().position(|owner| *owner == shard).unwrap()] = bytes;
+    }
+    slots
+}
+
+#[test]
+fn a_shard_may_go_if_the_others_hold_all_keys_together() {
+    let mut cluster = Cluster::formed(3, 4);
+    let table = cluster.machine.table();
+    assert_eq!(removal_shortage(&table, &held(&[3 * MIB, 0, 0, 0]), ShardId(0)), None);
+    let shortage = removal_shortage(&table, &held(&[3 * MIB, MIB, 0, 0]), ShardId(3));
+    assert_eq!(shortage.unwrap(), "the keys take 4MiB, and the shards would have 3MiB (3 of 1MiB)");
+    let silent = removal_shortage(&table, &held(&[MIB / 2]), ShardId(0)).unwrap();
+    assert!(silent.ends_with("shards that did not answer count as full (3)"), "{silent}");
+
+    cluster.done(ClusterCommand::ChangeShards(ChangeShards::Remove(ShardId(3))));
+    let (table, keys) = (cluster.machine.table(), held(&[3 * MIB, 0, 0, 0]));
+    assert_eq!(removal_shortage(&table, &keys, ShardId(3)), None, "ordered again");
+    assert!(removal_shortage(&table, &keys, ShardId(2)).is_some(), "one leaves already");
+}
+
+#[test]
+fn imported_keys_need_the_cluster_their_shard_and_its_nodes() {
+    let table = Cluster::formed(3, 6).machine.table();
+    let shortage =
+        |now: &[u64], more: &[u64]| import_shortage(&table, &held(now), &slot_bytes(&table, more));
+    let empty = [0; 6];
+    assert_eq!(shortage(&empty, &[MIB; 6]), None, "a full cluster into an equal one");
+    assert_eq!(shortage(&empty, &[4 * MIB, MIB]), None);
+    assert_eq!(shortage(&[2 * MIB; 6], &[]), None, "nothing is written");
+    for (now, more, text) in [
+        (
+            &[MIB / 2; 6],
+            &[4 * MIB][..],
+            "the keys take 7MiB, and the shards would have 6MiB (6 of 1MiB)",
+        ),
+        (&empty, &[5 * MIB], "the keys of shard 0 take 5MiB, and one shard can grow to 4MiB"),
+        (&empty, &[3 * MIB, 3 * MIB], "the shards on node 1 need quotas of 7MiB, and it has 6MiB"),
+    ] {
+        assert_eq!(shortage(now, more).as_deref(), Some(text));
+    }
+}

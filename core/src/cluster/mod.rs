@@ -1,0 +1,11 @@
+//! The state machine of the controller ([`machine::ClusterStateMachine`]), the routing table that it publishes, and
+//! the policies that place slots, replicas and memory.
+
+pub mod capacity;
+pub mod machine;
+pub mod membership;
+pub mod placement;
+pub mod quota_policy;
+pub mod reconcile;
+pub mod ring;
+pub mod table;

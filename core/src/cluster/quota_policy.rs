@@ -1,0 +1,183 @@
+//! What the leader of a shard reports about its quota, and how much it gives up when it holds more than that
+//! (docs/adr/0024-quotas.md).
+//!
+//! The controller's machine only moves quota by these reports (`core::cluster::quotas`). Nothing here is replicated, so
+//! the rules may change between builds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::machine::ReportQuota;
+use super::table::{RoutingTable, ShardPlacement};
+use crate::types::limits::QUOTA_TIMES_MAX;
+use crate::types::{NodeId, ShardId};
+
+/// Added to every reported `spare`, so that 0 in the table means "not reported yet". The controller counts whole steps.
+const REPORTED: u64 = 1;
+
+/// How much quota a shard can get without making another shard evict.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Supply {
+    /// Nothing.
+    None,
+    /// A step that another shard may need next. Only a shard whose writes wait for it asks.
+    Scarce,
+    /// A step that nobody will miss. A shard asks for it ahead of need.
+    Plenty,
+}
+
+/// The unused memory of each node, by one routing table.
+#[derive(Debug, Default)]
+pub struct QuotaPool {
+    nodes: BTreeMap<NodeId, NodePool>,
+}
+
+#[derive(Debug, Default)]
+struct NodePool {
+    /// Logical bytes that no quota has and no shard has asked for; negative if they exceed the node's budget.
+    free: i128,
+    /// The shards with the best offers, best first. Two, as a shard cannot take its own.
+    offers: Vec<(Supply, ShardId)>,
+}
+
+/// What a shard offers. One that has not reported may be empty: it reports as soon as another one asks.
+fn offer(table: &RoutingTable, placement: &ShardPlacement) -> Supply {
+    let quota = placement.quota;
+    let above_min = quota.bytes_max.saturating_sub(table.quota_min());
+    let spare = if quota.spare == 0 && !quota.wants { above_min } else { quota.spare };
+    match spare.min(above_min) / table.quota_step() {
+        _ if placement.waits => Supply::None,
+        0 => Supply::None,
+        1 => Supply::Scarce,
+        _ => Supply::Plenty,
+    }
+}
+
+impl QuotaPool {
+    /// The pool that a table shows.
+    pub fn of(table: &RoutingTable) -> Self {
+        let mut nodes: BTreeMap<NodeId, NodePool> = BTreeMap::new();
+        for (shard, placement) in &table.shards {
+            let claimed = placement.quota.bytes_max + asked_for(table, placement);
+            let free = i128::from(table.formed.bytes_max) - i128::from(claimed);
+            let offer = offer(table, placement);
+            for node in placement.nodes() {
+                let pool = nodes.entry(node).or_default();
+                pool.free += free;
+                pool.offers.push((offer, *shard));
+                pool.offers.sort_unstable_by(|a, b| b.cmp(a));
+                pool.offers.truncate(2);
+            }
+        }
+        QuotaPool { nodes }
+    }
+
+    /// What `shard` can get: it needs the step on every one of its nodes.
+    pub fn supply(&self, table: &RoutingTable, shard: ShardId) -> Supply {
+        let Some(placement) = table.shards.get(&shard).filter(|of| may_grow(table, of)) else {
+            return Supply::None;
+        };
+        let needed = i128::from(table.quota_step() - asked_for(table, placement));
+        let on = |node: NodeId| match self.nodes.get(&node) {
+            Some(pool) if pool.free >= needed => Supply::Plenty,
+            Some(pool) => {
+                let mut offers = pool.offers.iter().filter(|(_, of)| *of != shard);
+                offers.next().map_or(Supply::None, |(offer, _)| *offer)
+            }
+            None => Supply::None,
+        };
+        placement.nodes().into_iter().map(on).min().unwrap_or(Supply::None)
+    }
+}
+
+/// The step that a shard waits for. Its donor must not take it for free memory, and ask for it back.
+fn asked_for(table: &RoutingTable, placement: &ShardPlacement) -> u64 {
+    if placement.quota.wants { table.quota_step() } else { 0 }
+}
+
+/// Whether a quota is below the largest one.
+pub fn may_grow(table: &RoutingTable, placement: &ShardPlacement) -> bool {
+    placement.quota.bytes_max + table.quota_step() <= QUOTA_TIMES_MAX * table.formed.bytes_max
+}
+
+/// A shard's memory as its leader sees it, logical bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Demand {
+    /// What it holds, and what the writes that wait for quota add.
+    pub bytes: u64,
+    /// What came of slots that it does not serve yet.
+    pub staged_bytes: u64,
+    /// It has evicted since it last had a step free.
+    pub evicts: bool,
+    /// Its unused bytes do not swing with writes: its quota has just changed, or it is idle.
+    pub is_steady: bool,
+}
+
+/// What the leader of `shard` has to report; `None` if the table shows it.
+pub fn report_due(
+    table: &RoutingTable,
+    shard: ShardId,
+    supply: Supply,
+    demand: Demand,
+) -> Option<ReportQuota> {
+    let placement = table.shards.get(&shard)?;
+    let (quota, step) = (placement.quota, table.quota_step());
+    let is_short = demand.bytes + step > quota.bytes_max;
+    // Without a supply the controller takes the step from a larger shard, which may have to evict for it.
+    let asks = match supply {
+        Supply::Plenty => true,
+        Supply::Scarce => demand.evicts || demand.bytes > quota.bytes_max,
+        Supply::None => demand.evicts && may_grow(table, placement),
+    };
+    let wants = is_short && asks;
+    let keeps = (demand.bytes + demand.staged_bytes).max(table.quota_min());
+    let unused = quota.bytes_max.saturating_sub(keeps);
+    let (steps, shown) = (unused / step, quota.spare / step);
+    let offers = match quota.spare {
+        // A cluster in which no shard is nearly full reports nothing.
+        0 => table.wants_memory(),
+        _ if steps <= shown => steps < shown,
+        // Half a step more, so that a shard at the border of a step does not report with every write.
+        _ => demand.is_steady || unused >= (shown + 1) * step + step / 2,
+    };
+    // A smaller quota is confirmed at once: the limit follows as far as it can without evicting, and see `excess_bytes`.
+    (wants != quota.wants || !quota.is_in_force() || offers).then_some(ReportQuota {
+        shard,
+        generation: placement.generation,
+        bytes_max: quota.bytes_max,
+        wants,
+        spare: steps * step + REPORTED,
+    })
+}
+
+/// Logical bytes that `shard` has to evict of what it holds above its quota. `held` has the bytes of every shard that
+/// answered, `evicting` the shards that evict.
+///
+/// Moves leave a shard above its quota. It stays there as long as the cluster has room for all keys and no other shard
+/// needs the memory.
+pub fn excess_bytes(
+    table: &RoutingTable,
+    shard: ShardId,
+    held: &BTreeMap<ShardId, u64>,
+    evicting: &BTreeSet<ShardId>,
+) -> u64 {
+    let Some(placement) = table.shards.get(&shard) else { return 0 };
+    let bytes = |shard: &ShardId| held.get(shard).copied().unwrap_or(0);
+    let above = |shard: &ShardId| bytes(shard).saturating_sub(table.shards[shard].quota.bytes_max);
+    // Each of these shards that is above its quota gives up the same share of that.
+    let share = |shards: &[ShardId], slack: u64| {
+        let budget = shards.len() as u64 * table.formed.bytes_max;
+        let excess = (shards.iter().map(bytes).sum::<u64>() + slack).saturating_sub(budget);
+        let all_above = shards.iter().map(above).sum::<u64>().max(1);
+        let share = u128::from(above(&shard)) * u128::from(excess.min(all_above));
+        share.div_ceil(all_above.into()) as u64
+    };
+    let on_node = |node: NodeId| {
+        let here = table.shards.iter().filter(|(_, of)| of.all().any(|placed| placed.node == node));
+        let here: Vec<ShardId> = here.map(|(shard, _)| *shard).collect();
+        let is_needed = here.iter().any(|other| *other != shard && evicting.contains(other));
+        // Shards that evict stay a little below their limits.
+        if is_needed { share(&here, table.quota_step()) } else { 0 }
+    };
+    let all: Vec<ShardId> = table.shards.keys().copied().collect();
+    placement.nodes().into_iter().map(on_node).fold(share(&all, 0), u64::max)
+}

@@ -1,0 +1,474 @@
+//! Records of the controller's log: commands and replies, as messages of `proto/cluster.proto`.
+//!
+//! They are declared there and not as structs with tags, which would be twice as long and hide the numbers.
+//!
+//! A command, a kind or a part that is missing or unknown is an error and no default: replicas of other builds
+//! would apply it differently (INV-3). A field that this build does not know is passed over. It stays in
+//! forwarded commands and in log entries, which carry a command's bytes as they came; a snapshot holds only what
+//! was applied. So a field that changes what apply does needs a new peer protocol and a new format of data
+//! directories, which keep builds apart that do not know it.
+
+use std::collections::BTreeSet;
+
+use bytes::{Bytes, BytesMut};
+use prost::Message;
+
+use self::proto::change_shards::Change as ShardsChange;
+use self::proto::command::Change;
+use self::proto::reply::Outcome;
+use crate::cluster::machine::alarms::{AckAlarms, AlarmKind, RaiseAlarm};
+use crate::cluster::machine::{
+    BeginReplacement, ChangeNode, ChangeShards, ClusterCommand, ClusterReply, DecideMigration,
+    EndMigration, EndReplacement, Form, Founder, NODES_MAX, NodeChange, Recover, RegisterNode,
+    ReportLost, ReportQuota, ReportSilent, ReportVoters, StartMigration, TransferLeader,
+};
+use crate::cluster::table::{
+    LinearizableReads, NodeInfo, OnMajorityLoss, ReplicaPlacement, RoutingTable,
+};
+use crate::types::limits::{ALARMS_MAX, CONTROLLER_REPLICAS_MAX, LOST_REPORTED_MAX};
+use crate::types::wire::{Error, finish};
+use crate::types::{
+    Generation, GroupId, MigrationId, NodeId, ReplicaId, RoutingEpoch, ShardId, SlotSet,
+};
+
+/// What `proto/cluster.proto` generates.
+mod proto {
+    include!(concat!(env!("OUT_DIR"), "/raftcache.cluster.v1.rs"));
+}
+
+/// Longest address or zone, bytes.
+const TEXT_BYTES_MAX: usize = 1024;
+/// Longest command, bytes: more is not decoded, for lists take more room than their bytes. A routing table is the
+/// longest part of one.
+const COMMAND_BYTES_MAX: usize = 1024 * 1024;
+const _: () = assert!(5 * TEXT_BYTES_MAX + 10 * LOST_REPORTED_MAX + 1024 < COMMAND_BYTES_MAX);
+const _: () = assert!(10 * ALARMS_MAX + 1024 < COMMAND_BYTES_MAX);
+
+/// What the log holds: a command and what its leader's clock showed when it proposed it.
+pub fn encode_entry(unix_ms: u64, command: Bytes) -> Bytes {
+    proto::Entry { unix_ms, command }.encode_to_vec().into()
+}
+
+/// Decodes what the log holds.
+pub fn decode_entry(input: Bytes) -> Result<(u64, ClusterCommand), Error> {
+    let proto::Entry { unix_ms, command } = decode(input, "entry of the controller")?;
+    Ok((unix_ms, decode_command(command)?))
+}
+
+/// Encodes a command.
+pub fn encode_command(command: &ClusterCommand) -> Bytes {
+    let change = match command.clone() {
+        ClusterCommand::RegisterNode(register) => Change::RegisterNode(proto::RegisterNode {
+            node: register.node.0,
+            info: Some(info_message(register.info)),
+            incarnation: register.incarnation,
+            lost_replicas: register.lost.iter().map(|replica| replica.0).collect(),
+        }),
+        ClusterCommand::Form(form) => Change::Form(form_message(&form)),
+        ClusterCommand::ReportLost(report) => Change::ReportLost(proto::ReportLost {
+            node: report.node.0,
+            incarnation: report.incarnation,
+            replicas: report.replicas.iter().map(|replica| replica.0).collect(),
+        }),
+        ClusterCommand::EndReplacement(end) => Change::EndReplacement(proto::EndReplacement {
+            group: end.group.0,
+            joins: end.joins.0,
+            joined: end.joined,
+        }),
+        ClusterCommand::ReportVoters(report) => Change::ReportVoters(proto::ReportVoters {
+            shard: report.shard.0.into(),
+            joins: report.joins.0,
+            replica: report.replica.0,
+            voters: report.voters.iter().map(voters_message).collect(),
+        }),
+        ClusterCommand::RaiseAlarm(raise) => Change::RaiseAlarm(proto::RaiseAlarm {
+            kind: raise.kind.tag().into(),
+            shard: raise.shard.0.into(),
+            replica: raise.replica.replica.0,
+            node: raise.replica.node.0,
+        }),
+        ClusterCommand::AckAlarms(AckAlarms::Ids(ids)) => {
+            Change::AckAlarms(proto::AckAlarms { ids })
+        }
+        ClusterCommand::AckAlarms(AckAlarms::All) => Change::AckAllAlarms(proto::Nothing {}),
+        ClusterCommand::ChangeNode(change) => Change::ChangeNode(node_change_message(change)),
+        ClusterCommand::ReportSilent(ReportSilent { group, replica }) => {
+            Change::ReportSilent(proto::ReportSilent { group: group.0, replica: replica.0 })
+        }
+        ClusterCommand::BeginReplacement(BeginReplacement { group, joins }) => {
+            Change::BeginReplacement(proto::BeginReplacement { group: group.0, joins: joins.0 })
+        }
+        ClusterCommand::TransferLeader(TransferLeader { shard, node }) => {
+            Change::TransferLeader(proto::TransferLeader { shard: shard.0.into(), node: node.0 })
+        }
+        ClusterCommand::SpreadLeaders => Change::SpreadLeaders(proto::Nothing {}),
+        ClusterCommand::Recover(recover) => Change::Recover(recover_message(&recover)),
+        ClusterCommand::RestartShard(shard) => Change::RestartShard(shard.0.into()),
+        ClusterCommand::ChangeShards(change) => Change::ChangeShards(shards_message(change)),
+        ClusterCommand::RaiseVersions(epoch) => Change::RaiseVersions(epoch),
+        ClusterCommand::StartMigration(start) => Change::StartMigration(start_message(&start)),
+        ClusterCommand::DecideMigration(DecideMigration { migration, commit }) => {
+            Change::DecideMigration(proto::DecideMigration { migration: migration.0, commit })
+        }
+        ClusterCommand::EndMigration(EndMigration { migration, shard }) => {
+            let shard = shard.0.into();
+            Change::EndMigration(proto::EndMigration { migration: migration.0, shard })
+        }
+        ClusterCommand::ReportQuota(report) => Change::ReportQuota(proto::ReportQuota {
+            shard: report.shard.0.into(),
+            generation: report.generation.0,
+            bytes_max: report.bytes_max,
+            wants: report.wants,
+            spare: report.spare,
+        }),
+    };
+    proto::Command { change: Some(change) }.encode_to_vec().into()
+}
+
+/// Decodes a command.
+pub fn decode_command(input: Bytes) -> Result<ClusterCommand, Error> {
+    const WHAT: &str = "cluster command";
+    if input.len() > COMMAND_BYTES_MAX {
+        return Err(Error::Malformed { what: WHAT });
+    }
+    let command: proto::Command = decode(input, WHAT)?;
+    Ok(match command.change.ok_or(Error::Malformed { what: WHAT })? {
+        Change::RegisterNode(register) => ClusterCommand::RegisterNode(RegisterNode {
+            node: NodeId(register.node),
+            info: info(register.info.ok_or(Error::Malformed { what: "info" })?)?,
+            incarnation: register.incarnation,
+            lost: replicas(&register.lost_replicas)?,
+        }),
+        Change::Form(message) => ClusterCommand::Form(form(&message)?),
+        Change::ReportLost(report) => ClusterCommand::ReportLost(ReportLost {
+            node: NodeId(report.node),
+            incarnation: report.incarnation,
+            replicas: replicas(&report.replicas)?,
+        }),
+        Change::EndReplacement(end) => ClusterCommand::EndReplacement(EndReplacement {
+            group: group(end.group)?,
+            joins: ReplicaId(end.joins),
+            joined: end.joined,
+        }),
+        Change::ReportVoters(report) => ClusterCommand::ReportVoters(report_voters(&report)?),
+        Change::RaiseAlarm(raise) => ClusterCommand::RaiseAlarm(raise_alarm(&raise)?),
+        Change::AckAlarms(proto::AckAlarms { ids }) => {
+            at_most(ALARMS_MAX, &ids, "alarms")?;
+            ClusterCommand::AckAlarms(AckAlarms::Ids(ids))
+        }
+        Change::AckAllAlarms(proto::Nothing {}) => ClusterCommand::AckAlarms(AckAlarms::All),
+        Change::ChangeNode(change) => ClusterCommand::ChangeNode(ChangeNode {
+            node: NodeId(change.node),
+            change: node_change(&change)?,
+        }),
+        Change::ReportSilent(report) => ClusterCommand::ReportSilent(ReportSilent {
+            group: group(report.group)?,
+            replica: ReplicaId(report.replica),
+        }),
+        Change::BeginReplacement(begin) => ClusterCommand::BeginReplacement(BeginReplacement {
+            group: group(begin.group)?,
+            joins: ReplicaId(begin.joins),
+        }),
+        Change::TransferLeader(transfer) => ClusterCommand::TransferLeader(TransferLeader {
+            shard: ShardId(number(transfer.shard, "shard")?),
+            node: NodeId(transfer.node),
+        }),
+        Change::SpreadLeaders(proto::Nothing {}) => ClusterCommand::SpreadLeaders,
+        Change::Recover(message) => ClusterCommand::Recover(Box::new(recover(message)?)),
+        Change::RestartShard(shard) => {
+            ClusterCommand::RestartShard(ShardId(number(shard, "shard")?))
+        }
+        Change::ChangeShards(message) => ClusterCommand::ChangeShards(change_shards(&message)?),
+        Change::RaiseVersions(epoch) => ClusterCommand::RaiseVersions(epoch),
+        Change::StartMigration(start) => ClusterCommand::StartMigration(start_migration(start)?),
+        Change::DecideMigration(decide) => ClusterCommand::DecideMigration(DecideMigration {
+            migration: MigrationId(decide.migration),
+            commit: decide.commit,
+        }),
+        Change::EndMigration(end) => ClusterCommand::EndMigration(EndMigration {
+            migration: MigrationId(end.migration),
+            shard: ShardId(number(end.shard, "shard")?),
+        }),
+        Change::ReportQuota(report) => ClusterCommand::ReportQuota(report_quota(&report)?),
+    })
+}
+
+fn node_change_message(ChangeNode { node, change }: ChangeNode) -> proto::ChangeNode {
+    let mut message = proto::ChangeNode { node: node.0, ..proto::ChangeNode::default() };
+    message.set_change(match change {
+        NodeChange::Drain => proto::NodeChange::Drain,
+        NodeChange::Join => proto::NodeChange::Join,
+        NodeChange::Maintain => proto::NodeChange::Maintain,
+        NodeChange::Remove => proto::NodeChange::Remove,
+        NodeChange::Replace { .. } => proto::NodeChange::Replace,
+    });
+    if let NodeChange::Replace { store_id, accept_data_loss } = change {
+        message.store_id = id_bytes(store_id);
+        message.accept_data_loss = accept_data_loss;
+    }
+    message
+}
+
+fn recover_message(recover: &Recover) -> proto::Recover {
+    let table = postcard::to_stdvec(&recover.table);
+    let table = table.expect("plain data into a vector cannot fail").into();
+    let gone = recover.gone.iter().map(|node| node.0).collect();
+    proto::Recover { table, seed: recover.seed, gone }
+}
+
+fn start_message(start: &StartMigration) -> proto::StartMigration {
+    let mut slots = BytesMut::new();
+    start.slots.encode(&mut slots);
+    let (from, to) = (start.from.0.into(), start.to.0.into());
+    proto::StartMigration { from, to, slots: slots.freeze(), driver: start.driver }
+}
+
+fn start_migration(start: proto::StartMigration) -> Result<StartMigration, Error> {
+    Ok(StartMigration {
+        from: ShardId(number(start.from, "shard")?),
+        to: ShardId(number(start.to, "shard")?),
+        slots: slots(start.slots)?,
+        driver: start.driver,
+    })
+}
+
+fn report_voters(report: &proto::ReportVoters) -> Result<ReportVoters, Error> {
+    Ok(ReportVoters {
+        shard: ShardId(number(report.shard, "shard")?),
+        joins: ReplicaId(report.joins),
+        replica: ReplicaId(report.replica),
+        voters: report.voters.iter().map(voters).collect(),
+    })
+}
+
+fn raise_alarm(raise: &proto::RaiseAlarm) -> Result<RaiseAlarm, Error> {
+    let replica = ReplicaPlacement { replica: ReplicaId(raise.replica), node: NodeId(raise.node) };
+    Ok(RaiseAlarm {
+        kind: kind(raise.kind)?,
+        shard: ShardId(number(raise.shard, "shard")?),
+        replica,
+    })
+}
+
+fn report_quota(report: &proto::ReportQuota) -> Result<ReportQuota, Error> {
+    Ok(ReportQuota {
+        shard: ShardId(number(report.shard, "shard")?),
+        generation: Generation(report.generation),
+        bytes_max: report.bytes_max,
+        wants: report.wants,
+        spare: report.spare,
+    })
+}
+
+fn shards_message(change: ChangeShards) -> proto::ChangeShards {
+    let change = match change {
+        ChangeShards::Add { shards } => ShardsChange::Add(shards.into()),
+        ChangeShards::Remove(shard) => ShardsChange::Remove(shard.0.into()),
+        ChangeShards::Split { shard, shards } => {
+            let (shard, shards) = (shard.0.into(), shards.into());
+            ShardsChange::Split(proto::SplitShard { shard, shards })
+        }
+        ChangeShards::Stop => ShardsChange::Stop(proto::Nothing {}),
+    };
+    proto::ChangeShards { change: Some(change) }
+}
+
+fn change_shards(message: &proto::ChangeShards) -> Result<ChangeShards, Error> {
+    let change = message.change.as_ref().ok_or(Error::Malformed { what: "change of shards" })?;
+    Ok(match change {
+        ShardsChange::Add(shards) => ChangeShards::Add { shards: number(*shards, "shards")? },
+        ShardsChange::Remove(shard) => ChangeShards::Remove(ShardId(number(*shard, "shard")?)),
+        ShardsChange::Split(split) => ChangeShards::Split {
+            shard: ShardId(number(split.shard, "shard")?),
+            shards: number(split.shards, "shards")?,
+        },
+        ShardsChange::Stop(proto::Nothing {}) => ChangeShards::Stop,
+    })
+}
+
+fn slots(mut bytes: Bytes) -> Result<SlotSet, Error> {
+    let slots = SlotSet::decode(&mut bytes)?;
+    finish(&bytes, "slots")?;
+    Ok(slots)
+}
+
+fn recover(message: proto::Recover) -> Result<Recover, Error> {
+    let table: RoutingTable = match postcard::take_from_bytes(&message.table) {
+        Ok((table, [])) => table,
+        Ok(_) | Err(_) => return Err(Error::Malformed { what: "table" }),
+    };
+    at_most(NODES_MAX, &message.gone, "gone")?;
+    let gone = message.gone.into_iter().map(NodeId).collect();
+    Ok(Recover { table, seed: message.seed, gone })
+}
+
+/// Encodes a reply.
+pub fn encode_reply(reply: &ClusterReply) -> Bytes {
+    let outcome = match reply {
+        ClusterReply::Done { epoch } => Outcome::Done(epoch.0),
+        ClusterReply::Otherwise { epoch } => Outcome::Otherwise(epoch.0),
+        ClusterReply::NotFormed => Outcome::NotFormed(proto::Nothing {}),
+        ClusterReply::StoreConflict { known, why } => {
+            let (known, why) = (id_bytes(*known), why.clone());
+            Outcome::StoreConflict(proto::StoreConflict { known, why })
+        }
+        ClusterReply::StoreRetired => Outcome::StoreRetired(proto::Nothing {}),
+        ClusterReply::Superseded { incarnation } => Outcome::Superseded(*incarnation),
+        ClusterReply::OtherCluster { cluster_id } => Outcome::OtherCluster(id_bytes(*cluster_id)),
+        ClusterReply::Invalid { problem } => Outcome::Invalid(problem.clone()),
+    };
+    proto::Reply { outcome: Some(outcome) }.encode_to_vec().into()
+}
+
+/// Decodes a reply.
+pub fn decode_reply(input: Bytes) -> Result<ClusterReply, Error> {
+    const WHAT: &str = "cluster reply";
+    let reply: proto::Reply = decode(input, WHAT)?;
+    Ok(match reply.outcome.ok_or(Error::Malformed { what: WHAT })? {
+        Outcome::Done(epoch) => ClusterReply::Done { epoch: RoutingEpoch(epoch) },
+        Outcome::Otherwise(epoch) => ClusterReply::Otherwise { epoch: RoutingEpoch(epoch) },
+        Outcome::NotFormed(proto::Nothing {}) => ClusterReply::NotFormed,
+        Outcome::StoreConflict(proto::StoreConflict { known, why }) => {
+            ClusterReply::StoreConflict { known: id(&known)?, why: text(why, "why")? }
+        }
+        Outcome::StoreRetired(proto::Nothing {}) => ClusterReply::StoreRetired,
+        Outcome::Superseded(incarnation) => ClusterReply::Superseded { incarnation },
+        Outcome::OtherCluster(name) => ClusterReply::OtherCluster { cluster_id: id(&name)? },
+        Outcome::Invalid(problem) => ClusterReply::Invalid { problem: text(problem, "problem")? },
+    })
+}
+
+fn decode<M: Message + Default>(input: Bytes, what: &'static str) -> Result<M, Error> {
+    M::decode(input).map_err(|_| Error::Malformed { what })
+}
+
+fn info_message(info: NodeInfo) -> proto::NodeInfo {
+    proto::NodeInfo {
+        store_id: id_bytes(info.store_id),
+        peer_addr: info.peer_addr,
+        grpc_addr: info.grpc_addr,
+        http_addr: info.http_addr,
+        resp_addr: info.resp_addr,
+        zone: info.zone,
+        weight: info.weight,
+    }
+}
+
+fn info(message: proto::NodeInfo) -> Result<NodeInfo, Error> {
+    Ok(NodeInfo {
+        store_id: id(&message.store_id)?,
+        peer_addr: text(message.peer_addr, "peer_addr")?,
+        grpc_addr: text(message.grpc_addr, "grpc_addr")?,
+        http_addr: text(message.http_addr, "http_addr")?,
+        resp_addr: text(message.resp_addr, "resp_addr")?,
+        zone: text(message.zone, "zone")?,
+        weight: message.weight,
+    })
+}
+
+fn form_message(form: &Form) -> proto::Form {
+    let founder = |founder: &Founder| proto::Founder {
+        node: founder.node.0,
+        store_id: id_bytes(founder.store_id),
+    };
+    proto::Form {
+        cluster_id: id_bytes(form.cluster_id),
+        founders: form.founders.iter().map(founder).collect(),
+        nodes_min: form.nodes_min.into(),
+        shards: form.shards.into(),
+        replicas: form.replicas.into(),
+        bytes_max: form.bytes_max,
+        lease_reads: form.reads == LinearizableReads::Lease,
+        wait_on_majority_loss: form.on_majority_loss == OnMajorityLoss::Wait,
+        seed: form.seed,
+    }
+}
+
+fn form(message: &proto::Form) -> Result<Form, Error> {
+    at_most(CONTROLLER_REPLICAS_MAX, &message.founders, "founders")?;
+    let founder = |founder: &proto::Founder| {
+        Ok(Founder { node: NodeId(founder.node), store_id: id(&founder.store_id)? })
+    };
+    Ok(Form {
+        cluster_id: id(&message.cluster_id)?,
+        founders: message.founders.iter().map(founder).collect::<Result<_, Error>>()?,
+        nodes_min: number(message.nodes_min, "nodes_min")?,
+        shards: number(message.shards, "shards")?,
+        replicas: number(message.replicas, "replicas")?,
+        bytes_max: message.bytes_max,
+        reads: match message.lease_reads {
+            true => LinearizableReads::Lease,
+            false => LinearizableReads::Quorum,
+        },
+        on_majority_loss: match message.wait_on_majority_loss {
+            true => OnMajorityLoss::Wait,
+            false => OnMajorityLoss::Empty,
+        },
+        seed: message.seed,
+    })
+}
+
+fn voters_message(voters: &BTreeSet<ReplicaId>) -> proto::Voters {
+    proto::Voters { replicas: voters.iter().map(|replica| replica.0).collect() }
+}
+
+fn voters(message: &proto::Voters) -> BTreeSet<ReplicaId> {
+    message.replicas.iter().copied().map(ReplicaId).collect()
+}
+
+fn replicas(ids: &[u64]) -> Result<Vec<ReplicaId>, Error> {
+    at_most(LOST_REPORTED_MAX, ids, "replicas")?;
+    Ok(ids.iter().copied().map(ReplicaId).collect())
+}
+
+fn at_most<T>(max: usize, list: &[T], what: &'static str) -> Result<(), Error> {
+    if list.len() <= max { Ok(()) } else { Err(Error::Malformed { what }) }
+}
+
+fn node_change(message: &proto::ChangeNode) -> Result<NodeChange, Error> {
+    let tag = message.change;
+    match proto::NodeChange::try_from(tag) {
+        Ok(proto::NodeChange::Drain) => Ok(NodeChange::Drain),
+        Ok(proto::NodeChange::Join) => Ok(NodeChange::Join),
+        Ok(proto::NodeChange::Maintain) => Ok(NodeChange::Maintain),
+        Ok(proto::NodeChange::Remove) => Ok(NodeChange::Remove),
+        Ok(proto::NodeChange::Replace) => {
+            let accept_data_loss = message.accept_data_loss;
+            Ok(NodeChange::Replace { store_id: id(&message.store_id)?, accept_data_loss })
+        }
+        Ok(proto::NodeChange::Unspecified) | Err(_) => {
+            Err(Error::Tag { what: "change of a node", tag: u64::from(tag.unsigned_abs()) })
+        }
+    }
+}
+
+fn kind(tag: u32) -> Result<AlarmKind, Error> {
+    let known = u8::try_from(tag).ok().and_then(AlarmKind::of_tag);
+    known.ok_or(Error::Tag { what: "kind of alarm", tag: tag.into() })
+}
+
+fn group(number: u32) -> Result<GroupId, Error> {
+    let group = GroupId(number);
+    let is_known = group == GroupId::CONTROLLER || group.shard().is_some();
+    if is_known { Ok(group) } else { Err(Error::Malformed { what: "group" }) }
+}
+
+fn number(number: u32, what: &'static str) -> Result<u16, Error> {
+    u16::try_from(number).map_err(|_| Error::Malformed { what })
+}
+
+fn text(text: String, what: &'static str) -> Result<String, Error> {
+    if text.len() <= TEXT_BYTES_MAX { Ok(text) } else { Err(Error::Malformed { what }) }
+}
+
+fn id_bytes(id: u128) -> Bytes {
+    Bytes::copy_from_slice(&id.to_le_bytes())
+}
+
+fn id(bytes: &[u8]) -> Result<u128, Error> {
+    let bytes = bytes.try_into().map_err(|_| Error::Malformed { what: "id of 128 bits" })?;
+    Ok(u128::from_le_bytes(bytes))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,466 @@
+//! Frames of forwarded operations: what one node asks of the node that leads a group.
+//!
+//! Tags and field order are append only; a golden-bytes test guards them. All numbers are LEB128
+//! unless said otherwise. Input comes from a peer, so decoding returns errors and never panics.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::forward_error::{get_error, put_error};
+use super::log_record;
+use crate::types::commands::fields::get_key;
+use crate::types::limits::BATCH_WRITES_MAX;
+use crate::types::reply_record::{
+    get_answer, get_found, get_reply, put_answer, put_found, put_reply,
+};
+use crate::types::wire::{self, Error};
+use crate::types::{
+    Answer, Consistency, Error as Failure, FillAnswer, Freshness, Get, GetOrFill, Query, Reply,
+    RoutingEpoch, ShardAnswer, ShardOp, Version, Write,
+};
+
+/// First byte of both frames; another layout gets another number.
+const FORMAT: u8 = 1;
+/// Tag of the trace ids, which follow the operations if there are any.
+const TRACES: u8 = 1;
+/// Fewest bytes one item of a list takes; bounds what a length prefix can make us reserve.
+const ITEM_BYTES_MIN: usize = 1;
+
+/// Operations of one group, as one unit.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Request {
+    /// Routing epoch of the asking node.
+    pub epoch: RoutingEpoch,
+    /// Number of the frame at the asking node, so that a batch can be followed across nodes.
+    pub batch: u64,
+    /// Milliseconds the asking node still waits. Relative: wall clocks of nodes differ.
+    pub deadline_ms: u64,
+    /// Bytes of values that it has room for in the answer. What does not fit is left out.
+    pub room_bytes: u64,
+    /// What to do.
+    pub operations: Operations,
+    /// Trace ids of those operations that are followed, in order; none while nobody follows any.
+    pub traces: Vec<u128>,
+}
+
+/// What a frame asks for: operations of one kind and one freshness, because a failure is of the whole
+/// frame, and that of a write has another outcome than that of a read (INV-5).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Operations {
+    /// Writes, in order.
+    Writes(Vec<Write>),
+    /// Reads of one consistency.
+    Reads {
+        /// How fresh.
+        consistency: Consistency,
+        /// What to read.
+        queries: Vec<Query>,
+    },
+    /// One key to read or to fill. May be answered late, so it shares its frame with no other.
+    Lease(GetOrFill),
+}
+
+/// Answer to a `Request`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Response {
+    /// Routing epoch of the answering node.
+    pub epoch: RoutingEpoch,
+    /// What became of the operations.
+    pub results: Results,
+}
+
+/// What became of a frame's operations.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Results {
+    /// One reply for each of the first writes, in order.
+    Writes {
+        /// What they answer.
+        replies: Vec<Reply>,
+        /// Those for whose values there was no room.
+        left: Left,
+    },
+    /// One answer for each of the first queries, in order.
+    Reads {
+        /// What was found.
+        answers: Vec<Answer>,
+        /// What state it shows.
+        freshness: Freshness,
+        /// Those for whose values there was no room.
+        left: Left,
+    },
+    /// Of the one key.
+    Fill(Box<FillAnswer>),
+    /// The value of the one key has so many bytes, for which there was no room.
+    FillLeft(u64),
+    /// The group, or the node, failed all of them.
+    Failed(Failure),
+}
+
+/// The last operations of a frame, which have no answer in it: the asking node sends them again once it has
+/// room for them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Left {
+    /// Bytes of the values that each answers, going by what is there now.
+    pub bytes: Vec<u64>,
+    /// So many of the first were done, and their replies are remembered. The others were not begun.
+    pub done: u64,
+}
+
+impl Left {
+    /// Operations that were not begun.
+    pub fn not_begun(bytes: Vec<u64>) -> Self {
+        Left { bytes, done: 0 }
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        wire::put_varint(out, self.bytes.len() as u64);
+        if !self.bytes.is_empty() {
+            self.bytes.iter().for_each(|bytes| wire::put_varint(out, *bytes));
+            wire::put_varint(out, self.done);
+        }
+    }
+
+    fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        const WHAT: &str = "forward.left";
+        let bytes = get_list(input, WHAT, |input| wire::get_varint(input, WHAT))?;
+        let done = if bytes.is_empty() { 0 } else { wire::get_varint(input, WHAT)? };
+        match done > bytes.len() as u64 {
+            true => Err(Error::Malformed { what: WHAT }),
+            false => Ok(Left { bytes, done }),
+        }
+    }
+}
+
+impl Operations {
+    /// The operations of one frame. `None` if there are none.
+    ///
+    /// # Panics
+    /// If they are not of one kind and one freshness (`ShardOp::consistency`), or one of several may be
+    /// answered late.
+    pub fn of(operations: impl IntoIterator<Item = ShardOp>) -> Option<Self> {
+        let mut operations = operations.into_iter();
+        let mut frame = match operations.next()? {
+            ShardOp::Write(write) => Operations::Writes(vec![write]),
+            ShardOp::Read { query, consistency } => {
+                Operations::Reads { consistency, queries: vec![query] }
+            }
+            ShardOp::GetOrFill(ask) => Operations::Lease(ask),
+        };
+        for operation in operations {
+            match (&mut frame, operation) {
+                (Operations::Writes(writes), ShardOp::Write(write)) => writes.push(write),
+                (
+                    Operations::Reads { consistency: one, queries },
+                    ShardOp::Read { query, consistency },
+                ) if *one == consistency => queries.push(query),
+                (_, other) => panic!("{} in a frame of others", other.kind().name()),
+            }
+        }
+        Some(frame)
+    }
+
+    /// How many.
+    pub fn len(&self) -> usize {
+        match self {
+            Operations::Writes(writes) => writes.len(),
+            Operations::Reads { queries, .. } => queries.len(),
+            Operations::Lease(_) => 1,
+        }
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+impl Results {
+    /// The answers, in the order of the operations, and what was left out.
+    ///
+    /// # Errors
+    /// What failed all of them.
+    pub fn into_answers(self) -> Result<(Vec<ShardAnswer>, Left), Failure> {
+        match self {
+            Results::Writes { replies, left } => {
+                Ok((replies.into_iter().map(ShardAnswer::Written).collect(), left))
+            }
+            Results::Reads { answers, freshness, left } => {
+                let read = |answer| ShardAnswer::Read { answer, freshness };
+                Ok((answers.into_iter().map(read).collect(), left))
+            }
+            Results::Fill(fill_answer) => {
+                Ok((vec![ShardAnswer::Fill(fill_answer)], Left::default()))
+            }
+            Results::FillLeft(bytes) => Ok((Vec::new(), Left::not_begun(vec![bytes]))),
+            Results::Failed(error) => Err(error),
+        }
+    }
+}
+
+impl Results {
+    fn bytes_hint(&self) -> usize {
+        let left = |left: &Left| 10 * left.bytes.len();
+        match self {
+            Results::Writes { replies, left: rest } => {
+                replies.iter().map(reply_bytes).sum::<usize>() + left(rest)
+            }
+            Results::Reads { answers, left: rest, .. } => {
+                answers.iter().map(answer_bytes).sum::<usize>() + left(rest)
+            }
+            Results::Fill(fill_answer) => fill_answer.payload_bytes() + 64,
+            Results::FillLeft(_) | Results::Failed(_) => 64,
+        }
+    }
+}
+
+impl Request {
+    /// As bytes.
+    ///
+    /// # Panics
+    /// If there are more than `BATCH_WRITES_MAX` writes.
+    pub fn encode(&self) -> Bytes {
+        let mut out = BytesMut::with_capacity(self.bytes_hint());
+        out.put_u8(FORMAT);
+        wire::put_varint(&mut out, self.epoch.0);
+        wire::put_varint(&mut out, self.batch);
+        wire::put_varint(&mut out, self.deadline_ms);
+        wire::put_varint(&mut out, self.room_bytes);
+        match &self.operations {
+            Operations::Writes(writes) => {
+                out.put_u8(1);
+                wire::put_bytes(&mut out, &log_record::encode_writes(writes));
+            }
+            Operations::Reads { consistency, queries } => {
+                // The first tag is older than other reads than `Get`, and shorter.
+                let values = queries.iter().all(|query| matches!(query, Query::Get(_)));
+                out.put_u8(if values { 2 } else { 3 });
+                put_consistency(&mut out, *consistency);
+                wire::put_varint(&mut out, queries.len() as u64);
+                for query in queries {
+                    match query {
+                        Query::Get(Get { key }) if values => wire::put_bytes(&mut out, key),
+                        other => other.encode(&mut out),
+                    }
+                }
+            }
+            Operations::Lease(ask) => {
+                out.put_u8(4);
+                ask.encode(&mut out);
+            }
+        }
+        if !self.traces.is_empty() {
+            out.put_u8(TRACES);
+            wire::put_varint(&mut out, self.traces.len() as u64);
+            self.traces.iter().for_each(|id| out.put_u128_le(*id));
+        }
+        out.freeze()
+    }
+
+    /// From bytes; keys and values share the input's buffer.
+    pub fn decode(mut input: Bytes) -> Result<Self, Error> {
+        let input = &mut input;
+        get_format(input)?;
+        let epoch = RoutingEpoch(wire::get_varint(input, "forward.epoch")?);
+        let batch = wire::get_varint(input, "forward.batch")?;
+        let deadline_ms = wire::get_varint(input, "forward.deadline_ms")?;
+        let room_bytes = wire::get_varint(input, "forward.room_bytes")?;
+        let operations = match wire::get_u8(input, "forward.operations")? {
+            1 => Operations::Writes(log_record::decode_writes(wire::get_bytes(
+                input,
+                "forward.writes",
+            )?)?),
+            tag @ (2 | 3) => {
+                let consistency = get_consistency(input)?;
+                let queries = get_list(input, "forward.queries", |input| match tag {
+                    2 => Ok(Query::Get(Get { key: get_key(input)? })),
+                    _ => Query::decode(input),
+                })?;
+                Operations::Reads { consistency, queries }
+            }
+            4 => Operations::Lease(GetOrFill::decode(input)?),
+            tag => return Err(Error::Tag { what: "forward.operations", tag: tag.into() }),
+        };
+        let traces = get_traces(input)?;
+        wire::finish(input, "forward.request")?;
+        Ok(Request { epoch, batch, deadline_ms, room_bytes, operations, traces })
+    }
+
+    fn bytes_hint(&self) -> usize {
+        let operations: usize = match &self.operations {
+            Operations::Writes(writes) => writes.iter().map(log_record::write_bytes).sum(),
+            Operations::Reads { queries, .. } => queries.iter().map(Query::encoded_bytes).sum(),
+            Operations::Lease(ask) => ask.encoded_bytes(),
+        };
+        32 + operations + 16 * self.traces.len()
+    }
+}
+
+impl Response {
+    /// As bytes.
+    pub fn encode(&self) -> Bytes {
+        // Exactly as much as it takes: what grows by doubling takes twice that.
+        let mut out = BytesMut::with_capacity(32 + self.results.bytes_hint());
+        out.put_u8(FORMAT);
+        wire::put_varint(&mut out, self.epoch.0);
+        match &self.results {
+            Results::Writes { replies, left } => {
+                out.put_u8(1);
+                wire::put_varint(&mut out, replies.len() as u64);
+                for reply in replies {
+                    put_reply(&mut out, reply);
+                }
+                left.encode(&mut out);
+            }
+            Results::Reads { answers, freshness, left } => {
+                let values = answers.iter().all(|answer| matches!(answer, Answer::Value(_)));
+                out.put_u8(if values { 2 } else { 4 });
+                wire::put_varint(&mut out, freshness.term);
+                wire::put_varint(&mut out, freshness.index);
+                wire::put_varint(&mut out, freshness.age_ms);
+                wire::put_varint(&mut out, freshness.version.0);
+                wire::put_varint(&mut out, answers.len() as u64);
+                for answer in answers {
+                    match answer {
+                        Answer::Value(found) if values => put_found(&mut out, found.as_ref()),
+                        other => put_answer(&mut out, other),
+                    }
+                }
+                left.encode(&mut out);
+            }
+            Results::Fill(fill_answer) => {
+                out.put_u8(5);
+                fill_answer.encode(&mut out);
+            }
+            Results::FillLeft(bytes) => {
+                out.put_u8(6);
+                wire::put_varint(&mut out, *bytes);
+            }
+            Results::Failed(error) => {
+                out.put_u8(3);
+                put_error(&mut out, error);
+            }
+        }
+        out.freeze()
+    }
+
+    /// From bytes; values share the input's buffer.
+    pub fn decode(mut input: Bytes) -> Result<Self, Error> {
+        let input = &mut input;
+        get_format(input)?;
+        let epoch = RoutingEpoch(wire::get_varint(input, "forward.epoch")?);
+        let results = match wire::get_u8(input, "forward.results")? {
+            1 => Results::Writes {
+                replies: get_list(input, "forward.replies", get_reply)?,
+                left: Left::decode(input)?,
+            },
+            tag @ (2 | 4) => {
+                let freshness = Freshness {
+                    term: wire::get_varint(input, "forward.term")?,
+                    index: wire::get_varint(input, "forward.index")?,
+                    age_ms: wire::get_varint(input, "forward.age_ms")?,
+                    version: Version(wire::get_varint(input, "forward.version")?),
+                };
+                let answers = get_list(input, "forward.found", |input| match tag {
+                    2 => get_found(input).map(Answer::Value),
+                    _ => get_answer(input),
+                })?;
+                Results::Reads { answers, freshness, left: Left::decode(input)? }
+            }
+            3 => Results::Failed(get_error(input)?),
+            5 => Results::Fill(Box::new(FillAnswer::decode(input)?)),
+            6 => Results::FillLeft(wire::get_varint(input, "forward.fill_left")?),
+            tag => return Err(Error::Tag { what: "forward.results", tag: tag.into() }),
+        };
+        wire::finish(input, "forward.response")?;
+        Ok(Response { epoch, results })
+    }
+}
+
+/// Bytes one answer takes in a frame, at most.
+pub fn answer_bytes(answer: &Answer) -> usize {
+    let keys = match answer {
+        Answer::Keys(keys) => keys.keys.len(),
+        Answer::Value(_)
+        | Answer::Meta(_)
+        | Answer::Size(_)
+        | Answer::WrongKind
+        | Answer::NotOwner(_) => 0,
+    };
+    answer.payload_bytes() + 5 * keys + 64
+}
+
+/// Bytes one reply takes in a frame, at most.
+pub fn reply_bytes(reply: &Reply) -> usize {
+    let steps = match reply {
+        Reply::Transaction(replies) => replies.len(),
+        _ => 0,
+    };
+    // Versions, tags and lengths of each.
+    reply.payload_bytes() + 64 * (steps + 1)
+}
+
+fn get_format(input: &mut Bytes) -> Result<(), Error> {
+    match wire::get_u8(input, "forward.format")? {
+        FORMAT => Ok(()),
+        tag => Err(Error::Tag { what: "forward.format", tag: tag.into() }),
+    }
+}
+
+fn get_list<T>(
+    input: &mut Bytes,
+    what: &'static str,
+    mut item: impl FnMut(&mut Bytes) -> Result<T, Error>,
+) -> Result<Vec<T>, Error> {
+    let len =
+        usize::try_from(wire::get_varint(input, what)?).map_err(|_| Error::Malformed { what })?;
+    // A list longer than its bytes can hold is a lie: refuse it before reserving memory for it.
+    if len > input.len() / ITEM_BYTES_MIN {
+        return Err(Error::Short { what });
+    }
+    // A frame is one batch at most: more items than that cost memory before anyone admits them.
+    if len > BATCH_WRITES_MAX {
+        return Err(Error::Malformed { what });
+    }
+    (0..len).map(|_| item(input)).collect()
+}
+
+fn get_traces(input: &mut Bytes) -> Result<Vec<u128>, Error> {
+    const WHAT: &str = "forward.traces";
+    if input.is_empty() {
+        return Ok(Vec::new());
+    }
+    match wire::get_u8(input, WHAT)? {
+        TRACES => get_list(input, WHAT, |input| {
+            let low = wire::get_u64(input, WHAT)?;
+            Ok(u128::from(wire::get_u64(input, WHAT)?) << 64 | u128::from(low))
+        }),
+        tag => Err(Error::Tag { what: WHAT, tag: tag.into() }),
+    }
+}
+
+fn put_consistency(out: &mut BytesMut, consistency: Consistency) {
+    match consistency {
+        Consistency::Linearizable => out.put_u8(1),
+        Consistency::Lease => out.put_u8(2),
+        Consistency::Quorum => out.put_u8(5),
+        Consistency::Bounded { staleness_ms_max } => {
+            out.put_u8(3);
+            wire::put_varint(out, staleness_ms_max);
+        }
+        Consistency::Stale => out.put_u8(4),
+    }
+}
+
+fn get_consistency(input: &mut Bytes) -> Result<Consistency, Error> {
+    const WHAT: &str = "forward.consistency";
+    Ok(match wire::get_u8(input, WHAT)? {
+        1 => Consistency::Linearizable,
+        2 => Consistency::Lease,
+        5 => Consistency::Quorum,
+        3 => Consistency::Bounded { staleness_ms_max: wire::get_varint(input, WHAT)? },
+        4 => Consistency::Stale,
+        tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
+    })
+}
+
+#[cfg(test)]
+mod tests;

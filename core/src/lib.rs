@@ -1,0 +1,23 @@
+//! The deterministic part of raftcache: its state machines and its formats.
+//!
+//! Nothing here does IO, waits, reads a clock, draws a random number or iterates over a hash map. Time and
+//! randomness are arguments, so replicas that apply the same log reach the same state (INV-3).
+//!
+//! Imports point downward only (`tests/tidy/code.rs` checks it).
+//!
+//! ```text
+//! codec                  log records, forwarded operations, the Redis protocol: bytes <-> types
+//! shard, cluster, time   a shard's state machine; the controller's state machine; log time
+//! testing                probes and switches for known bugs; empty without the feature `testing`
+//! types                  ids, commands (the log format), replies, errors, limits
+//! ```
+//!
+//! Internal to raftcache: any version may change any item. Programs use `raftcache-client`.
+#![forbid(unsafe_code)]
+
+pub mod cluster;
+pub mod codec;
+pub mod shard;
+pub mod testing;
+pub mod time;
+pub mod types;

@@ -1,0 +1,396 @@
+//! The state machine of a shard's group: apply, and what reads ask of it.
+//!
+//! Everything here is a function of the log alone: no clock, no random source, no memory pressure.
+//! Two replicas that applied the same entries hold the same entries, order and sessions (INV-3).
+
+mod commands;
+mod export;
+mod outgoing;
+mod prefetch;
+mod read;
+mod refill;
+mod retry_horizon;
+mod scan;
+mod store;
+mod walk;
+mod work;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub use commands::Garbage;
+#[cfg(test)]
+pub(super) use commands::decimal_sum;
+pub use export::{ExportedEntry, Portion};
+pub use outgoing::Behind;
+pub use read::{Due, Lookup, MachineStats, SHOWN_BEHIND_MS_MAX};
+pub use refill::{Refillable, Refilled};
+
+use super::digest::{of_entry, of_mark};
+use super::eviction::{Eviction, Lru};
+use super::expiry::Deadlines;
+use super::keyspace::{Entry, EntryId, Keyspace, NEVER, logical_bytes};
+use super::outgoing::Outgoing;
+use super::ownership::Ownership;
+use super::removals::Removals;
+use super::retry_memory::RetryMemory;
+use super::session::{Seen, Slots};
+use super::snapshot::Walk;
+use super::staging::Staging;
+use super::watcher::SharedWatcher;
+use crate::testing::mutant::{Safeguard, taken_out};
+use crate::testing::probe::{Probe, reached};
+use crate::types::limits::{BATCH_WRITES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::types::slot::{Slot, slot_of};
+use crate::types::slot_set::SlotSet;
+use crate::types::{
+    Batch, ClockUpdate, Command, Condition, Expiry, MigrationId, Refusal, Reply, Version, Write,
+    positions, wire,
+};
+
+/// Bits of the versions that one epoch of them has.
+const VERSION_EPOCH_BITS: u32 = 50;
+
+/// Entries that are due reaped by one log entry, besides two for each of its writes: faster than
+/// they can be added, and bounded.
+const REAP_STEP: usize = 32;
+/// The same by a tick, which carries nothing else.
+const REAP_TICK: usize = 1_024;
+
+/// Longest value whose exact bytes a refusal tells.
+const LENGTH_TOLD_MAX: usize = 1 << 30;
+
+/// What a machine begins with.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MachineConfig {
+    /// Limit of logical bytes.
+    pub bytes_max: u64,
+    /// Seed of the key hash, the same on all replicas.
+    pub hash_seed: u64,
+    /// Slots the group begins with.
+    pub owned: SlotSet,
+    /// Versions are above this one: see [`versions_from`].
+    pub versions_from: u64,
+    /// The group takes part in migrations after this one.
+    pub migrations_after: MigrationId,
+}
+
+/// The last epoch of versions.
+pub const VERSION_EPOCH_MAX: u32 = (1 << (u64::BITS - VERSION_EPOCH_BITS)) - 1;
+
+/// The epoch that a version belongs to.
+pub fn version_epoch(version: Version) -> u32 {
+    (version.0 >> VERSION_EPOCH_BITS) as u32
+}
+
+/// Where the versions of an epoch begin. A group that had to start again empty begins the next one, above all versions
+/// that it gave or took in from others: no fencing token is older than one before it (INV-7). An epoch has room for 2^50
+/// writes, 35 years at a million a second; the first eight stay exact in JSON.
+pub fn versions_from(version_epoch: u32) -> u64 {
+    u64::from(version_epoch) << VERSION_EPOCH_BITS
+}
+
+/// What a restored machine holds.
+#[derive(Debug)]
+pub(super) struct Parts {
+    pub(super) first_bytes_max: u64,
+    pub(super) keyspace: Keyspace,
+    pub(super) order: Lru,
+    pub(super) retries: RetryMemory,
+    pub(super) removals: Removals,
+    pub(super) ownership: Ownership,
+    pub(super) stagings: BTreeMap<MigrationId, Staging>,
+}
+
+/// The state machine of a shard's group.
+#[derive(Debug)]
+pub struct Machine {
+    bytes_max: u64,
+    /// The limit that the group began with. How large a value may be does not change with the limit.
+    first_bytes_max: u64,
+    /// Slots served, and those on their way.
+    ownership: Ownership,
+    /// What came of slots that are not served yet. Shared so that a snapshot is a list of pointers.
+    stagings: BTreeMap<MigrationId, Arc<Staging>>,
+    /// The last version given. Invariant: only grows, and is above all versions that came with slots.
+    version: u64,
+    /// Invariant: only grows (INV-4).
+    log_time_ms: u64,
+    /// Wall time less log time, milliseconds; `None` while no majority of the nodes agrees on it.
+    wall_offset_ms: Option<i64>,
+    keyspace: Keyspace,
+    deadlines: Deadlines,
+    order: Lru,
+    retries: RetryMemory,
+    removals: Removals,
+    /// Invariant: the wrapping sum of `of_entry` over all entries.
+    content_digest: u64,
+    /// Invariant: the wrapping sum of `of_mark` over all entries.
+    order_digest: u64,
+    walk: Option<Walk>,
+    /// What a flush took out and nobody has dropped yet; not replicated.
+    garbage: Garbage,
+    touched: Vec<EntryId>,
+    /// Slots that leave, if this replica's leader sends them; not replicated.
+    outgoing: Option<Box<Outgoing>>,
+    /// Hears of changes; not replicated.
+    watcher: Option<SharedWatcher>,
+    evictions: u64,
+    expirations: u64,
+    touches: u64,
+}
+
+impl Machine {
+    /// An empty machine at log time 0.
+    pub fn new(config: MachineConfig) -> Self {
+        let keyspace = Keyspace::new(config.hash_seed);
+        let retries = RetryMemory::new(config.hash_seed);
+        Machine {
+            bytes_max: config.bytes_max,
+            first_bytes_max: config.bytes_max,
+            ownership: Ownership::new(config.owned).after(config.migrations_after),
+            stagings: BTreeMap::new(),
+            version: config.versions_from,
+            log_time_ms: 0,
+            wall_offset_ms: None,
+            keyspace,
+            deadlines: Deadlines::default(),
+            order: Lru::new(),
+            retries,
+            removals: Removals::new(),
+            content_digest: 0,
+            order_digest: 0,
+            walk: None,
+            garbage: Garbage::default(),
+            touched: Vec::new(),
+            outgoing: None,
+            watcher: None,
+            evictions: 0,
+            expirations: 0,
+            touches: 0,
+        }
+    }
+
+    /// For a log that is read again without what its group began with: see `Ownership::guessed`.
+    pub fn with_guessed_slots(self) -> Self {
+        Machine { ownership: Ownership::guessed(), ..self }
+    }
+
+    /// Has a watcher hear of every change from now on.
+    pub fn watch(&mut self, watcher: SharedWatcher) {
+        self.watcher = Some(watcher);
+    }
+
+    /// Takes the place of another machine. Its watcher hears that every key may have changed, and from now on of the
+    /// changes of this one.
+    pub fn take_over(&mut self, old: &Machine) {
+        if let Some(watcher) = &old.watcher {
+            watcher.all_changed();
+            self.watch(watcher.clone());
+        }
+    }
+
+    /// A machine of restored parts.
+    ///
+    /// # Errors
+    /// If two entries have one version.
+    pub(super) fn assemble(
+        config: MachineConfig,
+        (log_time_ms, wall_offset_ms): (u64, Option<i64>),
+        parts: Parts,
+    ) -> Result<Self, wire::Error> {
+        let Parts { first_bytes_max, keyspace, order, retries, removals, ownership, stagings } =
+            parts;
+        let stagings = stagings.into_iter().map(|(id, staging)| (id, Arc::new(staging))).collect();
+        let mut machine = Machine {
+            first_bytes_max,
+            log_time_ms,
+            wall_offset_ms,
+            retries,
+            removals,
+            ownership,
+            stagings,
+            ..Machine::new(config)
+        };
+        let mut versions: Vec<(u64, Slot)> = Vec::with_capacity(keyspace.len());
+        for (id, entry) in (0..keyspace.ids_end()).filter_map(|id| Some((id, keyspace.peek(id)?))) {
+            versions.push((entry.version, slot_of(entry.key())));
+            machine.content_digest = machine.content_digest.wrapping_add(of_entry(entry));
+            if !entry.is_lock() {
+                let mark = of_mark(entry.version, order.export(id));
+                machine.order_digest = machine.order_digest.wrapping_add(mark);
+            }
+        }
+        versions.sort_unstable();
+        if versions.windows(2).any(|pair| pair[0] == pair[1]) {
+            return Err(wire::Error::Malformed { what: "snapshot versions" });
+        }
+        for (id, entry) in (0..keyspace.ids_end()).filter_map(|id| Some((id, keyspace.peek(id)?))) {
+            machine.deadlines.insert(entry, id);
+        }
+        machine.keyspace = keyspace;
+        machine.order = order;
+        Ok(machine)
+    }
+
+    /// Applies a log entry: clock, touches, operations, what is forgotten, in this order. Pushes one reply for each
+    /// write. Each gets the next version, and a transaction one for each step.
+    ///
+    /// # Panics
+    /// If the batch has more than `BATCH_WRITES_MAX` writes, steps of transactions counted, which no
+    /// encoder makes and no decoder lets through.
+    pub fn apply(&mut self, batch: &Batch, replies: &mut Vec<Reply>) {
+        let positions = positions(&batch.writes);
+        assert!(positions <= BATCH_WRITES_MAX, "a batch is bounded at both ends");
+        self.pass_time(batch);
+        self.reap(REAP_STEP + 2 * positions);
+        for hash in &batch.touches {
+            self.touch(*hash);
+        }
+        self.prefetch_writes(&batch.writes);
+        replies.reserve(batch.writes.len());
+        for write in &batch.writes {
+            let version = self.version + 1;
+            self.version += write.command.positions() as u64;
+            replies.push(self.write(write, version));
+        }
+        // Behind the writes: what one of them asks for again is looked up before it can go.
+        self.retries.settle();
+    }
+
+    /// Log time goes on, and what the wall is ahead of it is as the entry says.
+    fn pass_time(&mut self, batch: &Batch) {
+        let before_ms = self.log_time_ms;
+        self.log_time_ms = before_ms.max(batch.stamp_ms);
+        self.retries.pass(self.log_time_ms - before_ms);
+        let ClockUpdate { wall_offset_unknown, wall_offset_ms, counted_ms } = batch.clock;
+        if let Some(counted_ms) = counted_ms {
+            let guessed_ms = self.log_time_ms.saturating_sub(before_ms.max(counted_ms));
+            self.hold_locks_longer(before_ms, guessed_ms);
+        }
+        let known_ms = self.wall_offset_ms.filter(|_| !wall_offset_unknown);
+        self.wall_offset_ms = wall_offset_ms.or(known_ms);
+    }
+
+    fn write(&mut self, write: &Write, version: u64) -> Reply {
+        // A step of a migration changes nothing the second time, and what it brings along gets later versions.
+        let is_step = matches!(write.command, Command::Migrate(_));
+        let Some(idempotency_key) = write.request_id.as_ref().filter(|_| !is_step) else {
+            return self.execute(&write.command, version);
+        };
+        let slots = Slots::of(&write.command);
+        match self.retries.look(idempotency_key, &slots, version) {
+            Seen::Again(reply) => {
+                reached(Probe::RetryAnswered);
+                return reply;
+            }
+            Seen::Forgotten => {
+                reached(Probe::ReplyForgotten);
+                return Reply::Refused(Refusal::SessionExpired);
+            }
+            Seen::New => {}
+        }
+        let reply = self.execute(&write.command, version);
+        // A retry after the slot has come here, or at its new owner, or once there is room for a lock,
+        // must be applied: nothing was.
+        let later = Refusal::may_pass_later;
+        if !matches!(&reply, Reply::Refused(refusal) if later(refusal)) {
+            self.retries.remember(idempotency_key, slots, &reply, version);
+        }
+        reply
+    }
+
+    /// The last version given: that of every later write is above.
+    pub fn version(&self) -> Version {
+        Version(self.version)
+    }
+
+    fn not_owned(&self, key: &[u8]) -> Option<Refusal> {
+        let owned = self.ownership.owned().contains(slot_of(key));
+        (!owned && !taken_out(Safeguard::OwnedSlots)).then(|| self.not_owner())
+    }
+
+    /// What is answered about a slot that is not served here, for good or while it is on its way.
+    pub(super) fn not_owner(&self) -> Refusal {
+        Refusal::NotOwner { epoch: self.ownership.epoch() }
+    }
+
+    fn too_large(&self, key: &[u8], value_len: usize) -> Option<Refusal> {
+        // What a command asks for may be any number.
+        let bytes = logical_bytes(key.len() + value_len.min(LENGTH_TOLD_MAX));
+        let bytes_max = self.largest_entry().min(self.bytes_beside_locks());
+        let too_large =
+            key.len() > KEY_BYTES_MAX || value_len > VALUE_BYTES_MAX || bytes > bytes_max;
+        too_large.then_some(Refusal::TooLarge { bytes, bytes_max })
+    }
+
+    /// Half of the limit at most, so that an insert always fits.
+    fn largest_entry(&self) -> u64 {
+        entry_bytes_max(self.first_bytes_max).min(self.bytes_max / 2)
+    }
+
+    /// What values may take: locks are never evicted, and after a smaller limit they may be more than
+    /// it. A part stays free for the eviction that goes ahead.
+    fn bytes_beside_locks(&self) -> u64 {
+        (self.bytes_max - self.bytes_max / 100).saturating_sub(self.keyspace.locks().1)
+    }
+
+    /// A lock is no value to the commands that work on values.
+    fn wrong_kind(&self, found: Option<EntryId>) -> bool {
+        found.is_some_and(|id| self.keyspace.get(id).is_lock())
+    }
+
+    /// What a command is refused that changes or removes what is there: it adds nothing, so a want of
+    /// room does not matter to it.
+    fn refuse_key(&self, key: &[u8]) -> Option<Refusal> {
+        let (bytes, bytes_max) = (logical_bytes(key.len()), self.largest_entry());
+        let too_large = || Refusal::TooLarge { bytes, bytes_max };
+        self.not_owned(key).or_else(|| (key.len() > KEY_BYTES_MAX).then(too_large))
+    }
+
+    /// What a command is refused that puts a value.
+    fn refuse(&self, key: &[u8], value_len: usize) -> Option<Refusal> {
+        self.not_owned(key).or_else(|| self.too_large(key, value_len))
+    }
+
+    /// When a key ends, by log time, that is given this expiry and ended at `kept_ms` before. Refused if
+    /// it is a time of day and the group does not know that.
+    fn deadline(&self, expiry: Expiry, kept_ms: u64) -> Result<u64, Refusal> {
+        Ok(match expiry {
+            Expiry::Never => NEVER,
+            Expiry::AfterMs(ttl_ms) => self.log_time_ms.saturating_add(ttl_ms),
+            Expiry::AtMs(wall_ms) => {
+                let wall_offset_ms = self.wall_offset_ms.ok_or(Refusal::NoWallTime)?;
+                let log_ms = i128::from(wall_ms) - i128::from(wall_offset_ms);
+                u64::try_from(log_ms.max(0)).unwrap_or(NEVER)
+            }
+            Expiry::Keep | Expiry::KeepOrAfterMs(_) => kept_ms,
+        })
+    }
+
+    /// When a key ends, by log time, that is made without saying so.
+    fn end_of_new(&self, ttl_ms: Option<u64>) -> u64 {
+        ttl_ms.map_or(NEVER, |ttl_ms| self.log_time_ms.saturating_add(ttl_ms))
+    }
+}
+
+/// Largest entry under a limit, logical bytes: a value of the smaller of `VALUE_BYTES_MAX` and 1/64
+/// of the limit, under the longest key. Half of the limit at most, so that an insert always fits.
+pub fn entry_bytes_max(limit: u64) -> u64 {
+    let value_len = VALUE_BYTES_MAX.min(usize::try_from(limit / 64).unwrap_or(usize::MAX));
+    logical_bytes(KEY_BYTES_MAX + value_len).min(limit / 2)
+}
+
+fn holds(condition: &Condition, current: Option<&Entry>) -> bool {
+    match condition {
+        Condition::Always => true,
+        Condition::IfAbsent => current.is_none(),
+        Condition::IfPresent => current.is_some(),
+        Condition::IfVersion(version) => current.is_some_and(|e| e.version == version.0),
+        Condition::IfValue(value) => current.is_some_and(|e| e.value_bytes() == value),
+        Condition::IfNotValue(value) => current.is_none_or(|e| e.value_bytes() != value),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,173 @@
+//! What concerns a group as a whole: its limit, and a flush, in which every key goes at once and their
+//! memory later.
+//!
+//! Dropping 64 MiB of entries takes tens of milliseconds, so what was there is moved aside in a few
+//! steps and whoever drives the machine drops it outside (`Machine::take_dropped`). A snapshot under
+//! way walks on in what was moved aside: it is the state at the snapshot's point but for what was
+//! settled before.
+
+use std::sync::Arc;
+
+use crate::shard::eviction::Lru;
+use crate::shard::expiry::Deadlines;
+use crate::shard::keyspace::{EntryId, Keyspace, slot_position, slot_position_last};
+use crate::shard::machine::Machine;
+use crate::shard::ownership::Standing;
+use crate::shard::snapshot::Source;
+use crate::shard::staging::Staging;
+use crate::types::{Flush, RaiseVersions, Reply, SetLimit, SlotSet};
+
+/// What nobody needs any more and takes long to drop.
+#[derive(Debug, Default)]
+pub struct Garbage {
+    sources: Vec<Source>,
+    deadlines: Vec<Deadlines>,
+    pub(super) stagings: Vec<Arc<Staging>>,
+}
+
+impl Garbage {
+    /// Whether there is none.
+    pub fn is_empty(&self) -> bool {
+        self.sources.is_empty() && self.deadlines.is_empty() && self.stagings.is_empty()
+    }
+}
+
+impl Machine {
+    /// The clock, the limit, the sessions and the ticks of the eviction order stay. Locks go with the
+    /// rest: their tokens still grow, so who checks them is safe. What comes of slots that are not served yet is out of
+    /// reach.
+    ///
+    /// Refused while other slots wait for what becomes of their migration: they would have to be kept key by key.
+    pub(super) fn flush(&mut self, flush: &Flush, version: u64) -> Reply {
+        let is_fenced = self.ownership.moves().any(|(_, standing)| standing == Standing::Fenced);
+        if !self.ownership.owned().contains_all(&flush.slots) || is_fenced {
+            return Reply::Refused(self.not_owner());
+        }
+        self.removals.note_all(version);
+        if let Some(watcher) = &self.watcher {
+            watcher.all_changed();
+        }
+        if self.keyspace.is_empty() {
+            return Reply::Done;
+        }
+        if !flush.slots.contains_all(self.ownership.owned()) {
+            self.flush_some(&flush.slots);
+            return Reply::Done;
+        }
+        if let Some(outgoing) = &mut self.outgoing {
+            outgoing.begin_again();
+        }
+        let keyspace = Keyspace::new(self.keyspace.seed());
+        let order = Lru::at_tick(self.order.tick());
+        let source = Source {
+            keyspace: std::mem::replace(&mut self.keyspace, keyspace),
+            order: std::mem::replace(&mut self.order, order),
+        };
+        self.garbage.deadlines.push(std::mem::take(&mut self.deadlines));
+        (self.content_digest, self.order_digest) = (0, 0);
+        match self.walk.as_mut() {
+            Some(walk) => self.garbage.sources.extend(walk.flushed(source)),
+            None => self.garbage.sources.push(source),
+        }
+        Reply::Done
+    }
+
+    /// Key by key, in time in proportion: who flushes all shards names slots that came here meanwhile once more.
+    fn flush_some(&mut self, slots: &SlotSet) {
+        for slot in slots.iter() {
+            let places = self.keyspace.places(slot_position(slot), slot_position_last(slot));
+            let ids: Vec<EntryId> = places.map(|(_, id)| id).collect();
+            ids.into_iter().for_each(|id| self.remove(id));
+        }
+    }
+
+    /// Evicts at once what does not fit a smaller limit: it takes time in proportion. While slots come here the limit does not
+    /// shrink: there was room for the locks among them when they were sealed.
+    pub(super) fn set_limit(&mut self, limit: &SetLimit) -> Reply {
+        let least = if self.stagings.is_empty() { 0 } else { self.bytes_max };
+        self.bytes_max = limit.bytes_max.max(least);
+        // Locks stay: no more are given until they fit.
+        while self.keyspace.bytes() > self.bytes_max && self.evict_one() {}
+        Reply::Done
+    }
+
+    /// A version that was given is never given again, so a lower one changes nothing.
+    pub(super) fn raise_versions(&mut self, raise: &RaiseVersions) -> Reply {
+        self.version = self.version.max(raise.above.0);
+        Reply::Done
+    }
+
+    /// Ends the walk, finished or not.
+    pub fn snapshot_end(&mut self) {
+        if let Some(walk) = self.walk.take() {
+            self.garbage.sources.extend(walk.into_source());
+        }
+    }
+
+    /// What flushes left to drop. Call it after each apply, and drop what it gives where nobody
+    /// waits.
+    pub fn take_dropped(&mut self) -> Garbage {
+        std::mem::take(&mut self.garbage)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::machine::commands::tests::*;
+    use crate::shard::restore::MachineRestorer;
+    use crate::types::Command;
+
+    #[test]
+    fn everything_goes_and_the_rest_stays() {
+        let mut machine = machine();
+        let empty = machine.digest();
+        for n in 0..100 {
+            run(&mut machine, put(&format!("k{n}"), "v"));
+        }
+        assert_eq!(run(&mut machine, Command::Flush(Flush::all())), Reply::Done);
+        let stats = machine.stats();
+        assert_eq!((stats.keys, stats.bytes, stats.log_time_ms), (0, 0, TIME_MS));
+        assert_ne!(machine.digest(), empty, "the ticks of the order go on");
+        assert!(!machine.take_dropped().is_empty());
+        assert!(machine.take_dropped().is_empty());
+        run(&mut machine, put("k1", "w"));
+        assert_eq!(get(&machine, "k1").map(|f| f.value), Some(text("w")));
+        assert_eq!(machine.keys_by_recency().count(), 1);
+    }
+
+    /// A snapshot that was begun before the flush is the state at its point, also when a second
+    /// flush comes, and its walk ends with the memory given back.
+    #[test]
+    fn a_walk_goes_on_in_what_was_flushed() {
+        let mut machine = machine();
+        for n in 0..300 {
+            run(&mut machine, put(&format!("k{n}"), "v"));
+        }
+        let digest = machine.digest();
+        machine.snapshot_begin();
+        let mut restorer = MachineRestorer::new();
+        let mut push = |machine: &mut Machine| {
+            let chunk = machine.snapshot_chunk(1_000);
+            chunk
+                .map(|chunk| restorer.push(chunk))
+                .transpose()
+                .expect("the chunk is sound")
+                .is_some()
+        };
+        push(&mut machine);
+        run(&mut machine, put("k299", "changed before the flush"));
+        run(&mut machine, Command::Flush(Flush::all()));
+        run(&mut machine, put("k5", "new"));
+        push(&mut machine);
+        run(&mut machine, Command::Flush(Flush::all()));
+        run(&mut machine, put("k6", "newer"));
+        while push(&mut machine) {}
+        machine.snapshot_end();
+        let restored = restorer.finish().expect("the snapshot is whole");
+        assert_eq!(restored.digest(), digest);
+        assert_eq!(restored.stats().keys, 300);
+        assert_eq!(machine.stats().keys, 1);
+        assert_eq!(machine.take_dropped().sources.len(), 2, "both are given back");
+    }
+}

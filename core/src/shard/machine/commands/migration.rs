@@ -1,0 +1,193 @@
+//! `Migrate`: slots leave this group, or come to it, step by step. See `core::ownership` for their states.
+
+use std::sync::Arc;
+
+use crate::shard::keyspace::{
+    Entry, EntryId, Parts, Refill, Shape, slot_position, slot_position_last,
+};
+use crate::shard::machine::Machine;
+use crate::shard::ownership::Standing;
+use crate::shard::staging::{Decoded, Sealed, Staged, Staging, here};
+use crate::testing::probe::{Probe, reached};
+use crate::types::limits::QUOTA_TIMES_MAX;
+use crate::types::{Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
+
+/// Entries that one step takes out of slots which are served elsewhere.
+const FREE_STEP: usize = 1024;
+
+impl Machine {
+    /// `Done` if the slots are now as the step wants them, also where they were before; `ConditionFailed` if they are
+    /// not, and then nothing has changed.
+    pub(super) fn migrate(&mut self, migrate: &Migrate) -> Reply {
+        let Migrate { migration, slots, epoch, step } = migrate;
+        let migration = *migration;
+        self.ownership.learn(*epoch);
+        let done = match step {
+            MigrationStep::Begin => self.begin(migration, slots),
+            MigrationStep::Stage(part) => self.stage(migration, part),
+            MigrationStep::Fence => self.fence(migration, slots),
+            MigrationStep::Seal(manifest) => self.seal(migration, manifest),
+            MigrationStep::Own => self.own(migration, slots),
+            MigrationStep::Drop => {
+                self.ownership.drop_fenced(migration);
+                self.free(migration);
+                true
+            }
+            MigrationStep::Unfence => {
+                self.ownership.unfence(migration, slots);
+                true
+            }
+            MigrationStep::Discard => {
+                if self.ownership.discard(migration, slots) {
+                    // It takes long to drop.
+                    self.garbage.stagings.extend(self.stagings.remove(&migration));
+                    self.ownership.freed(migration);
+                }
+                true
+            }
+        };
+        if done { Reply::Done } else { Reply::ConditionFailed { current: None } }
+    }
+
+    fn begin(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
+        let begun = self.ownership.begin(migration, slots);
+        if begun {
+            reached(Probe::SlotsStaged);
+            self.stagings.entry(migration).or_default();
+        }
+        begun
+    }
+
+    /// Parts are taken in their order, each once, as long as there is room for them.
+    fn stage(&mut self, migration: MigrationId, part: &Part) -> bool {
+        if self.ownership.standing(migration) != Some(Standing::Staged) {
+            return false;
+        }
+        let staged: u64 = self.stagings.values().map(|staging| staging.bytes()).sum();
+        let Some(staging) = self.stagings.get(&migration) else { return false };
+        if part.number != staging.next_part() {
+            return part.number < staging.next_part();
+        }
+        let Ok(decoded) = Decoded::new(&self.keyspace, part) else { return false };
+        let entry_max = self.largest_entry();
+        let coming: u64 = decoded.entries().map(Entry::bytes).sum();
+        let too_large = decoded.entries().any(|entry| entry.bytes() > entry_max);
+        let locks: u64 = decoded.entries().filter(|e| e.is_lock()).map(Entry::bytes).sum();
+        // As much as a shard may hold: a slot can be all that another one has.
+        let staged_max = self.first_bytes_max.saturating_mul(QUOTA_TIMES_MAX);
+        if too_large || staged + coming > staged_max || self.lacks_room_for_locks(locks) {
+            return false;
+        }
+        let staging = self.stagings.get_mut(&migration);
+        staging.map(|staging| Arc::make_mut(staging).take(part, decoded)).is_some()
+    }
+
+    fn fence(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
+        let fenced = self.ownership.fence(migration, slots);
+        if fenced {
+            reached(Probe::SlotsFenced);
+            self.keep_rest(migration);
+            if let Some(watcher) = &self.watcher {
+                watcher.left(slots);
+            }
+        }
+        fenced
+    }
+
+    /// Locks are never evicted, so there must be room for all that come beside those that are here.
+    fn lacks_room_for_locks(&self, more: u64) -> bool {
+        let staged: u64 = self.stagings.values().map(|staging| staging.lock_bytes()).sum();
+        self.keyspace.locks().1 + staged + more > self.bytes_max / 2
+    }
+
+    fn seal(&mut self, migration: MigrationId, manifest: &Manifest) -> bool {
+        if self.lacks_room_for_locks(0) {
+            return false;
+        }
+        let Some(staging) = self.stagings.get_mut(&migration) else { return false };
+        let whole = Arc::make_mut(staging).seal(manifest, self.log_time_ms);
+        let sealed = whole && self.ownership.seal(migration);
+        if sealed {
+            reached(Probe::SlotsSealed);
+        }
+        sealed
+    }
+
+    /// What came is served from now on. It takes time in proportion to the keys; their values are not copied.
+    fn own(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
+        if self.ownership.standing(migration) != Some(Standing::Sealed) {
+            return self.ownership.own(migration, slots, 0);
+        }
+        let staging = self.stagings.remove(&migration).map(Arc::unwrap_or_clone);
+        let sealed = staging.and_then(Staging::into_sealed);
+        let Sealed { manifest, sealed_ms, entries, sessions } =
+            sealed.expect("what is sealed is staged");
+        self.version = self.version.max(manifest.version);
+        let owned = self.ownership.own(migration, slots, self.version);
+        assert!(owned, "sealed slots are owned next");
+        reached(Probe::SlotsCame);
+        let here = |then_ms| here(then_ms, &manifest, sealed_ms);
+        // How long ago a value became stale is shown.
+        let went_soft = |then_ms: u64| match manifest.log_time_ms.checked_sub(then_ms) {
+            Some(ago_ms) => sealed_ms.saturating_sub(ago_ms),
+            None => here(then_ms),
+        };
+        for Staged { entry, .. } in entries {
+            let deadline_ms = here(entry.deadline_ms);
+            if deadline_ms <= self.log_time_ms {
+                self.expirations += 1;
+                continue;
+            }
+            let entry = match entry.refill() {
+                Some(refill) => {
+                    let refill = Refill { soft_ms: went_soft(refill.soft_ms), ..refill };
+                    self.refilled(&entry, refill, deadline_ms)
+                }
+                None => entry.ending(deadline_ms),
+            };
+            self.insert(entry);
+        }
+        let version = &mut self.version;
+        let next_version = || {
+            *version += 1;
+            *version
+        };
+        self.retries.take_in(manifest.ages_ms, &sessions, next_version);
+        true
+    }
+
+    /// The same entry, filled at another time.
+    fn refilled(&self, entry: &Entry, refill: Refill, deadline_ms: u64) -> Entry {
+        let (kind, version) = (entry.kind, entry.version);
+        let value = entry.value_bytes();
+        let parts = Parts { key: entry.key(), value, kind, deadline_ms, version };
+        self.keyspace.make_joined(parts, &[&refill.to_bytes()]).shaped(Shape::Filled)
+    }
+
+    /// Takes some entries out of slots that are served elsewhere; they are gone when none is left.
+    fn free(&mut self, migration: MigrationId) {
+        if self.ownership.standing(migration) != Some(Standing::Dropping) {
+            return;
+        }
+        let Some(slots) = self.ownership.moving(migration) else { return };
+        let places = |slot| self.keyspace.places(slot_position(slot), slot_position_last(slot));
+        let (mut ids, mut last, mut is_last) = (Vec::new(), None, true);
+        for (position, id) in slots.iter().flat_map(places) {
+            // What shares a position is in another order at each replica: it goes together.
+            if ids.len() >= FREE_STEP && last != Some(position) {
+                is_last = false;
+                break;
+            }
+            last = Some(position);
+            ids.push(id);
+        }
+        if is_last {
+            reached(Probe::SlotsGone);
+            self.ownership.freed(migration);
+        }
+        ids.into_iter().for_each(|id: EntryId| self.remove(id));
+    }
+}
+
+#[cfg(test)]
+mod tests;

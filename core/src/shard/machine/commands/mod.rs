@@ -1,0 +1,90 @@
+//! What a command does when it is applied, by family: a function of the machine and the log. Each checks
+//! its precondition here, at apply, and changes the machine through `store` alone.
+
+mod counters;
+mod decimal;
+mod expiry;
+mod fills;
+mod group;
+mod keys;
+mod locks;
+mod migration;
+mod strings;
+mod transaction;
+
+#[cfg(test)]
+pub(in crate::shard) use counters::sum as decimal_sum;
+pub use group::Garbage;
+
+use super::work::Work;
+use super::{Machine, REAP_TICK};
+use crate::types::{Command, Reply};
+
+impl Machine {
+    pub(super) fn execute(&mut self, command: &Command, version: u64) -> Reply {
+        match command {
+            Command::Set(set) => self.set(set, version),
+            Command::GetSet(set) => self.get_set(set, version),
+            Command::Append(append) => self.append(append, version),
+            Command::SetRange(set_range) => self.set_range(set_range, version),
+            Command::Increment(increment) => self.increment(increment, version),
+            Command::IncrementFloat(increment) => self.increment_float(increment, version),
+            Command::Expire(expire) => self.expire(expire, version),
+            Command::GetExpire(expire) => self.get_expire(expire, version),
+            Command::Delete(delete) => self.delete(delete, version),
+            Command::GetDelete(delete) => self.get_delete(delete, version),
+            Command::Copy(copy) => self.copy(copy, version),
+            Command::Rename(copy) => self.rename(copy, version),
+            Command::Lock(lock) => self.lock(lock, version),
+            Command::Renew(renew) => self.renew(renew),
+            Command::Unlock(unlock) => self.unlock(unlock),
+            Command::Fill(fill) => self.fill(fill, version),
+            Command::Transaction(transaction) => self.transaction(transaction, version),
+            Command::Tick => {
+                self.reap(REAP_TICK);
+                Reply::Done
+            }
+            Command::SetLimit(limit) => self.set_limit(limit),
+            Command::RaiseVersions(raise) => self.raise_versions(raise),
+            Command::Flush(flush) => self.flush(flush, version),
+            Command::Migrate(migrate) => self.migrate(migrate),
+        }
+    }
+
+    /// Adds what a command will touch of large values when it is applied (see `work`).
+    pub(super) fn add_work<'a>(&self, command: &'a Command, work: &mut Work<'a>) {
+        match command {
+            Command::Set(set) | Command::GetSet(set) => self.work_of_set(set, work),
+            Command::Append(append) => self.work_of_append(append, work),
+            Command::SetRange(range) => self.work_of_set_range(range, work),
+            Command::Increment(_)
+            | Command::IncrementFloat(_)
+            | Command::Expire(_)
+            | Command::GetExpire(_) => {
+                let length = command.key().map_or(0, |key| self.length(key, work));
+                work.touch(length);
+            }
+            Command::Delete(delete) | Command::GetDelete(delete) => {
+                self.add_put(&delete.key, 0, &delete.condition, work);
+            }
+            Command::Copy(copy) => self.work_of_copy(copy, work),
+            Command::Rename(copy) => {
+                self.work_of_copy(copy, work);
+                self.add_put(&copy.key, 0, &copy.condition, work);
+            }
+            Command::Fill(fill) => self.work_of_fill(fill, work),
+            Command::Transaction(transaction) => self.add_steps(transaction, work),
+            Command::Lock(_)
+            | Command::Renew(_)
+            | Command::Unlock(_)
+            | Command::Tick
+            | Command::SetLimit(_)
+            | Command::RaiseVersions(_)
+            | Command::Flush(_)
+            | Command::Migrate(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,285 @@
+//! Values as a whole or in part: set, append, and ranges of them.
+
+use crate::shard::keyspace::{EntryId, NEVER, Parts};
+use crate::shard::machine::work::Work;
+use crate::shard::machine::{Machine, holds};
+use crate::types::limits::VALUE_BYTES_MAX;
+use crate::types::{Append, Expiry, Refusal, Reply, Set, SetRange, ValueKind, Version};
+
+impl Machine {
+    pub(super) fn set(&mut self, set: &Set, version: u64) -> Reply {
+        if let Some(refusal) = self.refuse(&set.key, set.value.data.len()) {
+            return Reply::Refused(refusal);
+        }
+        let found = self.find_alive(&set.key);
+        if self.wrong_kind(found) {
+            return Reply::Refused(Refusal::WrongKind);
+        }
+        let current = found.map(|id| self.keyspace.get(id));
+        if !holds(&set.condition, current) {
+            return Reply::ConditionFailed { current: current.map(|e| Version(e.version)) };
+        }
+        match self.put_set(set, found, version) {
+            Ok(()) => Reply::Set { version: Version(version), created: found.is_none() },
+            Err(refusal) => Reply::Refused(refusal),
+        }
+    }
+
+    /// The old value is a handle on its allocation, not a copy.
+    pub(super) fn get_set(&mut self, set: &Set, version: u64) -> Reply {
+        if let Some(refusal) = self.refuse(&set.key, set.value.data.len()) {
+            return Reply::Refused(refusal);
+        }
+        let found = self.find_alive(&set.key);
+        if self.wrong_kind(found) {
+            return Reply::Refused(Refusal::WrongKind);
+        }
+        let old = found.map(|id| Box::new(self.found(id)));
+        if !holds(&set.condition, found.map(|id| self.keyspace.get(id))) {
+            return Reply::NotSwapped { current: old };
+        }
+        match self.put_set(set, found, version) {
+            Ok(()) => Reply::Swapped { version: Version(version), old },
+            Err(refusal) => Reply::Refused(refusal),
+        }
+    }
+
+    /// Changes nothing if it is refused.
+    fn put_set(&mut self, set: &Set, found: Option<EntryId>, version: u64) -> Result<(), Refusal> {
+        let kept_ms = match (found, set.expiry) {
+            (Some(id), _) => self.keyspace.get(id).deadline_ms,
+            (None, Expiry::KeepOrAfterMs(ttl_ms)) => self.end_of_new(Some(ttl_ms)),
+            (None, _) => NEVER,
+        };
+        let deadline_ms = self.deadline(set.expiry, kept_ms)?;
+        if deadline_ms <= self.log_time_ms {
+            // Set and expired in one: the key is absent from here on, as Redis does it.
+            if let Some(id) = found {
+                self.remove(id);
+            }
+            self.note_removal(&set.key, version);
+            return Ok(());
+        }
+        let entry = self.keyspace.make(Parts {
+            key: &set.key,
+            value: &set.value.data,
+            kind: set.value.kind,
+            deadline_ms,
+            version,
+        });
+        self.put(found, entry);
+        Ok(())
+    }
+
+    pub(super) fn work_of_set<'a>(&self, set: &'a Set, work: &mut Work<'a>) {
+        self.add_put(&set.key, set.value.data.len(), &set.condition, work);
+    }
+
+    /// Copies the old value: it takes time in proportion to it, which `VALUE_BYTES_MAX` bounds.
+    pub(super) fn append(&mut self, append: &Append, version: u64) -> Reply {
+        if let Some(refusal) = self.not_owned(&append.key) {
+            return Reply::Refused(refusal);
+        }
+        let found = self.find_alive(&append.key);
+        if self.wrong_kind(found) {
+            return Reply::Refused(Refusal::WrongKind);
+        }
+        let (old, old_kind, deadline_ms) = match found.map(|id| self.keyspace.get(id)) {
+            None => (&[][..], append.value.kind, self.end_of_new(append.new_ttl_ms)),
+            Some(entry) => (entry.value_bytes(), entry.kind, entry.deadline_ms),
+        };
+        let value_len = old.len() + append.value.data.len();
+        if let Some(refusal) = self.too_large(&append.key, value_len) {
+            return Reply::Refused(refusal);
+        }
+        let both_text = (old_kind, append.value.kind) == (ValueKind::Text, ValueKind::Text);
+        let kind = if both_text { ValueKind::Text } else { ValueKind::Bytes };
+        let parts = Parts { key: &append.key, value: old, kind, deadline_ms, version };
+        let entry = self.keyspace.make_joined(parts, &[&append.value.data]);
+        self.put(found, entry);
+        Reply::Length { version: Version(version), value_bytes: value_len as u64 }
+    }
+
+    pub(super) fn work_of_append<'a>(&self, append: &'a Append, work: &mut Work<'a>) {
+        let length = self.length(&append.key, work) + append.value.data.len();
+        work.touch(length);
+        work.grow(&append.key, length);
+    }
+
+    /// Copies the value: it takes time in proportion to it, which `VALUE_BYTES_MAX` bounds. Nothing
+    /// to put changes nothing, and makes no key, as in Redis.
+    pub(super) fn set_range(&mut self, range: &SetRange, version: u64) -> Reply {
+        if let Some(refusal) = self.not_owned(&range.key) {
+            return Reply::Refused(refusal);
+        }
+        let found = self.find_alive(&range.key);
+        if self.wrong_kind(found) {
+            return Reply::Refused(Refusal::WrongKind);
+        }
+        let entry = found.map(|id| self.keyspace.get(id));
+        let data = &range.value.data;
+        if data.is_empty() {
+            return entry.map_or(Reply::NotFound, |entry| Reply::Length {
+                version: Version(entry.version),
+                value_bytes: entry.value_len() as u64,
+            });
+        }
+        let (old, old_kind, deadline_ms) = match entry {
+            None => (&[][..], range.value.kind, self.end_of_new(range.new_ttl_ms)),
+            Some(entry) => (entry.value_bytes(), entry.kind, entry.deadline_ms),
+        };
+        let offset = usize::try_from(range.offset).unwrap_or(usize::MAX);
+        let value_len = offset.saturating_add(data.len()).max(old.len());
+        if let Some(refusal) = self.too_large(&range.key, value_len) {
+            return Reply::Refused(refusal);
+        }
+        let before = &old[..offset.min(old.len())];
+        let zeros = vec![0; offset - before.len()];
+        let behind = old.get(offset + data.len()..).unwrap_or_default();
+        let both_text = (old_kind, range.value.kind) == (ValueKind::Text, ValueKind::Text);
+        let parts =
+            Parts { key: &range.key, value: before, kind: ValueKind::Bytes, deadline_ms, version };
+        let mut entry = self.keyspace.make_joined(parts, &[&zeros, data, behind]);
+        // An end of the range may have cut a character in two.
+        if both_text && std::str::from_utf8(entry.value_bytes()).is_ok() {
+            entry.kind = ValueKind::Text;
+        }
+        self.put(found, entry);
+        Reply::Length { version: Version(version), value_bytes: value_len as u64 }
+    }
+
+    pub(super) fn work_of_set_range<'a>(&self, range: &'a SetRange, work: &mut Work<'a>) {
+        let end = usize::try_from(range.offset).unwrap_or(usize::MAX);
+        let end = end.saturating_add(range.value.data.len());
+        let before = self.length(&range.key, work);
+        // One that is too long is refused, and nothing is touched but what is there.
+        let length = if end > VALUE_BYTES_MAX { before } else { before.max(end) };
+        work.touch(length);
+        work.grow(&range.key, length);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::shard::machine::commands::tests::*;
+    use crate::shard::machine::entry_bytes_max;
+    use crate::types::*;
+
+    #[test]
+    fn get_set_answers_what_was_there() {
+        let mut machine = machine();
+        let swap = |value, expiry, condition| Command::GetSet(set("k", value, expiry, condition));
+        let first = run(&mut machine, swap("a", Expiry::AfterMs(50), Condition::Always));
+        assert_eq!(first, Reply::Swapped { version: version(&machine, "k"), old: None });
+        let old = Some(Box::new(found("a", version(&machine, "k"), Some(50))));
+        let kept = run(&mut machine, swap("b", Expiry::Never, Condition::IfAbsent));
+        assert_eq!(kept, Reply::NotSwapped { current: old.clone() });
+        let second = run(&mut machine, swap("b", Expiry::Keep, Condition::IfPresent));
+        assert_eq!(second, Reply::Swapped { version: version(&machine, "k"), old });
+        assert_eq!(get(&machine, "k"), Some(found("b", version(&machine, "k"), Some(50))));
+        let absent = Command::GetSet(set("x", "a", Expiry::Never, Condition::IfPresent));
+        assert_eq!(run(&mut machine, absent), Reply::NotSwapped { current: None });
+    }
+
+    #[test]
+    fn the_old_value_is_not_copied() {
+        let mut machine = machine();
+        run(&mut machine, put("k", "value"));
+        let before = get(&machine, "k").expect("it was set").value.data.as_ptr();
+        let swap = Command::GetSet(set("k", "other", Expiry::Never, Condition::Always));
+        let Reply::Swapped { old: Some(old), .. } = run(&mut machine, swap) else {
+            panic!("it was present")
+        };
+        assert_eq!(old.value.data.as_ptr(), before);
+    }
+
+    #[test]
+    fn get_set_with_a_deadline_that_has_come_deletes() {
+        let mut machine = machine();
+        run(&mut machine, put("k", "a"));
+        let swap = Command::GetSet(set("k", "b", Expiry::AtMs(1), Condition::Always));
+        assert!(matches!(run(&mut machine, swap), Reply::Swapped { old: Some(_), .. }));
+        assert_eq!(get(&machine, "k"), None);
+    }
+
+    fn append(value: Value) -> Command {
+        Command::Append(Append { key: "k".into(), value, new_ttl_ms: None })
+    }
+
+    #[test]
+    fn an_absent_key_is_set_and_the_deadline_stays() {
+        let mut machine = machine();
+        run(&mut machine, append(text("")));
+        assert_eq!(get(&machine, "k"), Some(found("", version(&machine, "k"), None)));
+        run(&mut machine, Command::Set(set("k", "ab", Expiry::AfterMs(70), Condition::Always)));
+        let reply = run(&mut machine, append(text("cd")));
+        let after = version(&machine, "k");
+        assert_eq!(reply, Reply::Length { version: after, value_bytes: 4 });
+        assert_eq!(get(&machine, "k"), Some(found("abcd", after, Some(70))));
+        let bytes = Value { data: vec![0xff].into(), kind: ValueKind::Bytes };
+        run(&mut machine, append(bytes));
+        let kind = get(&machine, "k").map(|found| found.value.kind);
+        assert_eq!(kind, Some(ValueKind::Bytes), "not UTF-8 any more");
+    }
+
+    #[test]
+    fn a_value_too_large_changes_nothing() {
+        let mut machine = machine();
+        let half = "v".repeat(usize::try_from(entry_bytes_max(1 << 20)).expect("small") / 2);
+        run(&mut machine, append(text(&half)));
+        let before = get(&machine, "k");
+        let reply = run(&mut machine, append(text(&half)));
+        assert!(matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), "{reply:?}");
+        assert_eq!(get(&machine, "k"), before);
+    }
+
+    fn set_range(offset: u64, value: &str) -> Command {
+        Command::SetRange(SetRange {
+            key: "k".into(),
+            offset,
+            value: text(value),
+            new_ttl_ms: None,
+        })
+    }
+
+    #[test]
+    fn a_part_is_replaced_and_what_is_missing_is_zero() {
+        let mut machine = machine();
+        assert_eq!(run(&mut machine, set_range(3, "")), Reply::NotFound);
+        assert_eq!(get(&machine, "k"), None, "nothing to put makes no key");
+        run(&mut machine, set_range(2, "ab"));
+        assert_eq!(get(&machine, "k"), Some(found("\0\0ab", version(&machine, "k"), None)));
+        let value = set("k", "Hello World", Expiry::AfterMs(70), Condition::Always);
+        run(&mut machine, Command::Set(value));
+        let reply = run(&mut machine, set_range(6, "Redis"));
+        let after = version(&machine, "k");
+        assert_eq!(reply, Reply::Length { version: after, value_bytes: 11 });
+        assert_eq!(get(&machine, "k"), Some(found("Hello Redis", after, Some(70))));
+        run(&mut machine, set_range(0, "J"));
+        run(&mut machine, set_range(10, "s!"));
+        assert_eq!(get(&machine, "k").map(|f| f.value), Some(text("Jello Redis!")));
+        let before = version(&machine, "k");
+        let reply = run(&mut machine, set_range(1_000, ""));
+        assert_eq!(reply, Reply::Length { version: before, value_bytes: 12 });
+    }
+
+    #[test]
+    fn a_character_cut_in_two_makes_bytes_of_text() {
+        let mut machine = machine();
+        run(&mut machine, put("k", "aéb"));
+        run(&mut machine, set_range(1, "x"));
+        let value = get(&machine, "k").expect("it was set").value;
+        assert_eq!((&value.data[..], value.kind), (&b"ax\xa9b"[..], ValueKind::Bytes));
+    }
+
+    #[test]
+    fn an_offset_out_of_bounds_changes_nothing() {
+        let mut machine = machine();
+        run(&mut machine, put("k", "v"));
+        for offset in [1 << 20, u64::MAX, u64::MAX - 1] {
+            let reply = run(&mut machine, set_range(offset, "x"));
+            assert!(matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), "{reply:?}");
+        }
+        assert_eq!(get(&machine, "k").map(|f| f.value), Some(text("v")));
+    }
+}

@@ -1,0 +1,200 @@
+//! What a machine that is served no more holds, as entries that another group can import.
+
+use std::iter::Peekable;
+
+use bytes::Bytes;
+
+use super::Machine;
+use crate::shard::keyspace::{Entry, EntryId, NEVER};
+use crate::types::Value;
+
+/// A cache entry outside its group. Its times are milliseconds since the Unix epoch, so they stay the same however long
+/// the import takes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ExportedEntry {
+    /// The key.
+    pub key: Bytes,
+    /// The value.
+    pub value: Value,
+    /// When it expires; `None` if never.
+    pub expire_at_ms: Option<u64>,
+    /// When a filled value becomes stale; `None` if not before it expires.
+    pub stale_at_ms: Option<u64>,
+    /// How long a filled value took to compute, milliseconds; 0 for other values.
+    pub cost_ms: u32,
+}
+
+/// How much of a machine is exported at a time; one entry at least.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Portion {
+    /// Most entries.
+    pub writes_max: usize,
+    /// Bytes of keys and values after which it ends.
+    pub bytes_max: usize,
+}
+
+impl Machine {
+    /// The place of each entry, the next to be evicted first. Locks have none.
+    pub fn places_by_age(&self) -> Vec<EntryId> {
+        let mut places: Vec<EntryId> = self.order.by_recency().map(|(id, _)| id).collect();
+        places.reverse();
+        places
+    }
+
+    /// What log time is when the wall clock shows `wall_ms`, if it went on after this state was taken at `taken_ms` on that
+    /// clock: by what the wall was ahead of it, if the group knew, else by how long ago that is.
+    pub fn log_time_at(&self, wall_ms: u64, taken_ms: u64) -> u64 {
+        let by_wall = self
+            .wall_offset_ms
+            .and_then(|wall_offset_ms| wall_ms.checked_add_signed(-wall_offset_ms));
+        let guessed_ms = self.log_time_ms + wall_ms.saturating_sub(taken_ms);
+        by_wall.map_or(guessed_ms, |now_ms| now_ms.max(self.log_time_ms))
+    }
+
+    /// The inverse of `log_time_at`: the wall time at which log time is `log_ms`.
+    pub fn wall_time_at(&self, log_ms: u64, taken_ms: u64) -> u64 {
+        match self.wall_offset_ms {
+            Some(wall_offset_ms) => log_ms.saturating_add_signed(wall_offset_ms),
+            None => log_ms.saturating_add(taken_ms).saturating_sub(self.log_time_ms),
+        }
+    }
+
+    /// Every entry, also locks, expired keys and keys of slots that are not served.
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        (0..self.keyspace.ids_end()).filter_map(|id| self.keyspace.peek(id))
+    }
+
+    /// The entries at the next of these places that are alive at log time `at_ms`; `taken_ms` as for `log_time_at`. Locks
+    /// are left out: another owner may have taken them since.
+    pub fn export(
+        &self,
+        places: &mut Peekable<impl Iterator<Item = EntryId>>,
+        at_ms: u64,
+        taken_ms: u64,
+        portion: Portion,
+    ) -> Vec<ExportedEntry> {
+        let (mut writes, mut bytes) = (Vec::new(), 0);
+        while let Some(entry) = places.peek().map(|id| self.keyspace.peek(*id)) {
+            let Some(entry) = entry.filter(|entry| !entry.is_lock() && entry.is_alive(at_ms))
+            else {
+                places.next();
+                continue;
+            };
+            let len = entry.key().len() + entry.value_len();
+            let is_full = writes.len() >= portion.writes_max || bytes + len > portion.bytes_max;
+            if is_full && !writes.is_empty() {
+                break;
+            }
+            places.next();
+            bytes += len;
+            writes.push(self.exported(entry, taken_ms));
+        }
+        writes
+    }
+
+    fn exported(&self, entry: &Entry, taken_ms: u64) -> ExportedEntry {
+        let wall_ms = |log_ms| self.wall_time_at(log_ms, taken_ms);
+        let soft_ms = entry.refill().map(|refill| refill.soft_ms);
+        ExportedEntry {
+            key: Bytes::copy_from_slice(entry.key()),
+            value: Value { data: entry.value(), kind: entry.kind },
+            expire_at_ms: (entry.deadline_ms != NEVER).then(|| wall_ms(entry.deadline_ms)),
+            stale_at_ms: soft_ms.filter(|soft_ms| *soft_ms < entry.deadline_ms).map(wall_ms),
+            cost_ms: entry.refill().map_or(0, |refill| refill.cost_ms),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::machine::MachineConfig;
+    use crate::types::slot_set::SlotSet;
+    use crate::types::{Batch, ClockUpdate, Command, Condition, Expiry, Fill, Lock, Set, Write};
+
+    fn set(key: &'static str, value: &'static str, expiry: Expiry) -> Command {
+        Command::Set(Set {
+            key: Bytes::from(key),
+            value: Value { data: Bytes::from(value), kind: crate::types::ValueKind::Text },
+            expiry,
+            condition: Condition::Always,
+        })
+    }
+
+    fn machine() -> Machine {
+        Machine::new(MachineConfig {
+            bytes_max: 1 << 20,
+            hash_seed: 1,
+            owned: SlotSet::all(),
+            versions_from: 0,
+            migrations_after: Default::default(),
+        })
+    }
+
+    #[test]
+    fn times_are_exported_as_wall_time() {
+        const OFFSET_MS: u64 = 1_800_000_000_000;
+        const YEAR_2100_MS: u64 = 4_102_444_800_000;
+        let mut machine = machine();
+        let fill = Command::Fill(Fill {
+            key: Bytes::from("filled"),
+            value: Value { data: Bytes::from("v"), kind: crate::types::ValueKind::Bytes },
+            soft_ms: Some(500),
+            expiry: Expiry::Never,
+            cost_ms: 70,
+            token: 1,
+            since: Some(machine.version()),
+        });
+        let writes = vec![set("far", "v", Expiry::AtMs(YEAR_2100_MS)).into(), fill.into()];
+        let clock =
+            ClockUpdate { wall_offset_ms: Some(OFFSET_MS.cast_signed()), ..ClockUpdate::default() };
+        let batch = Batch { stamp_ms: 1_000, clock, writes, ..Batch::default() };
+        machine.apply(&batch, &mut Vec::new());
+        let portion = Portion { writes_max: 9, bytes_max: 1_000 };
+        let entries = machine.export(&mut (0..machine.places()).peekable(), 9_000, 7, portion);
+        let times = entries.iter().map(|e| (e.expire_at_ms, e.stale_at_ms, e.cost_ms));
+        let expected = [(Some(YEAR_2100_MS), None, 0), (None, Some(OFFSET_MS + 1_500), 70)];
+        assert_eq!(times.collect::<Vec<_>>(), expected);
+        assert_eq!(entries[1].value.data, "v");
+    }
+
+    #[test]
+    fn live_entries_are_exported_in_portions() {
+        let mut machine = machine();
+        let lock = Command::Lock(Lock {
+            key: Bytes::from("lock"),
+            owner: Bytes::from("me"),
+            ttl_ms: 60_000,
+            locks_max: 9,
+        });
+        let writes = [
+            set("a", "1", Expiry::Never),
+            set("gone", "2", Expiry::AfterMs(500)),
+            set("large", "333333", Expiry::AfterMs(2_000)),
+            lock,
+            set("b", "4", Expiry::Never),
+        ];
+        let writes: Vec<Write> = writes.into_iter().map(Write::from).collect();
+        let batch = Batch { stamp_ms: 1_000, writes, ..Batch::default() };
+        machine.apply(&batch, &mut Vec::new());
+        let all = |portion: Portion| {
+            let mut places = (0..machine.places()).peekable();
+            let mut portions = Vec::new();
+            while places.peek().is_some() {
+                let writes = machine.export(&mut places, 1_600, 50_000, portion);
+                let told = |entry: ExportedEntry| {
+                    (String::from_utf8(entry.key.to_vec()).unwrap(), entry.expire_at_ms)
+                };
+                portions.push(writes.into_iter().map(told).collect::<Vec<_>>());
+            }
+            portions
+        };
+        let a = ("a".to_owned(), None);
+        let large = ("large".to_owned(), Some(52_000));
+        let b = ("b".to_owned(), None);
+        let portion = |writes_max, bytes_max| Portion { writes_max, bytes_max };
+        assert_eq!(all(portion(9, 1_000)), [vec![a.clone(), large.clone(), b.clone()]]);
+        assert_eq!(all(portion(2, 1_000)), [vec![a.clone(), large.clone()], vec![b.clone()]]);
+        assert_eq!(all(portion(9, 3)), [vec![a], vec![large], vec![b]], "one is more than that");
+    }
+}

@@ -1,0 +1,338 @@
+//! What reads, metrics and the comparison of replicas ask of the machine. Nothing here changes it.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::Machine;
+use crate::shard::digest::fold;
+use crate::shard::eviction::Eviction;
+use crate::shard::keyspace::{Entry, EntryId, NEVER};
+use crate::shard::ownership::Ownership;
+use crate::types::limits::LOCKS_BYTES_SHARE;
+use crate::types::slot::slot_of;
+use crate::types::{
+    Answer, Deadline, Found, Get, GetRange, Inspect, Meta, Query, Refusal, Size, Value, Version,
+};
+
+/// What a read finds.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Lookup {
+    /// The key is alive.
+    Found(Found),
+    /// There is no such key, or its deadline is not after log time.
+    Absent,
+    /// See `Due`.
+    DueAt(u64),
+}
+
+/// Log time (milliseconds) that the leader's clock has passed and that decides the answer, or what it says
+/// of a remaining time: propose a `Tick`, wait until it is applied, and read again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Due(pub u64);
+
+/// Log time stands still while nothing is written, and a remaining time that is asked for is shown by it, so
+/// that it never rises when another replica leads. Beyond so much it would be wrong.
+pub const SHOWN_BEHIND_MS_MAX: u64 = 500;
+
+/// Bytes from `start` to `end`, both included, of a value: `Query::GetRange`.
+fn byte_range(len: usize, start: i64, end: i64) -> Range<usize> {
+    let len = i64::try_from(len).expect("values are bounded");
+    let from_end = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };
+    // Two negative ends in the wrong order are nothing even where both lie before the value.
+    let nothing = start < 0 && end < 0 && start > end;
+    let (start, end) = (from_end(start), from_end(end).min(len - 1));
+    if nothing || start > end {
+        return 0..0;
+    }
+    let at = |at: i64| usize::try_from(at).expect("between 0 and the length");
+    at(start)..at(end) + 1
+}
+
+/// Counters and gauges of a machine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MachineStats {
+    /// Cache entries held, those that expired and are not yet reaped included.
+    pub keys: u64,
+    /// Of them, entries with a deadline.
+    pub keys_with_deadline: u64,
+    /// Their time to live on the average, milliseconds.
+    pub ttl_average_ms: u64,
+    /// Logical bytes held.
+    pub bytes: u64,
+    /// Limit of logical bytes.
+    pub bytes_max: u64,
+    /// Cache entries evicted since this replica started; not replicated.
+    pub evictions: u64,
+    /// Cache entries expired and reaped since this replica started; not replicated.
+    pub expirations: u64,
+    /// Touches that found a key since this replica started; not replicated.
+    pub touches: u64,
+    /// Sessions remembered.
+    pub sessions: u64,
+    /// Bytes that they count for, values in remembered replies included.
+    pub session_bytes: u64,
+    /// Locks held, those that expired and are not yet reaped included.
+    pub locks: u64,
+    /// Log time, milliseconds.
+    pub log_time_ms: u64,
+}
+
+impl Machine {
+    /// Looks a key up. A key is alive iff its deadline is after log time. `leader_now_ms` is the
+    /// leader's clock; followers pass 0 and never see `DueAt`.
+    pub fn get(&self, key: &[u8], leader_now_ms: u64) -> Lookup {
+        match self.look(key, leader_now_ms) {
+            Err(Due(deadline_ms)) => Lookup::DueAt(deadline_ms),
+            Ok(None) => Lookup::Absent,
+            Ok(Some(entry)) => Lookup::Found(self.show(entry, entry.value(), leader_now_ms)),
+        }
+    }
+
+    /// Answers a read. `leader_now_ms` as in `get`.
+    ///
+    /// # Errors
+    /// `Due` if a deadline that decides the answer lies between log time and the leader's clock.
+    pub fn read(&self, query: &Query, leader_now_ms: u64) -> Result<Answer, Due> {
+        if !self.serves(query) {
+            return Ok(Answer::NotOwner(self.ownership.epoch()));
+        }
+        match query {
+            Query::Get(Get { key }) => {
+                let entry = self.look(key, leader_now_ms)?;
+                if entry.is_some_and(Entry::is_lock) {
+                    return Ok(Answer::WrongKind);
+                }
+                Ok(Answer::Value(entry.map(|e| self.show(e, e.value(), leader_now_ms))))
+            }
+            Query::GetRange(GetRange { key, start, end }) => {
+                let entry = self.look(key, leader_now_ms)?;
+                if entry.is_some_and(Entry::is_lock) {
+                    return Ok(Answer::WrongKind);
+                }
+                Ok(Answer::Value(entry.map(|entry| {
+                    let range = byte_range(entry.value_len(), *start, *end);
+                    self.show(entry, entry.value().slice(range), leader_now_ms)
+                })))
+            }
+            Query::Inspect(Inspect { key }) => {
+                let entry = self.look(key, leader_now_ms)?;
+                let behind = leader_now_ms > self.log_time_ms.saturating_add(SHOWN_BEHIND_MS_MAX);
+                if behind && entry.is_some_and(|entry| entry.deadline_ms != NEVER) {
+                    return Err(Due(leader_now_ms));
+                }
+                Ok(Answer::Meta(entry.map(|entry| Meta {
+                    version: Version(entry.version),
+                    value_bytes: entry.value_len() as u64,
+                    kind: entry.kind,
+                    ttl_ms: self.ttl_ms(entry, 0),
+                    deadline: Deadline::new(entry.deadline_ms, self.wall_offset_ms),
+                })))
+            }
+            Query::Scan(scan) => self.scan(scan, leader_now_ms).map(Answer::Keys),
+            Query::Size(Size { slots }) => self.size(slots, leader_now_ms).map(Answer::Size),
+        }
+    }
+
+    pub(super) fn look(&self, key: &[u8], leader_now_ms: u64) -> Result<Option<&Entry>, Due> {
+        let found = self.keyspace.find(self.keyspace.hash_of(key), key);
+        let Some(entry) = found.map(|id| self.keyspace.get(id)) else { return Ok(None) };
+        self.alive(entry, leader_now_ms).map(|alive| alive.then_some(entry))
+    }
+
+    pub(super) fn alive(&self, entry: &Entry, leader_now_ms: u64) -> Result<bool, Due> {
+        if !entry.is_alive(self.log_time_ms) {
+            return Ok(false);
+        }
+        if entry.deadline_ms <= leader_now_ms {
+            return Err(Due(entry.deadline_ms));
+        }
+        Ok(true)
+    }
+
+    pub(super) fn show(&self, entry: &Entry, data: Bytes, leader_now_ms: u64) -> Found {
+        Found {
+            value: Value { data, kind: entry.kind },
+            version: Version(entry.version),
+            ttl_ms: self.ttl_ms(entry, leader_now_ms),
+        }
+    }
+
+    /// Beside a value it is by the leader's clock, so that a read makes no entries: another leader may show a
+    /// quarter of a second more.
+    fn ttl_ms(&self, entry: &Entry, leader_now_ms: u64) -> Option<u64> {
+        let ends = entry.deadline_ms != NEVER;
+        ends.then(|| entry.deadline_ms - self.log_time_ms.max(leader_now_ms))
+    }
+
+    /// The hash to log as a touch after a read of `key`, if the policy wants one.
+    pub fn wants_touch(&self, key: &[u8]) -> Option<u32> {
+        let hash = self.keyspace.hash_of(key);
+        let id = self.keyspace.find(hash, key)?;
+        let entry = self.keyspace.get(id);
+        let alive = entry.is_alive(self.log_time_ms) && !entry.is_lock();
+        (alive && self.order.wants_touch(id)).then_some(hash)
+    }
+
+    /// Log time, milliseconds since the group began.
+    pub fn log_time_ms(&self) -> u64 {
+        self.log_time_ms
+    }
+
+    /// Wall time less log time, milliseconds, if the group knows it.
+    pub fn wall_offset_ms(&self) -> Option<i64> {
+        self.wall_offset_ms
+    }
+
+    /// The earliest deadline of what is held, milliseconds of log time; it may have passed.
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        self.deadlines.first()
+    }
+
+    /// Limit of logical bytes.
+    pub fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+
+    /// Logical bytes held.
+    pub fn bytes(&self) -> u64 {
+        self.keyspace.bytes()
+    }
+
+    /// Logical bytes that came from other shards and are not served yet. The limit does not count them.
+    pub fn staged_bytes(&self) -> u64 {
+        self.stagings.values().map(|staging| staging.bytes()).sum()
+    }
+
+    /// Whether slots are on their way here.
+    pub fn is_staging(&self) -> bool {
+        !self.stagings.is_empty()
+    }
+
+    /// The smallest limit beside which there is room for values: locks are never evicted.
+    pub fn bytes_max_least(&self) -> u64 {
+        LOCKS_BYTES_SHARE * self.keyspace.locks().1
+    }
+
+    /// Slots served, and those on their way.
+    pub fn ownership(&self) -> &Ownership {
+        &self.ownership
+    }
+
+    /// What a read of a key is refused whose slot is not served here.
+    pub fn refuse_key_read(&self, key: &[u8]) -> Option<Refusal> {
+        self.not_owned(key)
+    }
+
+    fn serves(&self, query: &Query) -> bool {
+        let owned = self.ownership.owned();
+        match query {
+            Query::Scan(scan) => owned.contains_all(&scan.slots),
+            Query::Size(size) => owned.contains_all(&size.slots),
+            of_one_key => of_one_key.key().is_none_or(|key| owned.contains(slot_of(key))),
+        }
+    }
+
+    /// Hash of the whole replicated state, recency order and sessions included (INV-3).
+    pub fn digest(&self) -> u64 {
+        fold(&[
+            self.content_digest,
+            self.order_digest,
+            self.retries.digest(),
+            self.removals.digest(),
+            self.log_time_ms,
+            u64::from(self.wall_offset_ms.is_some()),
+            self.wall_offset_ms.unwrap_or(0).cast_unsigned(),
+            self.bytes_max,
+            self.keyspace.seed(),
+            self.keyspace.bytes(),
+            self.order.tick(),
+            self.version,
+            self.ownership.digest(),
+            self.stagings.iter().fold(0, |hash, (id, s)| fold(&[hash, id.0, s.digest()])),
+        ])
+    }
+
+    /// Hash of the recency order alone.
+    pub fn recency_digest(&self) -> u64 {
+        self.order_digest
+    }
+
+    /// Keys from the most to the least recent, those not yet reaped included.
+    pub fn keys_by_recency(&self) -> impl Iterator<Item = &[u8]> {
+        self.order.by_recency().map(|(id, _)| self.keyspace.get(id).key())
+    }
+
+    /// Entries evicted, and expired and reaped, since this replica started.
+    pub fn removed(&self) -> (u64, u64) {
+        (self.evictions, self.expirations)
+    }
+
+    /// Whether memory still holds some of the entries as they were written: `Keyspace::verify`.
+    ///
+    /// # Errors
+    /// The first entry that is not.
+    pub fn verify(&self, first: EntryId, bytes_max: usize) -> Result<Option<EntryId>, EntryId> {
+        self.keyspace.verify(first, bytes_max)
+    }
+
+    /// Places for entries, taken or free: `verify` has looked at all of them when it comes to its end.
+    pub fn places(&self) -> EntryId {
+        self.keyspace.ids_end()
+    }
+
+    /// Flips a bit of a value behind the log's back: for tests. False if the key is not there.
+    #[cfg(feature = "testing")]
+    pub fn damage(&mut self, key: &[u8]) -> bool {
+        let found = self.keyspace.find(self.keyspace.hash_of(key), key);
+        found.map(|id| self.keyspace.damage(id)).is_some()
+    }
+
+    /// Changes the order of eviction behind the log's back: for tests.
+    #[cfg(feature = "testing")]
+    pub fn touch_unlogged(&mut self, hashes: &[u32]) {
+        hashes.iter().for_each(|hash| self.touch(*hash));
+    }
+
+    /// Counters and gauges.
+    pub fn stats(&self) -> MachineStats {
+        MachineStats {
+            keys: self.keyspace.len() as u64,
+            keys_with_deadline: self.deadlines.len() as u64,
+            ttl_average_ms: self.deadlines.average_ttl_ms(self.log_time_ms),
+            bytes: self.keyspace.bytes(),
+            bytes_max: self.bytes_max,
+            evictions: self.evictions,
+            expirations: self.expirations,
+            touches: self.touches,
+            sessions: self.retries.len() as u64,
+            session_bytes: self.retries.bytes() as u64,
+            locks: self.keyspace.locks().0 as u64,
+            log_time_ms: self.log_time_ms,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::byte_range;
+
+    /// Of the documentation of `GETRANGE`, and what lies outside.
+    #[test]
+    fn ranges_are_those_of_redis() {
+        let text = "This is a string";
+        let part = |start, end| &text[byte_range(text.len(), start, end)];
+        assert_eq!(part(0, 3), "This");
+        assert_eq!(part(-3, -1), "ing");
+        assert_eq!(part(0, -1), text);
+        assert_eq!(part(10, 100), "string");
+        assert_eq!(part(100, 200), "");
+        assert_eq!(part(5, 3), "");
+        assert_eq!(part(-1, -3), "");
+        assert_eq!(part(-100, 3), "This");
+        assert_eq!(part(-200, -100), "T");
+        assert_eq!(part(-100, -200), "");
+        assert_eq!(part(i64::MIN, i64::MAX), text);
+        assert_eq!(byte_range(0, 0, -1), 0..0);
+    }
+}

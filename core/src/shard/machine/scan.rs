@@ -1,0 +1,76 @@
+//! Walks over the keys of a group, and how many there are. See docs/adr/0010.
+
+use bytes::Bytes;
+
+use super::{Due, Machine};
+use crate::shard::glob;
+use crate::shard::keyspace::{Entry, slot_of_position, slot_position, slot_position_last};
+use crate::types::limits::SCAN_BYTES_MAX;
+use crate::types::{Keys, Scan, SlotSet};
+
+/// Steps of pattern matching in one call, not counting the key that crosses the line.
+const MATCH_STEPS_MAX: usize = 1 << 20;
+
+impl Machine {
+    /// Keys from a position on. Looks at `keys_max` keys and ends sooner when their bytes or the
+    /// matching grow too much, always behind all keys of a position: so the next call goes on at
+    /// the same place on any replica, and no key that is there all the time is left out.
+    pub(super) fn scan(&self, scan: &Scan, leader_now_ms: u64) -> Result<Keys, Due> {
+        let (mut found, mut looked, mut bytes, mut steps) = (Keys::default(), 0, 0, 0);
+        let mut reached = None;
+        for (position, entry) in self.keyspace.walk(scan.first, scan.last) {
+            let enough = looked >= scan.keys_max.max(1)
+                || bytes >= SCAN_BYTES_MAX
+                || steps >= MATCH_STEPS_MAX;
+            if enough && reached != Some(position) {
+                found.next = Some(position);
+                break;
+            }
+            reached = Some(position);
+            if !scan.slots.contains(slot_of_position(position)) {
+                continue;
+            }
+            looked += 1;
+            let key = entry.key();
+            if let Some(pattern) = &scan.pattern {
+                let (matched, took) = glob::matches(pattern, key);
+                steps += took;
+                if !matched {
+                    continue;
+                }
+            }
+            if self.alive(entry, leader_now_ms)? {
+                bytes += key.len();
+                // A copy: a handle would keep the value alive as well.
+                found.keys.push(Bytes::copy_from_slice(key));
+                found.positions.push(position);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Keys of these slots that are alive. Exact by log time, and what is due by the leader's clock makes it ask for a
+    /// tick as any read does. Takes time in proportion to the keys of these slots or of the others here, whichever are
+    /// fewer slots, and to what is due and not reaped yet.
+    pub(super) fn size(&self, slots: &SlotSet, leader_now_ms: u64) -> Result<u64, Due> {
+        let mut others = self.ownership.hidden();
+        others.insert_all(self.ownership.owned());
+        others.remove_all(slots);
+        let of_slot = |slot| self.keyspace.walk(slot_position(slot), slot_position_last(slot));
+        if others.len() < slots.len() {
+            match self.deadlines.first_after(self.log_time_ms) {
+                Some(deadline_ms) if deadline_ms <= leader_now_ms => return Err(Due(deadline_ms)),
+                _ => {}
+            }
+            let due = self.deadlines.due(self.log_time_ms);
+            let alive = |(_, entry): &(u32, &Entry)| entry.is_alive(self.log_time_ms);
+            let others = others.iter().flat_map(of_slot).filter(alive).count();
+            return Ok((self.keyspace.len() - due - others) as u64);
+        }
+        let mut alive = 0;
+        for (_, entry) in slots.iter().flat_map(of_slot) {
+            alive += u64::from(self.alive(entry, leader_now_ms)?);
+        }
+        Ok(alive)
+    }
+}

@@ -1,0 +1,47 @@
+//! Snapshots of the machine: see `core::snapshot` for the walk and `core::restore` for the way back.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Machine;
+use crate::shard::snapshot::Walk;
+use crate::shard::snapshot_record::Header;
+
+impl Machine {
+    /// Begins a walk of the present state; a walk under way is abandoned.
+    pub fn snapshot_begin(&mut self) {
+        self.snapshot_end();
+        let header = Header {
+            log_time_ms: self.log_time_ms,
+            wall_offset_ms: self.wall_offset_ms,
+            bytes_max: self.bytes_max,
+            hash_seed: self.keyspace.seed(),
+            tick: self.order.tick(),
+            keys: self.keyspace.len() as u64,
+            bytes: self.keyspace.bytes(),
+            sessions: self.retries.len() as u64,
+            ages: self.retries.ages(),
+            digest: self.digest(),
+            version: self.version,
+            stagings: self.stagings.len() as u64,
+            first_bytes_max: self.first_bytes_max,
+            ownership: self.ownership.clone(),
+        };
+        let stagings = self.stagings.iter().map(|(id, staging)| (*id, Arc::clone(staging)));
+        let (sessions, removals) = (self.retries.export(), self.removals.clone());
+        self.walk =
+            Some(Walk::new(header, &self.keyspace, (sessions, removals), stagings.collect()));
+    }
+
+    /// Next chunk of about `bytes_max` bytes (more by one entry at most); `None` when all has been
+    /// given or no walk is under way.
+    pub fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
+        self.walk.as_mut()?.chunk(&self.keyspace, &self.order, bytes_max)
+    }
+
+    /// Pre-images waiting to be written; 0 if no walk is under way.
+    pub fn snapshot_preimages(&self) -> usize {
+        self.walk.as_ref().map_or(0, Walk::preimages)
+    }
+}

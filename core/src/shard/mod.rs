@@ -1,0 +1,23 @@
+//! The state machine of a shard ([`machine::Machine`]) and its parts: keyspace, expiry, eviction, remembered
+//! replies, slot ownership and snapshots.
+
+pub mod catch_up;
+pub mod digest;
+pub mod eviction;
+pub mod expiry;
+pub mod glob;
+pub mod keyspace;
+pub mod machine;
+pub mod outgoing;
+pub mod ownership;
+pub mod removals;
+pub mod restore;
+pub mod retry_memory;
+pub mod session;
+pub mod session_record;
+pub mod sessions;
+pub mod shape;
+pub mod snapshot;
+pub mod snapshot_record;
+pub mod staging;
+pub mod watcher;

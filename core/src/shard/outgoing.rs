@@ -1,0 +1,243 @@
+//! Slots that leave a group, as its leader follows them: what was read of them, what has changed since, and what is left
+//! to be sent when they are fenced.
+//!
+//! Nothing here is replicated: another leader begins a migration of its own. Every part says what some positions hold, so
+//! it does not matter how often a key changes before it is sent, and what is waiting is never more than the keys there
+//! are.
+
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+
+use super::digest::of_entry;
+use super::keyspace::{Entry, logical_bytes, position_of, slot_of_position};
+use super::snapshot_record::{put_entry, put_session_record};
+use super::staging::StagedSession;
+use crate::types::limits::{MIGRATION_PART_BYTES, MIGRATION_POSITIONS_MAX};
+use crate::types::{Manifest, MigrationId, Part, SlotSet};
+
+/// Most cache entries in one part: they are read under the machine's lock.
+const PART_KEYS_MAX: usize = 4096;
+
+/// See the module's text.
+#[derive(Debug)]
+pub struct Outgoing {
+    /// The migration.
+    pub migration: MigrationId,
+    /// What leaves.
+    pub slots: SlotSet,
+    /// The first position that was not read yet; `None` once all were.
+    pub next: Option<u32>,
+    /// Positions that changed since they were read, with the logical bytes of the largest entry put there since.
+    changed: BTreeMap<u32, u64>,
+    /// Invariant: the sum over `changed`.
+    changed_bytes: u64,
+    /// The sum over all that was taken out of `changed`.
+    resent_bytes: u64,
+    /// Invariant: the entries at positions that were read, as they are now: how many, and the wrapping sum of `of_entry`.
+    whole: (u64, u64),
+    /// What was left when the slots were fenced.
+    pub rest: Option<Rest>,
+}
+
+/// How far the leader is with slots that leave.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Behind {
+    /// Not all positions were read yet.
+    pub unread: bool,
+    /// Positions that changed since they were read.
+    pub changed: usize,
+    /// Their logical bytes.
+    pub changed_bytes: u64,
+    /// Logical bytes that were sent again because they had changed. Only grows.
+    pub resent_bytes: u64,
+}
+
+/// What is to be sent after the fence.
+#[derive(Debug)]
+pub struct Rest {
+    /// Positions that had changed, with their entries and the marks of these.
+    pub changed: Vec<(u32, Vec<(Entry, u64)>)>,
+    /// Replies that the slots' requests got.
+    pub sessions: Vec<StagedSession>,
+    /// What the source had, but for the number of parts.
+    pub manifest: Manifest,
+}
+
+impl Outgoing {
+    /// Nothing was read yet.
+    pub fn new(migration: MigrationId, slots: SlotSet) -> Self {
+        let (next, changed, changed_bytes, resent_bytes) = (Some(0), BTreeMap::new(), 0, 0);
+        Outgoing {
+            migration,
+            slots,
+            next,
+            changed,
+            changed_bytes,
+            resent_bytes,
+            whole: (0, 0),
+            rest: None,
+        }
+    }
+
+    /// How far the leader is.
+    pub fn behind(&self) -> Behind {
+        let Outgoing { changed_bytes, resent_bytes, .. } = *self;
+        Behind {
+            unread: self.next.is_some(),
+            changed: self.changed.len(),
+            changed_bytes,
+            resent_bytes,
+        }
+    }
+
+    /// Takes out the first position that changed, to be sent again.
+    pub fn pop_changed(&mut self) -> Option<u32> {
+        let (position, bytes) = self.changed.pop_first()?;
+        self.changed_bytes -= bytes;
+        self.resent_bytes += bytes;
+        Some(position)
+    }
+
+    /// Everything changed at once: it is read again from the beginning.
+    pub fn begin_again(&mut self) {
+        if self.rest.is_none() {
+            (self.next, self.whole, self.changed_bytes) = (Some(0), (0, 0), 0);
+            self.changed.clear();
+        }
+    }
+
+    /// An entry came, or went. What was fenced is as it was then.
+    pub fn noted(&mut self, entry: &Entry, comes: bool) {
+        let position = position_of(entry);
+        let unread = self.next.is_some_and(|next| position >= next);
+        if self.rest.is_some() || unread || !self.slots.contains(slot_of_position(position)) {
+            return;
+        }
+        let bytes = if comes { entry.bytes() } else { logical_bytes(0) };
+        let known = self.changed.entry(position).or_default();
+        self.changed_bytes += bytes.saturating_sub(*known);
+        *known = bytes.max(*known);
+        self.count(entry, comes);
+    }
+
+    /// An entry was read.
+    pub fn read(&mut self, entry: &Entry) {
+        self.count(entry, true);
+    }
+
+    fn count(&mut self, entry: &Entry, comes: bool) {
+        let (keys, digest) = &mut self.whole;
+        (*keys, *digest) = match comes {
+            true => (*keys + 1, digest.wrapping_add(of_entry(entry))),
+            false => (*keys - 1, digest.wrapping_sub(of_entry(entry))),
+        };
+    }
+
+    /// Entries at positions that were read: how many, and the sum of their digests.
+    pub fn whole(&self) -> (u64, u64) {
+        self.whole
+    }
+}
+
+/// Parts that are being written.
+#[derive(Debug, Default)]
+pub struct PartWriter {
+    parts: Vec<Part>,
+    /// Number of the part that is begun.
+    next: u32,
+    positions: Vec<(u32, u32)>,
+    adds: bool,
+    records: BytesMut,
+    keys: usize,
+    /// First of the positions that are being written.
+    first: Option<u32>,
+}
+
+impl PartWriter {
+    /// The first part has this number.
+    pub fn new(number: u32) -> Self {
+        PartWriter { next: number, ..PartWriter::default() }
+    }
+
+    /// Whether no other positions should come into the part.
+    pub fn is_full(&self) -> bool {
+        self.adds
+            || self.records.len() >= MIGRATION_PART_BYTES
+            || self.keys >= PART_KEYS_MAX
+            || self.positions.len() >= MIGRATION_POSITIONS_MAX
+    }
+
+    /// Positions follow, from here on.
+    pub fn begin(&mut self, first: u32) {
+        self.first = Some(first);
+    }
+
+    /// Appends an entry. One position may hold more than a part can: then another one adds to it.
+    pub fn entry(&mut self, position: u32, entry: &Entry, mark: u64) {
+        if self.records.len() >= MIGRATION_PART_BYTES {
+            self.end(position);
+            self.cut();
+            self.adds = true;
+            self.positions.push((position, position));
+        }
+        self.keys += 1;
+        put_entry(&mut self.records, entry, mark);
+    }
+
+    /// The positions up to this one hold what was written, and nothing else.
+    pub fn end(&mut self, last: u32) {
+        self.positions.extend(self.first.take().map(|first| (first, last)));
+    }
+
+    /// Whether the part only adds to a position.
+    pub fn adds(&self) -> bool {
+        self.adds
+    }
+
+    fn session(&mut self, (origin, id, session): &StagedSession) {
+        put_session_record(&mut self.records, *origin, *id, session);
+    }
+
+    fn cut(&mut self) {
+        self.parts.push(Part {
+            number: self.next,
+            positions: std::mem::take(&mut self.positions),
+            adds: std::mem::take(&mut self.adds),
+            records: self.records.split().freeze(),
+        });
+        (self.next, self.keys) = (self.next + 1, 0);
+    }
+
+    /// All parts.
+    pub fn finish(mut self) -> Vec<Part> {
+        if !self.positions.is_empty() || !self.records.is_empty() {
+            self.cut();
+        }
+        self.parts
+    }
+}
+
+impl Rest {
+    /// The last parts, of which `number` is the first, and what the target must have then.
+    pub fn into_parts(self, number: u32) -> (Vec<Part>, Manifest) {
+        let mut writer = PartWriter::new(number);
+        for (position, entries) in &self.changed {
+            if writer.is_full() {
+                writer.cut();
+            }
+            writer.begin(*position);
+            entries.iter().for_each(|(entry, mark)| writer.entry(*position, entry, *mark));
+            writer.end(*position);
+        }
+        for session in &self.sessions {
+            if writer.is_full() {
+                writer.cut();
+            }
+            writer.session(session);
+        }
+        let parts = writer.finish();
+        let manifest = Manifest { parts: number + parts.len() as u32, ..self.manifest };
+        (parts, manifest)
+    }
+}

@@ -1,0 +1,318 @@
+//! Which slots a group serves, and how they come and go.
+//!
+//! It is replicated state: it begins with what the controller gave the group (`Genesis` of the routing table) and
+//! changes by log entries alone, so that every replica answers alike, whatever table its node knows. Each slot is in
+//! one state (docs/adr/0022-slots-move.md):
+//!
+//! ```text
+//! source   owned -> fenced -> dropping -> absent          after a commit
+//!                          -> owned                       after an abort
+//! target   absent -> staged -> sealed -> owned            after a commit
+//!                                     -> discarding -> absent
+//! ```
+//!
+//! A step acts only on slots that are in the state before it, by the same migration: all of them or none. A slot
+//! remembers the highest migration that touched it, and an older one cannot begin there any more.
+
+use std::collections::BTreeMap;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::digest::fold;
+use crate::types::wire::{Error, get_u8, get_varint, put_varint};
+use crate::types::{MigrationId, RoutingEpoch, SLOTS, Slot, SlotSet};
+
+const WHAT: &str = "ownership of slots";
+
+/// State of slots that are on their way.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Standing {
+    /// The source serves them no more, and may have to again.
+    Fenced,
+    /// The target takes them in.
+    Staged,
+    /// The target has all of them, and serves them if the migration is committed.
+    Sealed,
+    /// The source forgets them.
+    Dropping,
+    /// The target forgets what came.
+    Discarding,
+}
+
+/// Slots that are on their way.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Move {
+    slots: SlotSet,
+    standing: Standing,
+}
+
+/// What is remembered of a slot that was on its way.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Mark {
+    /// The highest migration that touched it.
+    migration: MigrationId,
+    /// Version of the group when the slot came here; 0 if it did not.
+    came: u64,
+}
+
+/// See the module's text.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Ownership {
+    /// Served. Invariant: none of them is in `moves`.
+    owned: SlotSet,
+    /// Invariant: a slot is in one of them at most.
+    moves: BTreeMap<MigrationId, Move>,
+    marks: BTreeMap<Slot, Mark>,
+    /// The last migration that was begun before the group was: what is said of it now is about an earlier generation.
+    after: MigrationId,
+    /// The newest routing epoch that any step spoke of.
+    epoch: RoutingEpoch,
+    /// What the group began with is not known: slots that come were not among it.
+    guessed: bool,
+}
+
+impl Ownership {
+    /// Of a group that begins with these slots.
+    pub fn new(owned: SlotSet) -> Self {
+        Ownership { owned, ..Ownership::default() }
+    }
+
+    /// The same, of a group that takes part in migrations after this one.
+    pub fn after(self, migration: MigrationId) -> Self {
+        Ownership { after: migration, ..self }
+    }
+
+    /// Of a group whose log is read again, and of which nobody knows any more what it began with.
+    pub fn guessed() -> Self {
+        Ownership { guessed: true, ..Self::new(SlotSet::all()) }
+    }
+
+    /// Slots served.
+    pub fn owned(&self) -> &SlotSet {
+        &self.owned
+    }
+
+    /// The newest routing epoch that is known here: whoever asks for a slot that is not served learns it.
+    pub fn epoch(&self) -> RoutingEpoch {
+        self.epoch
+    }
+
+    /// Where a migration stands here; `None` if none of its slots is on its way.
+    pub fn standing(&self, migration: MigrationId) -> Option<Standing> {
+        self.moves.get(&migration).map(|moving| moving.standing)
+    }
+
+    /// Migrations that this group takes part in, and where they stand.
+    pub fn moves(&self) -> impl Iterator<Item = (MigrationId, Standing)> + '_ {
+        self.moves.iter().map(|(migration, moving)| (*migration, moving.standing))
+    }
+
+    /// Slots of a migration that are on their way.
+    pub fn moving(&self, migration: MigrationId) -> Option<&SlotSet> {
+        self.moves.get(&migration).map(|moving| &moving.slots)
+    }
+
+    /// Slots of which the group holds entries that nobody sees.
+    pub fn hidden(&self) -> SlotSet {
+        let mut hidden = SlotSet::empty();
+        let held =
+            |moving: &&Move| matches!(moving.standing, Standing::Fenced | Standing::Dropping);
+        self.moves.values().filter(held).for_each(|moving| hidden.insert_all(&moving.slots));
+        hidden
+    }
+
+    /// Version of the group when this slot came here: what was known of a key before was known elsewhere.
+    pub fn came(&self, slot: Slot) -> u64 {
+        if self.marks.is_empty() { 0 } else { self.marks.get(&slot).map_or(0, |mark| mark.came) }
+    }
+
+    /// A step spoke of this epoch.
+    pub fn learn(&mut self, epoch: RoutingEpoch) {
+        self.epoch = self.epoch.max(epoch);
+    }
+
+    /// Whether no slot was touched by this migration or a later one, nor was it begun before the group was.
+    fn is_new(&self, migration: MigrationId, slots: &SlotSet) -> bool {
+        migration > self.after
+            && self
+                .marks
+                .iter()
+                .all(|(slot, mark)| mark.migration < migration || !slots.contains(*slot))
+    }
+
+    fn mark(&mut self, migration: MigrationId, slots: &SlotSet) {
+        for slot in slots.iter() {
+            let mark = self.marks.entry(slot).or_default();
+            mark.migration = mark.migration.max(migration);
+        }
+    }
+
+    /// The target begins to take slots in. False if it cannot: it has one of them, or a later migration was here.
+    pub fn begin(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
+        if let Some(moving) = self.moves.get(&migration) {
+            return moving.standing == Standing::Staged && moving.slots == *slots;
+        }
+        if self.guessed && self.is_new(migration, slots) {
+            self.owned.remove_all(slots);
+        }
+        let taken = self.owned.meets(slots) || self.moves.values().any(|m| m.slots.meets(slots));
+        if slots.is_empty() || taken || !self.is_new(migration, slots) {
+            return false;
+        }
+        self.mark(migration, slots);
+        self.moves.insert(migration, Move { slots: slots.clone(), standing: Standing::Staged });
+        true
+    }
+
+    /// The source serves the slots no more. False if it does not own all of them, or a later migration was here.
+    pub fn fence(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
+        if let Some(moving) = self.moves.get(&migration) {
+            return moving.standing == Standing::Fenced && moving.slots == *slots;
+        }
+        if slots.is_empty() || !self.owned.contains_all(slots) || !self.is_new(migration, slots) {
+            return false;
+        }
+        self.mark(migration, slots);
+        self.owned.remove_all(slots);
+        self.moves.insert(migration, Move { slots: slots.clone(), standing: Standing::Fenced });
+        true
+    }
+
+    /// The target has all there is.
+    pub fn seal(&mut self, migration: MigrationId) -> bool {
+        self.pass(migration, Standing::Staged, Standing::Sealed)
+    }
+
+    /// The target serves the slots; `version` is above all that came. False unless they are sealed, or served.
+    pub fn own(&mut self, migration: MigrationId, slots: &SlotSet, version: u64) -> bool {
+        if self.standing(migration) != Some(Standing::Sealed) {
+            return self.owned.contains_all(slots);
+        }
+        let Some(moving) = self.moves.remove(&migration) else { return false };
+        self.owned.insert_all(&moving.slots);
+        for slot in moving.slots.iter() {
+            self.marks.entry(slot).or_default().came = version;
+        }
+        true
+    }
+
+    /// The source forgets the slots.
+    pub fn drop_fenced(&mut self, migration: MigrationId) -> bool {
+        self.pass(migration, Standing::Fenced, Standing::Dropping)
+    }
+
+    /// The source serves the slots again. Where nothing is fenced it is made sure that nothing will be.
+    pub fn unfence(&mut self, migration: MigrationId, slots: &SlotSet) {
+        self.mark(migration, slots);
+        if self.standing(migration) == Some(Standing::Fenced)
+            && let Some(moving) = self.moves.remove(&migration)
+        {
+            self.owned.insert_all(&moving.slots);
+        }
+    }
+
+    /// The target forgets what came. Where nothing did it is made sure that nothing will.
+    pub fn discard(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
+        self.mark(migration, slots);
+        self.pass(migration, Standing::Staged, Standing::Discarding)
+            || self.pass(migration, Standing::Sealed, Standing::Discarding)
+    }
+
+    /// Nothing is left of what was dropped or discarded.
+    pub fn freed(&mut self, migration: MigrationId) {
+        if let Some(Standing::Dropping | Standing::Discarding) = self.standing(migration) {
+            self.moves.remove(&migration);
+        }
+    }
+
+    /// From one state to the next; true if it is there now.
+    fn pass(&mut self, migration: MigrationId, from: Standing, to: Standing) -> bool {
+        let Some(moving) = self.moves.get_mut(&migration) else { return false };
+        if moving.standing == from {
+            moving.standing = to;
+        }
+        moving.standing == to
+    }
+
+    /// Hash of all of it.
+    pub fn digest(&self) -> u64 {
+        let mut out = BytesMut::new();
+        self.encode(&mut out);
+        fold(&[xxhash_rust::xxh3::xxh3_64(&out)])
+    }
+
+    /// Appends all of it. Marks are written in runs of slots that share one.
+    pub fn encode(&self, out: &mut BytesMut) {
+        self.owned.encode(out);
+        put_varint(out, self.epoch.0);
+        put_varint(out, self.after.0);
+        put_varint(out, self.moves.len() as u64);
+        for (migration, moving) in &self.moves {
+            put_varint(out, migration.0);
+            moving.slots.encode(out);
+            out.put_u8(match moving.standing {
+                Standing::Fenced => 1,
+                Standing::Staged => 2,
+                Standing::Sealed => 3,
+                Standing::Dropping => 4,
+                Standing::Discarding => 5,
+            });
+        }
+        let mut runs: Vec<(Slot, Slot, Mark)> = Vec::new();
+        for (slot, mark) in &self.marks {
+            match runs.last_mut() {
+                Some((_, last, same)) if last.0 + 1 == slot.0 && same == mark => *last = *slot,
+                _ => runs.push((*slot, *slot, *mark)),
+            }
+        }
+        put_varint(out, runs.len() as u64);
+        for (first, last, mark) in runs {
+            let numbers = [first.0.into(), last.0.into(), mark.migration.0, mark.came];
+            numbers.into_iter().for_each(|number| put_varint(out, number));
+        }
+    }
+
+    /// Reads what `encode` wrote.
+    ///
+    /// # Errors
+    /// If the bytes are none of its, or a slot is in two states.
+    pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        let malformed = || Error::Malformed { what: WHAT };
+        let owned = SlotSet::decode(input)?;
+        let epoch = RoutingEpoch(get_varint(input, WHAT)?);
+        let after = MigrationId(get_varint(input, WHAT)?);
+        let mut ownership = Ownership { owned, epoch, after, ..Ownership::default() };
+        let mut seen = ownership.owned.clone();
+        for _ in 0..get_varint(input, WHAT)? {
+            let migration = MigrationId(get_varint(input, WHAT)?);
+            let slots = SlotSet::decode(input)?;
+            let standing = match get_u8(input, WHAT)? {
+                1 => Standing::Fenced,
+                2 => Standing::Staged,
+                3 => Standing::Sealed,
+                4 => Standing::Dropping,
+                5 => Standing::Discarding,
+                tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
+            };
+            if seen.meets(&slots) {
+                return Err(malformed());
+            }
+            seen.insert_all(&slots);
+            ownership.moves.insert(migration, Move { slots, standing });
+        }
+        for _ in 0..get_varint(input, WHAT)? {
+            let (first, last) = (get_varint(input, WHAT)?, get_varint(input, WHAT)?);
+            let migration = MigrationId(get_varint(input, WHAT)?);
+            let mark = Mark { migration, came: get_varint(input, WHAT)? };
+            if last >= u64::from(SLOTS) {
+                return Err(malformed());
+            }
+            let slots = (first..=last).map(|slot| Slot(slot as u16));
+            ownership.marks.extend(slots.map(|slot| (slot, mark)));
+        }
+        Ok(ownership)
+    }
+}
+
+#[cfg(test)]
+mod tests;

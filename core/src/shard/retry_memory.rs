@@ -1,0 +1,189 @@
+//! What a group remembers of requests that may come again (INV-6): two memories, so that callers who
+//! choose request ids cannot push out what the nodes need for their own retries.
+//!
+//! Both age by the **age** of the group and not by log time, which a leader's clock can make leap:
+//! each log entry adds the growth of log time, but at most `AGE_STEP_MS_MAX`.
+
+use std::sync::Arc;
+
+use super::digest::fold;
+use super::session::{Seen, Session, Slots};
+use super::sessions::{Moment, Sessions};
+use crate::testing::mutant::{Safeguard, taken_out};
+use crate::types::limits::AGE_STEP_MS_MAX;
+use crate::types::slot_set::SlotSet;
+use crate::types::{IdempotencyKey, Origin, Reply};
+
+/// See the module's text.
+#[derive(Debug)]
+pub struct RetryMemory {
+    /// Milliseconds. Invariant: only grows, by at most `AGE_STEP_MS_MAX` an entry.
+    age_ms: u64,
+    nodes: Sessions,
+    callers: Sessions,
+}
+
+/// What a snapshot says of both memories, besides their sessions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Ages {
+    /// Age of the group, milliseconds.
+    pub age_ms: u64,
+    /// What was forgotten of nodes (`Sessions::forgotten_ms`).
+    pub nodes_forgotten_ms: u64,
+    /// What was forgotten of callers.
+    pub callers_forgotten_ms: u64,
+    /// What other groups had forgotten of nodes and of callers when slots came from them
+    /// (`Sessions::came_forgotten_ms`).
+    pub came_forgotten_ms: [u64; 2],
+}
+
+impl RetryMemory {
+    /// Nothing; `seed` is that of the group's key hash.
+    pub fn new(seed: u64) -> Self {
+        RetryMemory { age_ms: 0, nodes: Sessions::new(seed), callers: Sessions::new(seed) }
+    }
+
+    /// A log entry made log time grow by so much.
+    pub fn pass(&mut self, log_time_grew_ms: u64) {
+        if taken_out(Safeguard::RetryBeforeExpiry) {
+            self.age_ms = self.age_ms.saturating_add(log_time_grew_ms);
+            return self.settle();
+        }
+        self.age_ms = self.age_ms.saturating_add(log_time_grew_ms.min(AGE_STEP_MS_MAX));
+    }
+
+    /// What is known of a write, of which `version` is the first version.
+    pub fn look(&mut self, idempotency_key: &IdempotencyKey, slots: &Slots, version: u64) -> Seen {
+        let now = Moment { version, age_ms: self.age_ms };
+        self.of_mut(idempotency_key.origin).look(idempotency_key, slots, now)
+    }
+
+    /// Remembers the first reply to a write that `look` called new.
+    pub fn remember(
+        &mut self,
+        idempotency_key: &IdempotencyKey,
+        slots: Slots,
+        reply: &Reply,
+        version: u64,
+    ) {
+        let now = Moment { version, age_ms: self.age_ms };
+        self.of_mut(idempotency_key.origin).remember(idempotency_key, slots, reply, now);
+    }
+
+    /// All writes of an entry were looked up: what is too old or too much goes.
+    pub fn settle(&mut self) {
+        self.nodes.settle(self.age_ms);
+        self.callers.settle(self.age_ms);
+    }
+
+    /// Whether its session says that this part of a request, about these slots, was or may have been applied.
+    pub fn knows(&self, idempotency_key: &IdempotencyKey, slots: &Slots) -> bool {
+        self.of(idempotency_key.origin).knows(idempotency_key, slots)
+    }
+
+    /// The sessions of nodes, with their ids.
+    pub fn sessions_of_nodes(&self) -> impl Iterator<Item = (u128, &Session)> {
+        self.nodes.iter()
+    }
+
+    /// Sessions remembered.
+    pub fn len(&self) -> usize {
+        self.nodes.len() + self.callers.len()
+    }
+
+    /// Whether no session is remembered.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Bytes that they count for.
+    pub fn bytes(&self) -> usize {
+        self.nodes.bytes() + self.callers.bytes()
+    }
+
+    /// Hash of all that decides a later answer.
+    pub fn digest(&self) -> u64 {
+        fold(&[self.age_ms, self.nodes.digest(), self.callers.digest()])
+    }
+
+    /// What a group that takes these slots over must know, beside `forgotten`.
+    pub fn of_slots(&self, slots: &SlotSet) -> Vec<(Origin, u128, Session)> {
+        let of = |origin: Origin| {
+            let parts = self.of(origin).of_slots(slots);
+            parts.into_iter().map(move |(id, part)| (origin, id, part))
+        };
+        of(Origin::Node).chain(of(Origin::Caller)).collect()
+    }
+
+    /// Age, and what was forgotten by then of nodes and of callers, here or where slots came from.
+    pub fn forgotten(&self) -> [u64; 3] {
+        let of = |sessions: &Sessions| sessions.forgotten_ms().max(sessions.came_forgotten_ms());
+        [self.age_ms, of(&self.nodes), of(&self.callers)]
+    }
+
+    /// Takes in what another group says of slots that came here: the `forgotten` of that group, whose age is another.
+    pub fn take_in(
+        &mut self,
+        [their_age_ms, nodes_ms, callers_ms]: [u64; 3],
+        parts: &[(Origin, u128, Session)],
+        mut next_version: impl FnMut() -> u64,
+    ) {
+        let age_ms = self.age_ms;
+        let here = |then_ms: u64| match then_ms {
+            0 => 0,
+            then_ms => age_ms.saturating_sub(their_age_ms.saturating_sub(then_ms)).max(1),
+        };
+        self.nodes.forget_elsewhere(here(nodes_ms));
+        self.callers.forget_elsewhere(here(callers_ms));
+        for (origin, id, part) in parts {
+            self.of_mut(*origin).take_in(*id, part, age_ms, &mut next_version);
+        }
+    }
+
+    /// Age and what was forgotten.
+    pub fn ages(&self) -> Ages {
+        Ages {
+            age_ms: self.age_ms,
+            nodes_forgotten_ms: self.nodes.forgotten_ms(),
+            callers_forgotten_ms: self.callers.forgotten_ms(),
+            came_forgotten_ms: [self.nodes.came_forgotten_ms(), self.callers.came_forgotten_ms()],
+        }
+    }
+
+    /// A memory without sessions yet, of a snapshot.
+    pub fn of_ages(seed: u64, ages: Ages) -> Self {
+        let mut memory = RetryMemory { age_ms: ages.age_ms, ..RetryMemory::new(seed) };
+        let [nodes_ms, callers_ms] = ages.came_forgotten_ms;
+        memory.nodes.import_forgotten_ms(ages.nodes_forgotten_ms, nodes_ms);
+        memory.callers.import_forgotten_ms(ages.callers_forgotten_ms, callers_ms);
+        memory
+    }
+
+    /// The sessions as they are now, in the order in which `import` takes them.
+    pub fn export(&self) -> Vec<(Origin, u128, Arc<Session>)> {
+        let of = |origin: Origin| {
+            self.of(origin).export().into_iter().map(move |(id, session)| (origin, id, session))
+        };
+        of(Origin::Node).chain(of(Origin::Caller)).collect()
+    }
+
+    /// Takes in a session of a snapshot; false if it breaks a bound.
+    pub fn import(&mut self, origin: Origin, id: u128, session: Session) -> bool {
+        let used_before = session.used_age_ms <= self.age_ms;
+        used_before && self.of_mut(origin).import(id, session)
+    }
+
+    fn of(&self, origin: Origin) -> &Sessions {
+        match origin {
+            Origin::Node => &self.nodes,
+            Origin::Caller => &self.callers,
+        }
+    }
+
+    fn of_mut(&mut self, origin: Origin) -> &mut Sessions {
+        match origin {
+            Origin::Node => &mut self.nodes,
+            Origin::Caller => &mut self.callers,
+        }
+    }
+}

@@ -1,0 +1,484 @@
+//! The bytes of a snapshot. A chunk is
+//!
+//! ```text
+//! magic u32 | format u8 | tag u64 | sequence u32 | last u8 | records | crc32c u32
+//! ```
+//!
+//! little-endian. The tag is the hash of the header, the same in all chunks of one snapshot; the
+//! sequence counts from 0; so a missing, swapped or foreign chunk is seen. The records of chunk 0
+//! begin with the header. Append only.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::keyspace::{Entry, Parts, Refill, Shape};
+use super::ownership::Ownership;
+use super::removals::Removals;
+use super::retry_memory::Ages;
+use super::session::Session;
+use super::session_record::{get_session, put_session};
+use super::staging::Staging;
+use crate::types::wire::{
+    Error, get_bytes, get_u8, get_u32, get_u64, get_varint, put_bytes, put_varint,
+};
+use crate::types::{MigrationId, Origin, ValueKind};
+
+const MAGIC: u32 = u32::from_le_bytes(*b"RCSN");
+/// Layout of the bytes: another one gets another number.
+pub const FORMAT: u8 = 6;
+const FRAME_BYTES: usize = 4 + 1 + 8 + 4 + 1;
+const CRC_BYTES: usize = 4;
+
+const RECORD_ENTRY: u8 = 1;
+const RECORD_SESSION: u8 = 2;
+/// A lock: an entry without a mark.
+const RECORD_LOCK: u8 = 3;
+/// An entry that was filled: one, and what belongs to the fill.
+const RECORD_FILLED: u8 = 4;
+const RECORD_REMOVALS: u8 = 5;
+/// What the group takes in of a migration.
+const RECORD_STAGING: u8 = 6;
+/// A cache entry or a session of it: behind the id of the migration as any other.
+const RECORD_STAGED: u8 = 7;
+
+/// What a snapshot says of the whole machine.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Header {
+    /// Log time, milliseconds.
+    pub log_time_ms: u64,
+    /// Wall time less log time, milliseconds, if the group knows it.
+    pub wall_offset_ms: Option<i64>,
+    /// Limit of logical bytes.
+    pub bytes_max: u64,
+    /// Seed of the key hash.
+    pub hash_seed: u64,
+    /// Ticks of the eviction order.
+    pub tick: u64,
+    /// Cache entries.
+    pub keys: u64,
+    /// Logical bytes of them.
+    pub bytes: u64,
+    /// Sessions.
+    pub sessions: u64,
+    /// Age of the group, and what was forgotten of sessions.
+    pub ages: Ages,
+    /// Digest of the machine.
+    pub digest: u64,
+    /// The last version given.
+    pub version: u64,
+    /// Migrations of which the group takes something in.
+    pub stagings: u64,
+    /// Limit of logical bytes that the group began with.
+    pub first_bytes_max: u64,
+    /// Slots served, and those on their way.
+    pub ownership: Ownership,
+}
+
+impl Header {
+    fn encode(&self, out: &mut BytesMut) {
+        for value in [
+            self.log_time_ms,
+            self.bytes_max,
+            self.hash_seed,
+            self.tick,
+            self.keys,
+            self.bytes,
+            self.sessions,
+            self.ages.age_ms,
+            self.ages.nodes_forgotten_ms,
+            self.ages.callers_forgotten_ms,
+            self.ages.came_forgotten_ms[0],
+            self.ages.came_forgotten_ms[1],
+            self.digest,
+            self.version,
+            self.stagings,
+            self.first_bytes_max,
+        ] {
+            out.put_u64_le(value);
+        }
+        out.put_u8(u8::from(self.wall_offset_ms.is_some()));
+        out.put_i64_le(self.wall_offset_ms.unwrap_or(0));
+        self.ownership.encode(out);
+    }
+
+    /// Reads a header off the front of chunk 0's records.
+    pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        let what = "snapshot header";
+        Ok(Header {
+            log_time_ms: get_u64(input, what)?,
+            bytes_max: get_u64(input, what)?,
+            hash_seed: get_u64(input, what)?,
+            tick: get_u64(input, what)?,
+            keys: get_u64(input, what)?,
+            bytes: get_u64(input, what)?,
+            sessions: get_u64(input, what)?,
+            ages: Ages {
+                age_ms: get_u64(input, what)?,
+                nodes_forgotten_ms: get_u64(input, what)?,
+                callers_forgotten_ms: get_u64(input, what)?,
+                came_forgotten_ms: [get_u64(input, what)?, get_u64(input, what)?],
+            },
+            digest: get_u64(input, what)?,
+            version: get_u64(input, what)?,
+            stagings: get_u64(input, what)?,
+            first_bytes_max: get_u64(input, what)?,
+            wall_offset_ms: get_off(input)?,
+            ownership: Ownership::decode(input)?,
+        })
+    }
+
+    /// Names the snapshot: the hash of its header.
+    pub fn tag(&self) -> u64 {
+        let mut out = BytesMut::new();
+        self.encode(&mut out);
+        xxh3_64(&out)
+    }
+}
+
+fn get_off(input: &mut Bytes) -> Result<Option<i64>, Error> {
+    let what = "snapshot clock";
+    let known = get_u8(input, what)?;
+    let wall_offset_ms = get_u64(input, what)?.cast_signed();
+    match known {
+        0 if wall_offset_ms == 0 => Ok(None),
+        1 => Ok(Some(wall_offset_ms)),
+        tag => Err(Error::Tag { what, tag: tag.into() }),
+    }
+}
+
+/// A chunk being written.
+#[derive(Debug)]
+pub struct ChunkWriter {
+    out: BytesMut,
+    /// Where the records begin, after frame and header.
+    records_at: usize,
+}
+
+impl ChunkWriter {
+    /// Begins chunk `sequence` of the snapshot `tag`; chunk 0 takes the header.
+    pub fn new(tag: u64, sequence: u32, header: &Header) -> Self {
+        let mut out = BytesMut::with_capacity(4096);
+        out.put_u32_le(MAGIC);
+        out.put_u8(FORMAT);
+        out.put_u64_le(tag);
+        out.put_u32_le(sequence);
+        out.put_u8(0);
+        if sequence == 0 {
+            header.encode(&mut out);
+        }
+        ChunkWriter { records_at: out.len(), out }
+    }
+
+    /// Bytes of records so far. Frame and header do not count: a chunk of any size makes progress.
+    pub fn records_bytes(&self) -> usize {
+        self.out.len() - self.records_at
+    }
+
+    /// Appends a cache entry and its mark in the eviction order (0 for a lock, which has none).
+    pub fn entry(&mut self, entry: &Entry, mark: u64) {
+        put_entry(&mut self.out, entry, mark);
+    }
+
+    /// Appends what the group takes in of a migration, but for the entries and sessions.
+    pub fn staging(&mut self, migration: MigrationId, staging: &Staging) {
+        self.out.put_u8(RECORD_STAGING);
+        put_varint(&mut self.out, migration.0);
+        staging.encode(&mut self.out);
+    }
+
+    /// Begins a record of such an entry or session: the next one.
+    pub fn staged(&mut self, migration: MigrationId) {
+        self.out.put_u8(RECORD_STAGED);
+        put_varint(&mut self.out, migration.0);
+    }
+
+    /// Appends when keys were last removed.
+    pub fn removals(&mut self, removals: &Removals) {
+        let out = &mut self.out;
+        out.put_u8(RECORD_REMOVALS);
+        let removed = removals.export();
+        put_varint(out, removed.len() as u64);
+        for (at, version) in removed {
+            put_varint(out, at.into());
+            put_varint(out, version);
+        }
+    }
+
+    /// Appends a session.
+    pub fn session(&mut self, origin: Origin, id: u128, session: &Session) {
+        put_session_record(&mut self.out, origin, id, session);
+    }
+
+    /// Ends the chunk.
+    pub fn seal(mut self, last: bool) -> Bytes {
+        self.out[FRAME_BYTES - 1] = u8::from(last);
+        let crc = crc32c::crc32c(&self.out);
+        self.out.put_u32_le(crc);
+        self.out.freeze()
+    }
+}
+
+/// Appends a cache entry as `ChunkWriter::entry` does.
+pub fn put_entry(out: &mut BytesMut, entry: &Entry, mark: u64) {
+    out.put_u8(match entry.shape() {
+        Shape::Plain => RECORD_ENTRY,
+        Shape::Lock => RECORD_LOCK,
+        Shape::Filled => RECORD_FILLED,
+    });
+    out.put_u8(entry.kind.tag());
+    // Never is all ones: fixed width is no longer on the whole.
+    out.put_u64_le(entry.deadline_ms);
+    put_varint(out, entry.version);
+    put_varint(out, mark);
+    put_bytes(out, entry.key());
+    put_bytes(out, entry.value_bytes());
+    if let Some(refill) = entry.refill() {
+        out.put_slice(&refill.to_bytes());
+    }
+}
+
+/// Appends a session as `ChunkWriter::session` does.
+pub fn put_session_record(out: &mut BytesMut, origin: Origin, id: u128, session: &Session) {
+    out.put_u8(RECORD_SESSION);
+    put_session(out, origin, id, session);
+}
+
+/// A chunk whose frame and checksum are sound.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Chunk {
+    /// Which snapshot it belongs to.
+    pub tag: u64,
+    /// Its place.
+    pub sequence: u32,
+    /// Whether it ends the snapshot.
+    pub last: bool,
+    /// The records, in chunk 0 after the header.
+    pub records: Bytes,
+}
+
+impl Chunk {
+    /// Checks the frame and the checksum.
+    ///
+    /// # Errors
+    /// If the chunk was truncated or altered, or is no chunk.
+    pub fn open(mut chunk: Bytes) -> Result<Self, Error> {
+        if chunk.len() < FRAME_BYTES + CRC_BYTES {
+            return Err(Error::Short { what: "snapshot chunk" });
+        }
+        let mut crc = chunk.split_off(chunk.len() - CRC_BYTES);
+        if crc.get_u32_le() != crc32c::crc32c(&chunk) {
+            return Err(Error::Malformed { what: "snapshot chunk checksum" });
+        }
+        if get_u32(&mut chunk, "snapshot magic")? != MAGIC {
+            return Err(Error::Malformed { what: "snapshot magic" });
+        }
+        let format = get_u8(&mut chunk, "snapshot format")?;
+        if format != FORMAT {
+            return Err(Error::Tag { what: "snapshot format", tag: u64::from(format) });
+        }
+        Ok(Chunk {
+            tag: get_u64(&mut chunk, "snapshot tag")?,
+            sequence: get_u32(&mut chunk, "snapshot sequence")?,
+            last: get_u8(&mut chunk, "snapshot last mark")? != 0,
+            records: chunk,
+        })
+    }
+}
+
+/// One record of a snapshot.
+#[derive(Debug)]
+pub enum Record {
+    /// A cache entry.
+    Entry(EntryRecord),
+    /// A session.
+    Session(Origin, u128, Session),
+    /// When keys were last removed.
+    Removals(Removals),
+    /// What the group takes in of a migration; its entries and sessions follow.
+    Staging(MigrationId, Box<Staging>),
+    /// One of them.
+    Staged(MigrationId, Box<Record>),
+}
+
+/// A cache entry; key and value are slices of the chunk.
+#[derive(Debug)]
+pub struct EntryRecord {
+    key: Bytes,
+    value: Bytes,
+    kind: ValueKind,
+    deadline_ms: u64,
+    version: u64,
+    /// Mark in the eviction order; 0 for a lock.
+    pub mark: u64,
+    /// What it is.
+    pub shape: Shape,
+    /// What belongs to its fill, if it was filled.
+    pub refill: Option<Refill>,
+}
+
+impl EntryRecord {
+    /// What the entry is made of.
+    pub fn parts(&self) -> Parts<'_> {
+        Parts {
+            key: &self.key,
+            value: &self.value,
+            kind: self.kind,
+            deadline_ms: self.deadline_ms,
+            version: self.version,
+        }
+    }
+}
+
+/// Reads the next record.
+///
+/// # Errors
+/// If the bytes are none.
+pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
+    match get_u8(input, "snapshot record")? {
+        RECORD_ENTRY => get_entry(input, Shape::Plain).map(Record::Entry),
+        RECORD_LOCK => get_entry(input, Shape::Lock).map(Record::Entry),
+        RECORD_FILLED => {
+            let mut entry = get_entry(input, Shape::Filled)?;
+            if input.remaining() < Refill::BYTES {
+                return Err(Error::Short { what: "refill" });
+            }
+            entry.refill = Refill::from_bytes(&input.split_to(Refill::BYTES));
+            Ok(Record::Entry(entry))
+        }
+        RECORD_REMOVALS => get_removals(input).map(Record::Removals),
+        RECORD_SESSION => {
+            get_session(input).map(|(origin, id, session)| Record::Session(origin, id, session))
+        }
+        RECORD_STAGING => {
+            let migration = MigrationId(get_varint(input, "migration")?);
+            Ok(Record::Staging(migration, Box::new(Staging::decode(input)?)))
+        }
+        RECORD_STAGED => {
+            let migration = MigrationId(get_varint(input, "migration")?);
+            // Told by its tag: bytes must not decide how deep the stack becomes.
+            match input.first() {
+                Some(&(RECORD_STAGING | RECORD_STAGED)) => Err(Error::Malformed { what: "staged" }),
+                _ => Ok(Record::Staged(migration, Box::new(get_record(input)?))),
+            }
+        }
+        tag => Err(Error::Tag { what: "snapshot record", tag: u64::from(tag) }),
+    }
+}
+
+fn get_removals(input: &mut Bytes) -> Result<Removals, Error> {
+    let what = "removals";
+    let mut removals = Removals::new();
+    let count = get_varint(input, what)?;
+    if count > Removals::EXPORTED_MAX as u64 {
+        return Err(Error::Malformed { what });
+    }
+    for _ in 0..count {
+        let at = u32::try_from(get_varint(input, what)?).map_err(|_| Error::Malformed { what })?;
+        if !removals.import(at, get_varint(input, what)?) {
+            return Err(Error::Malformed { what });
+        }
+    }
+    Ok(removals)
+}
+
+fn get_entry(input: &mut Bytes, shape: Shape) -> Result<EntryRecord, Error> {
+    let tag = get_u8(input, "value kind")?;
+    let kind =
+        ValueKind::of_tag(tag).ok_or(Error::Tag { what: "value kind", tag: u64::from(tag) })?;
+    Ok(EntryRecord {
+        kind,
+        deadline_ms: get_u64(input, "deadline")?,
+        version: get_varint(input, "version")?,
+        mark: get_varint(input, "eviction mark")?,
+        key: get_bytes(input, "key")?,
+        value: get_bytes(input, "value")?,
+        shape,
+        refill: None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::keyspace::Keyspace;
+    use crate::types::wire::hex;
+    use crate::types::{Slot, SlotSet};
+
+    fn header() -> Header {
+        let (nodes_forgotten_ms, callers_forgotten_ms) = (9, 10);
+        let ages = Ages {
+            age_ms: 8,
+            nodes_forgotten_ms,
+            callers_forgotten_ms,
+            came_forgotten_ms: [11, 12],
+        };
+        Header {
+            log_time_ms: 1,
+            wall_offset_ms: Some(-2),
+            bytes_max: 2,
+            hash_seed: 3,
+            tick: 4,
+            keys: 5,
+            bytes: 6,
+            sessions: 7,
+            ages,
+            digest: 13,
+            version: 14,
+            stagings: 15,
+            first_bytes_max: 16,
+            ownership: Ownership::new(SlotSet::from_iter([Slot(9)])).after(MigrationId(16)),
+        }
+    }
+
+    /// A change of these bytes needs another `FORMAT`.
+    #[test]
+    fn golden_bytes_of_a_header() {
+        let writer = ChunkWriter::new(0x0102, 0, &header());
+        let bytes = writer.seal(true);
+        let (head, ownership) = bytes.split_at(FRAME_BYTES + 16 * 8 + 9);
+        let numbers: String =
+            (1..=16).map(|number| format!("{number:02x}00000000000000")).collect();
+        let golden =
+            format!("5243534e 06 0201000000000000 00000000 01 {numbers} 01 feffffffffffffff");
+        assert_eq!(hex(head), golden.replace(' ', ""));
+        let ownership = &ownership[..ownership.len() - CRC_BYTES];
+        assert_eq!(hex(ownership), "01090000100000", "slot 9, migration 16, and nothing else");
+        let mut records = Chunk::open(bytes).expect("it was just written").records;
+        assert_eq!(Header::decode(&mut records), Ok(header()));
+        assert!(records.is_empty());
+    }
+
+    /// A change of these bytes needs another `FORMAT`. Sessions have a test of their own.
+    #[test]
+    fn golden_bytes_of_records() {
+        let keyspace = Keyspace::new(0);
+        let (kind, deadline_ms, version) = (ValueKind::Text, 5, 300);
+        let parts = Parts { key: b"k", value: b"v", kind, deadline_ms, version };
+        let refill = Refill { soft_ms: 6, cost_ms: 7 };
+        let mut removals = Removals::new();
+        removals.note(3, 300);
+        removals.note_all(4);
+        let mut writer = ChunkWriter::new(0x0102, 1, &header());
+        writer.entry(&keyspace.make(parts), 8);
+        writer.entry(&keyspace.make(parts).shaped(Shape::Lock), 0);
+        let filled = keyspace.make_joined(parts, &[&refill.to_bytes()]).shaped(Shape::Filled);
+        writer.entry(&filled, 8);
+        writer.removals(&removals);
+        let bytes = writer.seal(false);
+        let golden = "5243534e 06 0201000000000000 01000000 00 \
+                      01 01 0500000000000000 ac02 08 016b 0176 \
+                      03 01 0500000000000000 ac02 00 016b 0176 \
+                      04 01 0500000000000000 ac02 08 016b 0176 0600000000000000 07000000 \
+                      05 02 03 ac02 808001 04";
+        assert_eq!(hex(&bytes[..bytes.len() - CRC_BYTES]), golden.replace(' ', ""));
+        let mut records = Chunk::open(bytes).expect("it was just written").records;
+        for expected in [(Shape::Plain, None), (Shape::Lock, None), (Shape::Filled, Some(refill))] {
+            let Ok(Record::Entry(entry)) = get_record(&mut records) else { panic!("{expected:?}") };
+            assert_eq!((entry.shape, entry.refill), expected);
+            assert_eq!((entry.parts().key, entry.parts().value), (&b"k"[..], &b"v"[..]));
+        }
+        let Ok(Record::Removals(read)) = get_record(&mut records) else { panic!("removals") };
+        assert_eq!(read, removals);
+        assert!(records.is_empty());
+    }
+}

@@ -1,0 +1,250 @@
+//! What a group has taken in of slots that come to it. Nobody sees it until the migration is committed: it stands beside
+//! the keyspace, out of reach of reads, eviction and expiry.
+
+use std::collections::BTreeMap;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::digest::{fold, of_entry};
+use super::keyspace::{Entry, Keyspace, NEVER, position_of};
+use super::session::Session;
+use super::snapshot_record::{Record, get_record};
+use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::wire::{Error, get_u8, get_u64, get_varint, put_varint};
+use crate::types::{Manifest, Origin, Part};
+
+const WHAT: &str = "staging";
+
+/// A cache entry on its way: with the deadline and the mark of its source.
+#[derive(Clone, Debug)]
+pub struct Staged {
+    /// The entry.
+    pub entry: Entry,
+    /// Its place in the eviction order of the source; 0 for a lock.
+    pub mark: u64,
+}
+
+/// A session on its way: whose, which, and its replies about the slots.
+pub type StagedSession = (Origin, u128, Session);
+
+/// All that the source had.
+pub struct Sealed {
+    /// What it said of it.
+    pub manifest: Manifest,
+    /// Log time here when all of it had come.
+    pub sealed_ms: u64,
+    /// Those that were used last are behind the others.
+    pub entries: Vec<Staged>,
+    /// Replies that are remembered.
+    pub sessions: Vec<StagedSession>,
+}
+
+/// Log time here at which something ends that ends at `then_ms` by the source: as much time is left as when all had come.
+/// What was due at the source is due here.
+pub fn here(then_ms: u64, manifest: &Manifest, sealed_ms: u64) -> u64 {
+    match then_ms {
+        NEVER => NEVER,
+        then_ms if then_ms <= manifest.log_time_ms => 0,
+        then_ms => sealed_ms.saturating_add(then_ms - manifest.log_time_ms).min(NEVER - 1),
+    }
+}
+
+/// See the module's text.
+#[derive(Clone, Debug, Default)]
+pub struct Staging {
+    /// Parts taken in so far.
+    parts: u32,
+    entries: BTreeMap<u32, Vec<Staged>>,
+    sessions: Vec<StagedSession>,
+    /// Invariant: how many entries there are.
+    keys: u64,
+    /// Invariant: the sum of their logical bytes.
+    bytes: u64,
+    /// Invariant: that of the locks among them.
+    lock_bytes: u64,
+    /// Invariant: the wrapping sum of `of_entry` over them.
+    digest: u64,
+    /// Hash of all that came, in its order.
+    stream: u64,
+    /// What the source had, and log time here when all of it had come.
+    sealed: Option<(Manifest, u64)>,
+}
+
+/// What a part holds.
+#[derive(Debug)]
+pub struct Decoded {
+    entries: Vec<(u32, Staged)>,
+    sessions: Vec<StagedSession>,
+}
+
+impl Decoded {
+    /// Reads the records of a part for a group whose keys are hashed so.
+    ///
+    /// # Errors
+    /// If they are none, or an entry is not at one of the part's positions.
+    pub fn new(keyspace: &Keyspace, part: &Part) -> Result<Self, Error> {
+        let malformed = || Error::Malformed { what: WHAT };
+        let mut decoded = Decoded { entries: Vec::new(), sessions: Vec::new() };
+        let mut records = part.records.clone();
+        while !records.is_empty() {
+            match get_record(&mut records)? {
+                Record::Entry(record) if record.parts().key.len() <= KEY_BYTES_MAX => {
+                    let entry = keyspace.make_recorded(&record);
+                    let position = position_of(&entry);
+                    let mut ranges = part.positions.iter();
+                    if !ranges.any(|(first, last)| (*first..=*last).contains(&position)) {
+                        return Err(malformed());
+                    }
+                    decoded.entries.push((position, Staged { entry, mark: record.mark }));
+                }
+                Record::Session(origin, id, session) => {
+                    decoded.sessions.push((origin, id, session))
+                }
+                _ => return Err(malformed()),
+            }
+        }
+        Ok(decoded)
+    }
+
+    /// The entries.
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().map(|(_, staged)| &staged.entry)
+    }
+}
+
+impl Staging {
+    /// Number of the part that comes next.
+    pub fn next_part(&self) -> u32 {
+        self.parts
+    }
+
+    /// Logical bytes of the entries.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Logical bytes of the locks among them.
+    pub fn lock_bytes(&self) -> u64 {
+        self.lock_bytes
+    }
+
+    /// Takes a part in: what was at its positions before gives way, unless it adds to that.
+    pub fn take(&mut self, part: &Part, decoded: Decoded) {
+        for (first, last) in part.positions.iter().filter(|_| !part.adds) {
+            let gone: Vec<u32> = self.entries.range(first..=last).map(|(at, _)| *at).collect();
+            for staged in gone.iter().filter_map(|at| self.entries.remove(at)).flatten() {
+                self.keys -= 1;
+                self.bytes -= staged.entry.bytes();
+                self.lock_bytes -= if staged.entry.is_lock() { staged.entry.bytes() } else { 0 };
+                self.digest = self.digest.wrapping_sub(of_entry(&staged.entry));
+            }
+        }
+        decoded.entries.into_iter().for_each(|(position, staged)| self.add(position, staged));
+        self.sessions.extend(decoded.sessions);
+        self.stream = fold(&[self.stream, part.number.into(), xxh3_64(&part.records)]);
+        self.parts += 1;
+    }
+
+    fn add(&mut self, position: u32, staged: Staged) {
+        self.keys += 1;
+        self.bytes += staged.entry.bytes();
+        self.lock_bytes += if staged.entry.is_lock() { staged.entry.bytes() } else { 0 };
+        self.digest = self.digest.wrapping_add(of_entry(&staged.entry));
+        self.entries.entry(position).or_default().push(staged);
+    }
+
+    /// All has come, if it is what the source had; `log_time_ms` is that of this group.
+    pub fn seal(&mut self, manifest: &Manifest, log_time_ms: u64) -> bool {
+        let whole = (self.parts, self.keys, self.digest);
+        if self.sealed.is_none() && whole == (manifest.parts, manifest.keys, manifest.digest) {
+            self.sealed = Some((*manifest, log_time_ms));
+        }
+        self.sealed.is_some_and(|(sealed, _)| sealed == *manifest)
+    }
+
+    /// Time passed that nobody counted: as in the keyspace, locks that are held then are held for that much longer.
+    pub fn hold_locks_longer(&mut self, before_ms: u64, guessed_ms: u64) {
+        let Some((manifest, sealed_ms)) = self.sealed else { return };
+        for staged in self.entries.values_mut().flatten().filter(|staged| staged.entry.is_lock()) {
+            let deadline_ms = staged.entry.deadline_ms;
+            if here(deadline_ms, &manifest, sealed_ms) > before_ms {
+                self.digest = self.digest.wrapping_sub(of_entry(&staged.entry));
+                staged.entry = staged.entry.clone().ending(deadline_ms.saturating_add(guessed_ms));
+                self.digest = self.digest.wrapping_add(of_entry(&staged.entry));
+            }
+        }
+    }
+
+    /// All that came. `None` if it is not sealed.
+    pub fn into_sealed(self) -> Option<Sealed> {
+        let mut entries: Vec<Staged> = self.entries.into_values().flatten().collect();
+        // Locks have no mark: their versions tell them apart.
+        entries.sort_by_key(|staged| (staged.mark, staged.entry.version));
+        let (manifest, sealed_ms) = self.sealed?;
+        Some(Sealed { manifest, sealed_ms, entries, sessions: self.sessions })
+    }
+
+    /// Hash of all of it.
+    pub fn digest(&self) -> u64 {
+        let (manifest, sealed_ms) = self.sealed.unzip();
+        let sealed = manifest.map_or(0, |manifest| manifest.digest.wrapping_add(manifest.version));
+        fold(&[self.parts.into(), self.digest, self.stream, sealed, sealed_ms.unwrap_or(0)])
+    }
+
+    /// The entries from a position on.
+    pub fn from(&self, position: u32) -> impl Iterator<Item = (u32, &Vec<Staged>)> {
+        self.entries.range(position..).map(|(position, staged)| (*position, staged))
+    }
+
+    /// The sessions.
+    pub fn sessions(&self) -> &[StagedSession] {
+        &self.sessions
+    }
+
+    /// Appends all but the entries and the sessions.
+    pub fn encode(&self, out: &mut BytesMut) {
+        put_varint(out, self.parts.into());
+        out.put_u64_le(self.stream);
+        out.put_u8(u8::from(self.sealed.is_some()));
+        if let Some((manifest, sealed_ms)) = &self.sealed {
+            manifest.encode(out);
+            put_varint(out, *sealed_ms);
+        }
+    }
+
+    /// Reads what `encode` wrote.
+    ///
+    /// # Errors
+    /// If the bytes are none of its.
+    pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        let parts = get_varint(input, WHAT)?;
+        let parts = u32::try_from(parts).map_err(|_| Error::Malformed { what: WHAT })?;
+        let stream = get_u64(input, WHAT)?;
+        let sealed = match get_u8(input, WHAT)? {
+            0 => None,
+            1 => Some((Manifest::decode(input)?, get_varint(input, WHAT)?)),
+            tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
+        };
+        Ok(Staging { parts, stream, sealed, ..Staging::default() })
+    }
+
+    /// Takes in an entry or a session of a snapshot.
+    ///
+    /// # Errors
+    /// If it is neither.
+    pub fn restore(&mut self, keyspace: &Keyspace, record: Record) -> Result<(), Error> {
+        match record {
+            Record::Entry(record) if record.parts().key.len() <= KEY_BYTES_MAX => {
+                let entry = keyspace.make_recorded(&record);
+                self.add(position_of(&entry), Staged { entry, mark: record.mark });
+                Ok(())
+            }
+            Record::Session(origin, id, session) => {
+                self.sessions.push((origin, id, session));
+                Ok(())
+            }
+            _ => Err(Error::Malformed { what: WHAT }),
+        }
+    }
+}

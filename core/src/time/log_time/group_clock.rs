@@ -1,0 +1,284 @@
+//! The clock of one replica of a group: its estimate, and what it counts while it leads.
+
+use std::collections::BTreeSet;
+
+use super::discipline::{Discipline, Slew, SlewedClock};
+use super::estimate::{Estimate, LeaderTime};
+use super::majority::{ClockSample, Majority, Opening, View};
+use super::rate_check::RateCheck;
+use super::{MS, Pace};
+use crate::types::ReplicaId;
+
+/// What stands around the clock at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Leading<'a> {
+    /// The node's boot clock.
+    pub boot_us: u64,
+    /// This replica.
+    pub own: ReplicaId,
+    /// The voters; two sets in a joint configuration.
+    pub halves: &'a [BTreeSet<ReplicaId>],
+    /// Log time as applied, milliseconds.
+    pub log_time_ms: u64,
+    /// `off` as applied, milliseconds; `None` if unknown.
+    pub wall_offset_ms: Option<i64>,
+    /// The cluster's wall now, microseconds since the Unix epoch; `None` if no majority agrees.
+    pub wall_us: Option<i64>,
+    /// How old what was answered may be.
+    pub pace: Pace,
+}
+
+impl Leading<'_> {
+    /// Log time by the cluster's wall, where that and `off` are known.
+    fn by_wall_us(&self) -> Option<u64> {
+        let by_wall_us = self.wall_us?.saturating_sub(self.wall_offset_ms?.saturating_mul(1_000));
+        Some(u64::try_from(by_wall_us).unwrap_or(0))
+    }
+}
+
+/// Log time at the leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Reading {
+    /// What entries are stamped with, and what reads are held against, microseconds.
+    pub now_us: u64,
+    /// Appends may carry it. False until what nobody counted is in the log: a chain that began with it would hide
+    /// it from the next leader.
+    pub may_tell: bool,
+    /// What entries say besides until one of this term is applied.
+    pub opening: Opening,
+}
+
+/// Another `off`, to be logged with log time unmoved.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NewOff {
+    /// Wall time less log time, milliseconds.
+    pub wall_offset_ms: i64,
+}
+
+/// Log time of a term that has begun.
+#[derive(Debug)]
+struct Running {
+    clock: SlewedClock,
+    check: RateCheck,
+    discipline: Discipline,
+    opening: Opening,
+    /// Invariant: only grows. What was read last, microseconds.
+    shown_us: u64,
+}
+
+#[derive(Debug)]
+struct Term {
+    term: u64,
+    /// Collects answers until the term is `running`.
+    majority: Majority,
+    running: Option<Running>,
+    /// What the first entries say is applied.
+    opened: bool,
+}
+
+/// The clock of one replica of a group.
+#[derive(Debug, Default)]
+pub struct GroupClock {
+    estimate: Estimate,
+    leads: Option<Term>,
+}
+
+impl GroupClock {
+    /// This replica's estimate, microseconds, for the answer to an append; `None` without a chain.
+    pub fn estimate_us(&self, boot_us: u64) -> Option<u64> {
+        self.estimate.at(boot_us)
+    }
+
+    /// An entry of `term` that says what nobody counted is applied.
+    pub fn opened(&mut self, term: u64, boot_us: u64) {
+        let Some(led) = self.leads.as_mut().filter(|led| led.term == term) else { return };
+        if let Some(running) = &led.running
+            && !std::mem::replace(&mut led.opened, true)
+        {
+            self.estimate.set(term, boot_us, running.clock.at(boot_us));
+        }
+    }
+
+    /// An append carried the leader's log time. One of a term before the one that this replica leads by now
+    /// says nothing.
+    pub fn hear(&mut self, boot_us: u64, leader: LeaderTime) {
+        if self.leads.as_ref().is_none_or(|led| led.term < leader.term) {
+            self.leads = None;
+            self.estimate.hear(boot_us, leader);
+        }
+    }
+
+    /// A follower answered an append that this replica sent as the leader of `term`.
+    pub fn answered(&mut self, term: u64, replica: ReplicaId, sample: ClockSample) {
+        match self.term(term) {
+            Some(Term { running: Some(running), .. }) => running.check.answered(replica, sample),
+            Some(led) => led.majority.answered(replica, sample),
+            None => {}
+        }
+    }
+
+    /// Log time now, for the leader of `term`; `None` while it must not stamp: too few voters
+    /// answered in this term, or for too long, so nobody checks its clock.
+    pub fn read(&mut self, term: u64, around: &Leading<'_>) -> Option<Reading> {
+        let (boot_us, own_us) = (around.boot_us, self.estimate.at(around.boot_us));
+        let mut view = View {
+            boot_us,
+            own: around.own,
+            halves: around.halves,
+            log_time_us: around.log_time_ms.saturating_mul(MS),
+            by_wall_us: around.by_wall_us(),
+            pace: around.pace,
+        };
+        let led = self.term(term)?;
+        if led.running.is_none() {
+            let (time_us, opening) = led.majority.open(&view, own_us)?;
+            led.running = Some(Running {
+                clock: SlewedClock::new(boot_us, time_us),
+                check: RateCheck::new(led.majority.samples()),
+                discipline: Discipline::default(),
+                opening,
+                shown_us: time_us,
+            });
+        }
+        let running = led.running.as_mut()?;
+        // Entries in flight are stamped with what is not applied yet.
+        view.log_time_us = view.log_time_us.max(running.shown_us);
+        let by_us = running.check.check(&view, running.clock.at(boot_us))?;
+        running.clock.correct(boot_us, by_us);
+        let time_us = running.clock.at(boot_us);
+        running.clock.set_slew(boot_us, Slew::towards(view.by_wall_us, time_us));
+        running.shown_us = view.log_time_us.max(time_us);
+        let may_tell = led.opened || running.opening == Opening::default();
+        let reading = Reading { now_us: running.shown_us, may_tell, opening: running.opening };
+        if may_tell {
+            self.estimate.set(term, boot_us, reading.now_us);
+        }
+        Some(reading)
+    }
+
+    /// The `off` to log, where the cluster's wall is another one. `reading` is what `read` gave.
+    pub fn new_wall_offset(
+        &mut self,
+        term: u64,
+        around: &Leading<'_>,
+        reading: &Reading,
+    ) -> Option<NewOff> {
+        let discipline = &mut self.term(term)?.running.as_mut()?.discipline;
+        let (boot_us, wall_us) = (around.boot_us, around.wall_us);
+        let wall_offset_ms = discipline.new_wall_offset_ms(
+            boot_us,
+            wall_us,
+            reading.now_us,
+            around.wall_offset_ms,
+        )?;
+        Some(NewOff { wall_offset_ms })
+    }
+
+    /// What is counted in `term`; `None` for a term before the one led.
+    fn term(&mut self, term: u64) -> Option<&mut Term> {
+        if self.leads.as_ref().is_none_or(|led| led.term < term) {
+            self.leads =
+                Some(Term { term, majority: Majority::default(), running: None, opened: false });
+        }
+        self.leads.as_mut().filter(|led| led.term == term)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{SECOND, WALL_MARGIN_US};
+    use super::*;
+
+    fn around<'a>(halves: &'a [BTreeSet<ReplicaId>], boot_us: u64) -> Leading<'a> {
+        Leading {
+            boot_us,
+            own: ReplicaId(1),
+            halves,
+            log_time_ms: 0,
+            wall_offset_ms: None,
+            wall_us: None,
+            pace: Pace { beat_us: 150 * MS, round_trip_us: MS },
+        }
+    }
+
+    /// An answer of a follower whose clock is the leader's.
+    fn sample(estimate_us: Option<u64>, (asked_us, answered_us): (u64, u64)) -> ClockSample {
+        ClockSample { estimate_us, life: 1, elapsed_ms: asked_us / MS, asked_us, answered_us }
+    }
+
+    fn told(term: u64, time_us: u64) -> LeaderTime {
+        LeaderTime { term, time_us, band_us: 250 * MS + 1, age_us: 0 }
+    }
+
+    #[test]
+    fn one_node_alone_counts_by_its_own_clock() {
+        let halves = [BTreeSet::from([ReplicaId(1)])];
+        let mut clock = GroupClock::default();
+        let first = clock.read(1, &around(&halves, SECOND)).expect("a new group");
+        assert_eq!((first.now_us, first.opening.wall_offset_unknown), (0, true));
+        let later = clock.read(1, &around(&halves, 11 * SECOND)).expect("open");
+        assert_eq!((later.now_us, later.may_tell), (10 * SECOND, false));
+        clock.opened(1, 11 * SECOND);
+        let opened = clock.read(1, &around(&halves, 11 * SECOND)).expect("open");
+        assert!(opened.may_tell, "the log says that it began");
+
+        let mut restarted = GroupClock::default();
+        let found = |boot_us| Leading { log_time_ms: 70_000, ..around(&halves, boot_us) };
+        assert_eq!(restarted.read(2, &found(SECOND)), None, "a wall may still be found");
+        let first = restarted.read(2, &found(2 * SECOND)).expect("waited");
+        assert_eq!((first.now_us, first.opening.wall_offset_unknown), (70 * SECOND, true));
+    }
+
+    /// Everybody restarted, the walls are an hour ahead, and the leader is lost before an entry says that
+    /// nobody counted that hour: the next leader must find it out again, or locks would be given away.
+    #[test]
+    fn what_nobody_counted_is_no_chain_before_the_log_says_so() {
+        let halves = [(1..=3).map(ReplicaId).collect::<BTreeSet<_>>()];
+        let known = |boot_us: u64| Leading {
+            log_time_ms: 1_000,
+            wall_offset_ms: Some(0),
+            wall_us: Some((3_601 * SECOND + WALL_MARGIN_US + boot_us).cast_signed()),
+            ..around(&halves, boot_us)
+        };
+        let (mut first, mut second) = (GroupClock::default(), GroupClock::default());
+        first.answered(1, ReplicaId(2), sample(None, (0, 0)));
+        first.answered(1, ReplicaId(3), sample(None, (0, 0)));
+        let reading = first.read(1, &known(0)).expect("all answered");
+        assert_eq!((reading.now_us, reading.may_tell), (3_601 * SECOND, false));
+        assert_eq!(reading.opening.counted_us, Some(SECOND));
+        assert_eq!(first.estimate_us(0), None, "it is no chain");
+        // Followers that answer so still count, and time goes on.
+        first.answered(1, ReplicaId(2), sample(None, (200 * MS, 200 * MS)));
+        let later = first.read(1, &known(200 * MS)).expect("a majority answers");
+        assert_eq!((later.now_us / MS, later.opening), (3_601_200, reading.opening));
+        let leading = Leading { own: ReplicaId(2), ..known(SECOND) };
+        second.answered(2, ReplicaId(1), sample(first.estimate_us(SECOND), (SECOND, SECOND)));
+        second.answered(2, ReplicaId(3), sample(None, (SECOND, SECOND)));
+        let next = second.read(2, &leading).expect("all answered");
+        assert_eq!(next.opening, reading.opening, "and is said again");
+        first.opened(1, SECOND);
+        assert!(first.estimate_us(SECOND).is_some());
+    }
+
+    #[test]
+    fn a_leader_that_hears_nobody_counts_on_and_stamps_nothing() {
+        let halves = [(1..=3).map(ReplicaId).collect::<BTreeSet<_>>()];
+        let mut clock = GroupClock::default();
+        clock.hear(0, told(1, 100 * SECOND));
+        clock.answered(2, ReplicaId(2), sample(Some(100 * SECOND), (0, 0)));
+        let begun = clock.read(2, &around(&halves, 0)).expect("two agree");
+        assert_eq!((begun.now_us, begun.may_tell), (100 * SECOND, true));
+        let late = clock.read(2, &around(&halves, 450 * MS)).expect("open");
+        assert_eq!(late.now_us, 100_450 * MS, "it does not stand still while it stamps");
+        assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), None, "nobody answers");
+        assert_eq!(clock.estimate_us(60 * SECOND), Some(160 * SECOND));
+        clock.answered(2, ReplicaId(3), sample(Some(101 * SECOND), (0, 60 * SECOND)));
+        assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), None, "a minute on its way");
+        clock.answered(2, ReplicaId(2), sample(Some(160 * SECOND), (60 * SECOND, 60 * SECOND)));
+        let healed = clock.read(2, &around(&halves, 60 * SECOND)).expect("open");
+        assert_eq!(healed.now_us, 160 * SECOND);
+        assert_eq!(clock.read(1, &around(&halves, 60 * SECOND)), None, "an earlier term");
+        clock.hear(60 * SECOND, told(1, 170 * SECOND));
+        assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), Some(healed), "it leads on");
+    }
+}

@@ -1,0 +1,5 @@
+//! Rules about time. Every clock reading is an argument.
+
+pub mod clock_rate;
+pub mod log_time;
+pub mod queue_delay;

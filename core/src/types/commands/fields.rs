@@ -1,0 +1,366 @@
+//! Fields that commands share: what a client may ask for, and their bytes. Lengths have the bounds of `types::limits` at both
+//! ends: what is past them is refused when it is read, and is a fault of this program when it is
+//! written. Tags are append only.
+
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use crate::section;
+use crate::types::limits::{
+    KEY_BYTES_MAX, LOCKS_MAX, READS_REPLY_BYTES_MAX, SCAN_KEYS_MAX, TRANSACTION_BYTES_MAX,
+    TRANSACTION_OPERATIONS_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
+};
+use crate::types::units::{size, time};
+use crate::types::wire::{self, get_bytes, get_u8, get_varint, put_bytes, put_varint};
+use crate::types::{Error, Reason, Version};
+
+/// A value: bytes and how they were given, so that text is read back as text.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Value {
+    /// The bytes.
+    pub data: Bytes,
+    /// How they were given.
+    pub kind: ValueKind,
+}
+
+/// How a value was given.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ValueKind {
+    /// Arbitrary bytes.
+    Bytes,
+    /// UTF-8 text (checked by the front end).
+    Text,
+}
+
+/// When a value expires.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Expiry {
+    /// Never.
+    Never,
+    /// This many milliseconds after the entry's log time.
+    AfterMs(u64),
+    /// At this time of day, milliseconds since the Unix epoch. Refused at apply while the group does not know
+    /// it.
+    AtMs(u64),
+    /// Keep the deadline the key has (none if the key is absent).
+    Keep,
+    /// The same, but a key that is made ends so many milliseconds after the entry's log time. Only
+    /// `CacheSettings::stamp` gives it.
+    KeepOrAfterMs(u64),
+}
+
+/// What must hold at apply; an expired key is absent to every condition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Condition {
+    /// Nothing.
+    Always,
+    /// The key is absent.
+    IfAbsent,
+    /// The key is present.
+    IfPresent,
+    /// The key is present with exactly this version.
+    IfVersion(Version),
+    /// The key is present with a value of exactly these bytes, however they were given.
+    IfValue(Bytes),
+    /// The key is absent, or has a value of other bytes.
+    IfNotValue(Bytes),
+}
+
+section! {
+    /// What a client may ask for: section `limits`. The constants of `types::limits` are the ceilings.
+    #[derive(Copy)]
+    pub struct Limits {
+        /// Longest key.
+        #[serde(with = "size")]
+        key_max: usize = KEY_BYTES_MAX, 1..=KEY_BYTES_MAX;
+        /// Longest value. A shard also refuses a value above 1/64 of its own limit.
+        #[serde(with = "size")]
+        value_max: usize = VALUE_BYTES_MAX, 1..=VALUE_BYTES_MAX;
+        /// Longest time to live: ten years.
+        #[serde(with = "time")]
+        ttl_max: Duration = time::ms(TTL_MS_MAX), time::ms(1)..=time::ms(TTL_MS_MAX);
+        /// Operations of one request of several.
+        transaction_operations_max: usize = TRANSACTION_OPERATIONS_MAX, 1..=TRANSACTION_OPERATIONS_MAX;
+        /// Keys and values of one request of several.
+        #[serde(with = "size")]
+        transaction_size_max: usize = TRANSACTION_BYTES_MAX, 1..=TRANSACTION_BYTES_MAX;
+        /// Values that the reads of one request answer before the rest is refused.
+        #[serde(with = "size")]
+        reads_reply_size_max: usize = READS_REPLY_BYTES_MAX, 1..=1 << 30;
+        /// Keys that one call of a scan looks at in a shard.
+        scan_keys_max: u32 = SCAN_KEYS_MAX, 1..=SCAN_KEYS_MAX;
+        /// Locks that a shard holds; they are never evicted. The limit of the node that takes a lock
+        /// counts.
+        locks_max: u32 = LOCKS_MAX, 0..=1 << 20;
+    }
+}
+
+section! {
+    /// What a write gets that does not ask for it: section `cache`. The node that takes the request writes
+    /// it into the command, so that every replica applies the same.
+    #[derive(Copy)]
+    pub struct CacheSettings {
+        /// Time to live of what is written without one. 0 is none: such keys never end.
+        #[serde(with = "time")]
+        default_ttl: Duration = time::ms(0), time::ms(0)..=time::ms(TTL_MS_MAX);
+    }
+}
+
+impl CacheSettings {
+    /// Time to live of a key that is made without one, milliseconds.
+    pub(super) fn new_ttl_ms(&self) -> Option<u64> {
+        (!self.default_ttl.is_zero()).then(|| time::millis(self.default_ttl))
+    }
+
+    /// When a value written with this expiry expires.
+    pub(super) fn stamp(&self, expiry: &mut Expiry) {
+        *expiry = match (*expiry, self.new_ttl_ms()) {
+            (Expiry::Never, Some(ttl_ms)) => Expiry::AfterMs(ttl_ms),
+            (Expiry::Keep, Some(ttl_ms)) => Expiry::KeepOrAfterMs(ttl_ms),
+            (asked, _) => asked,
+        };
+    }
+}
+
+impl Limits {
+    /// Longest time to live, milliseconds.
+    pub fn ttl_ms_max(&self) -> u64 {
+        time::millis(self.ttl_max)
+    }
+
+    /// Refuses a key that is empty or too long.
+    ///
+    /// # Errors
+    /// `InvalidArgument`, as all of these.
+    pub fn check_key(&self, key: &[u8]) -> Result<(), Error> {
+        let bytes_max = self.key_max;
+        match key.len() {
+            0 => invalid("key", "is empty".to_owned()),
+            len if len > bytes_max => invalid("key", format!("{len} bytes, at most {bytes_max}")),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn check_value(&self, value: &Value) -> Result<(), Error> {
+        self.check_value_bytes("value", value.data.len() as u64)?;
+        if value.kind == ValueKind::Text && std::str::from_utf8(&value.data).is_err() {
+            return invalid("value", "text that is not UTF-8".to_owned());
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_value_bytes(&self, field: &'static str, len: u64) -> Result<(), Error> {
+        let bytes_max = self.value_max;
+        if len > bytes_max as u64 {
+            return invalid(field, format!("{len} bytes, at most {bytes_max}"));
+        }
+        Ok(())
+    }
+
+    /// Refuses a condition whose value is too long, by itself or beside the `payload_bytes` of the whole
+    /// command: one command is never more than a transaction.
+    pub(super) fn check_condition(
+        &self,
+        condition: &Condition,
+        payload_bytes: usize,
+    ) -> Result<(), Error> {
+        let bytes = condition.value_bytes();
+        self.check_value_bytes("condition", bytes as u64)?;
+        if bytes > 0 && payload_bytes > TRANSACTION_BYTES_MAX {
+            let beside = payload_bytes - bytes;
+            return invalid(
+                "condition",
+                format!("{bytes} bytes and {beside} beside it, at most {TRANSACTION_BYTES_MAX}"),
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_expiry(&self, expiry: Expiry) -> Result<(), Error> {
+        match expiry {
+            Expiry::AfterMs(0) => invalid("ttl", "is 0 ms, at least 1".to_owned()),
+            Expiry::AfterMs(ttl_ms) if ttl_ms > self.ttl_ms_max() => {
+                invalid("ttl", format!("{ttl_ms} ms, at most {}", self.ttl_ms_max()))
+            }
+            Expiry::AfterMs(_)
+            | Expiry::AtMs(_)
+            | Expiry::Keep
+            | Expiry::KeepOrAfterMs(_)
+            | Expiry::Never => Ok(()),
+        }
+    }
+}
+
+/// A refusal that names the field.
+///
+/// # Errors
+/// Always.
+pub fn invalid(field: &'static str, problem: String) -> Result<(), Error> {
+    Err(Reason::InvalidArgument { field, problem }.into())
+}
+
+impl ValueKind {
+    /// Its tag in the log, in snapshots and in the digest.
+    pub fn tag(self) -> u8 {
+        match self {
+            ValueKind::Bytes => 0,
+            ValueKind::Text => 1,
+        }
+    }
+
+    /// The kind with this tag.
+    pub fn of_tag(tag: u8) -> Option<Self> {
+        match tag {
+            0 => Some(ValueKind::Bytes),
+            1 => Some(ValueKind::Text),
+            _ => None,
+        }
+    }
+}
+
+impl Value {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        out.put_u8(self.kind.tag());
+        put_bounded(out, &self.data, VALUE_BYTES_MAX);
+    }
+
+    pub(super) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+        let tag = get_u8(input, "value kind")?;
+        let kind = ValueKind::of_tag(tag);
+        let kind = kind.ok_or(wire::Error::Tag { what: "value kind", tag: u64::from(tag) })?;
+        Ok(Value { data: get_bounded(input, "value", VALUE_BYTES_MAX)?, kind })
+    }
+}
+
+impl Expiry {
+    pub(super) fn encode(self, out: &mut BytesMut) {
+        match self {
+            Expiry::Never => out.put_u8(0),
+            Expiry::AfterMs(ms) => {
+                out.put_u8(1);
+                put_varint(out, ms);
+            }
+            Expiry::AtMs(ms) => {
+                out.put_u8(2);
+                put_varint(out, ms);
+            }
+            Expiry::Keep => out.put_u8(3),
+            Expiry::KeepOrAfterMs(ms) => {
+                out.put_u8(4);
+                put_varint(out, ms);
+            }
+        }
+    }
+
+    pub(super) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+        Ok(match get_u8(input, "expiry")? {
+            0 => Expiry::Never,
+            1 => Expiry::AfterMs(get_varint(input, "expiry")?),
+            2 => Expiry::AtMs(get_varint(input, "expiry")?),
+            3 => Expiry::Keep,
+            4 => Expiry::KeepOrAfterMs(get_varint(input, "expiry")?),
+            tag => return Err(wire::Error::Tag { what: "expiry", tag: u64::from(tag) }),
+        })
+    }
+}
+
+impl Condition {
+    /// Bytes of the value that it carries.
+    pub(super) fn value_bytes(&self) -> usize {
+        match self {
+            Condition::IfValue(value) | Condition::IfNotValue(value) => value.len(),
+            Condition::Always
+            | Condition::IfAbsent
+            | Condition::IfPresent
+            | Condition::IfVersion(_) => 0,
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        match self {
+            Condition::Always => out.put_u8(0),
+            Condition::IfAbsent => out.put_u8(1),
+            Condition::IfPresent => out.put_u8(2),
+            Condition::IfVersion(version) => {
+                out.put_u8(3);
+                put_varint(out, version.0);
+            }
+            Condition::IfValue(value) => {
+                out.put_u8(4);
+                put_bounded(out, value, VALUE_BYTES_MAX);
+            }
+            Condition::IfNotValue(value) => {
+                out.put_u8(5);
+                put_bounded(out, value, VALUE_BYTES_MAX);
+            }
+        }
+    }
+
+    pub(super) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+        let value = |input: &mut Bytes| get_bounded(input, "condition", VALUE_BYTES_MAX);
+        Ok(match get_u8(input, "condition")? {
+            0 => Condition::Always,
+            1 => Condition::IfAbsent,
+            2 => Condition::IfPresent,
+            3 => Condition::IfVersion(Version(get_varint(input, "version")?)),
+            4 => Condition::IfValue(value(input)?),
+            5 => Condition::IfNotValue(value(input)?),
+            tag => return Err(wire::Error::Tag { what: "condition", tag: u64::from(tag) }),
+        })
+    }
+}
+
+pub(super) fn put_bounded(out: &mut BytesMut, bytes: &[u8], max: usize) {
+    assert!(bytes.len() <= max, "{} bytes where {max} can be read", bytes.len());
+    put_bytes(out, bytes);
+}
+
+pub(super) fn get_bounded(
+    input: &mut Bytes,
+    what: &'static str,
+    max: usize,
+) -> Result<Bytes, wire::Error> {
+    let bytes = get_bytes(input, what)?;
+    if bytes.len() <= max { Ok(bytes) } else { Err(wire::Error::Malformed { what }) }
+}
+
+/// Appends a key.
+///
+/// # Panics
+/// If it is longer than any may be.
+pub fn put_key(out: &mut BytesMut, key: &[u8]) {
+    put_bounded(out, key, KEY_BYTES_MAX);
+}
+
+/// Reads a key; it shares the input's buffer.
+///
+/// # Errors
+/// If the bytes are none, or too many.
+pub fn get_key(input: &mut Bytes) -> Result<Bytes, wire::Error> {
+    get_bounded(input, "key", KEY_BYTES_MAX)
+}
+
+/// A number that may be missing.
+pub(super) fn put_option(out: &mut BytesMut, value: Option<u64>) {
+    out.put_u8(u8::from(value.is_some()));
+    if let Some(value) = value {
+        put_varint(out, value);
+    }
+}
+
+pub(super) fn get_option(
+    input: &mut Bytes,
+    what: &'static str,
+) -> Result<Option<u64>, wire::Error> {
+    Ok(if get_bool(input, what)? { Some(get_varint(input, what)?) } else { None })
+}
+
+pub(super) fn get_bool(input: &mut Bytes, what: &'static str) -> Result<bool, wire::Error> {
+    match get_u8(input, what)? {
+        0 => Ok(false),
+        1 => Ok(true),
+        tag => Err(wire::Error::Tag { what, tag: tag.into() }),
+    }
+}

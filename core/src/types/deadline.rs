@@ -1,0 +1,63 @@
+//! When something ends.
+
+use serde::{Deserialize, Serialize};
+
+/// When something ends: by log time, which decides, and by the wall, which people read
+/// (docs/adr/0015-log-time.md). Two words, because replies hold it by the million.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Deadline {
+    /// Milliseconds of log time; `u64::MAX` if it never ends.
+    log_ms: u64,
+    /// Wall time less log time, milliseconds; `i64::MIN` while nobody knows.
+    wall_offset_ms: i64,
+}
+
+impl Deadline {
+    /// Of what never ends.
+    pub const NEVER: Deadline = Deadline { log_ms: u64::MAX, wall_offset_ms: i64::MIN };
+
+    /// At this log time, which is never if it is `u64::MAX`. `wall_offset_ms` is the wall less log time, if the
+    /// group knows it.
+    pub fn new(log_ms: u64, wall_offset_ms: Option<i64>) -> Self {
+        if log_ms == u64::MAX {
+            return Deadline::NEVER;
+        }
+        Deadline { log_ms, wall_offset_ms: wall_offset_ms.unwrap_or(i64::MIN) }
+    }
+
+    /// Whether it never ends.
+    pub fn is_never(self) -> bool {
+        self == Deadline::NEVER
+    }
+
+    /// Log time, milliseconds; `None` if it never ends.
+    pub fn log_ms(self) -> Option<u64> {
+        (!self.is_never()).then_some(self.log_ms)
+    }
+
+    /// Wall time less log time, milliseconds, if the group knew it.
+    pub fn wall_offset_ms(self) -> Option<i64> {
+        (self.wall_offset_ms != i64::MIN).then_some(self.wall_offset_ms)
+    }
+
+    /// Milliseconds since the Unix epoch; `None` if it never ends, or nobody knows the time of day.
+    pub fn wall_ms(self) -> Option<u64> {
+        Some(self.log_ms()?.saturating_add_signed(self.wall_offset_ms()?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_is_shown_by_the_wall_where_that_is_known() {
+        let known = Deadline::new(5_000, Some(1_800_000_000_000));
+        assert_eq!((known.log_ms(), known.wall_ms()), (Some(5_000), Some(1_800_000_005_000)));
+        let unknown = Deadline::new(5_000, None);
+        assert_eq!((unknown.log_ms(), unknown.wall_ms()), (Some(5_000), None));
+        let never = Deadline::new(u64::MAX, Some(7));
+        assert!(never.is_never() && !unknown.is_never());
+        assert_eq!((never.log_ms(), never.wall_ms()), (None, None));
+    }
+}

@@ -1,0 +1,35 @@
+//! Ids, commands (the log format), replies, errors and limits.
+
+pub mod commands;
+pub mod deadline;
+pub mod error;
+pub mod idempotency;
+pub mod ids;
+pub mod limits;
+pub mod operation;
+pub mod reply;
+pub mod reply_record;
+pub mod section;
+pub mod slot_set;
+pub mod units;
+pub mod wire;
+
+pub use commands::{
+    Append, Command, Condition, CopyKey, Delete, Expire, ExpireCondition, Expiry, Fill, FillAnswer,
+    Flush, Get, GetOrFill, GetRange, Increment, IncrementFloat, Inspect, Lock, Manifest, Migrate,
+    MigrationStep, OperationKind, Part, Query, RaiseVersions, Renew, Scan, Set, SetLimit, SetRange,
+    Size, Transaction, TransactionStep, Unlock, Value, ValueKind, Watch,
+};
+pub use deadline::Deadline;
+pub use error::{Error, Outcome, Reason};
+pub use idempotency::{CallerRequestId, IdempotencyKey, Origin, Sent};
+pub use ids::{
+    Generation, GroupId, LogKey, MigrationId, NodeId, ReplicaId, RequestId, RoutingEpoch, SLOTS,
+    ShardId, Slot, Version,
+};
+pub use operation::{
+    Batch, ClockUpdate, Consistency, Freshness, ShardAnswer, ShardOp, Write, positions,
+};
+pub use raftcache_common::slot;
+pub use reply::{Answer, Found, Keys, Meta, Refusal, Reply};
+pub use slot_set::SlotSet;

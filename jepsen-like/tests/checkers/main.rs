@@ -1,0 +1,4 @@
+//! The checkers against stored histories and against a second checker.
+
+mod second_opinion;
+mod verdicts;

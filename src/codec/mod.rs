@@ -1,7 +1,0 @@
-//! L2: bytes <-> types, pure.
-
-pub mod cluster_record;
-pub mod forward;
-mod forward_error;
-pub mod log_record;
-pub mod resp;

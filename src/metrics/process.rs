@@ -1,0 +1,112 @@
+//! What the kernel says of this process, as metrics. They have the names that every program gives them
+//! (<https://prometheus.io/docs/instrumenting/writing_clientlibs/#process-metrics>).
+//!
+//! The `process` feature of `prometheus` would do it as well. It brings a second, older `rustix`, and
+//! counts processor time in whole seconds.
+
+use std::sync::OnceLock;
+
+use prometheus::core::Collector;
+use prometheus::proto::MetricFamily;
+use prometheus::{Counter, Gauge};
+use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::runtime::clock::{Clock, SystemClock};
+
+/// Seconds since 1970.
+static STARTED: OnceLock<f64> = OnceLock::new();
+
+/// Notes that the process starts, if that is not noted yet.
+pub fn started() -> f64 {
+    *STARTED.get_or_init(|| SystemClock.wall_us() as f64 / 1e6)
+}
+
+/// What this process uses.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Used {
+    /// Memory that is resident, bytes.
+    pub resident_bytes: u64,
+    /// Time on processors in the program, seconds.
+    pub user_seconds: f64,
+    /// Time on processors in the kernel, seconds.
+    pub system_seconds: f64,
+}
+
+/// Clock ticks a second in what Linux tells programs (`USER_HZ`).
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// What this process uses, if this kernel tells.
+pub fn used() -> Option<Used> {
+    // proc_pid_stat(5): the name of the program may hold spaces and ends with the last parenthesis.
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    let (_, fields) = stat.rsplit_once(") ")?;
+    let fields: Vec<&str> = fields.split_whitespace().collect();
+    // The first of them is field 3.
+    let ticks = |field: usize| fields.get(field - 3)?.parse::<f64>().ok();
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let resident_kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
+    Some(Used {
+        resident_bytes: resident_kib * 1024,
+        user_seconds: ticks(14)? / TICKS_PER_SECOND,
+        system_seconds: ticks(15)? / TICKS_PER_SECOND,
+    })
+}
+
+/// What is known now; what this kernel does not tell is left out.
+pub fn gather() -> Vec<MetricFamily> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let field = |name: &str| {
+        let value = status.lines().find_map(|line| line.strip_prefix(name))?;
+        value.split_whitespace().next()?.parse::<f64>().ok()
+    };
+    let bytes = |name: &str| field(name).map(|kib| kib * 1024.0);
+    let files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
+    let files_max = getrlimit(Resource::Nofile).current.map(|files| files as f64);
+    let gauges = [
+        ("process_open_fds", "Open files and connections", files),
+        ("process_max_fds", "Limit of open files", files_max),
+        ("process_resident_memory_bytes", "Memory in use", bytes("VmRSS:")),
+        ("process_virtual_memory_bytes", "Memory mapped", bytes("VmSize:")),
+        ("process_start_time_seconds", "Start, seconds since 1970", Some(started())),
+        ("process_threads", "Threads", field("Threads:")),
+    ];
+    let mut families = processor_seconds().collect();
+    for (name, help, value) in gauges {
+        let Some(value) = value else { continue };
+        let gauge = Gauge::new(name, help).expect("valid metric");
+        gauge.set(value);
+        families.extend(gauge.collect());
+    }
+    families
+}
+
+fn processor_seconds() -> Counter {
+    let used = clock_gettime(ClockId::ProcessCPUTime);
+    let help = "Time on processors, user and system";
+    let counter = Counter::new("process_cpu_seconds_total", help).expect("valid metric");
+    counter.inc_by(used.tv_sec as f64 + used.tv_nsec as f64 / 1e9);
+    counter
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_used_is_what_the_kernel_counts() {
+        let before = processor_seconds().get();
+        let mut sum = 0u64;
+        while processor_seconds().get() < before + 0.05 {
+            sum = (0..100_000).fold(sum, |sum, n: u64| sum.wrapping_mul(31).wrapping_add(n));
+        }
+        std::hint::black_box(sum);
+        let used = used().expect("Linux");
+        assert!(used.resident_bytes > 1 << 20, "{used:?}");
+        let seconds = used.user_seconds + used.system_seconds;
+        let counted = processor_seconds().get();
+        // Both are cut to ticks.
+        assert!(seconds > 0.0 && (counted - seconds).abs() < 0.1, "{used:?}, {counted} s in all");
+    }
+}

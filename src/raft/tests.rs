@@ -1,0 +1,12 @@
+//! Tests that run whole Raft groups under virtual time, and their helpers.
+
+pub(crate) mod commands;
+pub(crate) mod fills;
+pub(crate) mod groups;
+pub(crate) mod kit;
+pub(crate) mod log_time;
+pub(crate) mod lost_quorum;
+pub(crate) mod memory_limit;
+pub(crate) mod overload;
+pub(crate) mod storage_suite;
+pub(crate) mod traps;

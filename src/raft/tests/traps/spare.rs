@@ -1,0 +1,57 @@
+//! A follower that the majority does not need gets fewer frames, and takes over at once when it is needed.
+
+use std::time::Duration;
+
+use raftcache_core::types::Consistency;
+
+use crate::raft::tests::kit::*;
+use crate::runtime::clock::now;
+use crate::transport::FrameKind;
+
+const OPERATIONS: u64 = 100;
+/// Far below a heartbeat, and every time-out.
+const AT_ONCE: Duration = Duration::from_millis(30);
+
+#[tokio::test(start_paused = true)]
+async fn reads_ask_a_majority_and_the_others_when_that_is_silent() {
+    for silent in 0..2 {
+        let cluster = Cluster::with(Options::default()).await;
+        let (leader, group) = cluster.leader(&[]).await;
+        cluster.network.set_delay(Duration::from_micros(100)..Duration::from_micros(200));
+        put(&group, "k", "v").await.unwrap();
+        for _ in 0..OPERATIONS {
+            get(&group, "k", Consistency::Quorum).await.unwrap();
+        }
+        let others = cluster.others(leader);
+        let asked: u64 = others
+            .iter()
+            .map(|to| cluster.wires[&leader].calls(*to, FrameKind::Confirm).calls)
+            .sum();
+        assert!((OPERATIONS..OPERATIONS * 3 / 2).contains(&asked), "{asked} frames");
+        cluster.network.cut(others[silent], leader);
+        let began = now();
+        get(&group, "k", Consistency::Quorum).await.unwrap();
+        assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_spare_follower_gets_entries_together_and_at_once_when_it_is_needed() {
+    let cluster = Cluster::with(Options::default()).await;
+    let (leader, group) = cluster.leader(&[]).await;
+    let [near, far] = cluster.others(leader)[..] else { panic!("two followers") };
+    cluster.network.set_delay(Duration::from_micros(100)..Duration::from_micros(200));
+    cluster.network.set_slow(far, Duration::from_millis(2)..Duration::from_millis(3));
+    for _ in 0..OPERATIONS {
+        put(&group, "k", "v").await.unwrap();
+    }
+    let sent = |to| cluster.wires[&leader].calls(to, FrameKind::Append).calls;
+    // Without the wait both get one for each entry.
+    assert!(sent(far) * 6 < sent(near) * 5, "{} and {}", sent(far), sent(near));
+    cluster.network.cut(near, leader);
+    let began = now();
+    put(&group, "k", "last").await.unwrap();
+    assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
+    cluster.network.heal();
+    cluster.wait_equal().await;
+}

@@ -1,0 +1,13 @@
+//! L0: clocks, tasks and watches on top of tokio.
+
+pub mod clock;
+pub mod log_limit;
+#[cfg(feature = "testing")]
+pub mod sim_clock;
+#[cfg(feature = "testing")]
+pub mod sim_process;
+pub mod task;
+pub mod watch;
+pub mod watchdog;
+
+pub use raftcache_client::shared::{backoff, claim, random};

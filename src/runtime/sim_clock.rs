@@ -1,0 +1,96 @@
+//! The clocks of a simulated node.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::clock::{Clock, Instant, now};
+
+/// Parts of a million: a clock that runs as true time does.
+const EVEN_PPM: u64 = 1_000_000;
+
+/// Clocks that follow tokio's (virtual) time, at a rate and with leaps that tests choose.
+#[derive(Debug)]
+pub struct SimClock {
+    /// Held for moments.
+    since: Mutex<Since>,
+}
+
+/// What both clocks showed when their rate was set last.
+#[derive(Clone, Copy, Debug)]
+struct Since {
+    at: Instant,
+    boot_us: u64,
+    wall_us: i64,
+    rate_ppm: u64,
+}
+
+impl Since {
+    fn ran_us(&self) -> u64 {
+        let true_us = now().duration_since(self.at).as_micros();
+        let ran_us = true_us * u128::from(self.rate_ppm) / u128::from(EVEN_PPM);
+        u64::try_from(ran_us).unwrap_or(u64::MAX)
+    }
+}
+
+impl SimClock {
+    /// A clock whose wall shows `wall_ms` now.
+    pub fn new(wall_ms: u64) -> Arc<Self> {
+        let wall_us = i64::try_from(wall_ms.saturating_mul(1_000)).unwrap_or(i64::MAX);
+        let since = Since { at: now(), boot_us: 1_000_000_000, wall_us, rate_ppm: EVEN_PPM };
+        Arc::new(SimClock { since: Mutex::new(since) })
+    }
+
+    /// Makes the wall leap by `delta_ms`.
+    pub fn jump(&self, delta_ms: i64) {
+        let mut since = self.since.lock();
+        since.wall_us = since.wall_us.saturating_add(delta_ms.saturating_mul(1_000));
+    }
+
+    /// From now on both clocks count this many millionths of true time.
+    pub fn set_rate(&self, rate_ppm: u64) {
+        let mut since = self.since.lock();
+        let ran_us = since.ran_us();
+        *since = Since {
+            at: now(),
+            boot_us: since.boot_us.saturating_add(ran_us),
+            wall_us: since.wall_us.saturating_add_unsigned(ran_us),
+            rate_ppm,
+        };
+    }
+}
+
+impl Clock for SimClock {
+    fn wall_us(&self) -> i64 {
+        let since = *self.since.lock();
+        since.wall_us.saturating_add_unsigned(since.ran_us())
+    }
+
+    fn boot_us(&self) -> u64 {
+        let since = *self.since.lock();
+        since.boot_us.saturating_add(since.ran_us())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn simulated_clocks_keep_their_rate_and_only_walls_leap() {
+        let clock = SimClock::new(1_800_000_000_000);
+        let boot_us = clock.boot_us();
+        clock.set_rate(500_000);
+        tokio::time::advance(Duration::from_secs(10)).await;
+        clock.jump(-60_000);
+        assert_eq!(clock.boot_us() - boot_us, 5_000_000);
+        assert_eq!(clock.wall_ms(), 1_800_000_000_000 + 5_000 - 60_000);
+        clock.set_rate(2_000_000);
+        tokio::time::advance(Duration::from_secs(10)).await;
+        assert_eq!(clock.boot_us() - boot_us, 25_000_000);
+        clock.jump(-1_800_000_060_000);
+        assert_eq!((clock.wall_us().is_negative(), clock.wall_ms()), (true, 0));
+    }
+}

@@ -1,0 +1,328 @@
+//! Two nodes and two shards over real machines, without Raft: each node leads one shard and has no
+//! replica of the other. What is about the other shard is forwarded, through the real codec.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::machine::{Due, Machine, MachineConfig};
+use raftcache_core::types::slot_set::SlotSet;
+use raftcache_core::types::*;
+
+use super::fake::{NoStatus, table};
+use crate::metrics::Metrics;
+use crate::reply_budget::ReplyBudget;
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::watch;
+use crate::service::*;
+use crate::transport::{self, FrameKind, Transport};
+
+/// Which shard owns a slot: odd ones and even ones.
+fn owner(slot: u16) -> ShardId {
+    ShardId(slot % 2)
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    pub(crate) machine: Machine,
+    pub(crate) index: u64,
+    /// Writes that went through the log.
+    pub(crate) writes: Vec<Write>,
+    /// What the next units get instead of being applied.
+    pub(crate) failures: Vec<Reason>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct MachineGroup {
+    node: NodeId,
+    pub(crate) state: Arc<Mutex<State>>,
+}
+
+impl State {
+    fn apply(&mut self, writes: Vec<Write>) -> Vec<Reply> {
+        self.index += 1;
+        let mut replies = Vec::new();
+        let batch = Batch { stamp_ms: 1_000 + self.index, writes, ..Batch::default() };
+        self.machine.apply(&batch, &mut replies);
+        replies
+    }
+}
+
+impl LocalGroup for MachineGroup {
+    async fn write(&self, writes: Vec<Write>, _deadline: Instant) -> Result<Vec<Reply>, Error> {
+        tokio::task::yield_now().await;
+        let state = &mut *self.state.lock();
+        if let Some(reason) = state.failures.pop() {
+            return Err(reason.into());
+        }
+        state.writes.extend(writes.clone());
+        Ok(state.apply(writes))
+    }
+
+    async fn read(
+        &self,
+        queries: Vec<Query>,
+        _consistency: Consistency,
+        _deadline: Instant,
+    ) -> Result<(Vec<Answer>, Freshness), Error> {
+        tokio::task::yield_now().await;
+        let state = self.state.lock();
+        let answers: Result<Vec<Answer>, Due> =
+            queries.iter().map(|query| state.machine.read(query, 0)).collect();
+        let version = state.machine.version();
+        let freshness = Freshness { term: 1, index: state.index, age_ms: 0, version };
+        Ok((answers.expect("a follower's read is never due"), freshness))
+    }
+
+    async fn get_or_fill(&self, _: &GetOrFill, _: Instant) -> Result<FillAnswer, Error> {
+        Ok(FillAnswer::Busy)
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        Some(self.node)
+    }
+
+    async fn leader_changed(&self, seen: Option<NodeId>) -> Option<NodeId> {
+        match seen == Some(self.node) {
+            true => std::future::pending().await,
+            false => Some(self.node),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Net {
+    services: Mutex<BTreeMap<NodeId, Service<MachineGroup>>>,
+    /// Largest answer that passed.
+    answer_bytes: Mutex<usize>,
+}
+
+struct Wire {
+    node: NodeId,
+    net: Arc<Net>,
+}
+
+impl std::fmt::Debug for Wire {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Wire({})", self.node)
+    }
+}
+
+impl Transport for Wire {
+    fn call(
+        &self,
+        to: NodeId,
+        group: GroupId,
+        _kind: FrameKind,
+        payload: Bytes,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
+        let (net, from) = (Arc::clone(&self.net), self.node);
+        Box::pin(async move {
+            let service = net.services.lock()[&to].clone();
+            let answer = service.handle_forward(from, group, payload).await;
+            let answer =
+                answer.map_err(|error| transport::Error::Refused { peer: to, detail: error.0 })?;
+            let mut largest = net.answer_bytes.lock();
+            *largest = (*largest).max(answer.len());
+            Ok(answer)
+        })
+    }
+
+    fn is_connected(&self, _peer: NodeId) -> bool {
+        true
+    }
+
+    fn set_address(&self, _peer: NodeId, _address: &str) {}
+
+    fn call_address(
+        &self,
+        _address: &str,
+        _kind: FrameKind,
+        _payload: Bytes,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
+        unreachable!("the service calls no addresses")
+    }
+}
+
+/// Node 1 leads shard 0, node 2 shard 1.
+pub(crate) struct Pair {
+    pub(crate) nodes: Vec<Service<MachineGroup>>,
+    pub(crate) groups: Vec<MachineGroup>,
+    pub(crate) metrics: Vec<Arc<Metrics>>,
+    pub(crate) tables: Vec<watch::Sender<Arc<RoutingTable>>>,
+    net: Arc<Net>,
+}
+
+fn table_of_two() -> RoutingTable {
+    let mut table = table(1, &[1]);
+    let second = table.shards[&ShardId(0)].clone();
+    table.shards.insert(ShardId(1), second);
+    let placed = table.shards.get_mut(&ShardId(1)).expect("inserted above");
+    placed.replicas[0].node = NodeId(2);
+    table.slots = (0..SLOTS).map(owner).collect();
+    table
+}
+
+impl Pair {
+    pub(crate) fn new() -> Self {
+        Pair::with_options(&Options::default())
+    }
+
+    pub(crate) fn with_options(options: &Options) -> Self {
+        let net = Arc::new(Net::default());
+        let mut pair = Pair {
+            nodes: Vec::new(),
+            groups: Vec::new(),
+            metrics: Vec::new(),
+            tables: Vec::new(),
+            net: Arc::clone(&net),
+        };
+        for shard in [ShardId(0), ShardId(1)] {
+            let node = NodeId(u64::from(shard.0) + 1);
+            let owned: SlotSet =
+                (0..SLOTS).filter(|slot| owner(*slot) == shard).map(Slot).collect();
+            let config = MachineConfig {
+                bytes_max: 256 << 20,
+                hash_seed: 7,
+                versions_from: 0,
+                migrations_after: Default::default(),
+                owned,
+            };
+            let machine = Machine::new(config);
+            let (writes, failures) = (Vec::new(), Vec::new());
+            let state = State { machine, index: 0, writes, failures };
+            let group = MachineGroup { node, state: Arc::new(Mutex::new(state)) };
+            let registry = Registry::default();
+            registry.insert(GroupId::of_shard(shard), group.clone());
+            let (sender, table) = watch::channel(Arc::new(table_of_two()));
+            let metrics = Metrics::new();
+            let service = Service::new(Parts {
+                node,
+                options: options.clone(),
+                registry,
+                transport: Arc::new(Wire { node, net: Arc::clone(&net) }),
+                table,
+                epoch_seen: Arc::new(watch::Sender::new(RoutingEpoch(1))),
+                metrics: Arc::clone(&metrics),
+                status: Arc::new(NoStatus),
+                control: Arc::new(crate::service::NoController),
+                session_seed: u128::from(node.0) << 64,
+            });
+            net.services.lock().insert(node, service.clone());
+            pair.nodes.push(service);
+            pair.groups.push(group);
+            pair.metrics.push(metrics);
+            pair.tables.push(sender);
+        }
+        pair
+    }
+
+    /// Runs an operation at a node, 0 or 1.
+    pub(crate) async fn ask(&self, node: usize, operation: Operation) -> Result<Response, Error> {
+        self.ask_as(node, operation, None).await
+    }
+
+    /// The same under the caller's id.
+    pub(crate) async fn ask_as(
+        &self,
+        node: usize,
+        operation: Operation,
+        request_id: Option<RequestId>,
+    ) -> Result<Response, Error> {
+        self.ask_named(node, operation, request_id.map(Into::into), &ReplyBudget::default()).await
+    }
+
+    /// The same with room for so much.
+    pub(crate) async fn ask_in(
+        &self,
+        node: usize,
+        operation: Operation,
+        room: &ReplyBudget,
+    ) -> Result<Response, Error> {
+        self.ask_named(node, operation, None, room).await
+    }
+
+    /// Both.
+    pub(crate) async fn ask_named(
+        &self,
+        node: usize,
+        operation: Operation,
+        request_id: Option<CallerRequestId>,
+        room: &ReplyBudget,
+    ) -> Result<Response, Error> {
+        let (arrived, deadline) = (now(), now() + Duration::from_secs(5));
+        let room = room.clone();
+        let request = Request { operation, request_id, arrived, deadline, trace: 0, room };
+        self.nodes[node].execute(request).await
+    }
+
+    /// Has the group of a node, 0 or 1, give those of these slots that it owns to the other one, at once.
+    pub(crate) fn give(&self, from: usize, slots: &SlotSet) {
+        let mut both = [&self.groups[from], &self.groups[1 - from]].map(|group| group.state.lock());
+        let [source, target] = &mut both;
+        let own = source.machine.ownership().owned();
+        let slots: SlotSet = slots.iter().filter(|slot| own.contains(*slot)).collect();
+        if slots.is_empty() {
+            return;
+        }
+        let epoch = self.tables[from].borrow().epoch;
+        let migration = MigrationId(epoch.0);
+        let log = |state: &mut State, step| {
+            let command =
+                Command::Migrate(Migrate { migration, slots: slots.clone(), epoch, step });
+            let replies = state.apply(vec![command.into()]);
+            assert_eq!(replies, [Reply::Done]);
+        };
+        log(target, MigrationStep::Begin);
+        source.machine.follow(migration, slots.clone());
+        let mut number = 0;
+        while source.machine.behind(migration).is_some_and(|behind| behind.unread) {
+            let parts = source.machine.next_parts(migration, number).expect("it is followed");
+            number += parts.len() as u32;
+            parts.into_iter().for_each(|part| log(target, MigrationStep::Stage(part)));
+        }
+        log(source, MigrationStep::Fence);
+        let rest = source.machine.take_rest(migration).expect("it is fenced");
+        let (parts, manifest) = rest.into_parts(number);
+        parts.into_iter().for_each(|part| log(target, MigrationStep::Stage(part)));
+        log(target, MigrationStep::Seal(manifest));
+        log(target, MigrationStep::Own);
+        while source.machine.ownership().standing(migration).is_some() {
+            log(source, MigrationStep::Drop);
+        }
+        drop(both);
+        self.change_table(|table| {
+            table.epoch.0 += 1;
+            for slot in slots.iter() {
+                table.slots[usize::from(slot.0)] = ShardId(1 - from as u16);
+            }
+        });
+    }
+
+    /// Another table at both nodes.
+    pub(crate) fn change_table(&self, change: impl Fn(&mut RoutingTable)) {
+        for sender in &self.tables {
+            sender.send_modify(|table| change(Arc::make_mut(table)));
+        }
+    }
+
+    pub(crate) fn largest_answer(&self) -> usize {
+        *self.net.answer_bytes.lock()
+    }
+
+    /// How often both nodes refused something for this limit.
+    pub(crate) fn refused(&self, limit: &str) -> u64 {
+        self.metrics.iter().map(|metrics| metrics.refused.with_label_values(&[limit]).get()).sum()
+    }
+
+    /// Writes that went through the logs of both.
+    pub(crate) fn writes(&self) -> usize {
+        self.groups.iter().map(|group| group.state.lock().writes.len()).sum()
+    }
+}

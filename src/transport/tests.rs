@@ -1,0 +1,5 @@
+//! Tests of peer connections, over TCP and simulated.
+
+pub(crate) mod simulated;
+pub(crate) mod tcp;
+pub(crate) mod tcp_cluster;

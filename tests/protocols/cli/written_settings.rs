@@ -1,0 +1,95 @@
+//! Settings as people write them, with the real binary: where its data goes, what it logs, what clients are told.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use raftcache_test_support::ports;
+
+use super::{LONE, Node, health_says, raftcache, text};
+
+/// Runs `command` in `dir` until the node at the first port is ready. Its log is the file `log` there.
+fn start(dir: &Path, ports: &[u16], mut command: Command, env: &[(&str, &str)]) -> Node {
+    let log = File::create(dir.join("log")).unwrap();
+    command.current_dir(dir).env_clear().envs(env.iter().copied());
+    let node = Node(command.stdout(Stdio::null()).stderr(log).spawn().unwrap());
+    health_says(&format!("127.0.0.1:{}", ports[0]), 0, "ready\n");
+    node
+}
+
+fn serve(dir: &Path, ports: &[u16], env: &[(&str, &str)]) -> Node {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    command.args(["serve", "--node-id", "1", "--shards", "1"]).args(LONE);
+    for (flag, port) in ["--grpc", "--http", "--resp", "--peer"].iter().zip(ports) {
+        command.args([*flag, format!("127.0.0.1:{port}").as_str()]);
+    }
+    start(dir, ports, command, env)
+}
+
+fn log(dir: &Path) -> String {
+    std::fs::read_to_string(dir.join("log")).unwrap()
+}
+
+#[test]
+fn a_new_node_puts_its_data_where_the_guessed_variable_says() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
+    let env = [("RAFTCACHE_DATA_DIR", "volume"), ("RAFTCACHE_LOG__FILTER", "warning")];
+    let _node = serve(dir.path(), &ports, &env);
+    assert!(dir.path().join("volume/identity").is_file() && !dir.path().join("data").exists());
+    assert!(log(dir.path()).contains("RAFTCACHE_NODE__DATA_DIR"), "{}", log(dir.path()));
+}
+
+#[test]
+fn a_node_with_data_keeps_its_directory_and_warns_whatever_its_filter() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
+    let grpc = format!(" http://127.0.0.1:{}", ports[0]);
+    let ask = |args: &[&str]| raftcache(args, &[("RAFTCACHE_ADDR", &grpc)]);
+    let node = serve(dir.path(), &ports, &[]);
+    assert!(ask(&["set", "k", "kept", "--timeout-ms", "1m"]).status.success());
+    drop(node);
+    let env = [("RAFTCACHE_DATA_DIR", "volume"), ("RAFTCACHE_LOG__FILTER", "error")];
+    let _node = serve(dir.path(), &ports, &env);
+    assert_eq!(text(&ask(&["get", "k", "--timeout-ms", "1m"]).stdout).trim(), "kept");
+    assert!(!dir.path().join("volume").exists());
+    assert!(log(dir.path()).contains("RAFTCACHE_DATA_DIR is ignored"), "{}", log(dir.path()));
+}
+
+#[test]
+fn redis_clients_are_not_sent_to_a_wildcard() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
+    let wildcard = format!("0.0.0.0:{}", ports[2]);
+    let _node = serve(dir.path(), &ports, &[("RAFTCACHE_ADVERTISE__RESP", &wildcard)]);
+    let mut socket = TcpStream::connect(("127.0.0.1", ports[2])).unwrap();
+    socket.write_all(b"CLUSTER NODES\r\nQUIT\r\n").unwrap();
+    let mut nodes = String::new();
+    socket.read_to_string(&mut nodes).unwrap();
+    assert!(nodes.contains(&format!(" 127.0.0.1:{}@", ports[2])), "{nodes}");
+    assert!(log(dir.path()).contains("advertise.resp is 0.0.0.0"), "{}", log(dir.path()));
+}
+
+#[test]
+fn dev_takes_the_same_spellings_and_warns_of_variables() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    command.args("dev --nodes 1 --shards 1 --data-dir nodes --durability WAL_ASYNC".split(' '));
+    command.args(["--shard-size-max", "128Mi", "--log-filter", "notice"]);
+    for (name, port) in ["grpc", "http", "resp", "peer"].iter().zip(&ports) {
+        command.arg(format!("--{name}-port={port}"));
+    }
+    let _node = start(dir.path(), &ports, command, &[("RAFTCACHE_DURABILITY", "memory")]);
+    let log = log(dir.path());
+    assert!(log.contains("RAFTCACHE_DURABILITY is ignored") && log.contains("INFO"), "{log}");
+}
+
+#[test]
+fn a_variable_that_is_not_utf8_is_warned_of() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    command.args(["serve", "--print-config", "--node-id", "1"]).args(LONE).env_clear();
+    let output = command.env("RAFTCACHE_NODE__ZONE", OsStr::from_bytes(b"\xfc")).output().unwrap();
+    let said = text(&output.stderr);
+    assert!(output.status.success() && said.contains("RAFTCACHE_NODE__ZONE is ignored"), "{said}");
+}

@@ -1,0 +1,13 @@
+//! The front ends over a scripted service: a real server, driven by real clients.
+
+mod client;
+mod errors;
+mod fake;
+mod http_pages;
+mod pipeline;
+mod quiet;
+mod reflection;
+mod routing;
+mod stop;
+mod timeouts;
+mod validation;

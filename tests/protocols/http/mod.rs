@@ -1,0 +1,64 @@
+//! The HTTP front end: over one real node, over a scripted service where errors are wanted, and through
+//! nginx over three processes. Every call that is made here is held to `docs/openapi.json`.
+
+mod alarms;
+mod batch;
+mod bodies;
+mod browsers;
+mod caller;
+mod conditions;
+mod errors;
+mod idempotency;
+mod keys;
+mod limits;
+mod nginx;
+mod node;
+mod nodes;
+mod openapi;
+mod pages;
+mod readme;
+mod scripted;
+mod values;
+
+use node::OneNode;
+
+/// One node for all of it: what is served is what is documented, and all that is documented was
+/// asked for.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_real_node_does_what_the_document_says() {
+    let node = OneNode::start().await;
+    values::all(&node).await;
+    conditions::all(&node).await;
+    batch::all(&node).await;
+    idempotency::all(&node).await;
+    keys::all(&node).await;
+    pages::all(&node).await;
+    alarms::all(&node).await;
+    nodes::all(&node).await;
+    nodes::orders(&node).await;
+    nodes::slots(&node).await;
+    openapi::nothing_else_is_served(&node.http).await;
+    openapi::all_was_asked_for();
+    node.stop().await;
+}
+
+/// A test for each function, on a node of its own.
+macro_rules! on_one_node {
+    ($($name:ident: $test:path;)*) => {$(
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn $name() {
+            let node = OneNode::start().await;
+            $test(&node.http).await;
+            node.stop().await;
+        }
+    )*};
+}
+
+on_one_node! {
+    web_pages_are_refused_and_programs_are_not: browsers::all;
+    an_increment_honours_its_condition: conditions::of_increments;
+    a_condition_without_a_version_is_refused: conditions::of_what_has_no_version;
+    a_post_needs_no_body: bodies::none_stands_for_an_empty_object;
+    json_may_follow_a_byte_order_mark: bodies::a_byte_order_mark_is_skipped_before_json_only;
+    versions_are_given_and_taken_as_strings: bodies::versions_are_strings_too;
+}

@@ -1,0 +1,10 @@
+//! What a node offers, through each protocol: gRPC, HTTP, Redis, the Rust client and the command line.
+#![allow(clippy::unwrap_used, reason = "helpers of tests may panic as tests do")]
+
+mod cli;
+mod front;
+mod fuzz;
+mod http;
+mod resp;
+mod resp_differential;
+mod rust_client;

@@ -1,0 +1,11 @@
+//! The front end for Redis clients, over real sockets to real nodes in this process.
+
+mod client;
+mod conditions;
+mod large;
+mod library;
+mod limits;
+mod nodes;
+mod routing;
+mod session;
+mod transactions;

@@ -1,0 +1,7 @@
+//! Expiry (INV-4) and recency without logged reads (INV-8), end to end through a shard's group of
+//! three under virtual time. A run is a function of its seed, which every test prints.
+
+mod expiry;
+mod recency;
+mod resurrection;
+mod ticks;

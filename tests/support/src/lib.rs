@@ -1,0 +1,26 @@
+//! Helpers that several test binaries and the benchmarks share.
+#![cfg(feature = "testing")]
+#![allow(clippy::unwrap_used, reason = "helpers of tests may panic as tests do")]
+
+pub mod client;
+pub mod commands;
+pub mod fuzz_targets;
+pub mod grpc_json;
+pub mod harness;
+pub mod mount;
+pub mod one_shard;
+pub mod ports;
+pub mod process;
+pub mod shard;
+
+use std::path::{Path, PathBuf};
+
+/// The root of the workspace.
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
+}
+
+/// The `raftcache` program that cargo built with the running test, which lies in `deps/` beside it.
+pub fn binary() -> PathBuf {
+    std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("raftcache")
+}

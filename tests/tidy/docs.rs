@@ -1,0 +1,464 @@
+//! Holds the documents to the code: files and functions named in them exist, every error and every
+//! configuration key is described as it is.
+//!
+//! Notation in documents: a path in backticks (`src/a/b.rs`, `src/a/`) must exist; behind a path on the
+//! same line or the next, `fn name` (or struct, enum, trait, const, type) must be defined in that file.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raftcache::config::Config;
+use raftcache::metrics::{COMMON_NAMES, Metrics};
+use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, RoutingEpoch};
+
+use crate::source::{Source, repository};
+
+/// Documents whose marks are checked.
+const DOCUMENTS: [&str; 33] = [
+    "README.md",
+    "client/README.md",
+    "CONTRIBUTING.md",
+    "CHANGELOG.md",
+    "docs/README.md",
+    "docs/architecture.md",
+    "docs/cli.md",
+    "docs/client.md",
+    "docs/clients.md",
+    "docs/coming-from-etcd.md",
+    "docs/coming-from-redis.md",
+    "docs/concepts.md",
+    "docs/configuration.md",
+    "docs/deploy.md",
+    "docs/errors.md",
+    "docs/failures.md",
+    "docs/fuzzing.md",
+    "docs/getting-started.md",
+    "docs/http.md",
+    "docs/invariants.md",
+    "docs/jepsen-like.md",
+    "docs/memory.md",
+    "docs/metrics.md",
+    "docs/operations.md",
+    "docs/overload.md",
+    "docs/performance.md",
+    "docs/resp.md",
+    "docs/sizing.md",
+    "docs/testing.md",
+    "docs/troubleshooting.md",
+    "docs/glossary.md",
+    "docs/locks.md",
+    "docs/adr/README.md",
+];
+
+/// First parts of a path that is one of this repository.
+const ROOTS: [&str; 12] = [
+    "src/",
+    "client/",
+    "loadgen/",
+    "examples/",
+    "tests/",
+    "docs/",
+    "proto/",
+    "benches/",
+    "deploy/",
+    "jepsen-like/",
+    ".ci/",
+    "Cargo.",
+];
+
+const KINDS: [&str; 6] = ["fn", "struct", "enum", "trait", "const", "type"];
+
+fn read(path: &str) -> String {
+    let full = repository().join(path);
+    std::fs::read_to_string(&full).unwrap_or_else(|error| panic!("{}: {error}", full.display()))
+}
+
+/// Code spans of a document, with their lines; fenced blocks are left out.
+fn spans(text: &str) -> Vec<(usize, String)> {
+    let mut out = Vec::new();
+    let mut fenced = false;
+    for (i, line) in text.lines().enumerate() {
+        if line.trim_start().starts_with("```") {
+            fenced = !fenced;
+        } else if !fenced {
+            let parts = line.split('`').skip(1).step_by(2);
+            out.extend(parts.map(|span| (i + 1, span.to_owned())));
+        }
+    }
+    out
+}
+
+/// What is wrong with the marks of a document; `exists` and `defines` ask the repository.
+fn check_marks(
+    document: &str,
+    text: &str,
+    exists: impl Fn(&str) -> bool,
+    defines: impl Fn(&str, &str, &str) -> bool,
+) -> Vec<String> {
+    let mut findings = Vec::new();
+    let mut last: Option<(usize, String)> = None;
+    for (line, span) in spans(text) {
+        let path = ROOTS.iter().any(|root| span.starts_with(root)) && !span.contains(' ');
+        if path {
+            if !exists(&span) {
+                findings.push(format!("{document}:{line}: {span} does not exist"));
+            }
+            last = Some((line, span));
+            continue;
+        }
+        let Some((kind, name)) = span.split_once(' ').filter(|(kind, _)| KINDS.contains(kind))
+        else {
+            continue;
+        };
+        match &last {
+            Some((at, path)) if line - at <= 1 => {
+                if !defines(path, kind, name) {
+                    findings.push(format!("{document}:{line}: {path} has no {kind} {name}"));
+                }
+            }
+            _ => findings.push(format!("{document}:{line}: {span} stands behind no file")),
+        }
+    }
+    findings
+}
+
+#[test]
+fn files_and_functions_named_in_documents_exist() {
+    let root = repository();
+    let exists = |path: &str| root.join(path).exists();
+    let defines = |path: &str, kind: &str, name: &str| {
+        root.join(path).is_file() && Source::new(path, &read(path)).defines(kind, name)
+    };
+    let mut findings = Vec::new();
+    let mut marks = 0;
+    for document in DOCUMENTS {
+        let text = read(document);
+        marks += spans(&text).len();
+        findings.extend(check_marks(document, &text, exists, defines));
+        for target in links(&text) {
+            let dir = root.join(document);
+            if !dir.parent().expect("a document is in a directory").join(&target).exists() {
+                findings.push(format!("{document}: link to {target} leads nowhere"));
+            }
+        }
+    }
+    assert!(marks > 50, "only {marks} marks found: is the reader broken?");
+    assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+/// Relative targets of Markdown links, without anchors.
+fn links(text: &str) -> Vec<String> {
+    text.split("](")
+        .skip(1)
+        .filter_map(|rest| rest.split_once(')'))
+        .map(|(target, _)| target.split('#').next().unwrap_or_default().to_owned())
+        .filter(|target| !target.is_empty() && !target.contains("://"))
+        .collect()
+}
+
+#[test]
+fn the_reader_of_documents_finds_what_is_wrong() {
+    let text = "`src/a.rs` `fn good` `fn bad`\n`src/gone.rs`\n\n`fn lonely`\n```\n`src/x.rs`\n```\n\
+                see [a](b.md#c) and [d](https://e)";
+    let findings = check_marks(
+        "d.md",
+        text,
+        |path| path == "src/a.rs",
+        |path, kind, name| (path, kind, name) == ("src/a.rs", "fn", "good"),
+    );
+    assert_eq!(
+        findings,
+        [
+            "d.md:1: src/a.rs has no fn bad",
+            "d.md:2: src/gone.rs does not exist",
+            "d.md:4: fn lonely stands behind no file",
+        ]
+    );
+    assert_eq!(links(text), ["b.md"]);
+}
+
+/// Cells of the table rows whose first cell is a code span: name to the other cells.
+fn table(text: &str) -> BTreeMap<String, Vec<String>> {
+    text.lines()
+        .filter(|line| line.starts_with("| `"))
+        .map(|line| {
+            let mut cells = line.trim_matches('|').split(" | ").map(|c| c.trim().to_owned());
+            let name = cells.next().expect("a row has a cell").trim_matches('`').to_owned();
+            (name, cells.collect())
+        })
+        .collect()
+}
+
+/// One of each reason. `kinds_in_source` notices a missing one.
+fn reasons() -> Vec<Reason> {
+    let group = GroupId(1);
+    let detail = || "x".to_owned();
+    vec![
+        Reason::InvalidArgument { field: "key", problem: detail() },
+        Reason::NotLeader { group, leader: Some(NodeId(1)) },
+        Reason::NotOwner { epoch: RoutingEpoch(1) },
+        Reason::NoReplica { node: NodeId(2), lost: true },
+        Reason::NoLeader { group },
+        Reason::NoQuorum { group, silent_ms: 2_000 },
+        Reason::NotReady,
+        Reason::ResourceExhausted { what: "x", limit: 1 },
+        Reason::Stopping,
+        Reason::DeadlineBeforePropose,
+        Reason::DeadlineAfterPropose,
+        Reason::Lost { detail: detail() },
+        Reason::ReadFailed { detail: detail() },
+        Reason::TooStale { age_ms: 2, staleness_ms_max: 1 },
+        Reason::SessionExpired,
+        Reason::TooLarge { bytes: 2, bytes_max: 1 },
+        Reason::StorageFailed { detail: detail() },
+        Reason::NotInteger,
+        Reason::Overflow,
+        Reason::NotFloat,
+        Reason::NotFinite,
+        Reason::ReplyTooLarge { bytes: 2, bytes_max: 1 },
+        Reason::CrossShard { shards: 2 },
+        Reason::WrongKind,
+        Reason::OutdatedToken,
+        Reason::NoWallTime,
+        Reason::Internal { detail: detail() },
+    ]
+}
+
+/// Names given by `Reason::name`, read from its source.
+fn names_in_source() -> Vec<String> {
+    let text = read("src/types/error.rs");
+    let body = text.split("pub fn name(&self)").nth(1).expect("Reason::name");
+    let body = body.split("\n    }\n").next().expect("its body");
+    body.split("=> \"")
+        .skip(1)
+        .map(|rest| rest.split('"').next().expect("a string").to_owned())
+        .collect()
+}
+
+#[test]
+fn every_error_is_documented_as_it_is() {
+    let rows = table(&read("docs/errors.md"));
+    let reasons = reasons();
+    let mut names: Vec<String> = reasons.iter().map(|r| r.name().to_owned()).collect();
+    assert_eq!(names, names_in_source(), "this test knows every reason, in order");
+    for reason in reasons {
+        let row = rows.get(reason.name()).unwrap_or_else(|| panic!("{} is missing", reason.name()));
+        let outcome = match reason.outcome() {
+            Outcome::Rejected => "Rejected",
+            Outcome::Unknown => "Unknown",
+        };
+        let retry = if reason.retryable() { "yes" } else { "no" };
+        assert_eq!(row.len(), 5, "{}: cells", reason.name());
+        assert_eq!((row[0].as_str(), row[1].as_str()), (outcome, retry), "{}", reason.name());
+        let code =
+            format!("{:?}", raftcache::front::grpc::error_status::code(&reason)).to_uppercase();
+        assert_eq!(row[2].replace('_', ""), code, "gRPC code of {}", reason.name());
+        let status = raftcache::front::http::problem::status_of(&reason).as_u16();
+        assert_eq!(row[3], status.to_string(), "HTTP status of {}", reason.name());
+        assert!(row[4].len() > 10, "{}: says what to do", reason.name());
+        let hinted = Error::from(reason.clone()).retry_after(Duration::from_millis(1));
+        assert_eq!(hinted.outcome(), reason.outcome(), "a hint changes no outcome");
+    }
+    names.sort();
+    assert_eq!(rows.into_keys().collect::<Vec<_>>(), names, "no error that does not exist");
+}
+
+#[test]
+fn every_configuration_key_is_documented_with_its_default_and_bounds() {
+    let rows = table(&read("docs/configuration.md"));
+    let (keys, ranges) = (Config::default().keys(), Config::ranges());
+    for (key, default) in &keys {
+        let row = rows.get(key).unwrap_or_else(|| panic!("{key} is missing"));
+        assert_eq!(row[0], format!("`{default}`"), "default of {key}");
+        assert!(
+            !row[1].is_empty() && row[2].len() > 5,
+            "{key}: says what is allowed and what it means"
+        );
+        if let Some(range) = ranges.get(key) {
+            assert_eq!(row[1], *range, "what {key} may be");
+        }
+    }
+    let documented: Vec<String> = rows.into_keys().collect();
+    let known: Vec<String> = keys.into_iter().map(|(key, _)| key).collect();
+    assert_eq!(documented, known, "no key that does not exist");
+}
+
+#[test]
+fn every_metric_is_documented_with_its_type_and_labels() {
+    let text = read("docs/metrics.md");
+    let mut rows = table(&text);
+    // The alerts at the top are no metrics.
+    rows.retain(|name, _| !name.contains(' '));
+    for metric in Metrics::new().described() {
+        let name = &metric.name;
+        let row = rows.remove(name).unwrap_or_else(|| panic!("{name} is missing"));
+        let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
+        let labels = if labels.is_empty() { "-".to_owned() } else { labels.join(", ") };
+        assert_eq!((&row[0], &row[1]), (&metric.kind, &labels), "{name}");
+        assert!(!row[2].is_empty() && row[3].len() > 4, "{name}: has a unit and a meaning");
+    }
+    if cfg!(not(target_os = "linux")) {
+        rows.retain(|name, _| !name.starts_with("process_"));
+    }
+    assert!(rows.is_empty(), "no metric that does not exist: {rows:?}");
+    for name in COMMON_NAMES {
+        assert!(text.contains(&format!("`{name}`")), "{name}");
+    }
+}
+
+/// Words for things that users of Redis and etcd know by other names.
+const PRIVATE_WORDS: [&str; 15] = [
+    "door",
+    "doors",
+    "floor",
+    "floors",
+    "way of a",
+    "sign of life",
+    "countermeasure",
+    "countermeasures",
+    "clients of redis",
+    "client of redis",
+    "value ends",
+    "soft end",
+    "soft ends",
+    "steps back",
+    "getorlease",
+];
+
+/// The private words in a text, code spans and blocks aside, each with its line.
+fn private_words(text: &str) -> Vec<(usize, &'static str)> {
+    let mut found = Vec::new();
+    let mut fenced = false;
+    for (at, line) in text.lines().enumerate() {
+        fenced ^= line.trim_start().starts_with("```");
+        let prose: String = line.split('`').step_by(2).collect::<Vec<_>>().join(" ");
+        let prose = prose.to_lowercase();
+        let words: Vec<&str> = prose.split(|c: char| !c.is_alphanumeric()).collect();
+        let prose = format!(" {} ", words.join(" "));
+        let is_there = |word: &&&str| !fenced && prose.contains(&format!(" {word} "));
+        found.extend(PRIVATE_WORDS.iter().filter(is_there).map(|word| (at + 1, *word)));
+    }
+    found
+}
+
+#[test]
+fn users_read_the_words_of_redis_and_etcd() {
+    assert_eq!(
+        private_words("a Door\n`door`\n```\ndoor\n```\n(the way of a Set)"),
+        [(1, "door"), (6, "way of a")]
+    );
+    let mut texts: Vec<(String, String)> = Vec::new();
+    // What changed is told in the words of then.
+    for document in DOCUMENTS.iter().filter(|document| **document != "CHANGELOG.md") {
+        texts.push(((*document).to_owned(), read(document)));
+    }
+    for entry in std::fs::read_dir(repository().join("docs/adr")).expect("decisions") {
+        let path = entry.expect("a decision").path();
+        let text = std::fs::read_to_string(&path).expect("a text");
+        texts.push((path.display().to_string(), text));
+    }
+    let manual = tempfile::tempdir().expect("a directory");
+    let mut write = std::process::Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    assert!(write.arg("man").arg(manual.path()).status().expect("it starts").success());
+    for entry in std::fs::read_dir(manual.path()).expect("manual pages") {
+        let path = entry.expect("a page").path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        texts.push((name, std::fs::read_to_string(&path).expect("a page")));
+    }
+    for metric in Metrics::new().described() {
+        let text = format!("{} {}", metric.name, metric.labels.join(" ")).replace('_', " ");
+        texts.push((metric.name, text));
+    }
+    for (key, _) in Config::default().keys() {
+        texts.push((key.clone(), key.replace(['_', '.'], " ")));
+    }
+    let findings: Vec<String> = texts
+        .iter()
+        .flat_map(|(name, text)| {
+            private_words(text)
+                .into_iter()
+                .map(move |(line, word)| format!("{name}:{line}: {word}"))
+        })
+        .collect();
+    assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+/// The message among the arguments of a log macro, up to its first `{`. Both slices begin behind the
+/// opening parenthesis; `code` is `text` with comments and literals blanked.
+fn fixed_message(code: &[char], text: &[char]) -> Option<String> {
+    let (mut depth, mut from) = (0usize, 0);
+    for (at, c) in code.iter().enumerate() {
+        match *c {
+            '(' | '[' | '{' => depth += 1,
+            ')' | ']' | '}' if depth > 0 => depth -= 1,
+            ',' | ')' if depth == 0 => {
+                // A field has a name. The message is the first argument that is only a literal.
+                if code[from..at].iter().all(|c| c.is_whitespace()) {
+                    let argument: String = text[from..at].iter().collect();
+                    let literal = argument.split_once('"')?.1.rsplit_once('"')?.0;
+                    let joined: String = literal.split("\\\n").map(str::trim_start).collect();
+                    return joined.split('{').next().map(|fixed| fixed.trim().replace('\\', ""));
+                }
+                if *c == ')' {
+                    return None;
+                }
+                from = at + 1;
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Line, level and fixed beginning of each `warn!` and `error!` outside the tests. Messages that
+/// begin with a placeholder are left out.
+fn log_messages(source: &Source, text: &str) -> Vec<(usize, &'static str, String)> {
+    let code: String = source.code_lines().flat_map(|(_, line)| [line, "\n"]).collect();
+    // Blanking keeps the number of characters, not that of bytes.
+    let code_chars: Vec<char> = code.chars().collect();
+    let text_chars: Vec<char> = text.chars().collect();
+    let mut found = Vec::new();
+    for (call, level) in [("warn!(", "WARN"), ("error!(", "ERROR")] {
+        for (at, _) in code.match_indices(call) {
+            let before = &code[..at];
+            if before.ends_with(|c: char| c.is_alphanumeric() || c == '_') {
+                continue;
+            }
+            let line = before.matches('\n').count() + 1;
+            let from = before.chars().count() + call.len();
+            let message = fixed_message(&code_chars[from..], &text_chars[from..])
+                .unwrap_or_else(|| panic!("{}:{line}: no message literal", source.path));
+            if !message.is_empty() {
+                found.push((line, level, message));
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn every_warning_and_error_in_the_log_has_a_row_in_operations() {
+    let sample = "warn!(a = \"é\", b = f(1, \"x\"), \"one \\\n  two: {c}\");\nerror!(\"{all}\");\n";
+    assert_eq!(
+        log_messages(&Source::new("a.rs", sample), sample),
+        [(1, "WARN", "one two:".to_owned())]
+    );
+    let document = read("docs/operations.md");
+    let mut findings = Vec::new();
+    let mut messages = 0;
+    for source in crate::source::sources() {
+        let path = &source.path;
+        if !path.starts_with("src/") && !path.starts_with("client/src/") {
+            continue;
+        }
+        for (line, level, message) in log_messages(&source, &read(path)) {
+            messages += 1;
+            let (first_cell, span) = (format!("| {level} |"), format!("`{message}"));
+            if !document.lines().any(|row| row.starts_with(&first_cell) && row.contains(&span)) {
+                findings.push(format!("{path}:{line}: no {level} row for `{message}`"));
+            }
+        }
+    }
+    assert!(messages > 70, "only {messages} messages found: is the reader broken?");
+    assert!(findings.is_empty(), "docs/operations.md lacks:\n{}", findings.join("\n"));
+}
