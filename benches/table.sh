@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The table of docs/performance.md: three nodes as three processes on this machine, the load
+# gRPC throughput and latency by callers: three nodes as three processes on this machine, the load
 # generator beside them. `make bench-table` runs it; about a minute and a half for each
 # durability. Needs python3.
 #

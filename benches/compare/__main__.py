@@ -1,4 +1,4 @@
-"""Measures raftcache beside etcd and Redis Cluster, and writes the tables of docs/performance.md.
+"""Measures raftcache beside etcd and Redis Cluster, and writes the tables of docs/operate/performance.md.
 
 The exit code is 1 if an operation failed or a row ended with an error. A missed target is only reported.
 """
@@ -12,7 +12,7 @@ from pathlib import Path
 
 from . import document, machine, report
 from .bench import Bench
-from .figures import sides
+from .figures import sides, verdict
 from .rows import ROWS, SUITES, WITHOUT_PEER
 
 
@@ -62,7 +62,8 @@ def measure(options, row, server):
             for line in ROWS[row](bench):
                 result["lines"].append(line)
                 medians = " / ".join(report.number(side["median"]) for side in sides(line))
-                print(f"row {row}: {line['work']}: {medians} {line['unit']}", file=sys.stderr)
+                met = f" (target {line['target']}: {verdict(line)})" if line["target"] and not options.against else ""
+                print(f"row {row}: {line['work']}: {medians} {line['unit']}{met}", file=sys.stderr)
         except (machine.LeftOut, RuntimeError, OSError, subprocess.TimeoutExpired) as error:
             print(f"row {row}: {error}", file=sys.stderr)
             result.update(problem=str(error).partition("\n")[0], broken=not isinstance(error, machine.LeftOut))

@@ -1,4 +1,4 @@
-"""Keeps the newest result of each row, and writes them all into docs/performance.md."""
+"""Keeps the newest result of each row, and writes them all into docs/operate/performance.md."""
 
 import json
 from pathlib import Path
@@ -8,7 +8,7 @@ from .rows import SUITES
 
 ROOT = Path(__file__).resolve().parents[2]
 RESULTS = Path(__file__).with_name("results.json")
-DOCUMENT = ROOT / "docs/performance.md"
+DOCUMENT = ROOT / "docs/operate/performance.md"
 PLOTS = {
     "rates": ("median", "operations a second (more is better)"),
     "cpu": ("cpu_us", "microseconds of server CPU an operation (less is better)"),
@@ -19,7 +19,7 @@ def _section(suite, results):
     parts = [report.markdown(results)]
     for name, (field, title) in PLOTS.items():
         if svg := plots.bars(results, field, title):
-            path = f"images/bench-{suite}-{name}.svg"
+            path = f"../images/bench-{suite}-{name}.svg"
             (DOCUMENT.parent / path).write_text(svg)
             parts.append(f"![{title}]({path})")
     return "\n\n".join(parts)

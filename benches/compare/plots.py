@@ -4,7 +4,7 @@ import math
 from html import escape
 
 from .figures import sides
-from .report import conditions, lines, number
+from .report import conditions, label, lines, number
 
 WIDTH, LEFT, AXIS, TOP, PAIR, BAR = 1000, 340, 480, 20, 38, 14
 COLOURS = ("#0072b2", "#e69f00")
@@ -35,15 +35,16 @@ def bars(results, field, axis_title):
         parts.append(f'<path d="M{x:.0f} {TOP - 5}V{bottom}" stroke="#ddd"/>')
         parts.append(_text(x, bottom + 14, number(tick), "middle"))
     parts.append(_text(LEFT + AXIS / 2, bottom + 34, axis_title, "middle"))
+    shown = {row: results[row] for row, _ in pairs}
     for place, (row, line) in enumerate(pairs):
         top = TOP + PAIR * place
-        parts.append(_text(LEFT - 8, top + BAR + 4, f"{row}: {line['work']}", "end"))
+        parts.append(_text(LEFT - 8, top + BAR + 4, label(shown, row, line), "end"))
         for y, side, colour in zip((top, top + BAR), sides(line), COLOURS):
             width = side[field] * scale
             failed = f", {side['failed']} failed" if side["failed"] else ""
             parts.append(f'<rect x="{LEFT}" y="{y}" width="{width:.1f}" height="{BAR - 1}" fill="{colour}"/>')
             parts.append(_text(LEFT + width + 5, y + 11, f"{side['name']}: {number(side[field])}{failed}"))
-    notes = conditions({row: results[row] for row, _ in pairs})
+    notes = conditions(shown)
     parts += [_text(10, bottom + 62 + 16 * i, note) for i, note in enumerate(notes)]
     return "\n".join([
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom + 62 + 16 * len(notes)}" '

@@ -1,6 +1,9 @@
 """Results as Markdown. `results` maps the number of a row to what was measured for it."""
 
-from .figures import ratio, sides, verdict
+import re
+from string import ascii_lowercase
+
+from .figures import ratio, sides
 
 BUDGET_COLUMNS = ["SET P1", "GET P1", "SET P16", "GET P16"]
 
@@ -15,15 +18,25 @@ def lines(results):
     return [(row, line) for row, result in sorted(results.items()) for line in result["lines"]]
 
 
-def conditions(results):
-    """Dates, machines and systems, each with the rows that it applies to."""
+def _conditions(results):
+    """Machines and systems without the date: letter, text and rows. One that applies to all rows has no letter."""
     rows_of = {}
     for row, result in sorted(results.items()):
         for text in result["conditions"]:
-            rows_of.setdefault(text, []).append(str(row))
-    return [
-        text if len(rows) == len(results) else f"{text} (row {', '.join(rows)})" for text, rows in rows_of.items()
-    ]
+            rows_of.setdefault(re.sub(r"^\d{4}-\d\d-\d\d, ", "", text), []).append(row)
+    letters = iter(ascii_lowercase)
+    return [(next(letters) if len(rows) < len(results) else "", text, rows) for text, rows in rows_of.items()]
+
+
+def conditions(results):
+    notes = sorted(_conditions(results), key=lambda note: note[0])
+    return [f"[{letter}] {text}" if letter else text for letter, text, _ in notes]
+
+
+def label(results, row, line):
+    """The workload, with the letters of its conditions."""
+    letters = [letter for letter, _, rows in _conditions(results) if letter and row in rows]
+    return f"{line['work']} [{','.join(letters)}]" if letters else line["work"]
 
 
 def _table(head, rows):
@@ -35,18 +48,13 @@ def _figure(side, unit):
     return f"{number(side['median'])} {unit}{spread}"
 
 
-def _cells(row, line):
-    peer, unit, target = line["peer"], line["unit"], line["target"]
-    if target and not target.endswith("x"):
-        target = f"{target} {unit}"
+def _cells(work, line):
+    peer, unit = line["peer"], line["unit"]
     return [
-        str(row),
-        line["work"],
+        work,
         _figure(line["ours"], unit),
         f"{peer['name']}: {_figure(peer, unit)}" if peer else "-",
         "-" if ratio(line) is None else f"{ratio(line):.2f}x",
-        target or "-",
-        verdict(line),
         " / ".join(number(side["cpu_us"]) for side in sides(line)),
         " / ".join(str(side["failed"]) for side in sides(line)),
     ]
@@ -55,10 +63,10 @@ def _cells(row, line):
 def _problems(results):
     for row, result in sorted(results.items()):
         if result["problem"]:
-            yield f"**Row {row} is not complete:** {result['problem']}"
-    for row, line in lines(results):
+            yield f"**`--rows {row}` is not complete:** {result['problem']}"
+    for _, line in lines(results):
         for side in sides(line):
-            where = f"**Row {row}, {line['work']}, {side['name']}:**"
+            where = f"**{line['work']}, {side['name']}:**"
             if side["failed"]:
                 yield f"{where} {side['failed']} operations failed: {side['error'] or 'due and never sent'}"
             if side["missed"]:
@@ -79,8 +87,8 @@ def _budget(results):
 
 
 def markdown(results):
-    head = ["row", "work", "raftcache", "peer", "ratio", "target", "holds", "CPU us/op", "failed"]
-    table = _table(head, [_cells(row, line) for row, line in lines(results)])
-    key = "Figures are medians, with the lowest and highest in brackets. The last two columns are raftcache / peer."
+    head = ["workload", "raftcache", "baseline", "ratio", "CPU us/op", "failed"]
+    table = _table(head, [_cells(label(results, row, line), line) for row, line in lines(results)])
+    key = "Figures are medians, with the lowest and highest in brackets. The last two columns are raftcache / baseline."
     notes = "\n".join(f"- {note}" for note in [*_problems(results), *conditions(results)])
     return "\n\n".join([table, key, notes, *_budget(results)])

@@ -133,7 +133,7 @@ def leader_loss(bench):
             times.append(failover.kill_leader_ms(cluster, f"key{kill}"))
     work = f"kill -9 of a leader until writable, {kills} kills"
     medians = (figure(cluster.name, times) for cluster, times in times_ms.items())
-    yield line(f"{work}, median", "ms", *medians, median_target)
+    yield line(f"{work}, p50", "ms", *medians, median_target)
     rank = math.ceil(0.99 * kills) - 1
     tails = (figure(cluster.name, [sorted(times)[rank]]) for cluster, times in times_ms.items())
     yield line(f"{work}, p99", "ms", *tails, "< 1200")
