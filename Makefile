@@ -85,10 +85,10 @@ test-chaos: ## Run whole clusters under faults in virtual time: partitions, cras
 	@CARGO="$(CARGO)" tests/run.sh --test simulation
 
 test-seeds: PROFILE = dev
-test-seeds: ## Simulate SEEDS seeds from FIRST on, keep a ledger, and go on where it ends: docs/testing.md
+test-seeds: ## Simulate SEEDS seeds from FIRST on, keep a ledger, and go on where it ends: docs/internals/testing.md
 	@CARGO="$(CARGO)" PROFILE="$(PROFILE)" tests/simulation/seeds.sh
 
-test-campaign: ## Each nemesis for 2 minutes, then all for 30; keep a ledger, and go on where it ends: docs/jepsen-like.md
+test-campaign: ## Each nemesis for 2 minutes, then all for 30; keep a ledger, and go on where it ends: docs/internals/testing.md
 	@$(PROGRAMS)
 	BINARY="$$binary" JEPSEN="$$jepsen" exec jepsen-like/campaign.sh $(ENTRIES)
 
@@ -101,7 +101,7 @@ mutants: ## Put known bugs back, each by itself: the test that finds it, after h
 
 # Quickly built; `make test-partition PROFILE=release` tests what users run.
 test-partition: PROFILE = dev
-test-partition: ## Cut off, stop and kill nodes while clients work, then check what those saw: docs/jepsen-like.md
+test-partition: ## Cut off, stop and kill nodes while clients work, then check what those saw: docs/internals/testing.md
 	@$(PROGRAMS)
 	on="$(PARTITION_ON)"
 	if [[ -z "$$on" ]]; then
@@ -294,11 +294,11 @@ profile: ## Show where node 1 of start-cluster spends its time, over PROFILE_S s
 	  --output "$(RUN_DIR)/perf.data" -- sleep "$(PROFILE_S)"
 	perf report --stdio --no-children --call-graph none --percent-limit 0.5 --input "$(RUN_DIR)/perf.data"
 
-bench-table: ## Measure the table of docs/performance.md (three processes, memory and wal)
+bench-table: ## Measure the table of docs/operate/performance.md (three processes, memory and wal)
 	@$(CARGO) build --release --locked
 	benches/table.sh
 
-bench-compare: ## Measure beside etcd and Redis Cluster (as root: installs them); writes docs/performance.md
+bench-compare: ## Measure beside etcd and Redis Cluster (as root: installs them); writes docs/operate/performance.md
 	@$(BUILD)
 	exec python3 -m benches.compare --binary "$$binary" --rows compare $(BENCH_FLAGS)
 

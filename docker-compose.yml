@@ -4,7 +4,7 @@
 #     make image up                 # without one: an image of this machine's binary
 #
 # Clients on this machine reach the nodes as those of `raftcache dev`: gRPC on 8080, 8082, 8084,
-# HTTP on 8081, 8083, 8085, Redis on 7001, 7002, 7003. docs/deploy.md describes the variables.
+# HTTP on 8081, 8083, 8085, Redis on 7001, 7002, 7003. docs/operate/deploy.md describes the variables.
 
 x-node: &node
   image: ${RAFTCACHE_IMAGE:-raftcache:local}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Every nemesis by itself, then all in one long run, with a ledger of verdicts: `make test-campaign`,
-# docs/jepsen-like.md. Arguments: the entries to run; none means all.
+# docs/internals/testing.md. Arguments: the entries to run; none means all.
 set -euo pipefail
 
 short=${SHORT:-120s}

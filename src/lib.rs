@@ -37,7 +37,7 @@
 //! The read path is the same as far as the group; instead of an entry, a Get waits for one read barrier with
 //! every other read that was queued before the barrier began.
 //!
-//! `docs/architecture.md` follows both paths by file and function, and says in which order to read.
+//! `docs/internals/architecture.md` follows both paths by file and function, and says in which order to read.
 #![forbid(unsafe_code)]
 
 pub mod cli;

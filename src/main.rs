@@ -14,7 +14,7 @@ const PURGE_DELAY_MS: i64 = 10;
 
 fn main() -> std::process::ExitCode {
     // SAFETY: it changes one number of a table, and no other thread runs yet. An unknown number is passed over.
-    #[expect(unsafe_code, reason = "docs/adr/0026-freed-memory-goes-back-at-once.md")]
+    #[expect(unsafe_code, reason = "docs/adr/0017-allocator.md")]
     unsafe {
         mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
     }

@@ -93,7 +93,7 @@ impl Batch {
 }
 
 /// What must hold of a key for a transaction to be done at all. The version of a lock is its token: a
-/// watch on a lock is a fence (`docs/locks.md`).
+/// watch on a lock is a fence (`docs/guide/locks.md`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Watch {
     pub(super) key: Bytes,

@@ -14,7 +14,7 @@ use crate::{Outcome, pb};
 pub struct Error {
     /// Whether it may have been applied, now or later (INV-5). A failed read never was.
     pub outcome: Outcome,
-    /// Short stable name: one of `docs/errors.md`, or `deadline`, `unreachable`, `lost`,
+    /// Short stable name: one of `docs/reference/errors.md`, or `deadline`, `unreachable`, `lost`,
     /// `bad_answer` or `too_many_in_flight` of the client itself.
     pub reason: String,
     /// In words.

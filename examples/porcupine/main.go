@@ -1,4 +1,4 @@
-// Checks the register operations of a history of raftcache-jepsen (docs/jepsen-like.md) with
+// Checks the register operations of a history of raftcache-jepsen (docs/internals/testing.md) with
 // https://github.com/anishathalye/porcupine, in this directory:
 //
 //	go mod init check && go mod tidy

@@ -16,7 +16,7 @@
 //! history      operations and faults, one JSON object a line
 //! ```
 //!
-//! `docs/jepsen-like.md` tells how to use it and what a history looks like.
+//! `docs/internals/testing.md` tells how to use it and what a history looks like.
 #![forbid(unsafe_code)]
 
 pub mod binary;

@@ -14,7 +14,7 @@ pub enum Command {
     /// Read a file as `serve` would, RAFTCACHE_* variables included, and start nothing: says OK, or
     /// everything that is wrong with exit code 2.
     Check {
-        /// TOML file; see docs/configuration.md for the keys
+        /// TOML file; see docs/reference/configuration.md for the keys
         file: PathBuf,
     },
 }

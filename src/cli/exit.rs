@@ -69,7 +69,7 @@ fn code(error: &anyhow::Error) -> u8 {
     }
 }
 
-/// `reason`: one of docs/errors.md, or of the client.
+/// `reason`: one of docs/reference/errors.md, or of the client.
 pub(super) fn of_reason(reason: &str) -> u8 {
     match reason {
         "invalid_argument" | "too_large" | "cross_shard" => USAGE,

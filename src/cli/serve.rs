@@ -12,7 +12,7 @@ use crate::node;
 /// Flags win over RAFTCACHE_* variables, those over the file, that over the defaults.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// TOML file; see docs/configuration.md for the keys
+    /// TOML file; see docs/reference/configuration.md for the keys
     #[arg(long, value_name = "FILE", env = "RAFTCACHE_CONFIG")]
     config: Option<PathBuf>,
     /// Show the configuration that holds and where each value came from, then exit

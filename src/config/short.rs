@@ -1,5 +1,5 @@
 //! Names of the environment that other caches use. They are taken where `RAFTCACHE_SHORT_ENV` is true;
-//! docs/configuration.md has the table for people.
+//! docs/reference/configuration.md has the table for people.
 
 use raftcache_core::types::units::time;
 

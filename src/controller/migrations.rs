@@ -1,4 +1,4 @@
-//! Moves slots from shard to shard, as the routing table wants them (docs/adr/0022-slots-move.md).
+//! Moves slots from shard to shard, as the routing table wants them (docs/adr/0014-slot-migration.md).
 //!
 //! The leader of the source drives each migration. Whoever leads the source next does not go on with it: it is given up,
 //! and begun anew. What is decided is brought to its end by the leaders of both groups, each in its own log. So it does

@@ -1,5 +1,5 @@
 //! Gives each group of this node its quota, and tells the controller what the groups that are led here need
-//! (docs/adr/0024-quotas.md).
+//! (docs/adr/0016-quotas.md).
 
 use std::sync::Arc;
 use std::time::Duration;

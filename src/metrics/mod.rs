@@ -1,5 +1,5 @@
 //! Every metric of a node, registered once. Names follow the Prometheus conventions;
-//! `docs/metrics.md` lists them for operators.
+//! `docs/reference/metrics.md` lists them for operators.
 
 pub mod budgets;
 pub mod process;

@@ -1,4 +1,4 @@
-//! Tells the operator of shards that moves have left above their quotas (docs/adr/0024-quotas.md).
+//! Tells the operator of shards that moves have left above their quotas (docs/adr/0016-quotas.md).
 
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::Machine;

@@ -3,7 +3,7 @@
 //!
 //! What runs again goes the way of a process that crashed and was started again: the logs are opened
 //! and checked, the replicas recover under their old ids and keep still for one election time-out.
-//! See `docs/adr/0009-a-disk-that-fails.md`.
+//! See `docs/adr/0003-crash-only-storage.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

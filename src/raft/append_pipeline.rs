@@ -23,7 +23,7 @@ const COMMIT_WAIT: Duration = Duration::from_millis(10);
 
 /// A follower that answered when the entry was committed already is not needed for the majority. Its next append waits
 /// this long and carries all entries since: an append costs both nodes the same however many it holds. If another
-/// follower fails, a write waits this much longer, once (docs/adr/0028).
+/// follower fails, a write waits this much longer, once (docs/adr/0009).
 const SPARE_WAIT: Duration = Duration::from_millis(5);
 /// Only after an append of at most so many bytes and entries: a follower that catches up never waits.
 const SPARE_BYTES_MAX: u64 = 32 * 1024;

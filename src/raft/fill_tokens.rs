@@ -1,7 +1,7 @@
 //! Who fills a key that is missing, and who waits for it: the leader's memory of fill tokens.
 //!
 //! FillTokens of memcache (Nishtala et al., "Scaling Memcache at Facebook", NSDI 2013, 3.2.1), with one
-//! difference: a token is checked once more when its fill is applied (docs/adr/0013). Nothing here is
+//! difference: a token is checked once more when its fill is applied (docs/adr/0007). Nothing here is
 //! replicated. Tokens belong to a term: another term knows none, and its callers get new ones.
 //!
 //! The machine says while it applies which keys changed (`Watcher`). A change kills the key's token and

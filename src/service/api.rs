@@ -75,7 +75,7 @@ pub struct Multi {
     pub consistency: Consistency,
 }
 
-/// A stretch of a walk over all keys. See docs/adr/0010.
+/// A stretch of a walk over all keys. See docs/adr/0008.
 #[derive(Clone, Debug)]
 pub struct ScanRequest {
     /// 0 to begin, then what the last answer said.

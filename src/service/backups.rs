@@ -1,4 +1,4 @@
-//! Backups of shards, and what must be before one is written back (docs/adr/0023-backups.md).
+//! Backups of shards, and what must be before one is written back (docs/adr/0015-backups.md).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn each_limit_has_a_short_word_and_is_documented() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/overload.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operate/runbook.md");
         let text = std::fs::read_to_string(path).unwrap();
         for (what, short) in LIMITS {
             assert!(text.contains(&format!("`{short}`")), "{what}: {short} is not in {path}");

@@ -218,14 +218,14 @@ async fn unknown_never_becomes_rejected() {
     // The second attempt is refused for good: that says nothing about the first.
     let cluster = Cluster::new(3, &[1, 2, 3], Some(1));
     cluster.fault(Fault::LoseBeforeApply);
-    cluster.fault(Fault::Refuse(PeerRefusal::TooLarge { bytes: 2, bytes_max: 1 }));
+    cluster.fault(Fault::Refuse(Refusal::TooLarge { bytes: 2, bytes_max: 1 }));
     let error = cluster.node(2).execute(set("a", 500)).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     // With nothing before it, the same refusal is definite.
-    cluster.fault(Fault::Refuse(PeerRefusal::TooLarge { bytes: 2, bytes_max: 1 }));
+    cluster.fault(Fault::Refuse(Refusal::TooLarge { bytes: 2, bytes_max: 1 }));
     let definite = reason(cluster.node(2).execute(set("a", 500)).await);
     assert_eq!(definite, Reason::TooLarge { bytes: 2, bytes_max: 1 });
-    cluster.fault(Fault::Refuse(PeerRefusal::SessionExpired));
+    cluster.fault(Fault::Refuse(Refusal::SessionExpired));
     assert_eq!(reason(cluster.node(2).execute(set("a", 500)).await), Reason::SessionExpired);
 }
 
@@ -352,7 +352,7 @@ async fn a_newer_epoch_in_an_answer_is_told_and_a_new_table_wakes_the_waiter() {
     assert_eq!(*cluster.epochs[&NodeId(2)].borrow(), RoutingEpoch(7));
     // A refusal at apply with a newer epoch: told, and tried again when the table is there.
     let epoch = RoutingEpoch(9);
-    cluster.fault(Fault::Refuse(PeerRefusal::NotOwner { epoch }));
+    cluster.fault(Fault::Refuse(Refusal::NotOwner { epoch }));
     let (service, request) = (cluster.node(2), set("b", 1000));
     let run = spawn("test", async move { service.execute(request).await });
     let mut told = cluster.epochs[&NodeId(2)].clone();

@@ -1,6 +1,6 @@
 //! Whether a node's disk can be written, and what follows from it.
 //!
-//! Storage is crash-only (`docs/adr/0009-a-disk-that-fails.md`): the first failure ends the present
+//! Storage is crash-only (`docs/adr/0003-crash-only-storage.md`): the first failure ends the present
 //! *life* of the storage. Everything durable stops as if the process had crashed, and begins again in
 //! the next life, once the disk takes writes. Who uses the storage holds a `Reporter` of its life, so
 //! that what an earlier life says late counts no more.

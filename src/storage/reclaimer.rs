@@ -52,7 +52,7 @@ impl Policy {
         due
     }
 
-    /// Above this the flusher waits: the bound of docs/memory.md.
+    /// Above this the flusher waits: the bound of docs/operate/deploy.md.
     fn used_bytes_max(&self) -> u64 {
         2 * self.sizes.floor_bytes + 3 * self.live_bytes_peak
     }

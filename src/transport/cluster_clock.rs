@@ -2,7 +2,7 @@
 //!
 //! Nodes ask each other for their clocks: four times when they meet, then every two seconds. What a
 //! majority agrees on is the cluster's wall, whatever the own one shows (`core::log_time`,
-//! docs/adr/0015-log-time.md).
+//! docs/adr/0005-log-time.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

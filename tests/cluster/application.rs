@@ -1,4 +1,4 @@
-//! The application of `docs/getting-started.md`, made by its commands outside the workspace: it takes nothing of
+//! The application of `docs/guide/getting-started.md`, made by its commands outside the workspace: it takes nothing of
 //! the server, and prints what the page says.
 
 use std::path::Path;
@@ -54,7 +54,7 @@ async fn node(dir: &Path) -> (Process, String) {
 async fn the_first_application_takes_the_client_alone_and_does_what_its_page_says() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap();
-    let page = read("docs/getting-started.md");
+    let page = read("docs/guide/getting-started.md");
     let program = block(&page, "<!-- application -->", "rust");
     assert_eq!(
         program,

@@ -1,6 +1,6 @@
 //! INV-8: a shard group of three replicas in one process, with a limit of 64 MiB, is fed 1 GiB.
 //!
-//! Live bytes are counted exactly by the allocator; `docs/memory.md` has the formula asserted here.
+//! Live bytes are counted exactly by the allocator; `docs/operate/deploy.md` has the formula asserted here.
 //! Both tests take the lock `ALONE`, for the allocator counts the whole process.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]

@@ -1,4 +1,4 @@
-//! Samples what a cluster holds, and the formula of `docs/memory.md`.
+//! Samples what a cluster holds, and the formula of `docs/operate/deploy.md`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub struct Peaks {
 }
 
 impl Peaks {
-    /// Heap bytes that one replica may take: the formula of `docs/memory.md`.
+    /// Heap bytes that one replica may take: the formula of `docs/operate/deploy.md`.
     pub fn formula(&self) -> u64 {
         let machine = self.logical + 170 * self.keys;
         let preimages = self.logical / 2;

@@ -82,7 +82,7 @@ impl Locks {
         wrong_rate_ms: Option<u64>,
         counts: &mut Counts,
     ) -> Vec<String> {
-        // One node alone has nothing to hold the rate of its clock against (ADR 0015).
+        // One node alone has nothing to hold the rate of its clock against (ADR 0005).
         let real_time = plan.looks_for(Bug::MajorityClock) && !(plan.nodes == 1 && self.fast_clock);
         let judged = Judged { real_time, log_time: !plan.reshards, wrong_rate_ms };
         let mut violations = Vec::new();

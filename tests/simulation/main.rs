@@ -1,5 +1,5 @@
 //! Whole nodes in one thread under virtual time, with faults from a seed; what clients saw is checked
-//! against the promises (INV-1 to INV-7). See docs/testing.md.
+//! against the promises (INV-1 to INV-7). See docs/internals/testing.md.
 //!
 //! `SEED=123 cargo test --test simulation replay -- --nocapture` replays one seed; with `RUST_LOG`
 //! set it also shows what the nodes logged. `BUG=EchoLife` puts a bug of `mutants.rs` back.

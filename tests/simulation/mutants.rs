@@ -1,5 +1,5 @@
 //! Known bugs that can be put back, and whether the product is rid of them: the table of
-//! docs/testing.md.
+//! docs/internals/testing.md.
 //!
 //! A bug whose fix is not in the tree yet has `fixed: false`. Its test then finds it in the product as
 //! it is, and `seeds` leaves out the faults and checks that would find it as well. With the fix comes
@@ -303,10 +303,10 @@ fn finds_a_shard_that_keeps_what_it_gave() {
 
 #[test]
 fn each_mutant_is_documented() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/testing.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/internals/testing.md");
     let text = std::fs::read_to_string(path).unwrap();
     for mutant in &MUTANTS {
         let row = format!("| `{:?}` |", mutant.bug);
-        assert_eq!(text.matches(&row).count(), 1, "rows {row} of docs/testing.md");
+        assert_eq!(text.matches(&row).count(), 1, "rows {row} of docs/internals/testing.md");
     }
 }

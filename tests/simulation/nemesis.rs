@@ -400,7 +400,7 @@ impl Nemesis {
     }
 
     /// Only once the others hold all that it acknowledged. With one that is behind it would be a majority that lacks
-    /// writes, which Raft does not survive (docs/failures.md, "A log is shorter than it was").
+    /// writes, which Raft does not survive (docs/internals/failures.md, "A log is shorter than it was").
     async fn old_copy(&mut self) {
         let Some(backup) = self.backup.clone() else { return };
         let id = self.weak;

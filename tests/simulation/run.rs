@@ -59,7 +59,7 @@ pub struct Outcome {
 
 /// Remembers the panics of this thread's tasks, which openraft and tokio keep to themselves.
 pub fn watch_panics() {
-    static ONCE: std::sync::IdempotencyKey = std::sync::IdempotencyKey::new();
+    static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
@@ -71,7 +71,7 @@ pub fn watch_panics() {
 
 /// Prints what the nodes log, if `RUST_LOG` asks for it.
 fn show_logs() {
-    static ONCE: std::sync::IdempotencyKey = std::sync::IdempotencyKey::new();
+    static ONCE: std::sync::Once = std::sync::Once::new();
     if std::env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         ONCE.call_once(|| {

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Many seeds of the simulation, in ranges that a ledger remembers: `make test-seeds`, docs/testing.md.
+# Many seeds of the simulation, in ranges that a ledger remembers: `make test-seeds`, docs/internals/testing.md.
 # Each range has a process of its own, so that memory stays bounded and an abort costs one range.
 set -euo pipefail
 cd "$(dirname "$0")/../.."

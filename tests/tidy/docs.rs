@@ -20,33 +20,33 @@ const DOCUMENTS: [&str; 33] = [
     "CONTRIBUTING.md",
     "CHANGELOG.md",
     "docs/README.md",
-    "docs/architecture.md",
-    "docs/cli.md",
-    "docs/client.md",
-    "docs/clients.md",
-    "docs/coming-from-etcd.md",
-    "docs/coming-from-redis.md",
-    "docs/concepts.md",
-    "docs/configuration.md",
-    "docs/deploy.md",
-    "docs/errors.md",
-    "docs/failures.md",
-    "docs/fuzzing.md",
-    "docs/getting-started.md",
-    "docs/http.md",
-    "docs/invariants.md",
-    "docs/jepsen-like.md",
-    "docs/memory.md",
-    "docs/metrics.md",
-    "docs/operations.md",
-    "docs/overload.md",
-    "docs/performance.md",
-    "docs/resp.md",
-    "docs/sizing.md",
-    "docs/testing.md",
-    "docs/troubleshooting.md",
-    "docs/glossary.md",
-    "docs/locks.md",
+    "docs/internals/architecture.md",
+    "docs/reference/cli.md",
+    "docs/reference/rust-client.md",
+    "docs/reference/redis.md",
+    "docs/guide/migrating.md",
+    "docs/guide/migrating.md",
+    "docs/guide/concepts.md",
+    "docs/reference/configuration.md",
+    "docs/operate/deploy.md",
+    "docs/reference/errors.md",
+    "docs/internals/failures.md",
+    "docs/internals/testing.md",
+    "docs/guide/getting-started.md",
+    "docs/reference/http.md",
+    "docs/internals/architecture.md",
+    "docs/internals/testing.md",
+    "docs/operate/deploy.md",
+    "docs/reference/metrics.md",
+    "docs/operate/runbook.md",
+    "docs/operate/runbook.md",
+    "docs/operate/performance.md",
+    "docs/reference/redis.md",
+    "docs/operate/deploy.md",
+    "docs/internals/testing.md",
+    "docs/operate/runbook.md",
+    "docs/internals/architecture.md",
+    "docs/guide/locks.md",
     "docs/adr/README.md",
 ];
 
@@ -226,7 +226,7 @@ fn reasons() -> Vec<Reason> {
 
 /// Names given by `Reason::name`, read from its source.
 fn names_in_source() -> Vec<String> {
-    let text = read("src/types/error.rs");
+    let text = read("core/src/types/error.rs");
     let body = text.split("pub fn name(&self)").nth(1).expect("Reason::name");
     let body = body.split("\n    }\n").next().expect("its body");
     body.split("=> \"")
@@ -237,7 +237,7 @@ fn names_in_source() -> Vec<String> {
 
 #[test]
 fn every_error_is_documented_as_it_is() {
-    let rows = table(&read("docs/errors.md"));
+    let rows = table(&read("docs/reference/errors.md"));
     let reasons = reasons();
     let mut names: Vec<String> = reasons.iter().map(|r| r.name().to_owned()).collect();
     assert_eq!(names, names_in_source(), "this test knows every reason, in order");
@@ -265,7 +265,7 @@ fn every_error_is_documented_as_it_is() {
 
 #[test]
 fn every_configuration_key_is_documented_with_its_default_and_bounds() {
-    let rows = table(&read("docs/configuration.md"));
+    let rows = table(&read("docs/reference/configuration.md"));
     let (keys, ranges) = (Config::default().keys(), Config::ranges());
     for (key, default) in &keys {
         let row = rows.get(key).unwrap_or_else(|| panic!("{key} is missing"));
@@ -285,7 +285,7 @@ fn every_configuration_key_is_documented_with_its_default_and_bounds() {
 
 #[test]
 fn every_metric_is_documented_with_its_type_and_labels() {
-    let text = read("docs/metrics.md");
+    let text = read("docs/reference/metrics.md");
     let mut rows = table(&text);
     // The alerts at the top are no metrics.
     rows.retain(|name, _| !name.contains(' '));
@@ -443,7 +443,7 @@ fn every_warning_and_error_in_the_log_has_a_row_in_operations() {
         log_messages(&Source::new("a.rs", sample), sample),
         [(1, "WARN", "one two:".to_owned())]
     );
-    let document = read("docs/operations.md");
+    let document = read("docs/operate/runbook.md");
     let mut findings = Vec::new();
     let mut messages = 0;
     for source in crate::source::sources() {
@@ -460,5 +460,5 @@ fn every_warning_and_error_in_the_log_has_a_row_in_operations() {
         }
     }
     assert!(messages > 70, "only {messages} messages found: is the reader broken?");
-    assert!(findings.is_empty(), "docs/operations.md lacks:\n{}", findings.join("\n"));
+    assert!(findings.is_empty(), "docs/operate/runbook.md lacks:\n{}", findings.join("\n"));
 }

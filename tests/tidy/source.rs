@@ -1,5 +1,5 @@
-//! Reads the repository's Rust files well enough for the rules of `tests/tidy.rs` and
-//! `tests/docs.rs`: comments and literals blanked, braces counted.
+//! Reads the repository's Rust files well enough for the rules of `tests/tidy/code.rs` and
+//! `tests/tidy/docs.rs`: comments and literals blanked, braces counted.
 
 // Each test binary uses its own part.
 #![allow(dead_code)]

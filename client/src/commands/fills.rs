@@ -1,4 +1,4 @@
-//! Keys that one caller fills while the others wait. `docs/locks.md` tells what is promised.
+//! Keys that one caller fills while the others wait. `docs/guide/locks.md` tells what is promised.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Locks with fencing tokens. `docs/locks.md` tells what they promise.
+//! Locks with fencing tokens. `docs/guide/locks.md` tells what they promise.
 
 use std::time::Duration;
 

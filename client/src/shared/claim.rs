@@ -1,6 +1,6 @@
 //! Who decides what becomes of a queued request: the task that sends it on, or the caller that gives up.
 //!
-//! Its tests are in the workspace's `tests/interleavings.rs`.
+//! Its tests are in the workspace's `tests/simulation/interleavings.rs`.
 
 use std::sync::Arc;
 

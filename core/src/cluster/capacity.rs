@@ -1,4 +1,4 @@
-//! Whether the cluster has room for what an operator orders (docs/adr/0024-quotas.md). Each function answers the
+//! Whether the cluster has room for what an operator orders (docs/adr/0016-quotas.md). Each function answers the
 //! figures for the operator if it has not.
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
 //! When slots that leave under writes may be fenced, and what their leader does if the writes outrun it
-//! (docs/adr/0022-slots-move.md).
+//! (docs/adr/0014-slot-migration.md).
 //!
 //! The leader sends all entries once, then those that changed, in rounds. A round that does not shrink the backlog by a
 //! quarter ends the attempt in favour of fewer slots. Where there can be no fewer, writers to the slots are slowed to half

@@ -26,7 +26,7 @@ pub trait Eviction {
 /// of marks is the order of recency.
 ///
 /// A doubly linked list whose nodes are found by slab id: a hash table in between cost two more cache misses a
-/// promotion (docs/adr/0027). A property test holds it against the crate `lru`.
+/// promotion (docs/adr/0004). A property test holds it against the crate `lru`.
 pub struct Lru {
     /// By slab id, in chunks: growing never moves them.
     links: Vec<Box<[Link]>>,

@@ -4,7 +4,7 @@
 //! the 4-byte key hash that touches carry, so a touch finds its keys by one probe.
 //!
 //! A second index has the keys in an order that is the same on every replica: by slot, then by the
-//! highest bits of the hash. Scans walk it, and slots find their keys (docs/adr/0010).
+//! highest bits of the hash. Scans walk it, and slots find their keys (docs/adr/0008).
 
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 //!
 //! It is replicated state: it begins with what the controller gave the group (`Genesis` of the routing table) and
 //! changes by log entries alone, so that every replica answers alike, whatever table its node knows. Each slot is in
-//! one state (docs/adr/0022-slots-move.md):
+//! one state (docs/adr/0014-slot-migration.md):
 //!
 //! ```text
 //! source   owned -> fenced -> dropping -> absent          after a commit

@@ -1,7 +1,7 @@
 //! When keys were last removed, roughly: what a fill, or a watch, must know of a key that is not there.
 //!
 //! A fill may store its value only if nothing happened to the key since the fill was let through
-//! (docs/adr/0013). A key that is there says so by its version; one that is not has none. So the
+//! (docs/adr/0007). A key that is there says so by its version; one that is not has none. So the
 //! latest removal is kept here for each of a fixed number of buckets of the key hash: a fixed number
 //! of bytes, the same on every replica. Keys that share a bucket refuse each other's fills at times,
 //! which costs a fill and never a wrong value. In the same way a transaction that watches an absent key

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// When something ends: by log time, which decides, and by the wall, which people read
-/// (docs/adr/0015-log-time.md). Two words, because replies hold it by the million.
+/// (docs/adr/0005-log-time.md). Two words, because replies hold it by the million.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Deadline {
     /// Milliseconds of log time; `u64::MAX` if it never ends.

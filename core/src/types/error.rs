@@ -1,4 +1,4 @@
-//! The one error a caller sees. See `docs/errors.md`.
+//! The one error a caller sees. See `docs/reference/errors.md`.
 
 use std::time::Duration;
 

@@ -144,7 +144,7 @@ pub const WHAT_FORWARD_WAITING: &str = "callers waiting at other nodes";
 pub const SHARDS_MAX: u16 = 1024;
 /// Most alarms that wait to be acknowledged: one of each kind for each shard.
 pub const ALARMS_MAX: usize = 3 * SHARDS_MAX as usize;
-/// Default shards of a cluster: `docs/adr/0016`.
+/// Default shards of a cluster: `docs/adr/0013`.
 pub const SHARDS_DEFAULT: u16 = 6;
 /// Most replicas of the controller.
 pub const CONTROLLER_REPLICAS_MAX: usize = 5;

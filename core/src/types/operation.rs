@@ -210,7 +210,7 @@ pub struct Batch {
     pub writes: Vec<Write>,
 }
 
-/// What an entry says of time besides its stamp (docs/adr/0015-log-time.md). Mostly nothing.
+/// What an entry says of time besides its stamp (docs/adr/0005-log-time.md). Mostly nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClockUpdate {
     /// No majority knows how much time passed before this entry: what log time is on the wall is not

@@ -1,4 +1,4 @@
-//! `raftcache backup create`, `verify` and `restore`: what the shards hold, in a directory (docs/adr/0023-backups.md).
+//! `raftcache backup create`, `verify` and `restore`: what the shards hold, in a directory (docs/adr/0015-backups.md).
 
 mod connections;
 mod counts;

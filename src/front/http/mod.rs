@@ -1,4 +1,4 @@
-//! The HTTP front end: `/cache`, for programs and curl, and the pages for operators. See docs/http.md.
+//! The HTTP front end: `/cache`, for programs and curl, and the pages for operators. See docs/reference/http.md.
 //!
 //! [`browser`] refuses what web pages send.
 //! A call comes in through [`cache`], [`put`], [`batch`] or [`keys`]; [`asked`] reads its head and [`body`] what

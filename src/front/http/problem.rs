@@ -202,7 +202,7 @@ pub struct Problem {
     pub status: u16,
     /// What happened this time.
     pub detail: String,
-    /// Name of the reason, as in docs/errors.md.
+    /// Name of the reason, as in docs/reference/errors.md.
     pub reason: &'static str,
     /// "rejected" or "unknown".
     pub outcome: &'static str,

@@ -2,7 +2,7 @@
 //!
 //! Where Redis has words for it they are Redis's. Otherwise the code word says what a client may do, and
 //! `UNKNOWN` that the command may have taken effect (INV-5): under any other it surely has not. See
-//! `docs/resp.md`.
+//! `docs/reference/redis.md`.
 
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::{Error, Outcome, Reason};

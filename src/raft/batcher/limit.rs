@@ -1,4 +1,4 @@
-//! Keeps a shard from evicting while the cluster has room (docs/adr/0024-quotas.md).
+//! Keeps a shard from evicting while the cluster has room (docs/adr/0016-quotas.md).
 //!
 //! Only the batcher knows what is in flight, so it is the batcher that moves the limit in the log: to the quota, never
 //! below what the shard holds, and up before the shard owns slots that came. It holds back writes that would evict while

@@ -1,5 +1,5 @@
 //! Times to live, locks and times of day through a group of three whose clocks are wrong
-//! (docs/adr/0015-log-time.md), under virtual time.
+//! (docs/adr/0005-log-time.md), under virtual time.
 
 use std::time::Duration;
 

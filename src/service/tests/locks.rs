@@ -108,7 +108,7 @@ async fn the_limit_of_locks_goes_into_the_log() {
     let proposed = cluster.shard.state.lock().proposed[0].1.command.clone();
     assert_eq!(proposed, Command::Lock(Lock { locks_max: 3, ..lock("o", 100) }));
 
-    cluster.fault(Fault::Refuse(PeerRefusal::Locks { limit: 3 }));
+    cluster.fault(Fault::Refuse(Refusal::Locks { limit: 3 }));
     let command = Command::Lock(lock("o", 100));
     let refused = cluster.node(1).execute(request(Operation::from(command), 100)).await;
     let reason = refused.expect_err("there are too many").reason;

@@ -32,7 +32,7 @@ fn disturb(cluster: &Cluster, random: &mut Random) {
         6 => cluster.fault(match random.below(3) {
             0 => Fault::Hang,
             1 => Fault::Fail(Reason::ResourceExhausted { what: "group queue", limit: 1 }),
-            _ => Fault::Refuse(PeerRefusal::NotOwner { epoch: RoutingEpoch(1) }),
+            _ => Fault::Refuse(Refusal::NotOwner { epoch: RoutingEpoch(1) }),
         }),
         _ => {
             let cut = match random.below(4) {

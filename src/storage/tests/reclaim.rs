@@ -228,7 +228,7 @@ fn overwrite(wal: &dyn Wal, dir: &Path) -> u64 {
     peak_bytes
 }
 
-/// The bound of docs/memory.md, for the sizes of these tests.
+/// The bound of docs/operate/deploy.md, for the sizes of these tests.
 fn disk_bytes_max(kept_entries: u64) -> u64 {
     2 * sizes().purge_bytes + 3 * kept_entries * ENTRY_BYTES as u64
 }

@@ -199,7 +199,7 @@ impl Stack {
         output(&mut command).unwrap();
     }
 
-    /// The fourth node, as docs/deploy.md has it.
+    /// The fourth node, as docs/operate/deploy.md has it.
     pub fn scale(&self) {
         self.compose(&["--profile", "scale", "up", "--detach", "--no-build", "node4"]);
     }

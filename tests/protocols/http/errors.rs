@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::http::caller::JSON;
 use crate::http::scripted::FrontEnd;
 
-/// One of each; `tests/docs.rs` holds its own list to the source.
+/// One of each; `tests/tidy/docs.rs` holds its own list to the source.
 pub fn reasons() -> Vec<Reason> {
     let (group, detail) = (GroupId::of_shard(ShardId(3)), "seen".to_owned());
     vec![

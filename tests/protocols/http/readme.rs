@@ -3,7 +3,7 @@
 //! line is for readers.
 //!
 //! Only addresses are exchanged. A command of grpcurl is sent as grpcurl sends it, by reflection. A target of
-//! make must exist; what it does has tests of its own. `tests/application.rs` does what is marked
+//! make must exist; what it does has tests of its own. `tests/cluster/application.rs` does what is marked
 //! `<!-- application -->`.
 
 use std::path::Path;
@@ -17,11 +17,11 @@ use raftcache_test_support::process::until;
 /// Documents whose every command is run.
 const DOCUMENTS: [&str; 6] = [
     "README.md",
-    "docs/getting-started.md",
-    "docs/coming-from-redis.md",
-    "docs/coming-from-etcd.md",
-    "docs/cli.md",
-    "docs/troubleshooting.md",
+    "docs/guide/getting-started.md",
+    "docs/guide/migrating.md",
+    "docs/guide/migrating.md",
+    "docs/reference/cli.md",
+    "docs/operate/runbook.md",
 ];
 
 /// gRPC, HTTP and Redis ports of the nodes, as documents have them.
@@ -207,7 +207,7 @@ pub async fn run(addr: &str) -> bool {
         eprintln!("SKIPPED: there is no curl on this machine");
         return false;
     }
-    let documents = DOCUMENTS.into_iter().chain(["docs/http.md"]);
+    let documents = DOCUMENTS.into_iter().chain(["docs/reference/http.md"]);
     let shown: Vec<Shown> =
         documents.flat_map(|document| commands(&read(document), |above| above == CURL)).collect();
     assert!(shown.len() >= 8, "{shown:?}");

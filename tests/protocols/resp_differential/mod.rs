@@ -1,5 +1,5 @@
 //! The same random commands to a real redis-server and to our front end: every reply is the same, byte for
-//! byte, but for what `docs/resp.md` names.
+//! byte, but for what `docs/reference/redis.md` names.
 //!
 //! `RAFTCACHE_DIFFERENTIAL` says how many commands (20,000 without it), `RAFTCACHE_SEED` repeats a run.
 
@@ -104,7 +104,7 @@ async fn random_commands_are_answered_as_redis_does() {
         sent += commands.len();
         seed = seed.wrapping_add(1);
     }
-    println!("{sent} commands, {} answers differed as docs/resp.md says", pair.named);
+    println!("{sent} commands, {} answers differed as docs/reference/redis.md says", pair.named);
 }
 
 /// What random commands leave out because the servers would go apart: it differs as the document says.
@@ -133,8 +133,8 @@ async fn what_is_left_out_differs_as_the_document_says() {
 }
 
 fn document() -> String {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/resp.md");
-    std::fs::read_to_string(path).expect("docs/resp.md")
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/redis.md");
+    std::fs::read_to_string(path).expect("docs/reference/redis.md")
 }
 
 /// The first cells of the document's tables.
@@ -152,13 +152,17 @@ fn every_command_has_its_row() {
     };
     let missing: Vec<&str> =
         COMMANDS.iter().map(|command| command.name).filter(|name| !has(name)).collect();
-    assert!(missing.is_empty(), "docs/resp.md has no row for {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/redis.md has no row for {missing:?}");
 }
 
 #[test]
 fn every_exemption_is_named() {
     let document = document();
     for exemption in exempt::EXEMPTIONS {
-        assert!(document.contains(exemption.row), "docs/resp.md says nothing of {}", exemption.row);
+        assert!(
+            document.contains(exemption.row),
+            "docs/reference/redis.md says nothing of {}",
+            exemption.row
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Slots move between two groups (docs/adr/0022-slots-move.md), in every order in which a few steps can happen.
+//! Slots move between two groups (docs/adr/0014-slot-migration.md), in every order in which a few steps can happen.
 //!
 //! What groups know of their slots, and what the controller decides, is the product's own code. The rest is a model:
 //! each group is one log, and has one key a slot.
@@ -106,11 +106,15 @@ fn known_gaps_are_still_there() {
 
 #[test]
 fn each_safeguard_and_gap_is_documented() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/testing.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/internals/testing.md");
     let text = std::fs::read_to_string(path).unwrap();
     for Without { safeguard, violates, .. } in SAFEGUARDS.iter().chain(&GAPS) {
         let name = format!("| `{safeguard:?}` |");
         let rows = text.lines().filter(|line| line.starts_with(&name) && line.contains(violates));
-        assert_eq!(rows.count(), 1, "rows {name} of docs/testing.md that say: {violates}");
+        assert_eq!(
+            rows.count(),
+            1,
+            "rows {name} of docs/internals/testing.md that say: {violates}"
+        );
     }
 }

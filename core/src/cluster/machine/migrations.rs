@@ -2,7 +2,7 @@
 //!
 //! The table says where each slot is to be in the end (`target`). The leader of a shard that has slots to give takes some
 //! of them over, a migration at a time, and this machine's log decides each: it is committed, or aborted, once and for
-//! ever (docs/adr/0022-slots-move.md).
+//! ever (docs/adr/0014-slot-migration.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,7 @@
 //! is almost full gets more where others do with less. What counts is the limit in the log of its group, which its leader
 //! changes (`types::SetLimit`); this machine says what it shall be. A smaller one counts only when the leader has confirmed
 //! it, so the quotas on a node never exceed its memory, except while replicas move. `core::quota_policy` has the leader's
-//! side (docs/adr/0024-quotas.md).
+//! side (docs/adr/0016-quotas.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Walks over the keys of a group, and how many there are. See docs/adr/0010.
+//! Walks over the keys of a group, and how many there are. See docs/adr/0008.
 
 use bytes::Bytes;
 

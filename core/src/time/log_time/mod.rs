@@ -13,7 +13,7 @@
 //!
 //! Nothing here reads a clock. Times are microseconds of the node's boot clock, of log time, or of the
 //! wall; whole milliseconds would lose a slew of 1/1000 between two appends. What was decided, what
-//! stays impossible, and the figures of the simulation are in `docs/adr/0015-log-time.md`.
+//! stays impossible, and the figures of the simulation are in `docs/adr/0005-log-time.md`.
 
 mod discipline;
 mod estimate;

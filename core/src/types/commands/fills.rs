@@ -1,5 +1,5 @@
 //! Protection against stampedes: one caller fills a key that is missing, the others wait for it or are
-//! served what was there. See docs/locks.md and docs/adr/0013.
+//! served what was there. See docs/guide/locks.md and docs/adr/0007.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

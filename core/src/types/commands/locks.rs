@@ -1,4 +1,4 @@
-//! Locks: keys of a kind of their own, with an owner and a fencing token. See docs/locks.md.
+//! Locks: keys of a kind of their own, with an owner and a fencing token. See docs/guide/locks.md.
 
 use bytes::{Bytes, BytesMut};
 

@@ -1,5 +1,5 @@
 //! The steps in which slots go from one group to another: each is an entry in the log of the group that it is about
-//! (docs/adr/0022-slots-move.md). Only nodes put them there.
+//! (docs/adr/0014-slot-migration.md). Only nodes put them there.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

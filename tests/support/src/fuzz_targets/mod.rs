@@ -1,5 +1,5 @@
 //! What is fuzzed, one target a parser: sound inputs to begin with, and what takes an input. It panics
-//! where a promise is broken, and tells whether it understood. `tests/fuzz/main.rs` feeds them random
+//! where a promise is broken, and tells whether it understood. `tests/protocols/fuzz.rs` feeds them random
 //! input in every run of the tests, `tests/fuzz` lets libFuzzer look for new ways through them.
 
 mod grammars;
