@@ -1,4 +1,5 @@
-# raftcache. `make help` lists the targets. Only cargo is needed (and curl for start-cluster, python3
+# raftcache. `make help` lists the targets. Only cargo and a C compiler are needed (and dpkg-deb for
+# package, curl for start-cluster, python3
 # besides for bench-table, -compare and -long, a C++ compiler for fuzz, cargo-llvm-cov for cover, perf for
 # profile, and a Docker engine for image, up and down). Names that other projects use lead to ours.
 
@@ -19,6 +20,10 @@ HTTP_PORT ?= 8081
 PEER_PORT ?= 9001
 # Port for clients of Redis of the first node; that of each next one is 1 more.
 RESP_PORT ?= 7001
+# The tests that `make test` runs: quick, or all (tests/long-tier lists the difference).
+TIER ?= quick
+# Directory for what `make package` builds.
+DIST ?= dist
 # Cargo profile of the cluster's binary: release or dev.
 PROFILE ?= release
 SHARDS ?= 6
@@ -44,6 +49,8 @@ PROFILE_S ?= 10
 PARTITION_TIME ?= 60s
 PARTITION_ON ?=
 PARTITION_PORT ?= 18080
+# More flags for `cargo package`, such as `--allow-dirty`.
+PACKAGE_FLAGS ?=
 # More flags for bench-compare and bench-long, such as `--rows 4-7 --no-write`; `--help` lists them.
 BENCH_FLAGS ?=
 LINT = $(CARGO) clippy --workspace --all-targets --locked -- -D warnings
@@ -61,7 +68,7 @@ PROGRAMS = binary="$(BINARY)"; jepsen="$(JEPSEN)"; \
 # alive PID NODE: true if that process lives and is that node (a number may have been given anew).
 ALIVE = alive() { kill -0 "$$1" 2>/dev/null && [[ "$$(ps -p "$$1" -o args=)" == *"$(RUN_DIR)/node$$2.toml"* ]]; }
 
-.PHONY: help build run run-local stop-local test test-unit test-chaos test-seeds test-campaign mutants test-partition demo-membership fuzz fmt lint verify cover \
+.PHONY: help build package run run-local stop-local test test-all test-unit test-chaos test-seeds test-campaign mutants test-partition demo-membership fuzz fmt lint verify cover \
 	start-cluster stop-cluster image docker up down bench bench-instructions bench-load bench-table bench-compare bench-long profile
 
 help: ## Show this list
@@ -71,14 +78,24 @@ build: ## Build the binary, optimised (PROFILE=dev: quickly), and say where it i
 	@$(BUILD)
 	echo "$$binary"
 
-run: ## Run a cluster of three nodes in one process, in the foreground
-	@echo "building first (optimised; the first time takes minutes)" >&2
-	exec $(CARGO) run --release --locked -- dev
+package: ## Build the crates, a tarball and a Debian package into DIST (dist)
+	@$(BUILD)
+	$(CARGO) package --workspace --locked --exclude raftcache-jepsen --exclude raftcache-test-support $(PACKAGE_FLAGS)
+	mkdir -p "$(DIST)"
+	cp "$$target"/package/raftcache-*.crate "$(DIST)"
+	deploy/package.sh "$$binary" "$(DIST)"
 
-test: ## Run every test, whatever fails, and sum up: which failed, seconds of each binary
-	@CARGO="$(CARGO)" tests/run.sh
+run: PROFILE = dev
+run: ## Run a cluster of three nodes in one process, in the foreground (PROFILE=release: to measure it)
+	@exec $(CARGO) run --profile $(PROFILE) --locked -- dev
 
-test-unit: ## Run the tests within the library alone
+test: ## Run the quick tier, whatever fails, and sum up: which failed, seconds of each binary
+	@CARGO="$(CARGO)" TIER="$(TIER)" tests/run.sh
+
+test-all: TIER = all
+test-all: test ## The same with the long tier: 200 seeds, 1 GiB of data, overload, containers
+
+test-unit: ## Run the tests within the libraries alone
 	@CARGO="$(CARGO)" tests/run.sh --lib
 
 test-chaos: ## Run whole clusters under faults in virtual time: partitions, crashes, wrong clocks
@@ -94,7 +111,7 @@ test-campaign: ## Each nemesis for 2 minutes, then all for 30; keep a ledger, an
 
 mutants: ## Put known bugs back, each by itself: the test that finds it, after how many seeds and seconds
 	@said="$$(mktemp)"; trap 'rm -f "$$said"' EXIT; status=0
-	$(CARGO) test --workspace --locked --no-fail-fast --lib --test simulation --test slots_model --test interleavings -- --show-output \
+	$(CARGO) test --workspace --locked --no-fail-fast --lib --test simulation -- --show-output \
 	  ::without_ without_one_step mutants::finds every_safeguard > "$$said" 2>&1 || status=$$?
 	grep -E '^(error|test .* \.\.\. |[A-Za-z]+ (is seen|stays unseen))' "$$said" || cat "$$said"
 	exit "$$status"
@@ -134,26 +151,26 @@ cover: ## Say which lines the tests within the library reach; wants cargo-llvm-c
 	  echo "cargo install cargo-llvm-cov first" >&2
 	  exit 1
 	fi
-	$(CARGO) llvm-cov --locked --lib
+	$(CARGO) llvm-cov --workspace --locked --lib
 
 fuzz: ## Coverage-guided random input for every parser, FUZZ_S seconds each (600); wants a C++ compiler
-	@FUZZ_S="$(FUZZ_S)" CARGO="$(CARGO)" tests/fuzz/run.sh $(FUZZ_TARGETS)
+	@FUZZ_S="$(FUZZ_S)" CARGO="$(CARGO)" tests/fuzz/guided/run.sh $(FUZZ_TARGETS)
 
 fmt: ## Format the source
 	$(CARGO) fmt --all
 
 lint: ## Run the lints
 	$(LINT)
+	.ci/lint
 
-verify: ## Formatting, lints, tidiness, tests; changes no file of the tree
+verify: ## Formatting, lints and the quick tier; changes no file of the tree
 	@echo "== formatting"
 	$(CARGO) fmt --all -- --check
 	echo "== lints"
 	$(LINT)
-	echo "== tidy"
-	$(CARGO) test --workspace --locked --test tidy --test docs
+	.ci/lint
 	echo "== tests"
-	CARGO="$(CARGO)" tests/run.sh
+	CARGO="$(CARGO)" TIER="$(TIER)" tests/run.sh
 
 start-cluster: ## Start three nodes as background processes, wait until each is ready
 	@$(ALIVE)

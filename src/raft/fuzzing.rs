@@ -1,4 +1,4 @@
-//! The parsers of what other replicas send, for `tests/fuzz`: appends and their answers, votes, frames
+//! The parsers of what other replicas send, for `tests/fuzz/guided`: appends and their answers, votes, frames
 //! of snapshots, and the ids and entries that logs keep.
 
 use std::collections::{BTreeMap, BTreeSet};

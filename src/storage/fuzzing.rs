@@ -1,4 +1,4 @@
-//! The parsers of what lies on disks, for `tests/fuzz`: records of the log stores, snapshot files, the
+//! The parsers of what lies on disks, for `tests/fuzz/guided`: records of the log stores, snapshot files, the
 //! small files of a data directory. Checksums are made right first, as those of a wrong writer would be.
 
 use std::fmt::Debug;

@@ -4,7 +4,7 @@
 //! Inputs are valid encodings with bytes flipped, cut, repeated, spliced and replaced by numbers that
 //! tend to hurt; what still decodes joins the corpus. `RAFTCACHE_FUZZ_S` is how long each target runs, 2
 //! seconds unless set. A finding prints its seed and the command that plays it again. `make fuzz` gives
-//! the same targets to libFuzzer (`tests/fuzz`), which also goes by what code an input reaches.
+//! the same targets to libFuzzer (`tests/fuzz/guided`), which also goes by what code an input reaches.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;

@@ -1,16 +1,16 @@
-//! Keeps the house tidy: direction of imports, purity of `core`, length of files and functions,
-//! leftovers, the list of decisions. The rules are in CONTRIBUTING.md.
+//! The shape of the source: direction of imports, purity of the core crate, length of files and functions,
+//! the place of unit tests, leftovers, the list of decisions. The rules are in CONTRIBUTING.md.
 
 use std::collections::BTreeMap;
 
 use crate::source::{Source, repository, sources};
 
-/// Layers from the bottom up; a module may use those of lower layers and itself. those of L8
+/// Layers from the bottom up; a module may use those of lower layers and itself. Those of L8
 /// (80 and above) build on each other in this order.
 const LAYERS: [(&str, u32); 14] = [
-    ("types", 0),
-    ("core", 10),
-    ("codec", 20),
+    ("runtime", 0),
+    ("metrics", 10),
+    ("reply_budget", 20),
     ("pb", 20),
     ("storage", 30),
     ("transport", 30),
@@ -24,12 +24,16 @@ const LAYERS: [(&str, u32); 14] = [
     ("cli", 90),
 ];
 
+/// The same for the core crate. Its two state machines and its time do not know each other.
+const CORE_LAYERS: [(&str, u32); 6] =
+    [("types", 0), ("testing", 1), ("shard", 2), ("cluster", 2), ("time", 2), ("codec", 3)];
+
 /// What nodes may use of the client's crate; the client itself is for the command line. That neither it nor
 /// the load generator uses the server, cargo sees to: the server depends on both.
 const SHARED_WITH_CLIENTS: [&str; 2] = ["pb", "shared"];
 
-/// A part of `core` that clients need as well.
-const CORE_OF_CLIENTS: &str = "client/src/shared/slot.rs";
+/// Crates that the core crate must not depend on, directly or not.
+const NOT_BELOW_CORE: [&str; 5] = ["tokio", "tonic", "prometheus", "openraft", "raftcache-client"];
 
 /// What `core` must not know of.
 const BANNED_IN_CORE: [&str; 12] = [
@@ -74,15 +78,11 @@ const LONG_FILES: [(&str, &str); 0] = [];
 
 /// Functions that may be longer, as file and name, and why.
 const LONG_FUNCTIONS: [(&str, &str, &str); 1] =
-    [("src/types/metrics.rs", "new", "one flat list of metrics, nothing to follow")];
+    [("src/metrics/mod.rs", "new", "one flat list of metrics, nothing to follow")];
 
 /// Fails with every finding at once.
 fn none(findings: Vec<String>, rule: &str) {
     assert!(findings.is_empty(), "{rule}:\n  {}", findings.join("\n  "));
-}
-
-fn layer(module: &str) -> Option<u32> {
-    LAYERS.iter().find(|(name, _)| *name == module).map(|(_, layer)| *layer)
 }
 
 #[test]
@@ -93,7 +93,12 @@ fn imports_point_down() {
             findings
                 .push(format!("{}:{line}: write crate:: instead of super::super::", source.path));
         }
-        let Some(module) = source.module() else { continue };
+        let (module, layers) = match (source.module(), source.module_below("core/src/")) {
+            (Some(module), _) => (module, &LAYERS[..]),
+            (_, Some(module)) => (module, &CORE_LAYERS[..]),
+            _ => continue,
+        };
+        let layer = |module: &str| layers.iter().find(|(name, _)| *name == module).map(|l| l.1);
         let Some(own) = layer(module) else {
             findings.push(format!("{}: module {module} has no layer", source.path));
             continue;
@@ -132,18 +137,78 @@ fn core_is_pure() {
     let mut findings = Vec::new();
     let mut seen = 0;
     for source in sources() {
-        if source.module() != Some("core") && source.path != CORE_OF_CLIENTS {
+        // Test hooks wait at failpoints; no user's binary has that code.
+        let is_core =
+            source.path.starts_with("core/src/") && !source.path.starts_with("core/src/testing/");
+        if !is_core && !source.path.starts_with("common/src/") {
             continue;
         }
-        seen += usize::from(source.path == CORE_OF_CLIENTS);
+        seen += 1;
         for (line, text) in source.code_lines() {
             for word in BANNED_IN_CORE.iter().filter(|word| has_word(text, word)) {
                 findings.push(format!("{}:{line}: {word}", source.path));
             }
         }
     }
-    assert_eq!(seen, 1, "{CORE_OF_CLIENTS} is there");
+    assert!(seen > 50, "only {seen} files of the core found");
     none(findings, "core is synchronous and deterministic");
+}
+
+/// Each crate that `cargo tree` lists for these arguments, as `name version [features]`.
+fn dependencies(arguments: &[&str]) -> Vec<String> {
+    let output = std::process::Command::new(env!("CARGO"))
+        .args(["tree", "--locked", "--offline", "--prefix", "none", "--format", "{p} [{f}]"])
+        .args(arguments)
+        .current_dir(repository())
+        .output()
+        .expect("cargo starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let lines = String::from_utf8(output.stdout).expect("cargo prints UTF-8");
+    lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn no_runtime_stands_below_the_core() {
+    let mut crates = dependencies(&["--package", "raftcache-core", "--edges", "all"]);
+    assert!(crates.iter().any(|line| line.starts_with("bytes ")), "{crates:?}");
+    crates.retain(|line| NOT_BELOW_CORE.iter().any(|name| line.starts_with(&format!("{name} "))));
+    none(crates, "the core crate builds without the server's libraries");
+}
+
+#[test]
+fn only_tests_turn_the_test_hooks_on() {
+    let hooked = |edges: &str| {
+        let mut crates = dependencies(&["--workspace", "--edges", edges]);
+        crates.retain(|line| line.starts_with("raftcache") && line.contains("testing]"));
+        crates
+    };
+    assert!(!hooked("normal,build,dev").is_empty(), "the feature is not seen where it is on");
+    none(hooked("normal,build"), "`cargo build --workspace` leaves the feature `testing` off");
+}
+
+/// Otherwise `cargo test` after `make test` would compile libraries a second time.
+#[test]
+fn the_server_alone_has_the_features_of_the_workspace() {
+    let all = dependencies(&["--workspace"]);
+    let mut alone = dependencies(&["--package", "raftcache"]);
+    alone.retain(|line| !all.contains(line));
+    none(alone, "another member turns on more features of these crates");
+}
+
+#[test]
+fn unit_tests_are_the_child_module_tests() {
+    let mut findings = Vec::new();
+    for source in sources() {
+        let lines: Vec<&str> = source.stripped.lines().map(str::trim).collect();
+        for (i, pair) in lines.windows(2).enumerate() {
+            let module = pair[1].split_once("mod ").map(|(_, name)| name);
+            let misnamed = module.is_some_and(|name| name != "tests;" && name != "tests {");
+            if pair[0].starts_with("#[path") || (pair[0] == "#[cfg(test)]" && misnamed) {
+                findings.push(format!("{}:{}", source.path, i + 1));
+            }
+        }
+    }
+    none(findings, "unit tests and their helpers stand in `mod tests`, inline or in `tests.rs`");
 }
 
 /// True if `word` stands in `text`, not as a part of a longer name.

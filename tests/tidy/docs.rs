@@ -13,46 +13,25 @@ use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, RoutingEpoc
 
 use crate::source::{Source, repository};
 
-/// Documents whose marks are checked.
-const DOCUMENTS: [&str; 33] = [
-    "README.md",
-    "client/README.md",
-    "CONTRIBUTING.md",
-    "CHANGELOG.md",
-    "docs/README.md",
-    "docs/internals/architecture.md",
-    "docs/reference/cli.md",
-    "docs/reference/rust-client.md",
-    "docs/reference/redis.md",
-    "docs/guide/migrating.md",
-    "docs/guide/migrating.md",
-    "docs/guide/concepts.md",
-    "docs/reference/configuration.md",
-    "docs/operate/deploy.md",
-    "docs/reference/errors.md",
-    "docs/internals/failures.md",
-    "docs/internals/testing.md",
-    "docs/guide/getting-started.md",
-    "docs/reference/http.md",
-    "docs/internals/architecture.md",
-    "docs/internals/testing.md",
-    "docs/operate/deploy.md",
-    "docs/reference/metrics.md",
-    "docs/operate/runbook.md",
-    "docs/operate/runbook.md",
-    "docs/operate/performance.md",
-    "docs/reference/redis.md",
-    "docs/operate/deploy.md",
-    "docs/internals/testing.md",
-    "docs/operate/runbook.md",
-    "docs/internals/architecture.md",
-    "docs/guide/locks.md",
-    "docs/adr/README.md",
-];
+/// The manual and the pages beside it, as paths from the root.
+fn documents() -> Vec<String> {
+    let beside = ["README.md", "client/README.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/README.md"];
+    let mut documents = Vec::from(beside.map(str::to_owned));
+    for dir in ["guide", "reference", "operate", "internals", "adr"] {
+        for entry in std::fs::read_dir(repository().join("docs").join(dir)).expect(dir) {
+            let name = entry.expect("a page").file_name();
+            documents.push(format!("docs/{dir}/{}", name.to_string_lossy()));
+        }
+    }
+    documents.sort();
+    documents
+}
 
 /// First parts of a path that is one of this repository.
-const ROOTS: [&str; 12] = [
+const ROOTS: [&str; 14] = [
     "src/",
+    "core/",
+    "common/",
     "client/",
     "loadgen/",
     "examples/",
@@ -131,7 +110,7 @@ fn files_and_functions_named_in_documents_exist() {
     };
     let mut findings = Vec::new();
     let mut marks = 0;
-    for document in DOCUMENTS {
+    for document in &documents() {
         let text = read(document);
         marks += spans(&text).len();
         findings.extend(check_marks(document, &text, exists, defines));
@@ -144,6 +123,25 @@ fn files_and_functions_named_in_documents_exist() {
     }
     assert!(marks > 50, "only {marks} marks found: is the reader broken?");
     assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+/// Words of 7 to 40 hexadecimal digits with both a letter and a digit, outside fenced blocks.
+fn commit_ids(text: &str) -> Vec<&str> {
+    let prose = text.split("```").step_by(2);
+    let words = prose.flat_map(|prose| prose.split(|c: char| !c.is_alphanumeric()));
+    words
+        .filter(|word| (7..=40).contains(&word.len()))
+        .filter(|word| word.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f')))
+        .filter(|word| word.contains(char::is_alphabetic) && word.contains(char::is_numeric))
+        .collect()
+}
+
+#[test]
+fn no_page_names_a_commit() {
+    assert_eq!(commit_ids("at `0a1b2c3`, 1048576 defaced\n```\n4d5e6f7a\n```"), ["0a1b2c3"]);
+    for document in documents() {
+        assert_eq!(commit_ids(&read(&document)), [""; 0], "{document}");
+    }
 }
 
 /// Relative targets of Markdown links, without anchors.
@@ -348,14 +346,9 @@ fn users_read_the_words_of_redis_and_etcd() {
         [(1, "door"), (6, "way of a")]
     );
     let mut texts: Vec<(String, String)> = Vec::new();
-    // What changed is told in the words of then.
-    for document in DOCUMENTS.iter().filter(|document| **document != "CHANGELOG.md") {
-        texts.push(((*document).to_owned(), read(document)));
-    }
-    for entry in std::fs::read_dir(repository().join("docs/adr")).expect("decisions") {
-        let path = entry.expect("a decision").path();
-        let text = std::fs::read_to_string(&path).expect("a text");
-        texts.push((path.display().to_string(), text));
+    for document in documents() {
+        let text = read(&document);
+        texts.push((document, text));
     }
     let manual = tempfile::tempdir().expect("a directory");
     let mut write = std::process::Command::new(env!("CARGO_BIN_EXE_raftcache"));
@@ -437,7 +430,7 @@ fn log_messages(source: &Source, text: &str) -> Vec<(usize, &'static str, String
 }
 
 #[test]
-fn every_warning_and_error_in_the_log_has_a_row_in_operations() {
+fn every_warning_and_error_in_the_log_has_a_row_in_the_runbook() {
     let sample = "warn!(a = \"é\", b = f(1, \"x\"), \"one \\\n  two: {c}\");\nerror!(\"{all}\");\n";
     assert_eq!(
         log_messages(&Source::new("a.rs", sample), sample),

@@ -1,9 +1,6 @@
 //! Reads the repository's Rust files well enough for the rules of `tests/tidy/code.rs` and
 //! `tests/tidy/docs.rs`: comments and literals blanked, braces counted.
 
-// Each test binary uses its own part.
-#![allow(dead_code)]
-
 use std::path::{Path, PathBuf};
 
 /// Root of the repository.
@@ -15,7 +12,7 @@ pub fn repository() -> PathBuf {
 pub fn sources() -> Vec<Source> {
     let root = repository();
     let mut paths = Vec::new();
-    for dir in ["src", "client/src", "jepsen-like/src", "loadgen/src"] {
+    for dir in ["src", "core/src", "common/src", "client/src", "jepsen-like/src", "loadgen/src"] {
         collect(&root.join(dir), &mut paths);
     }
     paths.sort();
@@ -63,8 +60,7 @@ impl Source {
     pub fn new(path: &str, text: &str) -> Self {
         let stripped = strip(text);
         let lines: Vec<&str> = stripped.lines().collect();
-        let all_tests =
-            path.ends_with("tests.rs") || path.ends_with("_test.rs") || path.contains("/tests/");
+        let all_tests = path.ends_with("/tests.rs") || path.contains("/tests/");
         let inline = (0..lines.len()).find(|&i| {
             let next = lines.get(i + 1).map_or("", |line| line.trim_start());
             lines[i].trim() == "#[cfg(test)]" && next.starts_with("mod ") && next.ends_with('{')
@@ -75,7 +71,12 @@ impl Source {
 
     /// Top-level module of the server; `None` for `lib.rs`, `main.rs` and the other crates.
     pub fn module(&self) -> Option<&str> {
-        let rest = self.path.strip_prefix("src/")?;
+        self.module_below("src/")
+    }
+
+    /// Top-level module of the crate whose sources are in `root`.
+    pub fn module_below(&self, root: &str) -> Option<&str> {
+        let rest = self.path.strip_prefix(root)?;
         let module = rest.split('/').next()?.trim_end_matches(".rs");
         (module != "lib" && module != "main").then_some(module)
     }

@@ -15,10 +15,9 @@ use raftcache_test_support::harness::{FORMS, Member, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
 /// Documents whose every command is run.
-const DOCUMENTS: [&str; 6] = [
+const DOCUMENTS: [&str; 5] = [
     "README.md",
     "docs/guide/getting-started.md",
-    "docs/guide/migrating.md",
     "docs/guide/migrating.md",
     "docs/reference/cli.md",
     "docs/operate/runbook.md",

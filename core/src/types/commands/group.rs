@@ -89,7 +89,7 @@ impl Body for Flush {
 mod tests {
     use super::*;
 
-    /// Found by `tests/fuzz`: the next write had no version.
+    /// Found by `tests/fuzz/guided`: the next write had no version.
     #[test]
     fn a_group_never_comes_to_the_end_of_its_versions() {
         let raised = |above| {

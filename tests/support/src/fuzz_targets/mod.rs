@@ -1,6 +1,6 @@
 //! What is fuzzed, one target a parser: sound inputs to begin with, and what takes an input. It panics
 //! where a promise is broken, and tells whether it understood. `tests/protocols/fuzz.rs` feeds them random
-//! input in every run of the tests, `tests/fuzz` lets libFuzzer look for new ways through them.
+//! input in every run of the tests, `tests/fuzz/guided` lets libFuzzer look for new ways through them.
 
 mod grammars;
 mod grpc;

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Gives targets of tests/fuzz to libFuzzer. Usage:
 #
-#   tests/fuzz/run.sh [TARGET...]      all targets unless some are named
+#   tests/fuzz/guided/run.sh [TARGET...]      all targets unless some are named
 #
 #   FUZZ_S=600   seconds each       FUZZ_JOBS=<cores>   targets at a time
 #   FUZZ_DIR=target/fuzz            corpora (kept, so that the next run goes on from there), logs, findings
@@ -14,7 +14,7 @@
 #
 # plays it again.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../../.."
 
 FUZZ_S="${FUZZ_S:-600}"
 FUZZ_JOBS="${FUZZ_JOBS:-$(nproc)}"
@@ -31,7 +31,7 @@ coverage=(-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4
 # A target triple keeps the flags away from build scripts.
 host="$(rustc -vV | sed -n 's/^host: //p')"
 RUSTFLAGS="--cfg fuzzing ${coverage[*]}" "$CARGO" build --release --locked --target "$host" \
-  --manifest-path tests/fuzz/Cargo.toml --target-dir "$FUZZ_DIR/build"
+  --manifest-path tests/fuzz/guided/Cargo.toml --target-dir "$FUZZ_DIR/build"
 program="$FUZZ_DIR/build/$host/release/guided"
 
 targets=("$@")
