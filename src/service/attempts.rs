@@ -129,24 +129,8 @@ impl Attempts {
             }
             // A limit is told at once (INV-8), unless an earlier attempt must still be settled.
             Reason::ResourceExhausted { .. } if self.unknown.is_some() => Next::Pause,
-            Reason::NoQuorum { .. }
-            | Reason::Lost { .. }
-            | Reason::DeadlineAfterPropose
-            | Reason::ResourceExhausted { .. }
-            | Reason::TooStale { .. }
-            | Reason::InvalidArgument { .. }
-            | Reason::TooLarge { .. }
-            | Reason::SessionExpired
-            | Reason::NotInteger
-            | Reason::Overflow
-            | Reason::NotFloat
-            | Reason::NotFinite
-            | Reason::ReplyTooLarge { .. }
-            | Reason::CrossShard { .. }
-            | Reason::WrongKind
-            | Reason::OutdatedToken
-            | Reason::NoWallTime
-            | Reason::Internal { .. } => Next::Answer(self.sealed(error.clone())),
+            // Not retrying is always safe.
+            _ => Next::Answer(self.sealed(error.clone())),
         };
         self.last = Some(error);
         next
@@ -230,7 +214,6 @@ impl Attempts {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use raftcache_core::types::RoutingEpoch;
 
     use super::*;
 
@@ -239,38 +222,8 @@ mod tests {
     }
 
     fn reasons() -> Vec<Reason> {
-        let shard = ShardId(1);
-        let detail = || "d".to_owned();
-        vec![
-            Reason::InvalidArgument { field: "key", problem: detail() },
-            Reason::NotLeader { group: GroupId::of_shard(shard), leader: None },
-            Reason::NotLeader { group: GroupId::of_shard(shard), leader: Some(NodeId(2)) },
-            Reason::NotOwner { epoch: RoutingEpoch(1) },
-            Reason::NoReplica { node: NodeId(2), lost: true },
-            Reason::NoLeader { group: GroupId::of_shard(shard) },
-            Reason::NotReady,
-            Reason::ResourceExhausted { what: "group queue", limit: 1 },
-            Reason::Stopping,
-            Reason::DeadlineBeforePropose,
-            Reason::DeadlineAfterPropose,
-            Reason::Lost { detail: detail() },
-            Reason::ReadFailed { detail: detail() },
-            Reason::TooStale { age_ms: 2, staleness_ms_max: 1 },
-            Reason::SessionExpired,
-            Reason::TooLarge { bytes: 2, bytes_max: 1 },
-            Reason::Internal { detail: detail() },
-            Reason::StorageFailed { detail: detail() },
-            Reason::NotInteger,
-            Reason::Overflow,
-            Reason::NotFloat,
-            Reason::NotFinite,
-            Reason::ReplyTooLarge { bytes: 2, bytes_max: 1 },
-            Reason::CrossShard { shards: 2 },
-            Reason::WrongKind,
-            Reason::OutdatedToken,
-            Reason::NoQuorum { group: GroupId::of_shard(shard), silent_ms: 2_000 },
-            Reason::NoWallTime,
-        ]
+        let no_hint = Reason::NotLeader { group: GroupId::of_shard(ShardId(1)), leader: None };
+        Reason::examples().into_iter().chain([no_hint]).collect()
     }
 
     proptest! {
@@ -278,7 +231,7 @@ mod tests {
         /// attempt ended `Unknown`; of a read it is always `Rejected`.
         #[test]
         fn the_final_outcome_is_that_of_the_worst_attempt(
-            picks in proptest::collection::vec(0..27usize, 1..12),
+            picks in proptest::collection::vec(0..reasons().len(), 1..12),
             write in any::<bool>(),
             has_id in any::<bool>(),
         ) {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::types::error::ReasonTag;
 use crate::types::wire::{self, Error};
 use crate::types::{Error as Failure, GroupId, NodeId, Reason, RoutingEpoch};
 
@@ -88,41 +89,8 @@ pub(super) fn get_error(input: &mut Bytes) -> Result<Failure, Error> {
     Ok(Failure { reason: get_reason(input)?, retry_after })
 }
 
-/// Tag of each reason. Exhaustive on purpose: a new reason does not compile without a tag.
-fn tag_of(reason: &Reason) -> u8 {
-    match reason {
-        Reason::InvalidArgument { .. } => 1,
-        Reason::NotLeader { .. } => 2,
-        Reason::NotOwner { .. } => 3,
-        Reason::NoLeader { .. } => 4,
-        Reason::NotReady => 5,
-        Reason::ResourceExhausted { .. } => 6,
-        Reason::Stopping => 7,
-        Reason::DeadlineBeforePropose => 8,
-        Reason::DeadlineAfterPropose => 9,
-        Reason::Lost { .. } => 10,
-        Reason::ReadFailed { .. } => 11,
-        Reason::TooStale { .. } => 12,
-        Reason::SessionExpired => 13,
-        Reason::TooLarge { .. } => 14,
-        Reason::Internal { .. } => 15,
-        Reason::StorageFailed { .. } => 16,
-        Reason::NotInteger => 17,
-        Reason::Overflow => 18,
-        Reason::NotFloat => 19,
-        Reason::NotFinite => 20,
-        Reason::ReplyTooLarge { .. } => 21,
-        Reason::CrossShard { .. } => 22,
-        Reason::WrongKind => 23,
-        Reason::OutdatedToken => 24,
-        Reason::NoQuorum { .. } => 25,
-        Reason::NoWallTime => 26,
-        Reason::NoReplica { .. } => 27,
-    }
-}
-
 fn put_reason(out: &mut BytesMut, reason: &Reason) {
-    out.put_u8(tag_of(reason));
+    out.put_u8(reason.tag() as u8);
     match reason {
         Reason::InvalidArgument { field, problem } => {
             wire::put_bytes(out, field.as_bytes());
@@ -180,9 +148,10 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
 fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
     const WHAT: &str = "forward.reason";
     let tag = wire::get_u8(input, WHAT)?;
+    let tag = ReasonTag::from_u8(tag).ok_or(Error::Tag { what: WHAT, tag: tag.into() })?;
     let mut number = || wire::get_varint(input, WHAT);
     Ok(match tag {
-        1 => {
+        ReasonTag::InvalidArgument => {
             let (field, problem) = (get_text(input)?, get_text(input)?);
             match known(&field) {
                 Some(field) => Reason::InvalidArgument { field, problem },
@@ -192,46 +161,47 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
                 },
             }
         }
-        2 => {
+        ReasonTag::NotLeader => {
             let group = get_group(input)?;
             let leader = wire::get_varint(input, WHAT)?;
             Reason::NotLeader { group, leader: (leader != 0).then_some(NodeId(leader)) }
         }
-        3 => Reason::NotOwner { epoch: RoutingEpoch(number()?) },
-        4 => Reason::NoLeader { group: get_group(input)? },
-        5 => Reason::NotReady,
-        6 => {
+        ReasonTag::NotOwner => Reason::NotOwner { epoch: RoutingEpoch(number()?) },
+        ReasonTag::NoLeader => Reason::NoLeader { group: get_group(input)? },
+        ReasonTag::NotReady => Reason::NotReady,
+        ReasonTag::ResourceExhausted => {
             let what = known(&get_text(input)?).unwrap_or(LIMIT_GENERIC);
             Reason::ResourceExhausted { what, limit: wire::get_varint(input, WHAT)? }
         }
-        7 => Reason::Stopping,
-        8 => Reason::DeadlineBeforePropose,
-        9 => Reason::DeadlineAfterPropose,
-        10 => Reason::Lost { detail: get_text(input)? },
-        11 => Reason::ReadFailed { detail: get_text(input)? },
-        12 => Reason::TooStale { age_ms: number()?, staleness_ms_max: number()? },
-        13 => Reason::SessionExpired,
-        14 => Reason::TooLarge { bytes: number()?, bytes_max: number()? },
-        15 => Reason::Internal { detail: get_text(input)? },
-        16 => Reason::StorageFailed { detail: get_text(input)? },
-        17 => Reason::NotInteger,
-        18 => Reason::Overflow,
-        19 => Reason::NotFloat,
-        20 => Reason::NotFinite,
-        21 => Reason::ReplyTooLarge { bytes: number()?, bytes_max: number()? },
-        22 => Reason::CrossShard { shards: number()? },
-        23 => Reason::WrongKind,
-        24 => Reason::OutdatedToken,
-        25 => {
+        ReasonTag::Stopping => Reason::Stopping,
+        ReasonTag::DeadlineBeforePropose => Reason::DeadlineBeforePropose,
+        ReasonTag::DeadlineAfterPropose => Reason::DeadlineAfterPropose,
+        ReasonTag::Lost => Reason::Lost { detail: get_text(input)? },
+        ReasonTag::ReadFailed => Reason::ReadFailed { detail: get_text(input)? },
+        ReasonTag::TooStale => Reason::TooStale { age_ms: number()?, staleness_ms_max: number()? },
+        ReasonTag::SessionExpired => Reason::SessionExpired,
+        ReasonTag::TooLarge => Reason::TooLarge { bytes: number()?, bytes_max: number()? },
+        ReasonTag::Internal => Reason::Internal { detail: get_text(input)? },
+        ReasonTag::StorageFailed => Reason::StorageFailed { detail: get_text(input)? },
+        ReasonTag::NotInteger => Reason::NotInteger,
+        ReasonTag::Overflow => Reason::Overflow,
+        ReasonTag::NotFloat => Reason::NotFloat,
+        ReasonTag::NotFinite => Reason::NotFinite,
+        ReasonTag::ReplyTooLarge => {
+            Reason::ReplyTooLarge { bytes: number()?, bytes_max: number()? }
+        }
+        ReasonTag::CrossShard => Reason::CrossShard { shards: number()? },
+        ReasonTag::WrongKind => Reason::WrongKind,
+        ReasonTag::OutdatedToken => Reason::OutdatedToken,
+        ReasonTag::NoQuorum => {
             let group = get_group(input)?;
             Reason::NoQuorum { group, silent_ms: wire::get_varint(input, WHAT)? }
         }
-        26 => Reason::NoWallTime,
-        27 => {
+        ReasonTag::NoWallTime => Reason::NoWallTime,
+        ReasonTag::NoReplica => {
             let node = NodeId(wire::get_varint(input, WHAT)?);
             Reason::NoReplica { node, lost: wire::get_u8(input, WHAT)? != 0 }
         }
-        tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }
 
@@ -249,4 +219,20 @@ fn get_text(input: &mut Bytes) -> Result<String, Error> {
     const WHAT: &str = "forward.text";
     let bytes = wire::get_bytes(input, WHAT)?;
     String::from_utf8(bytes.to_vec()).map_err(|_| Error::Malformed { what: WHAT })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_reason_of_the_table_decodes_as_it_was() {
+        for reason in Reason::examples() {
+            let mut out = BytesMut::new();
+            put_reason(&mut out, &reason);
+            let mut input = out.freeze();
+            assert_eq!(get_reason(&mut input).unwrap(), reason);
+            assert!(input.is_empty(), "{reason:?}");
+        }
+    }
 }

@@ -1,4 +1,6 @@
 //! The one error a caller sees. See `docs/reference/errors.md`.
+//!
+//! A new reason is one row of the `reasons!` table, and the encoding of its fields in `codec::forward_error`.
 
 use std::time::Duration;
 
@@ -20,31 +22,150 @@ pub struct Error {
     pub retry_after: Option<Duration>,
 }
 
-/// What happened. Every variant has one outcome, given by `Reason::outcome`.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Reason {
+/// Redis's text for an argument or a value that is not a 64-bit integer.
+pub const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
+
+/// The columns of a reason's row: how callers of each protocol see it.
+#[derive(Debug)]
+pub struct ReasonInfo {
+    pub name: &'static str,
+    pub outcome: Outcome,
+    pub retryable: bool,
+    pub grpc: GrpcCode,
+    /// The HTTP status: 500 or 504 if, and only if, the outcome is `Unknown`.
+    pub http: u16,
+    /// The title of the HTTP problem (RFC 9457).
+    pub title: &'static str,
+    pub redis: RedisText,
+}
+
+/// The gRPC status codes in use, with gRPC's numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum GrpcCode {
+    /// For a lost answer: `Aborted` would say that nothing happened.
+    Unknown = 2,
+    InvalidArgument = 3,
+    DeadlineExceeded = 4,
+    ResourceExhausted = 8,
+    FailedPrecondition = 9,
+    Aborted = 10,
+    OutOfRange = 11,
+    Internal = 13,
+    /// Only if the outcome is `Rejected`, because clients retry it by themselves.
+    Unavailable = 14,
+}
+
+/// The error reply that a Redis client gets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RedisText {
+    /// This error code, then the reason's message. `UNKNOWN` if, and only if, the outcome is `Unknown` (INV-5).
+    Prefix(&'static str),
+    /// Redis's own reply.
+    Exact(&'static str),
+}
+
+/// Defines `Reason` and `ReasonTag` from one row a reason: the variant, with an example value for each field, then
+/// its wire tag and its `ReasonInfo`.
+macro_rules! reasons {
+    ($(
+        $(#[$($attribute:tt)*])*
+        $variant:ident $({ $($(#[$doc:meta])* $field:ident: $type:ty = $example:expr,)* })? => {
+            tag: $tag:literal, name: $name:literal, outcome: $outcome:ident, retryable: $retryable:literal,
+            grpc: $grpc:ident, http: $http:literal, title: $title:literal,
+            redis: $redis:ident($text:expr),
+        }
+    )*) => {
+        /// Why an operation failed. Every variant has one outcome, given by `Reason::outcome`.
+        #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+        pub enum Reason {
+            $($(#[$($attribute)*])* $variant $({ $($(#[$doc])* $field: $type,)* })?,)*
+        }
+
+        /// A reason's tag between nodes. Add tags, never change one.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        #[repr(u8)]
+        pub(crate) enum ReasonTag {
+            $($variant = $tag,)*
+        }
+
+        impl ReasonTag {
+            pub(crate) fn from_u8(tag: u8) -> Option<Self> {
+                match tag {
+                    $($tag => Some(ReasonTag::$variant),)*
+                    _ => None,
+                }
+            }
+        }
+
+        impl Reason {
+            pub(crate) fn tag(&self) -> ReasonTag {
+                match self {
+                    $(Reason::$variant { .. } => ReasonTag::$variant,)*
+                }
+            }
+
+            /// The reason's row of the table.
+            pub fn info(&self) -> &'static ReasonInfo {
+                match self {
+                    $(Reason::$variant { .. } => &ReasonInfo {
+                        name: $name,
+                        outcome: Outcome::$outcome,
+                        retryable: $retryable,
+                        grpc: GrpcCode::$grpc,
+                        http: $http,
+                        title: $title,
+                        redis: RedisText::$redis($text),
+                    },)*
+                }
+            }
+
+            /// One of each reason, in the order of the table.
+            #[cfg(any(test, feature = "testing"))]
+            pub fn examples() -> Vec<Reason> {
+                vec![$(Reason::$variant $({ $($field: $example,)* })?,)*]
+            }
+        }
+    };
+}
+
+reasons! {
     /// Bad input, by name of the field and its limit.
     #[error("{field}: {problem}")]
     InvalidArgument {
         /// Field of the request.
-        field: &'static str,
+        field: &'static str = "key",
         /// What is wrong, with the limit.
-        problem: String,
-    },
+        problem: String = "is empty".to_owned(),
+    } => {
+        tag: 1, name: "invalid_argument", outcome: Rejected, retryable: false,
+        grpc: InvalidArgument, http: 400, title: "A part of the request is not as it must be",
+        redis: Prefix("ERR"),
+    }
+
     /// This replica does not lead the group.
     #[error("not the leader of {group}{}", leader.map(|l| format!("; try {l}")).unwrap_or_default())]
     NotLeader {
         /// The group.
-        group: GroupId,
+        group: GroupId = GroupId(4),
         /// Node that leads, if known.
-        leader: Option<NodeId>,
-    },
+        leader: Option<NodeId> = Some(NodeId(2)),
+    } => {
+        tag: 2, name: "not_leader", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The node does not lead the shard",
+        redis: Prefix("CLUSTERDOWN"),
+    }
+
     /// This node, or the group, does not serve the slot.
     #[error("slot is not served here under routing epoch {epoch}")]
     NotOwner {
         /// Epoch the answering side knows.
-        epoch: RoutingEpoch,
-    },
+        epoch: RoutingEpoch = RoutingEpoch(4),
+    } => {
+        tag: 3, name: "not_owner", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The slot has moved",
+        redis: Prefix("TRYAGAIN"),
+    }
+
     /// This node is to have a replica of the group, and none runs there.
     #[error(
         "{node} {}",
@@ -56,127 +177,247 @@ pub enum Reason {
     )]
     NoReplica {
         /// The node.
-        node: NodeId,
+        node: NodeId = NodeId(2),
         /// Its logs are gone: another disk, or an emptied or damaged one. It does not come back.
-        lost: bool,
-    },
+        lost: bool = true,
+    } => {
+        tag: 27, name: "no_replica", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The node has no replica of the shard",
+        redis: Prefix("CLUSTERDOWN"),
+    }
+
     /// No leader within the deadline; nothing was proposed.
     #[error("{group} has no leader within the deadline")]
     NoLeader {
         /// The group.
-        group: GroupId,
-    },
+        group: GroupId = GroupId(4),
+    } => {
+        tag: 4, name: "no_leader", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The shard has no leader",
+        redis: Prefix("CLUSTERDOWN"),
+    }
+
     /// No majority of the group's replicas can be reached; nothing was proposed.
     #[error("no quorum: no majority of the replicas of {group} was heard of for {silent_ms} ms")]
     NoQuorum {
         /// The group.
-        group: GroupId,
+        group: GroupId = GroupId(4),
         /// For how long.
-        silent_ms: u64,
-    },
+        silent_ms: u64 = 2_000,
+    } => {
+        tag: 25, name: "no_quorum", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "No majority of the shard's replicas can be reached",
+        redis: Prefix("CLUSTERDOWN"),
+    }
+
     /// The cluster has not formed yet.
     #[error("the cluster has not formed yet")]
-    NotReady,
+    NotReady => {
+        tag: 5, name: "not_ready", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The cluster has not formed yet",
+        redis: Prefix("CLUSTERDOWN"),
+    }
+
     /// A limit of this node was met (INV-8).
     #[error("{what} is at its limit of {limit}")]
     ResourceExhausted {
         /// Which limit.
-        what: &'static str,
+        what: &'static str = "group queue",
         /// Its value.
-        limit: u64,
-    },
+        limit: u64 = 7,
+    } => {
+        tag: 6, name: "resource_exhausted", outcome: Rejected, retryable: true,
+        grpc: ResourceExhausted, http: 429, title: "A limit was met",
+        redis: Prefix("TRYAGAIN"),
+    }
+
     /// The node is stopping.
     #[error("the node is stopping")]
-    Stopping,
+    Stopping => {
+        tag: 7, name: "stopping", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The node is stopping",
+        redis: Prefix("TRYAGAIN"),
+    }
+
     /// The deadline passed before the operation was proposed.
     #[error("deadline passed before the operation was proposed")]
-    DeadlineBeforePropose,
+    DeadlineBeforePropose => {
+        tag: 8, name: "deadline_before_propose", outcome: Rejected, retryable: false,
+        // Not 503: no other node could do better without time, and a proxy would count it against this one.
+        grpc: DeadlineExceeded, http: 408, title: "The time given had passed before anything was done",
+        redis: Prefix("TRYAGAIN"),
+    }
+
     /// The deadline passed after the operation may have been proposed.
     #[error("deadline passed; the operation may have been applied")]
-    DeadlineAfterPropose,
+    DeadlineAfterPropose => {
+        tag: 9, name: "deadline_after_propose", outcome: Unknown, retryable: true,
+        grpc: DeadlineExceeded, http: 504, title: "The time given has passed; it may have been applied",
+        redis: Prefix("UNKNOWN"),
+    }
+
     /// The leader changed, or the connection broke, after the operation may have been proposed.
     #[error("leadership or connection lost; the operation may have been applied ({detail})")]
     Lost {
         /// What was seen.
-        detail: String,
-    },
+        detail: String = "seen".to_owned(),
+    } => {
+        tag: 10, name: "lost", outcome: Unknown, retryable: true,
+        grpc: Unknown, http: 504, title: "The answer was lost; it may have been applied",
+        redis: Prefix("UNKNOWN"),
+    }
+
     /// A read could not be served (reads change nothing, so it is `Rejected`).
     #[error("read not served: {detail}")]
     ReadFailed {
         /// What was seen.
-        detail: String,
-    },
+        detail: String = "seen".to_owned(),
+    } => {
+        tag: 11, name: "read_failed", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The read was not served",
+        redis: Prefix("TRYAGAIN"),
+    }
+
     /// No replica here is fresh enough for the bound asked for.
     #[error("the replica is {} old, {staleness_ms_max} ms are allowed", age(*age_ms))]
     TooStale {
         /// Age of the replica; `u64::MAX` if it has not heard enough of a leader to tell.
-        age_ms: u64,
+        age_ms: u64 = 9,
         /// Bound asked for.
-        staleness_ms_max: u64,
-    },
+        staleness_ms_max: u64 = 5,
+    } => {
+        tag: 12, name: "too_stale", outcome: Rejected, retryable: true,
+        grpc: FailedPrecondition, http: 503, title: "No replica here is as fresh as asked",
+        redis: Prefix("TRYAGAIN"),
+    }
+
     /// A request id was used again after its first reply was forgotten.
     #[error("the first reply to this request id is no longer remembered")]
-    SessionExpired,
+    SessionExpired => {
+        tag: 13, name: "session_expired", outcome: Unknown, retryable: false,
+        grpc: Aborted, http: 500, title: "The first answer is forgotten; it may have been applied",
+        redis: Prefix("UNKNOWN"),
+    }
+
     /// The cache entry is larger than the group can hold.
     #[error(
         "value: the cache entry takes {bytes} bytes, more than the {bytes_max} the shard can hold"
     )]
     TooLarge {
         /// Logical bytes of the entry.
-        bytes: u64,
+        bytes: u64 = 9,
         /// The limit.
-        bytes_max: u64,
-    },
+        bytes_max: u64 = 5,
+    } => {
+        tag: 14, name: "too_large", outcome: Rejected, retryable: false,
+        grpc: InvalidArgument, http: 413, title: "The value is larger than the shard can hold",
+        redis: Prefix("ERR"),
+    }
+
     /// The disk of every replica that was asked refuses to be written; nothing was proposed.
     #[error("disk: {detail}")]
     StorageFailed {
         /// What the disk said.
-        detail: String,
-    },
+        detail: String = "seen".to_owned(),
+    } => {
+        tag: 16, name: "storage_failed", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The disks cannot be written",
+        redis: Prefix("MISCONF"),
+    }
+
     /// The value to add to is not a whole number of 64 bits.
     #[error("value: is not an integer or out of range")]
-    NotInteger,
+    NotInteger => {
+        tag: 17, name: "not_integer", outcome: Rejected, retryable: false,
+        grpc: FailedPrecondition, http: 409, title: "The value is not a whole number",
+        redis: Exact(NOT_INTEGER),
+    }
+
     /// The sum is no whole number of 64 bits.
     #[error("value: increment or decrement would overflow")]
-    Overflow,
+    Overflow => {
+        tag: 18, name: "overflow", outcome: Rejected, retryable: false,
+        grpc: OutOfRange, http: 409, title: "The sum does not fit 64 bits",
+        redis: Exact("ERR increment or decrement would overflow"),
+    }
+
     /// The value to add to, or what to add, is not a decimal number.
     #[error("value: is not a valid float")]
-    NotFloat,
+    NotFloat => {
+        tag: 19, name: "not_float", outcome: Rejected, retryable: false,
+        grpc: FailedPrecondition, http: 409, title: "The value is not a number",
+        redis: Exact("ERR value is not a valid float"),
+    }
+
     /// The sum is infinite, or too large to be written out.
     #[error("value: increment would produce NaN or Infinity")]
-    NotFinite,
+    NotFinite => {
+        tag: 20, name: "not_finite", outcome: Rejected, retryable: false,
+        grpc: OutOfRange, http: 409, title: "The sum is not finite",
+        redis: Exact("ERR increment would produce NaN or Infinity"),
+    }
+
     /// With this operation the replies of its transaction would be larger than they may be.
     #[error("the replies of the transaction take {bytes} bytes with this one, at most {bytes_max}")]
     ReplyTooLarge {
         /// Bytes of values with it.
-        bytes: u64,
+        bytes: u64 = 9,
         /// The limit.
-        bytes_max: u64,
-    },
+        bytes_max: u64 = 5,
+    } => {
+        tag: 21, name: "reply_too_large", outcome: Rejected, retryable: false,
+        grpc: OutOfRange, http: 422, title: "The answers of the request are too large",
+        redis: Prefix("ERR"),
+    }
+
     /// The key is a lock where a value was meant, or the other way round.
     #[error("key: holds the wrong kind: it is a lock, or was expected to be one")]
-    WrongKind,
+    WrongKind => {
+        tag: 23, name: "wrong_kind", outcome: Rejected, retryable: false,
+        grpc: FailedPrecondition, http: 409, title: "The key holds the wrong kind of value",
+        redis: Exact("WRONGTYPE Operation against a key holding the wrong kind of value"),
+    }
+
     /// Something happened to the key since the token of the fill was given: another fill, a set, a
     /// delete, or its time has passed.
     #[error("token: is outdated")]
-    OutdatedToken,
+    OutdatedToken => {
+        tag: 24, name: "outdated_token", outcome: Rejected, retryable: false,
+        grpc: FailedPrecondition, http: 409, title: "Something happened to the key since the token was given",
+        redis: Prefix("ERR"),
+    }
+
     /// An end was given, or asked for, as a time of day, and no majority of the nodes' wall clocks agrees.
     #[error("expire_at_ms: the time of day is not known: no majority of the nodes' clocks agrees")]
-    NoWallTime,
+    NoWallTime => {
+        tag: 26, name: "no_wall_time", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The time of day is not known",
+        redis: Prefix("TRYAGAIN"),
+    }
+
     /// The keys of an atomic request belong to several shards.
     #[error(
         "keys: an atomic request needs keys of one shard, these belong to {shards}; use a {{hash tag}}"
     )]
     CrossShard {
         /// How many.
-        shards: u64,
-    },
+        shards: u64 = 2,
+    } => {
+        tag: 22, name: "cross_shard", outcome: Rejected, retryable: false,
+        grpc: InvalidArgument, http: 422, title: "The keys belong to several shards",
+        redis: Exact("CROSSSLOT Keys in request don't hash to the same slot"),
+    }
+
     /// A fault of this node; the log has it.
     #[error("internal: {detail}")]
     Internal {
         /// What was seen.
-        detail: String,
-    },
+        detail: String = "seen".to_owned(),
+    } => {
+        tag: 15, name: "internal", outcome: Unknown, retryable: false,
+        grpc: Internal, http: 500, title: "A fault of the node; it may have been applied",
+        redis: Prefix("UNKNOWN"),
+    }
 }
 
 fn age(age_ms: u64) -> String {
@@ -186,102 +427,18 @@ fn age(age_ms: u64) -> String {
 impl Reason {
     /// Whether the operation may have been applied.
     pub fn outcome(&self) -> Outcome {
-        match self {
-            Reason::InvalidArgument { .. }
-            | Reason::NotLeader { .. }
-            | Reason::NotOwner { .. }
-            | Reason::NoReplica { .. }
-            | Reason::NoLeader { .. }
-            | Reason::NoQuorum { .. }
-            | Reason::NotReady
-            | Reason::ResourceExhausted { .. }
-            | Reason::Stopping
-            | Reason::DeadlineBeforePropose
-            | Reason::ReadFailed { .. }
-            | Reason::TooStale { .. }
-            | Reason::TooLarge { .. }
-            | Reason::StorageFailed { .. }
-            | Reason::NotInteger
-            | Reason::Overflow
-            | Reason::NotFloat
-            | Reason::NotFinite
-            | Reason::ReplyTooLarge { .. }
-            | Reason::WrongKind
-            | Reason::OutdatedToken
-            | Reason::NoWallTime
-            | Reason::CrossShard { .. } => Outcome::Rejected,
-            Reason::DeadlineAfterPropose
-            | Reason::Lost { .. }
-            | Reason::SessionExpired
-            | Reason::Internal { .. } => Outcome::Unknown,
-        }
+        self.info().outcome
     }
 
     /// Whether another try, here or at the hinted node, can succeed without the caller changing
     /// anything. An `Unknown` outcome is retryable only under the same request id.
     pub fn retryable(&self) -> bool {
-        match self {
-            Reason::NotLeader { .. }
-            | Reason::NotOwner { .. }
-            | Reason::NoReplica { .. }
-            | Reason::NoLeader { .. }
-            | Reason::NoQuorum { .. }
-            | Reason::NotReady
-            | Reason::ResourceExhausted { .. }
-            | Reason::Stopping
-            | Reason::DeadlineAfterPropose
-            | Reason::Lost { .. }
-            | Reason::ReadFailed { .. }
-            | Reason::TooStale { .. }
-            | Reason::StorageFailed { .. }
-            | Reason::NoWallTime => true,
-            Reason::InvalidArgument { .. }
-            | Reason::DeadlineBeforePropose
-            | Reason::SessionExpired
-            | Reason::TooLarge { .. }
-            | Reason::NotInteger
-            | Reason::Overflow
-            | Reason::NotFloat
-            | Reason::NotFinite
-            | Reason::ReplyTooLarge { .. }
-            | Reason::WrongKind
-            | Reason::OutdatedToken
-            | Reason::CrossShard { .. }
-            | Reason::Internal { .. } => false,
-        }
+        self.info().retryable
     }
 
     /// Short stable name for metrics, logs and the machine-readable detail.
     pub fn name(&self) -> &'static str {
-        match self {
-            Reason::InvalidArgument { .. } => "invalid_argument",
-            Reason::NotLeader { .. } => "not_leader",
-            Reason::NotOwner { .. } => "not_owner",
-            Reason::NoReplica { .. } => "no_replica",
-            Reason::NoLeader { .. } => "no_leader",
-            Reason::NoQuorum { .. } => "no_quorum",
-            Reason::NotReady => "not_ready",
-            Reason::ResourceExhausted { .. } => "resource_exhausted",
-            Reason::Stopping => "stopping",
-            Reason::DeadlineBeforePropose => "deadline_before_propose",
-            Reason::DeadlineAfterPropose => "deadline_after_propose",
-            Reason::Lost { .. } => "lost",
-            Reason::ReadFailed { .. } => "read_failed",
-            Reason::TooStale { .. } => "too_stale",
-            Reason::SessionExpired => "session_expired",
-            Reason::TooLarge { .. } => "too_large",
-            Reason::StorageFailed { .. } => "storage_failed",
-            Reason::NotInteger => "not_integer",
-            Reason::Overflow => "overflow",
-            Reason::NotFloat => "not_float",
-            Reason::NotFinite => "not_finite",
-            Reason::ReplyTooLarge { .. } => "reply_too_large",
-            Reason::CrossShard { .. } => "cross_shard",
-            Reason::WrongKind => "wrong_kind",
-            Reason::OutdatedToken => "outdated_token",
-            Reason::NoWallTime => "no_wall_time",
-            Reason::Internal { .. } => "internal",
-        }
+        self.info().name
     }
 }
 
@@ -312,5 +469,30 @@ impl Error {
     /// See `Reason::retryable`.
     pub fn retryable(&self) -> bool {
         self.reason.retryable()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// INV-5: no protocol says "not applied" of an operation that may have been.
+    #[test]
+    fn the_codes_of_every_reason_agree_with_its_outcome() {
+        for reason in Reason::examples() {
+            let (info, unknown) = (reason.info(), reason.outcome() == Outcome::Unknown);
+            assert!((400..600).contains(&info.http), "{info:?}");
+            assert_eq!(matches!(info.http, 500 | 504), unknown, "{info:?}");
+            assert_eq!(info.redis == RedisText::Prefix("UNKNOWN"), unknown, "{info:?}");
+            assert!(info.grpc != GrpcCode::Unavailable || !unknown, "{info:?}");
+        }
+    }
+
+    #[test]
+    fn no_two_reasons_have_one_name() {
+        let names: BTreeSet<_> = Reason::examples().iter().map(Reason::name).collect();
+        assert_eq!(names.len(), Reason::examples().len());
     }
 }

@@ -13,36 +13,8 @@ use crate::front::validate;
 use crate::pb;
 
 /// The gRPC code of a reason.
-///
-/// UNAVAILABLE is given only where the operation was surely not applied, because clients retry it
-/// by themselves. A lost answer is UNKNOWN: ABORTED would say that nothing happened.
 pub fn code(reason: &Reason) -> Code {
-    match reason {
-        Reason::InvalidArgument { .. } | Reason::TooLarge { .. } | Reason::CrossShard { .. } => {
-            Code::InvalidArgument
-        }
-        Reason::NotLeader { .. }
-        | Reason::NotOwner { .. }
-        | Reason::NoReplica { .. }
-        | Reason::NoLeader { .. }
-        | Reason::NoQuorum { .. }
-        | Reason::NotReady
-        | Reason::Stopping
-        | Reason::StorageFailed { .. }
-        | Reason::NoWallTime
-        | Reason::ReadFailed { .. } => Code::Unavailable,
-        Reason::ResourceExhausted { .. } => Code::ResourceExhausted,
-        Reason::DeadlineBeforePropose | Reason::DeadlineAfterPropose => Code::DeadlineExceeded,
-        Reason::Lost { .. } => Code::Unknown,
-        Reason::TooStale { .. }
-        | Reason::NotInteger
-        | Reason::NotFloat
-        | Reason::WrongKind
-        | Reason::OutdatedToken => Code::FailedPrecondition,
-        Reason::Overflow | Reason::NotFinite | Reason::ReplyTooLarge { .. } => Code::OutOfRange,
-        Reason::SessionExpired => Code::Aborted,
-        Reason::Internal { .. } => Code::Internal,
-    }
+    Code::from_i32(reason.info().grpc as i32)
 }
 
 /// What a program needs to know of an error.

@@ -23,73 +23,12 @@ const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(1);
 
 /// The status of a reason.
 pub fn status_of(reason: &Reason) -> StatusCode {
-    match reason {
-        Reason::InvalidArgument { .. } => StatusCode::BAD_REQUEST,
-        Reason::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-        Reason::CrossShard { .. } | Reason::ReplyTooLarge { .. } => {
-            StatusCode::UNPROCESSABLE_ENTITY
-        }
-        Reason::NotInteger
-        | Reason::Overflow
-        | Reason::NotFloat
-        | Reason::NotFinite
-        | Reason::WrongKind
-        | Reason::OutdatedToken => StatusCode::CONFLICT,
-        Reason::ResourceExhausted { .. } => StatusCode::TOO_MANY_REQUESTS,
-        Reason::NotLeader { .. }
-        | Reason::NotOwner { .. }
-        | Reason::NoReplica { .. }
-        | Reason::NoLeader { .. }
-        | Reason::NoQuorum { .. }
-        | Reason::NotReady
-        | Reason::Stopping
-        | Reason::StorageFailed { .. }
-        | Reason::NoWallTime
-        | Reason::ReadFailed { .. }
-        | Reason::TooStale { .. } => StatusCode::SERVICE_UNAVAILABLE,
-        // No 503: another node could do no better in no time, and a proxy would count it against this.
-        Reason::DeadlineBeforePropose => StatusCode::REQUEST_TIMEOUT,
-        Reason::DeadlineAfterPropose | Reason::Lost { .. } => StatusCode::GATEWAY_TIMEOUT,
-        Reason::SessionExpired | Reason::Internal { .. } => StatusCode::INTERNAL_SERVER_ERROR,
-    }
+    StatusCode::from_u16(reason.info().http).expect("the table of reasons holds valid statuses")
 }
 
 /// The type of a problem, relative to the server: a place in the OpenAPI document that describes it.
 fn kind_of(reason: &str) -> String {
     format!("/openapi.json#/x-problems/{reason}")
-}
-
-/// What a reason is called, the same at every time.
-fn title_of(reason: &Reason) -> &'static str {
-    match reason {
-        Reason::InvalidArgument { .. } => "A part of the request is not as it must be",
-        Reason::NotLeader { .. } => "The node does not lead the shard",
-        Reason::NotOwner { .. } => "The slot has moved",
-        Reason::NoReplica { .. } => "The node has no replica of the shard",
-        Reason::NoLeader { .. } => "The shard has no leader",
-        Reason::NoQuorum { .. } => "No majority of the shard's replicas can be reached",
-        Reason::NotReady => "The cluster has not formed yet",
-        Reason::ResourceExhausted { .. } => "A limit was met",
-        Reason::Stopping => "The node is stopping",
-        Reason::DeadlineBeforePropose => "The time given had passed before anything was done",
-        Reason::DeadlineAfterPropose => "The time given has passed; it may have been applied",
-        Reason::Lost { .. } => "The answer was lost; it may have been applied",
-        Reason::ReadFailed { .. } => "The read was not served",
-        Reason::TooStale { .. } => "No replica here is as fresh as asked",
-        Reason::SessionExpired => "The first answer is forgotten; it may have been applied",
-        Reason::TooLarge { .. } => "The value is larger than the shard can hold",
-        Reason::StorageFailed { .. } => "The disks cannot be written",
-        Reason::NotInteger => "The value is not a whole number",
-        Reason::Overflow => "The sum does not fit 64 bits",
-        Reason::NotFloat => "The value is not a number",
-        Reason::NotFinite => "The sum is not finite",
-        Reason::ReplyTooLarge { .. } => "The answers of the request are too large",
-        Reason::CrossShard { .. } => "The keys belong to several shards",
-        Reason::WrongKind => "The key holds the wrong kind of value",
-        Reason::OutdatedToken => "Something happened to the key since the token was given",
-        Reason::NoWallTime => "The time of day is not known",
-        Reason::Internal { .. } => "A fault of the node; it may have been applied",
-    }
 }
 
 /// What is wrong by the rules of HTTP, or of this front end, before or after the service is asked. Nothing
@@ -238,7 +177,7 @@ impl Problem {
         };
         Problem {
             kind: kind_of(reason.name()),
-            title: title_of(reason),
+            title: reason.info().title,
             status: status_of(reason).as_u16(),
             detail: error.to_string(),
             reason: reason.name(),

@@ -5,58 +5,18 @@
 //! `docs/reference/redis.md`.
 
 use raftcache_core::codec::resp::value::RespValue;
-use raftcache_core::types::{Error, Outcome, Reason};
+pub use raftcache_core::types::error::NOT_INTEGER;
+use raftcache_core::types::error::RedisText;
+use raftcache_core::types::{Error, Reason};
 
 /// The error reply for a failed operation.
 pub fn fault(error: &Error) -> RespValue {
     let reason = &error.reason;
-    match error.outcome() {
-        Outcome::Unknown => return RespValue::error(format!("UNKNOWN {}", one_line(reason))),
-        Outcome::Rejected => {}
+    match reason.info().redis {
+        RedisText::Prefix(code) => RespValue::error(format!("{code} {}", one_line(reason))),
+        RedisText::Exact(text) => RespValue::error(text),
     }
-    let word = match reason {
-        Reason::NotInteger => return RespValue::error(NOT_INTEGER),
-        Reason::Overflow => {
-            return RespValue::error("ERR increment or decrement would overflow");
-        }
-        Reason::NotFloat => return RespValue::error("ERR value is not a valid float"),
-        Reason::NotFinite => {
-            return RespValue::error("ERR increment would produce NaN or Infinity");
-        }
-        Reason::WrongKind => {
-            let text = "WRONGTYPE Operation against a key holding the wrong kind of value";
-            return RespValue::error(text);
-        }
-        Reason::CrossShard { .. } => {
-            return RespValue::error("CROSSSLOT Keys in request don't hash to the same slot");
-        }
-        Reason::NotLeader { .. }
-        | Reason::NoReplica { .. }
-        | Reason::NoLeader { .. }
-        | Reason::NoQuorum { .. }
-        | Reason::NotReady => "CLUSTERDOWN",
-        Reason::NotOwner { .. }
-        | Reason::ResourceExhausted { .. }
-        | Reason::Stopping
-        | Reason::DeadlineBeforePropose
-        | Reason::ReadFailed { .. }
-        | Reason::NoWallTime
-        | Reason::TooStale { .. } => "TRYAGAIN",
-        Reason::StorageFailed { .. } => "MISCONF",
-        Reason::InvalidArgument { .. }
-        | Reason::TooLarge { .. }
-        | Reason::ReplyTooLarge { .. }
-        | Reason::DeadlineAfterPropose
-        | Reason::Lost { .. }
-        | Reason::SessionExpired
-        | Reason::OutdatedToken
-        | Reason::Internal { .. } => "ERR",
-    };
-    RespValue::error(format!("{word} {}", one_line(reason)))
 }
-
-/// Redis's text for a word, or a value, that is no whole number of 64 bits.
-pub const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
 
 /// The error reply for a command of which a part failed so, while `done` others of its parts took
 /// effect: what surely has not taken effect as a part has done so as a whole (INV-5).
@@ -76,24 +36,15 @@ fn one_line(reason: &Reason) -> String {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::Outcome;
+
     use super::*;
 
     /// INV-5: the code word is `UNKNOWN` exactly if the outcome is.
     #[test]
     fn the_code_word_tells_the_outcome() {
-        let reasons = [
-            Reason::Stopping,
-            Reason::NotReady,
-            Reason::DeadlineBeforePropose,
-            Reason::DeadlineAfterPropose,
-            Reason::SessionExpired,
-            Reason::NotInteger,
-            Reason::CrossShard { shards: 2 },
-            Reason::Lost { detail: "a\r\nb".to_owned() },
-            Reason::StorageFailed { detail: "full".to_owned() },
-            Reason::Internal { detail: String::new() },
-        ];
-        for reason in reasons {
+        let two_lines = Reason::Lost { detail: "a\r\nb".to_owned() };
+        for reason in Reason::examples().into_iter().chain([two_lines]) {
             let error = Error::from(reason);
             let RespValue::Error(text) = fault(&error) else { panic!("an error") };
             let unknown = error.outcome() == Outcome::Unknown;

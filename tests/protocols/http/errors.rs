@@ -6,51 +6,17 @@ use raftcache::front::FrontLimits;
 use raftcache::front::http::problem::status_of;
 use raftcache::service::{Operation, Response};
 use raftcache_core::types::{
-    Consistency, Error, GroupId, NodeId, Outcome, Reason, Reply, RoutingEpoch, ShardId, ShardOp,
+    Consistency, Error, GroupId, NodeId, Outcome, Reason, Reply, ShardId, ShardOp,
 };
 use serde_json::json;
 
 use crate::http::caller::JSON;
 use crate::http::scripted::FrontEnd;
 
-/// One of each; `tests/tidy/docs.rs` holds its own list to the source.
-pub fn reasons() -> Vec<Reason> {
-    let (group, detail) = (GroupId::of_shard(ShardId(3)), "seen".to_owned());
-    vec![
-        Reason::InvalidArgument { field: "key", problem: "is empty".to_owned() },
-        Reason::NotLeader { group, leader: Some(NodeId(2)) },
-        Reason::NotOwner { epoch: RoutingEpoch(4) },
-        Reason::NoLeader { group },
-        Reason::NoQuorum { group, silent_ms: 2_000 },
-        Reason::NotReady,
-        Reason::ResourceExhausted { what: "queue", limit: 7 },
-        Reason::Stopping,
-        Reason::DeadlineBeforePropose,
-        Reason::DeadlineAfterPropose,
-        Reason::Lost { detail: detail.clone() },
-        Reason::ReadFailed { detail: detail.clone() },
-        Reason::TooStale { age_ms: 9, staleness_ms_max: 5 },
-        Reason::SessionExpired,
-        Reason::TooLarge { bytes: 9, bytes_max: 5 },
-        Reason::StorageFailed { detail: detail.clone() },
-        Reason::NotInteger,
-        Reason::Overflow,
-        Reason::NotFloat,
-        Reason::NotFinite,
-        Reason::ReplyTooLarge { bytes: 9, bytes_max: 5 },
-        Reason::CrossShard { shards: 2 },
-        Reason::WrongKind,
-        Reason::OutdatedToken,
-        Reason::NoWallTime,
-        Reason::NoReplica { node: NodeId(2), lost: true },
-        Reason::Internal { detail },
-    ]
-}
-
 #[tokio::test]
 async fn every_reason_reaches_the_caller_as_a_problem() {
     let front = FrontEnd::open(FrontLimits::default()).await;
-    for reason in reasons() {
+    for reason in Reason::examples() {
         let error = Error { reason: reason.clone(), retry_after: None };
         let status = status_of(&reason).as_u16();
         // A batch may meet each of them.

@@ -10,7 +10,6 @@ use raftcache_core::types::Reason;
 use serde_json::{Map, Value};
 
 use crate::http::caller::{Answer, Caller};
-use crate::http::errors::reasons;
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(|| serde_json::from_str(OPENAPI).unwrap());
 
@@ -205,7 +204,7 @@ fn every_problem_has_its_place_in_the_document() {
         assert_eq!(listed.get(name), Some(&expected), "{name}");
         names.insert(name);
     };
-    for reason in reasons() {
+    for reason in Reason::examples() {
         let outcome = format!("{:?}", reason.outcome()).to_lowercase();
         is(reason.name(), status_of(&reason).as_u16(), &outcome, reason.retryable());
         assert!(Reason::retryable(&reason) || status_of(&reason) != 429, "429 says: try again");
