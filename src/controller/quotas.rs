@@ -21,7 +21,7 @@ use super::driver::REPORT;
 use super::handle::Controller;
 use crate::raft::shard_group::{LimitPlan, ShardGroup};
 use crate::runtime::clock::{Instant, now};
-use crate::service::{Execute as _, Service, ShardUsage};
+use crate::service::{Admin as _, Service, ShardUsage};
 
 /// How often a leader looks at its group when nothing wakes it.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::validate::invalid;
 use crate::front::http::page::{MovesPage, NodesPage, ShardsPage, SlotsPage};
 use crate::runtime::clock::Instant;
-use crate::service::{Execute, RecoverShard, ShardRecovery};
+use crate::service::{Admin, RecoverShard, ShardRecovery};
 
 /// What is to become of a node: `/admin/nodes`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -163,7 +163,7 @@ impl NodeOrder {
     /// If there can be no node of that id; if data loss is accepted of a change that costs none; what the service says.
     pub async fn perform(
         self,
-        service: &impl Execute,
+        service: &impl Admin,
         deadline: Instant,
     ) -> Result<NodeAnswer, Error> {
         let node = node_id("node", self.node)?;
@@ -194,7 +194,7 @@ impl LeaderOrder {
     /// If there can be no such shard or node; what the service says.
     pub async fn perform(
         self,
-        service: &impl Execute,
+        service: &impl Admin,
         deadline: Instant,
     ) -> Result<ShardsPage, Error> {
         let node = node_id("node", self.node)?;
@@ -210,7 +210,7 @@ impl RebalanceOrder {
     /// What the service says.
     pub async fn perform(
         self,
-        service: &impl Execute,
+        service: &impl Admin,
         deadline: Instant,
     ) -> Result<MovesPage, Error> {
         let moves = MovesPage::planned(service, Some(Order::SpreadLeaders))?;
@@ -228,7 +228,7 @@ impl SlotsOrder {
     /// If there can be no such shard, or several things are ordered; what the service says.
     pub async fn perform(
         self,
-        service: &impl Execute,
+        service: &impl Admin,
         deadline: Instant,
     ) -> Result<SlotsPage, Error> {
         Ok(SlotsPage::new(&*self.execute(service, deadline).await?))
@@ -237,7 +237,7 @@ impl SlotsOrder {
     /// As `perform`; answers the table that shows the order.
     pub(super) async fn execute(
         self,
-        service: &impl Execute,
+        service: &impl Admin,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
         let table = service.table();
@@ -282,7 +282,7 @@ impl ShardOrder {
     /// If there can be no such shard; what the service says.
     pub async fn perform(
         self,
-        service: &impl Execute,
+        service: &impl Admin,
         deadline: Instant,
     ) -> Result<ShardOrderAnswer, Error> {
         let shard = shard_id(self.shard)?;
@@ -305,7 +305,7 @@ impl RecoverOrder {
     /// If there can be no node of such an id; what the service says.
     pub async fn perform(
         self,
-        service: &impl Execute,
+        service: &impl Admin,
         deadline: Instant,
     ) -> Result<NodesPage, Error> {
         let gone = self.gone.iter().map(|node| node_id("gone", *node)).collect::<Result<_, _>>()?;

@@ -285,8 +285,7 @@ impl Node {
         tokio::time::sleep(times.unready).await;
         if !self.host.durable() && !times.heal_timeout.is_zero() {
             let tell = |stops| *self.stops.lock() = stops;
-            let transport = &self.host.transport;
-            last_majority::wait(&self.service, transport, &tell, times.heal_timeout).await;
+            last_majority::wait(&self.service, &tell, times.heal_timeout).await;
         }
         *self.stops.lock() = Stops::Goes;
         self.driver_cancel.cancel();

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
 use raftcache_core::types::ids::names;
@@ -13,8 +12,7 @@ use tokio::time::sleep;
 
 use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::now;
-use crate::service::{Execute, NodeStatus, Service, Stops};
-use crate::transport::{FrameKind, SharedTransport};
+use crate::service::{Admin, Execute, NodeStatus, Service, Stops};
 
 /// Between two looks at the others.
 const LOOK: Duration = Duration::from_millis(500);
@@ -58,19 +56,14 @@ fn waits_for(table: &RoutingTable, node: NodeId, others: &[NodeStatus]) -> BTree
 pub(super) type Tell<'a> = &'a (dyn Fn(Stops) + Sync);
 
 /// Comes back when no shard would lose its majority by the end of this node, or after `longest`.
-pub(super) async fn wait(
-    service: &Service<ShardGroup>,
-    transport: &SharedTransport,
-    tell: Tell<'_>,
-    longest: Duration,
-) {
+pub(super) async fn wait(service: &Service<ShardGroup>, tell: Tell<'_>, longest: Duration) {
     let (began, mut tell_at) = (now(), now() + TELL_EVERY);
     loop {
-        let mut waits = look(service, transport).await;
+        let mut waits = look(service).await;
         if waits.is_empty() {
             // Who has begun to stop at the same moment sees it from now on, or is seen by this second look.
             tell(Stops::Goes);
-            waits = look(service, transport).await;
+            waits = look(service).await;
             if waits.is_empty() {
                 return;
             }
@@ -94,13 +87,11 @@ pub(super) async fn wait(
 }
 
 /// Asks all other nodes.
-async fn look(service: &Service<ShardGroup>, transport: &SharedTransport) -> BTreeSet<GroupId> {
+async fn look(service: &Service<ShardGroup>) -> BTreeSet<GroupId> {
     let (table, node) = (service.table(), service.status().node);
     let ask = table.nodes.keys().filter(|other| **other != node).map(async |other| {
-        let (group, until) = (GroupId::CONTROLLER, now() + ANSWER);
-        let answer = transport.call(*other, group, FrameKind::Status, Bytes::new(), until).await;
         // One that is down answers nothing.
-        serde_json::from_slice(&answer.ok()?).ok()
+        service.peer_status(*other, now() + ANSWER).await.ok()
     });
     let others: Vec<NodeStatus> = join_all(ask).await.into_iter().flatten().collect();
     waits_for(&table, node, &others)

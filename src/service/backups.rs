@@ -17,7 +17,7 @@ use crate::raft::replica::Chunks;
 use crate::runtime::clock::Instant;
 
 impl<G: LocalGroup> Inner<G> {
-    /// See `Execute::back_up`.
+    /// See `Admin::back_up`.
     pub(super) async fn back_up(&self, shard: ShardId, deadline: Instant) -> Result<Chunks, Error> {
         let turn = Arc::clone(&self.backing_up).try_lock_owned();
         let turn = turn.map_err(|_| Error::exhausted("backups", 1))?;
@@ -35,7 +35,7 @@ impl<G: LocalGroup> Inner<G> {
         Ok(chunks.inspect(move |_| _ = &turn).boxed())
     }
 
-    /// See `Execute::raise_versions`.
+    /// See `Admin::raise_versions`.
     pub(super) async fn raise_versions(
         &self,
         above: Version,

@@ -26,6 +26,7 @@ use raftcache_core::types::{
     ShardOp, Version,
 };
 
+use super::admin_api::Admin;
 use super::admission::Admission;
 use super::api::{Execute, NodeStatus, Operation, Request, Response, Verified};
 use super::check::{check, settle_reads, stamp};
@@ -217,6 +218,20 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.shards.router.leader(GroupId::of_shard(shard))
     }
 
+    fn has_quorum(&self, shard: ShardId) -> bool {
+        let (group, shards) = (GroupId::of_shard(shard), &self.inner.shards);
+        match shards.router.registry().get(group) {
+            Some(local) => local.lost_quorum().is_none(),
+            None => !shards.status.out_of_reach().contains(&group),
+        }
+    }
+
+    fn is_connected(&self, node: NodeId) -> bool {
+        self.inner.shards.router.is_connected(node)
+    }
+}
+
+impl<G: LocalGroup> Admin for Service<G> {
     async fn acknowledge(&self, which: AckAlarms, deadline: Instant) -> Result<Vec<Alarm>, Error> {
         self.inner.control.acknowledge(which, deadline).await
     }
@@ -278,20 +293,8 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.shards.status.verify().await
     }
 
-    fn has_quorum(&self, shard: ShardId) -> bool {
-        let (group, shards) = (GroupId::of_shard(shard), &self.inner.shards);
-        match shards.router.registry().get(group) {
-            Some(local) => local.lost_quorum().is_none(),
-            None => !shards.status.out_of_reach().contains(&group),
-        }
-    }
-
     async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {
         self.inner.shards.router.peer_status(node, deadline).await
-    }
-
-    fn is_connected(&self, node: NodeId) -> bool {
-        self.inner.shards.router.is_connected(node)
     }
 }
 

@@ -162,7 +162,7 @@ impl Imported {
 }
 
 impl<G: LocalGroup> Inner<G> {
-    /// See `Execute::import`. Rejected entries are retried until shortly before the deadline.
+    /// See `Admin::import`. Rejected entries are retried until shortly before the deadline.
     pub(super) async fn import(&self, import: Import, deadline: Instant) -> Imported {
         let began = now();
         // An attempt that starts later is likely to be cut off by the deadline, with an unknown outcome.

@@ -1,6 +1,7 @@
 //! L5: the one entry of all front ends (`execute`), admission, and the way to the shards: router, attempts,
 //! forwarding.
 
+mod admin_api;
 mod admission;
 mod api;
 mod attempts;
@@ -22,9 +23,12 @@ mod service_options;
 mod shard_recovery;
 mod shards;
 mod status;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod usage;
 mod values;
 
+pub use admin_api::Admin;
 pub use admission::{Admission, AdmissionLimits, Permit};
 pub use api::{
     Execute, Multi, NodeStatus, Operation, ReplicaStatus, Request, Response, ScanRequest, Stops,

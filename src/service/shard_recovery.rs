@@ -41,7 +41,7 @@ pub struct Survivor {
     pub log_time_ms: u64,
 }
 
-/// Answer of `Execute::recover_shard`; the JSON of `raftcache shard recover --json`.
+/// Answer of `Admin::recover_shard`; the JSON of `raftcache shard recover --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShardRecovery {
     /// The shard.
@@ -77,7 +77,7 @@ pub struct RecoverShard {
 }
 
 impl<G: LocalGroup> Inner<G> {
-    /// See `Execute::recover_shard`.
+    /// See `Admin::recover_shard`.
     pub(super) async fn recover_shard(
         &self,
         recover: RecoverShard,

@@ -76,7 +76,7 @@ impl ShardUsage {
     }
 }
 
-/// Answer of `Execute::check_import`.
+/// Answer of `Admin::check_import`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ImportCheck {
     /// The figures, if the keys do not fit.
@@ -94,7 +94,7 @@ pub fn no_room(shortage: &str) -> Error {
 }
 
 impl<G: LocalGroup> Inner<G> {
-    /// See `Execute::usage`.
+    /// See `Admin::usage`.
     pub(super) async fn usage(&self) -> ShardUsage {
         let (router, until) = (&self.shards.router, now() + ANSWER);
         let table = router.table();
@@ -108,14 +108,14 @@ impl<G: LocalGroup> Inner<G> {
         ShardUsage::new(&table, replicas.chain(self.shards.status.replicas()).collect())
     }
 
-    /// See `Execute::check_import`.
+    /// See `Admin::check_import`.
     pub(super) async fn check_import(&self, slot_bytes: &[u64]) -> ImportCheck {
         let usage = self.usage().await;
         let shortage = import_shortage(&self.shards.router.table(), &usage.bytes(), slot_bytes);
         ImportCheck { shortage, usage }
     }
 
-    /// See `Execute::remove_shard`.
+    /// See `Admin::remove_shard`.
     pub(super) async fn remove_shard(
         &self,
         shard: ShardId,
@@ -145,7 +145,7 @@ impl<G: LocalGroup> Inner<G> {
         })
     }
 
-    /// See `Execute::exist`.
+    /// See `Admin::exist`.
     pub(super) async fn exist(
         &self,
         keys: &[Bytes],

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use raftcache::runtime::clock::now;
-use raftcache::service::{Execute, NodeStatus};
+use raftcache::service::{Admin, Execute, NodeStatus};
 use raftcache::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Order};
 use raftcache_core::cluster::table::RoutingTable;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raftcache::runtime::clock::now;
 use raftcache::runtime::random::Random;
-use raftcache::service::Execute;
+use raftcache::service::{Admin, Execute};
 use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Order};
 use raftcache_core::types::NodeId;
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use raftcache::raft::shard_group::ShardGroup;
 use raftcache::runtime::clock::{Instant, now};
 use raftcache::runtime::random::Random;
-use raftcache::service::{Execute, Response};
+use raftcache::service::{Admin, Execute, Response};
 use raftcache::transport::sim::SimNetwork;
 use raftcache::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Order};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache::reply_budget::ReplyBudget;
 use raftcache::runtime::clock::now;
-use raftcache::service::{Execute, Request};
+use raftcache::service::{Admin, Execute, Request};
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache::runtime::clock::now;
-use raftcache::service::Execute;
+use raftcache::service::Admin;
 use raftcache_core::cluster::machine::{ChangeNode, NodeChange, Order};
 use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::testing::probe;

@@ -20,7 +20,7 @@ use crate::front::orders::{
 };
 use crate::front::validate::invalid;
 use crate::pb;
-use crate::service::Execute;
+use crate::service::Admin;
 
 /// Serves `cache.AdminService` by `S`.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub struct AdminGrpc<S> {
     cancel: CancellationToken,
 }
 
-impl<S: Execute> AdminGrpc<S> {
+impl<S: Admin> AdminGrpc<S> {
     /// A front end; backups end when `cancel` is cancelled.
     pub fn new(front: Arc<FrontEnd<S>>, cancel: CancellationToken) -> Self {
         AdminGrpc { front, cancel }
@@ -55,7 +55,7 @@ impl<S: Execute> AdminGrpc<S> {
 }
 
 #[tonic::async_trait]
-impl<S: Execute> pb::admin_service_server::AdminService for AdminGrpc<S> {
+impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
     async fn alarm_list(
         &self,
         _request: Request<pb::AlarmListRequest>,

@@ -24,7 +24,7 @@ use crate::metrics::Metrics;
 use crate::pb::admin_service_server::AdminServiceServer;
 use crate::pb::cache_service_server::CacheServiceServer;
 use crate::runtime::task::spawn;
-use crate::service::Execute;
+use crate::service::Admin;
 
 /// HTTP/2 window of a stream, bytes: a large value travels without a pause. A client can make a
 /// node hold no more than the window of its connection beside the messages being put together.
@@ -40,7 +40,7 @@ const RESET_STREAMS_MAX: usize = 32;
 /// Serves `cache.CacheService` (also as `pb.CacheService`), `cache.AdminService`, health and reflection (v1 and
 /// v1alpha) on `listener` until `cancel` is cancelled; then pipelines stop reading, after `shutdown.quiet` no connection is
 /// accepted, and the task ends when the requests in flight are answered or the grace has passed.
-pub fn serve_grpc<S: Execute>(
+pub fn serve_grpc<S: Admin>(
     listener: TcpListener,
     service: Arc<S>,
     limits: FrontLimits,
@@ -61,7 +61,7 @@ pub fn serve_grpc<S: Execute>(
     })
 }
 
-async fn serve_router<S: Execute>(
+async fn serve_router<S: Admin>(
     front: &Arc<FrontEnd<S>>,
     listener: Listener,
     cancel: &CancellationToken,

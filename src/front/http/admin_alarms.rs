@@ -7,7 +7,7 @@ use super::handler::{Http, Shared, answered};
 use super::page::AlarmsPage;
 use super::problem::Problem;
 use crate::front::alarm_ack::Ack;
-use crate::service::Execute;
+use crate::service::{Admin, Execute};
 
 pub(super) async fn list<S: Execute>(State(http): Shared<S>) -> Response {
     let alarms = http.front.table().alarms.active().to_vec();
@@ -15,11 +15,11 @@ pub(super) async fn list<S: Execute>(State(http): Shared<S>) -> Response {
     axum::Json(AlarmsPage { alarms, move_stalled }).into_response()
 }
 
-pub(super) async fn ack<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn ack<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
     answered(http.ack(request).await)
 }
 
-impl<S: Execute> Http<S> {
+impl<S: Admin> Http<S> {
     async fn ack(&self, request: Request) -> Result<Response, Problem> {
         let (ack, deadline) = self.ordered::<Ack>(request).await?;
         let refused = |error| self.problem(&error);

@@ -17,12 +17,12 @@ use crate::front::orders::{
     LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder,
 };
 use crate::runtime::clock::Instant;
-use crate::service::Execute;
+use crate::service::{Admin, Execute};
 
 /// One for each order: what it is called, and the body that it takes.
 macro_rules! orders {
     ($($name:ident: $order:ty;)*) => {$(
-        pub(super) async fn $name<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
+        pub(super) async fn $name<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
             let answer = match http.ordered::<$order>(request).await {
                 Ok((order, deadline)) => {
                     http.done(order.perform(&*http.front.service, deadline).await)
@@ -43,7 +43,7 @@ orders! {
     change_slots: SlotsOrder;
 }
 
-pub(super) async fn check<S: Execute>(State(http): Shared<S>) -> Response {
+pub(super) async fn check<S: Admin>(State(http): Shared<S>) -> Response {
     axum::Json(CheckPage::of(&*http.front.service).await).into_response()
 }
 

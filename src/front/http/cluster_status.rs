@@ -14,7 +14,7 @@ use super::handler::{Http, Shared};
 use super::page::{NodeSummary, ShardSummary, StatusPage};
 use super::problem::Problem;
 use crate::runtime::clock::now;
-use crate::service::{Execute, ReplicaStatus};
+use crate::service::{Admin, ReplicaStatus};
 
 /// How long to wait for another node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,14 +83,14 @@ struct Replica {
     digest: Option<String>,
 }
 
-pub(super) async fn page<S: Execute>(State(http): Shared<S>) -> Response {
+pub(super) async fn page<S: Admin>(State(http): Shared<S>) -> Response {
     match http.cluster_status().await {
         Ok(page) => axum::Json(page).into_response(),
         Err(problem) => problem.into_response(),
     }
 }
 
-impl<S: Execute> Http<S> {
+impl<S: Admin> Http<S> {
     async fn cluster_status(&self) -> Result<Page, Problem> {
         let Ok(_permit) = self.gathers.try_acquire() else {
             self.refused_gathers.inc();

@@ -19,10 +19,10 @@ use crate::front::socket::visitor::{Visitor, visited};
 use crate::front::task::{FrontHandle, grace, quiet_after};
 use crate::metrics::Metrics;
 use crate::runtime::task::spawn;
-use crate::service::Execute;
+use crate::service::{Admin, Execute};
 
 /// [`serve_http_with`] the default options.
-pub fn serve_http<S: Execute>(
+pub fn serve_http<S: Admin>(
     listener: TcpListener,
     service: Arc<S>,
     limits: FrontLimits,
@@ -35,7 +35,7 @@ pub fn serve_http<S: Execute>(
 /// Serves `/cache` and the pages for operators on `listener` until `cancel` is cancelled. Then each connection ends
 /// behind its next answer, which says so, or once it was silent for `shutdown.quiet`: HTTP/1.1 has no other way
 /// to tell a client that what it is just sending will not be served (RFC 9112, section 9.6).
-pub fn serve_http_with<S: Execute>(
+pub fn serve_http_with<S: Admin>(
     options: &HttpOptions,
     listener: TcpListener,
     service: Arc<S>,

@@ -46,14 +46,14 @@ use self::handler::Http;
 use self::problem::{Oddity, Problem};
 use super::FrontLimits;
 use crate::metrics::Metrics;
-use crate::service::Execute;
+use crate::service::Admin;
 
 /// The OpenAPI 3.1 document, as it is served. Written by hand: it is read more often than the front end
 /// changes, and `tests/http` holds it to what is served.
 pub const OPENAPI: &str = include_str!("../../../docs/openapi.json");
 
 /// The front end to `service`, and its pages.
-pub fn router<S: Execute>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metrics>) -> Router {
+pub fn router<S: Admin>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metrics>) -> Router {
     let entry = || -> MethodRouter<Arc<Http<S>>> {
         get(cache::get::<S>).put(put::put::<S>).delete(cache::delete::<S>)
     };

@@ -11,7 +11,7 @@ use raftcache_core::types::{
 use serde::{Deserialize, Serialize};
 
 use crate::front::validate::invalid;
-use crate::service::{Execute, NodeStatus, Verified};
+use crate::service::{Admin, Execute, NodeStatus, Verified};
 
 /// Answer of `GET /status`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -187,7 +187,7 @@ pub struct CheckPage {
 
 impl CheckPage {
     /// Has the node behind `service` read its memory.
-    pub async fn of(service: &impl Execute) -> Self {
+    pub async fn of(service: &impl Admin) -> Self {
         CheckPage { node: service.status().node, replicas: service.verify().await }
     }
 }

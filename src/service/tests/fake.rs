@@ -16,6 +16,7 @@ use crate::metrics::Metrics;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
+use crate::service::testing::NoStatus;
 use crate::service::*;
 
 pub(crate) const GROUP: GroupId = GroupId(1);
@@ -223,22 +224,6 @@ impl LocalGroup for FakeGroup {
                 changed = lost.changed() => changed.expect("the shard lives"),
             }
         }
-    }
-}
-
-pub(crate) struct NoStatus;
-
-impl StatusSource for NoStatus {
-    fn replicas(&self) -> Vec<ReplicaStatus> {
-        Vec::new()
-    }
-
-    fn not_ready_because(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn durability(&self) -> &'static str {
-        ""
     }
 }
 

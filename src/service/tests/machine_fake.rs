@@ -9,89 +9,21 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::shard::machine::{Due, Machine, MachineConfig};
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::*;
 
-use super::fake::{NoStatus, table};
+use super::fake::table;
 use crate::metrics::Metrics;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
+use crate::service::testing::{MachineGroup, MachineGroupOptions, MachineGroupState, standalone};
 use crate::service::*;
 use crate::transport::{self, FrameKind, Transport};
 
 /// Which shard owns a slot: odd ones and even ones.
 fn owner(slot: u16) -> ShardId {
     ShardId(slot % 2)
-}
-
-#[derive(Debug)]
-pub(crate) struct State {
-    pub(crate) machine: Machine,
-    pub(crate) index: u64,
-    /// Writes that went through the log.
-    pub(crate) writes: Vec<Write>,
-    /// What the next units get instead of being applied.
-    pub(crate) failures: Vec<Reason>,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct MachineGroup {
-    node: NodeId,
-    pub(crate) state: Arc<Mutex<State>>,
-}
-
-impl State {
-    fn apply(&mut self, writes: Vec<Write>) -> Vec<Reply> {
-        self.index += 1;
-        let mut replies = Vec::new();
-        let batch = Batch { stamp_ms: 1_000 + self.index, writes, ..Batch::default() };
-        self.machine.apply(&batch, &mut replies);
-        replies
-    }
-}
-
-impl LocalGroup for MachineGroup {
-    async fn write(&self, writes: Vec<Write>, _deadline: Instant) -> Result<Vec<Reply>, Error> {
-        tokio::task::yield_now().await;
-        let state = &mut *self.state.lock();
-        if let Some(reason) = state.failures.pop() {
-            return Err(reason.into());
-        }
-        state.writes.extend(writes.clone());
-        Ok(state.apply(writes))
-    }
-
-    async fn read(
-        &self,
-        queries: Vec<Query>,
-        _consistency: Consistency,
-        _deadline: Instant,
-    ) -> Result<(Vec<Answer>, Freshness), Error> {
-        tokio::task::yield_now().await;
-        let state = self.state.lock();
-        let answers: Result<Vec<Answer>, Due> =
-            queries.iter().map(|query| state.machine.read(query, 0)).collect();
-        let version = state.machine.version();
-        let freshness = Freshness { term: 1, index: state.index, age_ms: 0, version };
-        Ok((answers.expect("a follower's read is never due"), freshness))
-    }
-
-    async fn get_or_fill(&self, _: &GetOrFill, _: Instant) -> Result<FillAnswer, Error> {
-        Ok(FillAnswer::Busy)
-    }
-
-    fn leader(&self) -> Option<NodeId> {
-        Some(self.node)
-    }
-
-    async fn leader_changed(&self, seen: Option<NodeId>) -> Option<NodeId> {
-        match seen == Some(self.node) {
-            true => std::future::pending().await,
-            false => Some(self.node),
-        }
-    }
 }
 
 #[derive(Default)]
@@ -187,32 +119,22 @@ impl Pair {
             let node = NodeId(u64::from(shard.0) + 1);
             let owned: SlotSet =
                 (0..SLOTS).filter(|slot| owner(*slot) == shard).map(Slot).collect();
-            let config = MachineConfig {
-                bytes_max: 256 << 20,
-                hash_seed: 7,
-                versions_from: 0,
-                migrations_after: Default::default(),
+            let group = MachineGroup::new(MachineGroupOptions {
+                leader: node,
                 owned,
-            };
-            let machine = Machine::new(config);
-            let (writes, failures) = (Vec::new(), Vec::new());
-            let state = State { machine, index: 0, writes, failures };
-            let group = MachineGroup { node, state: Arc::new(Mutex::new(state)) };
+                wall_clock: false,
+                yields: true,
+                records: true,
+                ..MachineGroupOptions::default()
+            });
             let registry = Registry::default();
             registry.insert(GroupId::of_shard(shard), group.clone());
             let (sender, table) = watch::channel(Arc::new(table_of_two()));
             let metrics = Metrics::new();
             let service = Service::new(Parts {
-                node,
                 options: options.clone(),
-                registry,
                 transport: Arc::new(Wire { node, net: Arc::clone(&net) }),
-                table,
-                epoch_seen: Arc::new(watch::Sender::new(RoutingEpoch(1))),
-                metrics: Arc::clone(&metrics),
-                status: Arc::new(NoStatus),
-                control: Arc::new(crate::service::NoController),
-                session_seed: u128::from(node.0) << 64,
+                ..standalone(node, registry, table, Arc::clone(&metrics))
             });
             net.services.lock().insert(node, service.clone());
             pair.nodes.push(service);
@@ -273,7 +195,7 @@ impl Pair {
         }
         let epoch = self.tables[from].borrow().epoch;
         let migration = MigrationId(epoch.0);
-        let log = |state: &mut State, step| {
+        let log = |state: &mut MachineGroupState, step| {
             let command =
                 Command::Migrate(Migrate { migration, slots: slots.clone(), epoch, step });
             let replies = state.apply(vec![command.into()]);

@@ -13,7 +13,9 @@ use raftcache::metrics::Metrics;
 use raftcache::pb::cache_service_client::CacheServiceClient;
 use raftcache::reply_budget::ReplyBudget;
 use raftcache::runtime::clock::now;
-use raftcache::service::{Execute, NodeStatus, Operation, ReplicaStatus, Request, Response, Stops};
+use raftcache::service::{
+    Admin, Execute, NodeStatus, Operation, ReplicaStatus, Request, Response, Stops,
+};
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{
     Answer, Command, Condition, Error, Expiry, Found, Freshness, Generation, Get, GroupId, NodeId,
@@ -227,6 +229,8 @@ impl Execute for Fake {
         (shard == ShardId(0)).then_some(NodeId(1))
     }
 }
+
+impl Admin for Fake {}
 
 fn table() -> RoutingTable {
     let info = |port: u16| NodeInfo {

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use raftcache::front::{FrontHandle, FrontLimits, serve_http};
 use raftcache::metrics::Metrics;
 use raftcache::runtime::clock::{Instant, now};
-use raftcache::service::{Execute, NodeStatus, Request, Response};
+use raftcache::service::{Admin, Execute, NodeStatus, Request, Response};
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::types::{Answer, Error, Freshness, NodeId, Reason, ShardAnswer};
 use tokio::net::TcpListener;
@@ -47,11 +47,6 @@ impl Execute for Scripted {
         }
     }
 
-    async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {
-        tokio::time::sleep_until(deadline).await;
-        Err(format!("no answer from {node}"))
-    }
-
     fn table(&self) -> Arc<RoutingTable> {
         let info = NodeInfo {
             store_id: 1,
@@ -63,6 +58,13 @@ impl Execute for Scripted {
             weight: 1,
         };
         Arc::new(RoutingTable { nodes: [(NodeId(2), info)].into(), ..RoutingTable::default() })
+    }
+}
+
+impl Admin for Scripted {
+    async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {
+        tokio::time::sleep_until(deadline).await;
+        Err(format!("no answer from {node}"))
     }
 }
 

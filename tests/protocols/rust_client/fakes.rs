@@ -5,26 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raftcache::front::{FrontHandle, FrontLimits, serve_grpc};
 use raftcache::metrics::Metrics;
-use raftcache::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use raftcache::runtime::clock::now;
 use raftcache::runtime::watch;
-use raftcache::service::{
-    Execute, LocalGroup, NodeStatus, Parts, Registry, ReplicaStatus, Request, Response, Service,
-    StatusSource,
-};
-use raftcache::transport::{self, FrameKind, Transport};
+use raftcache::service::testing::{MachineGroup, MachineGroupOptions, standalone};
+use raftcache::service::{Admin, Execute, NodeStatus, Parts, Registry, Request, Response, Service};
 use raftcache_client::{Client, Options};
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
-use raftcache_core::shard::machine::{Due, Machine, MachineConfig};
-use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{
-    Answer, Batch, ClockUpdate, Command, Consistency, Error, FillAnswer, Freshness, Generation,
-    Get, GetOrFill, GroupId, NodeId, Query, Reason, ReplicaId, Reply, RequestId, RoutingEpoch,
-    SLOTS, ShardId, Write,
+    Error, Generation, GroupId, NodeId, Reason, ReplicaId, RoutingEpoch, SLOTS, ShardId,
 };
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -53,175 +44,10 @@ pub enum Act {
     Late(Duration),
 }
 
-/// What all replicas of a shard show.
-struct State {
-    machine: Machine,
-    index: u64,
-    /// Request ids of the writes so far: retries of one are one.
-    ids: HashSet<RequestId>,
-    /// Reads that may end in a fill, as they came in.
-    fill_tokens: Vec<GetOrFill>,
-    /// The right to fill, while someone has it.
-    token: u64,
-}
-
-/// A group that always leads.
-#[derive(Clone)]
-struct Group {
-    state: Arc<Mutex<State>>,
-    filled: Arc<watch::Sender<()>>,
-}
-
-impl Group {
-    fn new() -> Group {
-        let owned = SlotSet::all();
-        let config = MachineConfig {
-            bytes_max: 1 << 24,
-            hash_seed: 7,
-            versions_from: 0,
-            migrations_after: Default::default(),
-            owned,
-        };
-        let (machine, ids) = (Machine::new(config), HashSet::new());
-        let state = State { machine, index: 0, ids, fill_tokens: Vec::new(), token: 0 };
-        Group { state: Arc::new(Mutex::new(state)), filled: Arc::default() }
-    }
-}
-
-impl State {
-    fn apply(&mut self, mut writes: Vec<Write>) -> Vec<Reply> {
-        for write in &mut writes {
-            self.ids.extend(write.request_id.map(|idempotency_key| idempotency_key.id));
-            if let Command::Fill(fill) = &mut write.command {
-                fill.since = (fill.token == self.token).then_some(self.machine.version());
-                self.token = 0;
-            }
-        }
-        self.index += 1;
-        let batch = Batch {
-            stamp_ms: SystemClock.wall_ms(),
-            clock: ClockUpdate { wall_offset_ms: Some(0), ..ClockUpdate::default() },
-            touches: Vec::new(),
-            writes,
-        };
-        let mut replies = Vec::new();
-        self.machine.apply(&batch, &mut replies);
-        replies
-    }
-
-    fn answers(&mut self, queries: &[Query]) -> Vec<Answer> {
-        loop {
-            let now_ms = SystemClock.wall_ms();
-            let read = queries.iter().map(|query| self.machine.read(query, now_ms));
-            match read.collect::<Result<Vec<Answer>, Due>>() {
-                Ok(answers) => return answers,
-                Err(Due(_)) => drop(self.apply(Vec::new())),
-            }
-        }
-    }
-}
-
-impl LocalGroup for Group {
-    async fn write(&self, writes: Vec<Write>, _: Instant) -> Result<Vec<Reply>, Error> {
-        let replies = self.state.lock().apply(writes);
-        self.filled.send_replace(());
-        Ok(replies)
-    }
-
-    async fn read(
-        &self,
-        queries: Vec<Query>,
-        _: Consistency,
-        _: Instant,
-    ) -> Result<(Vec<Answer>, Freshness), Error> {
-        let mut state = self.state.lock();
-        let answers = state.answers(&queries);
-        let version = state.machine.version();
-        Ok((answers, Freshness { term: 1, index: state.index, age_ms: 0, version }))
-    }
-
-    async fn get_or_fill(&self, ask: &GetOrFill, deadline: Instant) -> Result<FillAnswer, Error> {
-        let until = deadline.min(now() + Duration::from_millis(ask.wait_ms));
-        let mut filled = self.filled.subscribe();
-        self.state.lock().fill_tokens.push(ask.clone());
-        loop {
-            {
-                let state = &mut *self.state.lock();
-                let query = Query::Get(Get { key: ask.key.clone() });
-                if let Some(Answer::Value(Some(found))) = state.answers(&[query]).pop() {
-                    return Ok(FillAnswer::Hit(found));
-                }
-                if state.token == 0 {
-                    state.token = 77;
-                    return Ok(FillAnswer::Fill { token: 77, token_ms: 10_000, found: None });
-                }
-            }
-            tokio::select! { biased;
-                changed = filled.changed() => changed.expect("the group lives"),
-                () = tokio::time::sleep_until(until) => return Ok(FillAnswer::Busy),
-            }
-        }
-    }
-
-    fn leader(&self) -> Option<NodeId> {
-        Some(NodeId(1))
-    }
-
-    async fn leader_changed(&self, _: Option<NodeId>) -> Option<NodeId> {
-        std::future::pending().await
-    }
-}
-
-#[derive(Debug)]
-struct Nobody;
-
-impl Transport for Nobody {
-    fn call(
-        &self,
-        _: NodeId,
-        _: GroupId,
-        _: FrameKind,
-        _: Bytes,
-        _: Instant,
-    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
-        unreachable!("every group is here")
-    }
-
-    fn is_connected(&self, _: NodeId) -> bool {
-        false
-    }
-
-    fn set_address(&self, _: NodeId, _: &str) {}
-
-    fn call_address(
-        &self,
-        _: &str,
-        _: FrameKind,
-        _: Bytes,
-        _: Instant,
-    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
-        unreachable!("every group is here")
-    }
-}
-
-impl StatusSource for Nobody {
-    fn replicas(&self) -> Vec<ReplicaStatus> {
-        Vec::new()
-    }
-
-    fn not_ready_because(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn durability(&self) -> &'static str {
-        ""
-    }
-}
-
 /// What all nodes share.
 pub struct World {
-    groups: Vec<Group>,
-    service: Service<Group>,
+    groups: Vec<MachineGroup>,
+    service: Service<MachineGroup>,
     /// Of shard 0; node 2 leads the other.
     pub leader: AtomicU64,
     table: watch::Sender<Arc<RoutingTable>>,
@@ -229,30 +55,27 @@ pub struct World {
 
 impl World {
     fn new() -> World {
-        let groups: Vec<Group> = (0..SHARDS).map(|_| Group::new()).collect();
+        let options =
+            MachineGroupOptions { bytes_max: 1 << 24, records: true, ..Default::default() };
+        let groups: Vec<_> = (0..SHARDS).map(|_| MachineGroup::new(options.clone())).collect();
         let registry = Registry::default();
         for (shard, group) in (0..).map(ShardId).zip(&groups) {
             registry.insert(GroupId::of_shard(shard), group.clone());
         }
         let table = watch::Sender::new(Arc::default());
-        let service = Service::new(Parts {
-            node: NodeId(1),
-            options: raftcache::service::Options::default(),
-            registry,
-            transport: Arc::new(Nobody),
-            table: table.subscribe(),
-            epoch_seen: Arc::default(),
-            metrics: Metrics::new(),
-            status: Arc::new(Nobody),
-            control: Arc::new(raftcache::service::NoController),
-            session_seed: 1 << 64,
-        });
+        let parts = standalone(NodeId(1), registry, table.subscribe(), Metrics::new());
+        let service = Service::new(Parts { epoch_seen: Arc::default(), ..parts });
         World { groups, service, leader: AtomicU64::new(1), table }
     }
 
     /// Writes of the client so far; however often one came in, it is one.
     pub fn applied(&self) -> usize {
-        self.groups.iter().map(|group| group.state.lock().ids.len()).sum()
+        let distinct_ids = |group: &MachineGroup| {
+            let state = group.state.lock();
+            let ids = state.writes.iter().filter_map(|write| write.request_id);
+            ids.map(|idempotency_key| idempotency_key.id).collect::<HashSet<_>>().len()
+        };
+        self.groups.iter().map(distinct_ids).sum()
     }
 
     /// Entries of both logs, retries as well.
@@ -262,8 +85,8 @@ impl World {
 
     /// Waits that were asked for, milliseconds.
     pub fn waits(&self) -> Vec<u64> {
-        let waits = |group: &Group| {
-            group.state.lock().fill_tokens.iter().map(|ask| ask.wait_ms).collect::<Vec<u64>>()
+        let waits = |group: &MachineGroup| {
+            group.state.lock().fill_requests.iter().map(|ask| ask.wait_ms).collect::<Vec<u64>>()
         };
         self.groups.iter().flat_map(waits).collect()
     }
@@ -324,6 +147,8 @@ impl Execute for FakeNode {
         .filter(|node| node.0 != 0)
     }
 }
+
+impl Admin for FakeNode {}
 
 /// Three nodes that serve, every slot in one shard, led by node 1.
 pub struct Nodes {

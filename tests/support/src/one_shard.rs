@@ -3,26 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use raftcache::front::resp::resp_options::Redirect;
 use raftcache::front::resp::resp_server::serve_resp;
 use raftcache::front::{FrontHandle, FrontLimits};
 use raftcache::metrics::Metrics;
-use raftcache::runtime::clock::{Clock, Instant, SystemClock};
 use raftcache::runtime::watch;
-use raftcache::service::{
-    LocalGroup, Options, Parts, Registry, ReplicaStatus, Service, StatusSource,
-};
-use raftcache::transport::{self, FrameKind, Transport};
+use raftcache::service::testing::{MachineGroup, MachineGroupOptions, standalone};
+use raftcache::service::{Parts, Registry, ReplicaStatus, Service, StatusSource};
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
-use raftcache_core::shard::machine::{Due, Machine, MachineConfig};
-use raftcache_core::types::slot_set::SlotSet;
-use raftcache_core::types::{
-    Answer, Batch, ClockUpdate, Consistency, Error, FillAnswer, Freshness, Generation, GetOrFill,
-    GroupId, NodeId, Query, ReplicaId, Reply, RoutingEpoch, SLOTS, ShardId, Write,
-};
+use raftcache_core::types::{Generation, GroupId, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -30,119 +19,12 @@ const NODE: NodeId = NodeId(1);
 const SHARD: ShardId = ShardId(0);
 const BYTES_MAX: u64 = 256 << 20;
 
-struct State {
-    machine: Machine,
-    index: u64,
-}
+/// Reports the group as the one replica of the node.
+struct ShardStatus(MachineGroup);
 
-/// The one replica of a group that always leads.
-#[derive(Clone)]
-struct Group(Arc<Mutex<State>>);
-
-impl Group {
-    fn new() -> Self {
-        let config = MachineConfig {
-            bytes_max: BYTES_MAX,
-            hash_seed: 7,
-            versions_from: 0,
-            migrations_after: Default::default(),
-            owned: SlotSet::all(),
-        };
-        Group(Arc::new(Mutex::new(State { machine: Machine::new(config), index: 0 })))
-    }
-}
-
-fn now_ms() -> u64 {
-    SystemClock.wall_ms()
-}
-
-impl State {
-    fn apply(&mut self, writes: Vec<Write>) -> Vec<Reply> {
-        self.index += 1;
-        let batch = Batch {
-            stamp_ms: now_ms(),
-            // Log time is the wall here.
-            clock: ClockUpdate { wall_offset_ms: Some(0), ..ClockUpdate::default() },
-            touches: Vec::new(),
-            writes,
-        };
-        let mut replies = Vec::new();
-        self.machine.apply(&batch, &mut replies);
-        replies
-    }
-}
-
-impl LocalGroup for Group {
-    async fn write(&self, writes: Vec<Write>, _: Instant) -> Result<Vec<Reply>, Error> {
-        Ok(self.0.lock().apply(writes))
-    }
-
-    async fn read(
-        &self,
-        queries: Vec<Query>,
-        _: Consistency,
-        _: Instant,
-    ) -> Result<(Vec<Answer>, Freshness), Error> {
-        let state = &mut *self.0.lock();
-        let version = state.machine.version();
-        let freshness = Freshness { term: 1, index: state.index, age_ms: 0, version };
-        loop {
-            let read = queries.iter().map(|query| state.machine.read(query, now_ms()));
-            match read.collect::<Result<Vec<Answer>, Due>>() {
-                Ok(answers) => return Ok((answers, freshness)),
-                Err(Due(_)) => drop(state.apply(Vec::new())),
-            }
-        }
-    }
-
-    async fn get_or_fill(&self, _: &GetOrFill, _: Instant) -> Result<FillAnswer, Error> {
-        panic!("RESP has no command for it")
-    }
-
-    fn leader(&self) -> Option<NodeId> {
-        Some(NODE)
-    }
-
-    async fn leader_changed(&self, _: Option<NodeId>) -> Option<NodeId> {
-        std::future::pending().await
-    }
-}
-
-#[derive(Debug)]
-struct Nobody;
-
-impl Transport for Nobody {
-    fn call(
-        &self,
-        _: NodeId,
-        _: GroupId,
-        _: FrameKind,
-        _: Bytes,
-        _: Instant,
-    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
-        unreachable!("there is no other node")
-    }
-
-    fn is_connected(&self, _: NodeId) -> bool {
-        false
-    }
-
-    fn set_address(&self, _: NodeId, _: &str) {}
-
-    fn call_address(
-        &self,
-        _: &str,
-        _: FrameKind,
-        _: Bytes,
-        _: Instant,
-    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
-        unreachable!("there is no other node")
-    }
-}
-
-impl StatusSource for Group {
+impl StatusSource for ShardStatus {
     fn replicas(&self) -> Vec<ReplicaStatus> {
-        let state = self.0.lock();
+        let state = self.0.state.lock();
         let (stats, index) = (state.machine.stats(), state.index);
         vec![ReplicaStatus {
             group: GroupId::of_shard(SHARD),
@@ -192,23 +74,14 @@ fn table() -> RoutingTable {
 }
 
 /// A service with that one shard.
-fn service(metrics: &Arc<Metrics>) -> Service<Group> {
-    let (registry, group) = (Registry::default(), Group::new());
+fn service(metrics: &Arc<Metrics>) -> Service<MachineGroup> {
+    let options = MachineGroupOptions { leader: NODE, bytes_max: BYTES_MAX, ..Default::default() };
+    let (registry, group) = (Registry::default(), MachineGroup::new(options));
     registry.insert(GroupId::of_shard(SHARD), group.clone());
     // The sender may go: the table stays as it is.
     let (_, table) = watch::channel(Arc::new(table()));
-    Service::new(Parts {
-        node: NODE,
-        options: Options::default(),
-        registry,
-        transport: Arc::new(Nobody),
-        table,
-        epoch_seen: Arc::new(watch::Sender::new(RoutingEpoch(1))),
-        metrics: Arc::clone(metrics),
-        status: Arc::new(group),
-        control: Arc::new(raftcache::service::NoController),
-        session_seed: 1 << 64,
-    })
+    let parts = standalone(NODE, registry, table, Arc::clone(metrics));
+    Service::new(Parts { status: Arc::new(ShardStatus(group)), ..parts })
 }
 
 /// Our front end, open until it is dropped.

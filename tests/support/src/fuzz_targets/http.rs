@@ -10,7 +10,7 @@ use raftcache::front::FrontLimits;
 use raftcache::front::http::router;
 use raftcache::front::http::value::{Shown, of_json};
 use raftcache::metrics::Metrics;
-use raftcache::service::{Execute, NodeStatus, Operation, Request, Response};
+use raftcache::service::{Admin, Execute, NodeStatus, Operation, Request, Response};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
     Answer, Command, Error, Found, Freshness, NodeId, Query, Reply, ShardAnswer, ShardOp,
@@ -82,6 +82,8 @@ impl Execute for Yes {
         Arc::default()
     }
 }
+
+impl Admin for Yes {}
 
 /// A request as text: method and target, headers, an empty line, the body.
 fn request(input: &[u8]) -> Option<http::Request<Body>> {

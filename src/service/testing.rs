@@ -1,0 +1,272 @@
+//! Fakes that run a [`Service`](super::Service) over real state machines, without Raft.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::machine::{Due, Machine, MachineConfig};
+use raftcache_core::types::{
+    Answer, Batch, ClockUpdate, Command, Consistency, Error, FillAnswer, Freshness, Get, GetOrFill,
+    GroupId, NodeId, Query, Reason, Reply, RoutingEpoch, SlotSet, Write,
+};
+
+use super::{LocalGroup, NoController, Options, Parts, Registry, ReplicaStatus, StatusSource};
+use crate::metrics::Metrics;
+use crate::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use crate::runtime::watch;
+use crate::transport::{self, FrameKind, Transport};
+
+/// How a [`MachineGroup`] behaves.
+#[derive(Clone, Debug)]
+pub struct MachineGroupOptions {
+    pub leader: NodeId,
+    pub owned: SlotSet,
+    pub bytes_max: u64,
+    /// Log time is the wall clock. Otherwise it is 1000 ms plus the log index, and the time of day is unknown.
+    pub wall_clock: bool,
+    /// Other tasks run before each read and write, as they do while Raft works.
+    pub yields: bool,
+    /// Writes are kept in [`MachineGroupState::writes`].
+    pub records: bool,
+}
+
+impl Default for MachineGroupOptions {
+    fn default() -> Self {
+        MachineGroupOptions {
+            leader: NodeId(1),
+            owned: SlotSet::all(),
+            bytes_max: 256 << 20,
+            wall_clock: true,
+            yields: false,
+            records: false,
+        }
+    }
+}
+
+/// A group of one replica that always leads and applies each write at once.
+#[derive(Clone, Debug)]
+pub struct MachineGroup {
+    pub state: Arc<Mutex<MachineGroupState>>,
+    leader: NodeId,
+    yields: bool,
+    /// Wakes callers that wait for a fill.
+    written: Arc<watch::Sender<()>>,
+}
+
+/// The state of a [`MachineGroup`], for tests to inspect and change.
+#[derive(Debug)]
+pub struct MachineGroupState {
+    pub machine: Machine,
+    /// Entries applied.
+    pub index: u64,
+    /// Writes that came through `LocalGroup::write` and were applied, if the group records them.
+    pub writes: Vec<Write>,
+    /// The next writes fail with these reasons, the last first.
+    pub failures: Vec<Reason>,
+    /// Calls of `get_or_fill`, in order.
+    pub fill_requests: Vec<GetOrFill>,
+    /// The group's one fill token while a caller holds it, else 0.
+    fill_token: u64,
+    wall_clock: bool,
+    records: bool,
+}
+
+impl MachineGroup {
+    pub fn new(options: MachineGroupOptions) -> Self {
+        let MachineGroupOptions { leader, owned, bytes_max, wall_clock, yields, records } = options;
+        let machine = Machine::new(MachineConfig {
+            bytes_max,
+            hash_seed: 7,
+            versions_from: 0,
+            migrations_after: Default::default(),
+            owned,
+        });
+        let state = MachineGroupState {
+            machine,
+            index: 0,
+            writes: Vec::new(),
+            failures: Vec::new(),
+            fill_requests: Vec::new(),
+            fill_token: 0,
+            wall_clock,
+            records,
+        };
+        MachineGroup { state: Arc::new(Mutex::new(state)), leader, yields, written: Arc::default() }
+    }
+}
+
+impl MachineGroupState {
+    /// Applies the writes as one entry.
+    pub fn apply(&mut self, mut writes: Vec<Write>) -> Vec<Reply> {
+        for write in &mut writes {
+            if let Command::Fill(fill) = &mut write.command {
+                fill.since = (fill.token == self.fill_token).then_some(self.machine.version());
+                self.fill_token = 0;
+            }
+        }
+        self.index += 1;
+        let (stamp_ms, wall_offset_ms) = match self.wall_clock {
+            true => (SystemClock.wall_ms(), Some(0)),
+            false => (1_000 + self.index, None),
+        };
+        let clock = ClockUpdate { wall_offset_ms, ..ClockUpdate::default() };
+        let mut replies = Vec::new();
+        self.machine.apply(&Batch { stamp_ms, clock, touches: Vec::new(), writes }, &mut replies);
+        replies
+    }
+
+    /// Answers the queries, after an empty entry if a key is due to expire.
+    fn read(&mut self, queries: &[Query]) -> Vec<Answer> {
+        loop {
+            let now_ms = if self.wall_clock { SystemClock.wall_ms() } else { 0 };
+            match queries.iter().map(|query| self.machine.read(query, now_ms)).collect() {
+                Ok(answers) => return answers,
+                Err(Due(_)) => {
+                    assert!(self.wall_clock, "a read at log time is never due");
+                    self.apply(Vec::new());
+                }
+            }
+        }
+    }
+}
+
+impl LocalGroup for MachineGroup {
+    async fn write(&self, writes: Vec<Write>, _: Instant) -> Result<Vec<Reply>, Error> {
+        if self.yields {
+            tokio::task::yield_now().await;
+        }
+        let mut state = self.state.lock();
+        if let Some(reason) = state.failures.pop() {
+            return Err(reason.into());
+        }
+        if state.records {
+            state.writes.extend_from_slice(&writes);
+        }
+        let replies = state.apply(writes);
+        self.written.send_replace(());
+        Ok(replies)
+    }
+
+    async fn read(
+        &self,
+        queries: Vec<Query>,
+        _: Consistency,
+        _: Instant,
+    ) -> Result<(Vec<Answer>, Freshness), Error> {
+        if self.yields {
+            tokio::task::yield_now().await;
+        }
+        let mut state = self.state.lock();
+        let answers = state.read(&queries);
+        let version = state.machine.version();
+        Ok((answers, Freshness { term: 1, index: state.index, age_ms: 0, version }))
+    }
+
+    async fn get_or_fill(&self, ask: &GetOrFill, deadline: Instant) -> Result<FillAnswer, Error> {
+        let until = deadline.min(now() + Duration::from_millis(ask.wait_ms));
+        let mut written = self.written.subscribe();
+        self.state.lock().fill_requests.push(ask.clone());
+        loop {
+            {
+                let state = &mut *self.state.lock();
+                let query = Query::Get(Get { key: ask.key.clone() });
+                if let Some(Answer::Value(Some(found))) = state.read(&[query]).pop() {
+                    return Ok(FillAnswer::Hit(found));
+                }
+                if state.fill_token == 0 {
+                    state.fill_token = 77;
+                    return Ok(FillAnswer::Fill { token: 77, token_ms: 10_000, found: None });
+                }
+            }
+            tokio::select! { biased;
+                changed = written.changed() => changed.expect("the group lives"),
+                () = tokio::time::sleep_until(until) => return Ok(FillAnswer::Busy),
+            }
+        }
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        Some(self.leader)
+    }
+
+    async fn leader_changed(&self, seen: Option<NodeId>) -> Option<NodeId> {
+        match seen == self.leader() {
+            true => std::future::pending().await,
+            false => self.leader(),
+        }
+    }
+}
+
+/// The parts of a service with default options and without peers or a controller.
+pub fn standalone<G: LocalGroup>(
+    node: NodeId,
+    registry: Registry<G>,
+    table: watch::Receiver<Arc<RoutingTable>>,
+    metrics: Arc<Metrics>,
+) -> Parts<G> {
+    Parts {
+        node,
+        options: Options::default(),
+        registry,
+        transport: Arc::new(NoPeers),
+        table,
+        epoch_seen: Arc::new(watch::Sender::new(RoutingEpoch(1))),
+        metrics,
+        status: Arc::new(NoStatus),
+        control: Arc::new(NoController),
+        session_seed: u128::from(node.0) << 64,
+    }
+}
+
+#[derive(Debug)]
+struct NoPeers;
+
+impl Transport for NoPeers {
+    fn call(
+        &self,
+        _: NodeId,
+        _: GroupId,
+        _: FrameKind,
+        _: Bytes,
+        _: Instant,
+    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
+        unreachable!("every group is here")
+    }
+
+    fn is_connected(&self, _: NodeId) -> bool {
+        false
+    }
+
+    fn set_address(&self, _: NodeId, _: &str) {}
+
+    fn call_address(
+        &self,
+        _: &str,
+        _: FrameKind,
+        _: Bytes,
+        _: Instant,
+    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
+        unreachable!("every group is here")
+    }
+}
+
+/// Reports no replica and no problem.
+#[derive(Debug)]
+pub struct NoStatus;
+
+impl StatusSource for NoStatus {
+    fn replicas(&self) -> Vec<ReplicaStatus> {
+        Vec::new()
+    }
+
+    fn not_ready_because(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn durability(&self) -> &'static str {
+        ""
+    }
+}
