@@ -1,4 +1,4 @@
-//! When slots that leave under writes may be fenced, and what their leader does if the writes outrun it
+//! Decides when the slots of a migration may be fenced, and what the leader does if writes outrun the transfer
 //! (docs/adr/0014-slot-migration.md).
 //!
 //! The leader sends all entries once, then those that changed, in rounds. A round that does not shrink the backlog by a
@@ -7,12 +7,12 @@
 
 use super::outgoing::Behind;
 
-/// Positions that may have changed when the slots are fenced: they are sent while nobody serves them.
+/// Most changed positions at the fence: the slots are unavailable while these are sent.
 const CHANGED_MAX: usize = 256;
-/// Their logical bytes, unless it is one position.
+/// Most logical bytes of those positions, unless there is only one.
 pub const REST_BYTES_MAX: u64 = 1024 * 1024;
 
-/// What the leader does next.
+/// The leader's next action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CatchUpStep {
     /// Send a part.
@@ -21,7 +21,7 @@ pub enum CatchUpStep {
     Throttle(u64),
     /// Fence the slots.
     Fence,
-    /// Give the migration up, and begin one of fewer slots.
+    /// Abort the migration, and begin one of fewer slots.
     Split,
 }
 
@@ -29,7 +29,7 @@ pub enum CatchUpStep {
 #[derive(Debug)]
 pub struct CatchUp {
     can_split: bool,
-    /// How far the leader was when the round began.
+    /// The lag at the start of the round.
     round: Option<Behind>,
     throttles: bool,
 }
@@ -40,7 +40,7 @@ impl CatchUp {
         CatchUp { can_split, round: None, throttles: false }
     }
 
-    /// Asked before each part.
+    /// Called before each part is sent.
     pub fn next(&mut self, behind: Behind) -> CatchUpStep {
         if behind.unread {
             // Also after a flush, when all is read again.

@@ -1,5 +1,5 @@
-//! Order-independent hashes of the replicated state (INV-3): each part is a wrapping sum of one
-//! well-mixed number an element, so that it is kept in step as elements come and go.
+//! Order-independent hashes of the replicated state (INV-3). Each is a wrapping sum of one well-mixed number per
+//! element, so an insert or a removal updates it in constant time.
 
 use super::keyspace::{Entry, Shape};
 
@@ -16,7 +16,7 @@ pub fn fold(values: &[u64]) -> u64 {
     values.iter().fold(0x9e37_79b9_7f4a_7c15, |hash, value| mix(hash ^ mix(*value)))
 }
 
-/// Of a cache entry: key, value, kind, shape, deadline and version.
+/// Hashes a cache entry: key, value, kind, shape, deadline and version.
 pub fn of_entry(entry: &Entry) -> u64 {
     let of_shape = match entry.shape() {
         Shape::Plain => 0,
@@ -27,7 +27,7 @@ pub fn of_entry(entry: &Entry) -> u64 {
     fold(&[entry.data_hash(), shape, entry.deadline_ms, entry.version])
 }
 
-/// Of a cache entry's place in the eviction order. The version names the entry within the group.
+/// Hashes a cache entry's place in the eviction order. The version identifies the entry within the group.
 pub fn of_mark(version: u64, mark: u64) -> u64 {
     mix(mix(version).wrapping_add(mark))
 }

@@ -1,32 +1,32 @@
-//! Which cache entry goes when there is no room. The order is replicated state: it changes only
-//! inside apply, and every replica chooses the same victim (INV-3).
+//! Chooses the cache entry to evict when the shard is full. The order is replicated state: it changes only inside
+//! apply, and every replica chooses the same victim (INV-3).
 
 use super::keyspace::EntryId;
 
-/// An eviction policy over slab ids. Marks are what a policy remembers of an entry; the ids differ
-/// between replicas, the marks and what they decide do not.
+/// An eviction policy over slab ids. A mark is the policy's state for one entry. The ids differ between replicas;
+/// the marks and the victims do not.
 pub trait Eviction {
-    /// Takes in a new entry and gives its mark.
+    /// Adds a new entry and returns its mark.
     fn insert(&mut self, id: EntryId) -> u64;
-    /// The entry was read (a logged touch) or overwritten. Gives its mark before and after.
+    /// The entry was read (a logged touch) or overwritten. Returns its mark before and after.
     fn touch(&mut self, id: EntryId) -> (u64, u64);
     /// Whether a read of the entry is worth a logged touch.
     fn wants_touch(&self, id: EntryId) -> bool;
-    /// Forgets an entry and gives its mark.
+    /// Removes an entry and returns its mark.
     fn remove(&mut self, id: EntryId) -> u64;
-    /// The entry to go next, `None` if there is none. Bounded work.
+    /// The entry to evict next. Bounded work.
     fn victim(&self) -> Option<EntryId>;
     /// The entry's mark, for the snapshot and the digest.
     fn export(&self, id: EntryId) -> u64;
-    /// Takes in an entry of a snapshot; called in ascending order of marks.
+    /// Adds an entry of a snapshot; called in ascending order of marks.
     fn import(&mut self, id: EntryId, mark: u64);
 }
 
 /// Least recently used. The mark is the policy's tick at the entry's last promotion, so the order
 /// of marks is the order of recency.
 ///
-/// A doubly linked list whose nodes are found by slab id: a hash table in between cost two more cache misses a
-/// promotion (docs/adr/0004). A property test holds it against the crate `lru`.
+/// A doubly linked list whose nodes are indexed by slab id: a hash table would cost two more cache misses per
+/// promotion (docs/adr/0004). A property test compares it with the crate `lru`.
 pub struct Lru {
     /// By slab id, in chunks: growing never moves them.
     links: Vec<Box<[Link]>>,
@@ -51,7 +51,6 @@ struct Link {
 }
 
 impl Lru {
-    /// An empty order.
     pub fn new() -> Self {
         Lru::at_tick(0)
     }

@@ -1,17 +1,17 @@
-//! Deadlines in order, so that what is due is reaped in bounded steps without a scan.
+//! Deadlines in order, so that expired entries are reaped in bounded steps without a scan.
 //!
-//! Ordered by deadline, slot and version: all are replicated, so every replica reaps the same entries in
-//! the same order, which matters because reaping frees bytes and so decides evictions. Slot and version name an entry:
-//! versions grow within a slot, whichever groups it belonged to.
+//! Ordered by deadline, slot and version. All three are replicated, so every replica reaps the same entries in the
+//! same order. That matters because reaping frees bytes and so decides evictions. Slot and version identify an
+//! entry: versions grow within a slot, whichever groups it belonged to.
 
 use std::collections::BTreeMap;
 
 use super::keyspace::{Entry, EntryId, NEVER};
 use crate::types::slot::{SLOTS, Slot, slot_of};
 
-/// Bits of a slot, behind the deadline.
+/// The low bits of a sort key hold the slot, the high bits the deadline.
 const SLOT_BITS: u32 = SLOTS.trailing_zeros();
-/// Later deadlines, 35,000 years on, have one place in the order.
+/// Later deadlines, 35,000 years on, sort as this one.
 const DEADLINE_MS_MAX: u64 = u64::MAX >> SLOT_BITS;
 
 /// Deadlines of the entries that have one.
@@ -27,7 +27,7 @@ fn place(deadline_ms: u64, slot: Slot) -> u64 {
 }
 
 impl Deadlines {
-    /// Adds an entry; nothing to do if it never ends.
+    /// Does nothing if the entry never expires.
     pub fn insert(&mut self, entry: &Entry, id: EntryId) {
         if entry.deadline_ms != NEVER {
             let place = place(entry.deadline_ms, slot_of(entry.key()));
@@ -37,7 +37,7 @@ impl Deadlines {
         }
     }
 
-    /// Takes an entry out; nothing to do if it never ends.
+    /// Does nothing if the entry never expires.
     pub fn remove(&mut self, entry: &Entry) {
         if entry.deadline_ms != NEVER {
             let place = place(entry.deadline_ms, slot_of(entry.key()));
@@ -47,7 +47,7 @@ impl Deadlines {
         }
     }
 
-    /// The entry with the earliest deadline, if that has come at this log time.
+    /// The entry with the earliest deadline, if it has expired at this log time.
     pub fn first_due(&self, log_time_ms: u64) -> Option<EntryId> {
         let (&(place, _), &id) = self.by_deadline.first_key_value()?;
         (place >> SLOT_BITS <= log_time_ms).then_some(id)
@@ -64,23 +64,21 @@ impl Deadlines {
         self.by_deadline.range(after..).next().map(|(key, _)| key.0 >> SLOT_BITS)
     }
 
-    /// Entries that are due at this log time. Takes time in proportion to them.
+    /// Counts the entries that have expired at this log time. Linear in their number.
     pub fn due(&self, log_time_ms: u64) -> usize {
         self.by_deadline.range(..=(place(log_time_ms, Slot(SLOTS - 1)), u64::MAX)).count()
     }
 
-    /// How far away the deadlines are on the average, milliseconds; 0 if there are none.
+    /// 0 if no entry has a deadline.
     pub fn average_ttl_ms(&self, log_time_ms: u64) -> u64 {
         let average = self.sum_ms.checked_div(self.len() as u128).unwrap_or_default();
         u64::try_from(average).unwrap_or(u64::MAX).saturating_sub(log_time_ms)
     }
 
-    /// Entries that have a deadline.
     pub fn len(&self) -> usize {
         self.by_deadline.len()
     }
 
-    /// Whether no entry has a deadline.
     pub fn is_empty(&self) -> bool {
         self.by_deadline.is_empty()
     }

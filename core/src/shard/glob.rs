@@ -1,14 +1,14 @@
-//! Glob patterns as `SCAN` and `KEYS` of Redis have them: `*`, `?`, `[a-z]`, `[^a-z]`, and `\` for
-//! the next byte as it is. Bytes, not characters.
+//! Glob patterns of Redis's `SCAN` and `KEYS`: `*`, `?`, `[a-z]`, `[^a-z]`, and `\` to escape the next byte.
+//! Patterns match bytes, not characters.
 //!
-//! Redis tries every length for every `*`, which takes exponential time for patterns like
-//! `a*a*a*b` (CVE-2022-36021). Here only the last `*` seen is ever tried again, which is enough: what
-//! an earlier one could still take, the last one can. So at most `pattern * text` steps.
+//! Redis tries every length for every `*`, which takes exponential time for patterns like `a*a*a*b`
+//! (CVE-2022-36021). This matcher backtracks only to the last `*`, which is enough: the last one can consume
+//! whatever an earlier one could. So a match takes at most `pattern * text` steps.
 
-/// Whether `pattern` matches all of `text`, and how many steps it took to tell.
+/// Whether `pattern` matches all of `text`, and how many steps the match took.
 pub fn matches(pattern: &[u8], text: &[u8]) -> (bool, usize) {
     let (mut p, mut t, mut steps) = (0, 0, 0);
-    // Behind the last `*`, and up to where it takes the text.
+    // The pattern offset after the last `*`, and the text offset up to which that `*` matches.
     let mut star: Option<(usize, usize)> = None;
     loop {
         steps += 1;
@@ -37,7 +37,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> (bool, usize) {
     }
 }
 
-/// Bytes of the pattern that stand for `byte`; `None` if its front does not match. The front is no `*`.
+/// Length of the pattern's first element, if it matches `byte`. That element must not be `*`.
 fn one(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
         [] => None,

@@ -17,10 +17,10 @@ use super::snapshot_record::EntryRecord;
 use crate::types::slot::slot_of;
 use crate::types::{Slot, ValueKind};
 
-/// Place of a cache entry in this replica's slab.
+/// Index of a cache entry in this replica's slab.
 pub type EntryId = u32;
 
-/// Deadline of an entry that never ends.
+/// Deadline of an entry that never expires.
 pub const NEVER: u64 = u64::MAX;
 
 /// Bytes of key and value above which the work of changing an entry is counted.
@@ -29,14 +29,14 @@ pub const LARGE_BYTES: usize = 16 * 1024;
 /// Logical bytes every entry costs besides its key and value.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
-/// Places of the slab that one call of `verify` looks at.
+/// Most slab ids that one call of `verify` looks at.
 const VERIFIED_MAX: EntryId = 1024;
 
-/// Slots in one chunk of the slab: growing never moves entries.
+/// Entries in one chunk of the slab: growing never moves entries.
 const CHUNK: usize = 4096;
 
-/// Tables of the index. One that grows moves all it holds: many small ones grow one at a time, so
-/// that no single insert takes milliseconds.
+/// Hash tables of the index. A table that grows moves all its elements. Many small tables grow one at a time, so no
+/// single insert takes milliseconds.
 const TABLES: usize = 64;
 
 /// A cache entry.
@@ -44,26 +44,23 @@ const TABLES: usize = 64;
 pub struct Entry {
     /// Key and value, copied out of the batch into one allocation of their own.
     pub data: Bytes,
-    /// When it ends, log time in milliseconds; `NEVER` if it does not.
+    /// When it expires, log time in milliseconds; `NEVER` if it does not.
     pub deadline_ms: u64,
     /// Version of the last write.
     pub version: u64,
-    /// Hash of `data` as it was made: it goes into the digest, and tells whether memory still holds the same.
+    /// Hash of `data` when the entry was created. It goes into the digest, and detects corrupted memory.
     data_hash: u64,
     hash: u32,
     key_len: u16,
-    /// How the value was given.
     pub kind: ValueKind,
     shape: Shape,
 }
 
 impl Entry {
-    /// What it is.
     pub fn shape(&self) -> Shape {
         self.shape
     }
 
-    /// Whether it is a lock.
     pub fn is_lock(&self) -> bool {
         self.shape == Shape::Lock
     }
@@ -73,22 +70,21 @@ impl Entry {
         self.hash
     }
 
-    /// The hash of key and value as they were made.
+    /// The hash of key and value when the entry was created.
     pub fn data_hash(&self) -> u64 {
         self.data_hash
     }
 
-    /// The same bytes in another shape; what is filled ends with a `Refill`.
+    /// The data of a `Shape::Filled` entry must end with a `Refill`.
     pub fn shaped(self, shape: Shape) -> Self {
         Entry { shape, ..self }
     }
 
-    /// The same, ending at another time.
     pub fn ending(self, deadline_ms: u64) -> Self {
         Entry { deadline_ms, ..self }
     }
 
-    /// What belongs to its fill, if it was filled.
+    /// The fill metadata, if the entry was written by a fill.
     pub fn refill(&self) -> Option<Refill> {
         let end = self.value_end();
         if self.shape == Shape::Filled { Refill::from_bytes(&self.data[end..]) } else { None }
@@ -101,7 +97,6 @@ impl Entry {
         }
     }
 
-    /// The key.
     pub fn key(&self) -> &[u8] {
         &self.data[..usize::from(self.key_len)]
     }
@@ -111,17 +106,16 @@ impl Entry {
         self.data.slice(usize::from(self.key_len)..self.value_end())
     }
 
-    /// The value, to look at.
+    /// The value, borrowed.
     pub fn value_bytes(&self) -> &[u8] {
         &self.data[usize::from(self.key_len)..self.value_end()]
     }
 
-    /// Length of the value.
     pub fn value_len(&self) -> usize {
         self.value_end() - usize::from(self.key_len)
     }
 
-    /// Logical bytes it counts for.
+    /// Logical bytes, as the shard's limit counts them.
     pub fn bytes(&self) -> u64 {
         logical_bytes(self.data.len())
     }
@@ -132,16 +126,14 @@ impl Entry {
     }
 }
 
-/// What an entry is made of.
+/// The input for creating an entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Parts<'a> {
     /// The key, at most `u16::MAX` bytes.
     pub key: &'a [u8],
-    /// The value.
     pub value: &'a [u8],
-    /// How it was given.
     pub kind: ValueKind,
-    /// When it ends, log time in milliseconds.
+    /// When it expires, log time in milliseconds.
     pub deadline_ms: u64,
     /// Version of the write.
     pub version: u64,
@@ -171,13 +163,13 @@ pub fn slot_of_position(position: u32) -> Slot {
     Slot((position >> POSITION_HASH_BITS) as u16)
 }
 
-/// Position of an entry.
+/// A position orders keys in the same way on every replica: by slot, then by the highest bits of the key hash.
 pub fn position_of(entry: &Entry) -> u32 {
     slot_position(slot_of(entry.key())) | (entry.hash >> (32 - POSITION_HASH_BITS))
 }
 
-/// Position in the higher half, slab id in the lower: only the higher half is the same on every
-/// replica, so what shares it is always given together.
+/// Position in the higher half, slab id in the lower. Only the higher half is the same on every replica, so entries
+/// that share a position are always returned together.
 fn placed(entry: &Entry, id: EntryId) -> u64 {
     u64::from(position_of(entry)) << 32 | u64::from(id)
 }
@@ -235,22 +227,20 @@ impl Keyspace {
         self.seed
     }
 
-    /// Entries held.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether nothing is held.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Logical bytes held.
+    /// Logical bytes of all entries.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Locks held, and their logical bytes.
+    /// The number of locks, and their logical bytes.
     pub fn locks(&self) -> (usize, u64) {
         self.locks
     }
@@ -301,12 +291,11 @@ impl Keyspace {
         }
     }
 
-    /// The entry at an id that is known to be held.
+    /// Panics if the id is free.
     pub fn get(&self, id: EntryId) -> &Entry {
         self.peek(id).expect("ids of held entries only")
     }
 
-    /// The entry at an id, if any.
     pub fn peek(&self, id: EntryId) -> Option<&Entry> {
         slot(&self.chunks, id)
     }
@@ -324,13 +313,12 @@ impl Keyspace {
         self.free.last().copied().unwrap_or_else(|| self.ids_end())
     }
 
-    /// Entries at positions from `first` to `last`, in their order. What shares a position comes in
-    /// an order of this replica's own.
+    /// Entries at positions from `first` to `last`, in order. The order within a position differs between replicas.
     pub fn walk(&self, first: u32, last: u32) -> impl Iterator<Item = (u32, &Entry)> {
         self.places(first, last).map(|(position, id)| (position, self.get(id)))
     }
 
-    /// The same, by their places in the slab.
+    /// As `walk`, with slab ids in place of entries.
     pub fn places(&self, first: u32, last: u32) -> impl Iterator<Item = (u32, EntryId)> {
         let range = u64::from(first) << 32..=u64::from(last) << 32 | u64::from(u32::MAX);
         // An empty range must not panic.
@@ -338,7 +326,7 @@ impl Keyspace {
         range.into_iter().flatten().map(|place| ((place >> 32) as u32, *place as EntryId))
     }
 
-    /// An entry that a record describes.
+    /// Creates an entry from a snapshot record.
     pub fn make_recorded(&self, record: &EntryRecord) -> Entry {
         let refill = record.refill.map(|refill| refill.to_bytes());
         let rest = refill.as_ref().map_or(&[][..], |refill| &refill[..]);
@@ -350,12 +338,12 @@ impl Keyspace {
         self.make_joined(parts, &[])
     }
 
-    /// The same entry with another deadline and version. Key and value are shared.
+    /// Clones an entry with another deadline and version. Key and value are shared.
     pub fn redated(&self, id: EntryId, deadline_ms: u64, version: u64) -> Entry {
         Entry { deadline_ms, version, ..self.get(id).clone() }
     }
 
-    /// Copies the key, the value and what follows it into an entry.
+    /// As `make`, with `rest` appended to the value.
     pub fn make_joined(&self, parts: Parts<'_>, rest: &[&[u8]]) -> Entry {
         let key_len =
             u16::try_from(parts.key.len()).expect("key length was checked at the front end");
@@ -376,11 +364,11 @@ impl Keyspace {
         }
     }
 
-    /// Reads entries from `first` on, until it has read `bytes_max` or looked at `VERIFIED_MAX`: whether memory still
-    /// holds what was put there. Answers where to go on, `None` after the last.
+    /// Detects corrupted memory: checks the hashes of entries from `first` on, up to `bytes_max` bytes or
+    /// `VERIFIED_MAX` ids. Returns the id to continue with, `None` after the last.
     ///
     /// # Errors
-    /// The first entry that is not as it was.
+    /// The first corrupted entry.
     pub fn verify(&self, first: EntryId, bytes_max: usize) -> Result<Option<EntryId>, EntryId> {
         let (end, mut bytes) = (self.ids_end(), 0);
         for id in first..end {
@@ -396,7 +384,7 @@ impl Keyspace {
         Ok(None)
     }
 
-    /// Flips a bit of an entry, as memory that is broken does: for tests.
+    /// For tests: flips a bit of an entry, as faulty memory does.
     #[cfg(feature = "testing")]
     pub fn damage(&mut self, id: EntryId) {
         let place = self.chunks[id as usize / CHUNK][id as usize % CHUNK].as_mut();
@@ -408,7 +396,7 @@ impl Keyspace {
         entry.data = data.into();
     }
 
-    /// Adds an entry whose key is not held.
+    /// The key must be absent.
     pub fn insert(&mut self, entry: Entry) -> EntryId {
         debug_assert!(self.find(entry.hash, entry.key()).is_none(), "key is held already");
         self.bytes += entry.bytes();
@@ -439,7 +427,7 @@ impl Keyspace {
         id
     }
 
-    /// Puts another entry of the same key in an entry's place and gives the old one.
+    /// Replaces an entry with another of the same key, and returns the old one.
     pub fn replace(&mut self, id: EntryId, entry: Entry) -> Entry {
         let added = entry.bytes();
         self.count(&entry, true);
@@ -450,7 +438,6 @@ impl Keyspace {
         old
     }
 
-    /// Takes an entry out.
     pub fn remove(&mut self, id: EntryId) -> Entry {
         let place = &mut self.chunks[id as usize / CHUNK][id as usize % CHUNK];
         let old = place.take().expect("ids of held entries only");

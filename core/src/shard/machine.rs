@@ -1,4 +1,4 @@
-//! The state machine of a shard's group: apply, and what reads ask of it.
+//! The state machine of a shard's group: it applies log entries and answers reads.
 //!
 //! Everything here is a function of the log alone: no clock, no random source, no memory pressure.
 //! Two replicas that applied the same entries hold the same entries, order and sessions (INV-3).
@@ -51,16 +51,16 @@ use crate::types::{
 /// Bits of the versions that one epoch of them has.
 const VERSION_EPOCH_BITS: u32 = 50;
 
-/// Entries that are due reaped by one log entry, besides two for each of its writes: faster than
-/// they can be added, and bounded.
+/// Expired entries that one log entry reaps, besides two for each of its writes: faster than they can be added, and
+/// bounded.
 const REAP_STEP: usize = 32;
-/// The same by a tick, which carries nothing else.
+/// Expired entries that a tick reaps; it carries nothing else.
 const REAP_TICK: usize = 1_024;
 
-/// Longest value whose exact bytes a refusal tells.
+/// Longest value whose exact size a refusal reports.
 const LENGTH_TOLD_MAX: usize = 1 << 30;
 
-/// What a machine begins with.
+/// The initial state of a machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MachineConfig {
     /// Limit of logical bytes.
@@ -78,19 +78,18 @@ pub struct MachineConfig {
 /// The last epoch of versions.
 pub const VERSION_EPOCH_MAX: u32 = (1 << (u64::BITS - VERSION_EPOCH_BITS)) - 1;
 
-/// The epoch that a version belongs to.
 pub fn version_epoch(version: Version) -> u32 {
     (version.0 >> VERSION_EPOCH_BITS) as u32
 }
 
-/// Where the versions of an epoch begin. A group that had to start again empty begins the next one, above all versions
-/// that it gave or took in from others: no fencing token is older than one before it (INV-7). An epoch has room for 2^50
-/// writes, 35 years at a million a second; the first eight stay exact in JSON.
+/// The first version of an epoch. A group that had to start again empty begins the next epoch, above all versions
+/// that it assigned or imported, so fencing tokens keep growing (INV-7). An epoch holds 2^50 writes, 35 years at a
+/// million a second; the first eight stay exact in JSON.
 pub fn versions_from(version_epoch: u32) -> u64 {
     u64::from(version_epoch) << VERSION_EPOCH_BITS
 }
 
-/// What a restored machine holds.
+/// The parts of a machine that is restored from a snapshot.
 #[derive(Debug)]
 pub(super) struct Parts {
     pub(super) first_bytes_max: u64,
@@ -106,13 +105,12 @@ pub(super) struct Parts {
 #[derive(Debug)]
 pub struct Machine {
     bytes_max: u64,
-    /// The limit that the group began with. How large a value may be does not change with the limit.
+    /// The group's initial limit. The largest value size follows from it, not from the current limit.
     first_bytes_max: u64,
-    /// Slots served, and those on their way.
     ownership: Ownership,
-    /// What came of slots that are not served yet. Shared so that a snapshot is a list of pointers.
+    /// Data received for slots that are not served yet. Shared so that a snapshot is a list of pointers.
     stagings: BTreeMap<MigrationId, Arc<Staging>>,
-    /// The last version given. Invariant: only grows, and is above all versions that came with slots.
+    /// The last version assigned. Invariant: only grows, and is above all versions of imported slots.
     version: u64,
     /// Invariant: only grows (INV-4).
     log_time_ms: u64,
@@ -128,12 +126,12 @@ pub struct Machine {
     /// Invariant: the wrapping sum of `of_mark` over all entries.
     order_digest: u64,
     walk: Option<Walk>,
-    /// What a flush took out and nobody has dropped yet; not replicated.
+    /// Flushed data that has not been dropped yet; not replicated.
     garbage: Garbage,
     touched: Vec<EntryId>,
-    /// Slots that leave, if this replica's leader sends them; not replicated.
+    /// The outgoing migration, if this replica leads and sends one; not replicated.
     outgoing: Option<Box<Outgoing>>,
-    /// Hears of changes; not replicated.
+    /// Notified of changes; not replicated.
     watcher: Option<SharedWatcher>,
     evictions: u64,
     expirations: u64,
@@ -171,18 +169,17 @@ impl Machine {
         }
     }
 
-    /// For a log that is read again without what its group began with: see `Ownership::guessed`.
+    /// For replaying a log without the group's initial slots: see `Ownership::guessed`.
     pub fn with_guessed_slots(self) -> Self {
         Machine { ownership: Ownership::guessed(), ..self }
     }
 
-    /// Has a watcher hear of every change from now on.
+    /// Notifies `watcher` of every change from now on.
     pub fn watch(&mut self, watcher: SharedWatcher) {
         self.watcher = Some(watcher);
     }
 
-    /// Takes the place of another machine. Its watcher hears that every key may have changed, and from now on of the
-    /// changes of this one.
+    /// Inherits the watcher of the machine that this one replaces, and notifies it that every key may have changed.
     pub fn take_over(&mut self, old: &Machine) {
         if let Some(watcher) = &old.watcher {
             watcher.all_changed();
@@ -190,7 +187,7 @@ impl Machine {
         }
     }
 
-    /// A machine of restored parts.
+    /// Builds a machine from restored parts.
     ///
     /// # Errors
     /// If two entries have one version.
@@ -233,8 +230,8 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Applies a log entry: clock, touches, operations, what is forgotten, in this order. Pushes one reply for each
-    /// write. Each gets the next version, and a transaction one for each step.
+    /// Applies a log entry: clock, touches, writes, then trimming of sessions. Pushes one reply for each write.
+    /// Each write gets the next version, and a transaction one for each step.
     ///
     /// # Panics
     /// If the batch has more than `BATCH_WRITES_MAX` writes, steps of transactions counted, which no
@@ -254,11 +251,11 @@ impl Machine {
             self.version += write.command.positions() as u64;
             replies.push(self.write(write, version));
         }
-        // Behind the writes: what one of them asks for again is looked up before it can go.
+        // After the writes: a retry among them is looked up before its reply can be dropped.
         self.retries.settle();
     }
 
-    /// Log time goes on, and what the wall is ahead of it is as the entry says.
+    /// Advances log time and updates the wall offset.
     fn pass_time(&mut self, batch: &Batch) {
         let before_ms = self.log_time_ms;
         self.log_time_ms = before_ms.max(batch.stamp_ms);
@@ -273,7 +270,8 @@ impl Machine {
     }
 
     fn write(&mut self, write: &Write, version: u64) -> Reply {
-        // A step of a migration changes nothing the second time, and what it brings along gets later versions.
+        // Migration steps are idempotent, so their replies are not remembered. The sessions that they import get
+        // later versions.
         let is_step = matches!(write.command, Command::Migrate(_));
         let Some(idempotency_key) = write.request_id.as_ref().filter(|_| !is_step) else {
             return self.execute(&write.command, version);
@@ -291,8 +289,8 @@ impl Machine {
             Seen::New => {}
         }
         let reply = self.execute(&write.command, version);
-        // A retry after the slot has come here, or at its new owner, or once there is room for a lock,
-        // must be applied: nothing was.
+        // A refusal that may pass later is not remembered. Nothing was applied, so a retry must run: after the slot
+        // has arrived, at its new owner, or once a lock fits.
         let later = Refusal::may_pass_later;
         if !matches!(&reply, Reply::Refused(refusal) if later(refusal)) {
             self.retries.remember(idempotency_key, slots, &reply, version);
@@ -300,7 +298,7 @@ impl Machine {
         reply
     }
 
-    /// The last version given: that of every later write is above.
+    /// The last version assigned: every later write gets a higher one.
     pub fn version(&self) -> Version {
         Version(self.version)
     }
@@ -310,13 +308,13 @@ impl Machine {
         (!owned && !taken_out(Safeguard::OwnedSlots)).then(|| self.not_owner())
     }
 
-    /// What is answered about a slot that is not served here, for good or while it is on its way.
+    /// The refusal for a slot that is owned elsewhere or is migrating.
     pub(super) fn not_owner(&self) -> Refusal {
         Refusal::NotOwner { epoch: self.ownership.epoch() }
     }
 
     fn too_large(&self, key: &[u8], value_len: usize) -> Option<Refusal> {
-        // What a command asks for may be any number.
+        // A command may ask for any length.
         let bytes = logical_bytes(key.len() + value_len.min(LENGTH_TOLD_MAX));
         let bytes_max = self.largest_entry().min(self.bytes_beside_locks());
         let too_large =
@@ -329,32 +327,32 @@ impl Machine {
         entry_bytes_max(self.first_bytes_max).min(self.bytes_max / 2)
     }
 
-    /// What values may take: locks are never evicted, and after a smaller limit they may be more than
-    /// it. A part stays free for the eviction that goes ahead.
+    /// The budget for values. Locks are never evicted, and may exceed a limit that was lowered. A part stays free
+    /// for eviction ahead of need.
     fn bytes_beside_locks(&self) -> u64 {
         (self.bytes_max - self.bytes_max / 100).saturating_sub(self.keyspace.locks().1)
     }
 
-    /// A lock is no value to the commands that work on values.
+    /// Commands on values refuse a key that holds a lock.
     fn wrong_kind(&self, found: Option<EntryId>) -> bool {
         found.is_some_and(|id| self.keyspace.get(id).is_lock())
     }
 
-    /// What a command is refused that changes or removes what is there: it adds nothing, so a want of
-    /// room does not matter to it.
+    /// Checks the key of a command that changes or removes an existing entry. Such a command adds no bytes, so free
+    /// capacity does not matter.
     fn refuse_key(&self, key: &[u8]) -> Option<Refusal> {
         let (bytes, bytes_max) = (logical_bytes(key.len()), self.largest_entry());
         let too_large = || Refusal::TooLarge { bytes, bytes_max };
         self.not_owned(key).or_else(|| (key.len() > KEY_BYTES_MAX).then(too_large))
     }
 
-    /// What a command is refused that puts a value.
+    /// Checks the key and the size of a command that stores a value.
     fn refuse(&self, key: &[u8], value_len: usize) -> Option<Refusal> {
         self.not_owned(key).or_else(|| self.too_large(key, value_len))
     }
 
-    /// When a key ends, by log time, that is given this expiry and ended at `kept_ms` before. Refused if
-    /// it is a time of day and the group does not know that.
+    /// The deadline, in log time, of a key that gets `expiry` and had the deadline `kept_ms`. An absolute time is
+    /// refused while the wall offset is unknown.
     fn deadline(&self, expiry: Expiry, kept_ms: u64) -> Result<u64, Refusal> {
         Ok(match expiry {
             Expiry::Never => NEVER,
@@ -368,7 +366,7 @@ impl Machine {
         })
     }
 
-    /// When a key ends, by log time, that is made without saying so.
+    /// The deadline, in log time, of a key that a command creates implicitly.
     fn end_of_new(&self, ttl_ms: Option<u64>) -> u64 {
         ttl_ms.map_or(NEVER, |ttl_ms| self.log_time_ms.saturating_add(ttl_ms))
     }

@@ -1,9 +1,9 @@
-//! Slots that leave a group, as its leader follows them: what was read of them, what has changed since, and what is left
-//! to be sent when they are fenced.
+//! The leader's view of an outgoing migration: which positions were read, which have changed since, and what
+//! remains to be sent at the fence.
 //!
-//! Nothing here is replicated: another leader begins a migration of its own. Every part says what some positions hold, so
-//! it does not matter how often a key changes before it is sent, and what is waiting is never more than the keys there
-//! are.
+//! Nothing here is replicated: a new leader begins a migration of its own. Every part carries the full contents of
+//! some positions. So it does not matter how often a key changes before it is sent, and the backlog never exceeds
+//! the number of keys.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +19,10 @@ use crate::types::{Manifest, MigrationId, Part, SlotSet};
 /// Most cache entries in one part: they are read under the machine's lock.
 const PART_KEYS_MAX: usize = 4096;
 
-/// See the module's text.
+/// Tracks the slots of one outgoing migration.
 #[derive(Debug)]
 pub struct Outgoing {
-    /// The migration.
     pub migration: MigrationId,
-    /// What leaves.
     pub slots: SlotSet,
     /// The first position that was not read yet; `None` once all were.
     pub next: Option<u32>,
@@ -34,13 +32,14 @@ pub struct Outgoing {
     changed_bytes: u64,
     /// The sum over all that was taken out of `changed`.
     resent_bytes: u64,
-    /// Invariant: the entries at positions that were read, as they are now: how many, and the wrapping sum of `of_entry`.
+    /// Invariant: the count, and the wrapping sum of `of_entry`, of the current entries at positions that were
+    /// read.
     whole: (u64, u64),
-    /// What was left when the slots were fenced.
+    /// Set when the slots are fenced.
     pub rest: Option<Rest>,
 }
 
-/// How far the leader is with slots that leave.
+/// How much of an outgoing migration the leader has yet to send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Behind {
     /// Not all positions were read yet.
@@ -53,19 +52,18 @@ pub struct Behind {
     pub resent_bytes: u64,
 }
 
-/// What is to be sent after the fence.
+/// The data to send after the fence.
 #[derive(Debug)]
 pub struct Rest {
-    /// Positions that had changed, with their entries and the marks of these.
+    /// Positions that had changed, with their entries and the entries' marks.
     pub changed: Vec<(u32, Vec<(Entry, u64)>)>,
-    /// Replies that the slots' requests got.
+    /// The remembered replies for the slots.
     pub sessions: Vec<StagedSession>,
-    /// What the source had, but for the number of parts.
+    /// The source's totals; `parts` is not set yet.
     pub manifest: Manifest,
 }
 
 impl Outgoing {
-    /// Nothing was read yet.
     pub fn new(migration: MigrationId, slots: SlotSet) -> Self {
         let (next, changed, changed_bytes, resent_bytes) = (Some(0), BTreeMap::new(), 0, 0);
         Outgoing {
@@ -80,7 +78,6 @@ impl Outgoing {
         }
     }
 
-    /// How far the leader is.
     pub fn behind(&self) -> Behind {
         let Outgoing { changed_bytes, resent_bytes, .. } = *self;
         Behind {
@@ -91,7 +88,7 @@ impl Outgoing {
         }
     }
 
-    /// Takes out the first position that changed, to be sent again.
+    /// Takes the first changed position, to send it again.
     pub fn pop_changed(&mut self) -> Option<u32> {
         let (position, bytes) = self.changed.pop_first()?;
         self.changed_bytes -= bytes;
@@ -99,7 +96,7 @@ impl Outgoing {
         Some(position)
     }
 
-    /// Everything changed at once: it is read again from the beginning.
+    /// After a flush: all positions are read again from the beginning.
     pub fn begin_again(&mut self) {
         if self.rest.is_none() {
             (self.next, self.whole, self.changed_bytes) = (Some(0), (0, 0), 0);
@@ -107,7 +104,6 @@ impl Outgoing {
         }
     }
 
-    /// An entry came, or went. What was fenced is as it was then.
     pub fn noted(&mut self, entry: &Entry, comes: bool) {
         let position = position_of(entry);
         let unread = self.next.is_some_and(|next| position >= next);
@@ -121,7 +117,7 @@ impl Outgoing {
         self.count(entry, comes);
     }
 
-    /// An entry was read.
+    /// Counts an entry that was read for the first time.
     pub fn read(&mut self, entry: &Entry) {
         self.count(entry, true);
     }
@@ -134,17 +130,17 @@ impl Outgoing {
         };
     }
 
-    /// Entries at positions that were read: how many, and the sum of their digests.
+    /// The count of the entries at positions that were read, and the sum of their digests.
     pub fn whole(&self) -> (u64, u64) {
         self.whole
     }
 }
 
-/// Parts that are being written.
+/// Encodes entries and sessions into the parts of a migration.
 #[derive(Debug, Default)]
 pub struct PartWriter {
     parts: Vec<Part>,
-    /// Number of the part that is begun.
+    /// Number of the current part.
     next: u32,
     positions: Vec<(u32, u32)>,
     adds: bool,
@@ -160,7 +156,7 @@ impl PartWriter {
         PartWriter { next: number, ..PartWriter::default() }
     }
 
-    /// Whether no other positions should come into the part.
+    /// Whether the current part takes no more positions.
     pub fn is_full(&self) -> bool {
         self.adds
             || self.records.len() >= MIGRATION_PART_BYTES
@@ -168,12 +164,12 @@ impl PartWriter {
             || self.positions.len() >= MIGRATION_POSITIONS_MAX
     }
 
-    /// Positions follow, from here on.
+    /// Begins a range of positions.
     pub fn begin(&mut self, first: u32) {
         self.first = Some(first);
     }
 
-    /// Appends an entry. One position may hold more than a part can: then another one adds to it.
+    /// Appends an entry. If one position is larger than a part, a further part adds to it.
     pub fn entry(&mut self, position: u32, entry: &Entry, mark: u64) {
         if self.records.len() >= MIGRATION_PART_BYTES {
             self.end(position);
@@ -185,7 +181,7 @@ impl PartWriter {
         put_entry(&mut self.records, entry, mark);
     }
 
-    /// The positions up to this one hold what was written, and nothing else.
+    /// Ends the range: the positions up to `last` hold the entries written, and no others.
     pub fn end(&mut self, last: u32) {
         self.positions.extend(self.first.take().map(|first| (first, last)));
     }
@@ -209,7 +205,6 @@ impl PartWriter {
         (self.next, self.keys) = (self.next + 1, 0);
     }
 
-    /// All parts.
     pub fn finish(mut self) -> Vec<Part> {
         if !self.positions.is_empty() || !self.records.is_empty() {
             self.cut();
@@ -219,7 +214,8 @@ impl PartWriter {
 }
 
 impl Rest {
-    /// The last parts, of which `number` is the first, and what the target must have then.
+    /// Encodes the last parts, numbered from `number`, and returns them with the manifest that the target must
+    /// match.
     pub fn into_parts(self, number: u32) -> (Vec<Part>, Manifest) {
         let mut writer = PartWriter::new(number);
         for (position, entries) in &self.changed {

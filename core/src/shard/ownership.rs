@@ -1,8 +1,8 @@
-//! Which slots a group serves, and how they come and go.
+//! Which slots a group serves, and their states during a migration.
 //!
-//! It is replicated state: it begins with what the controller gave the group (`Genesis` of the routing table) and
-//! changes by log entries alone, so that every replica answers alike, whatever table its node knows. Each slot is in
-//! one state (docs/adr/0014-slot-migration.md):
+//! Ownership is replicated state. It begins with the slots that the controller gave the group (`Genesis` of the
+//! routing table) and changes only by log entries, so every replica answers alike, whatever table its node knows.
+//! Each slot is in one state (docs/adr/0014-slot-migration.md):
 //!
 //! ```text
 //! source   owned -> fenced -> dropping -> absent          after a commit
@@ -24,38 +24,38 @@ use crate::types::{MigrationId, RoutingEpoch, SLOTS, Slot, SlotSet};
 
 const WHAT: &str = "ownership of slots";
 
-/// State of slots that are on their way.
+/// The state of migrating slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// The source serves them no more, and may have to again.
+    /// The source does not serve them; an abort gives them back.
     Fenced,
-    /// The target takes them in.
+    /// The target receives their entries.
     Staged,
     /// The target has all of them, and serves them if the migration is committed.
     Sealed,
-    /// The source forgets them.
+    /// The source removes their entries.
     Dropping,
-    /// The target forgets what came.
+    /// The target discards the entries that it received.
     Discarding,
 }
 
-/// Slots that are on their way.
+/// The slots of one migration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Move {
     slots: SlotSet,
     standing: Standing,
 }
 
-/// What is remembered of a slot that was on its way.
+/// The migration history of one slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Mark {
     /// The highest migration that touched it.
     migration: MigrationId,
-    /// Version of the group when the slot came here; 0 if it did not.
+    /// The group's version when it acquired the slot; 0 if the slot never migrated here.
     came: u64,
 }
 
-/// See the module's text.
+/// The slots that a group serves, and those that migrate from or to it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ownership {
     /// Served. Invariant: none of them is in `moves`.
@@ -63,26 +63,26 @@ pub struct Ownership {
     /// Invariant: a slot is in one of them at most.
     moves: BTreeMap<MigrationId, Move>,
     marks: BTreeMap<Slot, Mark>,
-    /// The last migration that was begun before the group was: what is said of it now is about an earlier generation.
+    /// The last migration begun before the group was created. Steps of migrations up to it concern an earlier
+    /// generation.
     after: MigrationId,
-    /// The newest routing epoch that any step spoke of.
+    /// The newest routing epoch that any step carried.
     epoch: RoutingEpoch,
-    /// What the group began with is not known: slots that come were not among it.
+    /// The group's initial slots are unknown: a slot that migrates here is assumed not to be one of them.
     guessed: bool,
 }
 
 impl Ownership {
-    /// Of a group that begins with these slots.
     pub fn new(owned: SlotSet) -> Self {
         Ownership { owned, ..Ownership::default() }
     }
 
-    /// The same, of a group that takes part in migrations after this one.
+    /// The group takes part only in migrations after this one.
     pub fn after(self, migration: MigrationId) -> Self {
         Ownership { after: migration, ..self }
     }
 
-    /// Of a group whose log is read again, and of which nobody knows any more what it began with.
+    /// For replaying the log of a group whose initial slots are unknown.
     pub fn guessed() -> Self {
         Ownership { guessed: true, ..Self::new(SlotSet::all()) }
     }
@@ -92,27 +92,27 @@ impl Ownership {
         &self.owned
     }
 
-    /// The newest routing epoch that is known here: whoever asks for a slot that is not served learns it.
+    /// The newest routing epoch known here. A `NotOwner` refusal carries it.
     pub fn epoch(&self) -> RoutingEpoch {
         self.epoch
     }
 
-    /// Where a migration stands here; `None` if none of its slots is on its way.
+    /// `None` if no slot of this migration is migrating here.
     pub fn standing(&self, migration: MigrationId) -> Option<Standing> {
         self.moves.get(&migration).map(|moving| moving.standing)
     }
 
-    /// Migrations that this group takes part in, and where they stand.
+    /// The migrations that this group takes part in, and their states.
     pub fn moves(&self) -> impl Iterator<Item = (MigrationId, Standing)> + '_ {
         self.moves.iter().map(|(migration, moving)| (*migration, moving.standing))
     }
 
-    /// Slots of a migration that are on their way.
+    /// The slots of a migration in progress.
     pub fn moving(&self, migration: MigrationId) -> Option<&SlotSet> {
         self.moves.get(&migration).map(|moving| &moving.slots)
     }
 
-    /// Slots of which the group holds entries that nobody sees.
+    /// Slots whose entries are in the keyspace but are not served.
     pub fn hidden(&self) -> SlotSet {
         let mut hidden = SlotSet::empty();
         let held =
@@ -121,17 +121,17 @@ impl Ownership {
         hidden
     }
 
-    /// Version of the group when this slot came here: what was known of a key before was known elsewhere.
+    /// The group's version when it acquired this slot. The earlier history of the slot's keys is unknown here.
     pub fn came(&self, slot: Slot) -> u64 {
         if self.marks.is_empty() { 0 } else { self.marks.get(&slot).map_or(0, |mark| mark.came) }
     }
 
-    /// A step spoke of this epoch.
+    /// Records the routing epoch that a step carried.
     pub fn learn(&mut self, epoch: RoutingEpoch) {
         self.epoch = self.epoch.max(epoch);
     }
 
-    /// Whether no slot was touched by this migration or a later one, nor was it begun before the group was.
+    /// Whether the migration began after the group was created, and neither it nor a later one touched these slots.
     fn is_new(&self, migration: MigrationId, slots: &SlotSet) -> bool {
         migration > self.after
             && self
@@ -147,7 +147,7 @@ impl Ownership {
         }
     }
 
-    /// The target begins to take slots in. False if it cannot: it has one of them, or a later migration was here.
+    /// The target begins to stage the slots. False if it has one of them, or a later migration was here.
     pub fn begin(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
         if let Some(moving) = self.moves.get(&migration) {
             return moving.standing == Standing::Staged && moving.slots == *slots;
@@ -164,7 +164,7 @@ impl Ownership {
         true
     }
 
-    /// The source serves the slots no more. False if it does not own all of them, or a later migration was here.
+    /// The source stops serving the slots. False if it does not own all of them, or a later migration was here.
     pub fn fence(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
         if let Some(moving) = self.moves.get(&migration) {
             return moving.standing == Standing::Fenced && moving.slots == *slots;
@@ -178,12 +178,12 @@ impl Ownership {
         true
     }
 
-    /// The target has all there is.
+    /// The target has received all entries.
     pub fn seal(&mut self, migration: MigrationId) -> bool {
         self.pass(migration, Standing::Staged, Standing::Sealed)
     }
 
-    /// The target serves the slots; `version` is above all that came. False unless they are sealed, or served.
+    /// The target serves the slots; `version` is above all imported ones. False unless they are sealed, or served.
     pub fn own(&mut self, migration: MigrationId, slots: &SlotSet, version: u64) -> bool {
         if self.standing(migration) != Some(Standing::Sealed) {
             return self.owned.contains_all(slots);
@@ -196,12 +196,12 @@ impl Ownership {
         true
     }
 
-    /// The source forgets the slots.
+    /// The source begins to remove the slots' entries.
     pub fn drop_fenced(&mut self, migration: MigrationId) -> bool {
         self.pass(migration, Standing::Fenced, Standing::Dropping)
     }
 
-    /// The source serves the slots again. Where nothing is fenced it is made sure that nothing will be.
+    /// The source serves the slots again. If they are not fenced, this migration can no longer fence them.
     pub fn unfence(&mut self, migration: MigrationId, slots: &SlotSet) {
         self.mark(migration, slots);
         if self.standing(migration) == Some(Standing::Fenced)
@@ -211,21 +211,21 @@ impl Ownership {
         }
     }
 
-    /// The target forgets what came. Where nothing did it is made sure that nothing will.
+    /// The target discards the staged slots. If they are not staged, this migration can no longer stage them.
     pub fn discard(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
         self.mark(migration, slots);
         self.pass(migration, Standing::Staged, Standing::Discarding)
             || self.pass(migration, Standing::Sealed, Standing::Discarding)
     }
 
-    /// Nothing is left of what was dropped or discarded.
+    /// All entries of the dropped or discarded slots are gone.
     pub fn freed(&mut self, migration: MigrationId) {
         if let Some(Standing::Dropping | Standing::Discarding) = self.standing(migration) {
             self.moves.remove(&migration);
         }
     }
 
-    /// From one state to the next; true if it is there now.
+    /// True if the slots are in state `to` afterwards.
     fn pass(&mut self, migration: MigrationId, from: Standing, to: Standing) -> bool {
         let Some(moving) = self.moves.get_mut(&migration) else { return false };
         if moving.standing == from {
@@ -234,14 +234,13 @@ impl Ownership {
         moving.standing == to
     }
 
-    /// Hash of all of it.
     pub fn digest(&self) -> u64 {
         let mut out = BytesMut::new();
         self.encode(&mut out);
         fold(&[xxhash_rust::xxh3::xxh3_64(&out)])
     }
 
-    /// Appends all of it. Marks are written in runs of slots that share one.
+    /// Slot histories are written in runs of slots that share one.
     pub fn encode(&self, out: &mut BytesMut) {
         self.owned.encode(out);
         put_varint(out, self.epoch.0);
@@ -275,7 +274,7 @@ impl Ownership {
     /// Reads what `encode` wrote.
     ///
     /// # Errors
-    /// If the bytes are none of its, or a slot is in two states.
+    /// If the bytes are malformed, or a slot is in two states.
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
         let malformed = || Error::Malformed { what: WHAT };
         let owned = SlotSet::decode(input)?;

@@ -1,17 +1,15 @@
-//! When keys were last removed, roughly: what a fill, or a watch, must know of a key that is not there.
+//! The approximate version at which each key was last removed. Fills and watches need it for absent keys.
 //!
-//! A fill may store its value only if nothing happened to the key since the fill was let through
-//! (docs/adr/0007). A key that is there says so by its version; one that is not has none. So the
-//! latest removal is kept here for each of a fixed number of buckets of the key hash: a fixed number
-//! of bytes, the same on every replica. Keys that share a bucket refuse each other's fills at times,
-//! which costs a fill and never a wrong value. In the same way a transaction that watches an absent key
-//! is aborted if a key of its bucket was removed since (`Watch::since`).
+//! A fill may store its value only if the key has not changed since its token was granted (docs/adr/0007). A
+//! present key shows that by its version; an absent key has none. So the latest removal is kept for each of a fixed
+//! number of buckets of the key hash: a fixed number of bytes, the same on every replica. Keys that share a bucket
+//! sometimes refuse each other's fills, which costs a fill and never gives a wrong value. In the same way, a
+//! transaction that watches an absent key is aborted if a key of its bucket was removed since (`Watch::since`).
 
 use super::digest::mix;
 
-/// Buckets, 8 bytes each. What counts against a fill or a watch is only what was removed since the key
-/// was seen absent: a few milliseconds of a fill on its way through the log, and the length of a
-/// transaction.
+/// Buckets, 8 bytes each. Only removals since the key was seen absent count against a fill or a watch: a few
+/// milliseconds for a fill on its way through the log, and the length of a transaction.
 pub const BUCKETS: usize = 16 * 1024;
 
 /// The latest removal of each bucket, as a version.
@@ -25,13 +23,12 @@ pub struct Removals {
     digest: u64,
 }
 
-/// 0 for 0: what never happened leaves the digest as it was before there were removals.
+/// 0 for version 0: an unused bucket adds nothing to the digest.
 fn of_bucket(bucket: u64, version: u64) -> u64 {
     if version == 0 { 0 } else { mix(mix(bucket + 1).wrapping_add(version)) }
 }
 
 impl Removals {
-    /// None yet.
     pub fn new() -> Self {
         Removals { buckets: Box::new([0; BUCKETS]), floor: 0, digest: 0 }
     }
@@ -71,13 +68,13 @@ impl Removals {
         self.digest
     }
 
-    /// What was removed, as number and version; the number of the flush is `BUCKETS`.
+    /// The used buckets, as index and version; the last flush has the index `BUCKETS`.
     pub fn export(&self) -> Vec<(u32, u64)> {
         let all = self.buckets.iter().chain([&self.floor]).zip(0..);
         all.filter(|(version, _)| **version != 0).map(|(version, at)| (at, *version)).collect()
     }
 
-    /// Takes in what `export` gave; false if there is no such number.
+    /// Imports one element of `export`; false if the index is out of range.
     pub fn import(&mut self, at: u32, version: u64) -> bool {
         match usize::try_from(at) {
             Ok(BUCKETS) => self.note_all(version),
@@ -87,7 +84,7 @@ impl Removals {
         true
     }
 
-    /// Most elements that `export` gives.
+    /// Most elements that `export` returns.
     pub const EXPORTED_MAX: usize = BUCKETS + 1;
 }
 

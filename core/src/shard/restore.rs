@@ -1,5 +1,5 @@
-//! Builds a machine from the chunks of a snapshot, and believes none of them: order, checksums,
-//! counts, bytes and at last the digest must be what the header said.
+//! Builds a machine from the chunks of a snapshot and trusts none of them: order, checksums, counts, bytes and
+//! finally the digest must match the header.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,6 @@ struct Partial {
 }
 
 impl MachineRestorer {
-    /// A collector that has seen nothing.
     pub fn new() -> Self {
         Self::default()
     }
@@ -45,7 +44,7 @@ impl MachineRestorer {
     /// Adds the next chunk.
     ///
     /// # Errors
-    /// If it is damaged, out of place, or of another snapshot. The restorer is of no use then.
+    /// If it is damaged, out of order, or of another snapshot. The restorer cannot be used afterwards.
     pub fn push(&mut self, chunk: Bytes) -> Result<(), Error> {
         let Chunk { tag, sequence, last, mut records } = Chunk::open(chunk)?;
         if self.complete || sequence != self.sequence {
@@ -66,10 +65,10 @@ impl MachineRestorer {
         Ok(())
     }
 
-    /// Checks completeness and gives the machine.
+    /// Checks completeness and returns the machine.
     ///
     /// # Errors
-    /// If chunks are missing, or what they held is not what the header said.
+    /// If chunks are missing, or their contents do not match the header.
     pub fn finish(self) -> Result<Machine, Error> {
         match self.state {
             Some(state) if self.complete => state.finish(),

@@ -1,5 +1,5 @@
-//! What a group remembers of requests that may come again (INV-6): two memories, so that callers who
-//! choose request ids cannot push out what the nodes need for their own retries.
+//! The replies that a group remembers for retries (INV-6). Nodes and callers have separate session tables, so that
+//! callers who choose request ids cannot push out the replies that nodes need for their own retries.
 //!
 //! Both age by the **age** of the group and not by log time, which a leader's clock can make leap:
 //! each log entry adds the growth of log time, but at most `AGE_STEP_MS_MAX`.
@@ -14,7 +14,7 @@ use crate::types::limits::AGE_STEP_MS_MAX;
 use crate::types::slot_set::SlotSet;
 use crate::types::{IdempotencyKey, Origin, Reply};
 
-/// See the module's text.
+/// The session tables of nodes and of callers, and the group's age.
 #[derive(Debug)]
 pub struct RetryMemory {
     /// Milliseconds. Invariant: only grows, by at most `AGE_STEP_MS_MAX` an entry.
@@ -23,27 +23,26 @@ pub struct RetryMemory {
     callers: Sessions,
 }
 
-/// What a snapshot says of both memories, besides their sessions.
+/// The part of a `RetryMemory` that a snapshot's header holds: all but the sessions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Ages {
     /// Age of the group, milliseconds.
     pub age_ms: u64,
-    /// What was forgotten of nodes (`Sessions::forgotten_ms`).
+    /// `Sessions::forgotten_ms` of the nodes' table.
     pub nodes_forgotten_ms: u64,
-    /// What was forgotten of callers.
+    /// The same of the callers' table.
     pub callers_forgotten_ms: u64,
-    /// What other groups had forgotten of nodes and of callers when slots came from them
-    /// (`Sessions::came_forgotten_ms`).
+    /// `Sessions::came_forgotten_ms` of the nodes' and the callers' table.
     pub came_forgotten_ms: [u64; 2],
 }
 
 impl RetryMemory {
-    /// Nothing; `seed` is that of the group's key hash.
+    /// `seed` is that of the group's key hash.
     pub fn new(seed: u64) -> Self {
         RetryMemory { age_ms: 0, nodes: Sessions::new(seed), callers: Sessions::new(seed) }
     }
 
-    /// A log entry made log time grow by so much.
+    /// Ages the group after a log entry advanced log time.
     pub fn pass(&mut self, log_time_grew_ms: u64) {
         if taken_out(Safeguard::RetryBeforeExpiry) {
             self.age_ms = self.age_ms.saturating_add(log_time_grew_ms);
@@ -52,7 +51,7 @@ impl RetryMemory {
         self.age_ms = self.age_ms.saturating_add(log_time_grew_ms.min(AGE_STEP_MS_MAX));
     }
 
-    /// What is known of a write, of which `version` is the first version.
+    /// Looks up a write by its idempotency key; `version` is the write's first version.
     pub fn look(&mut self, idempotency_key: &IdempotencyKey, slots: &Slots, version: u64) -> Seen {
         let now = Moment { version, age_ms: self.age_ms };
         self.of_mut(idempotency_key.origin).look(idempotency_key, slots, now)
@@ -70,7 +69,7 @@ impl RetryMemory {
         self.of_mut(idempotency_key.origin).remember(idempotency_key, slots, reply, now);
     }
 
-    /// All writes of an entry were looked up: what is too old or too much goes.
+    /// Drops idle sessions and those past the bounds. Called after all writes of a log entry were looked up.
     pub fn settle(&mut self) {
         self.nodes.settle(self.age_ms);
         self.callers.settle(self.age_ms);
@@ -86,27 +85,26 @@ impl RetryMemory {
         self.nodes.iter()
     }
 
-    /// Sessions remembered.
+    /// The number of sessions.
     pub fn len(&self) -> usize {
         self.nodes.len() + self.callers.len()
     }
 
-    /// Whether no session is remembered.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Bytes that they count for.
+    /// Logical bytes of all sessions.
     pub fn bytes(&self) -> usize {
         self.nodes.bytes() + self.callers.bytes()
     }
 
-    /// Hash of all that decides a later answer.
+    /// Hash of all state that decides a later reply.
     pub fn digest(&self) -> u64 {
         fold(&[self.age_ms, self.nodes.digest(), self.callers.digest()])
     }
 
-    /// What a group that takes these slots over must know, beside `forgotten`.
+    /// The sessions that migrate with these slots. The target also needs `forgotten`.
     pub fn of_slots(&self, slots: &SlotSet) -> Vec<(Origin, u128, Session)> {
         let of = |origin: Origin| {
             let parts = self.of(origin).of_slots(slots);
@@ -115,13 +113,15 @@ impl RetryMemory {
         of(Origin::Node).chain(of(Origin::Caller)).collect()
     }
 
-    /// Age, and what was forgotten by then of nodes and of callers, here or where slots came from.
+    /// The group's age, then the age up to which sessions of nodes and of callers were forgotten, here or at
+    /// earlier owners of its slots.
     pub fn forgotten(&self) -> [u64; 3] {
         let of = |sessions: &Sessions| sessions.forgotten_ms().max(sessions.came_forgotten_ms());
         [self.age_ms, of(&self.nodes), of(&self.callers)]
     }
 
-    /// Takes in what another group says of slots that came here: the `forgotten` of that group, whose age is another.
+    /// Merges the sessions of slots that migrated here. The first argument is the source's `forgotten`, in the
+    /// source's age.
     pub fn take_in(
         &mut self,
         [their_age_ms, nodes_ms, callers_ms]: [u64; 3],
@@ -140,7 +140,6 @@ impl RetryMemory {
         }
     }
 
-    /// Age and what was forgotten.
     pub fn ages(&self) -> Ages {
         Ages {
             age_ms: self.age_ms,
@@ -150,7 +149,7 @@ impl RetryMemory {
         }
     }
 
-    /// A memory without sessions yet, of a snapshot.
+    /// Begins to restore from a snapshot; `import` adds the sessions.
     pub fn of_ages(seed: u64, ages: Ages) -> Self {
         let mut memory = RetryMemory { age_ms: ages.age_ms, ..RetryMemory::new(seed) };
         let [nodes_ms, callers_ms] = ages.came_forgotten_ms;
@@ -167,7 +166,7 @@ impl RetryMemory {
         of(Origin::Node).chain(of(Origin::Caller)).collect()
     }
 
-    /// Takes in a session of a snapshot; false if it breaks a bound.
+    /// Adds a session of a snapshot; false if it breaks a bound.
     pub fn import(&mut self, origin: Origin, id: u128, session: Session) -> bool {
         let used_before = session.used_age_ms <= self.age_ms;
         used_before && self.of_mut(origin).import(id, session)

@@ -1,4 +1,4 @@
-//! One session: the replies that a group remembers of it.
+//! One session and its remembered replies.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,23 +8,21 @@ use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;
 use crate::types::{Command, Refusal, Reply, Slot, TransactionStep};
 
-/// Bytes that a session counts for beside its replies: itself, its place in the order of use and in
-/// the table of sessions.
+/// Logical bytes of a session beside its replies: the struct, and its places in the order of use and in the table
+/// of sessions.
 pub const SESSION_BYTES: usize = 256;
 
-/// Slots that a write is about.
+/// The slots that a write touches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Slots {
     /// All slots of the group.
     All,
-    /// One.
     One(Slot),
-    /// Several. Invariant: ascending, at least two.
+    /// Invariant: ascending, at least two.
     Many(Box<[Slot]>),
 }
 
 impl Slots {
-    /// The slots of a command.
     pub fn of(command: &Command) -> Self {
         match command {
             Command::Transaction(transaction) => {
@@ -41,7 +39,7 @@ impl Slots {
         }
     }
 
-    /// These slots; all if there are none.
+    /// An empty iterator gives `All`.
     pub fn from_slots(slots: impl Iterator<Item = Slot>) -> Self {
         let mut slots: Vec<Slot> = slots.collect();
         slots.sort_unstable();
@@ -53,7 +51,7 @@ impl Slots {
         }
     }
 
-    /// As numbers; none for all slots.
+    /// Empty for `All`.
     pub fn as_slice(&self) -> &[Slot] {
         match self {
             Slots::All => &[],
@@ -62,7 +60,7 @@ impl Slots {
         }
     }
 
-    /// Whether both are about a slot.
+    /// Whether the two have a slot in common.
     pub fn meet(&self, other: &Slots) -> bool {
         match (self, other) {
             (Slots::All, _) | (_, Slots::All) => true,
@@ -73,12 +71,12 @@ impl Slots {
         }
     }
 
-    /// Whether one of them is in the set. What is about a group as a whole stays with the group, whatever its slots.
+    /// Whether one of the slots is in the set. False for `All`: a write to the whole group never migrates.
     pub fn are_in(&self, set: &SlotSet) -> bool {
         self.as_slice().iter().any(|slot| set.contains(*slot))
     }
 
-    /// Bytes beside itself.
+    /// Heap bytes.
     fn boxed_bytes(&self) -> usize {
         match self {
             Slots::Many(slots) => size_of_val(&slots[..]),
@@ -95,25 +93,22 @@ impl Slots {
     }
 }
 
-/// A remembered reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Remembered {
     /// Number of the request within its session.
     pub sequence: u64,
     /// Which part of the request.
     pub part: u16,
-    /// What it was about.
     pub slots: Slots,
-    /// What it was answered.
     pub reply: Reply,
 }
 
-/// Bytes that a remembered reply counts for beside the values in it.
+/// Logical bytes of a remembered reply beside the values in it.
 pub const REPLY_BYTES: usize = 72;
 const _: () = assert!(size_of::<Remembered>() <= REPLY_BYTES);
 
 impl Remembered {
-    /// Its name within the session: what replies are in order of.
+    /// Identifies the reply within its session, and orders the replies.
     pub fn name(&self) -> (u64, u16) {
         (self.sequence, self.part)
     }
@@ -124,10 +119,10 @@ impl Remembered {
     }
 }
 
-/// What is known of a request id.
+/// The result of looking up a request id.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Seen {
-    /// Never applied, as far as the memory reaches.
+    /// Not applied before.
     New,
     /// Applied before, with this reply.
     Again(Reply),
@@ -135,7 +130,7 @@ pub enum Seen {
     Forgotten,
 }
 
-/// One session.
+/// The remembered replies of one session.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Session {
     /// Version of the write that used it last: its place in the order of use.
@@ -144,7 +139,7 @@ pub struct Session {
     pub used_age_ms: u64,
     /// Every sequence below was forgotten if it was ever used.
     pub forgotten_below: u64,
-    /// What had been forgotten when it began (`Sessions::forgotten_ms`): it may be one of those.
+    /// `Sessions::forgotten_ms` when the session began: it may continue a session that was dropped.
     pub forgotten_ms: u64,
     /// Invariant: ascending by sequence and part, at most `SESSION_REPLIES_MAX`, none below
     /// `forgotten_below`.
@@ -165,16 +160,15 @@ pub fn weight(reply: &Reply) -> usize {
 }
 
 impl Session {
-    /// One that begins when so much was forgotten (`Session::forgotten_ms`).
     pub fn new(forgotten_ms: u64) -> Self {
         Session { forgotten_ms, ..Session::default() }
     }
 
-    /// What is known of a part of a request. `born_ms` is the age of the group before which it was
-    /// surely not sent; none if it is sent for the first time.
+    /// Looks up a part of a request. `born_ms` is the group's age before which the request was surely not sent;
+    /// `None` if it is sent for the first time.
     ///
-    /// Slots move together, but a request that is sent again may be parted in another way. A part that
-    /// meets another one in a slot was applied at least there.
+    /// Slots migrate together, but a retried request may be split in another way. A part that shares a slot with a
+    /// remembered part was applied at least in that slot.
     pub fn look(&self, sequence: u64, part: u16, slots: &Slots, born_ms: Option<u64>) -> Seen {
         let first = self.place((sequence, 0));
         let mut met = false;
@@ -198,8 +192,8 @@ impl Session {
         self.heavy.get(&name).copied()
     }
 
-    /// What is known of requests about some of these slots, for the group that they go to. A reply that would be a burden
-    /// on the way gives way to the refusal that a retry then gets, and many go in several parts.
+    /// The replies for these slots, for the target of a migration. A reply that is too large to send is replaced by
+    /// the refusal that a retry then gets. Many replies are split over several sessions.
     pub fn of_slots(&self, slots: &SlotSet) -> Vec<Session> {
         let new = || Session { forgotten_below: self.forgotten_below, ..Session::default() };
         let (mut parts, mut bytes) = (vec![new()], 0);
@@ -220,15 +214,15 @@ impl Session {
         parts
     }
 
-    /// Bytes it counts for: what its buffers take, by the number of replies alone, so that every
-    /// replica counts the same.
+    /// Logical bytes: the size of the buffers, computed from the number of replies alone, so that every replica
+    /// counts the same.
     pub fn bytes(&self) -> usize {
         let places =
             if self.replies.is_empty() { 0 } else { self.replies.len().next_power_of_two() };
         SESSION_BYTES + places * REPLY_BYTES + self.boxed_bytes
     }
 
-    /// Takes out a reply that must go before one of this sequence can be remembered, and its version if
+    /// Evicts a reply that must go before one of this sequence can be remembered. Returns it, with its version if
     /// it carries values.
     pub fn make_room(&mut self, sequence: u64) -> Option<(Remembered, Option<u64>)> {
         let lowest = self.replies.front()?.sequence;
@@ -244,7 +238,7 @@ impl Session {
         Some((dropped, version))
     }
 
-    /// Remembers a reply for which there is room; false if it is itself the one to forget.
+    /// Remembers a reply, after `evict_for`; false if the reply is itself the one to forget.
     pub fn remember(&mut self, new: Remembered, version: u64) -> bool {
         let full = self.replies.len() >= SESSION_REPLIES_MAX;
         if full || new.sequence < self.forgotten_below {
@@ -253,7 +247,7 @@ impl Session {
         }
         let at = self.place(new.name());
         if self.replies.len() == self.replies.capacity() {
-            // No more than is counted, also after a copy, which has no room to spare.
+            // Allocates no more than `bytes` counts, also after a clone, which has no spare capacity.
             let places = (self.replies.len() + 1).next_power_of_two();
             self.replies.reserve_exact(places - self.replies.len());
         }
@@ -265,7 +259,7 @@ impl Session {
         true
     }
 
-    /// Puts another reply in the place of one that carries values; gives the old one.
+    /// Replaces a reply that carries values; returns the old one.
     pub fn replace_heavy(&mut self, name: (u64, u16), reply: Reply) -> Option<Remembered> {
         let at = self.replies.binary_search_by_key(&name, Remembered::name).ok()?;
         let old = self.replies[at].clone();
@@ -274,7 +268,6 @@ impl Session {
         Some(old)
     }
 
-    /// The reply of this name.
     pub fn reply(&self, name: (u64, u16)) -> Option<&Remembered> {
         self.replies.get(self.place(name)).filter(|known| known.name() == name)
     }

@@ -36,7 +36,7 @@ pub fn put_session(out: &mut BytesMut, origin: Origin, id: u128, session: &Sessi
 /// Reads a session.
 ///
 /// # Errors
-/// If the bytes are none.
+/// If the bytes are malformed.
 pub fn get_session(input: &mut Bytes) -> Result<(Origin, u128, Session), Error> {
     let origin = match get_u8(input, "session asker")? {
         0 => Origin::Node,
@@ -77,7 +77,7 @@ pub fn get_session(input: &mut Bytes) -> Result<(Origin, u128, Session), Error> 
 fn get_slots(input: &mut Bytes) -> Result<Slots, Error> {
     let what = "session slots";
     let count = get_varint(input, what)?;
-    // Of the keys of a transaction, two of a step at most, and those it watches.
+    // A transaction has at most two keys a step, and the keys that it watches.
     if count > 3 * TRANSACTION_OPERATIONS_MAX as u64 || input.remaining() < 2 * count as usize {
         return Err(Error::Malformed { what });
     }
@@ -89,7 +89,7 @@ fn get_slots(input: &mut Bytes) -> Result<Slots, Error> {
     Ok(Slots::from_slots(slots.into_iter()))
 }
 
-/// As `reply_record` has it, but for two refusals whose tags were given here the other way round.
+/// As `reply_record`, except for two refusals whose tags are swapped in this format.
 fn put_remembered(out: &mut BytesMut, reply: &Reply) {
     match reply {
         Reply::Refused(Refusal::TooLarge { bytes, bytes_max }) => {

@@ -1,15 +1,15 @@
-//! First replies by request id, so that a retried operation is applied once and gets the first
-//! answer (INV-6): one memory of them, with bounds of its own (`retry_memory` has two).
+//! A bounded table of first replies by request id, so that a retried operation is applied once and gets the first
+//! reply (INV-6). `retry_memory` holds two such tables.
 //!
-//! A session remembers its `SESSION_REPLIES_MAX` highest sequences. What is lower than anything it
-//! ever dropped is refused as forgotten: it may have been applied. Whole sessions are dropped when
-//! unused for `SESSION_IDLE_MS_MAX` of age, and the least recently used ones past `SESSIONS_MAX` or
-//! `SESSIONS_BYTES_MAX`. The highest age at which a dropped one was last used is kept: a retry of an
-//! unknown session that may have begun before is refused as forgotten as well.
+//! A session remembers its `SESSION_REPLIES_MAX` highest sequences. A sequence up to the highest one that it
+//! dropped is refused as forgotten: it may have been applied. Whole sessions are dropped when unused for
+//! `SESSION_IDLE_MS_MAX` of age, and the least recently used ones past `SESSIONS_MAX` or `SESSIONS_BYTES_MAX`. The
+//! table keeps the highest age at which a dropped session was last used: a retry of an unknown session that may
+//! have begun before that age is refused as forgotten as well.
 //!
-//! Replies that carry values are remembered up to `SESSION_REPLY_BYTES_MAX` bytes. Past that the oldest
-//! of them, whichever session's it is, gives way to the refusal that a retry of it gets from then on:
-//! `SessionExpired`, which says that it may have been applied, and it was.
+//! Replies that carry values are remembered up to `SESSION_REPLY_BYTES_MAX` bytes. Past that, the oldest of them in
+//! any session is replaced by `SessionExpired`. A retry then learns that the write may have been applied, and it
+//! was.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hasher};
@@ -33,13 +33,13 @@ use crate::types::{IdempotencyKey, Refusal, Reply};
 /// Sessions dropped for idleness by one log entry.
 const EXPIRE_STEP: usize = 64;
 
-// The largest session is one of many: a transaction names at most two keys a step, and as many watches.
+// Many sessions of the largest size fit: a transaction names at most two keys a step, and as many watches.
 const _: () = assert!(
     (SESSION_BYTES + SESSION_REPLIES_MAX * (REPLY_BYTES + 2 * 3 * TRANSACTION_OPERATIONS_MAX)) * 8
         < SESSIONS_BYTES_MAX
 );
 
-/// When something happens.
+/// The version and the group's age at which a write is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Moment {
     /// Version of the write, or of the first of its steps: no two writes have the same.
@@ -48,15 +48,15 @@ pub struct Moment {
     pub age_ms: u64,
 }
 
-/// A memory of sessions.
+/// A table of sessions.
 pub struct Sessions {
     /// In order of use. Shared so that a snapshot is a list of pointers: a session in use is
     /// copied only while a snapshot holds it.
     sessions: LruCache<u128, Arc<Session>, SessionHashing>,
     /// The highest age at which a dropped session was last used, plus 1; 0 while none was dropped.
     forgotten_ms: u64,
-    /// The same of what other groups had forgotten when slots came from them. It says nothing of a session that is
-    /// known here, which may have been one of those there.
+    /// The same for the groups that slots migrated from. Unlike `forgotten_ms` it also applies to a session that is
+    /// known here: the source may have dropped its part of that session.
     came_forgotten_ms: u64,
     totals: Totals,
 }
@@ -93,7 +93,7 @@ impl Totals {
         }
     }
 
-    /// A session was something else before: its digest, and the bytes it counted for.
+    /// Updates the sums after a session changed; `before` is its earlier digest and logical bytes.
     fn changed(&mut self, before: (u64, usize), id: u128, session: &Session) {
         self.digest = self.digest.wrapping_sub(before.0).wrapping_add(session.digest(id));
         self.bytes = self.bytes - before.1 + session.bytes();
@@ -101,7 +101,7 @@ impl Totals {
 }
 
 impl Sessions {
-    /// No sessions; `seed` is that of the group's key hash.
+    /// `seed` is that of the group's key hash.
     pub fn new(seed: u64) -> Self {
         Sessions {
             sessions: LruCache::unbounded_with_hasher(SessionHashing(seed)),
@@ -111,17 +111,15 @@ impl Sessions {
         }
     }
 
-    /// Sessions remembered.
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Whether no session is remembered.
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 
-    /// Bytes that sessions and replies count for, values included.
+    /// Logical bytes of sessions and replies, values included.
     pub fn bytes(&self) -> usize {
         self.totals.bytes + self.totals.heavy_bytes
     }
@@ -131,12 +129,12 @@ impl Sessions {
         self.forgotten_ms
     }
 
-    /// What other groups had forgotten when slots came from them, as `forgotten_ms`.
+    /// As `forgotten_ms`, for the groups that slots migrated from.
     pub fn came_forgotten_ms(&self) -> u64 {
         self.came_forgotten_ms
     }
 
-    /// Hash of all that decides a later answer: the replies, what was forgotten, and the order of use.
+    /// Hash of all state that decides a later reply: the replies, the forgotten ages, and the order of use.
     pub fn digest(&self) -> u64 {
         fold(&[self.totals.digest, self.forgotten_ms, self.came_forgotten_ms])
     }
@@ -154,7 +152,7 @@ impl Sessions {
         self.sessions.iter().map(|(id, session)| (*id, &**session))
     }
 
-    /// What is known of a write that came under this name; using a session keeps it.
+    /// Looks up a write by its idempotency key, and marks its session as used.
     pub fn look(&mut self, idempotency_key: &IdempotencyKey, slots: &Slots, now: Moment) -> Seen {
         let born_ms = idempotency_key.age_ms_max.map(|ms| now.age_ms.saturating_sub(ms));
         let id = idempotency_key.id.session;
@@ -173,8 +171,8 @@ impl Sessions {
         }
     }
 
-    /// Remembers the first reply to a write that `look` called new at this moment. The bounds on
-    /// sessions may be passed until `settle`.
+    /// Remembers the first reply to a write that `lookup` found new at `now`. The bounds on sessions may be
+    /// exceeded until `trim`.
     pub fn remember(
         &mut self,
         idempotency_key: &IdempotencyKey,
@@ -184,7 +182,7 @@ impl Sessions {
     ) {
         let (id, sequence) = (idempotency_key.id.session, idempotency_key.id.sequence);
         let mut reply = reply.clone();
-        // What is smaller than the key beside it could keep more alive than it counts for.
+        // A value that is smaller than its key could keep more memory alive than is counted.
         reply.detach(KEY_BYTES_MAX);
         let forgotten_ms = self.forgotten_ms;
         let mut before = None;
@@ -209,7 +207,7 @@ impl Sessions {
         }
     }
 
-    /// The oldest reply that carries values gives way to a refusal.
+    /// Replaces the oldest reply that carries values with a refusal.
     fn forget_oldest_heavy(&mut self) {
         let (&version, &(id, name)) =
             self.totals.heavy.first_key_value().expect("bytes are those of heavy replies");
@@ -252,9 +250,8 @@ impl Sessions {
         self.totals.bytes -= session.bytes();
     }
 
-    /// What a group that takes these slots over must know: the replies about them, and of each session
-    /// what it forgot. Least recently used first. What was forgotten of whole sessions is
-    /// `forgotten_ms`.
+    /// The sessions that migrate with these slots, least recently used first: the replies for the slots, and each
+    /// session's `forgotten_below`. Dropped sessions are covered by `forgotten_ms`.
     pub fn of_slots(&self, slots: &SlotSet) -> Vec<(u128, Session)> {
         let parts = |(id, session): (&u128, &Arc<Session>)| {
             let id = *id;
@@ -267,13 +264,13 @@ impl Sessions {
         parts
     }
 
-    /// Other groups had forgotten so much when slots came from them, by the age of this one.
+    /// Records a source group's `forgotten_ms`, converted to this group's age.
     pub fn forget_elsewhere(&mut self, forgotten_ms: u64) {
         self.came_forgotten_ms = self.came_forgotten_ms.max(forgotten_ms);
     }
 
-    /// Takes in what another group remembered of a session about slots that came here; `next_version` gives versions
-    /// of this group that no write has. The bounds may be passed until `settle`.
+    /// Merges the source's part of a session after slots migrated here. `next_version` returns versions of this
+    /// group that no write has. The bounds may be exceeded until `trim`.
     pub fn take_in(
         &mut self,
         id: u128,
@@ -287,7 +284,7 @@ impl Sessions {
         let session = Arc::make_mut(self.sessions.get_or_insert_mut(id, new));
         session.forgotten_below = session.forgotten_below.max(part.forgotten_below);
         let below = session.forgotten_below;
-        // Also where no reply comes: what is below is forgotten from now on.
+        // Lower sequences are forgotten from now on, also if `part` has no reply.
         while session.replies().next().is_some_and(|known| known.sequence < below)
             && let Some((dropped, version)) = session.make_room(below)
         {
@@ -319,13 +316,12 @@ impl Sessions {
         all
     }
 
-    /// Takes in what was forgotten; the first of an import.
+    /// The first step of an import.
     pub fn import_forgotten_ms(&mut self, forgotten_ms: u64, came_forgotten_ms: u64) {
         (self.forgotten_ms, self.came_forgotten_ms) = (forgotten_ms, came_forgotten_ms);
     }
 
-    /// Takes in a session of a snapshot; called in the order of `export`. False if it is there
-    /// already or breaks a bound.
+    /// Adds a session of a snapshot; called in the order of `export`. False if it exists already or breaks a bound.
     pub fn import(&mut self, id: u128, session: Session) -> bool {
         let versions = || session.replies().filter_map(|r| session.heavy_version(r.name()));
         let distinct: std::collections::BTreeSet<u64> = versions().collect();

@@ -1,30 +1,28 @@
-//! What cache entries are besides a key and a value.
+//! The shapes of cache entries: plain values, locks and filled values.
 
-/// What an entry is besides a key and a value.
+/// Says how the data of an entry is to be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shape {
-    /// Nothing.
     Plain,
-    /// A lock: the value is its owner. Never evicted, and no value to any other command.
+    /// The value is the lock's owner. Never evicted, and refused by commands on values.
     Lock,
-    /// Filled under a token: a `Refill` stands behind the value.
+    /// Written under a fill token: a `Refill` follows the value.
     Filled,
 }
 
 /// When a value that was filled under a token is to be filled again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Refill {
-    /// From then on it is stale, log time in milliseconds; `NEVER` if it does not become so.
+    /// When the value becomes stale, log time in milliseconds; `NEVER` if it does not.
     pub soft_ms: u64,
-    /// How long it took to work out, milliseconds.
+    /// How long the value took to compute, milliseconds.
     pub cost_ms: u32,
 }
 
 impl Refill {
-    /// Bytes it takes behind a value.
+    /// Encoded size.
     pub const BYTES: usize = 12;
 
-    /// As bytes.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         bytes[..8].copy_from_slice(&self.soft_ms.to_le_bytes());
@@ -32,7 +30,7 @@ impl Refill {
         bytes
     }
 
-    /// From bytes; `None` if they are not as many.
+    /// `None` unless the length is `BYTES`.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (soft_ms, cost_ms) = bytes.split_at_checked(8)?;
         Some(Refill {

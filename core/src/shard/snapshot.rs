@@ -1,9 +1,9 @@
 //! A point-in-time walk over the machine while later entries are applied.
 //!
-//! The walk goes over the slab in chunks. Whatever changes in a place it has not come to yet is
-//! first saved as a pre-image (a pointer to the old value, not a copy): Dragonfly's way. A bitmap
-//! remembers which places are dealt with, so each entry of the snapshot's point is given exactly
-//! once, and there are never more pre-images than entries at that point (INV-8).
+//! The walk goes over the slab in chunks. An entry that changes before the walk reaches it is first saved as a
+//! pre-image (a pointer to the old value, not a copy), as in Dragonfly. A bitmap records which ids are dealt with.
+//! So each entry of the snapshot's point is written exactly once, and there are never more pre-images than entries
+//! at that point (INV-8).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,31 +19,29 @@ use super::staging::Staging;
 use crate::testing::mutant::{Safeguard, taken_out};
 use crate::types::{MigrationId, Origin};
 
-/// Places looked at in one chunk: bounds the time of a chunk when the slab has many holes.
+/// Slab ids looked at in one chunk: bounds the time of a chunk when the slab has many holes.
 const PLACES_PER_CHUNK_MAX: u32 = 64 * 1024;
 
-/// What a walk goes over.
+/// The entries and the eviction order that a walk reads.
 #[derive(Debug)]
 pub struct Source {
-    /// The entries.
     pub keyspace: Keyspace,
-    /// Their order.
     pub order: Lru,
 }
 
-/// What the group takes in of a migration, on its way into a snapshot.
+/// The walk's progress through the staged data of one migration.
 #[derive(Debug)]
 struct StagingWalk {
     migration: MigrationId,
     staging: Arc<Staging>,
-    /// The first position that was not written yet; `None` before all else of it was.
+    /// The first position that was not written yet; `None` until the staging's own record is written.
     next: Option<u64>,
     /// Sessions written.
     sessions: usize,
 }
 
 impl StagingWalk {
-    /// Writes on, at most to a chunk of about so many bytes. False at the end.
+    /// Continues until the chunk has about `bytes_max` bytes. False at the end.
     fn write(&mut self, out: &mut ChunkWriter, bytes_max: usize) -> bool {
         let first = match self.next {
             Some(first) => first,
@@ -83,11 +81,11 @@ pub struct Walk {
     header: Header,
     tag: u64,
     sequence: u32,
-    /// Places at the snapshot's point are below.
+    /// All slab ids at the snapshot's point are below this one.
     end: EntryId,
-    /// Places below were walked.
+    /// Ids below this one were walked.
     next: EntryId,
-    /// One bit a place: saved as a pre-image, or empty at the snapshot's point and used since.
+    /// One bit per id: saved as a pre-image, or free at the snapshot's point and used since.
     settled: Vec<u64>,
     preimages: VecDeque<(Entry, u64)>,
     sessions: VecDeque<(Origin, u128, Arc<Session>)>,
@@ -95,8 +93,7 @@ pub struct Walk {
     removals: Option<Removals>,
     stagings: VecDeque<StagingWalk>,
     finished: bool,
-    /// What the machine held at the first flush since the snapshot's point; from there on nothing
-    /// changes in it.
+    /// The machine's contents at the first flush since the snapshot's point. They no longer change.
     flushed: Option<Source>,
 }
 
@@ -132,8 +129,7 @@ impl Walk {
         }
     }
 
-    /// The machine begins again empty: the walk goes on in what it held. Gives back what the walk
-    /// has no need of.
+    /// Called on a flush: the walk continues in the flushed contents. Returns them if it does not need them.
     pub fn flushed(&mut self, source: Source) -> Option<Source> {
         if self.finished || self.flushed.is_some() {
             return Some(source);
@@ -142,14 +138,14 @@ impl Walk {
         None
     }
 
-    /// What was flushed under the walk, at its end.
+    /// Ends the walk and returns the flushed contents that it kept.
     pub fn into_source(self) -> Option<Source> {
         self.flushed
     }
 
-    /// Called before the entry at a place changes, goes, or comes (`None`).
+    /// Called before the entry at `id` is changed, removed or inserted (`None`).
     pub fn before_change(&mut self, id: EntryId, entry: Option<&Entry>, order: &impl Eviction) {
-        // What comes after a flush is none of the snapshot's.
+        // Entries written after a flush are not part of the snapshot.
         if self.flushed.is_some() || id >= self.end || id < self.next || self.is_settled(id) {
             return;
         }
@@ -168,7 +164,7 @@ impl Walk {
         self.preimages.len()
     }
 
-    /// Writes the next chunk of about `bytes_max` bytes, `None` when all has been given.
+    /// Writes the next chunk of about `bytes_max` bytes; `None` after the last.
     pub fn chunk(&mut self, keyspace: &Keyspace, order: &Lru, bytes_max: usize) -> Option<Bytes> {
         if self.finished {
             return None;

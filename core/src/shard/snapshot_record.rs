@@ -24,7 +24,7 @@ use crate::types::wire::{
 use crate::types::{MigrationId, Origin, ValueKind};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"RCSN");
-/// Layout of the bytes: another one gets another number.
+/// Version of the layout: any change needs a new number.
 pub const FORMAT: u8 = 6;
 const FRAME_BYTES: usize = 4 + 1 + 8 + 4 + 1;
 const CRC_BYTES: usize = 4;
@@ -33,15 +33,15 @@ const RECORD_ENTRY: u8 = 1;
 const RECORD_SESSION: u8 = 2;
 /// A lock: an entry without a mark.
 const RECORD_LOCK: u8 = 3;
-/// An entry that was filled: one, and what belongs to the fill.
+/// A filled entry: an entry followed by its `Refill`.
 const RECORD_FILLED: u8 = 4;
 const RECORD_REMOVALS: u8 = 5;
-/// What the group takes in of a migration.
+/// The staged data of a migration, without its entries and sessions.
 const RECORD_STAGING: u8 = 6;
-/// A cache entry or a session of it: behind the id of the migration as any other.
+/// A staged cache entry or session: the migration's id, then the usual record.
 const RECORD_STAGED: u8 = 7;
 
-/// What a snapshot says of the whole machine.
+/// The machine's scalar state, and the totals that a restore checks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Header {
     /// Log time, milliseconds.
@@ -54,23 +54,21 @@ pub struct Header {
     pub hash_seed: u64,
     /// Ticks of the eviction order.
     pub tick: u64,
-    /// Cache entries.
+    /// The number of cache entries.
     pub keys: u64,
-    /// Logical bytes of them.
+    /// Their logical bytes.
     pub bytes: u64,
-    /// Sessions.
+    /// The number of sessions.
     pub sessions: u64,
-    /// Age of the group, and what was forgotten of sessions.
     pub ages: Ages,
     /// Digest of the machine.
     pub digest: u64,
-    /// The last version given.
+    /// The last version assigned.
     pub version: u64,
-    /// Migrations of which the group takes something in.
+    /// The number of incoming migrations.
     pub stagings: u64,
     /// Limit of logical bytes that the group began with.
     pub first_bytes_max: u64,
-    /// Slots served, and those on their way.
     pub ownership: Ownership,
 }
 
@@ -127,7 +125,7 @@ impl Header {
         })
     }
 
-    /// Names the snapshot: the hash of its header.
+    /// Identifies the snapshot: the hash of its header.
     pub fn tag(&self) -> u64 {
         let mut out = BytesMut::new();
         self.encode(&mut out);
@@ -179,20 +177,19 @@ impl ChunkWriter {
         put_entry(&mut self.out, entry, mark);
     }
 
-    /// Appends what the group takes in of a migration, but for the entries and sessions.
+    /// Appends the staged data of a migration, without its entries and sessions.
     pub fn staging(&mut self, migration: MigrationId, staging: &Staging) {
         self.out.put_u8(RECORD_STAGING);
         put_varint(&mut self.out, migration.0);
         staging.encode(&mut self.out);
     }
 
-    /// Begins a record of such an entry or session: the next one.
+    /// Marks the next entry or session as staged by this migration.
     pub fn staged(&mut self, migration: MigrationId) {
         self.out.put_u8(RECORD_STAGED);
         put_varint(&mut self.out, migration.0);
     }
 
-    /// Appends when keys were last removed.
     pub fn removals(&mut self, removals: &Removals) {
         let out = &mut self.out;
         out.put_u8(RECORD_REMOVALS);
@@ -204,7 +201,6 @@ impl ChunkWriter {
         }
     }
 
-    /// Appends a session.
     pub fn session(&mut self, origin: Origin, id: u128, session: &Session) {
         put_session_record(&mut self.out, origin, id, session);
     }
@@ -226,7 +222,7 @@ pub fn put_entry(out: &mut BytesMut, entry: &Entry, mark: u64) {
         Shape::Filled => RECORD_FILLED,
     });
     out.put_u8(entry.kind.tag());
-    // Never is all ones: fixed width is no longer on the whole.
+    // `NEVER` is all ones, so a varint would not be shorter on average.
     out.put_u64_le(entry.deadline_ms);
     put_varint(out, entry.version);
     put_varint(out, mark);
@@ -243,12 +239,12 @@ pub fn put_session_record(out: &mut BytesMut, origin: Origin, id: u128, session:
     put_session(out, origin, id, session);
 }
 
-/// A chunk whose frame and checksum are sound.
+/// A chunk whose frame and checksum are valid.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chunk {
     /// Which snapshot it belongs to.
     pub tag: u64,
-    /// Its place.
+    /// Its number within the snapshot, from 0.
     pub sequence: u32,
     /// Whether it ends the snapshot.
     pub last: bool,
@@ -288,15 +284,12 @@ impl Chunk {
 /// One record of a snapshot.
 #[derive(Debug)]
 pub enum Record {
-    /// A cache entry.
     Entry(EntryRecord),
-    /// A session.
     Session(Origin, u128, Session),
-    /// When keys were last removed.
     Removals(Removals),
-    /// What the group takes in of a migration; its entries and sessions follow.
+    /// The staged data of a migration; its entries and sessions follow.
     Staging(MigrationId, Box<Staging>),
-    /// One of them.
+    /// One of those entries or sessions.
     Staged(MigrationId, Box<Record>),
 }
 
@@ -310,14 +303,12 @@ pub struct EntryRecord {
     version: u64,
     /// Mark in the eviction order; 0 for a lock.
     pub mark: u64,
-    /// What it is.
     pub shape: Shape,
-    /// What belongs to its fill, if it was filled.
+    /// The fill metadata, if the entry was written by a fill.
     pub refill: Option<Refill>,
 }
 
 impl EntryRecord {
-    /// What the entry is made of.
     pub fn parts(&self) -> Parts<'_> {
         Parts {
             key: &self.key,
@@ -332,7 +323,7 @@ impl EntryRecord {
 /// Reads the next record.
 ///
 /// # Errors
-/// If the bytes are none.
+/// If the bytes are malformed.
 pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
     match get_u8(input, "snapshot record")? {
         RECORD_ENTRY => get_entry(input, Shape::Plain).map(Record::Entry),
@@ -355,7 +346,7 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
         }
         RECORD_STAGED => {
             let migration = MigrationId(get_varint(input, "migration")?);
-            // Told by its tag: bytes must not decide how deep the stack becomes.
+            // Refuses nesting by its tag: input must not decide how deep the stack becomes.
             match input.first() {
                 Some(&(RECORD_STAGING | RECORD_STAGED)) => Err(Error::Malformed { what: "staged" }),
                 _ => Ok(Record::Staged(migration, Box::new(get_record(input)?))),

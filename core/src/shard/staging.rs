@@ -1,5 +1,5 @@
-//! What a group has taken in of slots that come to it. Nobody sees it until the migration is committed: it stands beside
-//! the keyspace, out of reach of reads, eviction and expiry.
+//! The data that a group has received for incoming slots. It is invisible until the migration is committed: it is
+//! kept beside the keyspace, out of reach of reads, eviction and expiry.
 
 use std::collections::BTreeMap;
 
@@ -16,32 +16,29 @@ use crate::types::{Manifest, Origin, Part};
 
 const WHAT: &str = "staging";
 
-/// A cache entry on its way: with the deadline and the mark of its source.
+/// A staged cache entry, with the deadline and the mark that it had at the source.
 #[derive(Clone, Debug)]
 pub struct Staged {
-    /// The entry.
     pub entry: Entry,
     /// Its place in the eviction order of the source; 0 for a lock.
     pub mark: u64,
 }
 
-/// A session on its way: whose, which, and its replies about the slots.
+/// A staged session: its origin, its id, and its replies for the slots.
 pub type StagedSession = (Origin, u128, Session);
 
-/// All that the source had.
+/// The complete data of a migration.
 pub struct Sealed {
-    /// What it said of it.
     pub manifest: Manifest,
-    /// Log time here when all of it had come.
+    /// This group's log time at the seal.
     pub sealed_ms: u64,
-    /// Those that were used last are behind the others.
+    /// Least recently used first.
     pub entries: Vec<Staged>,
-    /// Replies that are remembered.
     pub sessions: Vec<StagedSession>,
 }
 
-/// Log time here at which something ends that ends at `then_ms` by the source: as much time is left as when all had come.
-/// What was due at the source is due here.
+/// Converts a deadline from the source's log time to the target's: the time left at the fence counts from the seal.
+/// An entry that had expired at the source is expired at the target.
 pub fn here(then_ms: u64, manifest: &Manifest, sealed_ms: u64) -> u64 {
     match then_ms {
         NEVER => NEVER,
@@ -50,10 +47,10 @@ pub fn here(then_ms: u64, manifest: &Manifest, sealed_ms: u64) -> u64 {
     }
 }
 
-/// See the module's text.
+/// The staged data of one incoming migration.
 #[derive(Clone, Debug, Default)]
 pub struct Staging {
-    /// Parts taken in so far.
+    /// Parts received so far.
     parts: u32,
     entries: BTreeMap<u32, Vec<Staged>>,
     sessions: Vec<StagedSession>,
@@ -65,13 +62,13 @@ pub struct Staging {
     lock_bytes: u64,
     /// Invariant: the wrapping sum of `of_entry` over them.
     digest: u64,
-    /// Hash of all that came, in its order.
+    /// Hash of all parts received, in order.
     stream: u64,
-    /// What the source had, and log time here when all of it had come.
+    /// The source's manifest, and this group's log time at the seal.
     sealed: Option<(Manifest, u64)>,
 }
 
-/// What a part holds.
+/// The entries and sessions of one part.
 #[derive(Debug)]
 pub struct Decoded {
     entries: Vec<(u32, Staged)>,
@@ -79,10 +76,10 @@ pub struct Decoded {
 }
 
 impl Decoded {
-    /// Reads the records of a part for a group whose keys are hashed so.
+    /// Decodes the records of a part, hashing keys with the seed of `keyspace`.
     ///
     /// # Errors
-    /// If they are none, or an entry is not at one of the part's positions.
+    /// If they are malformed, or an entry is not at one of the part's positions.
     pub fn new(keyspace: &Keyspace, part: &Part) -> Result<Self, Error> {
         let malformed = || Error::Malformed { what: WHAT };
         let mut decoded = Decoded { entries: Vec::new(), sessions: Vec::new() };
@@ -107,7 +104,6 @@ impl Decoded {
         Ok(decoded)
     }
 
-    /// The entries.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().map(|(_, staged)| &staged.entry)
     }
@@ -129,7 +125,7 @@ impl Staging {
         self.lock_bytes
     }
 
-    /// Takes a part in: what was at its positions before gives way, unless it adds to that.
+    /// Applies a part. It replaces the entries at its positions, unless `Part::adds` is set.
     pub fn take(&mut self, part: &Part, decoded: Decoded) {
         for (first, last) in part.positions.iter().filter(|_| !part.adds) {
             let gone: Vec<u32> = self.entries.range(first..=last).map(|(at, _)| *at).collect();
@@ -154,7 +150,7 @@ impl Staging {
         self.entries.entry(position).or_default().push(staged);
     }
 
-    /// All has come, if it is what the source had; `log_time_ms` is that of this group.
+    /// Seals the staging if it matches the source's manifest; `log_time_ms` is this group's.
     pub fn seal(&mut self, manifest: &Manifest, log_time_ms: u64) -> bool {
         let whole = (self.parts, self.keys, self.digest);
         if self.sealed.is_none() && whole == (manifest.parts, manifest.keys, manifest.digest) {
@@ -163,7 +159,8 @@ impl Staging {
         self.sealed.is_some_and(|(sealed, _)| sealed == *manifest)
     }
 
-    /// Time passed that nobody counted: as in the keyspace, locks that are held then are held for that much longer.
+    /// Extends the staged locks held at `before_ms` by time that no replica counted, as `Machine::extend_locks`
+    /// does.
     pub fn hold_locks_longer(&mut self, before_ms: u64, guessed_ms: u64) {
         let Some((manifest, sealed_ms)) = self.sealed else { return };
         for staged in self.entries.values_mut().flatten().filter(|staged| staged.entry.is_lock()) {
@@ -176,7 +173,7 @@ impl Staging {
         }
     }
 
-    /// All that came. `None` if it is not sealed.
+    /// `None` if it is not sealed.
     pub fn into_sealed(self) -> Option<Sealed> {
         let mut entries: Vec<Staged> = self.entries.into_values().flatten().collect();
         // Locks have no mark: their versions tell them apart.
@@ -185,7 +182,6 @@ impl Staging {
         Some(Sealed { manifest, sealed_ms, entries, sessions: self.sessions })
     }
 
-    /// Hash of all of it.
     pub fn digest(&self) -> u64 {
         let (manifest, sealed_ms) = self.sealed.unzip();
         let sealed = manifest.map_or(0, |manifest| manifest.digest.wrapping_add(manifest.version));
@@ -197,7 +193,6 @@ impl Staging {
         self.entries.range(position..).map(|(position, staged)| (*position, staged))
     }
 
-    /// The sessions.
     pub fn sessions(&self) -> &[StagedSession] {
         &self.sessions
     }
@@ -216,7 +211,7 @@ impl Staging {
     /// Reads what `encode` wrote.
     ///
     /// # Errors
-    /// If the bytes are none of its.
+    /// If the bytes are malformed.
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
         let parts = get_varint(input, WHAT)?;
         let parts = u32::try_from(parts).map_err(|_| Error::Malformed { what: WHAT })?;
@@ -229,7 +224,7 @@ impl Staging {
         Ok(Staging { parts, stream, sealed, ..Staging::default() })
     }
 
-    /// Takes in an entry or a session of a snapshot.
+    /// Adds an entry or a session of a snapshot.
     ///
     /// # Errors
     /// If it is neither.

@@ -1,12 +1,12 @@
-//! Who wants to hear, on this replica, that a key was changed: callers that wait for a key. What they
-//! hear changes nothing in the machine and is no part of what is replicated.
+//! Notifies the callers on this replica that wait for a key to change. Notifications change nothing in the machine
+//! and are not replicated.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use crate::types::SlotSet;
 
-/// Hears of changes while an entry is applied: must not wait, and must not ask the machine.
+/// Called while a log entry is applied: must not block, and must not call the machine.
 pub trait Watcher: Debug + Send + Sync {
     /// A key of this hash was written, or removed, or a delete found it absent.
     fn changed(&self, hash: u32);
@@ -14,7 +14,7 @@ pub trait Watcher: Debug + Send + Sync {
     /// Every key may have changed.
     fn all_changed(&self);
 
-    /// These slots are served elsewhere, or wait for it: nobody hears of a change here any more.
+    /// These slots were fenced: this replica reports no more changes to them.
     fn left(&self, slots: &SlotSet);
 }
 

@@ -1,19 +1,17 @@
-//! The rate of one clock as measured by another, from messages that carry the sender's clock, and
-//! what it makes of an age that was counted on the slower of the two.
+//! Measures the rate of another node's clock from messages that carry it, and bounds an age that was counted on the
+//! slower of the two clocks.
 //!
-//! A clock may run fast or slow by `DRIFT_PER_MILLE` against another and nobody needs to know: the
-//! bound of an age has that much taken off (twice, once for each clock). A clock that is further off
-//! is found by measuring: an age is multiplied by the measured ratio where the own clock is the
-//! slower one. Messages are late by amounts that differ; of each `BUCKET_US` the one that was the
-//! least late counts.
+//! Clocks may differ by `DRIFT_PER_MILLE` without being measured: the bound of an age allows for that much, once
+//! for each clock. A larger difference is measured: an age is multiplied by the measured ratio if the local clock
+//! is the slower one. Message delays vary, so only the least delayed message of each `BUCKET_US` counts.
 
 use std::collections::VecDeque;
 
 /// How far the rates of clocks may be off without being measured, in thousandths.
 pub const DRIFT_PER_MILLE: u64 = 1;
-/// A rate that was not measured for this long is not known any more, microseconds.
+/// A measured rate expires after this long, microseconds.
 pub const MEASURED_US_MAX: u64 = 10_000_000;
-/// Clocks that run alike, in parts per million.
+/// The ratio of two equal rates, in parts per million.
 pub const EVEN_PPM: u64 = 1_000_000;
 
 /// Of all messages within this time one counts, microseconds.
@@ -24,7 +22,7 @@ const BUCKETS_MAX: usize = 16;
 /// would count for more than those between clocks.
 const SPAN_US_MIN: u64 = 1_000_000;
 
-/// What both clocks showed when a message arrived.
+/// Both clocks at the arrival of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Sample {
     own_us: u64,
@@ -32,13 +30,13 @@ struct Sample {
 }
 
 impl Sample {
-    /// How far the other clock is ahead; larger for a message that was less late.
+    /// How far the other clock is ahead; larger for a less delayed message.
     fn ahead(self) -> i128 {
         i128::from(self.other_us) - i128::from(self.own_us)
     }
 }
 
-/// One bucket: where it began, and its least late message.
+/// One bucket: its start, and its least delayed message.
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     begin_us: u64,
@@ -55,7 +53,7 @@ pub struct RateMeter {
 }
 
 impl RateMeter {
-    /// A message arrived at `own_us` of the own clock that left at `other_us` of the other one.
+    /// Records a message that left at `other_us` of the other clock and arrived at `own_us` of the local one.
     pub fn see(&mut self, own_us: u64, other_us: u64) {
         let sample = Sample { own_us, other_us };
         match self.buckets.back_mut() {
@@ -75,9 +73,8 @@ impl RateMeter {
         }
     }
 
-    /// Measures over the buckets that are complete: over all of them, which is the most exact where the rates are
-    /// steady, and over the last second, which finds one that has changed. The higher one counts: an age may be called
-    /// higher than it is.
+    /// Measures over the complete buckets twice: over all of them, which is the most exact for steady rates, and
+    /// over the last second, which detects a change. The higher rate counts: an age may be overestimated.
     fn measure(&mut self, own_us: u64) {
         let Some(last) = self.buckets.back().map(|bucket| bucket.best) else { return };
         let mut longer = self
@@ -95,8 +92,8 @@ impl RateMeter {
         self.measured = Some((over_all.max(lately), own_us));
     }
 
-    /// From here on another clock is measured. The last rate stands until it is too old: which clock
-    /// it was measured against says little about the own one.
+    /// Begins to measure another clock. The last rate is kept until it expires: it says more about the local clock
+    /// than about the one it was measured against.
     pub fn begin(&mut self) {
         self.buckets.clear();
     }
@@ -107,16 +104,16 @@ impl RateMeter {
         first.zip(self.measured).is_some_and(|(first, (_, at_us))| first.begin_us < at_us)
     }
 
-    /// The other clock's rate in millionths of the own one's, at `own_us`; `None` if it was not
-    /// measured within `MEASURED_US_MAX`.
+    /// The other clock's rate in millionths of the local one's, at `own_us`; `None` if it was not measured within
+    /// `MEASURED_US_MAX`.
     pub fn rate_ppm(&self, own_us: u64) -> Option<u64> {
         let (rate_ppm, at_us) = self.measured?;
         (own_us.saturating_sub(at_us) <= MEASURED_US_MAX).then_some(rate_ppm)
     }
 }
 
-/// Upper bound of an age that the own clock counted as `age_ms`: where the own clock is the slower
-/// one it counted too little, and both may drift.
+/// Upper bound of an age that the local clock counted as `age_ms`: a slower local clock counted too little, and
+/// both clocks may drift.
 pub fn age_bound_ms(age_ms: u64, rate_ppm: u64) -> u64 {
     let slow = u128::from(rate_ppm.max(EVEN_PPM));
     let parts = u128::from(EVEN_PPM) * 1_000;

@@ -1,5 +1,4 @@
-//! When a queue is overloaded and who is refused then: by how long operations waited in it, not by
-//! how many there are.
+//! Detects an overloaded queue and sheds load, by how long operations waited in it, not by how many there are.
 //!
 //! CoDel (Nichols and Jacobson 2012, RFC 8289) as servers use it (Maurer 2015, "Fail at Scale", ACM
 //! Queue 13(8)). A queue that empties now and then, or whose operations are sometimes served soon,
@@ -10,41 +9,40 @@
 //! - no more is let in than is served within one and a half targets at the present pace
 //!   ([`QueueDelay::room`]), so that the rest is refused at once instead of late.
 //!
-//! It ends when the queue is short (an operation served sooner than the target, or none left) and
-//! nobody had to be refused for an interval; then everything is let in again. Being short alone says
-//! nothing while others are turned away at the entrance: without the second condition the queue would
-//! swing between empty and far too long. Pure: time is an argument, in microseconds of any one clock that does not go back.
+//! The overload ends when the queue is short (an operation served sooner than the target, or none left) and nothing
+//! was refused for an interval; then everything is admitted again. A short queue alone proves nothing while
+//! operations are refused at admission: without the second condition the queue would swing between empty and far
+//! too long. Pure: time is an argument, in microseconds of any monotonic clock.
 
-/// Operations that may be queued whatever the pace: so few are no overload.
+/// Operations that may be queued at any service rate: so few are no overload.
 const ROOM_MIN: u64 = 16;
 
-/// What delay a queue may have.
+/// CoDel's parameters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DelayLimits {
-    /// Longest wait that is nobody's concern, microseconds.
+    /// The acceptable wait, microseconds.
     pub target_us: u64,
-    /// How long the waits must have been longer before anyone is refused, microseconds.
+    /// How long waits must exceed the target before an operation is refused, microseconds.
     pub interval_us: u64,
 }
 
 impl DelayLimits {
-    /// What an overloaded queue refuses to serve any more, microseconds of waiting.
+    /// The wait after which an overloaded queue refuses an operation, microseconds.
     pub fn refused_us(&self) -> u64 {
         self.target_us.saturating_mul(2)
     }
 }
 
-/// What becomes of an operation that has been taken off the queue.
+/// The decision on a dequeued operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Verdict {
-    /// It is served.
     Serve,
-    /// It has waited too long in a queue that stands.
+    /// It has waited too long in a standing queue.
     Refuse,
 }
 
-/// One queue, as its server sees it.
+/// The overload state of one queue.
 #[derive(Clone, Debug)]
 pub struct QueueDelay {
     limits: DelayLimits,
@@ -52,20 +50,19 @@ pub struct QueueDelay {
     above_since_us: Option<u64>,
     /// Invariant: only with `above_since_us`.
     overloaded: bool,
-    /// Last time anyone was refused, or the overload began.
+    /// When an operation was last refused, or the overload began.
     refused_at_us: u64,
-    /// Beginning of the present measurement of the pace.
+    /// Start of the current measurement of the service rate.
     window_from_us: u64,
     /// Operations served since.
     window_served: u64,
-    /// The queue was empty meanwhile: what was served says how much came, not how much could.
+    /// The queue was empty meanwhile: the count measures the arrival rate, not the service rate.
     window_emptied: bool,
     /// Operations served within one and a half targets, as last measured.
     room: Option<u64>,
 }
 
 impl QueueDelay {
-    /// An empty queue.
     pub fn new(limits: DelayLimits) -> Self {
         QueueDelay {
             limits,
@@ -109,7 +106,7 @@ impl QueueDelay {
         Verdict::Serve
     }
 
-    /// Somebody was not let in for want of [`QueueDelay::room`].
+    /// Records that an operation was not admitted because the queue was at its [`QueueDelay::room`].
     pub fn refused(&mut self, now_us: u64) {
         self.refused_at_us = now_us;
     }
@@ -120,13 +117,13 @@ impl QueueDelay {
         self.calm(now_us);
     }
 
-    /// So little is asked for that whatever waits does not wait for others.
+    /// Ends the overload: the load is so low that no operation waits for another.
     pub fn idle(&mut self) {
         self.above_since_us = None;
         self.overloaded = false;
     }
 
-    /// True while the queue stands.
+    /// True while there is a standing queue.
     pub fn overloaded(&self) -> bool {
         self.overloaded
     }
@@ -139,7 +136,6 @@ impl QueueDelay {
         }
     }
 
-    /// The limits.
     pub fn limits(&self) -> DelayLimits {
         self.limits
     }
@@ -156,7 +152,7 @@ impl QueueDelay {
         (self.window_from_us, self.window_served, self.window_emptied) = (now_us, 0, false);
     }
 
-    /// Counts what is served, and measures the pace once an interval.
+    /// Counts served operations, and measures the service rate once an interval.
     fn measure(&mut self, now_us: u64, operations: usize) {
         self.window_served = self.window_served.saturating_add(operations as u64);
         let took_us = now_us.saturating_sub(self.window_from_us);

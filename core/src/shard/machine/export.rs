@@ -1,4 +1,4 @@
-//! What a machine that is served no more holds, as entries that another group can import.
+//! Exports the contents of a machine that is no longer served, as entries that another group can import.
 
 use std::iter::Peekable;
 
@@ -12,9 +12,7 @@ use crate::types::Value;
 /// the import takes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExportedEntry {
-    /// The key.
     pub key: Bytes,
-    /// The value.
     pub value: Value,
     /// When it expires; `None` if never.
     pub expire_at_ms: Option<u64>,
@@ -24,25 +22,25 @@ pub struct ExportedEntry {
     pub cost_ms: u32,
 }
 
-/// How much of a machine is exported at a time; one entry at least.
+/// The size of one export batch; it holds at least one entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Portion {
     /// Most entries.
     pub writes_max: usize,
-    /// Bytes of keys and values after which it ends.
+    /// Most bytes of keys and values.
     pub bytes_max: usize,
 }
 
 impl Machine {
-    /// The place of each entry, the next to be evicted first. Locks have none.
+    /// The slab ids in eviction order, next victim first. Locks are not included.
     pub fn places_by_age(&self) -> Vec<EntryId> {
         let mut places: Vec<EntryId> = self.order.by_recency().map(|(id, _)| id).collect();
         places.reverse();
         places
     }
 
-    /// What log time is when the wall clock shows `wall_ms`, if it went on after this state was taken at `taken_ms` on that
-    /// clock: by what the wall was ahead of it, if the group knew, else by how long ago that is.
+    /// Log time at wall time `wall_ms`, for a state taken at wall time `taken_ms`. Uses the wall offset if the
+    /// group knew it, else the time elapsed since `taken_ms`.
     pub fn log_time_at(&self, wall_ms: u64, taken_ms: u64) -> u64 {
         let by_wall = self
             .wall_offset_ms
@@ -64,8 +62,8 @@ impl Machine {
         (0..self.keyspace.ids_end()).filter_map(|id| self.keyspace.peek(id))
     }
 
-    /// The entries at the next of these places that are alive at log time `at_ms`; `taken_ms` as for `log_time_at`. Locks
-    /// are left out: another owner may have taken them since.
+    /// Exports the next batch of `places` that are alive at log time `at_ms`; `taken_ms` as for `log_time_at`.
+    /// Locks are left out: another owner may have acquired them since.
     pub fn export(
         &self,
         places: &mut Peekable<impl Iterator<Item = EntryId>>,

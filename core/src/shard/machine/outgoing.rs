@@ -1,4 +1,5 @@
-//! What the leader of a group reads of slots that leave it: `core::outgoing`. Nothing here changes what is replicated.
+//! The leader reads the slots of an outgoing migration (see `shard::outgoing`). Nothing here changes replicated
+//! state.
 
 use super::Machine;
 use crate::shard::eviction::Eviction;
@@ -8,23 +9,23 @@ use crate::shard::outgoing::{Outgoing, PartWriter, Rest};
 use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};
 
 impl Machine {
-    /// Follows slots that leave, from now on. Those of another migration are followed no more.
+    /// Starts tracking changes to the slots of a migration, in place of any other migration.
     pub fn follow(&mut self, migration: MigrationId, slots: SlotSet) {
         self.outgoing = Some(Box::new(Outgoing::new(migration, slots)));
     }
 
-    /// Follows the slots of a migration no more.
+    /// Stops tracking the slots of a migration.
     pub fn unfollow(&mut self, migration: MigrationId) {
         self.outgoing.take_if(|outgoing| outgoing.migration == migration);
     }
 
-    /// How far the leader is; `None` if it does not follow the migration.
+    /// `None` if the migration is not tracked.
     pub fn behind(&self, migration: MigrationId) -> Option<Behind> {
         self.outgoing.as_ref().filter(|out| out.migration == migration).map(|out| out.behind())
     }
 
-    /// Reads what was not read yet, and after that what has changed: one part, or a few where one position holds more. `None` if the
-    /// migration is not followed.
+    /// Reads the unread positions, and after those the changed ones. Returns one part, or several if one position
+    /// is larger than a part. `None` if the migration is not tracked.
     pub fn next_parts(&mut self, migration: MigrationId, number: u32) -> Option<Vec<Part>> {
         let mut outgoing = self.outgoing.take_if(|out| out.migration == migration)?;
         let mut writer = PartWriter::new(number);
@@ -75,7 +76,7 @@ impl Machine {
             }
         }
         if writer.adds() {
-            // What follows is said from there on.
+            // The next part starts at the following position.
             outgoing.next = reached.and_then(|position| position.checked_add(1));
             return;
         }
@@ -83,8 +84,8 @@ impl Machine {
         outgoing.next = None;
     }
 
-    /// Slots were fenced. If they are followed, what is left of them is put aside as it is now: what expires or is
-    /// evicted here from now on was there when they were fenced.
+    /// Called at the fence. Captures the unsent data of tracked slots now, so that later expiry or eviction here
+    /// does not change what the target gets.
     pub(super) fn keep_rest(&mut self, migration: MigrationId) {
         let Some(mut outgoing) = self.outgoing.take_if(|out| out.migration == migration) else {
             return;
@@ -108,20 +109,20 @@ impl Machine {
         self.outgoing = Some(outgoing);
     }
 
-    /// What is left to be sent of slots that were fenced while they were followed.
+    /// Takes the unsent data of slots that were fenced while they were tracked.
     pub fn take_rest(&mut self, migration: MigrationId) -> Option<Rest> {
         let outgoing = self.outgoing.as_mut().filter(|out| out.migration == migration)?;
         outgoing.rest.take()
     }
 
-    /// An entry came, or went.
     pub(super) fn noted(&mut self, entry: &Entry, comes: bool) {
         if let Some(outgoing) = &mut self.outgoing {
             outgoing.noted(entry, comes);
         }
     }
 
-    /// Some of these slots that belong together: as many as have about so many keys and logical bytes, one at least.
+    /// The first slots of `among` that together hold about `keys_max` keys and `bytes_max` logical bytes; at least
+    /// one.
     pub fn portion(&self, among: &SlotSet, keys_max: usize, bytes_max: u64) -> SlotSet {
         let (mut portion, mut keys, mut bytes) = (SlotSet::empty(), 0, 0);
         for slot in among.iter() {
@@ -132,7 +133,7 @@ impl Machine {
                     return portion;
                 }
                 if keys > keys_max || bytes > bytes_max {
-                    // One that is larger than a portion goes alone.
+                    // A slot that exceeds the limits migrates alone.
                     portion.insert(slot);
                     return portion;
                 }

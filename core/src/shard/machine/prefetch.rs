@@ -1,8 +1,8 @@
-//! Loads what several keys will need into the processor's cache, side by side.
+//! Prefetches the memory of several keys into the processor's cache.
 //!
-//! A look-up is a chain of cache misses: index, slab, key. One after the other, each is waited for. Here one link of the
-//! chain is read for many keys in a short loop, so the misses overlap (group prefetching: Chen, Ailamaki, Gibbons and
-//! Mowry 2004). Nothing is changed and nothing is decided by it.
+//! A look-up is a chain of cache misses: index, slab, key. Done one key at a time, each miss stalls. Here one link
+//! of the chain is read for many keys in a short loop, so the misses overlap (group prefetching: Chen, Ailamaki,
+//! Gibbons and Mowry 2004). Prefetching changes no state and no result.
 
 use std::hint::black_box;
 
@@ -15,7 +15,6 @@ use crate::types::{Command, TransactionStep, Write};
 const GROUP: usize = 16;
 
 impl Machine {
-    /// For the keys of these writes.
     pub(super) fn prefetch_writes(&self, writes: &[Write]) {
         self.prefetch(writes.iter().flat_map(|write| {
             let (key, steps) = match &write.command {
@@ -26,7 +25,7 @@ impl Machine {
         }));
     }
 
-    /// See the module's text.
+    /// Prefetches the index, slab and key memory of these keys.
     pub fn prefetch<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) {
         loop {
             let (mut hashes, mut ids, mut count) = ([0; GROUP], [None; GROUP], 0);

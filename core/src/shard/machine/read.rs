@@ -1,4 +1,4 @@
-//! What reads, metrics and the comparison of replicas ask of the machine. Nothing here changes it.
+//! Read-only access to the machine: reads, metrics, and digests for comparing replicas.
 
 use std::ops::Range;
 
@@ -15,10 +15,9 @@ use crate::types::{
     Answer, Deadline, Found, Get, GetRange, Inspect, Meta, Query, Refusal, Size, Value, Version,
 };
 
-/// What a read finds.
+/// The result of looking up a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Lookup {
-    /// The key is alive.
     Found(Found),
     /// There is no such key, or its deadline is not after log time.
     Absent,
@@ -26,20 +25,20 @@ pub enum Lookup {
     DueAt(u64),
 }
 
-/// Log time (milliseconds) that the leader's clock has passed and that decides the answer, or what it says
-/// of a remaining time: propose a `Tick`, wait until it is applied, and read again.
+/// A log time (milliseconds) that the leader's clock has passed and that decides the answer or its remaining time
+/// to live. The caller proposes a `Tick`, waits until it is applied, and reads again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Due(pub u64);
 
-/// Log time stands still while nothing is written, and a remaining time that is asked for is shown by it, so
-/// that it never rises when another replica leads. Beyond so much it would be wrong.
+/// How far log time may lag the leader's clock before a TTL query needs a tick. Log time stands still while nothing
+/// is written, and a TTL is reported by log time so that it never rises when another replica leads.
 pub const SHOWN_BEHIND_MS_MAX: u64 = 500;
 
 /// Bytes from `start` to `end`, both included, of a value: `Query::GetRange`.
 fn byte_range(len: usize, start: i64, end: i64) -> Range<usize> {
     let len = i64::try_from(len).expect("values are bounded");
     let from_end = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };
-    // Two negative ends in the wrong order are nothing even where both lie before the value.
+    // Two negative bounds in the wrong order give an empty range, even if both lie before the value.
     let nothing = start < 0 && end < 0 && start > end;
     let (start, end) = (from_end(start), from_end(end).min(len - 1));
     if nothing || start > end {
@@ -56,7 +55,7 @@ pub struct MachineStats {
     pub keys: u64,
     /// Of them, entries with a deadline.
     pub keys_with_deadline: u64,
-    /// Their time to live on the average, milliseconds.
+    /// Their average time to live, milliseconds.
     pub ttl_average_ms: u64,
     /// Logical bytes held.
     pub bytes: u64,
@@ -70,7 +69,7 @@ pub struct MachineStats {
     pub touches: u64,
     /// Sessions remembered.
     pub sessions: u64,
-    /// Bytes that they count for, values in remembered replies included.
+    /// Their logical bytes, values in remembered replies included.
     pub session_bytes: u64,
     /// Locks held, those that expired and are not yet reaped included.
     pub locks: u64,
@@ -158,8 +157,8 @@ impl Machine {
         }
     }
 
-    /// Beside a value it is by the leader's clock, so that a read makes no entries: another leader may show a
-    /// quarter of a second more.
+    /// The TTL returned with a value is by the leader's clock, so that a read proposes no entry. Another leader may
+    /// report a quarter of a second more.
     fn ttl_ms(&self, entry: &Entry, leader_now_ms: u64) -> Option<u64> {
         let ends = entry.deadline_ms != NEVER;
         ends.then(|| entry.deadline_ms - self.log_time_ms.max(leader_now_ms))
@@ -184,7 +183,7 @@ impl Machine {
         self.wall_offset_ms
     }
 
-    /// The earliest deadline of what is held, milliseconds of log time; it may have passed.
+    /// The earliest deadline of any entry, milliseconds of log time; it may have passed.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         self.deadlines.first()
     }
@@ -199,27 +198,26 @@ impl Machine {
         self.keyspace.bytes()
     }
 
-    /// Logical bytes that came from other shards and are not served yet. The limit does not count them.
+    /// Logical bytes received from other shards and not served yet. The limit does not count them.
     pub fn staged_bytes(&self) -> u64 {
         self.stagings.values().map(|staging| staging.bytes()).sum()
     }
 
-    /// Whether slots are on their way here.
+    /// Whether slots are migrating here.
     pub fn is_staging(&self) -> bool {
         !self.stagings.is_empty()
     }
 
-    /// The smallest limit beside which there is room for values: locks are never evicted.
+    /// The smallest limit that leaves capacity for values: locks are never evicted.
     pub fn bytes_max_least(&self) -> u64 {
         LOCKS_BYTES_SHARE * self.keyspace.locks().1
     }
 
-    /// Slots served, and those on their way.
     pub fn ownership(&self) -> &Ownership {
         &self.ownership
     }
 
-    /// What a read of a key is refused whose slot is not served here.
+    /// The refusal for a read of a key whose slot is not served here.
     pub fn refuse_key_read(&self, key: &[u8]) -> Option<Refusal> {
         self.not_owned(key)
     }
@@ -268,33 +266,32 @@ impl Machine {
         (self.evictions, self.expirations)
     }
 
-    /// Whether memory still holds some of the entries as they were written: `Keyspace::verify`.
+    /// Checks some entries for corrupted memory: see `Keyspace::verify`.
     ///
     /// # Errors
-    /// The first entry that is not.
+    /// The first corrupted entry.
     pub fn verify(&self, first: EntryId, bytes_max: usize) -> Result<Option<EntryId>, EntryId> {
         self.keyspace.verify(first, bytes_max)
     }
 
-    /// Places for entries, taken or free: `verify` has looked at all of them when it comes to its end.
+    /// The number of slab ids, used or free. A full pass of `verify` covers all of them.
     pub fn places(&self) -> EntryId {
         self.keyspace.ids_end()
     }
 
-    /// Flips a bit of a value behind the log's back: for tests. False if the key is not there.
+    /// For tests: flips a bit of a value without a log entry. False if the key is absent.
     #[cfg(feature = "testing")]
     pub fn damage(&mut self, key: &[u8]) -> bool {
         let found = self.keyspace.find(self.keyspace.hash_of(key), key);
         found.map(|id| self.keyspace.damage(id)).is_some()
     }
 
-    /// Changes the order of eviction behind the log's back: for tests.
+    /// For tests: changes the eviction order without a log entry.
     #[cfg(feature = "testing")]
     pub fn touch_unlogged(&mut self, hashes: &[u32]) {
         hashes.iter().for_each(|hash| self.touch(*hash));
     }
 
-    /// Counters and gauges.
     pub fn stats(&self) -> MachineStats {
         MachineStats {
             keys: self.keyspace.len() as u64,

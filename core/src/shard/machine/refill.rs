@@ -1,35 +1,32 @@
-//! What a caller that may fill a key is to know of it.
+//! Look-ups for a caller that may fill a key.
 
 use super::{Due, Machine};
 use crate::shard::keyspace::{NEVER, Refill};
 use crate::types::Found;
 
-/// What a caller that may fill a key finds.
+/// The result of such a look-up.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refillable {
-    /// Nothing.
     Absent,
-    /// A lock.
+    /// The key holds a lock.
     WrongKind,
-    /// A value.
     Value(Refilled),
 }
 
 /// A value and when it is to be filled again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refilled {
-    /// The value.
     pub found: Found,
     /// Milliseconds since it became stale; `None` if it is not.
     pub stale_ms: Option<u64>,
-    /// Milliseconds until it becomes stale, or ends; `None` if never.
+    /// Milliseconds until it becomes stale or expires; `None` if never.
     pub fresh_ms: Option<u64>,
-    /// How long it took to work out, milliseconds; 0 if it was not filled.
+    /// How long it took to compute, milliseconds; 0 if it was not filled.
     pub cost_ms: u32,
 }
 
 impl Machine {
-    /// The hash by which the watcher hears of changes of a key.
+    /// The hash under which the watcher is notified of changes to a key.
     pub fn hash_of(&self, key: &[u8]) -> u32 {
         self.keyspace.hash_of(key)
     }

@@ -1,8 +1,9 @@
-//! How far back the remembered replies of a slot reach, so that a leader lets no request be refused that cannot have
-//! been forgotten. Nothing here changes what is replicated.
+//! The retry horizon: how far back the remembered replies of a slot reach. The leader uses it so that apply does
+//! not refuse a request that cannot have been forgotten. Nothing here changes replicated state.
 //!
-//! Apply knows one bound for all slots that came from other groups, as an age of this group. A group that is younger
-//! than what the source forgot cannot express it, and would refuse every request that may be older than the group.
+//! Apply knows one bound for all slots that came from other groups, as an age of this group. If the source's
+//! horizon is longer than this group's age, the group cannot express it, and would refuse every request that may be
+//! older than the group.
 //!
 //! So the source's leader sends a **marker** ahead of the sessions of a migration: an empty session whose id holds the
 //! horizons of the slots. Apply stores it as any session, so it is in snapshots, and drops it after
@@ -32,7 +33,7 @@ impl Horizons {
     const NOTHING_FORGOTTEN: Horizons = Horizons { nodes_ms: u64::MAX, callers_ms: u64::MAX };
     const UNKNOWN: Horizons = Horizons { nodes_ms: 0, callers_ms: 0 };
 
-    /// Of a group of this age that has forgotten what nodes and callers used before these ages; 0 for nothing.
+    /// The horizons of a group of this age that has forgotten the sessions last used before these ages (0: none).
     fn since(age_ms: u64, [nodes_ms, callers_ms]: [u64; 2]) -> Self {
         let since = |then_ms| if then_ms == 0 { u64::MAX } else { age_ms.saturating_sub(then_ms) };
         Horizons { nodes_ms: since(nodes_ms), callers_ms: since(callers_ms) }
@@ -58,7 +59,7 @@ impl Horizons {
         (Origin::Node, MARKER_TAG << 96 | field(migration.0) << 64 | horizons, Session::default())
     }
 
-    /// What a marker says `later_ms` after its slots came; `None` for any other session.
+    /// A marker's horizons `later_ms` after its slots arrived; `None` for any other session.
     fn from_marker(id: u128, session: &Session, later_ms: u64) -> Option<Self> {
         let is_empty = session.replies().len() == 0 && session.forgotten_below == 0;
         let field = |shift: u32| u64::from((id >> shift) as u32).saturating_add(later_ms);
@@ -67,11 +68,12 @@ impl Horizons {
     }
 }
 
-/// Markers by their version. A marker is the first session that is taken in, so its version follows `Ownership::came`.
+/// Markers by their version. A marker is the first session that is merged, so its version follows
+/// `Ownership::acquired_version`.
 type Markers = BTreeMap<u64, Horizons>;
 
 impl Machine {
-    /// The sessions that go with fenced slots, after their marker.
+    /// The sessions that migrate with fenced slots, after their marker.
     pub(super) fn sessions_to_send(
         &self,
         migration: MigrationId,
@@ -90,7 +92,8 @@ impl Machine {
         })
     }
 
-    /// For the leader, just before it proposes `writes`: see the module's text.
+    /// Lowers the age of requests that are within the retry horizon to an age that apply accepts. The leader calls
+    /// it just before it proposes `writes`.
     ///
     /// Every entry before them must be applied (INV-6). One in flight could bring the reply to a request, the next
     /// drop it, and with a lowered age the retry would count as new.
@@ -120,7 +123,7 @@ impl Machine {
         }
     }
 
-    /// The highest ages that apply does not refuse for what other groups forgot.
+    /// The highest ages that apply accepts, given the sessions that other groups forgot.
     fn accepted_ages(&self) -> Horizons {
         let ages = self.retries.ages();
         let came = Horizons::since(ages.age_ms, ages.came_forgotten_ms);
@@ -140,7 +143,7 @@ impl Machine {
         self.retries.sessions_of_nodes().filter_map(marker).collect()
     }
 
-    /// Within which nothing about these slots was forgotten, here or where they came from.
+    /// The ages within which no reply for these slots was forgotten, here or at their earlier owners.
     fn horizons(&self, slots: impl Iterator<Item = Slot>, markers: &Markers) -> Horizons {
         let ages = self.retries.ages();
         let own =

@@ -1,4 +1,4 @@
-//! Walks over the keys of a group, and how many there are. See docs/adr/0008.
+//! Scans and counts the keys of a group. See docs/adr/0008.
 
 use bytes::Bytes;
 
@@ -8,13 +8,13 @@ use crate::shard::keyspace::{Entry, slot_of_position, slot_position, slot_positi
 use crate::types::limits::SCAN_BYTES_MAX;
 use crate::types::{Keys, Scan, SlotSet};
 
-/// Steps of pattern matching in one call, not counting the key that crosses the line.
+/// Steps of pattern matching in one call, not counting the key that exceeds the limit.
 const MATCH_STEPS_MAX: usize = 1 << 20;
 
 impl Machine {
-    /// Keys from a position on. Looks at `keys_max` keys and ends sooner when their bytes or the
-    /// matching grow too much, always behind all keys of a position: so the next call goes on at
-    /// the same place on any replica, and no key that is there all the time is left out.
+    /// Returns keys from a position on. Looks at `keys_max` keys, and stops sooner when their bytes or the matching
+    /// steps reach a limit. It always stops after all keys of a position, so the next call continues at the same
+    /// place on any replica, and no key that exists throughout is missed.
     pub(super) fn scan(&self, scan: &Scan, leader_now_ms: u64) -> Result<Keys, Due> {
         let (mut found, mut looked, mut bytes, mut steps) = (Keys::default(), 0, 0, 0);
         let mut reached = None;
@@ -49,9 +49,9 @@ impl Machine {
         Ok(found)
     }
 
-    /// Keys of these slots that are alive. Exact by log time, and what is due by the leader's clock makes it ask for a
-    /// tick as any read does. Takes time in proportion to the keys of these slots or of the others here, whichever are
-    /// fewer slots, and to what is due and not reaped yet.
+    /// Counts the live keys of these slots, exactly by log time. A deadline that the leader's clock has passed asks
+    /// for a tick, as in any read. Linear in the keys of these slots or of the other slots here, whichever are
+    /// fewer slots, and in the expired entries that are not reaped yet.
     pub(super) fn size(&self, slots: &SlotSet, leader_now_ms: u64) -> Result<u64, Due> {
         let mut others = self.ownership.hidden();
         others.insert_all(self.ownership.owned());

@@ -1,5 +1,5 @@
-//! The changes that apply is made of. Each keeps keyspace, deadlines, eviction order, digests and
-//! the snapshot walk in step.
+//! The primitive changes that apply is made of. Each keeps keyspace, deadlines, eviction order, digests and the
+//! snapshot walk in step.
 
 use std::sync::Arc;
 
@@ -65,7 +65,7 @@ impl Machine {
         self.deadlines.remove(&old);
         self.deadlines.insert(self.keyspace.get(id), id);
         if old.is_lock() {
-            // The same lock for longer: it takes what it took, and has no place in the order.
+            // A renewed lock has the same size, and no place in the eviction order.
             return;
         }
         self.promote(id, old.version);
@@ -84,7 +84,7 @@ impl Machine {
             self.order_digest = self.order_digest.wrapping_sub(mark);
         }
         self.changed(entry.hash());
-        // Whoever saw the key as it was before this entry must not fill it: this was newer.
+        // A caller that read the key before this entry was written must not fill it.
         self.removals.note(entry.hash(), entry.version);
         self.deadlines.remove(&entry);
     }
@@ -97,7 +97,7 @@ impl Machine {
         self.order_digest = self.order_digest.wrapping_sub(old).wrapping_add(new);
     }
 
-    /// Reaps up to `step` entries that are due.
+    /// Reaps up to `step` expired entries.
     pub(super) fn reap(&mut self, step: usize) {
         for _ in 0..step {
             let Some(id) = self.deadlines.first_due(self.log_time_ms) else { break };
@@ -106,9 +106,9 @@ impl Machine {
         }
     }
 
-    /// Log time went on by what wall clocks say and nobody counted: locks held at `before_ms` are held for
-    /// that much longer, so that no clock gives one away. Looks at every entry; it takes a restart of a
-    /// majority of the replicas to come here.
+    /// Extends the locks held at `before_ms` by `guessed_ms`, the log time that came from wall clocks and that no
+    /// replica counted. So no wall clock releases a lock. Looks at every entry, but runs only after a majority of
+    /// the replicas restarted.
     pub(super) fn hold_locks_longer(&mut self, before_ms: u64, guessed_ms: u64) {
         if guessed_ms == 0 {
             return;
@@ -128,8 +128,8 @@ impl Machine {
         }
     }
 
-    /// Makes room for `added` bytes: if they do not fit, evicts until they do, and then a bounded
-    /// number more down to 99.5 % of the limit.
+    /// If `added` bytes do not fit, evicts until they do, and then a bounded number of entries more, down to 99.5 %
+    /// of the limit.
     pub(super) fn make_room(&mut self, added: u64) {
         if self.keyspace.bytes() + added <= self.bytes_max {
             return;
@@ -144,8 +144,7 @@ impl Machine {
         }
     }
 
-    /// Frees one entry: one that is due if there is any, else the policy's victim. False if only
-    /// locks are held.
+    /// Frees one entry: an expired one if there is any, else the policy's victim. False if only locks are held.
     pub(super) fn evict_one(&mut self) -> bool {
         if let Some(id) = self.deadlines.first_due(self.log_time_ms) {
             self.expirations += 1;
@@ -158,22 +157,22 @@ impl Machine {
         true
     }
 
-    /// Tells who watches that a key of this hash is not as it was.
+    /// Notifies the watcher that a key of this hash has changed.
     pub(super) fn changed(&self, hash: u32) {
         if let Some(watcher) = &self.watcher {
             watcher.changed(hash);
         }
     }
 
-    /// A command removed a key, or was to and found it absent: what was read before must not be
-    /// filled in any more.
+    /// Records that a command removed a key or found it already absent. Fills that began earlier are refused from
+    /// now on.
     pub(super) fn note_removal(&mut self, key: &[u8], version: u64) {
         let hash = self.keyspace.hash_of(key);
         self.changed(hash);
         self.removals.note(hash, version);
     }
 
-    /// What an entry is, its time to live by log time alone: the same on every replica.
+    /// An entry as a reply carries it. Its time to live is by log time alone, so it is the same on every replica.
     pub(super) fn found(&self, id: EntryId) -> Found {
         let entry = self.keyspace.get(id);
         Found {
@@ -183,7 +182,7 @@ impl Machine {
         }
     }
 
-    /// Puts an entry in the place of the one at `found`, or in a new one.
+    /// Replaces the entry at `found`, or inserts a new one.
     pub(super) fn put(&mut self, found: Option<EntryId>, entry: Entry) {
         match found {
             Some(id) => self.replace(id, entry),

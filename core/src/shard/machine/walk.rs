@@ -1,4 +1,4 @@
-//! Snapshots of the machine: see `core::snapshot` for the walk and `core::restore` for the way back.
+//! Snapshots of the machine: `shard::snapshot` has the walk, `shard::restore` the restore.
 
 use std::sync::Arc;
 
@@ -34,8 +34,8 @@ impl Machine {
             Some(Walk::new(header, &self.keyspace, (sessions, removals), stagings.collect()));
     }
 
-    /// Next chunk of about `bytes_max` bytes (more by one entry at most); `None` when all has been
-    /// given or no walk is under way.
+    /// Next chunk of about `bytes_max` bytes (more by one entry at most); `None` when the walk is complete or none
+    /// is under way.
     pub fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
         self.walk.as_mut()?.chunk(&self.keyspace, &self.order, bytes_max)
     }

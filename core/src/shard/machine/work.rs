@@ -1,9 +1,8 @@
-//! How much work writes will be when they are applied: an entry of the log is applied in one go, and
-//! everybody waits meanwhile.
+//! Predicts the cost of applying writes. A log entry is applied without a pause, and blocks the shard meanwhile.
 //!
-//! A few bytes in the log can be much work: an append copies the value it appends to, and what is replaced or
-//! deleted gives its memory back. So what writes will touch is added up before they are put into one entry. Small
-//! values are not counted: their number is bounded.
+//! A few bytes in the log can be much work: an append copies the value it appends to, and a replaced or deleted
+//! value is freed. So the bytes that writes will touch are summed before the writes go into one entry. Small values
+//! are not counted: their number is bounded.
 //!
 //! How much writes add to the shard is predicted here as well.
 
@@ -16,16 +15,17 @@ use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::types::limits::{FLOAT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{Command, Condition, Transaction, TransactionStep, Write};
 
-/// What an entry may hold beside the key and the value of its command: a counter's digits, the times of a fill.
+/// Most bytes that an entry holds beside the key and the value of its command: a counter's digits, the times of a
+/// fill.
 const EXTRA_BYTES_MAX: usize = 20;
 
-/// What an entry's writes touch, as it is added up.
+/// The running total of the bytes that a log entry's writes will touch.
 #[derive(Debug, Default)]
 pub(super) struct Work<'a> {
-    /// Of large values.
+    /// Counts large values only.
     bytes: usize,
-    /// How long the values of these keys will be by then, where the writes so far make that another
-    /// length than the machine holds; at most, where a write may be refused.
+    /// The value lengths after the writes so far, where they differ from the machine's. An upper bound where a
+    /// write may be refused.
     made: BTreeMap<&'a Bytes, usize>,
 }
 
@@ -36,19 +36,19 @@ impl<'a> Work<'a> {
         }
     }
 
-    /// A key has a value of this length from now on, and had one of `before`.
+    /// Records that a key's value length changes from `before` to `value_bytes`.
     fn make(&mut self, key: &'a Bytes, before: usize, value_bytes: usize) {
         // A value too long for any key is refused.
         if value_bytes > VALUE_BYTES_MAX {
             return;
         }
-        // Nothing that matters is small and was small, but for what grows.
+        // A value that was small and stays small need not be tracked; `grow` tracks those that grow.
         if before.max(value_bytes) > LARGE_BYTES || self.made.contains_key(key) {
             self.made.insert(key, value_bytes);
         }
     }
 
-    /// The same of one that grew.
+    /// Records the new length of a value that grew.
     pub(super) fn grow(&mut self, key: &'a Bytes, value_bytes: usize) {
         if value_bytes <= VALUE_BYTES_MAX {
             self.made.insert(key, value_bytes);
@@ -57,8 +57,8 @@ impl<'a> Work<'a> {
 }
 
 impl Machine {
-    /// How many of these units are at most `bytes_max` of work together. A unit that is more by itself
-    /// counts as one that fits alone.
+    /// How many of these units fit into `bytes_max` of work together. A first unit that exceeds it alone counts as
+    /// fitting.
     pub fn units_within<'a>(
         &self,
         units: impl Iterator<Item = &'a [Write]>,
@@ -76,8 +76,8 @@ impl Machine {
         fit
     }
 
-    /// Logical bytes that these writes add at most if they are applied now. What they replace is not subtracted, and
-    /// slots that come are not counted.
+    /// Upper bound of the logical bytes that these writes add if they are applied now. Replaced values are not
+    /// subtracted, and incoming slots are not counted.
     pub fn growth(&self, writes: &[Write]) -> u64 {
         // A copy may be of a value that an earlier one of these writes makes.
         let mut largest = 0;
@@ -130,7 +130,7 @@ impl Machine {
         }
     }
 
-    /// A value is replaced, if the condition holds: that of before is touched.
+    /// Adds a write that replaces a value if the condition holds: it touches the old value.
     pub(super) fn add_put<'a>(
         &self,
         key: &'a Bytes,
@@ -144,7 +144,7 @@ impl Machine {
         work.make(key, before, if surely { value_bytes } else { value_bytes.max(before) });
     }
 
-    /// Bytes of the value a key will have by then.
+    /// The length of a key's value after the writes in `work`.
     pub(super) fn length(&self, key: &Bytes, work: &Work<'_>) -> usize {
         match work.made.get(key) {
             Some(made) => *made,
@@ -152,7 +152,7 @@ impl Machine {
             None => {
                 let found = self.keyspace.find(self.keyspace.hash_of(key), key);
                 let entry = found.map(|id| self.keyspace.get(id));
-                // One whose time is over goes when it is looked at, whatever the write does.
+                // An expired entry is reaped on look-up, whatever the write does.
                 let alive = entry.filter(|entry| entry.is_alive(self.log_time_ms));
                 alive.map_or(0, |entry| entry.value_len())
             }

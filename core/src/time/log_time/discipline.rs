@@ -1,16 +1,18 @@
-//! Towards the cluster's wall: by slewing, or by another `off`; log time does not move.
+//! Keeps the group's wall time near the cluster's wall clock, by slewing or by a new wall offset. Log time never
+//! steps.
 
 use super::{AGREE_US, MS, SECOND, SLEW_PPM, WALL_MARGIN_US, parts};
 
-/// Log time that is wrong by more than `AGREE_US` for so long gets another `off`.
+/// An error of more than `AGREE_US` that lasts this long gets a new wall offset.
 const OFF_AFTER_US: u64 = 2 * SECOND;
-/// Below this error log time keeps its pace.
+/// Below this error log time is not slewed.
 const SLEW_ABOVE_US: u64 = AGREE_US / 10;
-/// Log time that is further behind the wall gets another `off` at once: a restart of all replicas would make it step
-/// forward. A term that began at the margin is within this, whatever the error of measuring the wall.
+/// Log time that is further behind the wall clock gets a new wall offset at once: a restart of all replicas would
+/// make it step forward. A term that began at the margin is within this, whatever the error of measuring the wall
+/// clock.
 const BEHIND_US_MAX: u64 = WALL_MARGIN_US + 10 * MS;
 
-/// How log time runs.
+/// The rate of log time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Slew {
     /// As the boot clock.
@@ -23,7 +25,7 @@ pub enum Slew {
 }
 
 impl Slew {
-    /// How to run where log time by the wall (`wall - off`) and by the leader are these.
+    /// Chooses the rate from log time by the wall clock (wall time less the wall offset) and by the leader's clock.
     pub fn towards(by_wall_us: Option<u64>, own: u64) -> Slew {
         let Some(wall) = by_wall_us else { return Slew::Even };
         match wall.abs_diff(own) {
@@ -44,7 +46,6 @@ pub struct SlewedClock {
 }
 
 impl SlewedClock {
-    /// Begins at `time_us`.
     pub fn new(boot_us: u64, time_us: u64) -> Self {
         SlewedClock { time_us, at_us: boot_us, slew: Slew::Even }
     }
@@ -67,7 +68,7 @@ impl SlewedClock {
         }
     }
 
-    /// From now on it runs so.
+    /// Changes the rate from now on.
     pub fn set_slew(&mut self, boot_us: u64, slew: Slew) {
         if slew != self.slew {
             *self = SlewedClock { time_us: self.at(boot_us), at_us: boot_us, slew };
@@ -75,16 +76,17 @@ impl SlewedClock {
     }
 }
 
-/// Decides at the leader when `off` is to be logged anew.
+/// Decides at the leader when to log a new wall offset.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Discipline {
     wrong_since_us: Option<u64>,
 }
 
 impl Discipline {
-    /// The `off` to log, milliseconds, where the cluster's wall and log time now are these and `wall_offset_ms`
-    /// is what is logged: at once where it was unknown or log time has fallen behind, and once it was too far off for
-    /// two seconds, as after a leap of the walls.
+    /// The wall offset to log, if any, in milliseconds. `wall_us` is the cluster's wall clock, `now_us` log time,
+    /// and `wall_offset_ms` the logged offset. A new one is due at once if the offset was unknown or log time has
+    /// fallen behind. Otherwise it is due after two seconds of too large an error, as after a step of the wall
+    /// clocks.
     pub fn new_wall_offset_ms(
         &mut self,
         boot_us: u64,
@@ -118,7 +120,7 @@ impl Discipline {
     }
 }
 
-/// `off` where the wall and log time are these, milliseconds.
+/// Wall time less log time, milliseconds.
 fn off_between_ms(wall_us: i64, now_us: u64) -> i64 {
     let now_us = i64::try_from(now_us).unwrap_or(i64::MAX);
     wall_us.saturating_sub(now_us).div_euclid(1_000)

@@ -49,8 +49,8 @@ impl Chain {
     }
 }
 
-/// What a replica takes log time to be. In memory only: a replica that starts has none until a leader
-/// tells it, because nobody counted while it was stopped.
+/// A replica's estimate of log time. In memory only: a replica that starts has none until a leader sends its time,
+/// because it did not count while it was stopped.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Estimate {
     chain: Option<Chain>,
@@ -62,13 +62,13 @@ impl Estimate {
         self.chain.map(|chain| chain.at(boot_us))
     }
 
-    /// Log time of `term` is exactly this.
+    /// Sets the estimate to the exact log time of `term`.
     pub fn set(&mut self, term: u64, boot_us: u64, time_us: u64) {
         self.chain = Some(Chain { term, time_us, at_us: boot_us, heard_us: boot_us });
     }
 
-    /// Follows the leader. The estimate is at least the leader's time, and at most the band ahead of it. An append
-    /// that was long on its way holds no estimate back, and begins none.
+    /// Follows the leader. The estimate is at least the leader's time, and at most the band ahead of it. A
+    /// long-delayed append neither holds an estimate back nor begins one.
     pub fn hear(&mut self, boot_us: u64, leader: LeaderTime) {
         let LeaderTime { term, time_us, band_us, age_us } = leader;
         let Some(mut chain) = self.chain else {
@@ -87,7 +87,7 @@ impl Estimate {
         let mut next_us = own_us.min(time_us.saturating_add(band_us.max(age_us)));
         if term > chain.term && leader.is_own_clock() {
             // The new leader began behind its predecessor, and times to live count from its stamps. The band limits
-            // what an append costs that was long on its way.
+            // the time that a long-delayed append loses.
             next_us = next_us.saturating_sub(band_us);
         }
         next_us = next_us.max(time_us);

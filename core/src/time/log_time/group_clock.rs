@@ -1,4 +1,4 @@
-//! The clock of one replica of a group: its estimate, and what it counts while it leads.
+//! The clock of one replica of a group: its estimate of log time and, while it leads, log time itself.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::rate_check::RateCheck;
 use super::{MS, Pace};
 use crate::types::ReplicaId;
 
-/// What stands around the clock at one moment.
+/// The inputs of the leader's clock at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct Leading<'a> {
     /// The node's boot clock.
@@ -20,16 +20,16 @@ pub struct Leading<'a> {
     pub halves: &'a [BTreeSet<ReplicaId>],
     /// Log time as applied, milliseconds.
     pub log_time_ms: u64,
-    /// `off` as applied, milliseconds; `None` if unknown.
+    /// The wall offset as applied, milliseconds; `None` if unknown.
     pub wall_offset_ms: Option<i64>,
-    /// The cluster's wall now, microseconds since the Unix epoch; `None` if no majority agrees.
+    /// The cluster's wall clock now, microseconds since the Unix epoch; `None` if no majority agrees.
     pub wall_us: Option<i64>,
-    /// How old what was answered may be.
+    /// Bounds the age of the followers' answers.
     pub pace: Pace,
 }
 
 impl Leading<'_> {
-    /// Log time by the cluster's wall, where that and `off` are known.
+    /// Log time by the cluster's wall clock, if that and the wall offset are known.
     fn by_wall_us(&self) -> Option<u64> {
         let by_wall_us = self.wall_us?.saturating_sub(self.wall_offset_ms?.saturating_mul(1_000));
         Some(u64::try_from(by_wall_us).unwrap_or(0))
@@ -39,16 +39,16 @@ impl Leading<'_> {
 /// Log time at the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Reading {
-    /// What entries are stamped with, and what reads are held against, microseconds.
+    /// The time that stamps entries and that reads compare deadlines with, microseconds.
     pub now_us: u64,
-    /// Appends may carry it. False until what nobody counted is in the log: a chain that began with it would hide
-    /// it from the next leader.
+    /// Whether appends may carry `now_us`. False until the uncounted time is in the log: a chain that began with it
+    /// would hide it from the next leader.
     pub may_tell: bool,
-    /// What entries say besides until one of this term is applied.
+    /// Entries carry this until one of this term is applied.
     pub opening: Opening,
 }
 
-/// Another `off`, to be logged with log time unmoved.
+/// A new wall offset to log; log time does not move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewOff {
     /// Wall time less log time, milliseconds.
@@ -62,7 +62,7 @@ struct Running {
     check: RateCheck,
     discipline: Discipline,
     opening: Opening,
-    /// Invariant: only grows. What was read last, microseconds.
+    /// The last reading, microseconds. Invariant: only grows.
     shown_us: u64,
 }
 
@@ -72,7 +72,7 @@ struct Term {
     /// Collects answers until the term is `running`.
     majority: Majority,
     running: Option<Running>,
-    /// What the first entries say is applied.
+    /// An entry that carries the `Opening` has been applied.
     opened: bool,
 }
 
@@ -89,7 +89,7 @@ impl GroupClock {
         self.estimate.at(boot_us)
     }
 
-    /// An entry of `term` that says what nobody counted is applied.
+    /// Called when an entry of `term` that carries the `Opening` is applied.
     pub fn opened(&mut self, term: u64, boot_us: u64) {
         let Some(led) = self.leads.as_mut().filter(|led| led.term == term) else { return };
         if let Some(running) = &led.running
@@ -99,8 +99,7 @@ impl GroupClock {
         }
     }
 
-    /// An append carried the leader's log time. One of a term before the one that this replica leads by now
-    /// says nothing.
+    /// An append carried the leader's log time. It is ignored if this replica has led that term or a later one.
     pub fn hear(&mut self, boot_us: u64, leader: LeaderTime) {
         if self.leads.as_ref().is_none_or(|led| led.term < leader.term) {
             self.leads = None;
@@ -117,8 +116,8 @@ impl GroupClock {
         }
     }
 
-    /// Log time now, for the leader of `term`; `None` while it must not stamp: too few voters
-    /// answered in this term, or for too long, so nobody checks its clock.
+    /// Log time now, for the leader of `term`. `None` while it must not stamp entries: no majority has answered in
+    /// this term, or recently, so nothing checks its clock.
     pub fn read(&mut self, term: u64, around: &Leading<'_>) -> Option<Reading> {
         let (boot_us, own_us) = (around.boot_us, self.estimate.at(around.boot_us));
         let mut view = View {
@@ -141,7 +140,7 @@ impl GroupClock {
             });
         }
         let running = led.running.as_mut()?;
-        // Entries in flight are stamped with what is not applied yet.
+        // Entries in flight carry stamps that are not applied yet.
         view.log_time_us = view.log_time_us.max(running.shown_us);
         let by_us = running.check.check(&view, running.clock.at(boot_us))?;
         running.clock.correct(boot_us, by_us);
@@ -156,7 +155,8 @@ impl GroupClock {
         Some(reading)
     }
 
-    /// The `off` to log, where the cluster's wall is another one. `reading` is what `read` gave.
+    /// The wall offset to log, if the cluster's wall clock disagrees with the logged one. `reading` comes from
+    /// `read`.
     pub fn new_wall_offset(
         &mut self,
         term: u64,
@@ -174,7 +174,7 @@ impl GroupClock {
         Some(NewOff { wall_offset_ms })
     }
 
-    /// What is counted in `term`; `None` for a term before the one led.
+    /// The leader's state for `term`; `None` for a term before the one led.
     fn term(&mut self, term: u64) -> Option<&mut Term> {
         if self.leads.as_ref().is_none_or(|led| led.term < term) {
             self.leads =

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Pace, WAIT_US, WALL_MARGIN_US, majority_of};
 use crate::types::ReplicaId;
 
-/// What the leader looks at.
+/// The leader's inputs for comparing clocks.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     /// The leader's boot clock.
@@ -16,9 +16,9 @@ pub struct View<'a> {
     pub halves: &'a [BTreeSet<ReplicaId>],
     /// The highest log time that was applied, or read in this term.
     pub log_time_us: u64,
-    /// Log time by the cluster's wall, where the wall and `off` are known.
+    /// Log time by the cluster's wall clock, if that and the wall offset are known.
     pub by_wall_us: Option<u64>,
-    /// How old what was answered may be.
+    /// Bounds the age of the followers' answers.
     pub pace: Pace,
 }
 
@@ -51,28 +51,27 @@ impl ClockSample {
     }
 }
 
-/// What the leader must say in its entries until one of them is applied.
+/// The clock update that a new leader puts in its entries until one of them is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Opening {
-    /// Nobody knows how much time passed: `off` is unknown from here on.
+    /// The elapsed time is unknown, so the wall offset is unknown from here on.
     pub wall_offset_unknown: bool,
-    /// Log time that the replicas counted, microseconds, where fewer than a majority of them did:
-    /// what lies between that and the stamp comes from wall clocks alone, and is added to the
-    /// deadlines of locks.
+    /// Log time that the replicas counted, microseconds, if fewer than a majority of them did. The time between
+    /// this and the stamp comes from wall clocks alone, and is added to the deadlines of locks.
     pub counted_us: Option<u64>,
 }
 
-/// What the voters of one half have counted.
+/// The estimates of one set of voters.
 #[derive(Clone, Copy, Debug)]
 struct Half {
-    /// Lower and upper bound of what a majority of it has reached.
+    /// Lower and upper bound of the log time that a majority of the set has reached.
     least_us: u64,
     most_us: u64,
     /// Lower bound of the largest estimate.
     largest_us: u64,
     /// Voters with a chain are a majority.
     chained: bool,
-    /// Those with a chain or a wall are.
+    /// Voters with a chain or a wall clock are a majority.
     backed: bool,
     /// Whether every voter answered.
     complete: bool,
@@ -129,7 +128,7 @@ impl Majority {
             let agree = half.largest_us - half.least_us <= band_us;
             half.complete && half.backed || half.chained && agree
         };
-        // Of a new group nothing has passed that anybody could know of.
+        // A new group has no earlier log time to continue.
         begins || waited || halves.iter().all(settled)
     }
 
@@ -147,7 +146,7 @@ impl Majority {
         let answers: Vec<Option<(u64, u64)>> = voters.iter().filter_map(range_of).collect();
         let needed = majority_of(voters.len());
         let chained = answers.iter().flatten().count() >= needed;
-        // Walls count only where the chains are too few.
+        // Wall clocks count only if there are too few chains.
         let without = (!chained).then(|| range_without_chain(view));
         let (mut least, mut most): (Vec<u64>, Vec<u64>) =
             answers.iter().filter_map(|range| range.or(without)).unzip();
@@ -170,8 +169,8 @@ impl Majority {
     }
 }
 
-/// What a voter without a chain counts as: log time by the cluster's wall, which the stamps of before may have been
-/// behind, or what was applied.
+/// The estimate assumed for a voter without a chain: log time by the cluster's wall clock, which earlier stamps may
+/// have lagged, and at least the applied log time.
 fn range_without_chain(view: &View<'_>) -> (u64, u64) {
     let by_wall_us = view.by_wall_us.unwrap_or(0);
     let least_us = by_wall_us.saturating_sub(WALL_MARGIN_US);

@@ -7,13 +7,13 @@
 //! (`RateCheck`). Each append carries it, and each replica keeps a lower bound of it in memory (`Estimate`).
 //! The next leader begins with its own estimate, unless a majority contradicts that (`Majority`).
 //!
-//! Wall time is `L + off`. `off` is replicated, or unknown. It follows what a majority of the nodes'
-//! wall clocks agree on ([`PeerClocks`], `Discipline`); log time itself never leaps to a wall clock
-//! while a majority of the replicas counted on.
+//! Wall time is `L` plus the wall offset, which is replicated, or unknown. The offset follows the time that a
+//! majority of the nodes' wall clocks agree on ([`PeerClocks`], `Discipline`). Log time itself never steps to a
+//! wall clock while a majority of the replicas kept counting.
 //!
-//! Nothing here reads a clock. Times are microseconds of the node's boot clock, of log time, or of the
-//! wall; whole milliseconds would lose a slew of 1/1000 between two appends. What was decided, what
-//! stays impossible, and the figures of the simulation are in `docs/adr/0005-log-time.md`.
+//! Nothing here reads a clock. Times are microseconds of the node's boot clock, of log time, or of the wall clock;
+//! whole milliseconds would lose a slew of 1/1000 between two appends. The decision, its limits and the figures of
+//! the simulation are in `docs/adr/0005-log-time.md`.
 
 mod discipline;
 mod estimate;
@@ -39,30 +39,31 @@ pub const MS: u64 = 1_000;
 /// Microseconds of a second.
 pub const SECOND: u64 = 1_000 * MS;
 
-/// Wall clocks within this of one another agree. `D` of the rules.
+/// Wall clocks within this of one another agree.
 pub const AGREE_US: u64 = 500 * MS;
-/// How far the rate of a sound clock may be from that of time, parts of a million.
+/// Most drift of a healthy clock, parts per million.
 pub const DRIFT_PPM: u64 = 1_000;
-/// How much faster or slower log time runs towards the cluster's wall, parts of a million.
+/// How much faster or slower log time runs towards the cluster's wall clock, parts per million.
 pub const SLEW_PPM: u64 = 1_000;
-/// Log time may be this far behind the cluster's wall. So a term that has only walls to go by begins this far behind.
+/// Log time may be this far behind the cluster's wall clock. So a term that has only wall clocks to go by begins
+/// this far behind.
 pub const WALL_MARGIN_US: u64 = AGREE_US / 4;
 /// How far an estimate may be ahead of the leader's log time, between two nodes close to one another.
 pub const BAND_US_MIN: u64 = 250 * MS;
 /// The same between nodes far from one another.
 pub const BAND_US_MAX: u64 = SECOND;
-/// A new leader waits so long for more answers where those it has differ, or are not enough to know
-/// how much time passed.
+/// A new leader waits this long for more answers if those it has disagree, or are too few to tell how much time
+/// passed.
 pub const WAIT_US: u64 = SECOND;
 
 const _: () = assert!(BAND_US_MIN <= BAND_US_MAX && WALL_MARGIN_US < AGREE_US);
 
-/// Voters that are a majority.
+/// The size of a majority.
 pub fn majority_of(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// `parts` of a million of `us`.
+/// The given millionths of `us`.
 fn parts(us: u64, parts_per_million: u64) -> u64 {
     let product = u128::from(us) * u128::from(parts_per_million) / 1_000_000;
     u64::try_from(product).unwrap_or(u64::MAX)

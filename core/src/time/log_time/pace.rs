@@ -1,4 +1,4 @@
-//! How old what a leader and its followers know of one another is.
+//! Bounds on the age of the clock readings that a leader and its followers exchange.
 
 use std::collections::VecDeque;
 
@@ -7,14 +7,13 @@ use super::{AGREE_US, BAND_US_MAX, BAND_US_MIN};
 /// Round trips that are remembered.
 const KEPT: usize = 16;
 
-/// The round trips to one follower of late.
+/// The recent round trips to one follower.
 #[derive(Clone, Debug, Default)]
 pub struct RoundTrips {
     recent_us: VecDeque<u64>,
 }
 
 impl RoundTrips {
-    /// An answer came after so long.
     pub fn heard(&mut self, round_trip_us: u64) {
         if self.recent_us.len() == KEPT {
             self.recent_us.pop_front();
@@ -22,24 +21,24 @@ impl RoundTrips {
         self.recent_us.push_back(round_trip_us);
     }
 
-    /// The shortest: what came late because a connection stalled is not how far the follower is.
+    /// The shortest round trip: a stalled connection says nothing about the follower's distance.
     pub fn shortest_us(&self) -> Option<u64> {
         self.recent_us.iter().min().copied()
     }
 }
 
-/// How often appends are sent at least, and how long their answers take.
+/// The heartbeat interval and the round trip of appends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pace {
     /// Time between two heartbeats.
     pub beat_us: u64,
-    /// From an append to its answer: the shortest of late.
+    /// From an append to its answer: the shortest recent one.
     pub round_trip_us: u64,
 }
 
 impl Pace {
-    /// How far an estimate may be from the leader's log time while both clocks are sound: a heartbeat
-    /// and two round trips.
+    /// How far an estimate may be from the leader's log time while both clocks are healthy: a heartbeat and two
+    /// round trips.
     pub fn band_us(&self) -> u64 {
         let band_us = self.fresh_us().max(self.round_trip_us.saturating_mul(2));
         band_us.clamp(BAND_US_MIN, BAND_US_MAX.max(self.beat_us.saturating_mul(2)))

@@ -1,4 +1,4 @@
-//! What a node knows of its peers' clocks.
+//! A node's measurements of its peers' clocks.
 
 use super::report::{Deviation, Rates, wall_deviation};
 use super::wall::{ClusterWall, Sample};
@@ -13,22 +13,21 @@ pub struct Pong {
     pub round_trip_us: u64,
     /// The peer's boot clock.
     pub peer_boot_us: u64,
-    /// The peer's wall, microseconds since the Unix epoch.
+    /// The peer's wall clock, microseconds since the Unix epoch.
     pub wall_us: i64,
 }
 
 /// This node's clocks and how many nodes are configured, itself included.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Own {
-    /// The boot clock.
     pub boot_us: u64,
-    /// The wall, microseconds since the Unix epoch.
+    /// Microseconds since the Unix epoch.
     pub wall_us: i64,
     /// Configured nodes.
     pub nodes: usize,
 }
 
-/// Walls and rates of the peers, as this node's clock measures them.
+/// The peers' wall clocks and clock rates, as this node's clock measures them.
 #[derive(Debug)]
 pub struct PeerClocks {
     walls: ClusterWall,
@@ -36,7 +35,7 @@ pub struct PeerClocks {
 }
 
 impl PeerClocks {
-    /// Nothing is known yet. A wall before `earliest_us` is none.
+    /// A wall clock before `earliest_us` counts as not set.
     pub fn new(earliest_us: i64) -> Self {
         PeerClocks { walls: ClusterWall::new(earliest_us), rates: Rates::default() }
     }
@@ -48,21 +47,21 @@ impl PeerClocks {
         self.rates.measured(peer, boot_us, peer_boot_us, round_trip_us);
     }
 
-    /// Forgets peers that are configured no more.
+    /// Forgets peers that are no longer configured.
     pub fn retain(&mut self, stays: impl Fn(NodeId) -> bool) {
         self.walls.retain(&stays);
         self.rates.retain(&stays);
     }
 
-    /// The cluster's wall now (see `ClusterWall::now_us`). None at a node whose own clock runs at
-    /// another rate: what it measured a moment ago is another time by now.
+    /// The cluster's wall clock now (see `ClusterWall::now_us`). `None` if this node's clock runs at a wrong rate:
+    /// it cannot extrapolate from its last measurements.
     pub fn wall_us(&self, own: Own) -> Option<i64> {
         let rate = self.rates.deviation(own.boot_us, own.nodes);
         self.measured_wall_us(own).filter(|_| rate.is_none())
     }
 
-    /// The same, also where this node's own clock runs at another rate: off by what that makes of the
-    /// time since the last answers.
+    /// As `wall_us`, also if this node's clock runs at a wrong rate. The error then grows with the time since the
+    /// last answers.
     pub fn measured_wall_us(&self, own: Own) -> Option<i64> {
         self.walls.now_us(own.boot_us, own.wall_us, own.nodes)
     }

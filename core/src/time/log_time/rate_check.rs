@@ -73,7 +73,7 @@ impl Follower {
         (self.is_new, self.outvoted_us) = (false, None);
     }
 
-    /// Learns from the newest answer, after a majority has decided on `correction`.
+    /// Narrows the offset by the newest answer, after a majority has decided on `correction`.
     fn settle(&mut self, view: &View<'_>, correction: i64) {
         let (Some(offset), Some(allowed)) = (self.offset, self.allows()) else {
             return self.anchor(correction);
@@ -93,7 +93,7 @@ impl Follower {
     }
 }
 
-/// See the module's text.
+/// Compares the leader's clock with its followers' clocks during one term.
 #[derive(Debug, Default)]
 pub struct RateCheck {
     followers: BTreeMap<ReplicaId, Follower>,
@@ -131,7 +131,7 @@ impl RateCheck {
     /// Microseconds to add to log time, which is `time_us` by the leader's clock: 0 unless a clock is wrong. `None` if
     /// no majority answered lately.
     pub fn check(&mut self, view: &View<'_>, time_us: u64) -> Option<i64> {
-        // Of others nothing is kept: a learner that becomes a voter answers the next append.
+        // Only voters are kept: a learner that becomes a voter answers the next append.
         self.followers.retain(|replica, _| view.halves.iter().any(|half| half.contains(replica)));
         let mut correction = self.vote(view).or_else(|| {
             self.admit_restarted(view, time_us);
@@ -181,7 +181,7 @@ impl RateCheck {
             let confirmed_us = estimate_us.max(view.by_wall_us);
             let excess_us = time_us.saturating_sub(confirmed_us.unwrap_or(0).max(view.log_time_us));
             let drift_us = parts(time_us.saturating_sub(view.log_time_us), 2 * DRIFT_PPM);
-            // A stall that hid the follower hid the walls as well.
+            // A stall that hid the follower hid the wall clocks as well.
             let waited = view.boot_us.saturating_sub(follower.first_us) >= WAIT_US;
             if excess_us <= AGREE_US + drift_us {
                 follower.anchor(self.correction);

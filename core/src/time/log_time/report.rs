@@ -1,4 +1,4 @@
-//! Whether this node's own clock is wrong, as the others see it.
+//! Detects that this node's clock is wrong, by comparing it with its peers' clocks.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,7 +8,7 @@ use crate::types::NodeId;
 /// A rate is measured over a minute; a wrong one shows over two seconds already.
 const LONG_US: u64 = 60 * SECOND;
 const SHORT_US: u64 = 2 * SECOND;
-/// How far a rate may be off over the long and the short time, parts of a million.
+/// Tolerated rate error over the long and the short time, parts per million.
 const LONG_PPM: u64 = 2 * DRIFT_PPM;
 const SHORT_PPM: u64 = 10_000;
 /// Measurements of a peer that are kept: one every two seconds.
@@ -17,20 +17,20 @@ const KEPT: usize = 64;
 /// How a node's clock is wrong.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Deviation {
-    /// Its wall is so far ahead of the cluster's, milliseconds; negative if behind.
+    /// Its wall clock differs from the cluster's.
     Wall {
-        /// Milliseconds ahead.
+        /// Negative if behind.
         ahead_ms: i64,
     },
-    /// It runs so much faster than a majority, parts of a million; negative if slower.
+    /// Its rate differs from that of a majority.
     Rate {
-        /// Parts of a million faster.
+        /// Parts per million; negative if slower.
         faster_ppm: i64,
     },
 }
 
-/// This node's wall held against the cluster's, both in microseconds. One that nobody has set is off
-/// as well.
+/// Compares this node's wall clock with the cluster's, both in microseconds. A clock that was never set deviates as
+/// well.
 pub fn wall_deviation(own_wall_us: i64, cluster_wall_us: Option<i64>) -> Option<Deviation> {
     let cluster_us = cluster_wall_us?;
     let off = own_wall_us.abs_diff(cluster_us) > AGREE_US;
@@ -45,7 +45,7 @@ pub struct Rates {
 }
 
 impl Rates {
-    /// A peer answered with its boot clock. One that started anew is measured anew.
+    /// A peer answered with its boot clock. The measurements of a peer that restarted begin again.
     pub fn measured(&mut self, peer: NodeId, own_us: u64, peer_us: u64, round_trip_us: u64) {
         let known = self.peers.entry(peer).or_default();
         if known.back().is_some_and(|(own, theirs, _)| peer_us < *theirs || own_us < *own) {
@@ -57,13 +57,12 @@ impl Rates {
         known.push_back((own_us.saturating_sub(round_trip_us / 2), peer_us, round_trip_us / 2));
     }
 
-    /// Forgets peers that are configured no more.
+    /// Forgets peers that are no longer configured.
     pub fn retain(&mut self, stays: impl Fn(NodeId) -> bool) {
         self.peers.retain(|peer, _| stays(*peer));
     }
 
-    /// How this node's rate is wrong against that of a majority of the `nodes` configured nodes, which
-    /// it is not one of.
+    /// This node's rate error, if its rate differs from that of a majority of the `nodes` configured nodes.
     pub fn deviation(&self, own_us: u64, nodes: usize) -> Option<Deviation> {
         let wrong = |long_us: u64, off_ppm: u64| {
             let rates = self.peers.values().filter_map(|known| faster_ppm(known, own_us, long_us));
@@ -81,8 +80,8 @@ impl Rates {
     }
 }
 
-/// How much faster this node runs than a peer, parts of a million, measured over at least `long_us` up
-/// to now, and how far the measurement may be off.
+/// How much faster this node runs than a peer, in parts per million, measured over at least `long_us` up to now;
+/// and the error of the measurement.
 fn faster_ppm(known: &VecDeque<(u64, u64, u64)>, now_us: u64, long_us: u64) -> Option<(i64, u64)> {
     let (own, theirs, half) = *known.back()?;
     if now_us.saturating_sub(own) > 4 * SECOND + long_us / 4 {
@@ -99,7 +98,7 @@ fn faster_ppm(known: &VecDeque<(u64, u64, u64)>, now_us: u64, long_us: u64) -> O
     Some((ppm, u64::try_from(per_million(i128::from(half + first.2))).ok()?))
 }
 
-/// A rate that is off by more than `off_ppm` however the messages were delayed.
+/// The rate, if its error exceeds `tolerance_ppm` however the messages were delayed.
 fn surely_off(ppm: i64, doubt_ppm: u64, off_ppm: u64) -> Option<i64> {
     (ppm.unsigned_abs().saturating_sub(doubt_ppm) > off_ppm).then_some(ppm)
 }

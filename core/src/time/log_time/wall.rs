@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{AGREE_US, DRIFT_PPM, SECOND, majority_of, parts};
 use crate::types::NodeId;
 
-/// For how long the best measurement of a peer's wall stands.
+/// How long the best measurement of a peer's wall clock is kept.
 const KEPT_US: u64 = 30 * SECOND;
 
 /// One measurement of a peer's wall clock.
@@ -13,13 +13,13 @@ const KEPT_US: u64 = 30 * SECOND;
 pub struct Sample {
     /// This node's boot clock when the answer came.
     pub boot_us: u64,
-    /// From the question to the answer.
+    /// From the ping to the answer.
     pub round_trip_us: u64,
-    /// What the peer's wall showed, microseconds since the Unix epoch.
+    /// The peer's wall clock, microseconds since the Unix epoch.
     pub wall_us: i64,
 }
 
-/// A peer's wall less this node's boot clock.
+/// A peer's wall clock less this node's boot clock.
 #[derive(Clone, Copy, Debug)]
 struct Offset {
     us: i64,
@@ -35,21 +35,21 @@ impl Offset {
     }
 }
 
-/// What a node knows of the wall clocks of the cluster.
+/// A node's measurements of the cluster's wall clocks.
 #[derive(Debug)]
 pub struct ClusterWall {
-    /// A wall before this shows that nobody has set it, microseconds since the Unix epoch.
+    /// A wall clock before this was never set, microseconds since the Unix epoch.
     earliest_us: i64,
     peers: BTreeMap<NodeId, Offset>,
 }
 
 impl ClusterWall {
-    /// Nothing is known yet. A wall before `earliest_us` is none.
+    /// A wall clock before `earliest_us` counts as not set.
     pub fn new(earliest_us: i64) -> Self {
         ClusterWall { earliest_us, peers: BTreeMap::new() }
     }
 
-    /// A peer answered. Of those of the last 30 seconds the one of the shortest round trip counts,
+    /// Records a peer's answer. Of the answers of the last 30 seconds, the one with the shortest round trip counts,
     /// unless a later one shows that the clock was set.
     pub fn measured(&mut self, peer: NodeId, sample: Sample) {
         if sample.wall_us < self.earliest_us {
@@ -71,14 +71,14 @@ impl ClusterWall {
         }
     }
 
-    /// Forgets peers that are configured no more.
+    /// Forgets peers that are no longer configured.
     pub fn retain(&mut self, stays: impl Fn(NodeId) -> bool) {
         self.peers.retain(|peer, _| stays(*peer));
     }
 
-    /// The cluster's wall now, microseconds since the Unix epoch: the median of the walls of at least a
-    /// majority of the `nodes` configured nodes, this one included, that are within `AGREE_US` of one
-    /// another. `None` if there is no such majority.
+    /// The cluster's wall clock now, microseconds since the Unix epoch: the median of wall clocks that are within
+    /// `AGREE_US` of one another and are a majority of the `nodes` configured nodes, this one included. `None` if
+    /// there is no such majority.
     pub fn now_us(&self, boot_us: u64, own_wall_us: i64, nodes: usize) -> Option<i64> {
         let own_us = own_wall_us.saturating_sub(signed(boot_us));
         let own = (own_wall_us >= self.earliest_us).then_some(own_us);
@@ -92,7 +92,7 @@ impl ClusterWall {
             let first = offsets[from];
             offsets[from..].partition_point(|us| us.abs_diff(first) <= AGREE_US)
         };
-        // The first of the largest sets: every node that knows the same takes the same.
+        // The first of the largest sets, so that nodes with the same measurements choose the same set.
         let (from, count) = (0..offsets.len())
             .map(|from| (from, agreeing(from)))
             .max_by_key(|(from, count)| (*count, usize::MAX - from))?;

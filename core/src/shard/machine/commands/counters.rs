@@ -1,5 +1,4 @@
-//! Values that are numbers: whole ones of 64 bits, written as Redis writes them, and decimal ones (see
-//! `decimal`).
+//! Counters: 64-bit integers in Redis's format, and decimal numbers (see `decimal`).
 
 use super::decimal::Number;
 use crate::shard::keyspace::Parts;
@@ -37,8 +36,7 @@ impl Machine {
     }
 }
 
-/// The number a text is, if it is one in the only form Redis takes (`string2ll`): no space, no `+`,
-/// no leading zero, no `-0`.
+/// Accepts only the form that Redis's `string2ll` accepts: no space, no `+`, no leading zero, no `-0`.
 fn whole(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let plain = match digits {
@@ -85,7 +83,7 @@ impl Machine {
     }
 }
 
-/// The sum of two texts, as text.
+/// Adds two decimal numbers given as text.
 pub(crate) fn sum(value: &[u8], delta: &[u8]) -> Result<String, Refusal> {
     let parse = |text: &[u8]| {
         let short = text.len() <= FLOAT_BYTES_MAX;

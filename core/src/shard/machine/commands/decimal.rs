@@ -14,7 +14,6 @@ const WHOLE_DIGITS_MAX: i64 = 309;
 /// Most zeros between the point and the first digit.
 const LEADING_ZEROS_MAX: i64 = 400;
 
-/// A number as it was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Number {
     Finite(Decimal),
@@ -69,7 +68,7 @@ impl Number {
 fn parse_exponent(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(text);
     let plain = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
-    // What does not fit is out of range anyway; that of zero does not matter.
+    // An exponent that overflows is out of range anyway; that of zero does not matter.
     let exponent: i64 =
         if plain { std::str::from_utf8(text).ok()?.parse().ok()? } else { return None };
     (exponent.abs() < 1 << 40).then_some(exponent)

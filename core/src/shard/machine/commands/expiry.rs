@@ -1,15 +1,14 @@
-//! `Expire` and `GetExpire`: when a key ends, as `EXPIRE`, `EXPIREAT`, `PERSIST`, `TOUCH` and `GETEX`
-//! of Redis have it. A new deadline is a new version (`WATCH` of Redis sees it too); `Keep` is not, nor is none where
-//! there was none.
+//! `Expire` and `GetExpire`: Redis's `EXPIRE`, `EXPIREAT`, `PERSIST`, `TOUCH` and `GETEX`. A new deadline gives the
+//! key a new version (Redis's `WATCH` sees it too). `Keep` does not, nor does persisting a key that has no
+//! deadline.
 
 use crate::shard::keyspace::{EntryId, NEVER};
 use crate::shard::machine::Machine;
 use crate::types::{Deadline, Expire, ExpireCondition, Expiry, Found, Refusal, Reply, Version};
 
 enum Retimed {
-    /// The key lives, here.
     Lives(EntryId),
-    /// The new deadline has come and the key is gone; this it was.
+    /// The new deadline has passed, so the key was deleted. Holds its last value.
     Gone(Found),
 }
 
@@ -66,7 +65,7 @@ impl Machine {
     }
 }
 
-/// Whether a key that ends at `kept_ms` may be made to end at `new_ms`. `NEVER` is later than all.
+/// Whether the deadline may change from `kept_ms` to `new_ms`. `NEVER` is later than any other.
 fn allows(condition: ExpireCondition, kept_ms: u64, new_ms: u64) -> bool {
     match condition {
         ExpireCondition::Always => true,

@@ -1,4 +1,4 @@
-//! `Fill`: store what was worked out under a token, unless anything happened to the key meanwhile.
+//! `Fill`: stores a value computed under a fill token, unless the key has changed meanwhile.
 
 use crate::shard::keyspace::{NEVER, Parts, Refill, Shape};
 use crate::shard::machine::Machine;
@@ -8,9 +8,8 @@ use crate::types::slot::slot_of;
 use crate::types::{Condition, Fill, Refusal, Reply, Version};
 
 impl Machine {
-    /// The leader vouches that nothing happened to the key from the token up to `since`; what came
-    /// after that is seen here, in the same way on every replica. A key that is there tells by its
-    /// version, one that is not by `removals`.
+    /// The leader vouches that the key did not change from the token up to `since`. Later changes are detected
+    /// here, in the same way on every replica: by the version of a present key, by `removals` for an absent one.
     pub(super) fn fill(&mut self, fill: &Fill, version: u64) -> Reply {
         if let Some(refusal) = self.refuse(&fill.key, fill.value.data.len() + Refill::BYTES) {
             return Reply::Refused(refusal);

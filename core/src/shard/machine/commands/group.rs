@@ -1,10 +1,8 @@
-//! What concerns a group as a whole: its limit, and a flush, in which every key goes at once and their
-//! memory later.
+//! Commands on a whole group: its limit, its versions, and flush.
 //!
-//! Dropping 64 MiB of entries takes tens of milliseconds, so what was there is moved aside in a few
-//! steps and whoever drives the machine drops it outside (`Machine::take_dropped`). A snapshot under
-//! way walks on in what was moved aside: it is the state at the snapshot's point but for what was
-//! settled before.
+//! Dropping 64 MiB of entries takes tens of milliseconds. So a flush only moves the entries aside, and the caller
+//! drops them outside apply (`Machine::take_dropped`). A running snapshot continues in the entries that were moved
+//! aside: with its pre-images, they are the state at the snapshot's point.
 
 use std::sync::Arc;
 
@@ -17,7 +15,7 @@ use crate::shard::snapshot::Source;
 use crate::shard::staging::Staging;
 use crate::types::{Flush, RaiseVersions, Reply, SetLimit, SlotSet};
 
-/// What nobody needs any more and takes long to drop.
+/// Data that is no longer needed and takes long to drop.
 #[derive(Debug, Default)]
 pub struct Garbage {
     sources: Vec<Source>,
@@ -26,18 +24,16 @@ pub struct Garbage {
 }
 
 impl Garbage {
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.sources.is_empty() && self.deadlines.is_empty() && self.stagings.is_empty()
     }
 }
 
 impl Machine {
-    /// The clock, the limit, the sessions and the ticks of the eviction order stay. Locks go with the
-    /// rest: their tokens still grow, so who checks them is safe. What comes of slots that are not served yet is out of
-    /// reach.
+    /// The clock, the limit, the sessions and the ticks of the eviction order stay. Locks are removed too: their
+    /// tokens still grow, so a caller that checks them is safe. Staged data is not flushed.
     ///
-    /// Refused while other slots wait for what becomes of their migration: they would have to be kept key by key.
+    /// Refused while other slots are fenced: their entries would have to be kept key by key.
     pub(super) fn flush(&mut self, flush: &Flush, version: u64) -> Reply {
         let is_fenced = self.ownership.moves().any(|(_, standing)| standing == Standing::Fenced);
         if !self.ownership.owned().contains_all(&flush.slots) || is_fenced {
@@ -72,7 +68,8 @@ impl Machine {
         Reply::Done
     }
 
-    /// Key by key, in time in proportion: who flushes all shards names slots that came here meanwhile once more.
+    /// Removes key by key, in linear time. A flush of all shards uses it when it repeats for slots that migrated
+    /// here meanwhile.
     fn flush_some(&mut self, slots: &SlotSet) {
         for slot in slots.iter() {
             let places = self.keyspace.places(slot_position(slot), slot_position_last(slot));
@@ -81,17 +78,17 @@ impl Machine {
         }
     }
 
-    /// Evicts at once what does not fit a smaller limit: it takes time in proportion. While slots come here the limit does not
-    /// shrink: there was room for the locks among them when they were sealed.
+    /// Evicts down to a smaller limit at once, in linear time. The limit does not shrink during an incoming
+    /// migration: its locks were checked against the limit when the slots were sealed.
     pub(super) fn set_limit(&mut self, limit: &SetLimit) -> Reply {
         let least = if self.stagings.is_empty() { 0 } else { self.bytes_max };
         self.bytes_max = limit.bytes_max.max(least);
-        // Locks stay: no more are given until they fit.
+        // Locks stay: no more are granted until they fit.
         while self.keyspace.bytes() > self.bytes_max && self.evict_one() {}
         Reply::Done
     }
 
-    /// A version that was given is never given again, so a lower one changes nothing.
+    /// A version is never assigned twice, so a lower one changes nothing.
     pub(super) fn raise_versions(&mut self, raise: &RaiseVersions) -> Reply {
         self.version = self.version.max(raise.above.0);
         Reply::Done
@@ -104,8 +101,7 @@ impl Machine {
         }
     }
 
-    /// What flushes left to drop. Call it after each apply, and drop what it gives where nobody
-    /// waits.
+    /// Takes the data that flushes left to drop. Call it after each apply, and drop the result off the write path.
     pub fn take_dropped(&mut self) -> Garbage {
         std::mem::take(&mut self.garbage)
     }

@@ -1,5 +1,5 @@
-//! Keys, whatever they hold: delete them, put a value under another key of the shard with its deadline
-//! (`COPY`, `RENAME` and `RENAMENX` of Redis).
+//! Commands on keys: delete, and copy or rename within the shard, keeping the deadline (Redis's `COPY`, `RENAME`
+//! and `RENAMENX`).
 
 use crate::shard::keyspace::Parts;
 use crate::shard::machine::work::Work;

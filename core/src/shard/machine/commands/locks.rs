@@ -1,9 +1,8 @@
 //! `Lock`, `Renew` and `Unlock`: a lock is a key of its own kind whose version is the fencing token.
 //!
-//! The token grows with every new holder, because versions do, and stays while a holder renews. A lock
-//! ends by log time, so no clock but the log's decides. It is never evicted: a lock that a full cache
-//! forgets would have two holders. So their number and their bytes are bounded, and past the bound a
-//! new one is refused.
+//! The token grows with every new holder, because versions do, and stays while a holder renews. A lock expires by
+//! log time, so no other clock decides. It is never evicted: a lock that a full cache forgets would have two
+//! holders. So the number and the bytes of locks are bounded, and past the bound a new one is refused.
 
 use crate::shard::keyspace::{EntryId, Parts, Shape};
 use crate::shard::machine::Machine;
@@ -11,7 +10,7 @@ use crate::testing::probe::{Probe, reached};
 use crate::types::limits::LOCKS_BYTES_SHARE;
 use crate::types::{Deadline, Lock, Refusal, Renew, Reply, Unlock, ValueKind, Version};
 
-/// Entries that are due reaped before a lock is refused: bounded, so the next attempt may find more.
+/// Expired entries reaped before a lock is refused: bounded, so the next attempt may find more.
 const LOCKS_REAPED: usize = 1024;
 
 impl Machine {
@@ -47,7 +46,7 @@ impl Machine {
         });
         let entry = entry.shaped(Shape::Lock);
         if self.locks_full(lock, entry.bytes()).is_some() {
-            // Some of those may have ended.
+            // Some locks may have expired.
             self.reap(LOCKS_REAPED);
         }
         if let Some(limit) = self.locks_full(lock, entry.bytes()) {
@@ -63,7 +62,7 @@ impl Machine {
         }
     }
 
-    /// The limit that one more lock of so many bytes would be over.
+    /// The limit that one more lock of `added` bytes would exceed, if any.
     fn locks_full(&self, lock: &Lock, added: u64) -> Option<u64> {
         let (locks, bytes) = self.keyspace.locks();
         let bytes_max = self.bytes_max / LOCKS_BYTES_SHARE;
@@ -73,7 +72,7 @@ impl Machine {
         (bytes + added > bytes_max).then_some(bytes_max)
     }
 
-    /// Holds a lock for longer, or shorter; at once over if no time is asked for.
+    /// Gives a lock a new time to live, longer or shorter; 0 releases it.
     fn hold(&mut self, id: EntryId, ttl_ms: u64) -> Reply {
         let deadline_ms = self.log_time_ms.saturating_add(ttl_ms);
         let token = self.keyspace.get(id).version;
@@ -89,7 +88,7 @@ impl Machine {
         }
     }
 
-    /// The lock, if this owner has it under this token; else what to answer.
+    /// The lock, if this owner holds it under this token; else the reply to send.
     fn held(&mut self, key: &[u8], owner: &[u8], token: Version) -> Result<EntryId, Reply> {
         if let Some(refusal) = self.refuse_key(key) {
             return Err(Reply::Refused(refusal));

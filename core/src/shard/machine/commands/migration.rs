@@ -1,4 +1,4 @@
-//! `Migrate`: slots leave this group, or come to it, step by step. See `core::ownership` for their states.
+//! `Migrate`: the steps by which slots leave or join this group. See `shard::ownership` for their states.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use crate::testing::probe::{Probe, reached};
 use crate::types::limits::QUOTA_TIMES_MAX;
 use crate::types::{Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
 
-/// Entries that one step takes out of slots which are served elsewhere.
+/// Entries that one `Drop` step removes from slots that have left.
 const FREE_STEP: usize = 1024;
 
 impl Machine {
-    /// `Done` if the slots are now as the step wants them, also where they were before; `ConditionFailed` if they are
-    /// not, and then nothing has changed.
+    /// Replies `Done` if the slots are in the step's target state, also if they already were. Otherwise replies
+    /// `ConditionFailed` and changes nothing.
     pub(super) fn migrate(&mut self, migrate: &Migrate) -> Reply {
         let Migrate { migration, slots, epoch, step } = migrate;
         let migration = *migration;
@@ -58,7 +58,7 @@ impl Machine {
         begun
     }
 
-    /// Parts are taken in their order, each once, as long as there is room for them.
+    /// Parts are accepted in order, each once, as long as they fit.
     fn stage(&mut self, migration: MigrationId, part: &Part) -> bool {
         if self.ownership.standing(migration) != Some(Standing::Staged) {
             return false;
@@ -73,7 +73,7 @@ impl Machine {
         let coming: u64 = decoded.entries().map(Entry::bytes).sum();
         let too_large = decoded.entries().any(|entry| entry.bytes() > entry_max);
         let locks: u64 = decoded.entries().filter(|e| e.is_lock()).map(Entry::bytes).sum();
-        // As much as a shard may hold: a slot can be all that another one has.
+        // As much as a shard may hold: one slot can hold all of another shard's data.
         let staged_max = self.first_bytes_max.saturating_mul(QUOTA_TIMES_MAX);
         if too_large || staged + coming > staged_max || self.lacks_room_for_locks(locks) {
             return false;
@@ -94,7 +94,7 @@ impl Machine {
         fenced
     }
 
-    /// Locks are never evicted, so there must be room for all that come beside those that are here.
+    /// Locks are never evicted, so the incoming ones must fit beside the local ones.
     fn lacks_room_for_locks(&self, more: u64) -> bool {
         let staged: u64 = self.stagings.values().map(|staging| staging.lock_bytes()).sum();
         self.keyspace.locks().1 + staged + more > self.bytes_max / 2
@@ -113,7 +113,7 @@ impl Machine {
         sealed
     }
 
-    /// What came is served from now on. It takes time in proportion to the keys; their values are not copied.
+    /// Moves the staged entries into the keyspace and serves them. Linear in the keys; values are not copied.
     fn own(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
         if self.ownership.standing(migration) != Some(Standing::Sealed) {
             return self.ownership.own(migration, slots, 0);
@@ -127,7 +127,7 @@ impl Machine {
         assert!(owned, "sealed slots are owned next");
         reached(Probe::SlotsCame);
         let here = |then_ms| here(then_ms, &manifest, sealed_ms);
-        // How long ago a value became stale is shown.
+        // Callers see how long ago a value became stale, so that age is preserved.
         let went_soft = |then_ms: u64| match manifest.log_time_ms.checked_sub(then_ms) {
             Some(ago_ms) => sealed_ms.saturating_sub(ago_ms),
             None => here(then_ms),
@@ -156,7 +156,7 @@ impl Machine {
         true
     }
 
-    /// The same entry, filled at another time.
+    /// Copies a filled entry with other fill metadata and another deadline.
     fn refilled(&self, entry: &Entry, refill: Refill, deadline_ms: u64) -> Entry {
         let (kind, version) = (entry.kind, entry.version);
         let value = entry.value_bytes();
@@ -164,7 +164,7 @@ impl Machine {
         self.keyspace.make_joined(parts, &[&refill.to_bytes()]).shaped(Shape::Filled)
     }
 
-    /// Takes some entries out of slots that are served elsewhere; they are gone when none is left.
+    /// Removes some entries of slots that have left. The slots become absent when no entry remains.
     fn free(&mut self, migration: MigrationId) {
         if self.ownership.standing(migration) != Some(Standing::Dropping) {
             return;
@@ -173,7 +173,7 @@ impl Machine {
         let places = |slot| self.keyspace.places(slot_position(slot), slot_position_last(slot));
         let (mut ids, mut last, mut is_last) = (Vec::new(), None, true);
         for (position, id) in slots.iter().flat_map(places) {
-            // What shares a position is in another order at each replica: it goes together.
+            // The order within a position differs between replicas, so a position is removed as a whole.
             if ids.len() >= FREE_STEP && last != Some(position) {
                 is_last = false;
                 break;

@@ -1,5 +1,5 @@
-//! What a command does when it is applied, by family: a function of the machine and the log. Each checks
-//! its precondition here, at apply, and changes the machine through `store` alone.
+//! Applies commands, one module per family. Each is a function of the machine and the log entry. It checks its
+//! precondition here, at apply, and changes the machine only through `store`.
 
 mod counters;
 mod decimal;
@@ -51,7 +51,7 @@ impl Machine {
         }
     }
 
-    /// Adds what a command will touch of large values when it is applied (see `work`).
+    /// Adds the bytes of large values that a command will touch when it is applied (see `work`).
     pub(super) fn add_work<'a>(&self, command: &'a Command, work: &mut Work<'a>) {
         match command {
             Command::Set(set) | Command::GetSet(set) => self.work_of_set(set, work),

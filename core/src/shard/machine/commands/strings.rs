@@ -1,4 +1,4 @@
-//! Values as a whole or in part: set, append, and ranges of them.
+//! String commands: set, append and set a range.
 
 use crate::shard::keyspace::{EntryId, NEVER, Parts};
 use crate::shard::machine::work::Work;
@@ -53,7 +53,7 @@ impl Machine {
         };
         let deadline_ms = self.deadline(set.expiry, kept_ms)?;
         if deadline_ms <= self.log_time_ms {
-            // Set and expired in one: the key is absent from here on, as Redis does it.
+            // The deadline has passed already: the key is absent from now on, as in Redis.
             if let Some(id) = found {
                 self.remove(id);
             }
@@ -106,8 +106,8 @@ impl Machine {
         work.grow(&append.key, length);
     }
 
-    /// Copies the value: it takes time in proportion to it, which `VALUE_BYTES_MAX` bounds. Nothing
-    /// to put changes nothing, and makes no key, as in Redis.
+    /// Copies the value, in linear time bounded by `VALUE_BYTES_MAX`. Empty data changes nothing and creates no
+    /// key, as in Redis.
     pub(super) fn set_range(&mut self, range: &SetRange, version: u64) -> Reply {
         if let Some(refusal) = self.not_owned(&range.key) {
             return Reply::Refused(refusal);
@@ -152,7 +152,7 @@ impl Machine {
         let end = usize::try_from(range.offset).unwrap_or(usize::MAX);
         let end = end.saturating_add(range.value.data.len());
         let before = self.length(&range.key, work);
-        // One that is too long is refused, and nothing is touched but what is there.
+        // A value that is too long is refused, and only the existing value is touched.
         let length = if end > VALUE_BYTES_MAX { before } else { before.max(end) };
         work.touch(length);
         work.grow(&range.key, length);

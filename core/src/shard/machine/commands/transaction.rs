@@ -1,4 +1,4 @@
-//! `Transaction`: several operations of one shard as one.
+//! `Transaction`: several operations on one shard, applied atomically.
 
 use crate::shard::machine::{Due, Machine, holds};
 use crate::testing::probe::{Probe, reached};
@@ -9,9 +9,9 @@ use crate::types::{
 };
 
 impl Machine {
-    /// Step `i` gives version `version + i`. Refused as a whole, before anything is changed, if a
-    /// slot is not owned here, a value is too large to be set, or it would hold the shard up for too long; aborted
-    /// if a watched key is not as it was.
+    /// Step `i` gets version `version + i`. Refused as a whole, before anything is changed, if a slot is not owned
+    /// here, a value is too large to be set, or the steps would block the shard for too long. Aborted if a watched
+    /// key has changed.
     pub(super) fn transaction(&mut self, transaction: &Transaction, version: u64) -> Reply {
         let watched = transaction.watches.iter().map(|watch| &watch.key);
         let stepped = transaction.steps.iter().map(|step| {
@@ -37,7 +37,7 @@ impl Machine {
                 return Reply::Aborted { watch: at, current };
             }
         }
-        // What sets many keys sets all of them or none.
+        // A transaction sets all of its keys or none.
         let too_large = |step: &TransactionStep| match step {
             TransactionStep::Write(Command::Set(set) | Command::GetSet(set)) => {
                 self.too_large(&set.key, set.value.data.len())
@@ -59,17 +59,16 @@ impl Machine {
         )
     }
 
-    /// Whether a key that must be absent may have been there since it was seen to be. Never false where
-    /// it was; other keys that share its bucket of removals make it true at times.
+    /// Whether a key that was watched as absent may have existed since. There are no false negatives; keys that
+    /// share its bucket of removals cause false positives.
     fn came_and_went(&self, watch: &Watch) -> bool {
         let removed = self.removals.last(self.keyspace.hash_of(&watch.key));
-        // What happened to it elsewhere, before its slot came here, is not known.
+        // The key's history before its slot migrated here is unknown.
         let last = removed.max(self.ownership.came(slot_of(&watch.key)));
         watch.since.is_some_and(|since| last > since.0)
     }
 
-    /// Does one step, unless what it answers would make the replies larger than they may be: then
-    /// it is not done.
+    /// Runs one step, or refuses it if its reply would exceed the transaction's reply limit.
     fn step(&mut self, step: &TransactionStep, version: u64, bytes: &mut usize) -> Reply {
         let shown = self.value_bytes_shown(step);
         if shown > 0 && *bytes + shown > TRANSACTION_REPLY_BYTES_MAX {
@@ -93,7 +92,7 @@ impl Machine {
         reply
     }
 
-    /// Bytes of the value that a step will answer, at most.
+    /// Upper bound of the value bytes in a step's reply.
     fn value_bytes_shown(&self, step: &TransactionStep) -> usize {
         let found =
             step.shown_key().and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
