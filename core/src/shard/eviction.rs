@@ -29,7 +29,7 @@ pub trait Eviction {
 /// promotion (docs/adr/0004). A property test compares it with the crate `lru`.
 pub struct Lru {
     /// By slab id, in chunks: growing never moves them.
-    links: Vec<Box<[Link]>>,
+    links: Vec<Box<[LruLink]>>,
     oldest: EntryId,
     newest: EntryId,
     len: usize,
@@ -43,7 +43,7 @@ const CHUNK: usize = 1024;
 const END: EntryId = EntryId::MAX;
 
 #[derive(Clone, Copy, Default)]
-struct Link {
+struct LruLink {
     /// 0: the entry is not in the list. Invariant: grows from `older` to `newer`.
     mark: u64,
     older: EntryId,
@@ -77,22 +77,22 @@ impl Lru {
         std::hint::black_box(self.link(id));
     }
 
-    fn link(&self, id: EntryId) -> Option<Link> {
+    fn link(&self, id: EntryId) -> Option<LruLink> {
         let link = self.links.get(id as usize / CHUNK)?[id as usize % CHUNK];
         (link.mark > 0).then_some(link)
     }
 
-    fn link_mut(&mut self, id: EntryId) -> &mut Link {
+    fn link_mut(&mut self, id: EntryId) -> &mut LruLink {
         &mut self.links[id as usize / CHUNK][id as usize % CHUNK]
     }
 
     fn push_newest(&mut self, id: EntryId, mark: u64) {
         assert!(self.link(id).is_none(), "an entry is taken in once");
         while self.links.len() <= id as usize / CHUNK {
-            self.links.push(vec![Link::default(); CHUNK].into());
+            self.links.push(vec![LruLink::default(); CHUNK].into());
         }
         let older = std::mem::replace(&mut self.newest, id);
-        *self.link_mut(id) = Link { mark, older, newer: END };
+        *self.link_mut(id) = LruLink { mark, older, newer: END };
         match older {
             END => self.oldest = id,
             older => self.link_mut(older).newer = id,
@@ -131,7 +131,7 @@ impl Eviction for Lru {
     }
 
     fn remove(&mut self, id: EntryId) -> u64 {
-        let Link { mark, older, newer } = std::mem::take(self.link_mut(id));
+        let LruLink { mark, older, newer } = std::mem::take(self.link_mut(id));
         assert!(mark > 0, "every entry has a mark");
         match older {
             END => self.oldest = newer,

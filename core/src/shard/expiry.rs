@@ -87,12 +87,12 @@ impl Deadlines {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::keyspace::{Keyspace, Parts};
+    use crate::shard::keyspace::{EntryParts, Keyspace};
     use crate::types::ValueKind;
 
     fn entry(deadline_ms: u64, version: u64) -> Entry {
         let (key, value, kind) = (&b"k"[..], &b""[..], ValueKind::Bytes);
-        Keyspace::new(0).make(Parts { key, value, kind, deadline_ms, version })
+        Keyspace::new(0).make(EntryParts { key, value, kind, deadline_ms, version })
     }
 
     #[test]

@@ -21,15 +21,15 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> (bool, usize) {
             // Only stars match nothing.
             return (p == pattern.len(), steps);
         }
-        match one(&pattern[p..], text[t]) {
+        match match_element(&pattern[p..], text[t]) {
             Some(taken) => {
                 p += taken;
                 t += 1;
             }
             None => match &mut star {
-                Some((behind, upto)) => {
+                Some((after_star, upto)) => {
                     *upto += 1;
-                    (p, t) = (*behind, *upto);
+                    (p, t) = (*after_star, *upto);
                 }
                 None => return (false, steps),
             },
@@ -38,7 +38,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> (bool, usize) {
 }
 
 /// Length of the pattern's first element, if it matches `byte`. That element must not be `*`.
-fn one(pattern: &[u8], byte: u8) -> Option<usize> {
+fn match_element(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
         [] => None,
         [b'?', ..] => Some(1),
@@ -137,9 +137,8 @@ mod tests {
             [b'*', rest @ ..] => (0..=text.len()).any(|taken| plain(rest, &text[taken..])),
             _ => match text {
                 [] => false,
-                [byte, rest @ ..] => {
-                    one(pattern, *byte).is_some_and(|taken| plain(&pattern[taken..], rest))
-                }
+                [byte, rest @ ..] => match_element(pattern, *byte)
+                    .is_some_and(|taken| plain(&pattern[taken..], rest)),
             },
         }
     }

@@ -76,11 +76,11 @@ impl Entry {
     }
 
     /// The data of a `Shape::Filled` entry must end with a `Refill`.
-    pub fn shaped(self, shape: Shape) -> Self {
+    pub fn with_shape(self, shape: Shape) -> Self {
         Entry { shape, ..self }
     }
 
-    pub fn ending(self, deadline_ms: u64) -> Self {
+    pub fn with_deadline(self, deadline_ms: u64) -> Self {
         Entry { deadline_ms, ..self }
     }
 
@@ -128,7 +128,7 @@ impl Entry {
 
 /// The input for creating an entry.
 #[derive(Clone, Copy, Debug)]
-pub struct Parts<'a> {
+pub struct EntryParts<'a> {
     /// The key, at most `u16::MAX` bytes.
     pub key: &'a [u8],
     pub value: &'a [u8],
@@ -250,17 +250,18 @@ impl Keyspace {
         self.large
     }
 
-    fn count(&mut self, entry: &Entry, comes: bool) {
-        let (one, bytes) = (usize::from(entry.is_lock()), entry.bytes());
-        let large = usize::from(entry.data.len() > LARGE_BYTES);
-        let (locks, lock_bytes) = self.locks;
-        if comes {
-            self.locks = (locks + one, lock_bytes + bytes * one as u64);
-            self.large += large;
-        } else {
-            self.locks = (locks - one, lock_bytes - bytes * one as u64);
-            self.large -= large;
+    fn on_insert(&mut self, entry: &Entry) {
+        if entry.is_lock() {
+            self.locks = (self.locks.0 + 1, self.locks.1 + entry.bytes());
         }
+        self.large += usize::from(entry.data.len() > LARGE_BYTES);
+    }
+
+    fn on_remove(&mut self, entry: &Entry) {
+        if entry.is_lock() {
+            self.locks = (self.locks.0 - 1, self.locks.1 - entry.bytes());
+        }
+        self.large -= usize::from(entry.data.len() > LARGE_BYTES);
     }
 
     /// The 4-byte seeded hash of a key, as touches carry it.
@@ -327,24 +328,24 @@ impl Keyspace {
     }
 
     /// Creates an entry from a snapshot record.
-    pub fn make_recorded(&self, record: &EntryRecord) -> Entry {
+    pub fn make_from_record(&self, record: &EntryRecord) -> Entry {
         let refill = record.refill.map(|refill| refill.to_bytes());
         let rest = refill.as_ref().map_or(&[][..], |refill| &refill[..]);
-        self.make_joined(record.parts(), &[rest]).shaped(record.shape)
+        self.make_joined(record.parts(), &[rest]).with_shape(record.shape)
     }
 
     /// Copies key and value into an entry that does not keep the batch's buffer alive.
-    pub fn make(&self, parts: Parts<'_>) -> Entry {
+    pub fn make(&self, parts: EntryParts<'_>) -> Entry {
         self.make_joined(parts, &[])
     }
 
     /// Clones an entry with another deadline and version. Key and value are shared.
-    pub fn redated(&self, id: EntryId, deadline_ms: u64, version: u64) -> Entry {
+    pub fn clone_with_deadline(&self, id: EntryId, deadline_ms: u64, version: u64) -> Entry {
         Entry { deadline_ms, version, ..self.get(id).clone() }
     }
 
     /// As `make`, with `rest` appended to the value.
-    pub fn make_joined(&self, parts: Parts<'_>, rest: &[&[u8]]) -> Entry {
+    pub fn make_joined(&self, parts: EntryParts<'_>, rest: &[&[u8]]) -> Entry {
         let key_len =
             u16::try_from(parts.key.len()).expect("key length was checked at the front end");
         let rest_len: usize = rest.iter().map(|piece| piece.len()).sum();
@@ -401,7 +402,7 @@ impl Keyspace {
         debug_assert!(self.find(entry.hash, entry.key()).is_none(), "key is held already");
         self.bytes += entry.bytes();
         self.len += 1;
-        self.count(&entry, true);
+        self.on_insert(&entry);
         let hash = entry.hash;
         self.places.insert(placed(&entry, self.next_id()));
         let id = match self.free.pop() {
@@ -430,11 +431,11 @@ impl Keyspace {
     /// Replaces an entry with another of the same key, and returns the old one.
     pub fn replace(&mut self, id: EntryId, entry: Entry) -> Entry {
         let added = entry.bytes();
-        self.count(&entry, true);
+        self.on_insert(&entry);
         let place = self.chunks[id as usize / CHUNK][id as usize % CHUNK].as_mut();
         let old = std::mem::replace(place.expect("ids of held entries only"), entry);
         self.bytes = self.bytes - old.bytes() + added;
-        self.count(&old, false);
+        self.on_remove(&old);
         old
     }
 
@@ -450,7 +451,7 @@ impl Keyspace {
         self.free.push(id);
         self.len -= 1;
         self.bytes -= old.bytes();
-        self.count(&old, false);
+        self.on_remove(&old);
         old
     }
 }

@@ -30,12 +30,12 @@ use super::digest::{of_entry, of_mark};
 use super::eviction::{Eviction, Lru};
 use super::expiry::Deadlines;
 use super::keyspace::{Entry, EntryId, Keyspace, NEVER, logical_bytes};
-use super::outgoing::Outgoing;
+use super::outgoing::OutgoingMigration;
 use super::ownership::Ownership;
 use super::removals::Removals;
 use super::retry_memory::RetryMemory;
-use super::session::{Seen, Slots};
-use super::snapshot::Walk;
+use super::session::{RetryStatus, Slots};
+use super::snapshot::SnapshotWalk;
 use super::staging::Staging;
 use super::watcher::SharedWatcher;
 use crate::testing::mutant::{Safeguard, taken_out};
@@ -58,7 +58,7 @@ const REAP_STEP: usize = 32;
 const REAP_TICK: usize = 1_024;
 
 /// Longest value whose exact size a refusal reports.
-const LENGTH_TOLD_MAX: usize = 1 << 30;
+const LENGTH_REPORTED_MAX: usize = 1 << 30;
 
 /// The initial state of a machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,7 +91,7 @@ pub fn versions_from(version_epoch: u32) -> u64 {
 
 /// The parts of a machine that is restored from a snapshot.
 #[derive(Debug)]
-pub(super) struct Parts {
+pub(super) struct RestoredParts {
     pub(super) first_bytes_max: u64,
     pub(super) keyspace: Keyspace,
     pub(super) order: Lru,
@@ -125,12 +125,12 @@ pub struct Machine {
     content_digest: u64,
     /// Invariant: the wrapping sum of `of_mark` over all entries.
     order_digest: u64,
-    walk: Option<Walk>,
+    walk: Option<SnapshotWalk>,
     /// Flushed data that has not been dropped yet; not replicated.
     garbage: Garbage,
     touched: Vec<EntryId>,
     /// The outgoing migration, if this replica leads and sends one; not replicated.
-    outgoing: Option<Box<Outgoing>>,
+    outgoing: Option<Box<OutgoingMigration>>,
     /// Notified of changes; not replicated.
     watcher: Option<SharedWatcher>,
     evictions: u64,
@@ -194,10 +194,17 @@ impl Machine {
     pub(super) fn assemble(
         config: MachineConfig,
         (log_time_ms, wall_offset_ms): (u64, Option<i64>),
-        parts: Parts,
+        parts: RestoredParts,
     ) -> Result<Self, wire::Error> {
-        let Parts { first_bytes_max, keyspace, order, retries, removals, ownership, stagings } =
-            parts;
+        let RestoredParts {
+            first_bytes_max,
+            keyspace,
+            order,
+            retries,
+            removals,
+            ownership,
+            stagings,
+        } = parts;
         let stagings = stagings.into_iter().map(|(id, staging)| (id, Arc::new(staging))).collect();
         let mut machine = Machine {
             first_bytes_max,
@@ -239,7 +246,7 @@ impl Machine {
     pub fn apply(&mut self, batch: &Batch, replies: &mut Vec<Reply>) {
         let positions = positions(&batch.writes);
         assert!(positions <= BATCH_WRITES_MAX, "a batch is bounded at both ends");
-        self.pass_time(batch);
+        self.advance_log_time(batch);
         self.reap(REAP_STEP + 2 * positions);
         for hash in &batch.touches {
             self.touch(*hash);
@@ -252,18 +259,18 @@ impl Machine {
             replies.push(self.write(write, version));
         }
         // After the writes: a retry among them is looked up before its reply can be dropped.
-        self.retries.settle();
+        self.retries.trim();
     }
 
     /// Advances log time and updates the wall offset.
-    fn pass_time(&mut self, batch: &Batch) {
+    fn advance_log_time(&mut self, batch: &Batch) {
         let before_ms = self.log_time_ms;
         self.log_time_ms = before_ms.max(batch.stamp_ms);
-        self.retries.pass(self.log_time_ms - before_ms);
+        self.retries.advance_age(self.log_time_ms - before_ms);
         let ClockUpdate { wall_offset_unknown, wall_offset_ms, counted_ms } = batch.clock;
         if let Some(counted_ms) = counted_ms {
             let guessed_ms = self.log_time_ms.saturating_sub(before_ms.max(counted_ms));
-            self.hold_locks_longer(before_ms, guessed_ms);
+            self.extend_locks(before_ms, guessed_ms);
         }
         let known_ms = self.wall_offset_ms.filter(|_| !wall_offset_unknown);
         self.wall_offset_ms = wall_offset_ms.or(known_ms);
@@ -277,16 +284,16 @@ impl Machine {
             return self.execute(&write.command, version);
         };
         let slots = Slots::of(&write.command);
-        match self.retries.look(idempotency_key, &slots, version) {
-            Seen::Again(reply) => {
+        match self.retries.lookup(idempotency_key, &slots, version) {
+            RetryStatus::Duplicate(reply) => {
                 reached(Probe::RetryAnswered);
                 return reply;
             }
-            Seen::Forgotten => {
+            RetryStatus::Forgotten => {
                 reached(Probe::ReplyForgotten);
                 return Reply::Refused(Refusal::SessionExpired);
             }
-            Seen::New => {}
+            RetryStatus::New => {}
         }
         let reply = self.execute(&write.command, version);
         // A refusal that may pass later is not remembered. Nothing was applied, so a retry must run: after the slot
@@ -315,7 +322,7 @@ impl Machine {
 
     fn too_large(&self, key: &[u8], value_len: usize) -> Option<Refusal> {
         // A command may ask for any length.
-        let bytes = logical_bytes(key.len() + value_len.min(LENGTH_TOLD_MAX));
+        let bytes = logical_bytes(key.len() + value_len.min(LENGTH_REPORTED_MAX));
         let bytes_max = self.largest_entry().min(self.bytes_beside_locks());
         let too_large =
             key.len() > KEY_BYTES_MAX || value_len > VALUE_BYTES_MAX || bytes > bytes_max;
@@ -340,14 +347,14 @@ impl Machine {
 
     /// Checks the key of a command that changes or removes an existing entry. Such a command adds no bytes, so free
     /// capacity does not matter.
-    fn refuse_key(&self, key: &[u8]) -> Option<Refusal> {
+    fn check_key(&self, key: &[u8]) -> Option<Refusal> {
         let (bytes, bytes_max) = (logical_bytes(key.len()), self.largest_entry());
         let too_large = || Refusal::TooLarge { bytes, bytes_max };
         self.not_owned(key).or_else(|| (key.len() > KEY_BYTES_MAX).then(too_large))
     }
 
     /// Checks the key and the size of a command that stores a value.
-    fn refuse(&self, key: &[u8], value_len: usize) -> Option<Refusal> {
+    fn check_put(&self, key: &[u8], value_len: usize) -> Option<Refusal> {
         self.not_owned(key).or_else(|| self.too_large(key, value_len))
     }
 
@@ -367,7 +374,7 @@ impl Machine {
     }
 
     /// The deadline, in log time, of a key that a command creates implicitly.
-    fn end_of_new(&self, ttl_ms: Option<u64>) -> u64 {
+    fn deadline_after(&self, ttl_ms: Option<u64>) -> u64 {
         ttl_ms.map_or(NEVER, |ttl_ms| self.log_time_ms.saturating_add(ttl_ms))
     }
 }
@@ -379,7 +386,7 @@ pub fn entry_bytes_max(limit: u64) -> u64 {
     logical_bytes(KEY_BYTES_MAX + value_len).min(limit / 2)
 }
 
-fn holds(condition: &Condition, current: Option<&Entry>) -> bool {
+fn condition_holds(condition: &Condition, current: Option<&Entry>) -> bool {
     match condition {
         Condition::Always => true,
         Condition::IfAbsent => current.is_none(),

@@ -21,7 +21,7 @@ const PART_KEYS_MAX: usize = 4096;
 
 /// Tracks the slots of one outgoing migration.
 #[derive(Debug)]
-pub struct Outgoing {
+pub struct OutgoingMigration {
     pub migration: MigrationId,
     pub slots: SlotSet,
     /// The first position that was not read yet; `None` once all were.
@@ -34,7 +34,7 @@ pub struct Outgoing {
     resent_bytes: u64,
     /// Invariant: the count, and the wrapping sum of `of_entry`, of the current entries at positions that were
     /// read.
-    whole: (u64, u64),
+    totals: (u64, u64),
     /// Set when the slots are fenced.
     pub rest: Option<Rest>,
 }
@@ -63,23 +63,23 @@ pub struct Rest {
     pub manifest: Manifest,
 }
 
-impl Outgoing {
+impl OutgoingMigration {
     pub fn new(migration: MigrationId, slots: SlotSet) -> Self {
         let (next, changed, changed_bytes, resent_bytes) = (Some(0), BTreeMap::new(), 0, 0);
-        Outgoing {
+        OutgoingMigration {
             migration,
             slots,
             next,
             changed,
             changed_bytes,
             resent_bytes,
-            whole: (0, 0),
+            totals: (0, 0),
             rest: None,
         }
     }
 
     pub fn behind(&self) -> Behind {
-        let Outgoing { changed_bytes, resent_bytes, .. } = *self;
+        let OutgoingMigration { changed_bytes, resent_bytes, .. } = *self;
         Behind {
             unread: self.next.is_some(),
             changed: self.changed.len(),
@@ -97,42 +97,50 @@ impl Outgoing {
     }
 
     /// After a flush: all positions are read again from the beginning.
-    pub fn begin_again(&mut self) {
+    pub fn restart(&mut self) {
         if self.rest.is_none() {
-            (self.next, self.whole, self.changed_bytes) = (Some(0), (0, 0), 0);
+            (self.next, self.totals, self.changed_bytes) = (Some(0), (0, 0), 0);
             self.changed.clear();
         }
     }
 
-    pub fn noted(&mut self, entry: &Entry, comes: bool) {
-        let position = position_of(entry);
+    /// An entry was added to the keyspace.
+    pub fn on_insert(&mut self, entry: &Entry) {
+        if self.mark_changed(position_of(entry), entry.bytes()) {
+            self.count(entry);
+        }
+    }
+
+    /// An entry was removed from the keyspace.
+    pub fn on_remove(&mut self, entry: &Entry) {
+        if self.mark_changed(position_of(entry), logical_bytes(0)) {
+            let (keys, digest) = self.totals;
+            self.totals = (keys - 1, digest.wrapping_sub(of_entry(entry)));
+        }
+    }
+
+    /// Queues a position to be sent again. False if the change does not concern the target: the position is unread or
+    /// of another slot, or the slots are fenced.
+    fn mark_changed(&mut self, position: u32, bytes: u64) -> bool {
         let unread = self.next.is_some_and(|next| position >= next);
         if self.rest.is_some() || unread || !self.slots.contains(slot_of_position(position)) {
-            return;
+            return false;
         }
-        let bytes = if comes { entry.bytes() } else { logical_bytes(0) };
-        let known = self.changed.entry(position).or_default();
-        self.changed_bytes += bytes.saturating_sub(*known);
-        *known = bytes.max(*known);
-        self.count(entry, comes);
+        let largest = self.changed.entry(position).or_default();
+        self.changed_bytes += bytes.saturating_sub(*largest);
+        *largest = bytes.max(*largest);
+        true
     }
 
-    /// Counts an entry that was read for the first time.
-    pub fn read(&mut self, entry: &Entry) {
-        self.count(entry, true);
-    }
-
-    fn count(&mut self, entry: &Entry, comes: bool) {
-        let (keys, digest) = &mut self.whole;
-        (*keys, *digest) = match comes {
-            true => (*keys + 1, digest.wrapping_add(of_entry(entry))),
-            false => (*keys - 1, digest.wrapping_sub(of_entry(entry))),
-        };
+    /// Adds an entry to the totals: it was read for the first time, or inserted at a position that was read.
+    pub fn count(&mut self, entry: &Entry) {
+        let (keys, digest) = self.totals;
+        self.totals = (keys + 1, digest.wrapping_add(of_entry(entry)));
     }
 
     /// The count of the entries at positions that were read, and the sum of their digests.
-    pub fn whole(&self) -> (u64, u64) {
-        self.whole
+    pub fn totals(&self) -> (u64, u64) {
+        self.totals
     }
 }
 

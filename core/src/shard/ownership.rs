@@ -41,18 +41,18 @@ pub enum Standing {
 
 /// The slots of one migration.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Move {
+struct MigratingSlots {
     slots: SlotSet,
     standing: Standing,
 }
 
 /// The migration history of one slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Mark {
+struct SlotHistory {
     /// The highest migration that touched it.
     migration: MigrationId,
     /// The group's version when it acquired the slot; 0 if the slot never migrated here.
-    came: u64,
+    acquired_version: u64,
 }
 
 /// The slots that a group serves, and those that migrate from or to it.
@@ -61,8 +61,8 @@ pub struct Ownership {
     /// Served. Invariant: none of them is in `moves`.
     owned: SlotSet,
     /// Invariant: a slot is in one of them at most.
-    moves: BTreeMap<MigrationId, Move>,
-    marks: BTreeMap<Slot, Mark>,
+    moves: BTreeMap<MigrationId, MigratingSlots>,
+    histories: BTreeMap<Slot, SlotHistory>,
     /// The last migration begun before the group was created. Steps of migrations up to it concern an earlier
     /// generation.
     after: MigrationId,
@@ -115,19 +115,24 @@ impl Ownership {
     /// Slots whose entries are in the keyspace but are not served.
     pub fn hidden(&self) -> SlotSet {
         let mut hidden = SlotSet::empty();
-        let held =
-            |moving: &&Move| matches!(moving.standing, Standing::Fenced | Standing::Dropping);
+        let held = |moving: &&MigratingSlots| {
+            matches!(moving.standing, Standing::Fenced | Standing::Dropping)
+        };
         self.moves.values().filter(held).for_each(|moving| hidden.insert_all(&moving.slots));
         hidden
     }
 
     /// The group's version when it acquired this slot. The earlier history of the slot's keys is unknown here.
-    pub fn came(&self, slot: Slot) -> u64 {
-        if self.marks.is_empty() { 0 } else { self.marks.get(&slot).map_or(0, |mark| mark.came) }
+    pub fn acquired_version(&self, slot: Slot) -> u64 {
+        if self.histories.is_empty() {
+            0
+        } else {
+            self.histories.get(&slot).map_or(0, |history| history.acquired_version)
+        }
     }
 
     /// Records the routing epoch that a step carried.
-    pub fn learn(&mut self, epoch: RoutingEpoch) {
+    pub fn observe_epoch(&mut self, epoch: RoutingEpoch) {
         self.epoch = self.epoch.max(epoch);
     }
 
@@ -135,15 +140,15 @@ impl Ownership {
     fn is_new(&self, migration: MigrationId, slots: &SlotSet) -> bool {
         migration > self.after
             && self
-                .marks
+                .histories
                 .iter()
-                .all(|(slot, mark)| mark.migration < migration || !slots.contains(*slot))
+                .all(|(slot, history)| history.migration < migration || !slots.contains(*slot))
     }
 
-    fn mark(&mut self, migration: MigrationId, slots: &SlotSet) {
+    fn record_migration(&mut self, migration: MigrationId, slots: &SlotSet) {
         for slot in slots.iter() {
-            let mark = self.marks.entry(slot).or_default();
-            mark.migration = mark.migration.max(migration);
+            let history = self.histories.entry(slot).or_default();
+            history.migration = history.migration.max(migration);
         }
     }
 
@@ -159,8 +164,9 @@ impl Ownership {
         if slots.is_empty() || taken || !self.is_new(migration, slots) {
             return false;
         }
-        self.mark(migration, slots);
-        self.moves.insert(migration, Move { slots: slots.clone(), standing: Standing::Staged });
+        self.record_migration(migration, slots);
+        self.moves
+            .insert(migration, MigratingSlots { slots: slots.clone(), standing: Standing::Staged });
         true
     }
 
@@ -172,15 +178,16 @@ impl Ownership {
         if slots.is_empty() || !self.owned.contains_all(slots) || !self.is_new(migration, slots) {
             return false;
         }
-        self.mark(migration, slots);
+        self.record_migration(migration, slots);
         self.owned.remove_all(slots);
-        self.moves.insert(migration, Move { slots: slots.clone(), standing: Standing::Fenced });
+        self.moves
+            .insert(migration, MigratingSlots { slots: slots.clone(), standing: Standing::Fenced });
         true
     }
 
     /// The target has received all entries.
     pub fn seal(&mut self, migration: MigrationId) -> bool {
-        self.pass(migration, Standing::Staged, Standing::Sealed)
+        self.transition(migration, Standing::Staged, Standing::Sealed)
     }
 
     /// The target serves the slots; `version` is above all imported ones. False unless they are sealed, or served.
@@ -191,19 +198,19 @@ impl Ownership {
         let Some(moving) = self.moves.remove(&migration) else { return false };
         self.owned.insert_all(&moving.slots);
         for slot in moving.slots.iter() {
-            self.marks.entry(slot).or_default().came = version;
+            self.histories.entry(slot).or_default().acquired_version = version;
         }
         true
     }
 
     /// The source begins to remove the slots' entries.
     pub fn drop_fenced(&mut self, migration: MigrationId) -> bool {
-        self.pass(migration, Standing::Fenced, Standing::Dropping)
+        self.transition(migration, Standing::Fenced, Standing::Dropping)
     }
 
     /// The source serves the slots again. If they are not fenced, this migration can no longer fence them.
     pub fn unfence(&mut self, migration: MigrationId, slots: &SlotSet) {
-        self.mark(migration, slots);
+        self.record_migration(migration, slots);
         if self.standing(migration) == Some(Standing::Fenced)
             && let Some(moving) = self.moves.remove(&migration)
         {
@@ -213,9 +220,9 @@ impl Ownership {
 
     /// The target discards the staged slots. If they are not staged, this migration can no longer stage them.
     pub fn discard(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
-        self.mark(migration, slots);
-        self.pass(migration, Standing::Staged, Standing::Discarding)
-            || self.pass(migration, Standing::Sealed, Standing::Discarding)
+        self.record_migration(migration, slots);
+        self.transition(migration, Standing::Staged, Standing::Discarding)
+            || self.transition(migration, Standing::Sealed, Standing::Discarding)
     }
 
     /// All entries of the dropped or discarded slots are gone.
@@ -226,7 +233,7 @@ impl Ownership {
     }
 
     /// True if the slots are in state `to` afterwards.
-    fn pass(&mut self, migration: MigrationId, from: Standing, to: Standing) -> bool {
+    fn transition(&mut self, migration: MigrationId, from: Standing, to: Standing) -> bool {
         let Some(moving) = self.moves.get_mut(&migration) else { return false };
         if moving.standing == from {
             moving.standing = to;
@@ -257,16 +264,17 @@ impl Ownership {
                 Standing::Discarding => 5,
             });
         }
-        let mut runs: Vec<(Slot, Slot, Mark)> = Vec::new();
-        for (slot, mark) in &self.marks {
+        let mut runs: Vec<(Slot, Slot, SlotHistory)> = Vec::new();
+        for (slot, history) in &self.histories {
             match runs.last_mut() {
-                Some((_, last, same)) if last.0 + 1 == slot.0 && same == mark => *last = *slot,
-                _ => runs.push((*slot, *slot, *mark)),
+                Some((_, last, same)) if last.0 + 1 == slot.0 && same == history => *last = *slot,
+                _ => runs.push((*slot, *slot, *history)),
             }
         }
         put_varint(out, runs.len() as u64);
-        for (first, last, mark) in runs {
-            let numbers = [first.0.into(), last.0.into(), mark.migration.0, mark.came];
+        for (first, last, history) in runs {
+            let numbers =
+                [first.0.into(), last.0.into(), history.migration.0, history.acquired_version];
             numbers.into_iter().for_each(|number| put_varint(out, number));
         }
     }
@@ -297,17 +305,17 @@ impl Ownership {
                 return Err(malformed());
             }
             seen.insert_all(&slots);
-            ownership.moves.insert(migration, Move { slots, standing });
+            ownership.moves.insert(migration, MigratingSlots { slots, standing });
         }
         for _ in 0..get_varint(input, WHAT)? {
             let (first, last) = (get_varint(input, WHAT)?, get_varint(input, WHAT)?);
             let migration = MigrationId(get_varint(input, WHAT)?);
-            let mark = Mark { migration, came: get_varint(input, WHAT)? };
+            let history = SlotHistory { migration, acquired_version: get_varint(input, WHAT)? };
             if last >= u64::from(SLOTS) {
                 return Err(malformed());
             }
             let slots = (first..=last).map(|slot| Slot(slot as u16));
-            ownership.marks.extend(slots.map(|slot| (slot, mark)));
+            ownership.histories.extend(slots.map(|slot| (slot, history)));
         }
         Ok(ownership)
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::eviction::{Eviction, Lru};
 use super::keyspace::{EntryId, Keyspace, Shape};
-use super::machine::{Machine, MachineConfig, Parts};
+use super::machine::{Machine, MachineConfig, RestoredParts};
 use super::removals::Removals;
 use super::retry_memory::RetryMemory;
 use super::snapshot_record::{Chunk, EntryRecord, Header, Record, get_record};
@@ -20,12 +20,12 @@ use crate::types::{MigrationId, SlotSet};
 #[derive(Debug, Default)]
 pub struct MachineRestorer {
     sequence: u32,
-    state: Option<Partial>,
+    state: Option<PartialMachine>,
     complete: bool,
 }
 
 #[derive(Debug)]
-struct Partial {
+struct PartialMachine {
     header: Header,
     tag: u64,
     keyspace: Keyspace,
@@ -53,7 +53,7 @@ impl MachineRestorer {
         self.sequence += 1;
         let state = match &mut self.state {
             Some(state) => state,
-            none => none.insert(Partial::new(Header::decode(&mut records)?, tag)),
+            none => none.insert(PartialMachine::new(Header::decode(&mut records)?, tag)),
         };
         if tag != state.tag {
             return Err(Error::Malformed { what: "snapshot tag" });
@@ -77,9 +77,9 @@ impl MachineRestorer {
     }
 }
 
-impl Partial {
+impl PartialMachine {
     fn new(header: Header, tag: u64) -> Self {
-        Partial {
+        PartialMachine {
             keyspace: Keyspace::new(header.hash_seed),
             retries: RetryMemory::of_ages(header.hash_seed, header.ages),
             removals: Removals::new(),
@@ -124,7 +124,7 @@ impl Partial {
         if parts.key.len() > KEY_BYTES_MAX || self.keyspace.find(hash, parts.key).is_some() {
             return malformed;
         }
-        let entry = self.keyspace.make_recorded(record);
+        let entry = self.keyspace.make_from_record(record);
         if self.keyspace.bytes() + entry.bytes() > self.header.bytes {
             return malformed;
         }
@@ -145,8 +145,8 @@ impl Partial {
             && self.keyspace.bytes() == header.bytes
             && self.retries.len() as u64 == header.sessions
             && self.stagings.len() as u64 == header.stagings;
-        let is_taken = header.version <= VERSION_TAKEN_MAX;
-        if !(distinct && in_range && counted && is_taken) {
+        let version_in_range = header.version <= VERSION_TAKEN_MAX;
+        if !(distinct && in_range && counted && version_in_range) {
             return Err(Error::Malformed { what: "snapshot totals" });
         }
         let mut order = Lru::at_tick(header.tick);
@@ -161,7 +161,7 @@ impl Partial {
             migrations_after: MigrationId(0),
         };
         let (time, digest) = ((header.log_time_ms, header.wall_offset_ms), header.digest);
-        let parts = Parts {
+        let parts = RestoredParts {
             first_bytes_max: header.first_bytes_max,
             keyspace: self.keyspace,
             order,

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use super::digest::fold;
-use super::session::{Seen, Session, Slots};
-use super::sessions::{Moment, Sessions};
+use super::session::{RetryStatus, Session, Slots};
+use super::sessions::{Sessions, WriteStamp};
 use crate::testing::mutant::{Safeguard, taken_out};
 use crate::types::limits::AGE_STEP_MS_MAX;
 use crate::types::slot_set::SlotSet;
@@ -32,8 +32,8 @@ pub struct Ages {
     pub nodes_forgotten_ms: u64,
     /// The same of the callers' table.
     pub callers_forgotten_ms: u64,
-    /// `Sessions::came_forgotten_ms` of the nodes' and the callers' table.
-    pub came_forgotten_ms: [u64; 2],
+    /// `Sessions::inherited_forgotten_ms` of the nodes' and the callers' table.
+    pub inherited_forgotten_ms: [u64; 2],
 }
 
 impl RetryMemory {
@@ -43,21 +43,26 @@ impl RetryMemory {
     }
 
     /// Ages the group after a log entry advanced log time.
-    pub fn pass(&mut self, log_time_grew_ms: u64) {
+    pub fn advance_age(&mut self, log_time_grew_ms: u64) {
         if taken_out(Safeguard::RetryBeforeExpiry) {
             self.age_ms = self.age_ms.saturating_add(log_time_grew_ms);
-            return self.settle();
+            return self.trim();
         }
         self.age_ms = self.age_ms.saturating_add(log_time_grew_ms.min(AGE_STEP_MS_MAX));
     }
 
     /// Looks up a write by its idempotency key; `version` is the write's first version.
-    pub fn look(&mut self, idempotency_key: &IdempotencyKey, slots: &Slots, version: u64) -> Seen {
-        let now = Moment { version, age_ms: self.age_ms };
-        self.of_mut(idempotency_key.origin).look(idempotency_key, slots, now)
+    pub fn lookup(
+        &mut self,
+        idempotency_key: &IdempotencyKey,
+        slots: &Slots,
+        version: u64,
+    ) -> RetryStatus {
+        let now = WriteStamp { version, age_ms: self.age_ms };
+        self.of_mut(idempotency_key.origin).lookup(idempotency_key, slots, now)
     }
 
-    /// Remembers the first reply to a write that `look` called new.
+    /// Remembers the first reply to a write that `lookup` called new.
     pub fn remember(
         &mut self,
         idempotency_key: &IdempotencyKey,
@@ -65,19 +70,19 @@ impl RetryMemory {
         reply: &Reply,
         version: u64,
     ) {
-        let now = Moment { version, age_ms: self.age_ms };
+        let now = WriteStamp { version, age_ms: self.age_ms };
         self.of_mut(idempotency_key.origin).remember(idempotency_key, slots, reply, now);
     }
 
     /// Drops idle sessions and those past the bounds. Called after all writes of a log entry were looked up.
-    pub fn settle(&mut self) {
-        self.nodes.settle(self.age_ms);
-        self.callers.settle(self.age_ms);
+    pub fn trim(&mut self) {
+        self.nodes.trim(self.age_ms);
+        self.callers.trim(self.age_ms);
     }
 
     /// Whether its session says that this part of a request, about these slots, was or may have been applied.
-    pub fn knows(&self, idempotency_key: &IdempotencyKey, slots: &Slots) -> bool {
-        self.of(idempotency_key.origin).knows(idempotency_key, slots)
+    pub fn may_have_applied(&self, idempotency_key: &IdempotencyKey, slots: &Slots) -> bool {
+        self.of(idempotency_key.origin).may_have_applied(idempotency_key, slots)
     }
 
     /// The sessions of nodes, with their ids.
@@ -116,13 +121,14 @@ impl RetryMemory {
     /// The group's age, then the age up to which sessions of nodes and of callers were forgotten, here or at
     /// earlier owners of its slots.
     pub fn forgotten(&self) -> [u64; 3] {
-        let of = |sessions: &Sessions| sessions.forgotten_ms().max(sessions.came_forgotten_ms());
+        let of =
+            |sessions: &Sessions| sessions.forgotten_ms().max(sessions.inherited_forgotten_ms());
         [self.age_ms, of(&self.nodes), of(&self.callers)]
     }
 
     /// Merges the sessions of slots that migrated here. The first argument is the source's `forgotten`, in the
     /// source's age.
-    pub fn take_in(
+    pub fn merge(
         &mut self,
         [their_age_ms, nodes_ms, callers_ms]: [u64; 3],
         parts: &[(Origin, u128, Session)],
@@ -133,10 +139,10 @@ impl RetryMemory {
             0 => 0,
             then_ms => age_ms.saturating_sub(their_age_ms.saturating_sub(then_ms)).max(1),
         };
-        self.nodes.forget_elsewhere(here(nodes_ms));
-        self.callers.forget_elsewhere(here(callers_ms));
+        self.nodes.inherit_forgotten_ms(here(nodes_ms));
+        self.callers.inherit_forgotten_ms(here(callers_ms));
         for (origin, id, part) in parts {
-            self.of_mut(*origin).take_in(*id, part, age_ms, &mut next_version);
+            self.of_mut(*origin).merge(*id, part, age_ms, &mut next_version);
         }
     }
 
@@ -145,14 +151,17 @@ impl RetryMemory {
             age_ms: self.age_ms,
             nodes_forgotten_ms: self.nodes.forgotten_ms(),
             callers_forgotten_ms: self.callers.forgotten_ms(),
-            came_forgotten_ms: [self.nodes.came_forgotten_ms(), self.callers.came_forgotten_ms()],
+            inherited_forgotten_ms: [
+                self.nodes.inherited_forgotten_ms(),
+                self.callers.inherited_forgotten_ms(),
+            ],
         }
     }
 
     /// Begins to restore from a snapshot; `import` adds the sessions.
     pub fn of_ages(seed: u64, ages: Ages) -> Self {
         let mut memory = RetryMemory { age_ms: ages.age_ms, ..RetryMemory::new(seed) };
-        let [nodes_ms, callers_ms] = ages.came_forgotten_ms;
+        let [nodes_ms, callers_ms] = ages.inherited_forgotten_ms;
         memory.nodes.import_forgotten_ms(ages.nodes_forgotten_ms, nodes_ms);
         memory.callers.import_forgotten_ms(ages.callers_forgotten_ms, callers_ms);
         memory

@@ -61,7 +61,7 @@ impl Slots {
     }
 
     /// Whether the two have a slot in common.
-    pub fn meet(&self, other: &Slots) -> bool {
+    pub fn intersects(&self, other: &Slots) -> bool {
         match (self, other) {
             (Slots::All, _) | (_, Slots::All) => true,
             (few, many) => {
@@ -94,7 +94,7 @@ impl Slots {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Remembered {
+pub struct RememberedReply {
     /// Number of the request within its session.
     pub sequence: u64,
     /// Which part of the request.
@@ -105,9 +105,9 @@ pub struct Remembered {
 
 /// Logical bytes of a remembered reply beside the values in it.
 pub const REPLY_BYTES: usize = 72;
-const _: () = assert!(size_of::<Remembered>() <= REPLY_BYTES);
+const _: () = assert!(size_of::<RememberedReply>() <= REPLY_BYTES);
 
-impl Remembered {
+impl RememberedReply {
     /// Identifies the reply within its session, and orders the replies.
     pub fn name(&self) -> (u64, u16) {
         (self.sequence, self.part)
@@ -121,11 +121,11 @@ impl Remembered {
 
 /// The result of looking up a request id.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Seen {
+pub enum RetryStatus {
     /// Not applied before.
     New,
     /// Applied before, with this reply.
-    Again(Reply),
+    Duplicate(Reply),
     /// It may have been applied: too old to know.
     Forgotten,
 }
@@ -143,7 +143,7 @@ pub struct Session {
     pub forgotten_ms: u64,
     /// Invariant: ascending by sequence and part, at most `SESSION_REPLIES_MAX`, none below
     /// `forgotten_below`.
-    replies: VecDeque<Remembered>,
+    replies: VecDeque<RememberedReply>,
     /// Version of the write behind each reply that carries values: their order of age. Invariant:
     /// exactly the names of the replies whose `weight` is not 0.
     heavy: BTreeMap<(u64, u16), u64>,
@@ -169,21 +169,32 @@ impl Session {
     ///
     /// Slots migrate together, but a retried request may be split in another way. A part that shares a slot with a
     /// remembered part was applied at least in that slot.
-    pub fn look(&self, sequence: u64, part: u16, slots: &Slots, born_ms: Option<u64>) -> Seen {
+    pub fn lookup(
+        &self,
+        sequence: u64,
+        part: u16,
+        slots: &Slots,
+        born_ms: Option<u64>,
+    ) -> RetryStatus {
         let first = self.place((sequence, 0));
-        let mut met = false;
-        for known in self.replies.range(first..).take_while(|reply| reply.sequence == sequence) {
-            if known.part == part && known.slots == *slots {
-                return Seen::Again(known.reply.clone());
+        let mut overlaps = false;
+        for remembered in self.replies.range(first..).take_while(|reply| reply.sequence == sequence)
+        {
+            if remembered.part == part && remembered.slots == *slots {
+                return RetryStatus::Duplicate(remembered.reply.clone());
             }
-            met |= known.part == part || known.slots.meet(slots);
+            overlaps |= remembered.part == part || remembered.slots.intersects(slots);
         }
         let before = born_ms.is_some_and(|born_ms| born_ms < self.forgotten_ms);
-        if met || before || sequence < self.forgotten_below { Seen::Forgotten } else { Seen::New }
+        if overlaps || before || sequence < self.forgotten_below {
+            RetryStatus::Forgotten
+        } else {
+            RetryStatus::New
+        }
     }
 
     /// The replies, in order.
-    pub fn replies(&self) -> impl ExactSizeIterator<Item = &Remembered> {
+    pub fn replies(&self) -> impl ExactSizeIterator<Item = &RememberedReply> {
         self.replies.iter()
     }
 
@@ -197,19 +208,19 @@ impl Session {
     pub fn of_slots(&self, slots: &SlotSet) -> Vec<Session> {
         let new = || Session { forgotten_below: self.forgotten_below, ..Session::default() };
         let (mut parts, mut bytes) = (vec![new()], 0);
-        for known in self.replies.iter().filter(|known| known.slots.are_in(slots)) {
-            let mut known = known.clone();
-            let mut version = self.heavy_version(known.name());
-            if weight(&known.reply) > MIGRATION_REPLY_BYTES_MAX {
-                (known.reply, version) = (Reply::Refused(Refusal::SessionExpired), None);
+        for remembered in self.replies.iter().filter(|remembered| remembered.slots.are_in(slots)) {
+            let mut remembered = remembered.clone();
+            let mut version = self.heavy_version(remembered.name());
+            if weight(&remembered.reply) > MIGRATION_REPLY_BYTES_MAX {
+                (remembered.reply, version) = (Reply::Refused(Refusal::SessionExpired), None);
             }
             if bytes > MIGRATION_REPLY_BYTES_MAX {
                 parts.push(new());
                 bytes = 0;
             }
-            bytes += weight(&known.reply) + known.slots.boxed_bytes();
-            let sound = parts.last_mut().is_some_and(|part| part.import(known, version));
-            debug_assert!(sound, "replies are in their order");
+            bytes += weight(&remembered.reply) + remembered.slots.boxed_bytes();
+            let valid = parts.last_mut().is_some_and(|part| part.import(remembered, version));
+            debug_assert!(valid, "replies are in their order");
         }
         parts
     }
@@ -224,7 +235,7 @@ impl Session {
 
     /// Evicts a reply that must go before one of this sequence can be remembered. Returns it, with its version if
     /// it carries values.
-    pub fn make_room(&mut self, sequence: u64) -> Option<(Remembered, Option<u64>)> {
+    pub fn evict_for(&mut self, sequence: u64) -> Option<(RememberedReply, Option<u64>)> {
         let lowest = self.replies.front()?.sequence;
         let full = self.replies.len() >= SESSION_REPLIES_MAX && sequence >= lowest;
         // All parts of a request are forgotten together.
@@ -239,7 +250,7 @@ impl Session {
     }
 
     /// Remembers a reply, after `evict_for`; false if the reply is itself the one to forget.
-    pub fn remember(&mut self, new: Remembered, version: u64) -> bool {
+    pub fn remember(&mut self, new: RememberedReply, version: u64) -> bool {
         let full = self.replies.len() >= SESSION_REPLIES_MAX;
         if full || new.sequence < self.forgotten_below {
             self.forgotten_below = self.forgotten_below.max(new.sequence.saturating_add(1));
@@ -260,37 +271,37 @@ impl Session {
     }
 
     /// Replaces a reply that carries values; returns the old one.
-    pub fn replace_heavy(&mut self, name: (u64, u16), reply: Reply) -> Option<Remembered> {
-        let at = self.replies.binary_search_by_key(&name, Remembered::name).ok()?;
+    pub fn replace_heavy(&mut self, name: (u64, u16), reply: Reply) -> Option<RememberedReply> {
+        let at = self.replies.binary_search_by_key(&name, RememberedReply::name).ok()?;
         let old = self.replies[at].clone();
         self.replies[at].reply = reply;
         self.heavy.remove(&name);
         Some(old)
     }
 
-    pub fn reply(&self, name: (u64, u16)) -> Option<&Remembered> {
-        self.replies.get(self.place(name)).filter(|known| known.name() == name)
+    pub fn reply(&self, name: (u64, u16)) -> Option<&RememberedReply> {
+        self.replies.get(self.place(name)).filter(|remembered| remembered.name() == name)
     }
 
     /// How many replies come before this name. Nearly always it is the newest, and a search would miss the cache at
     /// every step.
     fn place(&self, name: (u64, u16)) -> usize {
-        match self.replies.back().map(Remembered::name) {
+        match self.replies.back().map(RememberedReply::name) {
             Some(last) if last < name => self.replies.len(),
             Some(last) if last == name => self.replies.len() - 1,
-            _ => self.replies.partition_point(|known| known.name() < name),
+            _ => self.replies.partition_point(|remembered| remembered.name() < name),
         }
     }
 
     /// Adds a reply of a snapshot; false if it is out of order or one too many.
-    pub fn import(&mut self, reply: Remembered, version: Option<u64>) -> bool {
+    pub fn import(&mut self, reply: RememberedReply, version: Option<u64>) -> bool {
         let ascending = self.replies.back().is_none_or(|last| last.name() < reply.name());
         let heavy = (weight(&reply.reply) > 0) == version.is_some();
-        let sound = ascending
+        let valid = ascending
             && heavy
             && reply.sequence >= self.forgotten_below
             && self.replies.len() < SESSION_REPLIES_MAX;
-        sound && self.remember(reply, version.unwrap_or_default())
+        valid && self.remember(reply, version.unwrap_or_default())
     }
 
     /// Digest of all but the replies.
@@ -315,10 +326,10 @@ mod tests {
         Slots::from_slots(of.iter().map(|slot| Slot(*slot)))
     }
 
-    fn reply(sequence: u64, part: u16, of: &[u16]) -> Remembered {
+    fn reply(sequence: u64, part: u16, of: &[u16]) -> RememberedReply {
         let version = Version(sequence * 100 + u64::from(part));
         let reply = Reply::Set { version, created: false };
-        Remembered { sequence, part, slots: slots(of), reply }
+        RememberedReply { sequence, part, slots: slots(of), reply }
     }
 
     #[test]
@@ -339,8 +350,11 @@ mod tests {
         let all = [slot_of(b"a"), slot_of(b"b"), slot_of(b"w")];
         let of = Slots::of(&Command::Transaction(Transaction { watches, steps }));
         assert_eq!(of, Slots::from_slots(all.into_iter()));
-        assert!(slots(&[1, 5]).meet(&slots(&[5, 9])) && !slots(&[1, 5]).meet(&slots(&[2, 9])));
-        assert!(Slots::All.meet(&slots(&[1])) && slots(&[1]).meet(&Slots::All));
+        assert!(
+            slots(&[1, 5]).intersects(&slots(&[5, 9]))
+                && !slots(&[1, 5]).intersects(&slots(&[2, 9]))
+        );
+        assert!(Slots::All.intersects(&slots(&[1])) && slots(&[1]).intersects(&Slots::All));
     }
 
     /// Parts of one request that went to two groups and met in one since: each gets its own reply,
@@ -350,17 +364,31 @@ mod tests {
         let mut session = Session::default();
         let parts: [(u16, &[u16]); 2] = [(0, &[1, 2]), (3, &[7])];
         for (part, of) in parts {
-            assert_eq!(session.look(5, part, &slots(of), None), Seen::New);
+            assert_eq!(session.lookup(5, part, &slots(of), None), RetryStatus::New);
             assert!(session.remember(reply(5, part, of), 0));
         }
-        assert_eq!(session.look(5, 0, &slots(&[1, 2]), None), Seen::Again(reply(5, 0, &[]).reply));
-        assert_eq!(session.look(5, 3, &slots(&[7]), None), Seen::Again(reply(5, 3, &[]).reply));
-        assert_eq!(session.look(5, 4, &slots(&[8]), None), Seen::New, "the part of a third group");
+        assert_eq!(
+            session.lookup(5, 0, &slots(&[1, 2]), None),
+            RetryStatus::Duplicate(reply(5, 0, &[]).reply)
+        );
+        assert_eq!(
+            session.lookup(5, 3, &slots(&[7]), None),
+            RetryStatus::Duplicate(reply(5, 3, &[]).reply)
+        );
+        assert_eq!(
+            session.lookup(5, 4, &slots(&[8]), None),
+            RetryStatus::New,
+            "the part of a third group"
+        );
         let parted_anew: [(u16, &[u16]); 4] = [(1, &[2]), (0, &[1]), (0, &[1, 2, 7]), (2, &[7, 8])];
         for (part, of) in parted_anew {
-            assert_eq!(session.look(5, part, &slots(of), None), Seen::Forgotten, "{part} {of:?}");
+            assert_eq!(
+                session.lookup(5, part, &slots(of), None),
+                RetryStatus::Forgotten,
+                "{part} {of:?}"
+            );
         }
-        assert_eq!(session.look(6, 0, &slots(&[1, 2]), None), Seen::New);
+        assert_eq!(session.lookup(6, 0, &slots(&[1, 2]), None), RetryStatus::New);
     }
 
     #[test]
@@ -370,27 +398,27 @@ mod tests {
         assert!(session.remember(reply(1, 0, &[1]), 0) && session.remember(reply(1, 4, &[2]), 0));
         // From the highest down: the order of arrival does not matter.
         for sequence in (2..=count).rev() {
-            assert!(session.make_room(sequence).is_none());
+            assert!(session.evict_for(sequence).is_none());
             assert!(session.remember(reply(sequence, 0, &[3, 4]), 0));
             let places = (session.bytes() - SESSION_BYTES - session.boxed_bytes) / REPLY_BYTES;
             assert!(session.replies.capacity() <= places);
         }
         assert_eq!(session.replies.len(), SESSION_REPLIES_MAX);
-        assert!(session.make_room(0).is_none(), "it would be the lowest itself");
+        assert!(session.evict_for(0).is_none(), "it would be the lowest itself");
         assert!(!session.remember(reply(0, 0, &[1]), 0));
-        assert_eq!(session.look(0, 0, &slots(&[1]), None), Seen::Forgotten);
+        assert_eq!(session.lookup(0, 0, &slots(&[1]), None), RetryStatus::Forgotten);
         for part in [0, 4] {
-            let (dropped, version) = session.make_room(count + 1).expect("it is full");
+            let (dropped, version) = session.evict_for(count + 1).expect("it is full");
             assert_eq!((dropped.name(), version), ((1, part), None));
         }
-        assert!(session.make_room(count + 1).is_none());
+        assert!(session.evict_for(count + 1).is_none());
         assert!(session.remember(reply(count + 1, 0, &[1]), 0));
-        assert_eq!(session.look(1, 4, &slots(&[2]), None), Seen::Forgotten);
+        assert_eq!(session.lookup(1, 4, &slots(&[2]), None), RetryStatus::Forgotten);
         assert_eq!(session.replies.capacity(), SESSION_REPLIES_MAX);
         // A copy has no room to spare, and gets no more than it needs.
         let mut copy = session.clone();
         for sequence in count + 2..count + 5 {
-            while copy.make_room(sequence).is_some() {}
+            while copy.evict_for(sequence).is_some() {}
             assert!(copy.remember(reply(sequence, 0, &[1]), 0));
         }
         assert_eq!(copy.replies.len(), SESSION_REPLIES_MAX);
@@ -400,8 +428,8 @@ mod tests {
     #[test]
     fn a_session_that_began_anew_does_not_know_what_it_was() {
         let session = Session::new(501);
-        assert_eq!(session.look(1, 0, &slots(&[1]), None), Seen::New, "the first time");
-        assert_eq!(session.look(1, 0, &slots(&[1]), Some(500)), Seen::Forgotten);
-        assert_eq!(session.look(1, 0, &slots(&[1]), Some(501)), Seen::New);
+        assert_eq!(session.lookup(1, 0, &slots(&[1]), None), RetryStatus::New, "the first time");
+        assert_eq!(session.lookup(1, 0, &slots(&[1]), Some(500)), RetryStatus::Forgotten);
+        assert_eq!(session.lookup(1, 0, &slots(&[1]), Some(501)), RetryStatus::New);
     }
 }

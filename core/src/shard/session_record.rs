@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::session::{Remembered, Session, Slots, weight};
+use super::session::{RememberedReply, Session, Slots, weight};
 use crate::types::limits::{SESSION_REPLIES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::types::reply_record::{get_reply_of, put_reply};
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
@@ -20,14 +20,14 @@ pub fn put_session(out: &mut BytesMut, origin: Origin, id: u128, session: &Sessi
     put_varint(out, session.forgotten_below);
     put_varint(out, session.forgotten_ms);
     put_varint(out, session.replies().len() as u64);
-    for known in session.replies() {
-        put_varint(out, known.sequence);
-        put_varint(out, known.part.into());
-        let slots = known.slots.as_slice();
+    for remembered in session.replies() {
+        put_varint(out, remembered.sequence);
+        put_varint(out, remembered.part.into());
+        let slots = remembered.slots.as_slice();
         put_varint(out, slots.len() as u64);
         slots.iter().for_each(|slot| out.put_u16_le(slot.0));
-        put_remembered(out, &known.reply);
-        if let Some(version) = session.heavy_version(known.name()) {
+        put_remembered(out, &remembered.reply);
+        if let Some(version) = session.heavy_version(remembered.name()) {
             put_varint(out, version);
         }
     }
@@ -67,7 +67,7 @@ pub fn get_session(input: &mut Bytes) -> Result<(Origin, u128, Session), Error> 
             0 => None,
             _ => Some(get_varint(input, "session reply version")?),
         };
-        if !session.import(Remembered { sequence, part, slots, reply }, version) {
+        if !session.import(RememberedReply { sequence, part, slots, reply }, version) {
             return Err(Error::Malformed { what });
         }
     }
@@ -127,19 +127,21 @@ mod tests {
     use super::*;
     use crate::types::Version;
 
-    fn known(sequence: u64, part: u16, slots: &[u16], reply: Reply) -> Remembered {
+    fn remembered(sequence: u64, part: u16, slots: &[u16], reply: Reply) -> RememberedReply {
         let slots = Slots::from_slots(slots.iter().map(|slot| Slot(*slot)));
-        Remembered { sequence, part, slots, reply }
+        RememberedReply { sequence, part, slots, reply }
     }
 
     fn session() -> Session {
         let mut session = Session::new(4);
         (session.used_version, session.used_age_ms, session.forgotten_below) = (300, 5, 2);
         let version = Version(9);
-        assert!(session.remember(known(3, 0, &[7], Reply::Set { version, created: false }), 0));
-        assert!(session.remember(known(3, 2, &[1, 258], Reply::NotFound), 0));
+        assert!(
+            session.remember(remembered(3, 0, &[7], Reply::Set { version, created: false }), 0)
+        );
+        assert!(session.remember(remembered(3, 2, &[1, 258], Reply::NotFound), 0));
         let float = Reply::Float { version, text: "1".into() };
-        assert!(session.remember(known(6, 0, &[], float), 10));
+        assert!(session.remember(remembered(6, 0, &[], float), 10));
         session
     }
 

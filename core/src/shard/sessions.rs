@@ -20,7 +20,9 @@ use lru::LruCache;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::digest::fold;
-use super::session::{REPLY_BYTES, Remembered, SESSION_BYTES, Seen, Session, Slots, weight};
+use super::session::{
+    REPLY_BYTES, RememberedReply, RetryStatus, SESSION_BYTES, Session, Slots, weight,
+};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::{
     KEY_BYTES_MAX, SESSION_IDLE_MS_MAX, SESSION_REPLIES_MAX, SESSION_REPLY_BYTES_MAX,
@@ -41,7 +43,7 @@ const _: () = assert!(
 
 /// The version and the group's age at which a write is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Moment {
+pub struct WriteStamp {
     /// Version of the write, or of the first of its steps: no two writes have the same.
     pub version: u64,
     /// Age of the group, milliseconds.
@@ -57,7 +59,7 @@ pub struct Sessions {
     forgotten_ms: u64,
     /// The same for the groups that slots migrated from. Unlike `forgotten_ms` it also applies to a session that is
     /// known here: the source may have dropped its part of that session.
-    came_forgotten_ms: u64,
+    inherited_forgotten_ms: u64,
     totals: Totals,
 }
 
@@ -75,21 +77,21 @@ struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, id: u128, known: &Remembered, version: Option<u64>) {
-        self.digest = self.digest.wrapping_add(of_reply(id, known, version));
+    fn add(&mut self, id: u128, remembered: &RememberedReply, version: Option<u64>) {
+        self.digest = self.digest.wrapping_add(of_reply(id, remembered, version));
         if let Some(version) = version {
-            let other = self.heavy.insert(version, (id, known.name()));
+            let other = self.heavy.insert(version, (id, remembered.name()));
             assert!(other.is_none(), "a version is of one write");
-            self.heavy_bytes += weight(&known.reply);
+            self.heavy_bytes += weight(&remembered.reply);
         }
     }
 
-    fn subtract(&mut self, id: u128, known: &Remembered, version: Option<u64>) {
-        self.digest = self.digest.wrapping_sub(of_reply(id, known, version));
+    fn subtract(&mut self, id: u128, remembered: &RememberedReply, version: Option<u64>) {
+        self.digest = self.digest.wrapping_sub(of_reply(id, remembered, version));
         if let Some(version) = version {
-            let known_here = self.heavy.remove(&version);
-            assert!(known_here.is_some(), "every heavy reply is kept here");
-            self.heavy_bytes -= weight(&known.reply);
+            let removed = self.heavy.remove(&version);
+            assert!(removed.is_some(), "every heavy reply is kept here");
+            self.heavy_bytes -= weight(&remembered.reply);
         }
     }
 
@@ -106,7 +108,7 @@ impl Sessions {
         Sessions {
             sessions: LruCache::unbounded_with_hasher(SessionHashing(seed)),
             forgotten_ms: 0,
-            came_forgotten_ms: 0,
+            inherited_forgotten_ms: 0,
             totals: Totals::default(),
         }
     }
@@ -130,20 +132,21 @@ impl Sessions {
     }
 
     /// As `forgotten_ms`, for the groups that slots migrated from.
-    pub fn came_forgotten_ms(&self) -> u64 {
-        self.came_forgotten_ms
+    pub fn inherited_forgotten_ms(&self) -> u64 {
+        self.inherited_forgotten_ms
     }
 
     /// Hash of all state that decides a later reply: the replies, the forgotten ages, and the order of use.
     pub fn digest(&self) -> u64 {
-        fold(&[self.totals.digest, self.forgotten_ms, self.came_forgotten_ms])
+        fold(&[self.totals.digest, self.forgotten_ms, self.inherited_forgotten_ms])
     }
 
     /// Whether its session says that this part of a request, about these slots, was or may have been applied.
-    pub fn knows(&self, idempotency_key: &IdempotencyKey, slots: &Slots) -> bool {
+    pub fn may_have_applied(&self, idempotency_key: &IdempotencyKey, slots: &Slots) -> bool {
         let session = self.sessions.peek(&idempotency_key.id.session);
-        session.is_some_and(|known| {
-            known.look(idempotency_key.id.sequence, idempotency_key.part, slots, None) != Seen::New
+        session.is_some_and(|remembered| {
+            remembered.lookup(idempotency_key.id.sequence, idempotency_key.part, slots, None)
+                != RetryStatus::New
         })
     }
 
@@ -153,20 +156,30 @@ impl Sessions {
     }
 
     /// Looks up a write by its idempotency key, and marks its session as used.
-    pub fn look(&mut self, idempotency_key: &IdempotencyKey, slots: &Slots, now: Moment) -> Seen {
+    pub fn lookup(
+        &mut self,
+        idempotency_key: &IdempotencyKey,
+        slots: &Slots,
+        now: WriteStamp,
+    ) -> RetryStatus {
         let born_ms = idempotency_key.age_ms_max.map(|ms| now.age_ms.saturating_sub(ms));
         let id = idempotency_key.id.session;
-        let came = born_ms.is_some_and(|born_ms| born_ms < self.came_forgotten_ms);
+        let maybe_dropped_at_source =
+            born_ms.is_some_and(|born_ms| born_ms < self.inherited_forgotten_ms);
         let Some(session) = self.sessions.get_mut(&id) else {
             let dropped = born_ms.is_some_and(|born_ms| born_ms < self.forgotten_ms);
-            return if dropped || came { Seen::Forgotten } else { Seen::New };
+            return if dropped || maybe_dropped_at_source {
+                RetryStatus::Forgotten
+            } else {
+                RetryStatus::New
+            };
         };
         let before = (session.digest(id), session.bytes());
         let session = Arc::make_mut(session);
         (session.used_version, session.used_age_ms) = (now.version, now.age_ms);
         self.totals.changed(before, id, session);
-        match session.look(idempotency_key.id.sequence, idempotency_key.part, slots, born_ms) {
-            Seen::New if came => Seen::Forgotten,
+        match session.lookup(idempotency_key.id.sequence, idempotency_key.part, slots, born_ms) {
+            RetryStatus::New if maybe_dropped_at_source => RetryStatus::Forgotten,
             seen => seen,
         }
     }
@@ -178,7 +191,7 @@ impl Sessions {
         idempotency_key: &IdempotencyKey,
         slots: Slots,
         reply: &Reply,
-        now: Moment,
+        now: WriteStamp,
     ) {
         let (id, sequence) = (idempotency_key.id.session, idempotency_key.id.sequence);
         let mut reply = reply.clone();
@@ -192,14 +205,14 @@ impl Sessions {
         }
         let session = Arc::make_mut(self.sessions.get_or_insert_mut(id, new));
         (session.used_version, session.used_age_ms) = (now.version, now.age_ms);
-        while let Some((dropped, version)) = session.make_room(sequence) {
+        while let Some((dropped, version)) = session.evict_for(sequence) {
             self.totals.subtract(id, &dropped, version);
         }
-        let known = Remembered { sequence, part: idempotency_key.part, slots, reply };
-        let name = known.name();
-        if session.remember(known, now.version) {
-            let known = session.reply(name).expect("it was just remembered");
-            self.totals.add(id, known, session.heavy_version(name));
+        let remembered = RememberedReply { sequence, part: idempotency_key.part, slots, reply };
+        let name = remembered.name();
+        if session.remember(remembered, now.version) {
+            let remembered = session.reply(name).expect("it was just remembered");
+            self.totals.add(id, remembered, session.heavy_version(name));
         }
         self.totals.changed(before.unwrap_or_default(), id, session);
         while self.totals.heavy_bytes > SESSION_REPLY_BYTES_MAX {
@@ -222,7 +235,7 @@ impl Sessions {
 
     /// Drops sessions that were not used for long, a bounded number a call, and those past the bounds.
     /// Called after all writes of an entry: a retry in it is looked up first.
-    pub fn settle(&mut self, age_ms: u64) {
+    pub fn trim(&mut self, age_ms: u64) {
         for _ in 0..EXPIRE_STEP {
             let idle = |session: &Session| {
                 session.used_age_ms.saturating_add(SESSION_IDLE_MS_MAX) <= age_ms
@@ -243,8 +256,8 @@ impl Sessions {
     fn drop_oldest(&mut self) {
         let Some((id, session)) = self.sessions.pop_lru() else { return };
         self.forgotten_ms = self.forgotten_ms.max(session.used_age_ms.saturating_add(1));
-        for known in session.replies() {
-            self.totals.subtract(id, known, session.heavy_version(known.name()));
+        for remembered in session.replies() {
+            self.totals.subtract(id, remembered, session.heavy_version(remembered.name()));
         }
         self.totals.digest = self.totals.digest.wrapping_sub(session.digest(id));
         self.totals.bytes -= session.bytes();
@@ -265,13 +278,13 @@ impl Sessions {
     }
 
     /// Records a source group's `forgotten_ms`, converted to this group's age.
-    pub fn forget_elsewhere(&mut self, forgotten_ms: u64) {
-        self.came_forgotten_ms = self.came_forgotten_ms.max(forgotten_ms);
+    pub fn inherit_forgotten_ms(&mut self, forgotten_ms: u64) {
+        self.inherited_forgotten_ms = self.inherited_forgotten_ms.max(forgotten_ms);
     }
 
     /// Merges the source's part of a session after slots migrated here. `next_version` returns versions of this
     /// group that no write has. The bounds may be exceeded until `trim`.
-    pub fn take_in(
+    pub fn merge(
         &mut self,
         id: u128,
         part: &Session,
@@ -285,20 +298,20 @@ impl Sessions {
         session.forgotten_below = session.forgotten_below.max(part.forgotten_below);
         let below = session.forgotten_below;
         // Lower sequences are forgotten from now on, also if `part` has no reply.
-        while session.replies().next().is_some_and(|known| known.sequence < below)
-            && let Some((dropped, version)) = session.make_room(below)
+        while session.replies().next().is_some_and(|remembered| remembered.sequence < below)
+            && let Some((dropped, version)) = session.evict_for(below)
         {
             self.totals.subtract(id, &dropped, version);
         }
-        for known in part.replies() {
-            if session.reply(known.name()).is_some() {
+        for remembered in part.replies() {
+            if session.reply(remembered.name()).is_some() {
                 continue;
             }
-            while let Some((dropped, version)) = session.make_room(known.sequence) {
+            while let Some((dropped, version)) = session.evict_for(remembered.sequence) {
                 self.totals.subtract(id, &dropped, version);
             }
-            if session.remember(known.clone(), next_version()) {
-                let (name, heavy) = (known.name(), session.heavy_version(known.name()));
+            if session.remember(remembered.clone(), next_version()) {
+                let (name, heavy) = (remembered.name(), session.heavy_version(remembered.name()));
                 self.totals.add(id, session.reply(name).expect("just remembered"), heavy);
             }
         }
@@ -317,32 +330,32 @@ impl Sessions {
     }
 
     /// The first step of an import.
-    pub fn import_forgotten_ms(&mut self, forgotten_ms: u64, came_forgotten_ms: u64) {
-        (self.forgotten_ms, self.came_forgotten_ms) = (forgotten_ms, came_forgotten_ms);
+    pub fn import_forgotten_ms(&mut self, forgotten_ms: u64, inherited_forgotten_ms: u64) {
+        (self.forgotten_ms, self.inherited_forgotten_ms) = (forgotten_ms, inherited_forgotten_ms);
     }
 
     /// Adds a session of a snapshot; called in the order of `export`. False if it exists already or breaks a bound.
     pub fn import(&mut self, id: u128, session: Session) -> bool {
         let versions = || session.replies().filter_map(|r| session.heavy_version(r.name()));
         let distinct: std::collections::BTreeSet<u64> = versions().collect();
-        let values: usize = session.replies().map(|known| weight(&known.reply)).sum();
+        let values: usize = session.replies().map(|remembered| weight(&remembered.reply)).sum();
         let ordered = self
             .sessions
             .iter()
             .next()
             .is_none_or(|(_, newest)| newest.used_version < session.used_version);
-        let sound = ordered
+        let valid = ordered
             && distinct.len() == versions().count()
             && !distinct.iter().any(|version| self.totals.heavy.contains_key(version))
             && self.totals.heavy_bytes + values <= SESSION_REPLY_BYTES_MAX
             && self.totals.bytes + session.bytes() <= SESSIONS_BYTES_MAX
             && self.sessions.len() < SESSIONS_MAX
             && !self.sessions.contains(&id);
-        if !sound {
+        if !valid {
             return false;
         }
-        for known in session.replies() {
-            self.totals.add(id, known, session.heavy_version(known.name()));
+        for remembered in session.replies() {
+            self.totals.add(id, remembered, session.heavy_version(remembered.name()));
         }
         self.totals.changed((0, 0), id, &session);
         self.sessions.put(id, Arc::new(session));
@@ -356,8 +369,8 @@ impl std::fmt::Debug for Sessions {
     }
 }
 
-fn of_reply(id: u128, known: &Remembered, heavy: Option<u64>) -> u64 {
-    let (tag, a, b) = match &known.reply {
+fn of_reply(id: u128, remembered: &RememberedReply, heavy: Option<u64>) -> u64 {
+    let (tag, a, b) = match &remembered.reply {
         Reply::Set { version, created } => (1, version.0, u64::from(*created)),
         Reply::Deleted { version } => (2, version.0, 0),
         Reply::NotFound => (3, 0, 0),
@@ -374,7 +387,7 @@ fn of_reply(id: u128, known: &Remembered, heavy: Option<u64>) -> u64 {
             (10, xxh3_64(&bytes), heavy.unwrap_or(0))
         }
     };
-    fold(&[id as u64, (id >> 64) as u64, known.digest(), tag, a, b])
+    fold(&[id as u64, (id >> 64) as u64, remembered.digest(), tag, a, b])
 }
 
 /// Hashes session ids, which clients choose, with the group's seed.

@@ -24,7 +24,7 @@ const PLACES_PER_CHUNK_MAX: u32 = 64 * 1024;
 
 /// The entries and the eviction order that a walk reads.
 #[derive(Debug)]
-pub struct Source {
+pub struct WalkSource {
     pub keyspace: Keyspace,
     pub order: Lru,
 }
@@ -52,7 +52,7 @@ impl StagingWalk {
         };
         self.next = Some(first);
         let left = u32::try_from(first).ok();
-        for (position, all) in left.into_iter().flat_map(|first| self.staging.from(first)) {
+        for (position, all) in left.into_iter().flat_map(|first| self.staging.entries_from(first)) {
             if out.records_bytes() >= bytes_max {
                 self.next = Some(position.into());
                 return true;
@@ -77,7 +77,7 @@ impl StagingWalk {
 
 /// A walk under way.
 #[derive(Debug)]
-pub struct Walk {
+pub struct SnapshotWalk {
     header: Header,
     tag: u64,
     sequence: u32,
@@ -94,10 +94,10 @@ pub struct Walk {
     stagings: VecDeque<StagingWalk>,
     finished: bool,
     /// The machine's contents at the first flush since the snapshot's point. They no longer change.
-    flushed: Option<Source>,
+    flushed: Option<WalkSource>,
 }
 
-impl Walk {
+impl SnapshotWalk {
     /// Begins a walk of the present state.
     pub fn new(
         header: Header,
@@ -113,7 +113,7 @@ impl Walk {
         });
         let end = keyspace.ids_end();
         let sessions = if taken_out(Safeguard::SnapshotReplies) { Vec::new() } else { sessions };
-        Walk {
+        SnapshotWalk {
             tag: header.tag(),
             header,
             sequence: 0,
@@ -130,7 +130,7 @@ impl Walk {
     }
 
     /// Called on a flush: the walk continues in the flushed contents. Returns them if it does not need them.
-    pub fn flushed(&mut self, source: Source) -> Option<Source> {
+    pub fn flushed(&mut self, source: WalkSource) -> Option<WalkSource> {
         if self.finished || self.flushed.is_some() {
             return Some(source);
         }
@@ -139,7 +139,7 @@ impl Walk {
     }
 
     /// Ends the walk and returns the flushed contents that it kept.
-    pub fn into_source(self) -> Option<Source> {
+    pub fn into_source(self) -> Option<WalkSource> {
         self.flushed
     }
 

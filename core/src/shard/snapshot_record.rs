@@ -11,7 +11,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::keyspace::{Entry, Parts, Refill, Shape};
+use super::keyspace::{Entry, EntryParts, Refill, Shape};
 use super::ownership::Ownership;
 use super::removals::Removals;
 use super::retry_memory::Ages;
@@ -85,8 +85,8 @@ impl Header {
             self.ages.age_ms,
             self.ages.nodes_forgotten_ms,
             self.ages.callers_forgotten_ms,
-            self.ages.came_forgotten_ms[0],
-            self.ages.came_forgotten_ms[1],
+            self.ages.inherited_forgotten_ms[0],
+            self.ages.inherited_forgotten_ms[1],
             self.digest,
             self.version,
             self.stagings,
@@ -114,13 +114,13 @@ impl Header {
                 age_ms: get_u64(input, what)?,
                 nodes_forgotten_ms: get_u64(input, what)?,
                 callers_forgotten_ms: get_u64(input, what)?,
-                came_forgotten_ms: [get_u64(input, what)?, get_u64(input, what)?],
+                inherited_forgotten_ms: [get_u64(input, what)?, get_u64(input, what)?],
             },
             digest: get_u64(input, what)?,
             version: get_u64(input, what)?,
             stagings: get_u64(input, what)?,
             first_bytes_max: get_u64(input, what)?,
-            wall_offset_ms: get_off(input)?,
+            wall_offset_ms: get_wall_offset(input)?,
             ownership: Ownership::decode(input)?,
         })
     }
@@ -133,7 +133,7 @@ impl Header {
     }
 }
 
-fn get_off(input: &mut Bytes) -> Result<Option<i64>, Error> {
+fn get_wall_offset(input: &mut Bytes) -> Result<Option<i64>, Error> {
     let what = "snapshot clock";
     let known = get_u8(input, what)?;
     let wall_offset_ms = get_u64(input, what)?.cast_signed();
@@ -309,8 +309,8 @@ pub struct EntryRecord {
 }
 
 impl EntryRecord {
-    pub fn parts(&self) -> Parts<'_> {
-        Parts {
+    pub fn parts(&self) -> EntryParts<'_> {
+        EntryParts {
             key: &self.key,
             value: &self.value,
             kind: self.kind,
@@ -401,7 +401,7 @@ mod tests {
             age_ms: 8,
             nodes_forgotten_ms,
             callers_forgotten_ms,
-            came_forgotten_ms: [11, 12],
+            inherited_forgotten_ms: [11, 12],
         };
         Header {
             log_time_ms: 1,
@@ -444,15 +444,15 @@ mod tests {
     fn golden_bytes_of_records() {
         let keyspace = Keyspace::new(0);
         let (kind, deadline_ms, version) = (ValueKind::Text, 5, 300);
-        let parts = Parts { key: b"k", value: b"v", kind, deadline_ms, version };
+        let parts = EntryParts { key: b"k", value: b"v", kind, deadline_ms, version };
         let refill = Refill { soft_ms: 6, cost_ms: 7 };
         let mut removals = Removals::new();
         removals.note(3, 300);
         removals.note_all(4);
         let mut writer = ChunkWriter::new(0x0102, 1, &header());
         writer.entry(&keyspace.make(parts), 8);
-        writer.entry(&keyspace.make(parts).shaped(Shape::Lock), 0);
-        let filled = keyspace.make_joined(parts, &[&refill.to_bytes()]).shaped(Shape::Filled);
+        writer.entry(&keyspace.make(parts).with_shape(Shape::Lock), 0);
+        let filled = keyspace.make_joined(parts, &[&refill.to_bytes()]).with_shape(Shape::Filled);
         writer.entry(&filled, 8);
         writer.removals(&removals);
         let bytes = writer.seal(false);

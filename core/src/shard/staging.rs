@@ -18,7 +18,7 @@ const WHAT: &str = "staging";
 
 /// A staged cache entry, with the deadline and the mark that it had at the source.
 #[derive(Clone, Debug)]
-pub struct Staged {
+pub struct StagedEntry {
     pub entry: Entry,
     /// Its place in the eviction order of the source; 0 for a lock.
     pub mark: u64,
@@ -28,12 +28,12 @@ pub struct Staged {
 pub type StagedSession = (Origin, u128, Session);
 
 /// The complete data of a migration.
-pub struct Sealed {
+pub struct SealedStaging {
     pub manifest: Manifest,
     /// This group's log time at the seal.
     pub sealed_ms: u64,
     /// Least recently used first.
-    pub entries: Vec<Staged>,
+    pub entries: Vec<StagedEntry>,
     pub sessions: Vec<StagedSession>,
 }
 
@@ -52,7 +52,7 @@ pub fn here(then_ms: u64, manifest: &Manifest, sealed_ms: u64) -> u64 {
 pub struct Staging {
     /// Parts received so far.
     parts: u32,
-    entries: BTreeMap<u32, Vec<Staged>>,
+    entries: BTreeMap<u32, Vec<StagedEntry>>,
     sessions: Vec<StagedSession>,
     /// Invariant: how many entries there are.
     keys: u64,
@@ -70,30 +70,30 @@ pub struct Staging {
 
 /// The entries and sessions of one part.
 #[derive(Debug)]
-pub struct Decoded {
-    entries: Vec<(u32, Staged)>,
+pub struct DecodedPart {
+    entries: Vec<(u32, StagedEntry)>,
     sessions: Vec<StagedSession>,
 }
 
-impl Decoded {
+impl DecodedPart {
     /// Decodes the records of a part, hashing keys with the seed of `keyspace`.
     ///
     /// # Errors
     /// If they are malformed, or an entry is not at one of the part's positions.
     pub fn new(keyspace: &Keyspace, part: &Part) -> Result<Self, Error> {
         let malformed = || Error::Malformed { what: WHAT };
-        let mut decoded = Decoded { entries: Vec::new(), sessions: Vec::new() };
+        let mut decoded = DecodedPart { entries: Vec::new(), sessions: Vec::new() };
         let mut records = part.records.clone();
         while !records.is_empty() {
             match get_record(&mut records)? {
                 Record::Entry(record) if record.parts().key.len() <= KEY_BYTES_MAX => {
-                    let entry = keyspace.make_recorded(&record);
+                    let entry = keyspace.make_from_record(&record);
                     let position = position_of(&entry);
                     let mut ranges = part.positions.iter();
                     if !ranges.any(|(first, last)| (*first..=*last).contains(&position)) {
                         return Err(malformed());
                     }
-                    decoded.entries.push((position, Staged { entry, mark: record.mark }));
+                    decoded.entries.push((position, StagedEntry { entry, mark: record.mark }));
                 }
                 Record::Session(origin, id, session) => {
                     decoded.sessions.push((origin, id, session))
@@ -126,7 +126,7 @@ impl Staging {
     }
 
     /// Applies a part. It replaces the entries at its positions, unless `Part::adds` is set.
-    pub fn take(&mut self, part: &Part, decoded: Decoded) {
+    pub fn apply_part(&mut self, part: &Part, decoded: DecodedPart) {
         for (first, last) in part.positions.iter().filter(|_| !part.adds) {
             let gone: Vec<u32> = self.entries.range(first..=last).map(|(at, _)| *at).collect();
             for staged in gone.iter().filter_map(|at| self.entries.remove(at)).flatten() {
@@ -142,7 +142,7 @@ impl Staging {
         self.parts += 1;
     }
 
-    fn add(&mut self, position: u32, staged: Staged) {
+    fn add(&mut self, position: u32, staged: StagedEntry) {
         self.keys += 1;
         self.bytes += staged.entry.bytes();
         self.lock_bytes += if staged.entry.is_lock() { staged.entry.bytes() } else { 0 };
@@ -152,8 +152,8 @@ impl Staging {
 
     /// Seals the staging if it matches the source's manifest; `log_time_ms` is this group's.
     pub fn seal(&mut self, manifest: &Manifest, log_time_ms: u64) -> bool {
-        let whole = (self.parts, self.keys, self.digest);
-        if self.sealed.is_none() && whole == (manifest.parts, manifest.keys, manifest.digest) {
+        let totals = (self.parts, self.keys, self.digest);
+        if self.sealed.is_none() && totals == (manifest.parts, manifest.keys, manifest.digest) {
             self.sealed = Some((*manifest, log_time_ms));
         }
         self.sealed.is_some_and(|(sealed, _)| sealed == *manifest)
@@ -161,25 +161,26 @@ impl Staging {
 
     /// Extends the staged locks held at `before_ms` by time that no replica counted, as `Machine::extend_locks`
     /// does.
-    pub fn hold_locks_longer(&mut self, before_ms: u64, guessed_ms: u64) {
+    pub fn extend_locks(&mut self, before_ms: u64, guessed_ms: u64) {
         let Some((manifest, sealed_ms)) = self.sealed else { return };
         for staged in self.entries.values_mut().flatten().filter(|staged| staged.entry.is_lock()) {
             let deadline_ms = staged.entry.deadline_ms;
             if here(deadline_ms, &manifest, sealed_ms) > before_ms {
                 self.digest = self.digest.wrapping_sub(of_entry(&staged.entry));
-                staged.entry = staged.entry.clone().ending(deadline_ms.saturating_add(guessed_ms));
+                staged.entry =
+                    staged.entry.clone().with_deadline(deadline_ms.saturating_add(guessed_ms));
                 self.digest = self.digest.wrapping_add(of_entry(&staged.entry));
             }
         }
     }
 
     /// `None` if it is not sealed.
-    pub fn into_sealed(self) -> Option<Sealed> {
-        let mut entries: Vec<Staged> = self.entries.into_values().flatten().collect();
+    pub fn into_sealed(self) -> Option<SealedStaging> {
+        let mut entries: Vec<StagedEntry> = self.entries.into_values().flatten().collect();
         // Locks have no mark: their versions tell them apart.
         entries.sort_by_key(|staged| (staged.mark, staged.entry.version));
         let (manifest, sealed_ms) = self.sealed?;
-        Some(Sealed { manifest, sealed_ms, entries, sessions: self.sessions })
+        Some(SealedStaging { manifest, sealed_ms, entries, sessions: self.sessions })
     }
 
     pub fn digest(&self) -> u64 {
@@ -189,7 +190,7 @@ impl Staging {
     }
 
     /// The entries from a position on.
-    pub fn from(&self, position: u32) -> impl Iterator<Item = (u32, &Vec<Staged>)> {
+    pub fn entries_from(&self, position: u32) -> impl Iterator<Item = (u32, &Vec<StagedEntry>)> {
         self.entries.range(position..).map(|(position, staged)| (*position, staged))
     }
 
@@ -231,8 +232,8 @@ impl Staging {
     pub fn restore(&mut self, keyspace: &Keyspace, record: Record) -> Result<(), Error> {
         match record {
             Record::Entry(record) if record.parts().key.len() <= KEY_BYTES_MAX => {
-                let entry = keyspace.make_recorded(&record);
-                self.add(position_of(&entry), Staged { entry, mark: record.mark });
+                let entry = keyspace.make_from_record(&record);
+                self.add(position_of(&entry), StagedEntry { entry, mark: record.mark });
                 Ok(())
             }
             Record::Session(origin, id, session) => {

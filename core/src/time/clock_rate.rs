@@ -24,12 +24,12 @@ const SPAN_US_MIN: u64 = 1_000_000;
 
 /// Both clocks at the arrival of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Sample {
+struct RateSample {
     own_us: u64,
     other_us: u64,
 }
 
-impl Sample {
+impl RateSample {
     /// How far the other clock is ahead; larger for a less delayed message.
     fn ahead(self) -> i128 {
         i128::from(self.other_us) - i128::from(self.own_us)
@@ -40,7 +40,7 @@ impl Sample {
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     begin_us: u64,
-    best: Sample,
+    best: RateSample,
 }
 
 /// Measures the rate of another clock.
@@ -48,14 +48,14 @@ struct Bucket {
 pub struct RateMeter {
     /// Invariant: `begin_us` grows, by at least `BUCKET_US` from one to the next.
     buckets: VecDeque<Bucket>,
-    /// The other clock's rate in millionths of the own one's, and when it was measured.
+    /// The other clock's rate in millionths of the local one's, and when it was measured.
     measured: Option<(u64, u64)>,
 }
 
 impl RateMeter {
     /// Records a message that left at `other_us` of the other clock and arrived at `own_us` of the local one.
     pub fn see(&mut self, own_us: u64, other_us: u64) {
-        let sample = Sample { own_us, other_us };
+        let sample = RateSample { own_us, other_us };
         match self.buckets.back_mut() {
             // Also one that was handled after a later one.
             Some(bucket) if own_us < bucket.begin_us.saturating_add(BUCKET_US) => {
@@ -82,7 +82,7 @@ impl RateMeter {
             .iter()
             .map(|bucket| bucket.best)
             .filter(|first| last.own_us.saturating_sub(first.own_us) >= SPAN_US_MIN);
-        let ppm = |first: Sample| {
+        let ppm = |first: RateSample| {
             let own = u128::from(last.own_us.saturating_sub(first.own_us));
             let other = u128::from(last.other_us.saturating_sub(first.other_us));
             u64::try_from(other * u128::from(EVEN_PPM) / own).unwrap_or(u64::MAX)

@@ -79,7 +79,7 @@ impl QueueDelay {
     /// `operations` were taken together at `now_us`, after `waited_us` in the queue.
     pub fn take(&mut self, now_us: u64, waited_us: u64, operations: usize) -> Verdict {
         if waited_us < self.limits.target_us {
-            self.calm(now_us);
+            self.on_short_queue(now_us);
         } else {
             match self.above_since_us {
                 None => {
@@ -114,7 +114,7 @@ impl QueueDelay {
     /// Nothing is left in the queue.
     pub fn emptied(&mut self, now_us: u64) {
         self.window_emptied = true;
-        self.calm(now_us);
+        self.on_short_queue(now_us);
     }
 
     /// Ends the overload: the load is so low that no operation waits for another.
@@ -141,7 +141,7 @@ impl QueueDelay {
     }
 
     /// The queue is short.
-    fn calm(&mut self, now_us: u64) {
+    fn on_short_queue(&mut self, now_us: u64) {
         let quiet_us = now_us.saturating_sub(self.refused_at_us);
         if !self.overloaded || quiet_us >= self.limits.interval_us {
             self.idle();

@@ -5,13 +5,13 @@ use super::Machine;
 use crate::shard::eviction::Eviction;
 use crate::shard::keyspace::{Entry, EntryId, slot_of_position, slot_position, slot_position_last};
 pub use crate::shard::outgoing::Behind;
-use crate::shard::outgoing::{Outgoing, PartWriter, Rest};
+use crate::shard::outgoing::{OutgoingMigration, PartWriter, Rest};
 use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};
 
 impl Machine {
     /// Starts tracking changes to the slots of a migration, in place of any other migration.
     pub fn follow(&mut self, migration: MigrationId, slots: SlotSet) {
-        self.outgoing = Some(Box::new(Outgoing::new(migration, slots)));
+        self.outgoing = Some(Box::new(OutgoingMigration::new(migration, slots)));
     }
 
     /// Stops tracking the slots of a migration.
@@ -38,7 +38,7 @@ impl Machine {
                 writer.end(position);
             }
         } else {
-            self.read_on(&mut outgoing, &mut writer);
+            self.read_unread_positions(&mut outgoing, &mut writer);
         }
         self.outgoing = Some(outgoing);
         Some(writer.finish())
@@ -55,7 +55,7 @@ impl Machine {
     }
 
     /// Reads positions that were not read yet, all entries of each.
-    fn read_on(&self, outgoing: &mut Outgoing, writer: &mut PartWriter) {
+    fn read_unread_positions(&self, outgoing: &mut OutgoingMigration, writer: &mut PartWriter) {
         let Some(first) = outgoing.next else { return };
         let slots: Vec<Slot> =
             outgoing.slots.iter().filter(|slot| *slot >= slot_of_position(first)).collect();
@@ -71,7 +71,7 @@ impl Machine {
                 }
                 reached = Some(position);
                 let (entry, mark) = self.marked(id);
-                outgoing.read(entry);
+                outgoing.count(entry);
                 writer.entry(position, entry, mark);
             }
         }
@@ -86,7 +86,7 @@ impl Machine {
 
     /// Called at the fence. Captures the unsent data of tracked slots now, so that later expiry or eviction here
     /// does not change what the target gets.
-    pub(super) fn keep_rest(&mut self, migration: MigrationId) {
+    pub(super) fn capture_final_delta(&mut self, migration: MigrationId) {
         let Some(mut outgoing) = self.outgoing.take_if(|out| out.migration == migration) else {
             return;
         };
@@ -94,7 +94,7 @@ impl Machine {
             let owned = |(entry, mark): (&Entry, u64)| (entry.clone(), mark);
             let changed = std::iter::from_fn(|| outgoing.pop_changed());
             let changed = changed.map(|at| (at, self.at(at).map(owned).collect())).collect();
-            let (keys, digest) = outgoing.whole();
+            let (keys, digest) = outgoing.totals();
             let manifest = Manifest {
                 parts: 0,
                 keys,
@@ -115,9 +115,15 @@ impl Machine {
         outgoing.rest.take()
     }
 
-    pub(super) fn noted(&mut self, entry: &Entry, comes: bool) {
+    pub(super) fn on_insert(&mut self, entry: &Entry) {
         if let Some(outgoing) = &mut self.outgoing {
-            outgoing.noted(entry, comes);
+            outgoing.on_insert(entry);
+        }
+    }
+
+    pub(super) fn on_remove(&mut self, entry: &Entry) {
+        if let Some(outgoing) = &mut self.outgoing {
+            outgoing.on_remove(entry);
         }
     }
 

@@ -81,10 +81,10 @@ impl Machine {
     /// Looks a key up. A key is alive iff its deadline is after log time. `leader_now_ms` is the
     /// leader's clock; followers pass 0 and never see `DueAt`.
     pub fn get(&self, key: &[u8], leader_now_ms: u64) -> Lookup {
-        match self.look(key, leader_now_ms) {
+        match self.lookup(key, leader_now_ms) {
             Err(Due(deadline_ms)) => Lookup::DueAt(deadline_ms),
             Ok(None) => Lookup::Absent,
-            Ok(Some(entry)) => Lookup::Found(self.show(entry, entry.value(), leader_now_ms)),
+            Ok(Some(entry)) => Lookup::Found(self.to_found(entry, entry.value(), leader_now_ms)),
         }
     }
 
@@ -98,24 +98,24 @@ impl Machine {
         }
         match query {
             Query::Get(Get { key }) => {
-                let entry = self.look(key, leader_now_ms)?;
+                let entry = self.lookup(key, leader_now_ms)?;
                 if entry.is_some_and(Entry::is_lock) {
                     return Ok(Answer::WrongKind);
                 }
-                Ok(Answer::Value(entry.map(|e| self.show(e, e.value(), leader_now_ms))))
+                Ok(Answer::Value(entry.map(|e| self.to_found(e, e.value(), leader_now_ms))))
             }
             Query::GetRange(GetRange { key, start, end }) => {
-                let entry = self.look(key, leader_now_ms)?;
+                let entry = self.lookup(key, leader_now_ms)?;
                 if entry.is_some_and(Entry::is_lock) {
                     return Ok(Answer::WrongKind);
                 }
                 Ok(Answer::Value(entry.map(|entry| {
                     let range = byte_range(entry.value_len(), *start, *end);
-                    self.show(entry, entry.value().slice(range), leader_now_ms)
+                    self.to_found(entry, entry.value().slice(range), leader_now_ms)
                 })))
             }
             Query::Inspect(Inspect { key }) => {
-                let entry = self.look(key, leader_now_ms)?;
+                let entry = self.lookup(key, leader_now_ms)?;
                 let behind = leader_now_ms > self.log_time_ms.saturating_add(SHOWN_BEHIND_MS_MAX);
                 if behind && entry.is_some_and(|entry| entry.deadline_ms != NEVER) {
                     return Err(Due(leader_now_ms));
@@ -133,7 +133,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn look(&self, key: &[u8], leader_now_ms: u64) -> Result<Option<&Entry>, Due> {
+    pub(super) fn lookup(&self, key: &[u8], leader_now_ms: u64) -> Result<Option<&Entry>, Due> {
         let found = self.keyspace.find(self.keyspace.hash_of(key), key);
         let Some(entry) = found.map(|id| self.keyspace.get(id)) else { return Ok(None) };
         self.alive(entry, leader_now_ms).map(|alive| alive.then_some(entry))
@@ -149,7 +149,7 @@ impl Machine {
         Ok(true)
     }
 
-    pub(super) fn show(&self, entry: &Entry, data: Bytes, leader_now_ms: u64) -> Found {
+    pub(super) fn to_found(&self, entry: &Entry, data: Bytes, leader_now_ms: u64) -> Found {
         Found {
             value: Value { data, kind: entry.kind },
             version: Version(entry.version),
@@ -160,8 +160,8 @@ impl Machine {
     /// The TTL returned with a value is by the leader's clock, so that a read proposes no entry. Another leader may
     /// report a quarter of a second more.
     fn ttl_ms(&self, entry: &Entry, leader_now_ms: u64) -> Option<u64> {
-        let ends = entry.deadline_ms != NEVER;
-        ends.then(|| entry.deadline_ms - self.log_time_ms.max(leader_now_ms))
+        let expires = entry.deadline_ms != NEVER;
+        expires.then(|| entry.deadline_ms - self.log_time_ms.max(leader_now_ms))
     }
 
     /// The hash to log as a touch after a read of `key`, if the policy wants one.

@@ -36,7 +36,7 @@ impl Machine {
     /// # Errors
     /// As `read`.
     pub fn refillable(&self, key: &[u8], leader_now_ms: u64) -> Result<Refillable, Due> {
-        let Some(entry) = self.look(key, leader_now_ms)? else { return Ok(Refillable::Absent) };
+        let Some(entry) = self.lookup(key, leader_now_ms)? else { return Ok(Refillable::Absent) };
         if entry.is_lock() {
             return Ok(Refillable::WrongKind);
         }
@@ -44,7 +44,7 @@ impl Machine {
         let plain = Refill { soft_ms: entry.deadline_ms, cost_ms: 0 };
         let Refill { soft_ms, cost_ms } = entry.refill().unwrap_or(plain);
         Ok(Refillable::Value(Refilled {
-            found: self.show(entry, entry.value(), leader_now_ms),
+            found: self.to_found(entry, entry.value(), leader_now_ms),
             stale_ms: (soft_ms <= at_ms).then(|| at_ms - soft_ms),
             fresh_ms: (soft_ms != NEVER).then(|| soft_ms.saturating_sub(at_ms)),
             cost_ms,

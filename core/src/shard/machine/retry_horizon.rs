@@ -109,7 +109,7 @@ impl Machine {
             }
             let slots = Slots::of(command);
             // Its session answers it, whatever its age.
-            if self.retries.knows(idempotency_key, &slots) {
+            if self.retries.may_have_applied(idempotency_key, &slots) {
                 continue;
             }
             let markers = markers.get_or_insert_with(|| self.markers());
@@ -126,7 +126,7 @@ impl Machine {
     /// The highest ages that apply accepts, given the sessions that other groups forgot.
     fn accepted_ages(&self) -> Horizons {
         let ages = self.retries.ages();
-        let came = Horizons::since(ages.age_ms, ages.came_forgotten_ms);
+        let came = Horizons::since(ages.age_ms, ages.inherited_forgotten_ms);
         // The next write may make sealed slots owned.
         match self.ownership.moves().any(|(_, standing)| standing == Standing::Sealed) {
             true => came.min(Horizons::since(ages.age_ms, [1, 1])),
@@ -148,7 +148,7 @@ impl Machine {
         let ages = self.retries.ages();
         let own =
             Horizons::since(ages.age_ms, [ages.nodes_forgotten_ms, ages.callers_forgotten_ms]);
-        let unmarked = Horizons::since(ages.age_ms, ages.came_forgotten_ms);
+        let unmarked = Horizons::since(ages.age_ms, ages.inherited_forgotten_ms);
         let of_slot = |slot: Slot| {
             let holds = |migration| {
                 self.ownership.moving(migration).is_some_and(|slots| slots.contains(slot))
@@ -159,7 +159,7 @@ impl Machine {
                 None => self.ownership.owned().contains(slot),
             };
             // A request for a slot that is not served is refused as `NotOwner`, and the owner decides.
-            match self.ownership.came(slot) {
+            match self.ownership.acquired_version(slot) {
                 came if came > 0 && is_served => {
                     markers.get(&(came + 1)).copied().unwrap_or(unmarked)
                 }

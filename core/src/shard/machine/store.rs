@@ -39,10 +39,10 @@ impl Machine {
     }
 
     pub(super) fn insert(&mut self, entry: Entry) {
-        self.make_room(entry.bytes());
+        self.evict_to_fit(entry.bytes());
         self.before_change(self.keyspace.next_id());
         self.changed(entry.hash());
-        self.noted(&entry, true);
+        self.on_insert(&entry);
         let (version, is_lock) = (entry.version, entry.is_lock());
         self.content_digest = self.content_digest.wrapping_add(of_entry(&entry));
         let id = self.keyspace.insert(entry);
@@ -51,16 +51,16 @@ impl Machine {
             let mark = of_mark(version, self.order.insert(id));
             self.order_digest = self.order_digest.wrapping_add(mark);
         }
-        assert!(self.keyspace.bytes() <= self.bytes_max, "room was made");
+        assert!(self.keyspace.bytes() <= self.bytes_max, "eviction keeps the limit");
     }
 
     pub(super) fn replace(&mut self, id: EntryId, entry: Entry) {
         self.before_change(id);
         self.changed(entry.hash());
-        self.noted(&entry, true);
+        self.on_insert(&entry);
         self.content_digest = self.content_digest.wrapping_add(of_entry(&entry));
         let old = self.keyspace.replace(id, entry);
-        self.noted(&old, false);
+        self.on_remove(&old);
         self.content_digest = self.content_digest.wrapping_sub(of_entry(&old));
         self.deadlines.remove(&old);
         self.deadlines.insert(self.keyspace.get(id), id);
@@ -70,14 +70,14 @@ impl Machine {
         }
         self.promote(id, old.version);
         // The entry itself is the most recent and smaller than the limit: it is not a victim.
-        self.make_room(0);
-        assert!(self.keyspace.bytes() <= self.bytes_max, "room was made");
+        self.evict_to_fit(0);
+        assert!(self.keyspace.bytes() <= self.bytes_max, "eviction keeps the limit");
     }
 
     pub(super) fn remove(&mut self, id: EntryId) {
         self.before_change(id);
         let entry = self.keyspace.remove(id);
-        self.noted(&entry, false);
+        self.on_remove(&entry);
         self.content_digest = self.content_digest.wrapping_sub(of_entry(&entry));
         if !entry.is_lock() {
             let mark = of_mark(entry.version, self.order.remove(id));
@@ -109,12 +109,12 @@ impl Machine {
     /// Extends the locks held at `before_ms` by `guessed_ms`, the log time that came from wall clocks and that no
     /// replica counted. So no wall clock releases a lock. Looks at every entry, but runs only after a majority of
     /// the replicas restarted.
-    pub(super) fn hold_locks_longer(&mut self, before_ms: u64, guessed_ms: u64) {
+    pub(super) fn extend_locks(&mut self, before_ms: u64, guessed_ms: u64) {
         if guessed_ms == 0 {
             return;
         }
         for staging in self.stagings.values_mut() {
-            Arc::make_mut(staging).hold_locks_longer(before_ms, guessed_ms);
+            Arc::make_mut(staging).extend_locks(before_ms, guessed_ms);
         }
         if self.keyspace.locks().0 == 0 {
             return;
@@ -123,14 +123,14 @@ impl Machine {
             let held = self.keyspace.peek(id).filter(|entry| entry.is_lock());
             let Some(lock) = held.filter(|lock| lock.is_alive(before_ms)) else { continue };
             let (deadline_ms, token) = (lock.deadline_ms.saturating_add(guessed_ms), lock.version);
-            let longer = self.keyspace.redated(id, deadline_ms, token);
+            let longer = self.keyspace.clone_with_deadline(id, deadline_ms, token);
             self.replace(id, longer);
         }
     }
 
     /// If `added` bytes do not fit, evicts until they do, and then a bounded number of entries more, down to 99.5 %
     /// of the limit.
-    pub(super) fn make_room(&mut self, added: u64) {
+    pub(super) fn evict_to_fit(&mut self, added: u64) {
         if self.keyspace.bytes() + added <= self.bytes_max {
             return;
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Machine;
-use crate::shard::snapshot::Walk;
+use crate::shard::snapshot::SnapshotWalk;
 use crate::shard::snapshot_record::Header;
 
 impl Machine {
@@ -30,8 +30,12 @@ impl Machine {
         };
         let stagings = self.stagings.iter().map(|(id, staging)| (*id, Arc::clone(staging)));
         let (sessions, removals) = (self.retries.export(), self.removals.clone());
-        self.walk =
-            Some(Walk::new(header, &self.keyspace, (sessions, removals), stagings.collect()));
+        self.walk = Some(SnapshotWalk::new(
+            header,
+            &self.keyspace,
+            (sessions, removals),
+            stagings.collect(),
+        ));
     }
 
     /// Next chunk of about `bytes_max` bytes (more by one entry at most); `None` when the walk is complete or none
@@ -42,6 +46,6 @@ impl Machine {
 
     /// Pre-images waiting to be written; 0 if no walk is under way.
     pub fn snapshot_preimages(&self) -> usize {
-        self.walk.as_ref().map_or(0, Walk::preimages)
+        self.walk.as_ref().map_or(0, SnapshotWalk::preimages)
     }
 }

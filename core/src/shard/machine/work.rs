@@ -21,7 +21,7 @@ const EXTRA_BYTES_MAX: usize = 20;
 
 /// The running total of the bytes that a log entry's writes will touch.
 #[derive(Debug, Default)]
-pub(super) struct Work<'a> {
+pub(super) struct ApplyWork<'a> {
     /// Counts large values only.
     bytes: usize,
     /// The value lengths after the writes so far, where they differ from the machine's. An upper bound where a
@@ -29,7 +29,7 @@ pub(super) struct Work<'a> {
     made: BTreeMap<&'a Bytes, usize>,
 }
 
-impl<'a> Work<'a> {
+impl<'a> ApplyWork<'a> {
     pub(super) fn touch(&mut self, value_bytes: usize) {
         if value_bytes > LARGE_BYTES {
             self.bytes = self.bytes.saturating_add(value_bytes);
@@ -64,7 +64,7 @@ impl Machine {
         units: impl Iterator<Item = &'a [Write]>,
         bytes_max: usize,
     ) -> usize {
-        let mut work = Work::default();
+        let mut work = ApplyWork::default();
         let mut fit = 0;
         for unit in units {
             unit.iter().for_each(|write| self.add_work(&write.command, &mut work));
@@ -117,12 +117,12 @@ impl Machine {
 
     /// Bytes of large values that a transaction will touch if it is applied now, at most.
     pub(super) fn work_of(&self, transaction: &Transaction) -> usize {
-        let mut work = Work::default();
+        let mut work = ApplyWork::default();
         self.add_steps(transaction, &mut work);
         work.bytes
     }
 
-    pub(super) fn add_steps<'a>(&self, transaction: &'a Transaction, work: &mut Work<'a>) {
+    pub(super) fn add_steps<'a>(&self, transaction: &'a Transaction, work: &mut ApplyWork<'a>) {
         for step in &transaction.steps {
             if let TransactionStep::Write(command) = step {
                 self.add_work(command, work);
@@ -136,7 +136,7 @@ impl Machine {
         key: &'a Bytes,
         value_bytes: usize,
         condition: &Condition,
-        work: &mut Work<'a>,
+        work: &mut ApplyWork<'a>,
     ) {
         let before = self.length(key, work);
         work.touch(before);
@@ -145,7 +145,7 @@ impl Machine {
     }
 
     /// The length of a key's value after the writes in `work`.
-    pub(super) fn length(&self, key: &Bytes, work: &Work<'_>) -> usize {
+    pub(super) fn length(&self, key: &Bytes, work: &ApplyWork<'_>) -> usize {
         match work.made.get(key) {
             Some(made) => *made,
             None if self.keyspace.large() == 0 => 0,

@@ -67,7 +67,7 @@ fn all_slots_or_none() {
 #[test]
 fn what_is_encoded_is_read_back() {
     let mut ownership = Ownership::new(slots(&[1, 2, 3, 700]));
-    ownership.learn(RoutingEpoch(7));
+    ownership.observe_epoch(RoutingEpoch(7));
     ownership.fence(id(3), &slots(&[2, 3]));
     ownership.begin(id(4), &slots(&[8, 9]));
     ownership.seal(id(4));

@@ -8,8 +8,8 @@ fn idempotency_key(session: u128, sequence: u64) -> IdempotencyKey {
     RequestId { session, sequence }.into()
 }
 
-fn now(version: u64, age_ms: u64) -> Moment {
-    Moment { version, age_ms }
+fn now(version: u64, age_ms: u64) -> WriteStamp {
+    WriteStamp { version, age_ms }
 }
 
 fn slots() -> Slots {
@@ -20,15 +20,15 @@ fn reply(sequence: u64) -> Reply {
     Reply::Set { version: Version(1000 + sequence), created: false }
 }
 
-fn remember(sessions: &mut Sessions, session: u128, sequence: u64, now: Moment) {
+fn remember(sessions: &mut Sessions, session: u128, sequence: u64, now: WriteStamp) {
     let name = idempotency_key(session, sequence);
-    assert_eq!(sessions.look(&name, &slots(), now), Seen::New);
+    assert_eq!(sessions.lookup(&name, &slots(), now), RetryStatus::New);
     sessions.remember(&name, slots(), &reply(sequence), now);
 }
 
 fn copy_of(sessions: &Sessions) -> Sessions {
     let mut copy = Sessions::new(1);
-    copy.import_forgotten_ms(sessions.forgotten_ms(), sessions.came_forgotten_ms());
+    copy.import_forgotten_ms(sessions.forgotten_ms(), sessions.inherited_forgotten_ms());
     for (id, session) in sessions.export() {
         assert!(copy.import(id, Session::clone(&session)));
         assert!(!copy.import(id, Session::default()), "twice");
@@ -45,19 +45,22 @@ fn the_least_recently_used_session_goes_first() {
         remember(&mut sessions, session.into(), 1, now(session, 0));
     }
     let used = now(SESSIONS_MAX as u64, 0);
-    assert_eq!(sessions.look(&idempotency_key(0, 1), &slots(), used), Seen::Again(reply(1)));
+    assert_eq!(
+        sessions.lookup(&idempotency_key(0, 1), &slots(), used),
+        RetryStatus::Duplicate(reply(1))
+    );
     remember(&mut sessions, u128::MAX, 1, now(SESSIONS_MAX as u64 + 1, 0));
-    sessions.settle(0);
+    sessions.trim(0);
     assert_eq!((sessions.len(), sessions.forgotten_ms()), (SESSIONS_MAX, 1));
     let later = now(SESSIONS_MAX as u64 + 2, 0);
     assert_eq!(
-        sessions.look(&idempotency_key(0, 1), &slots(), later),
-        Seen::Again(reply(1)),
+        sessions.lookup(&idempotency_key(0, 1), &slots(), later),
+        RetryStatus::Duplicate(reply(1)),
         "used since"
     );
-    assert_eq!(sessions.look(&idempotency_key(1, 1), &slots(), later), Seen::New);
+    assert_eq!(sessions.lookup(&idempotency_key(1, 1), &slots(), later), RetryStatus::New);
     let retry = IdempotencyKey { age_ms_max: Some(0), ..idempotency_key(1, 1) };
-    assert_eq!(sessions.look(&retry, &slots(), later), Seen::Forgotten);
+    assert_eq!(sessions.lookup(&retry, &slots(), later), RetryStatus::Forgotten);
 }
 
 /// INV-8: bounded in bytes, whatever a session's replies take.
@@ -77,7 +80,7 @@ fn sessions_are_bounded_in_bytes() {
                 moment,
             );
         }
-        sessions.settle(version);
+        sessions.trim(version);
         assert!(sessions.bytes() <= SESSIONS_BYTES_MAX);
     }
     assert!((20..40).contains(&sessions.len()), "{}", sessions.len());
@@ -90,9 +93,9 @@ fn idle_sessions_go_by_age() {
     let mut sessions = Sessions::new(1);
     remember(&mut sessions, 1, 1, now(1, 1000));
     remember(&mut sessions, 2, 1, now(2, 2000));
-    sessions.settle(1000 + SESSION_IDLE_MS_MAX - 1);
+    sessions.trim(1000 + SESSION_IDLE_MS_MAX - 1);
     assert_eq!((sessions.len(), sessions.forgotten_ms()), (2, 0));
-    sessions.settle(1000 + SESSION_IDLE_MS_MAX);
+    sessions.trim(1000 + SESSION_IDLE_MS_MAX);
     assert_eq!((sessions.len(), sessions.forgotten_ms()), (1, 1001));
 }
 
@@ -108,16 +111,16 @@ fn the_digest_follows_what_decides_later_answers() {
         remember(&mut short, 1, sequence, now(sequence, 0));
     }
     let lower = |sessions: &mut Sessions| {
-        sessions.look(&idempotency_key(1, 5), &slots(), now(3 * count, 0))
+        sessions.lookup(&idempotency_key(1, 5), &slots(), now(3 * count, 0))
     };
     assert_ne!(long.digest(), short.digest(), "one refuses what the other takes");
-    assert_eq!((lower(&mut long), lower(&mut short)), (Seen::Forgotten, Seen::New));
+    assert_eq!((lower(&mut long), lower(&mut short)), (RetryStatus::Forgotten, RetryStatus::New));
     let mut copy = copy_of(&long);
-    assert_eq!(lower(&mut copy), Seen::Forgotten);
+    assert_eq!(lower(&mut copy), RetryStatus::Forgotten);
     for (sessions, age_ms) in
         [(&mut long, SESSION_IDLE_MS_MAX), (&mut copy, 2 * SESSION_IDLE_MS_MAX)]
     {
-        sessions.settle(age_ms);
+        sessions.trim(age_ms);
         assert!(sessions.is_empty());
     }
     assert_eq!(long.digest(), copy.digest(), "the same was forgotten");
@@ -131,14 +134,17 @@ fn a_snapshot_keeps_its_state_while_sessions_are_used() {
     remember(&mut sessions, 2, 1, now(2, 0));
     let (taken, digest) = (sessions.export(), sessions.digest());
     remember(&mut sessions, 1, 2, now(3, 5));
-    sessions.settle(SESSION_IDLE_MS_MAX);
+    sessions.trim(SESSION_IDLE_MS_MAX);
     let mut restored = Sessions::new(1);
     for (session, state) in taken {
         assert!(restored.import(session, Session::clone(&state)));
     }
     assert_eq!(restored.digest(), digest);
-    assert_eq!(restored.look(&idempotency_key(1, 2), &slots(), now(4, 0)), Seen::New);
-    assert_eq!(restored.look(&idempotency_key(1, 1), &slots(), now(5, 0)), Seen::Again(reply(1)));
+    assert_eq!(restored.lookup(&idempotency_key(1, 2), &slots(), now(4, 0)), RetryStatus::New);
+    assert_eq!(
+        restored.lookup(&idempotency_key(1, 1), &slots(), now(5, 0)),
+        RetryStatus::Duplicate(reply(1))
+    );
 }
 
 fn heavy(bytes: usize) -> Reply {
@@ -161,18 +167,18 @@ fn the_oldest_values_give_way_to_a_refusal() {
     assert!(sessions.totals.heavy_bytes <= SESSION_REPLY_BYTES_MAX);
     let mut restored = copy_of(&sessions);
     for sessions in [&mut sessions, &mut restored] {
-        let look = |sessions: &mut Sessions, session, sequence, version| {
-            sessions.look(&idempotency_key(session, sequence), &slots(), now(version, 0))
+        let lookup = |sessions: &mut Sessions, session, sequence, version| {
+            sessions.lookup(&idempotency_key(session, sequence), &slots(), now(version, 0))
         };
-        let expired = Seen::Again(Reply::Refused(Refusal::SessionExpired));
-        assert_eq!(look(sessions, 0, 0, 20), expired);
-        assert_eq!(look(sessions, 1, 1, 21), Seen::Again(heavy(1024 * 1024)));
-        assert_eq!(look(sessions, 7, 1, 22), Seen::Again(reply(1)));
+        let expired = RetryStatus::Duplicate(Reply::Refused(Refusal::SessionExpired));
+        assert_eq!(lookup(sessions, 0, 0, 20), expired);
+        assert_eq!(lookup(sessions, 1, 1, 21), RetryStatus::Duplicate(heavy(1024 * 1024)));
+        assert_eq!(lookup(sessions, 7, 1, 22), RetryStatus::Duplicate(reply(1)));
         sessions.remember(&idempotency_key(3, 1), slots(), &heavy(1024 * 1024), now(100, 0));
-        assert_eq!(look(sessions, 1, 1, 101), expired);
+        assert_eq!(lookup(sessions, 1, 1, 101), expired);
     }
     assert_eq!(restored.digest(), sessions.digest());
-    sessions.settle(SESSION_IDLE_MS_MAX);
+    sessions.trim(SESSION_IDLE_MS_MAX);
     let totals = &sessions.totals;
     assert_eq!((totals.digest, totals.bytes, totals.heavy_bytes, totals.heavy.len()), (0, 0, 0, 0));
 }
@@ -205,8 +211,9 @@ fn what_belongs_to_slots_is_listed() {
     let listed = |slots: &[u16]| {
         let set: SlotSet = slots.iter().map(|slot| Slot(*slot)).collect();
         let parts = sessions.of_slots(&set).into_iter();
-        let sequences =
-            |part: &Session| part.replies().map(|known| known.sequence).collect::<Vec<_>>();
+        let sequences = |part: &Session| {
+            part.replies().map(|remembered| remembered.sequence).collect::<Vec<_>>()
+        };
         parts.map(|(id, part)| (id, part.forgotten_below, sequences(&part))).collect::<Vec<_>>()
     };
     // A flush, of session 3, is of the group and stays there; what session 4 forgot may have been about the slots.

@@ -1,10 +1,10 @@
 //! Keeps the group's wall time near the cluster's wall clock, by slewing or by a new wall offset. Log time never
 //! steps.
 
-use super::{AGREE_US, MS, SECOND, SLEW_PPM, WALL_MARGIN_US, parts};
+use super::{AGREE_US, MS, SECOND, SLEW_PPM, WALL_MARGIN_US, scale_ppm};
 
 /// An error of more than `AGREE_US` that lasts this long gets a new wall offset.
-const OFF_AFTER_US: u64 = 2 * SECOND;
+const NEW_OFFSET_AFTER_US: u64 = 2 * SECOND;
 /// Below this error log time is not slewed.
 const SLEW_ABOVE_US: u64 = AGREE_US / 10;
 /// Log time that is further behind the wall clock gets a new wall offset at once: a restart of all replicas would
@@ -53,7 +53,7 @@ impl SlewedClock {
     /// Log time now, microseconds.
     pub fn at(&self, boot_us: u64) -> u64 {
         let elapsed_us = boot_us.saturating_sub(self.at_us);
-        let slewed_us = parts(elapsed_us, SLEW_PPM);
+        let slewed_us = scale_ppm(elapsed_us, SLEW_PPM);
         self.time_us.saturating_add(match self.slew {
             Slew::Even => elapsed_us,
             Slew::Faster => elapsed_us + slewed_us,
@@ -94,11 +94,11 @@ impl Discipline {
         now_us: u64,
         wall_offset_ms: Option<i64>,
     ) -> Option<i64> {
-        let should_ms = wall_us.map(|wall_us| off_between_ms(wall_us, now_us));
+        let should_ms = wall_us.map(|wall_us| wall_offset_between_ms(wall_us, now_us));
         let agree_ms = AGREE_US / 1_000;
         let fell_behind = |should_ms: i64, wall_offset_ms: i64| {
             let behind_ms = u64::try_from(should_ms.saturating_sub(wall_offset_ms));
-            behind_ms.is_ok_and(|ms| ms > BEHIND_US_MAX / MS && ms <= OFF_AFTER_US / MS)
+            behind_ms.is_ok_and(|ms| ms > BEHIND_US_MAX / MS && ms <= NEW_OFFSET_AFTER_US / MS)
         };
         let wrong = match (should_ms, wall_offset_ms) {
             (Some(should), Some(wall_offset_ms)) if fell_behind(should, wall_offset_ms) => {
@@ -116,12 +116,12 @@ impl Discipline {
             return None;
         }
         let since_us = *self.wrong_since_us.get_or_insert(boot_us);
-        should_ms.filter(|_| boot_us.saturating_sub(since_us) >= OFF_AFTER_US)
+        should_ms.filter(|_| boot_us.saturating_sub(since_us) >= NEW_OFFSET_AFTER_US)
     }
 }
 
 /// Wall time less log time, milliseconds.
-fn off_between_ms(wall_us: i64, now_us: u64) -> i64 {
+fn wall_offset_between_ms(wall_us: i64, now_us: u64) -> i64 {
     let now_us = i64::try_from(now_us).unwrap_or(i64::MAX);
     wall_us.saturating_sub(now_us).div_euclid(1_000)
 }
@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(slew(10_040, 10_000), Slew::Even);
         assert_eq!(slew(10_200, 10_000), Slew::Faster);
         assert_eq!(slew(10_000, 10_400), Slew::Slower);
-        assert_eq!(slew(3_610_000, 10_000), Slew::Even, "that is for another off");
+        assert_eq!(slew(3_610_000, 10_000), Slew::Even, "that is for a new wall offset");
         assert_eq!(Slew::towards(None, 1), Slew::Even);
     }
 

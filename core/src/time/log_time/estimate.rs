@@ -3,7 +3,7 @@
 //! The estimate is a lower bound. A leader that begins with it continues every time to live of its predecessors
 //! without a step forward, and loses the time that the fastest recent append took on its way.
 
-use super::{DRIFT_PPM, SLEW_PPM, parts};
+use super::{DRIFT_PPM, SLEW_PPM, scale_ppm};
 
 /// How much faster a follower's clock may run than the leader's log time. The estimate runs slower by this much while
 /// appends arrive, and each append raises it again.
@@ -39,13 +39,13 @@ struct Chain {
     time_us: u64,
     at_us: u64,
     /// Boot clock at the last append that carried the leader's own clock. Invariant: not before `at_us`.
-    heard_us: u64,
+    last_append_us: u64,
 }
 
 impl Chain {
     fn at(&self, boot_us: u64) -> u64 {
-        let decay_us = parts(self.heard_us - self.at_us, DECAY_PPM);
-        self.time_us.saturating_add(boot_us.max(self.heard_us) - self.at_us - decay_us)
+        let decay_us = scale_ppm(self.last_append_us - self.at_us, DECAY_PPM);
+        self.time_us.saturating_add(boot_us.max(self.last_append_us) - self.at_us - decay_us)
     }
 }
 
@@ -64,7 +64,7 @@ impl Estimate {
 
     /// Sets the estimate to the exact log time of `term`.
     pub fn set(&mut self, term: u64, boot_us: u64, time_us: u64) {
-        self.chain = Some(Chain { term, time_us, at_us: boot_us, heard_us: boot_us });
+        self.chain = Some(Chain { term, time_us, at_us: boot_us, last_append_us: boot_us });
     }
 
     /// Follows the leader. The estimate is at least the leader's time, and at most the band ahead of it. A
@@ -81,7 +81,7 @@ impl Estimate {
             return;
         }
         if leader.is_own_clock() {
-            chain.heard_us = chain.heard_us.max(boot_us);
+            chain.last_append_us = chain.last_append_us.max(boot_us);
         }
         let own_us = chain.at(boot_us);
         let mut next_us = own_us.min(time_us.saturating_add(band_us.max(age_us)));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::discipline::{Discipline, Slew, SlewedClock};
 use super::estimate::{Estimate, LeaderTime};
-use super::majority::{ClockSample, Majority, Opening, View};
+use super::majority::{ClockSample, LeaderView, MajorityEstimate, Opening};
 use super::rate_check::RateCheck;
 use super::{MS, Pace};
 use crate::types::ReplicaId;
@@ -50,28 +50,28 @@ pub struct Reading {
 
 /// A new wall offset to log; log time does not move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NewOff {
+pub struct NewWallOffset {
     /// Wall time less log time, milliseconds.
     pub wall_offset_ms: i64,
 }
 
 /// Log time of a term that has begun.
 #[derive(Debug)]
-struct Running {
+struct RunningClock {
     clock: SlewedClock,
     check: RateCheck,
     discipline: Discipline,
     opening: Opening,
     /// The last reading, microseconds. Invariant: only grows.
-    shown_us: u64,
+    last_read_us: u64,
 }
 
 #[derive(Debug)]
-struct Term {
+struct LeaderTerm {
     term: u64,
     /// Collects answers until the term is `running`.
-    majority: Majority,
-    running: Option<Running>,
+    majority: MajorityEstimate,
+    running: Option<RunningClock>,
     /// An entry that carries the `Opening` has been applied.
     opened: bool,
 }
@@ -80,7 +80,7 @@ struct Term {
 #[derive(Debug, Default)]
 pub struct GroupClock {
     estimate: Estimate,
-    leads: Option<Term>,
+    leads: Option<LeaderTerm>,
 }
 
 impl GroupClock {
@@ -110,7 +110,9 @@ impl GroupClock {
     /// A follower answered an append that this replica sent as the leader of `term`.
     pub fn answered(&mut self, term: u64, replica: ReplicaId, sample: ClockSample) {
         match self.term(term) {
-            Some(Term { running: Some(running), .. }) => running.check.answered(replica, sample),
+            Some(LeaderTerm { running: Some(running), .. }) => {
+                running.check.answered(replica, sample)
+            }
             Some(led) => led.majority.answered(replica, sample),
             None => {}
         }
@@ -118,37 +120,37 @@ impl GroupClock {
 
     /// Log time now, for the leader of `term`. `None` while it must not stamp entries: no majority has answered in
     /// this term, or recently, so nothing checks its clock.
-    pub fn read(&mut self, term: u64, around: &Leading<'_>) -> Option<Reading> {
-        let (boot_us, own_us) = (around.boot_us, self.estimate.at(around.boot_us));
-        let mut view = View {
+    pub fn read(&mut self, term: u64, context: &Leading<'_>) -> Option<Reading> {
+        let (boot_us, own_us) = (context.boot_us, self.estimate.at(context.boot_us));
+        let mut view = LeaderView {
             boot_us,
-            own: around.own,
-            halves: around.halves,
-            log_time_us: around.log_time_ms.saturating_mul(MS),
-            by_wall_us: around.by_wall_us(),
-            pace: around.pace,
+            own: context.own,
+            halves: context.halves,
+            log_time_us: context.log_time_ms.saturating_mul(MS),
+            by_wall_us: context.by_wall_us(),
+            pace: context.pace,
         };
         let led = self.term(term)?;
         if led.running.is_none() {
             let (time_us, opening) = led.majority.open(&view, own_us)?;
-            led.running = Some(Running {
+            led.running = Some(RunningClock {
                 clock: SlewedClock::new(boot_us, time_us),
                 check: RateCheck::new(led.majority.samples()),
                 discipline: Discipline::default(),
                 opening,
-                shown_us: time_us,
+                last_read_us: time_us,
             });
         }
         let running = led.running.as_mut()?;
         // Entries in flight carry stamps that are not applied yet.
-        view.log_time_us = view.log_time_us.max(running.shown_us);
+        view.log_time_us = view.log_time_us.max(running.last_read_us);
         let by_us = running.check.check(&view, running.clock.at(boot_us))?;
         running.clock.correct(boot_us, by_us);
         let time_us = running.clock.at(boot_us);
         running.clock.set_slew(boot_us, Slew::towards(view.by_wall_us, time_us));
-        running.shown_us = view.log_time_us.max(time_us);
+        running.last_read_us = view.log_time_us.max(time_us);
         let may_tell = led.opened || running.opening == Opening::default();
-        let reading = Reading { now_us: running.shown_us, may_tell, opening: running.opening };
+        let reading = Reading { now_us: running.last_read_us, may_tell, opening: running.opening };
         if may_tell {
             self.estimate.set(term, boot_us, reading.now_us);
         }
@@ -160,25 +162,29 @@ impl GroupClock {
     pub fn new_wall_offset(
         &mut self,
         term: u64,
-        around: &Leading<'_>,
+        context: &Leading<'_>,
         reading: &Reading,
-    ) -> Option<NewOff> {
+    ) -> Option<NewWallOffset> {
         let discipline = &mut self.term(term)?.running.as_mut()?.discipline;
-        let (boot_us, wall_us) = (around.boot_us, around.wall_us);
+        let (boot_us, wall_us) = (context.boot_us, context.wall_us);
         let wall_offset_ms = discipline.new_wall_offset_ms(
             boot_us,
             wall_us,
             reading.now_us,
-            around.wall_offset_ms,
+            context.wall_offset_ms,
         )?;
-        Some(NewOff { wall_offset_ms })
+        Some(NewWallOffset { wall_offset_ms })
     }
 
     /// The leader's state for `term`; `None` for a term before the one led.
-    fn term(&mut self, term: u64) -> Option<&mut Term> {
+    fn term(&mut self, term: u64) -> Option<&mut LeaderTerm> {
         if self.leads.as_ref().is_none_or(|led| led.term < term) {
-            self.leads =
-                Some(Term { term, majority: Majority::default(), running: None, opened: false });
+            self.leads = Some(LeaderTerm {
+                term,
+                majority: MajorityEstimate::default(),
+                running: None,
+                opened: false,
+            });
         }
         self.leads.as_mut().filter(|led| led.term == term)
     }
@@ -189,7 +195,7 @@ mod tests {
     use super::super::{SECOND, WALL_MARGIN_US};
     use super::*;
 
-    fn around<'a>(halves: &'a [BTreeSet<ReplicaId>], boot_us: u64) -> Leading<'a> {
+    fn context<'a>(halves: &'a [BTreeSet<ReplicaId>], boot_us: u64) -> Leading<'a> {
         Leading {
             boot_us,
             own: ReplicaId(1),
@@ -214,16 +220,16 @@ mod tests {
     fn one_node_alone_counts_by_its_own_clock() {
         let halves = [BTreeSet::from([ReplicaId(1)])];
         let mut clock = GroupClock::default();
-        let first = clock.read(1, &around(&halves, SECOND)).expect("a new group");
+        let first = clock.read(1, &context(&halves, SECOND)).expect("a new group");
         assert_eq!((first.now_us, first.opening.wall_offset_unknown), (0, true));
-        let later = clock.read(1, &around(&halves, 11 * SECOND)).expect("open");
+        let later = clock.read(1, &context(&halves, 11 * SECOND)).expect("open");
         assert_eq!((later.now_us, later.may_tell), (10 * SECOND, false));
         clock.opened(1, 11 * SECOND);
-        let opened = clock.read(1, &around(&halves, 11 * SECOND)).expect("open");
+        let opened = clock.read(1, &context(&halves, 11 * SECOND)).expect("open");
         assert!(opened.may_tell, "the log says that it began");
 
         let mut restarted = GroupClock::default();
-        let found = |boot_us| Leading { log_time_ms: 70_000, ..around(&halves, boot_us) };
+        let found = |boot_us| Leading { log_time_ms: 70_000, ..context(&halves, boot_us) };
         assert_eq!(restarted.read(2, &found(SECOND)), None, "a wall may still be found");
         let first = restarted.read(2, &found(2 * SECOND)).expect("waited");
         assert_eq!((first.now_us, first.opening.wall_offset_unknown), (70 * SECOND, true));
@@ -238,7 +244,7 @@ mod tests {
             log_time_ms: 1_000,
             wall_offset_ms: Some(0),
             wall_us: Some((3_601 * SECOND + WALL_MARGIN_US + boot_us).cast_signed()),
-            ..around(&halves, boot_us)
+            ..context(&halves, boot_us)
         };
         let (mut first, mut second) = (GroupClock::default(), GroupClock::default());
         first.answered(1, ReplicaId(2), sample(None, (0, 0)));
@@ -266,19 +272,19 @@ mod tests {
         let mut clock = GroupClock::default();
         clock.hear(0, told(1, 100 * SECOND));
         clock.answered(2, ReplicaId(2), sample(Some(100 * SECOND), (0, 0)));
-        let begun = clock.read(2, &around(&halves, 0)).expect("two agree");
+        let begun = clock.read(2, &context(&halves, 0)).expect("two agree");
         assert_eq!((begun.now_us, begun.may_tell), (100 * SECOND, true));
-        let late = clock.read(2, &around(&halves, 450 * MS)).expect("open");
+        let late = clock.read(2, &context(&halves, 450 * MS)).expect("open");
         assert_eq!(late.now_us, 100_450 * MS, "it does not stand still while it stamps");
-        assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), None, "nobody answers");
+        assert_eq!(clock.read(2, &context(&halves, 60 * SECOND)), None, "nobody answers");
         assert_eq!(clock.estimate_us(60 * SECOND), Some(160 * SECOND));
         clock.answered(2, ReplicaId(3), sample(Some(101 * SECOND), (0, 60 * SECOND)));
-        assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), None, "a minute on its way");
+        assert_eq!(clock.read(2, &context(&halves, 60 * SECOND)), None, "a minute on its way");
         clock.answered(2, ReplicaId(2), sample(Some(160 * SECOND), (60 * SECOND, 60 * SECOND)));
-        let healed = clock.read(2, &around(&halves, 60 * SECOND)).expect("open");
+        let healed = clock.read(2, &context(&halves, 60 * SECOND)).expect("open");
         assert_eq!(healed.now_us, 160 * SECOND);
-        assert_eq!(clock.read(1, &around(&halves, 60 * SECOND)), None, "an earlier term");
+        assert_eq!(clock.read(1, &context(&halves, 60 * SECOND)), None, "an earlier term");
         clock.hear(60 * SECOND, told(1, 170 * SECOND));
-        assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), Some(healed), "it leads on");
+        assert_eq!(clock.read(2, &context(&halves, 60 * SECOND)), Some(healed), "it leads on");
     }
 }

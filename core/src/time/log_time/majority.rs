@@ -7,7 +7,7 @@ use crate::types::ReplicaId;
 
 /// The leader's inputs for comparing clocks.
 #[derive(Clone, Copy, Debug)]
-pub struct View<'a> {
+pub struct LeaderView<'a> {
     /// The leader's boot clock.
     pub boot_us: u64,
     /// The leader.
@@ -39,7 +39,7 @@ pub struct ClockSample {
 
 impl ClockSample {
     /// Whether the append was sent so recently that the answer counts.
-    pub(super) fn is_fresh(&self, view: &View<'_>) -> bool {
+    pub(super) fn is_fresh(&self, view: &LeaderView<'_>) -> bool {
         view.boot_us.saturating_sub(self.asked_us) <= view.pace.stale_us()
     }
 
@@ -63,7 +63,7 @@ pub struct Opening {
 
 /// The estimates of one set of voters.
 #[derive(Clone, Copy, Debug)]
-struct Half {
+struct VoterSetEstimate {
     /// Lower and upper bound of the log time that a majority of the set has reached.
     least_us: u64,
     most_us: u64,
@@ -79,13 +79,13 @@ struct Half {
 
 /// Collects the estimates of the voters until a term can begin.
 #[derive(Debug, Default)]
-pub struct Majority {
+pub struct MajorityEstimate {
     samples: BTreeMap<ReplicaId, ClockSample>,
     /// When a majority had answered, by the boot clock.
     ready_us: Option<u64>,
 }
 
-impl Majority {
+impl MajorityEstimate {
     /// A follower answered an append of this term.
     pub fn answered(&mut self, replica: ReplicaId, sample: ClockSample) {
         if self.samples.get(&replica).is_none_or(|known| known.asked_us <= sample.asked_us) {
@@ -99,10 +99,10 @@ impl Majority {
     }
 
     /// Log time now, microseconds, for a leader whose own estimate is `own_us`; `None` while it must wait.
-    pub fn open(&mut self, view: &View<'_>, own_us: Option<u64>) -> Option<(u64, Opening)> {
+    pub fn open(&mut self, view: &LeaderView<'_>, own_us: Option<u64>) -> Option<(u64, Opening)> {
         self.samples.retain(|replica, _| view.halves.iter().any(|half| half.contains(replica)));
         let halves = view.halves.iter().map(|voters| self.half(view, own_us, voters));
-        let halves: Vec<Half> = halves.collect::<Option<_>>()?;
+        let halves: Vec<VoterSetEstimate> = halves.collect::<Option<_>>()?;
         let least_us = halves.iter().map(|half| half.least_us).min()?;
         let most_us = halves.iter().map(|half| half.most_us).min()?;
         if !self.may_open(view, own_us, &halves) {
@@ -119,12 +119,17 @@ impl Majority {
     }
 
     /// Whether to begin: at once where a majority agrees, else after a wait for the others.
-    fn may_open(&mut self, view: &View<'_>, own_us: Option<u64>, halves: &[Half]) -> bool {
+    fn may_open(
+        &mut self,
+        view: &LeaderView<'_>,
+        own_us: Option<u64>,
+        halves: &[VoterSetEstimate],
+    ) -> bool {
         let begins = view.log_time_us == 0 && own_us.is_none();
         let ready_us = *self.ready_us.get_or_insert(view.boot_us);
         let waited = view.boot_us.saturating_sub(ready_us) >= WAIT_US;
         let band_us = view.pace.band_us();
-        let settled = |half: &Half| {
+        let settled = |half: &VoterSetEstimate| {
             let agree = half.largest_us - half.least_us <= band_us;
             half.complete && half.backed || half.chained && agree
         };
@@ -135,10 +140,10 @@ impl Majority {
     /// `None` unless a majority of `voters` answered lately.
     fn half(
         &self,
-        view: &View<'_>,
+        view: &LeaderView<'_>,
         own_us: Option<u64>,
         voters: &BTreeSet<ReplicaId>,
-    ) -> Option<Half> {
+    ) -> Option<VoterSetEstimate> {
         let range_of = |voter: &ReplicaId| match self.samples.get(voter) {
             _ if *voter == view.own => Some(own_us.map(|own_us| (own_us, own_us))),
             sample => Some(sample.filter(|s| s.is_fresh(view))?.estimate_range(view.boot_us)),
@@ -152,7 +157,7 @@ impl Majority {
             answers.iter().filter_map(|range| range.or(without)).unzip();
         least.sort_unstable_by(|a, b| b.cmp(a));
         most.sort_unstable_by(|a, b| b.cmp(a));
-        Some(Half {
+        Some(VoterSetEstimate {
             least_us: *least.get(needed - 1)?,
             most_us: most[needed - 1],
             largest_us: least[0],
@@ -171,7 +176,7 @@ impl Majority {
 
 /// The estimate assumed for a voter without a chain: log time by the cluster's wall clock, which earlier stamps may
 /// have lagged, and at least the applied log time.
-fn range_without_chain(view: &View<'_>) -> (u64, u64) {
+fn range_without_chain(view: &LeaderView<'_>) -> (u64, u64) {
     let by_wall_us = view.by_wall_us.unwrap_or(0);
     let least_us = by_wall_us.saturating_sub(WALL_MARGIN_US);
     (least_us.max(view.log_time_us), by_wall_us.max(view.log_time_us))
@@ -188,8 +193,8 @@ mod tests {
         ids.iter().map(|id| ReplicaId(*id)).collect()
     }
 
-    fn view(halves: &[BTreeSet<ReplicaId>], boot_ms: u64) -> View<'_> {
-        View {
+    fn view(halves: &[BTreeSet<ReplicaId>], boot_ms: u64) -> LeaderView<'_> {
+        LeaderView {
             boot_us: boot_ms * MS,
             own: ReplicaId(1),
             halves,
@@ -199,21 +204,30 @@ mod tests {
         }
     }
 
-    fn answer(majority: &mut Majority, id: u64, (asked, answered): (u64, u64), ms: Option<u64>) {
+    fn answer(
+        majority: &mut MajorityEstimate,
+        id: u64,
+        (asked, answered): (u64, u64),
+        ms: Option<u64>,
+    ) {
         let (estimate_us, asked_us, answered_us) =
             (ms.map(|ms| ms * MS), asked * MS, answered * MS);
         let sample = ClockSample { estimate_us, life: 1, elapsed_ms: 0, asked_us, answered_us };
         majority.answered(ReplicaId(id), sample);
     }
 
-    fn open_ms(majority: &mut Majority, view: &View<'_>, own_ms: Option<u64>) -> Option<u64> {
+    fn open_ms(
+        majority: &mut MajorityEstimate,
+        view: &LeaderView<'_>,
+        own_ms: Option<u64>,
+    ) -> Option<u64> {
         majority.open(view, own_ms.map(|ms| ms * MS)).map(|(time_us, _)| time_us / MS)
     }
 
     #[test]
     fn the_leaders_estimate_counts_unless_a_majority_contradicts_it() {
         let halves = [voters(&[1, 2, 3])];
-        let (mut majority, at) = (Majority::default(), view(&halves, 90));
+        let (mut majority, at) = (MajorityEstimate::default(), view(&halves, 90));
         assert_eq!(open_ms(&mut majority, &at, Some(1_000_000)), None, "nobody answered");
         answer(&mut majority, 2, (0, 90), Some(1_000_000));
         answer(&mut majority, 3, (0, 90), Some(1_000_010));
@@ -221,14 +235,14 @@ mod tests {
         assert_eq!(open_ms(&mut majority, &at, Some(999_900)), Some(999_900), "no step forward");
         assert_eq!(open_ms(&mut majority, &at, Some(9_000_000)), Some(1_000_100), "far ahead");
         assert_eq!(open_ms(&mut majority, &at, Some(600_000)), Some(1_000_000), "far behind");
-        let at = View { by_wall_us: Some(9_000 * SECOND), ..at };
+        let at = LeaderView { by_wall_us: Some(9_000 * SECOND), ..at };
         assert_eq!(majority.open(&at, None), Some((1_000 * SECOND, Opening::default())));
     }
 
     #[test]
     fn a_joint_configuration_counts_the_smaller_half() {
         let joint = [voters(&[1, 2, 3]), voters(&[1, 4, 5])];
-        let (mut majority, at) = (Majority::default(), view(&joint, 0));
+        let (mut majority, at) = (MajorityEstimate::default(), view(&joint, 0));
         answer(&mut majority, 2, (0, 0), Some(600_100));
         assert_eq!(open_ms(&mut majority, &at, Some(600_100)), None, "4 and 5 are not heard");
         answer(&mut majority, 4, (0, 0), Some(600_040));
@@ -238,14 +252,14 @@ mod tests {
     #[test]
     fn where_the_best_differ_it_waits_for_the_others_for_a_second() {
         let halves = [voters(&[1, 2, 3])];
-        let mut majority = Majority::default();
+        let mut majority = MajorityEstimate::default();
         answer(&mut majority, 2, (0, 0), Some(900_000));
         assert_eq!(open_ms(&mut majority, &view(&halves, 0), Some(1_000_000)), None);
         assert_eq!(open_ms(&mut majority, &view(&halves, 1_000), Some(1_001_000)), None, "stale");
         answer(&mut majority, 2, (1_000, 1_000), Some(901_000));
         assert_eq!(open_ms(&mut majority, &view(&halves, 1_000), Some(1_001_000)), Some(901_000));
 
-        let mut majority = Majority::default();
+        let mut majority = MajorityEstimate::default();
         answer(&mut majority, 2, (0, 0), Some(900_000));
         assert_eq!(open_ms(&mut majority, &view(&halves, 0), Some(1_000_000)), None);
         answer(&mut majority, 3, (10, 10), Some(1_000_000));
@@ -255,10 +269,10 @@ mod tests {
     #[test]
     fn a_voter_without_a_chain_counts_as_the_wall_less_the_margin() {
         let halves = [voters(&[1, 2, 3])];
-        let mut majority = Majority::default();
+        let mut majority = MajorityEstimate::default();
         answer(&mut majority, 2, (0, 0), Some(600_000));
         answer(&mut majority, 3, (0, 0), None);
-        let at = View { by_wall_us: Some(650 * SECOND), ..view(&halves, 0) };
+        let at = LeaderView { by_wall_us: Some(650 * SECOND), ..view(&halves, 0) };
         // Two of three by their walls: what they say beyond the one that counted is no lock's time.
         let opening = Opening { wall_offset_unknown: false, counted_us: Some(600 * SECOND) };
         assert_eq!(majority.open(&at, None), Some((650 * SECOND - WALL_MARGIN_US, opening)));
@@ -269,7 +283,7 @@ mod tests {
     #[test]
     fn without_chains_and_without_a_wall_the_time_between_is_unknown() {
         let halves = [voters(&[1, 2, 3])];
-        let mut majority = Majority::default();
+        let mut majority = MajorityEstimate::default();
         answer(&mut majority, 2, (0, 0), None);
         answer(&mut majority, 3, (0, 0), None);
         assert_eq!(majority.open(&view(&halves, 0), None), None, "a wall may still be found");

@@ -5,7 +5,7 @@
 //!
 //! Within a term log time runs by the leader's clock, which a majority corrects only if its rate is wrong
 //! (`RateCheck`). Each append carries it, and each replica keeps a lower bound of it in memory (`Estimate`).
-//! The next leader begins with its own estimate, unless a majority contradicts that (`Majority`).
+//! The next leader begins with its own estimate, unless a majority contradicts that (`MajorityEstimate`).
 //!
 //! Wall time is `L` plus the wall offset, which is replicated, or unknown. The offset follows the time that a
 //! majority of the nodes' wall clocks agree on ([`PeerClocks`], `Discipline`). Log time itself never steps to a
@@ -28,7 +28,7 @@ mod tests;
 mod wall;
 
 pub use estimate::LeaderTime;
-pub use group_clock::{GroupClock, Leading, NewOff, Reading};
+pub use group_clock::{GroupClock, Leading, NewWallOffset, Reading};
 pub use majority::{ClockSample, Opening};
 pub use pace::{Pace, RoundTrips};
 pub use peer_clocks::{Own, PeerClocks, Pong};
@@ -64,7 +64,7 @@ pub fn majority_of(voters: usize) -> usize {
 }
 
 /// The given millionths of `us`.
-fn parts(us: u64, parts_per_million: u64) -> u64 {
+fn scale_ppm(us: u64, parts_per_million: u64) -> u64 {
     let product = u128::from(us) * u128::from(parts_per_million) / 1_000_000;
     u64::try_from(product).unwrap_or(u64::MAX)
 }

@@ -1,7 +1,7 @@
 //! A node's measurements of its peers' clocks.
 
 use super::report::{Deviation, Rates, wall_deviation};
-use super::wall::{ClusterWall, Sample};
+use super::wall::{ClusterWall, WallSample};
 use crate::types::NodeId;
 
 /// A peer's answer to a ping.
@@ -43,14 +43,14 @@ impl PeerClocks {
     /// A peer answered a ping.
     pub fn measured(&mut self, peer: NodeId, pong: Pong) {
         let Pong { boot_us, round_trip_us, peer_boot_us, wall_us } = pong;
-        self.walls.measured(peer, Sample { boot_us, round_trip_us, wall_us });
+        self.walls.measured(peer, WallSample { boot_us, round_trip_us, wall_us });
         self.rates.measured(peer, boot_us, peer_boot_us, round_trip_us);
     }
 
     /// Forgets peers that are no longer configured.
-    pub fn retain(&mut self, stays: impl Fn(NodeId) -> bool) {
-        self.walls.retain(&stays);
-        self.rates.retain(&stays);
+    pub fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
+        self.walls.retain(&keep);
+        self.rates.retain(&keep);
     }
 
     /// The cluster's wall clock now (see `ClusterWall::now_us`). `None` if this node's clock runs at a wrong rate:

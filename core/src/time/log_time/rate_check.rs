@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::majority::{ClockSample, View};
-use super::{AGREE_US, DRIFT_PPM, MS, WAIT_US, majority_of, parts};
+use super::majority::{ClockSample, LeaderView};
+use super::{AGREE_US, DRIFT_PPM, MS, WAIT_US, majority_of, scale_ppm};
 use crate::types::ReplicaId;
 
 /// A closed range of microseconds.
 #[derive(Clone, Copy, Debug)]
-struct Bounds {
+struct MicrosRange {
     least: i64,
     most: i64,
 }
@@ -24,9 +24,9 @@ fn signed(us: u64) -> i64 {
 }
 
 /// The leader's boot clock less the follower's clock, by one answer.
-fn measured(sample: &ClockSample) -> Bounds {
+fn measured(sample: &ClockSample) -> MicrosRange {
     let elapsed = signed(sample.elapsed_ms.saturating_mul(MS));
-    Bounds {
+    MicrosRange {
         least: signed(sample.asked_us) - elapsed - signed(MS),
         most: signed(sample.answered_us) - elapsed,
     }
@@ -40,7 +40,7 @@ struct Follower {
     is_new: bool,
     /// The leader's corrected clock less the follower's, by the answers before `sample`. `None` until the follower
     /// is compared for the first time since it started or returned.
-    offset: Option<Bounds>,
+    offset: Option<MicrosRange>,
     /// Boot clock at its first answer since then.
     first_us: u64,
     /// Since when a majority has contradicted it by more than the band.
@@ -49,32 +49,33 @@ struct Follower {
 
 impl Follower {
     /// The corrections of the leader's clock that this follower's clock allows.
-    fn allows(&self) -> Option<Bounds> {
+    fn allows(&self) -> Option<MicrosRange> {
         let (offset, now) = (self.offset?, measured(&self.sample));
-        Some(Bounds { least: offset.least - now.most, most: offset.most - now.least })
+        Some(MicrosRange { least: offset.least - now.most, most: offset.most - now.least })
     }
 
     /// Takes a later answer of the same life. The bounds widen by the drift, unless that cannot explain the answer.
     fn update(&mut self, sample: ClockSample, correction: i64) {
         let passed_ms = sample.elapsed_ms.saturating_sub(self.sample.elapsed_ms);
-        let drift = signed(parts(passed_ms.saturating_mul(MS), 2 * DRIFT_PPM));
+        let drift = signed(scale_ppm(passed_ms.saturating_mul(MS), 2 * DRIFT_PPM));
         (self.sample, self.is_new) = (sample, true);
         if let (Some(allowed), Some(offset)) = (self.allows(), &mut self.offset)
             && (allowed.least - drift..=allowed.most + drift).contains(&correction)
         {
-            *offset = Bounds { least: offset.least - drift, most: offset.most + drift };
+            *offset = MicrosRange { least: offset.least - drift, most: offset.most + drift };
         }
     }
 
     /// Counts from the newest answer, at which the leader's clock needed this correction.
     fn anchor(&mut self, correction: i64) {
         let now = measured(&self.sample);
-        self.offset = Some(Bounds { least: now.least + correction, most: now.most + correction });
+        self.offset =
+            Some(MicrosRange { least: now.least + correction, most: now.most + correction });
         (self.is_new, self.outvoted_us) = (false, None);
     }
 
     /// Narrows the offset by the newest answer, after a majority has decided on `correction`.
-    fn settle(&mut self, view: &View<'_>, correction: i64) {
+    fn settle(&mut self, view: &LeaderView<'_>, correction: i64) {
         let (Some(offset), Some(allowed)) = (self.offset, self.allows()) else {
             return self.anchor(correction);
         };
@@ -88,7 +89,7 @@ impl Follower {
         } else if std::mem::take(&mut self.is_new) {
             let now = measured(&self.sample);
             let within = |us: i64| (us + correction).clamp(offset.least, offset.most);
-            self.offset = Some(Bounds { least: within(now.least), most: within(now.most) });
+            self.offset = Some(MicrosRange { least: within(now.least), most: within(now.most) });
         }
     }
 }
@@ -130,7 +131,7 @@ impl RateCheck {
 
     /// Microseconds to add to log time, which is `time_us` by the leader's clock: 0 unless a clock is wrong. `None` if
     /// no majority answered lately.
-    pub fn check(&mut self, view: &View<'_>, time_us: u64) -> Option<i64> {
+    pub fn check(&mut self, view: &LeaderView<'_>, time_us: u64) -> Option<i64> {
         // Only voters are kept: a learner that becomes a voter answers the next append.
         self.followers.retain(|replica, _| view.halves.iter().any(|half| half.contains(replica)));
         let mut correction = self.vote(view).or_else(|| {
@@ -148,14 +149,14 @@ impl RateCheck {
             let gained = signed(view.pace.round_trip_us.saturating_add(view.pace.beat_us));
             correction -= gained;
             for offset in self.followers.values_mut().filter_map(|known| known.offset.as_mut()) {
-                *offset = Bounds { least: offset.least - gained, most: offset.most - gained };
+                *offset = MicrosRange { least: offset.least - gained, most: offset.most - gained };
             }
         }
         Some(correction - std::mem::replace(&mut self.correction, correction))
     }
 
     /// The correction nearest to the present one that a majority of each half allows.
-    fn vote(&self, view: &View<'_>) -> Option<i64> {
+    fn vote(&self, view: &LeaderView<'_>) -> Option<i64> {
         let nearest = |voter: &ReplicaId| {
             if *voter == view.own {
                 return Some(self.correction);
@@ -173,14 +174,14 @@ impl RateCheck {
 
     /// The majority needs followers that have just restarted or returned. Their clocks say nothing of the time
     /// since log time was last read. That time counts as far as their estimate or the cluster's wall confirms it.
-    fn admit_restarted(&mut self, view: &View<'_>, time_us: u64) {
+    fn admit_restarted(&mut self, view: &LeaderView<'_>, time_us: u64) {
         let is_waiting =
             |known: &&mut Follower| known.offset.is_none() && known.sample.is_fresh(view);
         for follower in self.followers.values_mut().filter(is_waiting) {
             let estimate_us = follower.sample.estimate_range(view.boot_us).map(|(_, most)| most);
             let confirmed_us = estimate_us.max(view.by_wall_us);
             let excess_us = time_us.saturating_sub(confirmed_us.unwrap_or(0).max(view.log_time_us));
-            let drift_us = parts(time_us.saturating_sub(view.log_time_us), 2 * DRIFT_PPM);
+            let drift_us = scale_ppm(time_us.saturating_sub(view.log_time_us), 2 * DRIFT_PPM);
             // A stall that hid the follower hid the wall clocks as well.
             let waited = view.boot_us.saturating_sub(follower.first_us) >= WAIT_US;
             if excess_us <= AGREE_US + drift_us {
@@ -227,7 +228,7 @@ mod tests {
         }
 
         fn time_ms(&mut self, boot_ms: u64) -> Option<u64> {
-            let view = View {
+            let view = LeaderView {
                 boot_us: boot_ms * MS,
                 own: ReplicaId(1),
                 halves: &self.halves,

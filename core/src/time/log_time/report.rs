@@ -58,16 +58,17 @@ impl Rates {
     }
 
     /// Forgets peers that are no longer configured.
-    pub fn retain(&mut self, stays: impl Fn(NodeId) -> bool) {
-        self.peers.retain(|peer, _| stays(*peer));
+    pub fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
+        self.peers.retain(|peer, _| keep(*peer));
     }
 
     /// This node's rate error, if its rate differs from that of a majority of the `nodes` configured nodes.
     pub fn deviation(&self, own_us: u64, nodes: usize) -> Option<Deviation> {
-        let wrong = |long_us: u64, off_ppm: u64| {
+        let wrong = |long_us: u64, tolerance_ppm: u64| {
             let rates = self.peers.values().filter_map(|known| faster_ppm(known, own_us, long_us));
-            let mut off: Vec<i64> =
-                rates.filter_map(|(ppm, doubt)| surely_off(ppm, doubt, off_ppm)).collect();
+            let mut off: Vec<i64> = rates
+                .filter_map(|(ppm, error_ppm)| beyond_tolerance(ppm, error_ppm, tolerance_ppm))
+                .collect();
             off.sort_unstable();
             let faster = off.iter().filter(|ppm| **ppm > 0).count();
             let slower = off.len() - faster;
@@ -99,8 +100,8 @@ fn faster_ppm(known: &VecDeque<(u64, u64, u64)>, now_us: u64, long_us: u64) -> O
 }
 
 /// The rate, if its error exceeds `tolerance_ppm` however the messages were delayed.
-fn surely_off(ppm: i64, doubt_ppm: u64, off_ppm: u64) -> Option<i64> {
-    (ppm.unsigned_abs().saturating_sub(doubt_ppm) > off_ppm).then_some(ppm)
+fn beyond_tolerance(ppm: i64, error_ppm: u64, tolerance_ppm: u64) -> Option<i64> {
+    (ppm.unsigned_abs().saturating_sub(error_ppm) > tolerance_ppm).then_some(ppm)
 }
 
 #[cfg(test)]

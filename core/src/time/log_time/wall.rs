@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{AGREE_US, DRIFT_PPM, SECOND, majority_of, parts};
+use super::{AGREE_US, DRIFT_PPM, SECOND, majority_of, scale_ppm};
 use crate::types::NodeId;
 
 /// How long the best measurement of a peer's wall clock is kept.
@@ -10,7 +10,7 @@ const KEPT_US: u64 = 30 * SECOND;
 
 /// One measurement of a peer's wall clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Sample {
+pub struct WallSample {
     /// This node's boot clock when the answer came.
     pub boot_us: u64,
     /// From the ping to the answer.
@@ -31,7 +31,7 @@ struct Offset {
 impl Offset {
     /// How far the true offset may be from it by now: both clocks may drift.
     fn within_us(&self, boot_us: u64) -> u64 {
-        self.half_us + parts(boot_us.saturating_sub(self.at_us), 2 * DRIFT_PPM)
+        self.half_us + scale_ppm(boot_us.saturating_sub(self.at_us), 2 * DRIFT_PPM)
     }
 }
 
@@ -51,7 +51,7 @@ impl ClusterWall {
 
     /// Records a peer's answer. Of the answers of the last 30 seconds, the one with the shortest round trip counts,
     /// unless a later one shows that the clock was set.
-    pub fn measured(&mut self, peer: NodeId, sample: Sample) {
+    pub fn measured(&mut self, peer: NodeId, sample: WallSample) {
         if sample.wall_us < self.earliest_us {
             self.peers.remove(&peer);
             return;
@@ -60,20 +60,20 @@ impl ClusterWall {
         let asked_us = sample.boot_us.saturating_sub(half_us);
         let us = sample.wall_us.saturating_sub(signed(asked_us));
         let new = Offset { us, half_us, at_us: sample.boot_us };
-        let stands = self.peers.get(&peer).is_some_and(|kept| {
+        let is_kept = self.peers.get(&peer).is_some_and(|kept| {
             let age_us = sample.boot_us.saturating_sub(kept.at_us);
             let within_us = kept.within_us(sample.boot_us);
             let agrees = kept.us.abs_diff(us) <= within_us + half_us;
             age_us <= KEPT_US && agrees && within_us <= half_us
         });
-        if !stands {
+        if !is_kept {
             self.peers.insert(peer, new);
         }
     }
 
     /// Forgets peers that are no longer configured.
-    pub fn retain(&mut self, stays: impl Fn(NodeId) -> bool) {
-        self.peers.retain(|peer, _| stays(*peer));
+    pub fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
+        self.peers.retain(|peer, _| keep(*peer));
     }
 
     /// The cluster's wall clock now, microseconds since the Unix epoch: the median of wall clocks that are within
@@ -114,10 +114,10 @@ mod tests {
     const EARLIEST: i64 = 1_793_000_000_000_000;
     const WALL: i64 = 1_800_000_000_000_000;
 
-    fn sample(boot_s: u64, round_trip_ms: u64, ahead_ms: i64) -> Sample {
+    fn sample(boot_s: u64, round_trip_ms: u64, ahead_ms: i64) -> WallSample {
         let (boot_us, round_trip_us) = (boot_s * SECOND, round_trip_ms * MS);
         let wall_us = WALL + signed(boot_us - round_trip_us / 2) + ahead_ms * 1_000;
-        Sample { boot_us, round_trip_us, wall_us }
+        WallSample { boot_us, round_trip_us, wall_us }
     }
 
     fn own(boot_s: u64, ahead_ms: i64) -> i64 {
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn walls_that_nobody_set_or_that_differ_are_none() {
         let mut wall = ClusterWall::new(EARLIEST);
-        let unset = Sample { boot_us: SECOND, round_trip_us: MS, wall_us: 5_000_000 };
+        let unset = WallSample { boot_us: SECOND, round_trip_us: MS, wall_us: 5_000_000 };
         wall.measured(NodeId(2), unset);
         wall.measured(NodeId(3), unset);
         assert_eq!(wall.now_us(SECOND, 5_000_000, 3), None);

@@ -1,7 +1,7 @@
 //! Counters: 64-bit integers in Redis's format, and decimal numbers (see `decimal`).
 
-use super::decimal::Number;
-use crate::shard::keyspace::Parts;
+use super::decimal::ParsedFloat;
+use crate::shard::keyspace::EntryParts;
 use crate::shard::machine::Machine;
 use crate::types::limits::FLOAT_BYTES_MAX;
 use crate::types::{Increment, IncrementFloat, Refusal, Reply, ValueKind, Version};
@@ -17,8 +17,8 @@ impl Machine {
             return Reply::Refused(Refusal::WrongKind);
         }
         let (old, kind, deadline_ms) = match found.map(|id| self.keyspace.get(id)) {
-            None => (Some(0), ValueKind::Text, self.end_of_new(increment.new_ttl_ms)),
-            Some(entry) => (whole(entry.value_bytes()), entry.kind, entry.deadline_ms),
+            None => (Some(0), ValueKind::Text, self.deadline_after(increment.new_ttl_ms)),
+            Some(entry) => (parse_i64(entry.value_bytes()), entry.kind, entry.deadline_ms),
         };
         let Some(old) = old else { return Reply::Refused(Refusal::NotInteger) };
         let Some(value) = old.checked_add(increment.delta) else {
@@ -29,7 +29,7 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         let (key, value_text) = (&increment.key[..], text.as_bytes());
-        let parts = Parts { key, value: value_text, kind, deadline_ms, version };
+        let parts = EntryParts { key, value: value_text, kind, deadline_ms, version };
         let entry = self.keyspace.make(parts);
         self.put(found, entry);
         Reply::Integer { version: Version(version), value }
@@ -37,7 +37,7 @@ impl Machine {
 }
 
 /// Accepts only the form that Redis's `string2ll` accepts: no space, no `+`, no leading zero, no `-0`.
-fn whole(text: &[u8]) -> Option<i64> {
+fn parse_i64(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let plain = match digits {
         [b'0'] => text.len() == 1,
@@ -62,8 +62,8 @@ impl Machine {
         }
         let (sum, kind, deadline_ms) = match found.map(|id| self.keyspace.get(id)) {
             None => {
-                let ends_ms = self.end_of_new(increment.new_ttl_ms);
-                (sum(b"0", &increment.delta), ValueKind::Text, ends_ms)
+                let deadline_ms = self.deadline_after(increment.new_ttl_ms);
+                (sum(b"0", &increment.delta), ValueKind::Text, deadline_ms)
             }
             Some(entry) => {
                 (sum(entry.value_bytes(), &increment.delta), entry.kind, entry.deadline_ms)
@@ -77,7 +77,7 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         let (key, value) = (&increment.key[..], text.as_bytes());
-        let entry = self.keyspace.make(Parts { key, value, kind, deadline_ms, version });
+        let entry = self.keyspace.make(EntryParts { key, value, kind, deadline_ms, version });
         self.put(found, entry);
         Reply::Float { version: Version(version), text }
     }
@@ -87,10 +87,10 @@ impl Machine {
 pub(crate) fn sum(value: &[u8], delta: &[u8]) -> Result<String, Refusal> {
     let parse = |text: &[u8]| {
         let short = text.len() <= FLOAT_BYTES_MAX;
-        short.then(|| Number::parse(text)).flatten().ok_or(Refusal::NotFloat)
+        short.then(|| ParsedFloat::parse(text)).flatten().ok_or(Refusal::NotFloat)
     };
     match (parse(value)?, parse(delta)?) {
-        (Number::Finite(value), Number::Finite(delta)) => {
+        (ParsedFloat::Finite(value), ParsedFloat::Finite(delta)) => {
             value.sum(&delta).ok_or(Refusal::NotFinite)
         }
         _ => Err(Refusal::NotFinite),
@@ -165,10 +165,10 @@ mod tests {
     #[test]
     fn only_one_form_of_a_number_is_taken() {
         for (text, value) in [("0", 0), ("-1", -1), ("10", 10), ("9223372036854775807", i64::MAX)] {
-            assert_eq!(whole(text.as_bytes()), Some(value), "{text}");
+            assert_eq!(parse_i64(text.as_bytes()), Some(value), "{text}");
         }
         for text in ["", "-", "-0", "+1", "01", " 1", "1 ", "1.0", "0x1", "1e1", "--1", "1-"] {
-            assert_eq!(whole(text.as_bytes()), None, "{text}");
+            assert_eq!(parse_i64(text.as_bytes()), None, "{text}");
         }
     }
 

@@ -15,7 +15,7 @@ const WHOLE_DIGITS_MAX: i64 = 309;
 const LEADING_ZEROS_MAX: i64 = 400;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Number {
+pub(super) enum ParsedFloat {
     Finite(Decimal),
     Infinite,
 }
@@ -28,16 +28,16 @@ pub(super) struct Decimal {
     exponent: i64,
 }
 
-impl Number {
+impl ParsedFloat {
     /// Reads `[+-]digits[.digits][e[+-]digits]`, or an infinity by its C names.
-    pub(super) fn parse(text: &[u8]) -> Option<Number> {
+    pub(super) fn parse(text: &[u8]) -> Option<ParsedFloat> {
         let (negative, rest) = match text {
             [b'-', rest @ ..] => (true, rest),
             [b'+', rest @ ..] => (false, rest),
             rest => (false, rest),
         };
         if rest.eq_ignore_ascii_case(b"inf") || rest.eq_ignore_ascii_case(b"infinity") {
-            return Some(Number::Infinite);
+            return Some(ParsedFloat::Infinite);
         }
         let (mantissa, exponent) = match rest.iter().position(|b| matches!(b, b'e' | b'E')) {
             Some(at) => (&rest[..at], parse_exponent(&rest[at + 1..])?),
@@ -57,7 +57,7 @@ impl Number {
         let exponent = exponent - fraction.len() as i64;
         let before_point = digits.len() as i64 + exponent;
         let in_range = (-LEADING_ZEROS_MAX..=WHOLE_DIGITS_MAX).contains(&before_point);
-        (digits.is_empty() || in_range).then_some(Number::Finite(Decimal {
+        (digits.is_empty() || in_range).then_some(ParsedFloat::Finite(Decimal {
             negative,
             digits,
             exponent,
@@ -193,9 +193,9 @@ mod tests {
     use super::*;
 
     fn finite(text: &str) -> Option<Decimal> {
-        match Number::parse(text.as_bytes()) {
-            Some(Number::Finite(decimal)) => Some(decimal),
-            Some(Number::Infinite) | None => None,
+        match ParsedFloat::parse(text.as_bytes()) {
+            Some(ParsedFloat::Finite(decimal)) => Some(decimal),
+            Some(ParsedFloat::Infinite) | None => None,
         }
     }
 
@@ -257,10 +257,10 @@ mod tests {
             "1.2.3",
             "1e--1",
         ] {
-            assert_eq!(Number::parse(text.as_bytes()), None, "{text}");
+            assert_eq!(ParsedFloat::parse(text.as_bytes()), None, "{text}");
         }
         for text in ["inf", "-INF", "+Infinity"] {
-            assert_eq!(Number::parse(text.as_bytes()), Some(Number::Infinite), "{text}");
+            assert_eq!(ParsedFloat::parse(text.as_bytes()), Some(ParsedFloat::Infinite), "{text}");
         }
     }
 
@@ -296,8 +296,8 @@ mod tests {
             a in proptest::collection::vec(any::<u8>(), 0..40),
             b in "[-+0-9.eE]{0,40}",
         ) {
-            let parsed = (Number::parse(&a), Number::parse(b.as_bytes()));
-            if let (Some(Number::Finite(a)), Some(Number::Finite(b))) = parsed {
+            let parsed = (ParsedFloat::parse(&a), ParsedFloat::parse(b.as_bytes()));
+            if let (Some(ParsedFloat::Finite(a)), Some(ParsedFloat::Finite(b))) = parsed {
                 a.sum(&b);
             }
         }

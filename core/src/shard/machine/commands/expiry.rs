@@ -6,18 +6,18 @@ use crate::shard::keyspace::{EntryId, NEVER};
 use crate::shard::machine::Machine;
 use crate::types::{Deadline, Expire, ExpireCondition, Expiry, Found, Refusal, Reply, Version};
 
-enum Retimed {
-    Lives(EntryId),
+enum ExpireOutcome {
+    Alive(EntryId),
     /// The new deadline has passed, so the key was deleted. Holds its last value.
-    Gone(Found),
+    Deleted(Found),
 }
 
 impl Machine {
     pub(super) fn expire(&mut self, expire: &Expire, version: u64) -> Reply {
-        match self.retime(expire, version) {
+        match self.change_deadline(expire, version) {
             Err(reply) => reply,
-            Ok(Retimed::Gone(found)) => Reply::Deleted { version: found.version },
-            Ok(Retimed::Lives(id)) => {
+            Ok(ExpireOutcome::Deleted(found)) => Reply::Deleted { version: found.version },
+            Ok(ExpireOutcome::Alive(id)) => {
                 let entry = self.keyspace.get(id);
                 let deadline = Deadline::new(entry.deadline_ms, self.wall_offset_ms);
                 Reply::Expires { version: Version(entry.version), deadline }
@@ -26,15 +26,15 @@ impl Machine {
     }
 
     pub(super) fn get_expire(&mut self, expire: &Expire, version: u64) -> Reply {
-        match self.retime(expire, version) {
+        match self.change_deadline(expire, version) {
             Err(reply) => reply,
-            Ok(Retimed::Gone(found)) => Reply::Taken(Box::new(found)),
-            Ok(Retimed::Lives(id)) => Reply::Got(Box::new(self.found(id))),
+            Ok(ExpireOutcome::Deleted(found)) => Reply::Taken(Box::new(found)),
+            Ok(ExpireOutcome::Alive(id)) => Reply::Got(Box::new(self.found(id))),
         }
     }
 
-    fn retime(&mut self, expire: &Expire, version: u64) -> Result<Retimed, Reply> {
-        if let Some(refusal) = self.refuse_key(&expire.key) {
+    fn change_deadline(&mut self, expire: &Expire, version: u64) -> Result<ExpireOutcome, Reply> {
+        if let Some(refusal) = self.check_key(&expire.key) {
             return Err(Reply::Refused(refusal));
         }
         let Some(id) = self.find_alive(&expire.key) else { return Err(Reply::NotFound) };
@@ -51,17 +51,17 @@ impl Machine {
             let found = self.found(id);
             self.remove(id);
             self.note_removal(&expire.key, version);
-            return Ok(Retimed::Gone(found));
+            return Ok(ExpireOutcome::Deleted(found));
         }
         let persists = expire.expiry == Expiry::Never && kept_ms == NEVER;
         if matches!(expire.expiry, Expiry::Keep | Expiry::KeepOrAfterMs(_)) || persists {
             self.before_change(id);
             self.promote(id, old_version);
         } else {
-            let entry = self.keyspace.redated(id, deadline_ms, version);
+            let entry = self.keyspace.clone_with_deadline(id, deadline_ms, version);
             self.replace(id, entry);
         }
-        Ok(Retimed::Lives(id))
+        Ok(ExpireOutcome::Alive(id))
     }
 }
 

@@ -1,8 +1,8 @@
 //! `Fill`: stores a value computed under a fill token, unless the key has changed meanwhile.
 
-use crate::shard::keyspace::{NEVER, Parts, Refill, Shape};
+use crate::shard::keyspace::{EntryParts, NEVER, Refill, Shape};
 use crate::shard::machine::Machine;
-use crate::shard::machine::work::Work;
+use crate::shard::machine::work::ApplyWork;
 use crate::testing::probe::{Probe, reached};
 use crate::types::slot::slot_of;
 use crate::types::{Condition, Fill, Refusal, Reply, Version};
@@ -11,7 +11,7 @@ impl Machine {
     /// The leader vouches that the key did not change from the token up to `since`. Later changes are detected
     /// here, in the same way on every replica: by the version of a present key, by `removals` for an absent one.
     pub(super) fn fill(&mut self, fill: &Fill, version: u64) -> Reply {
-        if let Some(refusal) = self.refuse(&fill.key, fill.value.data.len() + Refill::BYTES) {
+        if let Some(refusal) = self.check_put(&fill.key, fill.value.data.len() + Refill::BYTES) {
             return Reply::Refused(refusal);
         }
         let found = self.find_alive(&fill.key);
@@ -20,7 +20,7 @@ impl Machine {
         }
         let written = found.map_or(0, |id| self.keyspace.get(id).version);
         let removed = self.removals.last(self.keyspace.hash_of(&fill.key));
-        let changed = written.max(removed).max(self.ownership.came(slot_of(&fill.key)));
+        let changed = written.max(removed).max(self.ownership.acquired_version(slot_of(&fill.key)));
         if fill.since.is_none_or(|since| changed > since.0) {
             reached(Probe::FillRefused);
             return Reply::Refused(Refusal::OutdatedToken);
@@ -39,19 +39,19 @@ impl Machine {
         let soft_ms = fill.soft_ms.map_or(deadline_ms, |ms| self.log_time_ms.saturating_add(ms));
         let cost_ms = u32::try_from(fill.cost_ms).unwrap_or(u32::MAX);
         let refill = Refill { soft_ms: soft_ms.min(deadline_ms), cost_ms }.to_bytes();
-        let parts = Parts {
+        let parts = EntryParts {
             key: &fill.key,
             value: &fill.value.data,
             kind: fill.value.kind,
             deadline_ms,
             version,
         };
-        let entry = self.keyspace.make_joined(parts, &[&refill]).shaped(Shape::Filled);
+        let entry = self.keyspace.make_joined(parts, &[&refill]).with_shape(Shape::Filled);
         self.put(found, entry);
         Reply::Set { version: Version(version), created: found.is_none() }
     }
 
-    pub(super) fn work_of_fill<'a>(&self, fill: &'a Fill, work: &mut Work<'a>) {
+    pub(super) fn work_of_fill<'a>(&self, fill: &'a Fill, work: &mut ApplyWork<'a>) {
         // An outdated token is refused.
         self.add_put(&fill.key, fill.value.data.len(), &Condition::IfPresent, work);
     }

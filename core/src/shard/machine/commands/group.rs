@@ -11,14 +11,14 @@ use crate::shard::expiry::Deadlines;
 use crate::shard::keyspace::{EntryId, Keyspace, slot_position, slot_position_last};
 use crate::shard::machine::Machine;
 use crate::shard::ownership::Standing;
-use crate::shard::snapshot::Source;
+use crate::shard::snapshot::WalkSource;
 use crate::shard::staging::Staging;
 use crate::types::{Flush, RaiseVersions, Reply, SetLimit, SlotSet};
 
 /// Data that is no longer needed and takes long to drop.
 #[derive(Debug, Default)]
 pub struct Garbage {
-    sources: Vec<Source>,
+    sources: Vec<WalkSource>,
     deadlines: Vec<Deadlines>,
     pub(super) stagings: Vec<Arc<Staging>>,
 }
@@ -51,11 +51,11 @@ impl Machine {
             return Reply::Done;
         }
         if let Some(outgoing) = &mut self.outgoing {
-            outgoing.begin_again();
+            outgoing.restart();
         }
         let keyspace = Keyspace::new(self.keyspace.seed());
         let order = Lru::at_tick(self.order.tick());
-        let source = Source {
+        let source = WalkSource {
             keyspace: std::mem::replace(&mut self.keyspace, keyspace),
             order: std::mem::replace(&mut self.order, order),
         };

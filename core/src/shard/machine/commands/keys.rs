@@ -1,14 +1,14 @@
 //! Commands on keys: delete, and copy or rename within the shard, keeping the deadline (Redis's `COPY`, `RENAME`
 //! and `RENAMENX`).
 
-use crate::shard::keyspace::Parts;
-use crate::shard::machine::work::Work;
-use crate::shard::machine::{Machine, holds};
+use crate::shard::keyspace::EntryParts;
+use crate::shard::machine::work::ApplyWork;
+use crate::shard::machine::{Machine, condition_holds};
 use crate::types::{CopyKey, Delete, Refusal, Reply, Version};
 
 impl Machine {
     pub(super) fn delete(&mut self, delete: &Delete, version: u64) -> Reply {
-        if let Some(refusal) = self.refuse_key(&delete.key) {
+        if let Some(refusal) = self.check_key(&delete.key) {
             return Reply::Refused(refusal);
         }
         let found = self.find_alive(&delete.key);
@@ -17,7 +17,7 @@ impl Machine {
         }
         let current = found.map(|id| self.keyspace.get(id));
         let current_version = current.map(|e| Version(e.version));
-        if !holds(&delete.condition, current) {
+        if !condition_holds(&delete.condition, current) {
             return Reply::ConditionFailed { current: current_version };
         }
         self.note_removal(&delete.key, version);
@@ -32,7 +32,7 @@ impl Machine {
 
     /// The value is a handle on its allocation, not a copy.
     pub(super) fn get_delete(&mut self, delete: &Delete, version: u64) -> Reply {
-        if let Some(refusal) = self.refuse_key(&delete.key) {
+        if let Some(refusal) = self.check_key(&delete.key) {
             return Reply::Refused(refusal);
         }
         let id = self.find_alive(&delete.key);
@@ -40,7 +40,7 @@ impl Machine {
             return Reply::Refused(Refusal::WrongKind);
         }
         let found = id.map(|id| Box::new(self.found(id)));
-        if !holds(&delete.condition, id.map(|id| self.keyspace.get(id))) {
+        if !condition_holds(&delete.condition, id.map(|id| self.keyspace.get(id))) {
             return Reply::NotSwapped { current: found };
         }
         self.note_removal(&delete.key, version);
@@ -74,7 +74,7 @@ impl Machine {
             return Reply::Refused(Refusal::WrongKind);
         }
         let current = to.map(|id| self.keyspace.get(id));
-        if !holds(&copy.condition, current) {
+        if !condition_holds(&copy.condition, current) {
             return Reply::ConditionFailed { current: current.map(|e| Version(e.version)) };
         }
         let entry = self.keyspace.get(from);
@@ -85,7 +85,8 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         let (kind, deadline_ms) = (entry.kind, entry.deadline_ms);
-        let parts = Parts { key: &copy.to, value: entry.value_bytes(), kind, deadline_ms, version };
+        let parts =
+            EntryParts { key: &copy.to, value: entry.value_bytes(), kind, deadline_ms, version };
         let entry = self.keyspace.make(parts);
         if rename {
             self.remove(from);
@@ -95,7 +96,7 @@ impl Machine {
         Reply::Set { version: Version(version), created: to.is_none() }
     }
 
-    pub(super) fn work_of_copy<'a>(&self, copy: &'a CopyKey, work: &mut Work<'a>) {
+    pub(super) fn work_of_copy<'a>(&self, copy: &'a CopyKey, work: &mut ApplyWork<'a>) {
         let length = self.length(&copy.key, work);
         work.touch(length);
         self.add_put(&copy.to, length, &copy.condition, work);

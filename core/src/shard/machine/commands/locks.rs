@@ -4,7 +4,7 @@
 //! log time, so no other clock decides. It is never evicted: a lock that a full cache forgets would have two
 //! holders. So the number and the bytes of locks are bounded, and past the bound a new one is refused.
 
-use crate::shard::keyspace::{EntryId, Parts, Shape};
+use crate::shard::keyspace::{EntryId, EntryParts, Shape};
 use crate::shard::machine::Machine;
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::LOCKS_BYTES_SHARE;
@@ -15,16 +15,16 @@ const LOCKS_REAPED: usize = 1024;
 
 impl Machine {
     pub(super) fn lock(&mut self, lock: &Lock, version: u64) -> Reply {
-        if let Some(refusal) = self.refuse_key(&lock.key) {
+        if let Some(refusal) = self.check_key(&lock.key) {
             return Reply::Refused(refusal);
         }
-        let Some(id) = self.find_alive(&lock.key) else { return self.lock_anew(lock, version) };
+        let Some(id) = self.find_alive(&lock.key) else { return self.create_lock(lock, version) };
         let entry = self.keyspace.get(id);
         if !entry.is_lock() {
             return Reply::Refused(Refusal::WrongKind);
         }
         if entry.value_bytes() == lock.owner {
-            return self.hold(id, lock.ttl_ms);
+            return self.set_lock_ttl(id, lock.ttl_ms);
         }
         Reply::LockHeld {
             token: Version(entry.version),
@@ -32,24 +32,24 @@ impl Machine {
         }
     }
 
-    fn lock_anew(&mut self, lock: &Lock, version: u64) -> Reply {
+    fn create_lock(&mut self, lock: &Lock, version: u64) -> Reply {
         let deadline_ms = self.log_time_ms.saturating_add(lock.ttl_ms);
         if deadline_ms <= self.log_time_ms {
             return Reply::NotHeld { current: None };
         }
-        let entry = self.keyspace.make(Parts {
+        let entry = self.keyspace.make(EntryParts {
             key: &lock.key,
             value: &lock.owner,
             kind: ValueKind::Bytes,
             deadline_ms,
             version,
         });
-        let entry = entry.shaped(Shape::Lock);
-        if self.locks_full(lock, entry.bytes()).is_some() {
+        let entry = entry.with_shape(Shape::Lock);
+        if self.exceeded_lock_limit(lock, entry.bytes()).is_some() {
             // Some locks may have expired.
             self.reap(LOCKS_REAPED);
         }
-        if let Some(limit) = self.locks_full(lock, entry.bytes()) {
+        if let Some(limit) = self.exceeded_lock_limit(lock, entry.bytes()) {
             return Reply::Refused(Refusal::Locks { limit });
         }
         if let Some(refusal) = self.too_large(&lock.key, lock.owner.len()) {
@@ -63,7 +63,7 @@ impl Machine {
     }
 
     /// The limit that one more lock of `added` bytes would exceed, if any.
-    fn locks_full(&self, lock: &Lock, added: u64) -> Option<u64> {
+    fn exceeded_lock_limit(&self, lock: &Lock, added: u64) -> Option<u64> {
         let (locks, bytes) = self.keyspace.locks();
         let bytes_max = self.bytes_max / LOCKS_BYTES_SHARE;
         if locks >= lock.locks_max as usize {
@@ -73,14 +73,14 @@ impl Machine {
     }
 
     /// Gives a lock a new time to live, longer or shorter; 0 releases it.
-    fn hold(&mut self, id: EntryId, ttl_ms: u64) -> Reply {
+    fn set_lock_ttl(&mut self, id: EntryId, ttl_ms: u64) -> Reply {
         let deadline_ms = self.log_time_ms.saturating_add(ttl_ms);
         let token = self.keyspace.get(id).version;
         if deadline_ms <= self.log_time_ms {
             self.remove(id);
             return Reply::NotHeld { current: None };
         }
-        let entry = self.keyspace.redated(id, deadline_ms, token);
+        let entry = self.keyspace.clone_with_deadline(id, deadline_ms, token);
         self.replace(id, entry);
         Reply::Locked {
             token: Version(token),
@@ -89,8 +89,13 @@ impl Machine {
     }
 
     /// The lock, if this owner holds it under this token; else the reply to send.
-    fn held(&mut self, key: &[u8], owner: &[u8], token: Version) -> Result<EntryId, Reply> {
-        if let Some(refusal) = self.refuse_key(key) {
+    fn find_held_lock(
+        &mut self,
+        key: &[u8],
+        owner: &[u8],
+        token: Version,
+    ) -> Result<EntryId, Reply> {
+        if let Some(refusal) = self.check_key(key) {
             return Err(Reply::Refused(refusal));
         }
         let Some(id) = self.find_alive(key) else { return Err(Reply::NotHeld { current: None }) };
@@ -106,14 +111,14 @@ impl Machine {
     }
 
     pub(super) fn renew(&mut self, renew: &Renew) -> Reply {
-        match self.held(&renew.key, &renew.owner, renew.token) {
-            Ok(id) => self.hold(id, renew.ttl_ms),
+        match self.find_held_lock(&renew.key, &renew.owner, renew.token) {
+            Ok(id) => self.set_lock_ttl(id, renew.ttl_ms),
             Err(reply) => reply,
         }
     }
 
     pub(super) fn unlock(&mut self, unlock: &Unlock) -> Reply {
-        match self.held(&unlock.key, &unlock.owner, unlock.token) {
+        match self.find_held_lock(&unlock.key, &unlock.owner, unlock.token) {
             Ok(id) => {
                 self.remove(id);
                 Reply::Deleted { version: unlock.token }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use crate::shard::keyspace::{
-    Entry, EntryId, Parts, Refill, Shape, slot_position, slot_position_last,
+    Entry, EntryId, EntryParts, Refill, Shape, slot_position, slot_position_last,
 };
 use crate::shard::machine::Machine;
 use crate::shard::ownership::Standing;
-use crate::shard::staging::{Decoded, Sealed, Staged, Staging, here};
+use crate::shard::staging::{DecodedPart, SealedStaging, StagedEntry, Staging, here};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::QUOTA_TIMES_MAX;
 use crate::types::{Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
@@ -21,7 +21,7 @@ impl Machine {
     pub(super) fn migrate(&mut self, migrate: &Migrate) -> Reply {
         let Migrate { migration, slots, epoch, step } = migrate;
         let migration = *migration;
-        self.ownership.learn(*epoch);
+        self.ownership.observe_epoch(*epoch);
         let done = match step {
             MigrationStep::Begin => self.begin(migration, slots),
             MigrationStep::Stage(part) => self.stage(migration, part),
@@ -68,25 +68,25 @@ impl Machine {
         if part.number != staging.next_part() {
             return part.number < staging.next_part();
         }
-        let Ok(decoded) = Decoded::new(&self.keyspace, part) else { return false };
+        let Ok(decoded) = DecodedPart::new(&self.keyspace, part) else { return false };
         let entry_max = self.largest_entry();
-        let coming: u64 = decoded.entries().map(Entry::bytes).sum();
+        let incoming: u64 = decoded.entries().map(Entry::bytes).sum();
         let too_large = decoded.entries().any(|entry| entry.bytes() > entry_max);
         let locks: u64 = decoded.entries().filter(|e| e.is_lock()).map(Entry::bytes).sum();
         // As much as a shard may hold: one slot can hold all of another shard's data.
         let staged_max = self.first_bytes_max.saturating_mul(QUOTA_TIMES_MAX);
-        if too_large || staged + coming > staged_max || self.lacks_room_for_locks(locks) {
+        if too_large || staged + incoming > staged_max || self.exceeds_lock_budget(locks) {
             return false;
         }
         let staging = self.stagings.get_mut(&migration);
-        staging.map(|staging| Arc::make_mut(staging).take(part, decoded)).is_some()
+        staging.map(|staging| Arc::make_mut(staging).apply_part(part, decoded)).is_some()
     }
 
     fn fence(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
         let fenced = self.ownership.fence(migration, slots);
         if fenced {
             reached(Probe::SlotsFenced);
-            self.keep_rest(migration);
+            self.capture_final_delta(migration);
             if let Some(watcher) = &self.watcher {
                 watcher.left(slots);
             }
@@ -95,18 +95,18 @@ impl Machine {
     }
 
     /// Locks are never evicted, so the incoming ones must fit beside the local ones.
-    fn lacks_room_for_locks(&self, more: u64) -> bool {
+    fn exceeds_lock_budget(&self, more: u64) -> bool {
         let staged: u64 = self.stagings.values().map(|staging| staging.lock_bytes()).sum();
         self.keyspace.locks().1 + staged + more > self.bytes_max / 2
     }
 
     fn seal(&mut self, migration: MigrationId, manifest: &Manifest) -> bool {
-        if self.lacks_room_for_locks(0) {
+        if self.exceeds_lock_budget(0) {
             return false;
         }
         let Some(staging) = self.stagings.get_mut(&migration) else { return false };
-        let whole = Arc::make_mut(staging).seal(manifest, self.log_time_ms);
-        let sealed = whole && self.ownership.seal(migration);
+        let complete = Arc::make_mut(staging).seal(manifest, self.log_time_ms);
+        let sealed = complete && self.ownership.seal(migration);
         if sealed {
             reached(Probe::SlotsSealed);
         }
@@ -120,7 +120,7 @@ impl Machine {
         }
         let staging = self.stagings.remove(&migration).map(Arc::unwrap_or_clone);
         let sealed = staging.and_then(Staging::into_sealed);
-        let Sealed { manifest, sealed_ms, entries, sessions } =
+        let SealedStaging { manifest, sealed_ms, entries, sessions } =
             sealed.expect("what is sealed is staged");
         self.version = self.version.max(manifest.version);
         let owned = self.ownership.own(migration, slots, self.version);
@@ -128,11 +128,11 @@ impl Machine {
         reached(Probe::SlotsCame);
         let here = |then_ms| here(then_ms, &manifest, sealed_ms);
         // Callers see how long ago a value became stale, so that age is preserved.
-        let went_soft = |then_ms: u64| match manifest.log_time_ms.checked_sub(then_ms) {
+        let stale_at = |then_ms: u64| match manifest.log_time_ms.checked_sub(then_ms) {
             Some(ago_ms) => sealed_ms.saturating_sub(ago_ms),
             None => here(then_ms),
         };
-        for Staged { entry, .. } in entries {
+        for StagedEntry { entry, .. } in entries {
             let deadline_ms = here(entry.deadline_ms);
             if deadline_ms <= self.log_time_ms {
                 self.expirations += 1;
@@ -140,10 +140,10 @@ impl Machine {
             }
             let entry = match entry.refill() {
                 Some(refill) => {
-                    let refill = Refill { soft_ms: went_soft(refill.soft_ms), ..refill };
-                    self.refilled(&entry, refill, deadline_ms)
+                    let refill = Refill { soft_ms: stale_at(refill.soft_ms), ..refill };
+                    self.with_refill(&entry, refill, deadline_ms)
                 }
-                None => entry.ending(deadline_ms),
+                None => entry.with_deadline(deadline_ms),
             };
             self.insert(entry);
         }
@@ -152,16 +152,16 @@ impl Machine {
             *version += 1;
             *version
         };
-        self.retries.take_in(manifest.ages_ms, &sessions, next_version);
+        self.retries.merge(manifest.ages_ms, &sessions, next_version);
         true
     }
 
     /// Copies a filled entry with other fill metadata and another deadline.
-    fn refilled(&self, entry: &Entry, refill: Refill, deadline_ms: u64) -> Entry {
+    fn with_refill(&self, entry: &Entry, refill: Refill, deadline_ms: u64) -> Entry {
         let (kind, version) = (entry.kind, entry.version);
         let value = entry.value_bytes();
-        let parts = Parts { key: entry.key(), value, kind, deadline_ms, version };
-        self.keyspace.make_joined(parts, &[&refill.to_bytes()]).shaped(Shape::Filled)
+        let parts = EntryParts { key: entry.key(), value, kind, deadline_ms, version };
+        self.keyspace.make_joined(parts, &[&refill.to_bytes()]).with_shape(Shape::Filled)
     }
 
     /// Removes some entries of slots that have left. The slots become absent when no entry remains.

@@ -16,7 +16,7 @@ mod transaction;
 pub(in crate::shard) use counters::sum as decimal_sum;
 pub use group::Garbage;
 
-use super::work::Work;
+use super::work::ApplyWork;
 use super::{Machine, REAP_TICK};
 use crate::types::{Command, Reply};
 
@@ -52,7 +52,7 @@ impl Machine {
     }
 
     /// Adds the bytes of large values that a command will touch when it is applied (see `work`).
-    pub(super) fn add_work<'a>(&self, command: &'a Command, work: &mut Work<'a>) {
+    pub(super) fn add_work<'a>(&self, command: &'a Command, work: &mut ApplyWork<'a>) {
         match command {
             Command::Set(set) | Command::GetSet(set) => self.work_of_set(set, work),
             Command::Append(append) => self.work_of_append(append, work),

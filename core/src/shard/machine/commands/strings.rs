@@ -1,14 +1,14 @@
 //! String commands: set, append and set a range.
 
-use crate::shard::keyspace::{EntryId, NEVER, Parts};
-use crate::shard::machine::work::Work;
-use crate::shard::machine::{Machine, holds};
+use crate::shard::keyspace::{EntryId, EntryParts, NEVER};
+use crate::shard::machine::work::ApplyWork;
+use crate::shard::machine::{Machine, condition_holds};
 use crate::types::limits::VALUE_BYTES_MAX;
 use crate::types::{Append, Expiry, Refusal, Reply, Set, SetRange, ValueKind, Version};
 
 impl Machine {
     pub(super) fn set(&mut self, set: &Set, version: u64) -> Reply {
-        if let Some(refusal) = self.refuse(&set.key, set.value.data.len()) {
+        if let Some(refusal) = self.check_put(&set.key, set.value.data.len()) {
             return Reply::Refused(refusal);
         }
         let found = self.find_alive(&set.key);
@@ -16,7 +16,7 @@ impl Machine {
             return Reply::Refused(Refusal::WrongKind);
         }
         let current = found.map(|id| self.keyspace.get(id));
-        if !holds(&set.condition, current) {
+        if !condition_holds(&set.condition, current) {
             return Reply::ConditionFailed { current: current.map(|e| Version(e.version)) };
         }
         match self.put_set(set, found, version) {
@@ -27,7 +27,7 @@ impl Machine {
 
     /// The old value is a handle on its allocation, not a copy.
     pub(super) fn get_set(&mut self, set: &Set, version: u64) -> Reply {
-        if let Some(refusal) = self.refuse(&set.key, set.value.data.len()) {
+        if let Some(refusal) = self.check_put(&set.key, set.value.data.len()) {
             return Reply::Refused(refusal);
         }
         let found = self.find_alive(&set.key);
@@ -35,7 +35,7 @@ impl Machine {
             return Reply::Refused(Refusal::WrongKind);
         }
         let old = found.map(|id| Box::new(self.found(id)));
-        if !holds(&set.condition, found.map(|id| self.keyspace.get(id))) {
+        if !condition_holds(&set.condition, found.map(|id| self.keyspace.get(id))) {
             return Reply::NotSwapped { current: old };
         }
         match self.put_set(set, found, version) {
@@ -48,7 +48,7 @@ impl Machine {
     fn put_set(&mut self, set: &Set, found: Option<EntryId>, version: u64) -> Result<(), Refusal> {
         let kept_ms = match (found, set.expiry) {
             (Some(id), _) => self.keyspace.get(id).deadline_ms,
-            (None, Expiry::KeepOrAfterMs(ttl_ms)) => self.end_of_new(Some(ttl_ms)),
+            (None, Expiry::KeepOrAfterMs(ttl_ms)) => self.deadline_after(Some(ttl_ms)),
             (None, _) => NEVER,
         };
         let deadline_ms = self.deadline(set.expiry, kept_ms)?;
@@ -60,7 +60,7 @@ impl Machine {
             self.note_removal(&set.key, version);
             return Ok(());
         }
-        let entry = self.keyspace.make(Parts {
+        let entry = self.keyspace.make(EntryParts {
             key: &set.key,
             value: &set.value.data,
             kind: set.value.kind,
@@ -71,7 +71,7 @@ impl Machine {
         Ok(())
     }
 
-    pub(super) fn work_of_set<'a>(&self, set: &'a Set, work: &mut Work<'a>) {
+    pub(super) fn work_of_set<'a>(&self, set: &'a Set, work: &mut ApplyWork<'a>) {
         self.add_put(&set.key, set.value.data.len(), &set.condition, work);
     }
 
@@ -85,7 +85,7 @@ impl Machine {
             return Reply::Refused(Refusal::WrongKind);
         }
         let (old, old_kind, deadline_ms) = match found.map(|id| self.keyspace.get(id)) {
-            None => (&[][..], append.value.kind, self.end_of_new(append.new_ttl_ms)),
+            None => (&[][..], append.value.kind, self.deadline_after(append.new_ttl_ms)),
             Some(entry) => (entry.value_bytes(), entry.kind, entry.deadline_ms),
         };
         let value_len = old.len() + append.value.data.len();
@@ -94,13 +94,13 @@ impl Machine {
         }
         let both_text = (old_kind, append.value.kind) == (ValueKind::Text, ValueKind::Text);
         let kind = if both_text { ValueKind::Text } else { ValueKind::Bytes };
-        let parts = Parts { key: &append.key, value: old, kind, deadline_ms, version };
+        let parts = EntryParts { key: &append.key, value: old, kind, deadline_ms, version };
         let entry = self.keyspace.make_joined(parts, &[&append.value.data]);
         self.put(found, entry);
         Reply::Length { version: Version(version), value_bytes: value_len as u64 }
     }
 
-    pub(super) fn work_of_append<'a>(&self, append: &'a Append, work: &mut Work<'a>) {
+    pub(super) fn work_of_append<'a>(&self, append: &'a Append, work: &mut ApplyWork<'a>) {
         let length = self.length(&append.key, work) + append.value.data.len();
         work.touch(length);
         work.grow(&append.key, length);
@@ -125,7 +125,7 @@ impl Machine {
             });
         }
         let (old, old_kind, deadline_ms) = match entry {
-            None => (&[][..], range.value.kind, self.end_of_new(range.new_ttl_ms)),
+            None => (&[][..], range.value.kind, self.deadline_after(range.new_ttl_ms)),
             Some(entry) => (entry.value_bytes(), entry.kind, entry.deadline_ms),
         };
         let offset = usize::try_from(range.offset).unwrap_or(usize::MAX);
@@ -137,8 +137,13 @@ impl Machine {
         let zeros = vec![0; offset - before.len()];
         let behind = old.get(offset + data.len()..).unwrap_or_default();
         let both_text = (old_kind, range.value.kind) == (ValueKind::Text, ValueKind::Text);
-        let parts =
-            Parts { key: &range.key, value: before, kind: ValueKind::Bytes, deadline_ms, version };
+        let parts = EntryParts {
+            key: &range.key,
+            value: before,
+            kind: ValueKind::Bytes,
+            deadline_ms,
+            version,
+        };
         let mut entry = self.keyspace.make_joined(parts, &[&zeros, data, behind]);
         // An end of the range may have cut a character in two.
         if both_text && std::str::from_utf8(entry.value_bytes()).is_ok() {
@@ -148,7 +153,7 @@ impl Machine {
         Reply::Length { version: Version(version), value_bytes: value_len as u64 }
     }
 
-    pub(super) fn work_of_set_range<'a>(&self, range: &'a SetRange, work: &mut Work<'a>) {
+    pub(super) fn work_of_set_range<'a>(&self, range: &'a SetRange, work: &mut ApplyWork<'a>) {
         let end = usize::try_from(range.offset).unwrap_or(usize::MAX);
         let end = end.saturating_add(range.value.data.len());
         let before = self.length(&range.key, work);

@@ -1,6 +1,6 @@
 //! `Transaction`: several operations on one shard, applied atomically.
 
-use crate::shard::machine::{Due, Machine, holds};
+use crate::shard::machine::{Due, Machine, condition_holds};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::{TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX};
 use crate::types::slot::slot_of;
@@ -31,7 +31,7 @@ impl Machine {
                 return Reply::Refused(Refusal::WrongKind);
             }
             let current = found.map(|id| self.keyspace.get(id));
-            if !holds(&watch.condition, current) || self.came_and_went(watch) {
+            if !condition_holds(&watch.condition, current) || self.changed_since_watch(watch) {
                 reached(Probe::TransactionAborted);
                 let current = current.map(|entry| Version(entry.version));
                 return Reply::Aborted { watch: at, current };
@@ -61,19 +61,19 @@ impl Machine {
 
     /// Whether a key that was watched as absent may have existed since. There are no false negatives; keys that
     /// share its bucket of removals cause false positives.
-    fn came_and_went(&self, watch: &Watch) -> bool {
+    fn changed_since_watch(&self, watch: &Watch) -> bool {
         let removed = self.removals.last(self.keyspace.hash_of(&watch.key));
         // The key's history before its slot migrated here is unknown.
-        let last = removed.max(self.ownership.came(slot_of(&watch.key)));
+        let last = removed.max(self.ownership.acquired_version(slot_of(&watch.key)));
         watch.since.is_some_and(|since| last > since.0)
     }
 
     /// Runs one step, or refuses it if its reply would exceed the transaction's reply limit.
     fn step(&mut self, step: &TransactionStep, version: u64, bytes: &mut usize) -> Reply {
-        let shown = self.value_bytes_shown(step);
-        if shown > 0 && *bytes + shown > TRANSACTION_REPLY_BYTES_MAX {
+        let value_bytes = self.reply_value_bytes(step);
+        if value_bytes > 0 && *bytes + value_bytes > TRANSACTION_REPLY_BYTES_MAX {
             return Reply::Refused(Refusal::ReplyTooLarge {
-                bytes: (*bytes + shown) as u64,
+                bytes: (*bytes + value_bytes) as u64,
                 bytes_max: TRANSACTION_REPLY_BYTES_MAX as u64,
             });
         }
@@ -93,7 +93,7 @@ impl Machine {
     }
 
     /// Upper bound of the value bytes in a step's reply.
-    fn value_bytes_shown(&self, step: &TransactionStep) -> usize {
+    fn reply_value_bytes(&self, step: &TransactionStep) -> usize {
         let found =
             step.shown_key().and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
         found.map_or(0, |id| self.keyspace.get(id).value_len())

@@ -109,7 +109,7 @@ fn zipf_trace() -> impl Iterator<Item = u64> {
     })
 }
 
-/// The caps of the design (2 touches a write, 4 % of the batch's bytes) cost less than one point of
+/// The caps on touches (2 touches a write, 4 % of the batch's bytes) cost less than one point of
 /// hit ratio, and what is read often survives.
 #[test]
 fn touches_under_their_caps_come_close_to_exact_lru() {

@@ -151,7 +151,7 @@ impl Clients {
         let (now_ms, lost_ms) = (reading.now_us / MS, world.state.lost_ms);
         let served_ms = (true_us - self.served_us) / MS;
         let shown_at_ms = match world.rule {
-            super::world::Rule::Majority => log_time_ms,
+            super::world::Rule::MajorityEstimate => log_time_ms,
             super::world::Rule::LeadersWall => now_ms.max(log_time_ms),
         };
         let mut wait = false;

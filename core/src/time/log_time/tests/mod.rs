@@ -60,7 +60,7 @@ fn worst(rule: Rule, faults: Faults) -> Worst {
 
 /// The rules keep the promises, and the run had something to keep.
 fn keeps(name: &str, promises: Promises, faults: Faults) -> Worst {
-    let worst = worst(Rule::Majority, faults);
+    let worst = worst(Rule::MajorityEstimate, faults);
     println!("{name}: {worst:?}");
     let broken = worst.broken(promises);
     assert!(broken.is_empty(), "{name}: {broken:?}: {worst:?}");
@@ -168,7 +168,8 @@ fn half_rate(world: &mut World, clients: &mut Clients) {
 #[test]
 fn one_leads_at_double_and_at_half_rate() {
     keeps("rate 2 leads", WRONG_RATE, double_rate);
-    // A node whose rate is wrong knows no wall, so it logs no `off` for what its elections lose. A real one hands over.
+    // A node whose rate is wrong knows no wall, so it logs no wall offset for what its elections lose.
+    // A real one hands over.
     keeps("rate 0.5 leads", Promises { wall_ms: 1_500, ..WRONG_RATE }, half_rate);
     broke("rate 2 leads", WRONG_RATE, &[EARLY], double_rate);
     broke("rate 0.5 leads", WRONG_RATE, &[LATE], half_rate);

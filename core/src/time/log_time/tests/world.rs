@@ -27,8 +27,8 @@ const EARLIEST_US: i64 = 1_793_000_000_000_000;
 /// Which rule the leader stamps by.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
-    /// That of `core::log_time`.
-    Majority,
+    /// That of `time::log_time`.
+    MajorityEstimate,
     /// The leader's wall at its election, then its own time towards the wall: what log time was.
     LeadersWall,
 }
@@ -169,7 +169,7 @@ pub struct World {
     proposals: Proposals,
     leaderless_us: u64,
     pub state: State,
-    /// Log time and `off` after each entry.
+    /// Log time and the wall offset after each entry.
     history: Vec<(u64, Option<i64>)>,
     applied_term: u64,
     messages: VecDeque<(u64, usize, usize, Message)>,
@@ -442,7 +442,7 @@ impl World {
             op,
             asked_us: self.true_us,
         };
-        if self.rule == Rule::Majority && self.applied_term == self.term {
+        if self.rule == Rule::MajorityEstimate && self.applied_term == self.term {
             let now = self.history[self.nodes[leader].applied];
             let new = self.with_leading(leader, now, |clock, term, around| {
                 clock.new_wall_offset(term, around, &reading)

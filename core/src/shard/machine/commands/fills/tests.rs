@@ -30,12 +30,12 @@ fn a_fill_is_stored_and_gets_stale_before_it_ends() {
     let mut machine = machine();
     let since = seen(&mut machine);
     assert!(matches!(run(&mut machine, fill(since, "v")), Reply::Set { .. }));
-    let look = |machine: &Machine, at_ms| match machine.refillable(b"k", at_ms) {
+    let lookup = |machine: &Machine, at_ms| match machine.refillable(b"k", at_ms) {
         Ok(Refillable::Value(value)) => (value.stale_ms, value.fresh_ms, value.cost_ms),
         other => panic!("{other:?}"),
     };
-    assert_eq!(look(&machine, TIME_MS + 10), (None, Some(40), 7));
-    assert_eq!(look(&machine, TIME_MS + 60), (Some(10), Some(0), 7));
+    assert_eq!(lookup(&machine, TIME_MS + 10), (None, Some(40), 7));
+    assert_eq!(lookup(&machine, TIME_MS + 60), (Some(10), Some(0), 7));
     assert_eq!(get(&machine, "k"), Some(found("v", version(&machine, "k"), Some(100))));
     // Any other write makes it an ordinary value.
     run(
@@ -48,7 +48,7 @@ fn a_fill_is_stored_and_gets_stale_before_it_ends() {
     );
     let found = get(&machine, "k").expect("it was set");
     assert_eq!((&found.value.data[..], found.ttl_ms), (&b"vw"[..], Some(100)));
-    assert_eq!(look(&machine, TIME_MS + 60), (None, Some(40), 0));
+    assert_eq!(lookup(&machine, TIME_MS + 60), (None, Some(40), 0));
 }
 
 #[test]

@@ -105,7 +105,7 @@ impl Model {
             if !of_any && entry.is_some_and(|e| e.lock) {
                 return Reply::Refused(Refusal::WrongKind);
             }
-            if fails || self.came_and_went(watch) {
+            if fails || self.changed_since_watch(watch) {
                 let current = entry.map(|e| Version(e.version));
                 return Reply::Aborted { watch: at, current };
             }
@@ -311,7 +311,7 @@ impl Model {
         // What is overwritten is not removed.
         self.entries.remove(key);
         self.order.retain(|other| other != key);
-        self.make_room(entry.bytes(key));
+        self.evict_to_fit(entry.bytes(key));
         self.entries.insert(key.to_vec(), entry);
         self.order.push(key.to_vec());
     }

@@ -113,7 +113,7 @@ impl Model {
     }
 
     /// Whether a key that must be absent may have been there since.
-    pub(crate) fn came_and_went(&self, watch: &Watch) -> bool {
+    pub(crate) fn changed_since_watch(&self, watch: &Watch) -> bool {
         let mark = self.hashes.hash_of(&watch.key) % BUCKETS;
         let removed = self.removed.get(&mark).copied().unwrap_or(0).max(self.flushed);
         watch.since.is_some_and(|since| removed > since.0)
@@ -202,7 +202,7 @@ impl Model {
         reply
     }
 
-    pub(crate) fn make_room(&mut self, added: u64) {
+    pub(crate) fn evict_to_fit(&mut self, added: u64) {
         if self.bytes() + added <= self.bytes_max {
             return;
         }
