@@ -2,8 +2,8 @@
 //! (docs/adr/0014-slot-migration.md).
 //!
 //! The leader sends all entries once, then those that changed, in rounds. A round that does not shrink the backlog by a
-//! quarter ends the attempt in favour of fewer slots. Where there can be no fewer, writers to the slots are slowed to half
-//! the sender's pace. So every migration ends.
+//! quarter ends the attempt in favour of fewer slots. Where there can be no fewer, writers to the slots are slowed
+//! to half the sender's pace. So every migration ends.
 
 use super::outgoing::Behind;
 

@@ -8,8 +8,8 @@
 //! So the source's leader sends a **marker** ahead of the sessions of a migration: an empty session whose id holds the
 //! horizons of the slots. Apply stores it as any session, so it is in snapshots, and drops it after
 //! `SESSION_IDLE_MS_MAX`. An empty session is never sent on. The target's leader reads the marker, and lowers
-//! `IdempotencyKey::age_ms_max` of a request that is within the horizon to what apply accepts. Without a marker nothing changes,
-//! and the request is refused (INV-6).
+//! `IdempotencyKey::age_ms_max` of a request that is within the horizon to what apply accepts. Without a marker
+//! nothing changes, and the request is refused (INV-6).
 
 use std::collections::BTreeMap;
 

@@ -19,8 +19,8 @@ fn slots_go_over_step_by_step() {
     assert!(target.seal(id(1)));
     assert!(!target.begin(id(1), &moving), "nothing more comes after the seal");
     assert!(target.own(id(1), &moving, 50) && target.own(id(1), &moving, 60));
-    assert_eq!((target.owned(), target.came(Slot(2))), (&slots(&[1, 2, 9]), 50));
-    assert_eq!(target.came(Slot(9)), 0);
+    assert_eq!((target.owned(), target.acquired_version(Slot(2))), (&slots(&[1, 2, 9]), 50));
+    assert_eq!(target.acquired_version(Slot(9)), 0);
     assert!(source.drop_fenced(id(1)));
     source.unfence(id(1), &moving);
     assert_eq!(source.owned(), &slots(&[3]), "it is committed: there is no way back");

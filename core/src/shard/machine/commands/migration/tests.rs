@@ -114,8 +114,8 @@ fn content(machine: &Machine) -> BTreeMap<String, (Vec<u8>, u64, Option<u64>)> {
 }
 
 proptest! {
-    /// Whatever is written meanwhile, the target has what the source had when it was fenced, and a replica of it that came
-    /// up from a snapshot is equal.
+    /// Whatever is written meanwhile, the target has what the source had when it was fenced, and a replica of it
+    /// that came up from a snapshot is equal.
     #[test]
     fn what_the_source_had_is_what_the_target_has(
         leaving in proptest::collection::btree_set(key(), 1..9),
