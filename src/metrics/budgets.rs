@@ -1,4 +1,4 @@
-//! The budgets of a node in bytes, and how much of each is used: one number for each name.
+//! The byte budgets of a node, and a usage counter for each.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use prometheus::{IntGauge, IntGaugeVec};
 
-/// What whoever holds to a budget counts in, by its name.
+/// The usage counters of all budgets, by name.
 #[derive(Clone, Debug)]
 pub struct Budgets {
     /// parking_lot: locked when a node starts and when metrics are read.
@@ -23,12 +23,12 @@ struct Budget {
 }
 
 impl Budgets {
-    /// Shown in these gauges, by name.
+    /// Both gauges are labelled with the budget's name.
     pub(super) fn new(used: IntGaugeVec, limits: IntGaugeVec) -> Self {
         Budgets { budgets: Arc::default(), used, limits }
     }
 
-    /// The number of a budget: the same for all who ask under one name.
+    /// The usage counter of a budget, bytes. Callers that pass the same name share one counter.
     pub fn used(&self, name: &'static str, bytes_max: usize) -> Arc<AtomicUsize> {
         self.limits.with_label_values(&[name]).set(shown(bytes_max));
         let mut budgets = self.budgets.lock();
@@ -41,7 +41,7 @@ impl Budgets {
         used
     }
 
-    /// Brings the gauges up to date.
+    /// Copies the counters to the gauges.
     pub(super) fn show(&self) {
         for budget in self.budgets.lock().iter() {
             budget.shown.set(shown(budget.used.load(Ordering::Relaxed)));

@@ -16,10 +16,10 @@ use raftcache_core::types::ids::GroupId;
 
 use self::budgets::Budgets;
 
-/// What the names of all metrics begin with, but for those of the process.
+/// Prefix of all metric names except the process metrics.
 const PREFIX: &str = "raftcache";
 
-/// Shown a second time without the prefix: dashboards for caches ask for these names.
+/// Also exported without the prefix, because dashboards for caches query these names.
 pub const COMMON_NAMES: [&str; 5] = [
     "active_connections",
     "cache_hits_total",
@@ -35,13 +35,13 @@ pub struct Metrics {
     described: Vec<Described>,
     /// Reads that found a value.
     pub hits: IntCounter,
-    /// Reads that found none.
+    /// Reads that found no value.
     pub misses: IntCounter,
     /// Sets that took effect, counted at the leader.
     pub sets: IntCounter,
     /// Deletes that found their key, counted at the leader.
     pub deletes: IntCounter,
-    /// Operations that callers of this node asked for and that passed the checks, by name.
+    /// Valid operations that clients sent to this node, by name.
     pub operations: IntCounterVec,
     /// Cache entries evicted by this node's replicas, by shard.
     pub evictions: IntCounterVec,
@@ -51,15 +51,14 @@ pub struct Metrics {
     pub leader_evictions: IntCounter,
     /// Cache entries expired and reaped, counted at the leader.
     pub leader_expirations: IntCounter,
-    /// Seconds from call to answer, by operation and outcome.
+    /// Request latency, by operation and outcome.
     pub request_seconds: HistogramVec,
     /// Open client connections, by protocol.
     pub connections: IntGaugeVec,
-    /// Requests being worked on.
     pub in_flight: IntGauge,
     /// Requests refused by a limit, by limit.
     pub refused: IntCounterVec,
-    /// What may be held of each kind, and what is.
+    /// Limit and usage of each byte budget.
     pub budgets: Budgets,
     /// Connections closed by a limit of this node, by reason.
     pub connections_closed: IntCounterVec,
@@ -67,7 +66,7 @@ pub struct Metrics {
     pub queue_delay: HistogramVec,
     /// Operations forwarded to another node.
     pub forwarded: IntCounter,
-    /// Operations tried again inside the node.
+    /// Operations retried inside the node.
     pub retried: IntCounter,
     shards: GroupMetrics,
     controller: GroupMetrics,
@@ -79,13 +78,13 @@ pub struct Metrics {
     pub shard_bytes: IntGaugeVec,
     /// Cache entries held, by shard.
     pub shard_keys: IntGaugeVec,
-    /// How often the shard's group began, from 1: more says that it lost everything (INV-7).
+    /// Generation of the shard's group, from 1. A higher value means that the shard lost all its data (INV-7).
     pub shard_generation: IntGaugeVec,
     /// Alarms that nobody has acknowledged, by kind.
     pub alarms_active: IntGaugeVec,
     /// Operations in one Raft entry.
     pub batch_writes: Histogram,
-    /// Seconds for which one step of a snapshot stops its group.
+    /// Seconds for which one step of a snapshot blocks its group.
     pub snapshot_step_seconds: Histogram,
     /// Seconds of one flush of the write-ahead log.
     pub flush_seconds: Histogram,
@@ -100,23 +99,23 @@ pub struct Metrics {
     /// Replicas of this node, and of peers that it leads, that are lost: their log is shorter than
     /// what they acknowledged.
     pub replicas_shortened: IntGauge,
-    /// 1 while the durable replicas of this node stand still because its disk failed.
+    /// 1 while the durable replicas of this node are stopped because its disk failed.
     pub storage_stalled: IntGauge,
     /// 1 while the disk has less space than `wal.reserve`.
     pub storage_low: IntGauge,
-    /// Failures of the disk, by what could not be written.
+    /// Disk errors, by the kind of file.
     pub storage_errors: IntCounterVec,
     /// Space left on the disk of the data directory, bytes.
     pub storage_free_bytes: IntGauge,
-    /// What the logs take on the disk, bytes.
+    /// Disk usage of the logs, bytes.
     pub storage_log_bytes: IntGauge,
-    /// What the snapshots take on the disk, bytes.
+    /// Disk usage of the snapshots, bytes.
     pub storage_snapshot_bytes: IntGauge,
-    /// 1 while a majority of the nodes says that this node's clocks are wrong.
+    /// 1 while a majority of the nodes disagrees with this node's clocks.
     pub clock_wrong: IntGauge,
-    /// 1 while no majority of the nodes' wall clocks agrees: ends given as a time of day are refused.
+    /// 1 while no majority of the nodes' wall clocks agrees: absolute expiry times are refused.
     pub wall_time_unknown: IntGauge,
-    /// Answers to reads that may end in a fill, counted at the leader, by what they are.
+    /// Replies to reads that may lead to a fill, counted at the leader, by kind.
     pub fill_answers: IntCounterVec,
     /// Reads served by one read barrier.
     pub barrier_reads: Histogram,
@@ -136,21 +135,19 @@ pub struct Metrics {
     pub panics: IntCounter,
 }
 
-/// The Raft group behind a shard, or behind the controller, as its replica on this node sees it. A node
-/// without a replica shows none of them.
+/// The Raft group behind a shard, or behind the controller, as its replica on this node sees it. A node without a
+/// replica exports none of these metrics.
 #[derive(Clone, Debug)]
 pub struct GroupMetrics {
     /// 1 if this node leads the group.
     pub leader: IntGaugeVec,
-    /// 1 if a majority of the replicas was heard of lately.
+    /// 1 if a majority of the replicas responded recently.
     pub has_quorum: IntGaugeVec,
-    /// Seconds since a majority of the replicas was heard of.
+    /// Seconds since a majority of the replicas last responded.
     pub quorum_age: GaugeVec,
     /// Leaders that the replica has seen.
     pub leader_changes: IntCounterVec,
-    /// Raft term.
     pub term: IntGaugeVec,
-    /// Last applied index.
     pub applied: IntGaugeVec,
     /// Entries between last log index and applied.
     pub lag: IntGaugeVec,
@@ -158,14 +155,13 @@ pub struct GroupMetrics {
     pub log_bytes: IntGaugeVec,
 }
 
-/// A metric as documents and dashboards name it.
+/// The name, type and labels of a metric, for checking docs and dashboards.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Described {
-    /// Its whole name.
+    /// Includes the prefix.
     pub name: String,
     /// `counter`, `gauge` or `histogram`.
     pub kind: String,
-    /// Names of its labels.
     pub labels: Vec<String>,
 }
 
@@ -176,7 +172,7 @@ impl Described {
     }
 }
 
-/// Registers metrics and notes what they are.
+/// Registers metrics and records their descriptors.
 #[derive(Debug)]
 struct Registrar {
     registry: Registry,
@@ -211,7 +207,7 @@ impl Registrar {
         self.add(IntGaugeVec::new(Opts::new(name, help), labels))
     }
 
-    /// How many of something one thing has: powers of two up to 2048.
+    /// A histogram of counts, with buckets at powers of two up to 2048.
     fn sizes(&mut self, name: &str, help: &str) -> Histogram {
         let buckets = prometheus::exponential_buckets(1.0, 2.0, 12).expect("valid buckets");
         self.add(Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets)))
@@ -225,7 +221,7 @@ impl Registrar {
         self.add(HistogramVec::new(latency(name, help), labels))
     }
 
-    /// `of` is what the names begin with.
+    /// `of` is the prefix of the names.
     fn group(&mut self, of: &str, labels: &[&str]) -> GroupMetrics {
         let name = |what: &str| format!("{of}_{what}");
         let quorum_age = Opts::new(
@@ -387,8 +383,7 @@ impl Metrics {
         }
     }
 
-    /// Forgets what was told of the replicas of this node: one that left must not linger. What only
-    /// grows stays.
+    /// Clears the gauges of all groups, so that a removed replica disappears. Counters stay.
     pub fn reset_groups(&self) {
         for GroupMetrics {
             leader,

@@ -1,8 +1,8 @@
-//! What the kernel says of this process, as metrics. They have the names that every program gives them
+//! Process metrics under their standard names
 //! (<https://prometheus.io/docs/instrumenting/writing_clientlibs/#process-metrics>).
 //!
-//! The `process` feature of `prometheus` would do it as well. It brings a second, older `rustix`, and
-//! counts processor time in whole seconds.
+//! The `process` feature of `prometheus` is not used: it brings a second, older `rustix`, and counts CPU time in
+//! whole seconds.
 
 use std::sync::OnceLock;
 
@@ -17,26 +17,24 @@ use crate::runtime::clock::{Clock, SystemClock};
 /// Seconds since 1970.
 static STARTED: OnceLock<f64> = OnceLock::new();
 
-/// Notes that the process starts, if that is not noted yet.
+/// The start time of the process. The first call records it.
 pub fn started() -> f64 {
     *STARTED.get_or_init(|| SystemClock.wall_us() as f64 / 1e6)
 }
 
-/// What this process uses.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Used {
-    /// Memory that is resident, bytes.
     pub resident_bytes: u64,
-    /// Time on processors in the program, seconds.
+    /// CPU time in user mode.
     pub user_seconds: f64,
-    /// Time on processors in the kernel, seconds.
+    /// CPU time in kernel mode.
     pub system_seconds: f64,
 }
 
-/// Clock ticks a second in what Linux tells programs (`USER_HZ`).
+/// Clock ticks per second in `/proc` (`USER_HZ`).
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// What this process uses, if this kernel tells.
+/// The resource usage of this process; `None` without Linux's `/proc`.
 pub fn used() -> Option<Used> {
     // proc_pid_stat(5): the name of the program may hold spaces and ends with the last parenthesis.
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
@@ -54,7 +52,7 @@ pub fn used() -> Option<Used> {
     })
 }
 
-/// What is known now; what this kernel does not tell is left out.
+/// The current values. Metrics that the kernel does not provide are omitted.
 pub fn gather() -> Vec<MetricFamily> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let field = |name: &str| {

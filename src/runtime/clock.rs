@@ -1,17 +1,16 @@
-//! The clocks of a node. This is the only module that may ask the machine for the time of day
-//! (`clippy.toml` bans it elsewhere).
+//! The clocks of a node. This is the only module that may read the wall clock (`clippy.toml` bans it elsewhere).
 
 use std::sync::Arc;
 
 pub use raftcache_client::shared::clock::{Instant, now};
 
-/// Clocks of a node. Simulated nodes each have their own, with offsets, leaps and rates.
+/// Clocks of a node. Simulated nodes each have their own, with offsets, jumps and rates.
 pub trait Clock: Send + Sync + std::fmt::Debug + 'static {
-    /// Microseconds since the Unix epoch. May leap; negative before 1970.
+    /// Microseconds since the Unix epoch. May jump; negative before 1970.
     fn wall_us(&self) -> i64;
 
-    /// Microseconds since some moment before the process began, the time in which the machine was
-    /// suspended included. Never goes back.
+    /// Microseconds since an arbitrary point before the process started. Monotonic, and counts while the machine is
+    /// suspended.
     fn boot_us(&self) -> u64;
 
     /// Milliseconds since the Unix epoch; 0 before it.
@@ -20,7 +19,6 @@ pub trait Clock: Send + Sync + std::fmt::Debug + 'static {
     }
 }
 
-/// Shared handle.
 pub type SharedClock = Arc<dyn Clock>;
 
 /// The operating system's clocks.
@@ -39,7 +37,7 @@ impl Clock for SystemClock {
     }
 
     fn boot_us(&self) -> u64 {
-        // What counts through a suspend is named so on Linux; elsewhere the monotonic clock does.
+        // On Linux only the boot clock counts during a suspend; elsewhere the monotonic clock does.
         #[cfg(any(target_os = "linux", target_os = "android"))]
         let id = rustix::time::ClockId::Boottime;
         #[cfg(not(any(target_os = "linux", target_os = "android")))]

@@ -1,4 +1,4 @@
-//! When the same thing may be logged again: what repeats every second would bury the rest.
+//! Rate limit for log lines, so that a repeating line does not bury the others.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -8,24 +8,23 @@ use parking_lot::Mutex;
 
 use super::clock::{Instant, now};
 
-/// Subjects remembered at a time; more than these are not told.
+/// Subjects tracked at a time; further subjects are not logged.
 const SUBJECTS_MAX: usize = 256;
 
-/// Lets one line a subject and interval through.
+/// Allows one line per subject and interval.
 #[derive(Debug)]
 pub struct LogLimit<K> {
     every: Duration,
-    /// When each subject was told last. Held for a look, never across an await.
+    /// When each subject was last logged. Held briefly, never across an await.
     told: Mutex<BTreeMap<K, Instant>>,
 }
 
 impl<K: Ord + Debug> LogLimit<K> {
-    /// One line of each subject in `every`.
     pub fn new(every: Duration) -> Self {
         LogLimit { every, told: Mutex::default() }
     }
 
-    /// Whether `subject` is told now; then it is not told again before the interval is over.
+    /// Whether `subject` may be logged now. A true result starts its interval.
     pub fn allows(&self, subject: K) -> bool {
         let at = now();
         let mut told = self.told.lock();

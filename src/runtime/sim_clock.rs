@@ -6,17 +6,17 @@ use parking_lot::Mutex;
 
 use super::clock::{Clock, Instant, now};
 
-/// Parts of a million: a clock that runs as true time does.
+/// The rate of a clock without drift, parts per million.
 const EVEN_PPM: u64 = 1_000_000;
 
-/// Clocks that follow tokio's (virtual) time, at a rate and with leaps that tests choose.
+/// Clocks that follow tokio's (virtual) time, at a rate and with jumps that tests choose.
 #[derive(Debug)]
 pub struct SimClock {
-    /// Held for moments.
+    /// Held briefly.
     since: Mutex<Since>,
 }
 
-/// What both clocks showed when their rate was set last.
+/// The readings of both clocks when their rate was last set.
 #[derive(Clone, Copy, Debug)]
 struct Since {
     at: Instant,
@@ -34,20 +34,20 @@ impl Since {
 }
 
 impl SimClock {
-    /// A clock whose wall shows `wall_ms` now.
+    /// Starts the wall clock at `wall_ms`.
     pub fn new(wall_ms: u64) -> Arc<Self> {
         let wall_us = i64::try_from(wall_ms.saturating_mul(1_000)).unwrap_or(i64::MAX);
         let since = Since { at: now(), boot_us: 1_000_000_000, wall_us, rate_ppm: EVEN_PPM };
         Arc::new(SimClock { since: Mutex::new(since) })
     }
 
-    /// Makes the wall leap by `delta_ms`.
+    /// Steps the wall clock by `delta_ms`.
     pub fn jump(&self, delta_ms: i64) {
         let mut since = self.since.lock();
         since.wall_us = since.wall_us.saturating_add(delta_ms.saturating_mul(1_000));
     }
 
-    /// From now on both clocks count this many millionths of true time.
+    /// Sets the rate of both clocks, in millionths of true time.
     pub fn set_rate(&self, rate_ppm: u64) {
         let mut since = self.since.lock();
         let ran_us = since.ran_us();

@@ -10,11 +10,11 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 
 thread_local! {
-    /// Of the task that is being polled.
+    /// The process of the task that is being polled.
     static CURRENT: RefCell<Option<SimProcess>> = const { RefCell::new(None) };
 }
 
-/// The tasks of one life of a simulated node. Cheap to clone; its lock is held for moments.
+/// The tasks of one incarnation of a simulated node. Cheap to clone; its lock is held briefly.
 #[derive(Clone, Debug, Default)]
 pub struct SimProcess(Arc<Mutex<State>>);
 
@@ -32,23 +32,22 @@ impl SimProcess {
         Task { process: Some(self.clone()), name, future: Box::pin(future) }
     }
 
-    /// None of its tasks is polled any more, as after SIGSTOP. Time goes on.
+    /// Stops polling all tasks, like SIGSTOP. Time keeps advancing.
     pub fn pause(&self) {
         self.0.lock().paused = true;
     }
 
-    /// Its tasks of this name are not polled any more, as if their thread did not get a processor.
+    /// Stops polling the tasks of this name, as if their thread got no CPU.
     pub fn starve(&self, name: &'static str) {
         self.0.lock().starved = Some(name);
     }
 
-    /// Whether all of its tasks stand still.
     pub fn is_paused(&self) -> bool {
         self.0.lock().paused
     }
 
-    /// All tasks go on. A scheduler promises no order: with `newest_first` a request that came during the pause
-    /// is served before the timers that ran out.
+    /// Resumes all tasks. A scheduler promises no order: with `newest_first` a request that came during the pause
+    /// is served before the timers that expired.
     pub fn resume(&self, newest_first: bool) {
         let mut due = std::mem::take(&mut *self.0.lock()).due;
         if newest_first {
@@ -71,7 +70,7 @@ pub struct Task<F> {
     future: Pin<Box<F>>,
 }
 
-/// Makes the process of before the current one again, also after a panic.
+/// Restores the previous current process on drop, also after a panic.
 struct Entered(Option<SimProcess>);
 
 impl Drop for Entered {

@@ -1,8 +1,8 @@
-//! A value and those who wait for it to change, woken in the order in which they began to wait.
+//! A watch channel that wakes its receivers in the order in which they began to wait.
 //!
-//! tokio's `watch` wakes them in an order drawn from random numbers of its runtime, which only a build
-//! with `--cfg tokio_unstable` can seed: two runs of one seed of a simulation would differ. What both
-//! have in common works alike here.
+//! tokio's `watch` wakes them in an order drawn from random numbers of its runtime, which only a build with `--cfg
+//! tokio_unstable` can seed: two runs of one seed of a simulation would differ. Methods behave like tokio's of the
+//! same name.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub struct Closed;
 
 #[derive(Debug)]
 struct Shared<T> {
-    // parking_lot: a look or a change, never across an await.
+    // parking_lot: held for one read or write, never across an await.
     value: RwLock<T>,
     /// Grows with each change. Invariant: changes only under the lock for writing.
     version: AtomicU64,
@@ -27,13 +27,11 @@ struct Shared<T> {
     changed: Notify,
 }
 
-/// Changes the value.
 #[derive(Debug)]
 pub struct Sender<T> {
     shared: Arc<Shared<T>>,
 }
 
-/// Sees the value, and waits for its changes.
 #[derive(Debug)]
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
@@ -41,7 +39,7 @@ pub struct Receiver<T> {
     seen: u64,
 }
 
-/// The value; nobody can change it until this is dropped. It must not live across an await.
+/// A read guard that blocks the senders. It must not live across an await.
 #[derive(Debug)]
 pub struct Ref<'a, T>(RwLockReadGuard<'a, T>);
 
@@ -53,7 +51,6 @@ impl<T> Deref for Ref<'_, T> {
     }
 }
 
-/// A value with one who changes it and one who waits.
 pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
     let sender = Sender::new(value);
     let receiver = sender.subscribe();
@@ -82,7 +79,6 @@ impl<T> Drop for Sender<T> {
 }
 
 impl<T> Sender<T> {
-    /// A value that nobody waits for yet.
     pub fn new(value: T) -> Self {
         let shared = Shared {
             value: RwLock::new(value),
@@ -94,24 +90,23 @@ impl<T> Sender<T> {
         Sender { shared: Arc::new(shared) }
     }
 
-    /// One more who waits; the value of now counts as seen.
+    /// A new receiver, for which the current value counts as seen.
     pub fn subscribe(&self) -> Receiver<T> {
         self.shared.receivers.fetch_add(1, Ordering::Relaxed);
         let seen = self.shared.version.load(Ordering::Acquire);
         Receiver { shared: Arc::clone(&self.shared), seen }
     }
 
-    /// The value.
     pub fn borrow(&self) -> Ref<'_, T> {
         Ref(self.shared.value.read())
     }
 
-    /// True if nobody can see the value but the senders.
+    /// True if there is no receiver.
     pub fn is_unwatched(&self) -> bool {
         self.shared.receivers.load(Ordering::Acquire) == 0
     }
 
-    /// Changes the value; those who wait are woken if `change` says that it did.
+    /// Changes the value, and wakes the receivers if `change` returns true.
     pub fn send_if_modified(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let changed = {
             let mut value = self.shared.value.write();
@@ -127,7 +122,7 @@ impl<T> Sender<T> {
         changed
     }
 
-    /// Changes the value and wakes those who wait.
+    /// Changes the value and wakes the receivers.
     pub fn send_modify(&self, change: impl FnOnce(&mut T)) {
         self.send_if_modified(|value| {
             change(value);
@@ -135,7 +130,7 @@ impl<T> Sender<T> {
         });
     }
 
-    /// Puts another value and gives the one of before.
+    /// Replaces the value and returns the previous one.
     pub fn send_replace(&self, mut value: T) -> T {
         self.send_modify(|old| std::mem::swap(old, &mut value));
         value
@@ -156,29 +151,29 @@ impl<T> Drop for Receiver<T> {
 }
 
 impl<T> Receiver<T> {
-    /// The value; whether it counts as seen stays as it is.
+    /// Borrows the value without marking it as seen.
     pub fn borrow(&self) -> Ref<'_, T> {
         Ref(self.shared.value.read())
     }
 
-    /// The value, which counts as seen from now on.
+    /// Borrows the value and marks it as seen.
     pub fn borrow_and_update(&mut self) -> Ref<'_, T> {
         let value = self.shared.value.read();
         self.seen = self.shared.version.load(Ordering::Acquire);
         Ref(value)
     }
 
-    /// The value of now counts as seen, without a look at it.
+    /// Marks the current value as seen.
     pub fn mark_unchanged(&mut self) {
         self.seen = self.shared.version.load(Ordering::Acquire);
     }
 
-    /// Waits for a value that was not seen, which counts as seen then.
+    /// Waits for an unseen value and marks it as seen.
     pub async fn changed(&mut self) -> Result<(), Closed> {
-        // A task that always finds a change lets others run.
+        // Yields even if the task always finds a change.
         tokio::task::coop::consume_budget().await;
         loop {
-            // Made before the look: a change after it wakes this one even if it does not wait yet.
+            // Created before the check, so that a change between the check and the await is not missed.
             let changed = self.shared.changed.notified();
             let open = self.shared.senders.load(Ordering::Acquire) > 0;
             let version = self.shared.version.load(Ordering::Acquire);
@@ -193,7 +188,7 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Waits until the value meets a condition, and shows that value, which counts as seen.
+    /// Waits until the value meets a condition, marks it as seen and returns it.
     pub async fn wait_for(
         &mut self,
         mut met: impl FnMut(&T) -> bool,

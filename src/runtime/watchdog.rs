@@ -1,10 +1,9 @@
 //! Watches whether the runtime makes progress, from a thread of its own.
 //!
-//! A task of the runtime beats; the thread counts its own looks at which no beat had come. So time in
-//! which the whole process stood still (stopped, or its machine asleep) does not count. After
-//! `stall` the thread says so in the log and the process counts as not alive; after `abort` it ends
-//! the process, so that a supervisor can start it again: a runtime that stands still answers no health
-//! check by which anybody else could find out.
+//! A task on the runtime sends heartbeats, and the thread counts its polls that found no new one. So time in which
+//! the whole process was stopped or suspended does not count. After `stall` the thread logs an error and the
+//! liveness check fails. After `abort` it aborts the process, so that a supervisor can restart it: a stalled
+//! runtime answers no health check, so nothing outside can detect the stall.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -14,37 +13,33 @@ use parking_lot::RwLock;
 
 use super::task;
 
-/// How often the task beats.
 const BEAT: Duration = Duration::from_millis(100);
-/// How often the thread looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What an operator may change.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Without a beat for so long the process counts as not alive.
+    /// Time without a heartbeat after which the liveness check fails.
     pub stall: Duration,
-    /// And after so long it is ended; `None`: never.
+    /// Time without a heartbeat after which the process aborts; `None`: never.
     pub abort: Option<Duration>,
 }
 
-/// What the thread saw.
 #[derive(Debug, Default)]
 pub struct Watchdog {
     beats: AtomicU64,
-    /// For how long the runtime has been standing still, milliseconds; 0 while that is not long.
+    /// Duration of the current stall; 0 while it is shorter than `Options::stall`.
     still_ms: AtomicU64,
 }
 
-/// One for each runtime of this process; `raftcache dev` has several. Held for moments.
+/// One for each runtime of this process; `raftcache dev` has several. Held briefly.
 static PROCESS: RwLock<Vec<Arc<Watchdog>>> = RwLock::new(Vec::new());
 
-/// For how long a runtime of this process has been standing still, if that is too long.
+/// The longest current stall among this process's runtimes, if one has reached `Options::stall`.
 pub fn standstill() -> Option<Duration> {
     PROCESS.read().iter().filter_map(|watchdog| watchdog.standstill()).max()
 }
 
-/// Watches the runtime that this is called in, for the rest of the process.
+/// Watches the current runtime until the process exits.
 ///
 /// # Errors
 /// No thread can be started.
@@ -55,7 +50,7 @@ pub fn watch_process(options: Options) -> std::io::Result<()> {
 }
 
 impl Watchdog {
-    /// Watches the runtime that this is called in until the last handle is dropped.
+    /// Watches the current runtime until the last handle is dropped.
     fn start(options: Options, end: impl FnOnce() + Send + 'static) -> std::io::Result<Arc<Self>> {
         let watchdog = Arc::new(Watchdog::default());
         let beating = Arc::downgrade(&watchdog);

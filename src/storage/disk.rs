@@ -1,4 +1,4 @@
-//! Plain files behind a seam: real ones, or simulated ones that lose what was not synced.
+//! The file system trait and its real implementation. `sim_files` has one that loses unsynced data.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 /// A file being written, from its beginning.
 pub trait FileWriter: Send + Debug {
-    /// Adds bytes at the end.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
     /// Returns when the file's bytes survive a power loss (its name: see `Disk::sync_dir`).
@@ -26,7 +25,6 @@ pub trait FileReader: Send + Debug {
     /// Bytes in the file.
     fn len(&self) -> io::Result<u64>;
 
-    /// True if there are none.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
@@ -37,13 +35,11 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Creates a file, or empties one.
     fn create(&self, path: &Path) -> io::Result<Box<dyn FileWriter>>;
 
-    /// Opens a file to read.
     fn open(&self, path: &Path) -> io::Result<Box<dyn FileReader>>;
 
     /// Renames a file, replacing `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Makes a directory and its parents, unless they are there.
@@ -61,24 +57,23 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Bytes that the files in `dir` and below take; 0 if there is no such directory.
     fn used_bytes(&self, dir: &Path) -> io::Result<u64>;
 
-    /// Drops what is held in memory of the files in `dir` and below, so that the next reads show
-    /// what the device has. After a sync that failed, Linux takes pages that never reached the
-    /// device for written (<https://lwn.net/Articles/752063/>).
+    /// Drops the cached pages of the files in `dir` and below, so that the next reads come from the device. After a
+    /// failed sync, Linux marks pages as clean that never reached the device (<https://lwn.net/Articles/752063/>).
     fn drop_cached(&self, dir: &Path) -> io::Result<()>;
 
     /// True if calls never block, so that `offload` runs them in place.
     fn simulated(&self) -> bool;
 }
 
-/// True of what a device says before it takes anything: no room, or not allowed. Everything else
-/// may have lost what was handed over before.
+/// True for errors that reject a write before it starts: no space, or no permission. After any other error, earlier
+/// unsynced writes may be lost.
 pub fn refused_beforehand(kind: io::ErrorKind) -> bool {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     matches!(kind, StorageFull | QuotaExceeded | ReadOnlyFilesystem | PermissionDenied)
 }
 
-/// Runs blocking work on `disk` away from the runtime's workers; in place if it is simulated, so
-/// that a simulation stays in one thread. A panic in `f` goes on in the caller.
+/// Runs blocking work on `disk` away from the runtime's workers; in place if it is simulated, so that a simulation
+/// stays in one thread. A panic in `f` resumes in the caller.
 pub async fn offload<T: Send + 'static>(
     disk: &Arc<dyn Disk>,
     f: impl FnOnce() -> T + Send + 'static,
@@ -90,14 +85,13 @@ pub async fn offload<T: Send + 'static>(
         Ok(value) => value,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // Only a runtime that is going away cancels blocking work; nobody polls us again.
+            // Only a runtime that is shutting down cancels blocking work; nobody polls us again.
             Err(_cancelled) => std::future::pending().await,
         },
     }
 }
 
-/// Writes a small file so that after a crash either the old or the new one is there. A half-written
-/// one is removed again.
+/// Replaces a small file atomically: after a crash either the old or the new one exists. A partial file is removed.
 pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let written = write_whole(disk, &temporary, bytes).and_then(|()| disk.rename(&temporary, path));
@@ -113,10 +107,10 @@ fn write_whole(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync()
 }
 
-/// Removes a file that could not be written, and gives `error` back with the path in it.
+/// Removes a file that could not be written, and returns `error` with the path added.
 fn cleared(disk: &dyn Disk, path: &Path, error: io::Error) -> io::Error {
     match disk.remove(path) {
-        // Where nothing can be removed, nothing was made.
+        // On a read-only file system the file was never created.
         Err(left)
             if !matches!(
                 left.kind(),
@@ -139,7 +133,7 @@ fn cleared(disk: &dyn Disk, path: &Path, error: io::Error) -> io::Error {
 /// Whether a small file in `dir` can be written, made durable and removed.
 ///
 /// # Errors
-/// What the device says, with the path.
+/// The I/O error, with the path.
 pub fn probe(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let path = dir.join("probe.tmp");
     if let Err(error) = write_whole(disk, &path, &[0x5a; PROBE_BYTES]) {
@@ -149,7 +143,7 @@ pub fn probe(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.sync_dir(dir)
 }
 
-/// Bytes of the file that shows whether a disk takes writes again.
+/// Size of the file that `probe` writes.
 const PROBE_BYTES: usize = 64 * 1024;
 
 /// Reads a small file of at most `bytes_max`; `None` if there is none.
@@ -263,7 +257,7 @@ impl Disk for RealDisk {
             use std::os::unix::fs::MetadataExt;
             match fs::metadata(path) {
                 Ok(metadata) => bytes += metadata.blocks() * 512,
-                // Logs and snapshots come and go meanwhile.
+                // Logs and snapshots are deleted concurrently.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return named(path, Err(error)),
             }

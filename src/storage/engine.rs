@@ -1,7 +1,7 @@
-//! What a storage engine does for the write-ahead log; `sled_wal` and `raft_engine_wal` do it.
+//! The storage engine under the write-ahead log, implemented by `sled_wal` and `raft_engine_wal`.
 //!
-//! The same numbered, sealed records (`store_record`), heads and manifests lie in every engine, so
-//! that planning (`flusher`, `log_state`), replay and the checks at open (`engine_wal`) are shared.
+//! Every engine stores the same numbered, checksummed records (`store_record`), heads and manifests, so that
+//! planning (`flusher`, `log_state`), replay and the checks at open (`engine_wal`) are shared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,55 +12,47 @@ use raftcache_core::types::LogKey;
 pub use super::store_record::Numbered;
 use super::wal::Error;
 
-/// One change of what an engine holds. Those of a batch are done in order, all or none.
+/// One change to an engine's contents. The changes of a batch are applied in order, atomically.
 #[derive(Debug)]
 pub enum Change {
     /// A new record. Numbers of one log follow each other without a gap.
     Record {
-        /// Whose.
         log: LogKey,
-        /// Number of the record.
         seq: u64,
-        /// What it says.
         value: Numbered,
     },
-    /// The oldest records go; the head that stands for them replaces the one before.
+    /// Deletes the oldest records, and replaces the head that summarises them.
     Cut {
-        /// Whose.
         log: LogKey,
-        /// Numbers of the records that go.
         seqs: Range<u64>,
         /// Sealed bytes of the head.
         head: Vec<u8>,
     },
-    /// Everything of a log goes.
+    /// Deletes a whole log.
     Remove {
-        /// Which.
         log: LogKey,
     },
-    /// What the batch itself wrote.
+    /// The logs that this batch wrote, with the last record of each.
     Manifest {
-        /// Number of the batch.
         batch: u64,
-        /// Manifests of batches before this one go.
+        /// Manifests of earlier batches are deleted.
         keep_from: u64,
-        /// What it says.
         value: Numbered,
     },
 }
 
-/// How far a batch must get before it is written.
+/// How far a batch must get before `Engine::write` returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Until {
-    /// The engine knows it.
+    /// The engine's buffers.
     Buffer,
-    /// A killed process does not lose it.
+    /// The page cache: the batch survives a process crash.
     Kernel,
-    /// A power loss does not lose it, nor anything written before it.
+    /// The device: the batch and all earlier ones survive a power loss.
     Device,
 }
 
-/// A part of a log, as `Engine::read` shows it.
+/// A part of a log, as `Engine::read` yields it.
 #[derive(Debug)]
 pub enum Stored<'a> {
     /// The head: comes first if there is one.
@@ -69,7 +61,7 @@ pub enum Stored<'a> {
     Record(u64, &'a [u8]),
 }
 
-/// Takes the parts of a log.
+/// A visitor of the parts of a log.
 pub type Visit<'a> = &'a mut (dyn FnMut(Stored<'_>) -> Result<(), Error> + Send);
 
 /// When an engine's files are worth a call of `Engine::reclaim`.
@@ -83,7 +75,7 @@ pub struct ReclaimSizes {
 
 /// A storage engine. It may panic on damage: all calls but the drop of a clone are guarded.
 pub trait Engine: Send + Sync + Sized + 'static {
-    /// What `wal.engine` calls it, and the subdirectory that it keeps its files in.
+    /// The engine's name in `wal.engine`, and the name of its subdirectory.
     const NAME: &'static str;
     /// Sizes of its files.
     type Sizes: Default + Clone + Send + Sync + 'static;
@@ -95,17 +87,17 @@ pub trait Engine: Send + Sync + Sized + 'static {
     /// All manifests by the number of their batch, ascending.
     fn manifests(&self) -> Result<Vec<(u64, Vec<u8>)>, Error>;
 
-    /// Told once after `open` which logs the manifests know, with the number of each one's last
-    /// record (0: removed), so that it can check what it keeps about them.
+    /// Called once after `open` with the logs that the manifests list and the number of each one's last record (0:
+    /// removed), so that the engine can check its own metadata.
     fn expect(&self, logs: &BTreeMap<LogKey, u64>) -> Result<(), Error> {
         let _ = logs;
         Ok(())
     }
 
-    /// Shows a whole log; nothing if there is none.
+    /// Visits all parts of a log; none if the log does not exist.
     fn read(&self, log: LogKey, visit: Visit<'_>) -> Result<(), Error>;
 
-    /// All logs that are there.
+    /// The keys of all stored logs.
     fn logs(&self) -> Result<BTreeSet<LogKey>, Error>;
 
     /// Writes a batch, which may be empty. After an error the store is not written again.

@@ -1,10 +1,10 @@
 //! The log of `wal` and `wal-async` durability, over a storage engine.
 //!
-//! One engine for all groups, written and flushed by one thread (`flusher`). Each log is a row of
-//! records numbered without a gap (`store_record`). Both engines were seen to come up without what
-//! they had flushed, and to say nothing, after their newest file was damaged; so numbers,
-//! checksums, the order of entries, the manifests of the last batches and the flush mark are
-//! checked at open, and what does not fit is damage, never a shorter log.
+//! One engine serves all groups, written and flushed by one thread (`flusher`). Each log is a sequence of records
+//! numbered without a gap (`store_record`). If the newest file is damaged, both engines open without an error and
+//! without data that they had flushed. So record numbers, checksums, the order of entries, the manifests of the
+//! last batches and the flush mark are checked at open. A mismatch is reported as damage, never accepted as a
+//! shorter log.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -36,9 +36,9 @@ const ENGINES: [&str; 2] = [Sled::NAME, RaftEngine::NAME];
 pub struct EngineWal<E: Engine> {
     path: PathBuf,
     shared: Arc<Shared>,
-    /// What the manifests say of how far each log goes; 0: removed.
+    /// The last record of each log according to the manifests; 0: removed.
     expected: Mutex<BTreeMap<LogKey, u64>>,
-    /// `None` once closed. Held for moments, never across an await.
+    /// `None` once closed. Held briefly, never across an await.
     running: Mutex<Option<Running<E>>>,
 }
 
@@ -75,7 +75,7 @@ fn guarded<E: Engine, T: Send>(
     })
 }
 
-/// Makes the directory, and refuses one that another engine wrote.
+/// Creates the directory, and refuses one that another engine wrote.
 fn take_directory<E: Engine>(path: &Path) -> Result<(), Error> {
     let named = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
     std::fs::create_dir_all(path).map_err(named)?;
@@ -87,8 +87,7 @@ fn take_directory<E: Engine>(path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// What the manifests of a store say: how far each log must go (0: removed), and the number of the
-/// next batch.
+/// Reads the manifests. Returns the last record of each log (0: removed) and the number of the next batch.
 fn read_manifests<E: Engine>(
     path: &Path,
     engine: &E,
@@ -118,7 +117,7 @@ fn read_manifests<E: Engine>(
     Ok((expected, next_batch))
 }
 
-/// Reads the flush mark: a store that ends before it lost what was acknowledged.
+/// Reads the flush mark: a store that ends before it has lost acknowledged writes.
 fn open_mark(path: &Path, next_batch: u64) -> Result<FlushMark, Error> {
     let damaged = |detail: String| Error::DamagedStore { path: path.to_owned(), detail };
     let found = next_batch - 1;
@@ -240,7 +239,7 @@ impl<E: Engine> Wal for EngineWal<E> {
     /// Blocks on the device, behind what is queued.
     fn remove(&self, key: LogKey) -> Result<(), Error> {
         let (sender, receiver) = mpsc::sync_channel(1);
-        // The receiver waits below, so the send cannot fail while anyone cares for it.
+        // The receiver waits below, so the send cannot fail while the result is needed.
         let done: Done = Box::new(move |result| drop(sender.send(result)));
         self.shared.push(Item::Remove { key, done });
         receiver.recv().map_err(|_| Error::Closed)??;
@@ -251,7 +250,7 @@ impl<E: Engine> Wal for EngineWal<E> {
     fn keys(&self) -> Result<Vec<LogKey>, Error> {
         let engine = self.engine()?;
         let mut found = guarded::<E, _>(&self.path, || engine.logs())?;
-        // A log that vanished is still a log: opening it says that it is damaged.
+        // A log that vanished is still listed, so that opening it reports the damage.
         let expected = self.expected.lock();
         found.extend(expected.iter().filter(|(_, seq)| **seq > 0).map(|(key, _)| *key));
         Ok(found.into_iter().collect())

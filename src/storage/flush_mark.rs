@@ -1,9 +1,8 @@
 //! How far the write-ahead log was flushed, beside the engine's own files.
 //!
-//! An engine whose newest bytes are damaged comes up with an earlier state and says nothing. The
-//! number of the last flushed batch, written here after each flush, tells such a state from a whole
-//! one. The mark is not synced by itself: it never runs ahead of the log; a power loss may leave it
-//! some seconds behind, a process crash never does.
+//! An engine whose newest bytes are damaged silently opens with an earlier state. The number of the last flushed
+//! batch, written here after each flush, detects that. The mark itself is not synced. It never runs ahead of the
+//! log; a power loss may leave it some seconds behind, a process crash never does.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -11,7 +10,6 @@ use std::path::Path;
 
 const MARK_BYTES: usize = 12;
 
-/// The mark of one store.
 #[derive(Debug)]
 pub(super) struct FlushMark {
     file: File,
@@ -27,14 +25,14 @@ fn encode(batch: u64) -> [u8; MARK_BYTES] {
 }
 
 impl FlushMark {
-    /// Opens the mark, or makes one that says 0 if `may_begin`: beside batches a mark that is
-    /// missing is damage, at each attempt. `InvalidData` if it is damaged.
+    /// Opens the mark, or creates it at 0 if `may_create`. In a store that has batches, a missing mark is damage at
+    /// every attempt. Fails with `InvalidData` on damage.
     pub(super) fn open(path: &Path, may_begin: bool) -> io::Result<Self> {
         let mut file =
             File::options().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
-        // No bytes, or zeros: the power went before the first mark reached the device.
+        // No bytes, or zeros: power was lost before the first mark reached the device.
         if bytes.iter().all(|b| *b == 0) && bytes.len() <= MARK_BYTES {
             if !may_begin {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "flush mark is missing"));
@@ -57,7 +55,7 @@ impl FlushMark {
         self.batch
     }
 
-    /// Notes that every batch up to `batch` is flushed; call it after the flush.
+    /// Records that every batch up to `batch` is flushed; call it after the flush.
     pub(super) fn advance(&mut self, batch: u64) -> io::Result<()> {
         assert!(batch >= self.batch, "the flush mark only grows");
         if batch > self.batch { self.write(batch) } else { Ok(()) }

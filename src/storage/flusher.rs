@@ -28,11 +28,8 @@ use crate::runtime::clock::{Instant, now};
 /// wake-up and a write for each entry.
 const LINGER: std::time::Duration = std::time::Duration::from_millis(5);
 
-/// Work for the flusher.
 pub(super) enum Item {
-    /// Change a log.
     Change { key: LogKey, op: WalOp, done: Done },
-    /// Delete a log.
     Remove { key: LogKey, done: Done },
 }
 
@@ -46,8 +43,8 @@ struct Queue {
     broken: Option<Error>,
 }
 
-/// What the callers and the flusher share. Both locks are `parking_lot`: held for moments, never
-/// across an await, `queue` never while `logs` is held.
+/// State shared by the callers and the flusher. Both locks are `parking_lot`: held briefly, never across an await.
+/// `queue` is never locked while `logs` is held.
 pub(super) struct Shared {
     queue: Mutex<Queue>,
     wake: Condvar,
@@ -74,11 +71,11 @@ impl Shared {
         Error::DamagedStore { path: self.path.clone(), detail }
     }
 
-    /// Queues work, or says why not. Never waits for the device.
+    /// Queues an item, or calls its callback with the error. Never waits for the device.
     ///
-    /// Over `WAL_QUEUE_MAX` it fails at once, and the log of a refused change is poisoned (what
-    /// follows would leave a gap). The groups bound what they have in flight far below that, so
-    /// only a device that hangs leads there.
+    /// Over `WAL_QUEUE_MAX` it fails at once, and the log of a refused change is poisoned (later changes would
+    /// leave a gap). The groups bound what they have in flight far below that, so only a device that hangs leads
+    /// there.
     pub(super) fn push(&self, item: Item) {
         let refused = {
             let mut queue = self.queue.lock();
@@ -122,7 +119,7 @@ impl Shared {
         }
     }
 
-    /// Fails what is still queued.
+    /// Fails all queued items.
     fn refuse_rest(&self, error: &Error) {
         let rest = std::mem::take(&mut self.queue.lock().items);
         for item in rest {
@@ -132,8 +129,8 @@ impl Shared {
     }
 }
 
-/// Uses the engine, which may assert on damage and on a device that refuses: a panic in it is a
-/// failure of the store, not of the node. State after a failure is not used again.
+/// Calls the engine, which may assert on damage and on I/O errors: a panic in it is a failure of the store, not of
+/// the node. State after a failure is not used again.
 pub(super) fn catch_panic<E: Engine>(
     shared: &Shared,
     f: impl FnOnce() -> Result<(), Error>,
@@ -188,7 +185,7 @@ impl Item {
     }
 }
 
-/// The flusher's own side.
+/// The state of the flusher thread.
 pub(super) struct Flusher<E> {
     pub(super) shared: Arc<Shared>,
     pub(super) engine: Arc<E>,
@@ -199,23 +196,23 @@ pub(super) struct Flusher<E> {
     pub(super) next_batch: u64,
     /// Number of the last record of each log, opened or not; 0: removed.
     pub(super) reach: BTreeMap<LogKey, u64>,
-    /// Something was handed to the engine that did not reach the device.
+    /// The engine has writes that have not reached the device.
     pub(super) dirty: bool,
-    /// When it must be; set under `FlushMode::Every` and at the end.
+    /// Deadline of the next flush; set under `FlushMode::Every` and at close.
     pub(super) flush_by: Option<Instant>,
 }
 
-/// An acknowledgement that is due, with its outcome as far as it is known.
+/// The callbacks of a batch, each with the result of planning its change.
 type Due = Vec<(LogKey, Done, Result<(), Error>)>;
 
-/// One batch in the making.
+/// A batch that is being planned.
 #[derive(Default)]
 struct Plan {
     changes: Vec<Change>,
     manifest: Manifest,
     due: Due,
     records: usize,
-    /// Something in it must be flushed before it is acknowledged.
+    /// The batch must be flushed before it is acknowledged.
     urgent: bool,
 }
 
@@ -281,7 +278,7 @@ impl<E: Engine> Flusher<E> {
         }
     }
 
-    /// Waits for work. An empty batch means a flush is due; `None` the end.
+    /// Waits for work. An empty batch means a flush is due; `None` means that the log is closed.
     fn wait(&mut self) -> Option<Vec<Item>> {
         let mut queue = self.shared.queue.lock();
         if !queue.closing && !queue.items.iter().any(Item::is_urgent) {
@@ -295,7 +292,7 @@ impl<E: Engine> Flusher<E> {
                 return Some(queue.take());
             }
             if queue.closing {
-                // The last flush, for what was written without one.
+                // The last flush, for unflushed writes.
                 self.flush_by = Some(now());
                 return self.dirty.then(Vec::new);
             }
@@ -313,7 +310,7 @@ impl<E: Engine> Flusher<E> {
     fn plan(&mut self, items: Vec<Item>) -> Plan {
         let mut plan = Plan::default();
         let mut logs = self.shared.logs.lock();
-        // Changes of one log that stand together become one packed value.
+        // The changes of one log in a batch become one packed value.
         let mut waiting: BTreeMap<LogKey, Vec<WalOp>> = BTreeMap::new();
         for item in items {
             plan.urgent |= item.is_urgent();
@@ -324,7 +321,7 @@ impl<E: Engine> Flusher<E> {
                     plan.due.push((key, done, Ok(())));
                 }
                 Item::Remove { key, done } => {
-                    // What was queued before it would go at once: it is not written at all.
+                    // Earlier changes of this log would be deleted at once, so they are not written.
                     waiting.remove(&key);
                     logs.remove(&key);
                     plan.manifest.push((key, 0));
@@ -368,9 +365,9 @@ impl<E: Engine> Flusher<E> {
         }
     }
 
-    /// Writes down which logs the batch reaches how far: if the engine loses some of the newest
-    /// values and keeps others, the logs that fell behind are known at the next start. Every few
-    /// batches it names all logs, so that a log that is lost as a whole is known as well.
+    /// Adds the manifest, which lists the last record of each log in the batch. If the engine loses some of the
+    /// newest values and keeps others, the next start detects the logs that fell behind. Every few batches the
+    /// manifest lists all logs, so that the loss of a whole log is detected too.
     fn plan_manifest(&mut self, plan: &mut Plan) {
         if plan.manifest.is_empty() {
             return;

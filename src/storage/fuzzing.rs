@@ -1,5 +1,5 @@
-//! The parsers of what lies on disks, for `tests/fuzz`: records of the log stores, snapshot files, the
-//! small files of a data directory. Checksums are made right first, as those of a wrong writer would be.
+//! Fuzz targets (`tests/fuzz`) for the on-disk formats: log records, snapshot files and the small files of a data
+//! directory. Inputs get valid checksums first, as the output of a buggy writer would have.
 
 use std::fmt::Debug;
 
@@ -14,7 +14,7 @@ use super::{identity, replicas_started, shortened_replicas, snapshot_format};
 
 const KEY: LogKey = LogKey { group: GroupId(3), replica: ReplicaId(300) };
 
-/// One sound input of each kind: a byte that names the kind, and its body.
+/// One valid input of each kind: a byte that names the kind, and its body.
 pub fn sound() -> Vec<Vec<u8>> {
     let marker = Bytes::from_static(b"marker");
     let payload = Bytes::from_static(b"payload");
@@ -48,7 +48,7 @@ pub fn sound() -> Vec<Vec<u8>> {
     (0_u8..).zip(kinds).map(|(kind, body)| [&[kind][..], &body].concat()).collect()
 }
 
-/// What is decoded is encoded and decoded again, and is the same.
+/// Asserts that a decoded value survives a round trip. False if decoding failed.
 fn same<T: PartialEq + Debug, E>(
     decoded: Result<T, E>,
     again: impl FnOnce(&T) -> Result<T, E>,
@@ -58,11 +58,11 @@ fn same<T: PartialEq + Debug, E>(
     true
 }
 
-/// Feeds an input to the parser that its first byte names; true if it was understood.
+/// Feeds an input to the parser that its first byte names; true if the input decoded.
 ///
 /// # Panics
 ///
-/// If what was understood is not the same once it is encoded and decoded again.
+/// If a decoded value does not survive a round trip.
 pub fn take(input: &[u8]) -> bool {
     let Some((kind, body)) = input.split_first() else { return false };
     let sealed = |key: &[u8]| {

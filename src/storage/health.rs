@@ -1,9 +1,9 @@
-//! Whether a node's disk can be written, and what follows from it.
+//! The health of a node's disk: failures, low space and recovery.
 //!
-//! Storage is crash-only (`docs/adr/0003-crash-only-storage.md`): the first failure ends the present
-//! *life* of the storage. Everything durable stops as if the process had crashed, and begins again in
-//! the next life, once the disk takes writes. Who uses the storage holds a `Reporter` of its life, so
-//! that what an earlier life says late counts no more.
+//! Storage is crash-only (`docs/adr/0003-crash-only-storage.md`): the first failure ends the current *storage
+//! epoch*. Everything durable stops as if the process had crashed, and restarts in the next epoch, once the disk is
+//! writable. Each user of the storage holds a `Reporter` of its epoch, so that late reports from an earlier epoch
+//! are ignored.
 
 use std::fmt::Display;
 use std::io;
@@ -19,15 +19,13 @@ use super::wal_slot::WalSlot;
 use crate::metrics::Metrics;
 use crate::runtime::watch;
 
-/// Room must grow above the reserve by this part of it before a node leads again: no flapping.
+/// Against flapping, free space must exceed the reserve by `1 / HYSTERESIS` of it before a node leads again.
 const HYSTERESIS: u64 = 4;
 
-/// Less room than the reserve.
+/// Free space is below the reserve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LowSpace {
-    /// Bytes left.
     pub free_bytes: u64,
-    /// Bytes that should be.
     pub reserve_bytes: u64,
 }
 
@@ -39,7 +37,7 @@ impl Display for LowSpace {
     }
 }
 
-/// What follows from the space that is left. Pure.
+/// Decides whether space is low. `before` is the previous decision.
 ///
 /// Low begins below the reserve and ends a quarter above it; a reserve of 0 is never low.
 pub fn judge_space(before: bool, free_bytes: Option<u64>, reserve_bytes: u64) -> Option<LowSpace> {
@@ -51,29 +49,28 @@ pub fn judge_space(before: bool, free_bytes: Option<u64>, reserve_bytes: u64) ->
     (free_bytes < line).then_some(LowSpace { free_bytes, reserve_bytes })
 }
 
-/// Why the storage stands still.
+/// Why the storage is stalled.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stall {
-    /// What the disk said last.
+    /// The most recent error.
     pub why: String,
-    /// Acknowledged writes may be gone from this disk although the logs look whole: only possible
-    /// where writes are acknowledged before they are flushed. Then the replicas must come back
-    /// under new ids, which takes a restart of the process.
+    /// Acknowledged writes may be lost although the logs look intact. This is only possible if writes are
+    /// acknowledged before they are flushed. The replicas must then rejoin under new ids, which needs a restart of
+    /// the process.
     pub lost: bool,
 }
 
-/// What is known of the storage.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Health {
-    /// Counts the storage's lives; the first is 0.
+    /// The storage epoch, from 0.
     pub life: u64,
-    /// Set while it stands still.
+    /// Set while the storage is stalled.
     pub stall: Option<Stall>,
     /// Set while there is less space than the reserve.
     pub low: Option<LowSpace>,
 }
 
-/// The health of a node's storage. One a node.
+/// The health of a node's storage. One per node.
 #[derive(Debug)]
 pub struct StorageHealth {
     state: watch::Sender<Health>,
@@ -82,7 +79,7 @@ pub struct StorageHealth {
     unflushed: bool,
 }
 
-/// The storage as one life of it sees it. Cheap to clone.
+/// Reports failures on behalf of one storage epoch. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Reporter {
     health: Arc<StorageHealth>,
@@ -90,7 +87,7 @@ pub struct Reporter {
 }
 
 impl StorageHealth {
-    /// Of a storage that works. `unflushed`: writes are acknowledged before they are flushed.
+    /// Starts healthy. `unflushed`: writes are acknowledged before they are flushed.
     pub fn new(metrics: Arc<Metrics>, unflushed: bool) -> Arc<Self> {
         Arc::new(StorageHealth { state: watch::Sender::default(), metrics, unflushed })
     }
@@ -100,34 +97,34 @@ impl StorageHealth {
         self.unflushed
     }
 
-    /// What is known now, and every change.
+    /// Subscribes to the health state.
     pub fn watch(&self) -> watch::Receiver<Health> {
         self.state.subscribe()
     }
 
-    /// Why the storage stands still, if it does.
+    /// The current stall, if any.
     pub fn stall(&self) -> Option<Stall> {
         self.state.borrow().stall.clone()
     }
 
-    /// For those who use the storage in its present life.
+    /// A reporter for the current epoch.
     pub fn reporter(self: &Arc<Self>) -> Reporter {
         Reporter { health: Arc::clone(self), life: self.state.borrow().life }
     }
 
-    /// Begins the next life; it still stands still until `healed`.
+    /// Starts the next epoch. The storage stays stalled until `mark_recovered`.
     pub fn next_life(&self) {
         self.state.send_modify(|health| health.life += 1);
     }
 
-    /// The disk takes writes again and the logs are open.
+    /// Ends the stall: the disk is writable and the logs are open.
     pub fn healed(&self) {
         self.metrics.storage_stalled.set(0);
         self.state.send_if_modified(|health| health.stall.take().is_some());
         tracing::info!("the disk takes writes again: replicas start");
     }
 
-    /// The disk still does not; logged when the reason is another one.
+    /// Updates the reason of the stall, and logs it if it changed.
     pub fn still(&self, why: String) {
         self.state.send_if_modified(|health| match &mut health.stall {
             Some(stall) if stall.why != why => {
@@ -139,7 +136,7 @@ impl StorageHealth {
         });
     }
 
-    /// Notes how much space there is; logged when it becomes low and when it is enough again.
+    /// Records the free space. Logs when it becomes low and when it is sufficient again.
     pub fn see_disk_pressure(
         &self,
         free_bytes: Option<u64>,
@@ -167,13 +164,13 @@ impl StorageHealth {
 }
 
 impl Reporter {
-    /// Of a storage that nobody watches: for tests and tools that run replicas by themselves.
+    /// A reporter that nobody observes, for tests and tools that run replicas without a node.
     pub fn unwatched(metrics: Arc<Metrics>) -> Self {
         StorageHealth::new(metrics, false).reporter()
     }
 
-    /// The storage failed in a way that only a new life mends. The first such report of a life is
-    /// logged and stops everything durable.
+    /// Reports a failure that needs a new epoch. The first report of an epoch is logged and stops everything
+    /// durable.
     pub fn failed(&self, what: &'static str, error: &(impl Display + ?Sized), kind: io::ErrorKind) {
         let health = &self.health;
         let lost = health.unflushed && !disk::refused_beforehand(kind);
@@ -189,13 +186,13 @@ impl Reporter {
         });
     }
 
-    /// Something could not be written that can wait.
+    /// Reports a failed write that can be retried later.
     pub fn hiccup(&self, what: &'static str, error: &(impl Display + ?Sized)) {
         self.health.metrics.storage_errors.with_label_values(&[what]).inc();
         tracing::warn!(what, %error, "the disk failed; tried again later");
     }
 
-    /// True once the storage failed, or has begun another life.
+    /// True once this epoch has ended: the storage failed, or a later epoch has started.
     pub fn is_over(&self) -> bool {
         over(&self.health.state.borrow(), self.life)
     }
@@ -212,34 +209,32 @@ fn over(health: &Health, life: u64) -> bool {
     health.life != life || health.stall.is_some()
 }
 
-/// Everything of a node that lies on its disk. All calls but `health`'s block on the device.
+/// The on-disk state of a node. All calls except those of `health` block on the device.
 #[derive(Debug)]
 pub struct NodeStorage {
     /// The disk of the data directory.
     pub disk: Arc<dyn Disk>,
-    /// The data directory.
     pub data_dir: std::path::PathBuf,
-    /// Room that must stay free, bytes; 0 looks at nothing.
+    /// Space that must stay free; 0 disables the check.
     pub reserve_bytes: u64,
     /// Log of the controller's replica: always durable.
     pub control_wal: Arc<WalSlot>,
     /// Log of the shards' replicas; `None` in `memory` durability.
     pub shard_wal: Option<Arc<WalSlot>>,
-    /// Whose directory it is; `None` in simulations, where nobody can put another one in its place.
+    /// `None` in simulations, where the directory cannot be swapped for another.
     pub identity: Option<Arc<Identity>>,
-    /// What is known of the disk.
     pub health: Arc<StorageHealth>,
-    /// Replicas that are kept although they are served no more; past it the oldest are deleted.
+    /// Limit on replicas that are set aside; beyond it the oldest are deleted.
     pub set_aside_replicas_max: usize,
 }
 
 impl NodeStorage {
-    /// The logs, by name.
+    /// The controller's log, then the shards' log if there is one.
     pub fn slots(&self) -> impl Iterator<Item = &Arc<WalSlot>> {
         std::iter::once(&self.control_wal).chain(&self.shard_wal)
     }
 
-    /// Closes the logs as they are.
+    /// Closes the logs. Errors are only logged.
     pub fn close(&self) {
         for slot in self.slots() {
             if let Err(error) = slot.close() {
@@ -251,12 +246,12 @@ impl NodeStorage {
     /// Bytes left on the disk.
     ///
     /// # Errors
-    /// The device does not say.
+    /// The file system cannot be queried.
     pub fn free_bytes(&self) -> io::Result<Option<u64>> {
         self.disk.free_bytes(&self.data_dir)
     }
 
-    /// Sets the gauges of what is used.
+    /// Updates the disk usage gauges.
     ///
     /// # Errors
     /// A directory cannot be read.
@@ -275,11 +270,11 @@ impl NodeStorage {
         Ok(())
     }
 
-    /// Opens the logs again if the disk takes writes, in the storage's next life.
+    /// Reopens the logs in the next epoch, if the disk is writable.
     ///
     /// # Errors
-    /// In words, why not: the disk is read-only, has less space than the reserve, is another one, or
-    /// a log cannot be opened.
+    /// The reason as text: the disk is read-only, has less space than the reserve or holds another store, or a log
+    /// cannot be opened.
     pub fn try_heal(&self) -> Result<(), String> {
         if self.health.stall().is_some_and(|stall| stall.lost) {
             return self.remember_loss();
@@ -292,7 +287,7 @@ impl NodeStorage {
         if let Some(low) = judge_space(false, free, self.reserve_bytes) {
             return Err(low.to_string());
         }
-        // In case that pages were dropped which the device never took.
+        // The page cache may hold pages that never reached the device.
         self.drop_cached();
         self.health.next_life();
         for slot in self.slots() {
@@ -308,14 +303,14 @@ impl NodeStorage {
         for slot in self.slots() {
             let dir: &Path = &self.data_dir.join(slot.name());
             if let Err(error) = self.disk.drop_cached(dir) {
-                // Some file systems do not know of it; what is read is then what was written.
+                // Some file systems do not support this; reads then return what was written.
                 tracing::debug!(%error, log = slot.name(), "cached pages are not dropped");
             }
         }
     }
 
-    /// Acknowledged writes may be lost: the next life of the process tells the cluster, and the
-    /// replicas come back under new ids.
+    /// Records that acknowledged writes may be lost. After a restart the node reports this to the cluster, and the
+    /// replicas rejoin under new ids.
     fn remember_loss(&self) -> Result<(), String> {
         const RESTART: &str = "acknowledged writes that were not flushed may be lost: restart the \
             node, so that its replicas come back under new ids";

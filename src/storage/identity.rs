@@ -1,4 +1,4 @@
-//! Who a data directory is: its random name, how often it was started, and how it last stopped.
+//! The identity of a data directory: its random store id, its start count, and how the last process stopped.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -12,8 +12,8 @@ use raftcache_core::types::{NodeId, wire};
 
 use super::disk::{self, Disk};
 
-/// Of the directory as a whole: it changes also where what a logged entry does has changed, for a replica
-/// that applies old entries anew would differ from one that had applied them (INV-3).
+/// Format version of the whole directory. It also changes when the effect of a log entry changes, because a replica
+/// that replays old entries would differ from one that applied them earlier (INV-3).
 const FORMAT: u8 = 17;
 const FILE: &str = "identity";
 /// Longest identity file, bytes.
@@ -22,50 +22,40 @@ const BYTES_MAX: u64 = 4096;
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The device refused.
     #[error("data directory: {0}")]
     Io(#[from] io::Error),
-    /// Another process uses it.
     #[error("data directory {0} is in use by another process")]
     InUse(PathBuf),
-    /// A file in it is not as it was written: quarantine the directory and rejoin as a new store.
+    /// A file is damaged: set the directory aside and rejoin as a new store.
     #[error("{path} is damaged: {detail}")]
     Damaged {
-        /// Which file.
         path: PathBuf,
-        /// What was found.
         detail: String,
     },
-    /// It is that of another node.
+    /// The directory belongs to another node.
     #[error(
         "data directory {dir} belongs to node {owner}, but this is node {node}: give each node a \
          node.data_dir of its own, and keep its node.id"
     )]
     OtherNode {
-        /// The directory.
         dir: PathBuf,
-        /// Whose it is.
         owner: u64,
-        /// Who was to use it.
         node: u64,
     },
-    /// Another build made it.
+    /// A build with another format version wrote the directory.
     #[error(
         "{path} says format {format}; this build knows {expected}: what its log holds would be applied \
          differently. Start with the build that made it, or with an empty data directory"
     )]
     Format {
-        /// Which file.
         path: PathBuf,
-        /// What it says.
         format: u64,
-        /// What this build writes.
         expected: u8,
     },
 }
 
 impl Error {
-    /// A file that does not decode.
+    /// The error for a file that does not decode.
     fn of_wire(path: &Path, error: wire::Error) -> Self {
         let path = path.to_owned();
         match error {
@@ -77,14 +67,14 @@ impl Error {
     }
 }
 
-/// Checksum before the rest; both small files of this directory are sealed so.
+/// Prepends a checksum. The small files of a data directory all use this framing.
 pub(super) fn seal(body: &[u8]) -> Vec<u8> {
     let mut out = crc32c::crc32c(body).to_le_bytes().to_vec();
     out.extend_from_slice(body);
     out
 }
 
-/// Checks and takes off the checksum.
+/// Verifies and strips the checksum.
 pub(super) fn unseal(bytes: Vec<u8>) -> Result<Bytes, wire::Error> {
     let mut input = Bytes::from(bytes);
     let crc = wire::get_u32(&mut input, "checksum")?;
@@ -95,22 +85,22 @@ pub(super) fn unseal(bytes: Vec<u8>) -> Result<Bytes, wire::Error> {
     }
 }
 
-/// How the directory was left by the process before.
+/// How the previous process left the directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Previous {
-    /// Boot of the operating system it ran under, if that was known.
+    /// Boot id of the operating system at the time, if known.
     pub boot_id: Option<String>,
-    /// It stopped in order, everything flushed.
+    /// The process shut down cleanly, with everything flushed.
     pub clean: bool,
-    /// It acknowledged before flushing (`wal-async`).
+    /// The process acknowledged writes before flushing them (`wal-async`).
     pub unflushed: bool,
-    /// It knew of lost writes, and had not noted yet which replicas they belonged to.
+    /// The process knew of lost writes, and had not yet recorded the affected replicas.
     pub loss_unnoted: bool,
 }
 
 impl Previous {
-    /// Whether the operating system may have gone down under it, so that what was written but not
-    /// flushed is lost. Not known counts as yes.
+    /// Whether the operating system may have crashed during that run and lost unflushed writes. An unknown boot id
+    /// counts as a crash.
     pub fn lost_unflushed(&self, boot_id: Option<&str>) -> bool {
         !self.clean && (boot_id.is_none() || self.boot_id.as_deref() != boot_id)
     }
@@ -122,12 +112,12 @@ pub fn boot_id() -> Option<String> {
     Some(text.trim().to_owned())
 }
 
-/// What a data directory says of itself.
+/// The contents of the identity file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
-    /// Random name of the store.
+    /// Random id of the store.
     pub store_id: u128,
-    /// The node whose directory it is.
+    /// The node that owns the directory.
     pub node: NodeId,
     /// Starts so far.
     pub starts: u64,
@@ -140,18 +130,18 @@ pub struct Found {
 pub struct Identity {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// Random name, drawn once: another one is another store, whose logs are gone.
+    /// Random, drawn once. A different id means a different store, without the old logs.
     pub store_id: u128,
     node: NodeId,
     /// Starts of this store so far, this one included: 1 is the first.
     pub incarnation: u64,
-    /// How the process before left it, `None` at the first start.
+    /// `None` at the first start.
     pub previous: Option<Previous>,
     boot_id: Option<String>,
     /// Writes are acknowledged before they are flushed.
     unflushed: bool,
-    /// Writes were lost, and it is not noted yet whose (`ReplicasStarted`): kept over restarts until it
-    /// is.
+    /// Writes were lost, and `ReplicasStarted` does not yet list the affected replicas. Survives restarts until it
+    /// does.
     loss_unnoted: AtomicBool,
 }
 
@@ -202,10 +192,10 @@ pub(super) fn decode(bytes: Vec<u8>) -> Result<Found, wire::Error> {
     Ok(Found { store_id: u128::from(high) << 64 | u128::from(low), node, starts, previous })
 }
 
-/// Reads what `dir` says of itself and changes nothing; `None` if it is new.
+/// Reads the identity file of `dir` without changing anything; `None` if there is none.
 ///
 /// # Errors
-/// It cannot be read, is damaged, or is of another build.
+/// The file cannot be read, is damaged, or has another format version.
 pub fn look(disk: &dyn Disk, dir: &Path) -> Result<Option<Found>, Error> {
     let path = dir.join(FILE);
     match disk::read_small(disk, &path, BYTES_MAX)? {
@@ -214,7 +204,7 @@ pub fn look(disk: &dyn Disk, dir: &Path) -> Result<Option<Found>, Error> {
     }
 }
 
-/// As `look`, for `node` to use it.
+/// As `look`, and checks that the directory belongs to `node`.
 ///
 /// # Errors
 /// As `look`; `OtherNode` if it belongs to another node.
@@ -229,9 +219,9 @@ pub fn look_as(disk: &dyn Disk, dir: &Path, node: NodeId) -> Result<Option<Found
 }
 
 impl Identity {
-    /// Takes `dir` into use for `node`: draws a store id by `draw` if it has none, counts the start, and
-    /// takes the clean mark off, durably. `boot_id` is that of the running system (see `boot_id`);
-    /// `unflushed` says that writes will be acknowledged before they are flushed.
+    /// Takes `dir` into use for `node`: gets a store id from `draw` if there is none, counts the start, and clears
+    /// the clean flag, durably. `boot_id` is that of the running system (see `boot_id`); `unflushed` says that
+    /// writes will be acknowledged before they are flushed.
     pub fn start(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -279,8 +269,8 @@ impl Identity {
         Ok(disk::replace(self.disk.as_ref(), &self.path, &bytes)?)
     }
 
-    /// Whether the directory is still this store: a file system that was unmounted, or another one
-    /// in its place, must not be taken for an empty one.
+    /// Checks that the directory still holds this store. An unmounted or replaced file system must not be mistaken
+    /// for an empty one.
     ///
     /// # Errors
     /// `Damaged` naming the file if it is gone, unreadable or of another store.
@@ -295,25 +285,25 @@ impl Identity {
         Ok(())
     }
 
-    /// The last thing before the process ends, after every log was closed.
+    /// Records a clean shutdown. Call it last, after every log is closed.
     pub fn mark_clean(&self) -> Result<(), Error> {
         self.write(true)
     }
 
-    /// Whether acknowledged writes of every replica here may be lost, and it is not noted yet replica by
-    /// replica: since this start, or since an earlier one that ended before it could.
+    /// Whether any replica here may have lost acknowledged writes, and the loss is not yet recorded per replica.
+    /// The loss may date from an earlier run.
     pub fn loss_unnoted(&self) -> bool {
         self.loss_unnoted.load(Ordering::Acquire)
     }
 
-    /// Writes of every replica here may be lost: remembered durably until it is noted whose.
+    /// Durably records that any replica here may have lost writes, until `clear_pending_loss`.
     pub fn note_loss(&self) -> Result<(), Error> {
         let before = self.loss_unnoted.swap(true, Ordering::AcqRel);
-        // What is not on the disk is not remembered: whoever asks again must not find it done.
+        // Restores the flag if the write fails, so that the next attempt writes again.
         self.write(false).inspect_err(|_| self.loss_unnoted.store(before, Ordering::Release))
     }
 
-    /// `ReplicasStarted` names the replicas, durably, before any other starts here.
+    /// Call it once `ReplicasStarted` durably lists the affected replicas, and before another replica starts here.
     pub fn loss_noted(&self) -> Result<(), Error> {
         if !self.loss_unnoted.swap(false, Ordering::AcqRel) {
             return Ok(());
@@ -329,7 +319,7 @@ pub struct DirLock {
 }
 
 impl DirLock {
-    /// Locks `dir`, making it if need be. The kernel frees the lock when the process ends.
+    /// Locks `dir`, creating it if needed. The kernel frees the lock when the process ends.
     pub fn acquire(dir: &Path) -> Result<Self, Error> {
         let named = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", dir.display()));
         std::fs::create_dir_all(dir).map_err(named)?;

@@ -17,9 +17,9 @@ pub(super) struct LogImage {
     pub(super) records: VecDeque<LogRecord>,
 }
 
-/// Checks that `records` continue a log whose last index is `last`; gives the new last index.
+/// Checks that `records` continue a log whose last index is `last`; returns the new last index.
 ///
-/// Records up to `floor` were purged already and may come again in replay: they are passed over.
+/// Records up to `floor` were purged already and may come again in replay: they are skipped.
 pub(super) fn check_append(
     last: Option<u64>,
     floor: Option<u64>,
@@ -79,7 +79,7 @@ impl LogImage {
         Ok(())
     }
 
-    /// As handed to the Raft layer.
+    /// Converts the log for the Raft layer.
     pub(super) fn into_recovered(self) -> Recovered {
         Recovered {
             fresh: false,

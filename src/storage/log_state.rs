@@ -1,4 +1,4 @@
-//! What is known of one log while it runs: which records an engine has of it, and what they need.
+//! The runtime state of one log: which records the engine holds, and which of them are still needed.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use super::wal::{Error, LogRecord, Recovered, WalOp};
 /// Bytes of entries after which a record is closed and the next begun. Well below sled's segment
 /// of 16 MiB: a larger value becomes a file of its own, with a flush of its own.
 const RECORD_BYTES_MAX: usize = 128 * 1024;
-/// Records that hold no entry any more are deleted by this many, or at a purge.
+/// Records without a live entry are deleted in groups of this size, or at a purge.
 const DELETABLE_MAX: usize = 64;
 
 /// One log of a store.
@@ -84,7 +84,7 @@ fn pack(ops: Vec<WalOp>) -> Vec<Vec<WalOp>> {
 }
 
 impl LogState {
-    /// A log that nobody wrote yet.
+    /// An empty log.
     pub(super) fn fresh(key: LogKey) -> Self {
         let head = Head { first_seq: 1, purged: None, vote: None, committed: None };
         let live = VecDeque::new();
@@ -116,8 +116,8 @@ impl LogState {
         self.poison.clone().map_or(Ok(()), Err)
     }
 
-    /// Adds what `ops` change to `changes`. Fails, changing nothing, if the log is poisoned or the entries do not
-    /// continue it.
+    /// Appends the engine changes for `ops` to `changes`. Fails, changing nothing, if the log is poisoned or the
+    /// entries do not continue it.
     pub(super) fn plan(&mut self, ops: Vec<WalOp>, changes: &mut Vec<Change>) -> Result<(), Error> {
         self.check()?;
         self.check_order(&ops)?;
@@ -145,7 +145,7 @@ impl LogState {
         self.head.purged.as_ref().map(|(index, _)| *index)
     }
 
-    /// Where the log ends after `op`.
+    /// The last index of the log after `op`.
     fn last_after(
         last: Option<u64>,
         floor: Option<u64>,
@@ -195,8 +195,8 @@ impl LogState {
         }
     }
 
-    /// Deletes the oldest records whose entries are all purged. What else they said stands in the
-    /// head, which is written in the same batch; replaying younger records over it ends the same.
+    /// Deletes the oldest records whose entries are all purged. Their vote, commit index and purge are kept in the
+    /// head, which is written in the same batch. Replaying the later records over the head gives the same state.
     fn delete_old(&mut self, purges: bool, changes: &mut Vec<Change>) {
         let floor = self.purge_index();
         let deletable = self.live.iter().take_while(|record| record.highest_index <= floor).count();
@@ -211,7 +211,7 @@ impl LogState {
     }
 }
 
-/// Rebuilds a log from what an engine shows of it.
+/// Rebuilds a log from the parts that `Engine::read` yields.
 #[derive(Debug)]
 pub(super) struct Replay {
     state: LogState,
@@ -224,7 +224,7 @@ impl Replay {
         Replay { state: LogState::fresh(key), image: LogImage::default(), fresh: true }
     }
 
-    /// Takes the next part; `Damaged` if it is not as it was written or not the next.
+    /// Applies the next part; `Damaged` if it is corrupt or out of sequence.
     pub(super) fn visit(&mut self, stored: Stored<'_>) -> Result<(), Error> {
         self.fresh = false;
         let log = self.state.key;
@@ -256,7 +256,7 @@ impl Replay {
         Ok(())
     }
 
-    /// The log as the flusher needs it, and as the Raft layer does.
+    /// Returns the flusher's state and the Raft layer's view of the log.
     pub(super) fn finish(self) -> (LogState, Recovered) {
         let Replay { mut state, image, fresh } = self;
         state.head.purged.clone_from(&image.purged);

@@ -10,7 +10,6 @@ use super::wal::{Done, Error, Recovered, Wal, WalOp};
 pub struct MemoryWal(());
 
 impl MemoryWal {
-    /// An engine that keeps nothing.
     pub fn new() -> Self {
         MemoryWal(())
     }

@@ -1,10 +1,9 @@
 //! L3: disk (trait, real, simulated), write-ahead logs, snapshot files.
 //!
-//! `wal` is the seam to the write-ahead log: `memory_wal` and `sim_wal` stand behind it, and
-//! `engine_wal`, the one that keeps it on disk, over `sled_wal` or `raft_engine_wal` (`engine` is
-//! what these two have in common). `disk` is the seam to plain files; `snapshot_files` and
-//! `identity` stand on it. `health` knows whether the disk can be
-//! written, and `wal_slot` opens a failed log again.
+//! `wal` defines the write-ahead log. `memory_wal`, `sim_wal` and `engine_wal` implement it; `engine_wal` stores it
+//! on disk through an `engine`, either `sled_wal` or `raft_engine_wal`. `disk` abstracts plain files, for
+//! `snapshot_files` and `identity`. `health` tracks whether the disk is writable, and `wal_slot` reopens a failed
+//! log.
 
 pub mod disk;
 pub mod engine;

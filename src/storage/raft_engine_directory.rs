@@ -1,7 +1,7 @@
-//! Which number raft-engine knows each log by. Append only, guarded by golden bytes.
+//! Maps each log to its raft-engine region number. Append only, guarded by golden bytes.
 //!
-//! raft-engine's numbers have 64 bits and a log's key has 96; and a number is never used twice, so
-//! that nothing of a removed log can turn up in a new one.
+//! raft-engine's numbers have 64 bits and a log's key has 96, so a table is needed. A number is never reused, so
+//! that no record of a removed log can reappear in a new one.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,9 @@ use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
 
 use super::store_record::{self as record, Error};
 
-/// Key of the directory, which is under its checksum.
+/// Key of the directory, covered by its checksum.
 pub(super) const KEY: &[u8] = b"directory";
-/// The number under which the directory and the manifests lie.
+/// The region that holds the directory and the manifests.
 pub(super) const META: u64 = 1;
 
 /// All logs of a store.
@@ -43,7 +43,7 @@ impl Directory {
         self.numbers.values().copied()
     }
 
-    /// Gives a log that has none the next number.
+    /// Assigns the next number to a new log.
     pub(super) fn add(&mut self, log: LogKey) -> u64 {
         let number = self.next;
         self.next += 1;

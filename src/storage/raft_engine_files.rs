@@ -1,12 +1,12 @@
-//! What raft-engine 0.4.2 believes of its files without a checksum, looked at before it opens them.
+//! Validates the fields that raft-engine 0.4.2 trusts without a checksum, before it opens its files.
 //!
 //! ```text
 //! file   magic 53 bytes, version u64 BE, alignment u64 BE, batches
 //! batch  length u56 BE, compression u8, offset of the items u64 BE, rest
 //! ```
 //!
-//! A wrong alignment makes it ask for any number of bytes, which ends the process; so may the
-//! length that it reads from a block which a wrong bit calls compressed. All else it checks.
+//! A corrupt alignment makes raft-engine allocate an arbitrary size, which aborts the process. So can the length
+//! that it reads from a block wrongly flagged as compressed. raft-engine checks all other fields itself.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 const VERSION: u64 = 2;
-/// Neither aligned nor compressed is what we ask for.
+/// Our configuration uses neither alignment nor compression.
 const ALIGNMENT: u64 = 0;
 const COMPRESSED: u64 = 1;
 /// Bytes of a batch's header, which its length includes.
@@ -23,12 +23,12 @@ const BATCH_HEADER: usize = 16;
 /// Why a file must not be opened.
 pub(super) type Finding = String;
 
-/// The end of a file after its last whole batch, which raft-engine cuts off: a process that was killed had
-/// begun to write a batch. What a kill leaves of the room allocated ahead, zeros, is none.
+/// A partial batch at the end of a file, left by a killed process; raft-engine truncates it. Preallocated zeros do
+/// not count.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Torn {
     pub(super) path: PathBuf,
-    /// Where it begins.
+    /// Offset of the partial batch.
     pub(super) at: u64,
 }
 
@@ -59,7 +59,7 @@ fn check_file(path: &Path) -> io::Result<Result<Option<Torn>, Finding>> {
     let mut file = BufReader::with_capacity(64 * 1024, file);
     let mut magic = [0; MAGIC.len()];
     let mut numbers = [[0; 8]; 2];
-    // What is not a file of its own, or shorter than a header, it handles.
+    // raft-engine itself handles a file with another magic or a short header.
     if !fill(&mut file, &mut magic)? || magic != MAGIC {
         return Ok(Ok(None));
     }
@@ -79,7 +79,7 @@ fn check_file(path: &Path) -> io::Result<Result<Option<Torn>, Finding>> {
         let word = word.try_into().map_or(0, u64::from_be_bytes);
         let (length, compression) = (word >> 8, word & 0xff);
         if length < BATCH_HEADER as u64 || length > bytes - at {
-            // Broken, or the zeros at the end: it goes no further either.
+            // A broken batch, or the trailing zeros: raft-engine stops here too.
             let zero = header == [0; BATCH_HEADER] && is_zero(&mut file)?;
             return Ok(Ok((!zero).then(|| Torn { path: path.to_owned(), at })));
         }
@@ -90,12 +90,12 @@ fn check_file(path: &Path) -> io::Result<Result<Option<Torn>, Finding>> {
         let rest = i64::try_from(length).map_err(io::Error::other)? - BATCH_HEADER as i64;
         file.seek_relative(rest)?;
     }
-    // What is left is shorter than a header.
+    // The rest is shorter than a header.
     let zero = is_zero(&mut file)?;
     Ok(Ok((!zero).then(|| Torn { path: path.to_owned(), at })))
 }
 
-/// Looks at all files in `dir`, if it is there. Tells which of them end in half a batch.
+/// Checks all files in `dir`, if it exists. Returns those that end in a partial batch.
 pub(super) fn check(dir: &Path) -> io::Result<Result<Vec<Torn>, Finding>> {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,

@@ -1,25 +1,24 @@
 //! raft-engine 0.4.2 (of TiKV) as the engine of the write-ahead log.
 //!
-//! A log is a "region" of raft-engine and its records are the region's "entries", numbered as the
-//! records are; the head is a value of the region. One more region holds the manifests and the
-//! directory of the logs. A batch is one of raft-engine's: all or none.
+//! A log is a "region" of raft-engine and its records are the region's "entries", numbered as the records are; the
+//! head is a value of the region. One more region holds the manifests and the directory of the logs. A batch is one
+//! atomic raft-engine batch.
 //!
-//! What raft-engine does that must be known here (read in its sources, 0.4.2):
-//! - It starts with the newest file cut off where a batch is broken, and drops every file before a
-//!   missing one, and says so in its log alone. After every `kill -9` it calls the zeros of the room that was
-//!   allocated ahead a corruption: `telemetry` leaves that out, and what is torn is told here. The flush mark, the numbers of the records and the
-//!   manifests tell (`engine_wal`). Its strict mode, `AbsoluteConsistency`, cannot be used: it
-//!   refuses the zeros that allocating ahead leaves behind the last batch of a killed process.
+//! Behaviour of raft-engine that this module depends on (from its sources, 0.4.2):
+//! - At open it truncates the newest file at a broken batch, drops every file before a missing one, and only logs
+//!   this. The flush mark, the record numbers and the manifests detect the loss (`engine_wal`).
+//! - After every `kill -9` it logs the preallocated zeros as corruption. `telemetry` filters that line, and this
+//!   module logs a batch that is really torn. The strict mode, `AbsoluteConsistency`, cannot be used, because it
+//!   refuses those zeros.
 //! - `Engine::sync` writes an empty batch, which returns before it syncs: `write` here never
 //!   relies on it.
-//! - The last block a thread has read is cached under file number, offset and length, whichever
-//!   store they are of: each store is read and written on threads of its own.
-//! - It believes some bytes without a checksum, and a wrong one can end the process
-//!   (`raft_engine_files`).
+//! - It caches the last block that a thread read by file number, offset and length, regardless of the store. So
+//!   each store is read and written on threads of its own.
+//! - It trusts some bytes without a checksum, and a corrupt one can abort the process (`raft_engine_files`).
 //! - A read fails if the file of its record is deleted between the look-up and the read.
-//! - A failed sync panics: the flusher takes that as the end of the store.
-//! - The record of a deletion may be dropped before the last copy of what it deletes, so old
-//!   records may come back after a restart: those below the head are passed over.
+//! - A failed sync panics: the flusher treats that as a failure of the store.
+//! - The record of a deletion may be dropped before the last copy of what it deletes, so old records may come back
+//!   after a restart: those below the head are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -40,7 +39,7 @@ use super::{raft_engine_files as files, store_record as record};
 
 /// Key of a log's head.
 const HEAD: &[u8] = b"head";
-/// Key of a value that is written for the sake of the sync.
+/// Key of a dummy value that forces a sync.
 const SYNCED: &[u8] = b"synced";
 /// Records read at a time.
 const READ_RECORDS: u64 = 64;
@@ -51,9 +50,9 @@ pub type RaftEngineWal = EngineWal<RaftEngine>;
 /// Sizes of raft-engine's files, bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sizes {
-    /// A file that has reached it is closed and the next begun.
+    /// Size at which a file is rotated.
     pub file_bytes: u64,
-    /// Above it files are given back: what is still needed of the oldest is written anew.
+    /// Above this total, the oldest files are deleted after their live records are rewritten.
     pub purge_bytes: u64,
 }
 
@@ -84,7 +83,7 @@ pub struct RaftEngine {
     engine: raft_engine::Engine,
     path: PathBuf,
     sizes: Sizes,
-    /// Changed by the flusher alone; held for moments.
+    /// Changed by the flusher alone; held briefly.
     directory: Mutex<Directory>,
     /// Held during `reclaim`, and by a read that is repeated because of it.
     reclaiming: Mutex<()>,
@@ -96,7 +95,7 @@ impl fmt::Debug for RaftEngine {
     }
 }
 
-/// An error in the words of the system: raft-engine has one of its own for each call, such as "nospace".
+/// The operating system's text for an error; raft-engine uses terse ones of its own, such as "nospace".
 fn told(error: &io::Error) -> String {
     let errno = match error.kind() {
         io::ErrorKind::StorageFull => Errno::NOSPC,
@@ -108,7 +107,7 @@ fn told(error: &io::Error) -> String {
     io::Error::from(errno).to_string()
 }
 
-/// What raft-engine's error means for the logs in `path`.
+/// Maps an error of raft-engine to an error of the store in `path`.
 fn engine_error(path: &Path, error: raft_engine::Error) -> Error {
     let what = match &error {
         raft_engine::Error::Io(e) => told(e),
@@ -118,8 +117,7 @@ fn engine_error(path: &Path, error: raft_engine::Error) -> Error {
     let io = |kind| Error::from(io::Error::new(kind, text.clone()));
     let damaged = || Error::DamagedStore { path: path.to_owned(), detail: error.to_string() };
     match &error {
-        // It cuts off a file that is not the newest, and has it open for reading: the end of that
-        // file is broken.
+        // raft-engine tried to truncate an older file, which it has open read-only: the end of that file is broken.
         raft_engine::Error::Io(e) if e.to_string() == "ftruncate" => damaged(),
         raft_engine::Error::Io(e) => io(e.kind()),
         raft_engine::Error::TryAgain(_) => io(io::ErrorKind::StorageFull),
@@ -148,7 +146,7 @@ impl RaftEngine {
         Error::DamagedStore { path: self.path.clone(), detail }
     }
 
-    /// Adds one change; true if the directory is another now.
+    /// Adds one change to `batch`; true if the directory changed.
     fn add(
         &self,
         directory: &mut Directory,
@@ -183,7 +181,7 @@ impl RaftEngine {
         Ok(changed)
     }
 
-    /// Shows the entries of a region from number `from` on, without the numbers.
+    /// Visits the entries of a region from number `from` on, without the numbers.
     fn entries(
         &self,
         region: u64,
@@ -218,8 +216,8 @@ impl RaftEngine {
     }
 }
 
-/// Reads every file and syncs it, before the engine looks: it cuts short what it cannot read as if it
-/// were torn, and what a killed process wrote without a sync must be on the device before it counts.
+/// Reads and syncs every file before the engine opens it. The engine would truncate an unreadable file as if it
+/// were torn, and the unsynced writes of a killed process must be durable before they count.
 fn settle(dir: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
@@ -250,7 +248,7 @@ impl Engine for RaftEngine {
         let torn = files::check(&dir)?
             .map_err(|detail| Error::DamagedStore { path: path.to_owned(), detail })?;
         for files::Torn { path, at } in torn {
-            // Whether anything that was acknowledged is missing, the flush mark tells.
+            // The flush mark detects whether acknowledged writes are missing.
             let file = path.display();
             tracing::info!(%file, at, "a batch was half written when the process ended: it is cut off");
         }
@@ -259,12 +257,12 @@ impl Engine for RaftEngine {
             dir: name.to_owned(),
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             recovery_threads: 2,
-            // Its mark of a compressed block is under no checksum (see `raft_engine_files`).
+            // No checksum covers the compression flag (see `raft_engine_files`).
             batch_compression_threshold: ReadableSize(0),
             target_file_size: ReadableSize(sizes.file_bytes),
             purge_threshold: ReadableSize(sizes.purge_bytes),
             purge_rewrite_threshold: Some(ReadableSize(sizes.purge_bytes / 2)),
-            // Space is given back, and a file never holds batches of an earlier life.
+            // Frees space, and keeps stale batches out of new files.
             enable_log_recycle: false,
             ..Config::default()
         };
@@ -307,7 +305,7 @@ impl Engine for RaftEngine {
                 self.damaged(format!("the directory of the logs is wrong about replica {log}"))
             );
         }
-        // What a dropped record of a deletion lets come back holds files: delete it again.
+        // A region that reappeared because its deletion record was dropped pins files: delete it again.
         let numbers: BTreeSet<u64> = directory.numbers().collect();
         let mut batch = LogBatch::default();
         let stray = |region: &u64| *region != META && !numbers.contains(region);

@@ -65,7 +65,7 @@ struct PassState {
     closing: bool,
 }
 
-/// The passes of one store. The lock is held for moments, never during a pass.
+/// The passes of one store. The lock is held briefly, never during a pass.
 #[derive(Debug, Default)]
 pub(super) struct Passes {
     state: Mutex<PassState>,

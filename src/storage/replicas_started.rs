@@ -1,6 +1,6 @@
-//! The replicas that ever started in a data directory, so that one that lost its log can tell: it
-//! must come back under a new id (a "blank restart" loses acknowledged writes). And those that are
-//! set aside: no longer served, and still on the disk.
+//! The replicas that ever started in a data directory, so that a replica that lost its log is detected. It must
+//! rejoin under a new id, because a "blank restart" loses acknowledged writes. The file also lists the replicas
+//! that are set aside: kept on disk, not served.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,6 @@ pub struct ReplicasStarted {
 /// A replica that is kept on the disk and not served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SetAside {
-    /// Which.
     pub key: LogKey,
     /// Wall clock when it was set aside, milliseconds since 1970.
     pub at_ms: u64,
@@ -39,11 +38,10 @@ pub struct SetAside {
 pub(super) struct Sets {
     /// Every replica that started here and is not set aside.
     pub(super) started: BTreeSet<LogKey>,
-    /// Those of them whose logs are gone. Told to the cluster at each registration, which changes
-    /// nothing once it knows; forgotten when no table places them here.
-    /// Invariant: a subset of `started`.
+    /// The started replicas whose logs are lost. Reported to the cluster at each registration, which is idempotent;
+    /// forgotten when no table places them here. Invariant: a subset of `started`.
     pub(super) lost: BTreeSet<LogKey>,
-    /// What is kept and not served, the oldest first. Invariant: none is in `started`.
+    /// The replicas that are set aside, oldest first. Invariant: none is in `started`.
     pub(super) set_aside: Vec<SetAside>,
 }
 
@@ -105,7 +103,7 @@ pub(super) fn decode(bytes: Vec<u8>) -> Result<Sets, wire::Error> {
 }
 
 impl ReplicasStarted {
-    /// Reads the set of the data directory `dir`, making that if need be.
+    /// Reads the set of the data directory `dir`, creating the directory if needed.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, Error> {
         disk.create_dir(dir)?;
         Self::look(disk, dir)
@@ -132,12 +130,12 @@ impl ReplicasStarted {
         self.sets.set_aside.iter().any(|aside| aside.key == key)
     }
 
-    /// What is kept and not served, the oldest first.
+    /// The replicas that are set aside, oldest first.
     pub fn set_aside(&self) -> &[SetAside] {
         &self.sets.set_aside
     }
 
-    /// Notes, durably, that `key` is kept and no longer served: it never starts again.
+    /// Durably marks `key` as set aside: it never starts again.
     pub fn note_set_aside(&mut self, key: LogKey, at_ms: u64) -> Result<(), Error> {
         if self.is_set_aside(key) {
             return Ok(());
@@ -149,7 +147,7 @@ impl ReplicasStarted {
         self.replace(sets)
     }
 
-    /// All that are not set aside, in order.
+    /// The started replicas that are not set aside, in order.
     pub fn keys(&self) -> impl Iterator<Item = LogKey> + '_ {
         self.sets.started.iter().copied()
     }
@@ -164,8 +162,8 @@ impl ReplicasStarted {
         self.sets.lost.iter().copied()
     }
 
-    /// Notes, durably, which replicas of shards have no log among `present`: call it once, before any
-    /// replica starts. Those newly lost.
+    /// Durably marks the shard replicas without a log in `present` as lost, and returns the newly lost ones. Call
+    /// it once, before any replica starts.
     pub fn take_stock(&mut self, present: &BTreeSet<LogKey>) -> Result<Vec<LogKey>, Error> {
         let Sets { started, lost, .. } = &self.sets;
         let shards = started.iter().filter(|key| key.group != GroupId::CONTROLLER);
@@ -177,14 +175,14 @@ impl ReplicasStarted {
         Ok(missing)
     }
 
-    /// Notes, durably, that the logs of `keys` are gone.
+    /// Durably marks the logs of `keys` as lost.
     pub fn note_lost(&mut self, keys: &[LogKey]) -> Result<(), Error> {
         let mut sets = self.sets.clone();
         sets.lost.extend(keys.iter().filter(|key| sets.started.contains(key)));
         self.change(sets)
     }
 
-    /// Forgets, durably, those of the set aside that `keep` is false for.
+    /// Durably forgets the set-aside replicas for which `keep` is false.
     pub fn retain_set_aside(&mut self, keep: impl Fn(LogKey) -> bool) -> Result<(), Error> {
         let mut sets = self.sets.clone();
         sets.set_aside.retain(|aside| keep(aside.key));
@@ -195,8 +193,8 @@ impl ReplicasStarted {
         if sets == self.sets { Ok(()) } else { self.replace(sets) }
     }
 
-    /// Notes, durably, that `key` starts: call it before the replica speaks to anyone. False if it
-    /// had been noted before.
+    /// Durably records that `key` starts. Call it before the replica sends any message. False if it was already
+    /// recorded.
     pub fn insert(&mut self, key: LogKey) -> Result<bool, Error> {
         let mut sets = self.sets.clone();
         let new = sets.started.insert(key);

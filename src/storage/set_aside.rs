@@ -1,18 +1,16 @@
-//! Whole stores that are kept on the disk and no longer served, in the subdirectory `set-aside` of a
-//! data directory: damaged ones, and those that the operator let go. Nothing here is ever read by a
-//! node. Single replicas that are set aside stay in their store (`replicas_started`).
+//! Whole stores that are kept on the disk and no longer served, in the subdirectory `set-aside` of a data
+//! directory: damaged ones, and those that the operator discarded. Nothing here is ever read by a node. Single
+//! replicas that are set aside stay in their store (`replicas_started`).
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The subdirectory.
 const DIR: &str = "set-aside";
 
 /// Why a store was set aside.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Why {
-    /// It was damaged.
     Damaged,
     /// The operator allowed it (`wal.discard_logs`).
     Discarded,
@@ -30,7 +28,7 @@ impl Why {
 /// A store that was set aside.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoreAside {
-    /// They are numbered in the order in which they were set aside.
+    /// Stores are numbered in the order in which they were set aside.
     number: u64,
     /// Its directory, `set-aside/<number>-<why>`.
     pub path: PathBuf,
@@ -50,7 +48,7 @@ pub fn stores(data_dir: &Path) -> io::Result<Vec<StoreAside>> {
         let entry = entry?;
         let name = entry.file_name();
         let number = name.to_str().and_then(|name| name.split_once('-')?.0.parse().ok());
-        // What else lies there is the operator's.
+        // Other entries belong to the operator.
         if let Some(number) = number {
             found.push(StoreAside { number, path: entry.path() });
         }
@@ -59,11 +57,11 @@ pub fn stores(data_dir: &Path) -> io::Result<Vec<StoreAside>> {
     Ok(found)
 }
 
-/// Moves those of `names` that are in `data_dir` into a directory of their own; gives its path. Moved
-/// again after a crash in between, they come into the same one.
+/// Moves those of `names` that exist in `data_dir` into a new directory, and returns its path. A move that a crash
+/// interrupted continues into the same directory.
 ///
 /// # Errors
-/// The device refuses; what is not moved is where it was.
+/// An I/O error. Entries that were not moved stay in place.
 pub fn set_aside(data_dir: &Path, names: &[&str], why: Why) -> io::Result<PathBuf> {
     let present: Vec<&str> =
         names.iter().copied().filter(|name| data_dir.join(name).exists()).collect();
@@ -93,10 +91,10 @@ fn file_name(number: u64, why: Why) -> String {
     format!("{number}-{}", why.name())
 }
 
-/// Removes the oldest stores that are more than `stores_max`.
+/// Deletes the oldest stores until at most `stores_max` remain.
 ///
 /// # Errors
-/// The device refuses.
+/// An I/O error.
 pub fn bound(data_dir: &Path, stores_max: usize) -> io::Result<()> {
     let kept = stores(data_dir)?;
     for store in &kept[..kept.len().saturating_sub(stores_max)] {

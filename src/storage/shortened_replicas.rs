@@ -1,5 +1,5 @@
-//! The replicas of a data directory whose log was found shorter than what they acknowledged: they
-//! stay out after a restart as well, whoever leads by then and knows nothing of it.
+//! The replicas of a data directory whose log lacks entries that they acknowledged. The list is durable, so that
+//! they stay excluded after a restart, even under a leader that does not know of the loss.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -56,18 +56,17 @@ impl ShortenedReplicas {
         Ok(ShortenedReplicas { disk, path, keys })
     }
 
-    /// All of them, in order.
     pub fn keys(&self) -> impl Iterator<Item = LogKey> + '_ {
         self.keys.iter().copied()
     }
 
-    /// Notes one, durably.
+    /// Durably adds a replica.
     pub fn insert(&mut self, key: LogKey) -> Result<(), Error> {
         let mut keys = self.keys.clone();
         if keys.insert(key) { self.replace(keys) } else { Ok(()) }
     }
 
-    /// Forgets one that was removed from its group and can never start again.
+    /// Forgets a replica that was removed from its group and can never start again.
     pub fn remove(&mut self, key: LogKey) -> Result<(), Error> {
         let mut keys = self.keys.clone();
         if keys.remove(&key) { self.replace(keys) } else { Ok(()) }

@@ -13,11 +13,11 @@ use super::sim_wal::next_random;
 /// A node's simulated file system: outlives the node's crashes.
 #[derive(Debug)]
 pub struct SimFiles {
-    /// Held for moments, never across an await.
+    /// Held briefly, never across an await.
     state: Mutex<State>,
 }
 
-/// A copy of what the files of a directory held.
+/// A copy of the files of a directory.
 #[derive(Clone, Debug)]
 pub struct SimFilesBackup {
     dir: PathBuf,
@@ -32,12 +32,12 @@ struct State {
     /// Names as they will be after a power loss.
     durable: Names,
     dirs: BTreeSet<PathBuf>,
-    /// Counts crashes: writers of an earlier life are dead.
+    /// Counts crashes: writers opened before a crash fail.
     epoch: Arc<Mutex<u64>>,
     random: u64,
-    /// What every change is answered with while it is set.
+    /// While set, every change fails with this error.
     failing: Arc<Mutex<Option<io::ErrorKind>>>,
-    /// Bytes that may still be written, as `free_bytes` says; not counted down.
+    /// The result of `free_bytes`; writes do not reduce it.
     free_bytes: Option<u64>,
 }
 
@@ -48,7 +48,7 @@ struct Content {
 }
 
 impl SimFiles {
-    /// No files; `seed` decides how much of what was not synced a crash leaves.
+    /// An empty file system. `seed` decides how much unsynced data survives a crash.
     pub fn new(seed: u64) -> Arc<Self> {
         let state = State {
             names: Names::new(),
@@ -62,12 +62,12 @@ impl SimFiles {
         Arc::new(SimFiles { state: Mutex::new(state) })
     }
 
-    /// From now on every change is answered with this error, also after a crash; `None` ends it.
+    /// Makes every change fail with this error, also after a crash, until it is set to `None`.
     pub fn set_failing(&self, failing: Option<io::ErrorKind>) {
         *self.state.lock().failing.lock() = failing;
     }
 
-    /// What `free_bytes` says.
+    /// Sets the result of `free_bytes`.
     pub fn set_free_bytes(&self, bytes: Option<u64>) {
         self.state.lock().free_bytes = bytes;
     }
@@ -105,7 +105,7 @@ impl SimFiles {
         state.names = names;
     }
 
-    /// What the files below `dir` hold now, as a backup of them holds it.
+    /// Copies the durably named files below `dir`.
     pub fn backup(&self, dir: &Path) -> SimFilesBackup {
         let state = self.state.lock();
         let inside = state.durable.iter().filter(|(path, _)| path.starts_with(dir));
@@ -114,7 +114,7 @@ impl SimFiles {
         SimFilesBackup { dir: dir.to_owned(), files }
     }
 
-    /// An older copy is put back in place of what is there.
+    /// Replaces the files of the backup's directory with the backup.
     pub fn restore(&self, backup: &SimFilesBackup) {
         let mut state = self.state.lock();
         let mut names = state.durable.clone();
@@ -238,7 +238,7 @@ impl Disk for SimFiles {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        // A full disk can be tidied; one that is read-only cannot.
+        // A full disk allows deletion; a read-only one does not.
         match *state.failing.lock() {
             Some(kind) if kind != io::ErrorKind::StorageFull => return Err(kind.into()),
             Some(_) | None => {}

@@ -14,7 +14,7 @@ use crate::runtime::task::spawn;
 /// One node's disk: outlives the node's crashes.
 #[derive(Debug)]
 pub struct SimDisk {
-    /// Held for moments, never across an await.
+    /// Held briefly, never across an await.
     state: Mutex<State>,
 }
 
@@ -32,7 +32,7 @@ struct State {
     epoch: u64,
     flushing: bool,
     broken: bool,
-    /// What the device answers while it is set; survives crashes.
+    /// While set, the device fails with this error; survives crashes.
     failing: Option<std::io::ErrorKind>,
     skip_fsync: bool,
     keep_unflushed: bool,
@@ -58,7 +58,7 @@ pub(super) fn next_random(state: &mut u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// What a disk held at a time.
+/// A copy of a disk's durable contents.
 #[derive(Clone, Debug)]
 pub struct DiskCopy(BTreeMap<LogKey, LogImage>);
 
@@ -80,9 +80,9 @@ impl SimDisk {
         Arc::new(SimDisk { state: Mutex::new(state) })
     }
 
-    /// The node loses power. What was flushed stays; of what was not, a seeded prefix may stay, as
-    /// on a real disk (see `keep_unflushed`). Its handles are dead: changes not yet acknowledged
-    /// are answered `Closed`, and so is everything later.
+    /// The node loses power. Flushed changes survive, and a seeded prefix of the unflushed ones may, as on a real
+    /// disk (see `keep_unflushed`). Its handles are dead: changes not yet acknowledged fail with `Closed`, as do
+    /// all later calls.
     pub fn crash(&self) {
         let dropped = {
             let mut state = self.state.lock();
@@ -114,18 +114,18 @@ impl SimDisk {
         }
     }
 
-    /// The disk is replaced by an empty one (also `crash`).
+    /// Crashes the disk and erases it.
     pub fn wipe(&self) {
         self.crash();
         self.state.lock().durable.clear();
     }
 
-    /// What the disk holds durably, as an operator copies it while the node is stopped.
+    /// Copies the durable contents, like a backup of a stopped node.
     pub fn copy(&self) -> DiskCopy {
         DiskCopy(self.state.lock().durable.clone())
     }
 
-    /// The node's disk holds this copy and nothing newer (also `crash`).
+    /// Crashes the disk and replaces its contents with `copy`.
     pub fn put_back(&self, copy: DiskCopy) {
         self.crash();
         self.state.lock().durable = copy.0;
@@ -141,13 +141,13 @@ impl SimDisk {
         self.state.lock().keep_unflushed = keep;
     }
 
-    /// From now on the device refuses everything, until the next crash.
+    /// Makes every operation fail until the next crash.
     pub fn set_broken(&self) {
         self.state.lock().broken = true;
     }
 
-    /// From now on the device answers every change with this error, also after a crash; `None` ends
-    /// it. What was refused was not written.
+    /// Makes every change fail with this error, also after a crash, until it is set to `None`. A failed change is
+    /// not written.
     pub fn set_failing(&self, failing: Option<std::io::ErrorKind>) {
         self.state.lock().failing = failing;
     }
@@ -163,7 +163,7 @@ fn refused() -> Error {
 }
 
 impl State {
-    /// What the device refuses everything with, if it does.
+    /// The injected error, if any.
     fn refusal(&self) -> Option<Error> {
         match self.failing {
             Some(kind) => Some(std::io::Error::from(kind).into()),
@@ -259,7 +259,7 @@ impl SimWal {
                         state.flushing = false;
                         let pending = std::mem::take(&mut state.pending);
                         let due = pending.into_iter().filter_map(|p| p.done).collect();
-                        // Broken for good, as the trait asks: what follows would leave a gap.
+                        // The failure is permanent, as `Wal` requires: later changes would leave a gap.
                         state.broken = true;
                         (due, Err(refusal))
                     } else {
@@ -317,7 +317,7 @@ impl Wal for SimWal {
         let due: Vec<Done> = {
             let mut state = self.disk.state.lock();
             self.alive(&state)?;
-            // What is queued for it goes with it.
+            // The log's queued changes are dropped too.
             let (gone, rest): (VecDeque<_>, _) =
                 std::mem::take(&mut state.pending).into_iter().partition(|p| p.key == key);
             state.pending = rest;

@@ -20,7 +20,7 @@ pub(super) struct SledFiles {
 }
 
 impl SledFiles {
-    /// Of the database in `dir`, which is open. Syncs what is there, names included.
+    /// Opens the files of the open database in `dir`, and syncs them and their directories.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let db = File::open(dir.join("db"))?;
         let mut files = SledFiles { db, blobs: dir.join("blobs"), synced: BTreeSet::new() };

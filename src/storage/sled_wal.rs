@@ -88,7 +88,7 @@ impl Sled {
             }
             Change::Manifest { batch: number, keep_from, value } => {
                 batch.insert(&record::manifest_key(number)[..], value.sealed());
-                // One is added each time, so one is over.
+                // Each batch adds one manifest, so it deletes one.
                 if let Some(old) = keep_from.checked_sub(1) {
                     batch.remove(&record::manifest_key(old)[..]);
                 }
@@ -161,14 +161,14 @@ impl Engine for Sled {
     }
 }
 
-/// A sync that failed, whatever its reason: what was handed to the kernel before, and in `wal-async`
-/// acknowledged, may be gone. A full disk says so here as well where blocks are chosen late, and is
-/// not to be taken for one that refused a write.
+/// Hides the kind of a sync error: after any failed sync, earlier writes may be lost, and `wal-async` has
+/// acknowledged them. With delayed allocation a full disk also fails here, and must not be mistaken for a rejected
+/// write.
 fn unsynced(error: io::Error) -> io::Error {
     io::Error::other(format!("cannot sync: {error}"))
 }
 
-/// What sled's error means for the logs in `path`.
+/// Maps an error of sled to an error of the store in `path`.
 fn sled_error(path: &Path, error: sled::Error) -> Error {
     let text = format!("{}: {error}", path.display());
     match error {

@@ -18,36 +18,30 @@ pub use super::snapshot_writer::SnapshotWriter;
 /// Why a snapshot could not be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The device refused.
     #[error("snapshot file: {0}")]
     Io(#[from] io::Error),
-    /// The file is not as it was written: throw it away and get the state from the leader.
+    /// The file is damaged: discard it and fetch the state from the leader.
     #[error("snapshot file {path} is damaged: {detail}")]
     Damaged {
-        /// Which file.
         path: PathBuf,
-        /// What was found.
         detail: String,
     },
     /// A chunk, or the meta, is longer than a file may hold.
     #[error("snapshot chunk of {bytes} bytes, more than {bytes_max}")]
     TooLarge {
-        /// Its length.
         bytes: usize,
-        /// The limit.
         bytes_max: usize,
     },
-    /// The replica that began it has stopped meanwhile: what it wrote late counts no more.
+    /// The replica stopped after it began the snapshot, so the snapshot is discarded.
     #[error("snapshot of replica {0}, which was stopped")]
     Stopped(LogKey),
 }
 
-/// Number of a replica's life in this process: each start begins another one.
+/// Counts the starts of a replica in this process, to fence the snapshot writers of earlier starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Life(u64);
 
-/// The present life of each replica. Held for a look, or for the rename of a file, by blocking
-/// work only.
+/// The current epoch of each replica. Locked only by blocking work, for a lookup or a rename.
 pub(super) type Lives = Arc<Mutex<BTreeMap<LogKey, Life>>>;
 
 impl From<Error> for io::Error {
@@ -67,13 +61,13 @@ pub struct SnapshotFiles {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     sync: bool,
-    /// Numbers temporary files, so that two writers of one key do not meet.
+    /// Numbers temporary files, so that two writers of one key do not collide.
     temporaries: AtomicU64,
     lives: Lives,
 }
 
 impl SnapshotFiles {
-    /// Opens or makes the directory and removes what an earlier process left unfinished.
+    /// Opens or creates the directory, and removes the temporary files of an earlier process.
     pub fn new(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>) -> Result<Self, Error> {
         let files = SnapshotFiles::untouched(disk, dir);
         files.disk.create_dir(&files.dir)?;
@@ -87,7 +81,7 @@ impl SnapshotFiles {
         SnapshotFiles { disk, dir: dir.into(), sync: true, temporaries, lives }
     }
 
-    /// Removes what was left unfinished. Only while no replica writes here.
+    /// Removes temporary files. Call it only while no replica writes here.
     pub fn sweep(&self) -> Result<(), Error> {
         for name in self.disk.list(&self.dir)? {
             if name.ends_with(".tmp") {
@@ -97,7 +91,7 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// Begins another life of the replica: what its earlier ones still write is not committed.
+    /// Starts the replica's next epoch. Snapshots begun in earlier epochs can no longer be committed.
     pub fn enter(&self, key: LogKey) -> Life {
         let mut lives = self.lives.lock();
         let life = lives.entry(key).or_default();
@@ -105,7 +99,7 @@ impl SnapshotFiles {
         *life
     }
 
-    /// The present life of the replica.
+    /// The replica's current epoch.
     pub fn life(&self, key: LogKey) -> Life {
         self.lives.lock().get(&key).copied().unwrap_or_default()
     }
@@ -136,8 +130,8 @@ impl SnapshotFiles {
         super::disk::offload(&self.disk, work).await
     }
 
-    /// Starts a snapshot. The current one stays until `commit`; if two are written for one key at a
-    /// time, the one committed last is current. Committed only in the same `life`.
+    /// Starts a snapshot. The current one stays until `commit`; if two are written for one key at a time, the one
+    /// committed last is current. The commit fails if the replica's epoch has changed.
     pub fn begin(&self, key: LogKey, life: Life, name: &str) -> Result<SnapshotWriter, Error> {
         let number = self.temporaries.fetch_add(1, Ordering::Relaxed);
         let temporary = self.dir.join(format!("{}.{number}.tmp", key.file_stem()));
@@ -164,15 +158,15 @@ impl SnapshotFiles {
     /// Reads the current snapshot to its end, if there is one.
     ///
     /// # Errors
-    /// `Damaged` if it is not as it was written; `Io` if the device refuses.
+    /// `Damaged` if the file is corrupt; `Io` if it cannot be read.
     pub fn verify(&self, key: LogKey) -> Result<(), Error> {
         let Some(mut file) = self.current(key)? else { return Ok(()) };
         while file.next_chunk()?.is_some() {}
         Ok(())
     }
 
-    /// Removes the current snapshot, if there is one, and ends the replica's life: a snapshot that is
-    /// still being written will not come back.
+    /// Removes the current snapshot, if there is one, and ends the replica's epoch, so that a snapshot in progress
+    /// cannot be committed.
     pub fn remove(&self, key: LogKey) -> Result<(), Error> {
         let mut lives = self.lives.lock();
         lives.entry(key).or_default().0 += 1;
@@ -295,8 +289,8 @@ impl SnapshotFile {
         })
     }
 
-    /// The next chunk as it was written; `None` after the last, once all of them were found whole
-    /// and in order. After an error there is nothing more to be had.
+    /// The next chunk as it was written; `None` after the last, once all chunks are verified. After an error, every
+    /// call fails.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
         if self.failed {
             return Err(self.damaged("read on after an error".to_owned()));
@@ -356,7 +350,7 @@ impl From<wire::Error> for FrameError {
     }
 }
 
-/// Reads a frame of at most `left` bytes; gives its payload and checksum.
+/// Reads a frame of at most `left` bytes; returns its payload and checksum.
 fn read_frame(
     file: &mut dyn FileReader,
     expected: Kind,

@@ -9,9 +9,9 @@
 //! frame    kind u8, length u32 LE, crc32c u32 LE, payload
 //! ```
 //!
-//! The checksum of a header or chunk goes on from the frame before, so that a frame that is left
-//! out, doubled or moved fails; that of the end frame begins with the log key, so that the meta can
-//! be trusted before the chunks are read.
+//! The checksum of a header or chunk continues that of the previous frame, so that a missing, duplicated or moved
+//! frame is detected; that of the end frame begins with the log key, so that the meta can be trusted before the
+//! chunks are read.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raftcache_core::types::wire::{get_bytes, get_u32, get_u64, get_varint, put_bytes, put_varint};
@@ -21,10 +21,9 @@ use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
 pub(super) const MAGIC: [u8; 8] = *b"rcsnap\0\x01";
 pub(super) const FRAME_HEAD_BYTES: usize = 9;
 pub(super) const TRAILER_BYTES: usize = 20;
-/// Longest chunk or meta that a reader believes in, bytes.
+/// Longest chunk or meta that a reader accepts, bytes.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// What a frame is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(super) enum Kind {
@@ -62,7 +61,7 @@ pub(super) fn frame_head(kind: Kind, before: u32, payload: &[u8]) -> ([u8; 9], u
     (head, crc)
 }
 
-/// Kind, length and checksum of a frame as it claims.
+/// Decodes the kind, length and checksum of a frame, not yet verified.
 pub(super) fn read_frame_head(head: [u8; 9]) -> Result<(Kind, usize, u32), wire::Error> {
     let mut input = &head[..];
     let kind = match input.get_u8() {
@@ -92,7 +91,7 @@ pub(super) fn check_payload(
     }
 }
 
-/// Where the checksum of the end frame begins.
+/// The seed of the end frame's checksum.
 pub(super) fn end_seed(key: LogKey) -> u32 {
     let mut bytes = [0; 12];
     bytes[..4].copy_from_slice(&key.group.0.to_le_bytes());

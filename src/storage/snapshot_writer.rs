@@ -1,4 +1,4 @@
-//! Writing a snapshot file: under a temporary name until it is whole and synced.
+//! Writing a snapshot file: under a temporary name until it is complete and synced.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub struct SnapshotWriter {
     path: PathBuf,
     temporary: PathBuf,
     sync: bool,
-    /// In which life of the replica it was begun: a later one must not find it committed.
+    /// The replica's epoch when the snapshot began. The commit fails in any later epoch.
     life: Life,
     lives: Lives,
     /// `None` once committed.
@@ -116,8 +116,8 @@ impl SnapshotWriter {
         self.publish()
     }
 
-    /// Writes the end and makes all of it durable: what needs room has it when this returns, and
-    /// only `publish` is left.
+    /// Writes the end frame and syncs the file. Afterwards the snapshot needs no more disk space, and only
+    /// `publish` is left.
     pub fn seal(&mut self, meta: Bytes) -> Result<(), Error> {
         assert!(!self.sealed, "a snapshot ends once");
         let end_offset = self.offset;
@@ -136,14 +136,14 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Makes what was sealed the current snapshot of its key.
+    /// Makes the sealed file the current snapshot of its key.
     pub fn publish(mut self) -> Result<(), Error> {
         assert!(self.sealed, "only a whole snapshot becomes current");
         // Freeing a large file takes long. Held open, it is freed below and not in the rename, under
         // a lock that a starting replica needs. If it cannot be opened, the rename frees it.
         let replaced = self.disk.open(&self.path).ok();
         {
-            // Locked over the rename, so that no life begins, and no file is removed, in between.
+            // Locked over the rename, so that no epoch starts, and no file is removed, in between.
             let lives = self.lives.lock();
             if lives.get(&self.key).copied().unwrap_or_default() != self.life {
                 return Err(Error::Stopped(self.key));

@@ -7,9 +7,9 @@
 //! value  crc32c u32 LE over the key and the rest, format u8, body
 //! ```
 //!
-//! sled keeps them under these keys; raft-engine, which has numbers for keys, signs with them.
+//! sled keeps them under these keys; raft-engine, which has numbers for keys, only includes them in the checksum.
 //!
-//! The key is under the checksum, so that a value found under another key is damage as well.
+//! The key is covered by the checksum, so that a value found under another key is damage as well.
 
 use bytes::{BufMut, Bytes};
 use raftcache_core::types::wire::{get_bytes, get_u8, get_varint, put_bytes, put_varint};
@@ -39,7 +39,7 @@ pub(super) enum Error {
     Wire(#[from] wire::Error),
 }
 
-/// What a log was when its oldest records were deleted.
+/// The state of a log at the point up to which its records are deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Head {
     /// Sequence number of the first record that is still there (or of the next, if none is).
@@ -205,8 +205,7 @@ fn get_op(input: &mut Bytes) -> Result<WalOp, wire::Error> {
     })
 }
 
-/// Sealed bytes behind their number. raft-engine keeps both as they stand here: nothing is copied to
-/// put the number before them.
+/// Sealed bytes prefixed with their number. raft-engine stores this layout as it is, which saves a copy.
 #[derive(Debug)]
 pub struct Numbered(Vec<u8>);
 
@@ -234,7 +233,7 @@ impl Numbered {
     }
 }
 
-/// Most bytes of a change besides what it holds: tags, numbers and lengths.
+/// Upper bound on the encoding overhead of a change: tags, numbers and lengths.
 const OP_OVERHEAD_BYTES: usize = 32;
 
 fn op_bytes(op: &WalOp) -> usize {

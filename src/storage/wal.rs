@@ -11,24 +11,20 @@ use raftcache_core::types::LogKey;
 /// Why a log could not be written or read.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The device refused.
     #[error("write-ahead log: {0}")]
     Io(Arc<std::io::Error>),
-    /// A record fails its checksum, is out of place, or is missing: the log must be quarantined and
-    /// the replica rejoin under a new id. Never an empty log under an old one.
+    /// A record fails its checksum, is out of place, or is missing: the log must be set aside and the replica
+    /// rejoin under a new id. An old id must never get an empty log.
     #[error("write-ahead log of replica {log} is damaged: {detail}")]
     Damaged {
-        /// Which log.
         log: LogKey,
-        /// What was found.
         detail: String,
     },
-    /// The whole store is damaged: every log in it must be quarantined, as for `Damaged`.
+    /// The whole store is damaged: every log in it must be set aside, as for `Damaged`.
     #[error("write-ahead log in {path} is damaged: {detail}")]
     DamagedStore {
         /// Directory of the store.
         path: PathBuf,
-        /// What was found.
         detail: String,
     },
     /// Another engine wrote the directory. Not damage: the operator chose the wrong one.
@@ -39,25 +35,22 @@ pub enum Error {
     OtherEngine {
         /// Directory of the store.
         path: PathBuf,
-        /// Engine that wrote it.
         found: &'static str,
-        /// Engine that was to open it.
+        /// The configured engine.
         asked: &'static str,
     },
-    /// The change does not fit the log it is for, or that log was not opened as it must be: a fault of
-    /// its caller. Nothing was written, and the other logs go on.
+    /// A bug in the caller: the change does not continue its log, or the log was not opened exactly once. Nothing
+    /// was written, and the other logs are unaffected.
     #[error("write-ahead log refused: {detail}")]
     Refused {
-        /// What is wrong with it.
         detail: String,
     },
-    /// The write-ahead log has been closed.
     #[error("write-ahead log is closed")]
     Closed,
 }
 
 impl Error {
-    /// True if what is on disk cannot be trusted: quarantine it and rejoin under new replica ids.
+    /// True if what is on disk cannot be trusted: set it aside and rejoin under new replica ids.
     pub fn is_damage(&self) -> bool {
         match self {
             Error::Damaged { .. } | Error::DamagedStore { .. } => true,
@@ -79,11 +72,10 @@ impl From<std::io::Error> for Error {
 pub struct LogRecord {
     /// Term of the entry's leader.
     pub term: u64,
-    /// Index of the entry.
     pub index: u64,
-    /// First byte of the encoded entry, which says what follows.
+    /// First byte of the encoded entry: its kind.
     pub tag: u8,
-    /// The rest of it: of a batch its own bytes, not a copy behind the tag.
+    /// The rest of the entry. Kept apart from the tag, so that a batch's bytes are not copied.
     pub payload: Bytes,
 }
 
@@ -94,11 +86,11 @@ pub enum WalOp {
     Append(Vec<LogRecord>),
     /// Remove entries after `index` (exclusive); `None` removes all.
     TruncateAfter(Option<u64>),
-    /// Remove entries up to and including `index`; `marker` is the encoded log id, given back at open.
+    /// Remove entries up to and including `index`; `marker` is the encoded log id, returned at open.
     Purge {
         /// Last index removed.
         index: u64,
-        /// Encoded log id of it.
+        /// Encoded log id of that entry.
         marker: Bytes,
     },
     /// Replace the vote.
@@ -121,12 +113,11 @@ pub enum FlushMode {
 /// (as the engine defines it), or when it failed. May be called from any thread.
 pub type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
-/// What a log held when it was opened.
+/// The contents of a log when it was opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Recovered {
     /// True if nothing was ever written under this key.
     pub fresh: bool,
-    /// Last vote.
     pub vote: Option<Bytes>,
     /// Last committed marker.
     pub committed: Option<Bytes>,
@@ -141,7 +132,7 @@ pub trait Wal: Send + Sync + Debug + 'static {
     /// Reads the whole log of `key`. Called once per key and process, before any `submit`.
     fn open(&self, key: LogKey) -> Result<Recovered, Error>;
 
-    /// Reads the log of a replica that runs no more, and changes nothing. May be called again.
+    /// Reads the log of a replica that has stopped, and changes nothing. May be called again.
     fn read(&self, key: LogKey) -> Result<Recovered, Error>;
 
     /// Queues a change. Never blocks on the device; `done` is called after the flush (group commit

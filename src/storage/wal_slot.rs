@@ -1,4 +1,4 @@
-//! The place of a log store that may fail and be opened again.
+//! A holder for a write-ahead log that may fail and be reopened.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -9,11 +9,11 @@ use raftcache_core::types::LogKey;
 use super::health::{Reporter, StorageHealth};
 use super::wal::{Done, Error, Recovered, Wal, WalOp};
 
-/// Opens the engine on what the disk holds.
+/// Opens the engine on the existing files.
 pub type Open = Box<dyn Fn() -> Result<Arc<dyn Wal>, Error> + Send + Sync>;
 
-/// A log store, while it is open. Each opening is an engine of its own: a handle from before a
-/// failure is dead and stays dead, so no replica of an earlier life writes into a later one.
+/// Holds the open write-ahead log. Each reopening creates a new engine. A handle from before a failure stays dead,
+/// so that no replica of an earlier storage epoch writes into a later one.
 pub struct WalSlot {
     name: &'static str,
     open: Open,
@@ -30,7 +30,7 @@ impl fmt::Debug for WalSlot {
 }
 
 impl WalSlot {
-    /// A slot that holds `engine`, with the way to open it again. `name` is that of its directory.
+    /// A slot that holds `engine`, and reopens it with `open`. `name` is that of its directory.
     pub fn new(
         name: &'static str,
         engine: Arc<dyn Wal>,
@@ -47,7 +47,7 @@ impl WalSlot {
         self.name
     }
 
-    /// The engine of the present life; its failures are reported.
+    /// The engine of the current storage epoch; its failures are reported.
     ///
     /// # Errors
     /// `Closed` while the slot is closed.
@@ -58,26 +58,25 @@ impl WalSlot {
         }
     }
 
-    /// Closes the engine. Done if it is closed.
+    /// Closes the engine. Does nothing if it is already closed.
     ///
     /// # Errors
-    /// What was queued could not be flushed; the engine is closed all the same.
+    /// Queued changes could not be flushed; the engine is closed all the same.
     pub fn close(&self) -> Result<(), Error> {
         let mut current = self.current.lock();
         // Locked until it is closed: two engines must not have the same files open.
         current.take().map_or(Ok(()), |engine| engine.close())
     }
 
-    /// True while there is an engine.
     pub fn is_open(&self) -> bool {
         self.current.lock().is_some()
     }
 
-    /// Opens the engine again, in the storage's present life.
+    /// Reopens the engine in the current storage epoch.
     ///
     /// # Errors
-    /// What the engine says. Damage does not move the store aside: after a fault of the disk it may
-    /// be the disk that cannot be read. A restart of the process decides.
+    /// The engine's error. Damage does not set the store aside, because after a disk fault the cause may be a
+    /// failing read. A restart of the process decides.
     pub fn reopen(&self) -> Result<(), Error> {
         let mut current = self.current.lock();
         assert!(current.is_none(), "a slot is opened when it is closed");
@@ -95,8 +94,8 @@ struct WatchedWal {
 }
 
 impl WatchedWal {
-    /// Reports a device that does not read. Damage that is read is a matter of the replica: it is
-    /// lost, and opening the store again would find the same.
+    /// Reports read errors of the device. Damage is left to the replica: it is lost, and reopening the store would
+    /// find the same damage.
     fn watched<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         result.inspect_err(|error| {
             if !error.is_damage() {
@@ -106,13 +105,12 @@ impl WatchedWal {
     }
 }
 
-/// Reports what only a new life of the storage mends.
+/// Reports the errors that need a new storage epoch.
 fn tell(reporter: &Reporter, error: &Error) {
     match error {
         Error::Io(io) => reporter.failed("log", error, io.kind()),
         Error::DamagedStore { .. } => reporter.failed("log", error, io::ErrorKind::InvalidData),
-        // One log is damaged, or a change does not fit it, which is a matter of its replica; the
-        // operator chose another engine; or somebody came too late.
+        // These concern one replica, the configuration or a late caller, not the disk.
         Error::Damaged { .. }
         | Error::Refused { .. }
         | Error::OtherEngine { .. }

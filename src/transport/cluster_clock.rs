@@ -1,7 +1,7 @@
-//! The node's clocks, and what its peers' clocks say of them.
+//! The node's clocks, compared with those of its peers.
 //!
-//! Nodes ask each other for their clocks: four times when they meet, then every two seconds. What a
-//! majority agrees on is the cluster's wall, whatever the own one shows (`core::log_time`,
+//! Nodes poll each other's clocks: four times when they meet, then every two seconds. The time that a majority
+//! agrees on is the cluster's wall clock, whatever the local one shows (`raftcache_core::time::log_time`,
 //! docs/adr/0005-log-time.md).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,33 +21,32 @@ use super::{FrameKind, SharedTransport};
 use crate::runtime::clock::{Instant, SharedClock, now};
 use crate::runtime::task;
 
-/// A wall before this shows that nobody has set it: 2024-01-01, microseconds since the Unix epoch.
+/// An earlier wall clock counts as unset: 2024-01-01, microseconds since the Unix epoch.
 const WALL_EARLIEST_US: i64 = 1_704_067_200_000_000;
 
-/// Questions to a peer that was just met, and the time between them.
+/// The number of initial probes of a new peer, and their interval.
 const FIRST: u32 = 4;
 const FIRST_EVERY: Duration = Duration::from_millis(50);
-/// The same from then on.
+/// The interval of later probes.
 const EVERY: Duration = Duration::from_secs(2);
-/// A peer that did not answer is asked again after this.
+/// The interval after a probe that got no reply.
 const SILENT_EVERY: Duration = Duration::from_millis(500);
-/// Longest wait for an answer: one that takes longer says nothing.
+/// A slower reply is useless as a measurement.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// After its start a node waits so long for the clocks of others before it says that nobody knows the time of
-/// day, microseconds.
+/// How long a starting node waits for its peers' clocks before it reports the wall time as unknown.
 const MEET_US: u64 = 1_000_000;
-/// How often is looked whether there are new nodes.
+/// How often the list of nodes is checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the cluster's wall is taken to be as far ahead of the boot clock as it was found to be.
+/// How long the offset of the cluster's wall clock from the boot clock is cached.
 const LOOK_US: u64 = 100_000;
 
-/// What the node knows of the cluster's wall.
 #[derive(Debug)]
 struct Known {
     peers: PeerClocks,
     /// Configured nodes, this one included; 0 while the cluster is not known.
     nodes: usize,
-    /// The last look: the boot clock, and how far the wall was ahead of it, microseconds.
+    /// The cached offset: the boot clock when it was computed, and the cluster's wall clock minus the boot clock.
+    /// Both in microseconds.
     wall_ahead: Option<(u64, Option<i64>)>,
 }
 
@@ -56,9 +55,9 @@ struct Known {
 pub struct ClusterClock {
     clock: SharedClock,
     started_us: u64,
-    /// Held for moments.
+    /// Held briefly.
     known: Mutex<Known>,
-    /// Whether `deviation` said anything lately: for those who ask at each read.
+    /// Caches `deviation().is_some()` for the read path.
     deviates: AtomicBool,
 }
 
@@ -77,7 +76,7 @@ impl ClusterClock {
         self.clock.boot_us()
     }
 
-    /// This node's own wall, milliseconds since the Unix epoch.
+    /// This node's own wall clock, milliseconds since the Unix epoch.
     pub fn own_wall_ms(&self) -> u64 {
         self.clock.wall_ms()
     }
@@ -86,8 +85,8 @@ impl ClusterClock {
         Own { boot_us: self.clock.boot_us(), wall_us: self.clock.wall_us(), nodes }
     }
 
-    /// What a majority of the nodes' walls shows now, microseconds since the Unix epoch; `None` if none
-    /// agrees, or the cluster is not known.
+    /// The wall time that a majority of the nodes agrees on, microseconds since the Unix epoch. `None` if no
+    /// majority agrees, or the cluster is not known.
     pub fn wall_us(&self) -> Option<i64> {
         let mut known = self.known.lock();
         if known.nodes == 0 {
@@ -106,8 +105,7 @@ impl ClusterClock {
         ahead_us.map(|ahead_us| ahead_us.saturating_add_unsigned(own.boot_us))
     }
 
-    /// True if the cluster's wall is not known, and will be soon if a majority agrees: the node has just
-    /// started.
+    /// True if the cluster's wall time is unknown and the node has only just started, so it may be known soon.
     pub fn may_know_soon(&self) -> bool {
         let age_us = self.clock.boot_us().saturating_sub(self.started_us);
         age_us < MEET_US && self.wall_us().is_none()
@@ -127,7 +125,7 @@ impl ClusterClock {
         self.deviates.load(Ordering::Relaxed)
     }
 
-    /// These are the nodes of the cluster.
+    /// Sets the nodes of the cluster.
     pub fn configure(&self, nodes: &BTreeSet<NodeId>) {
         let mut known = self.known.lock();
         known.peers.retain(|peer| nodes.contains(&peer));
@@ -136,7 +134,7 @@ impl ClusterClock {
         }
     }
 
-    /// What a peer that asks is told: both clocks.
+    /// The reply to a peer's probe: the boot clock and the wall clock.
     pub fn answer(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(16);
         out.put_u64_le(self.clock.boot_us());
@@ -144,7 +142,7 @@ impl ClusterClock {
         out.freeze()
     }
 
-    /// Asks `peer` once. False if it did not answer.
+    /// Probes `peer` once. False if it did not reply.
     async fn ask(&self, transport: &SharedTransport, peer: NodeId) -> bool {
         let asked_us = self.clock.boot_us();
         let (group, deadline) = (GroupId::CONTROLLER, now() + TIMEOUT);
@@ -161,7 +159,7 @@ impl ClusterClock {
         true
     }
 
-    /// Asks all that `nodes` names, but `own`, until cancelled.
+    /// Probes all of `nodes` except `own`, until cancelled.
     pub async fn run(
         self: Arc<Self>,
         own: NodeId,
@@ -180,7 +178,7 @@ impl ClusterClock {
         nodes: &impl Fn() -> BTreeSet<NodeId>,
         cancel: &CancellationToken,
     ) {
-        // Answers in a row, and when to ask next; `None` while an answer is awaited.
+        // Consecutive replies, and the time of the next probe; `None` while a probe is in flight.
         let mut peers: BTreeMap<NodeId, (u32, Option<Instant>)> = BTreeMap::new();
         let mut asked = FuturesUnordered::new();
         loop {

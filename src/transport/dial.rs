@@ -1,4 +1,4 @@
-//! Keeps the one connection to a peer: makes it, sends what is queued, reads the answers, makes it again with back-off.
+//! The outbound connection to a peer: connects, sends queued frames, reads replies, and reconnects with back-off.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,25 +23,21 @@ use crate::metrics::Metrics;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::now;
 
-/// A peer that is unreachable for so long is told of: it is more than a restart, or a start before the
-/// others'.
+/// A peer is logged as unreachable only after this time, which exceeds a restart or a staggered start.
 const TOLD_AFTER: Duration = Duration::from_secs(3);
 
-/// Everything a connection needs to know of our side.
+/// This node's side of all outbound connections.
 #[derive(Clone, Debug)]
 pub struct Dialer {
-    /// Who we are.
     pub self_node: NodeId,
-    /// How to connect.
     pub options: PeerOptions,
-    /// Where sent messages are counted.
     pub metrics: Arc<Metrics>,
     /// The cluster we belong to; 0 while we know none.
     pub cluster: watch::Receiver<u128>,
 }
 
 impl Dialer {
-    /// Connects `link` to `address` and serves it until `cancel`, over and over.
+    /// Connects `link` to `address` and serves it until `cancel`, reconnecting as needed.
     pub async fn run(self, link: Arc<Link>, address: String, cancel: CancellationToken) {
         tokio::select! {
             biased;
@@ -52,7 +48,7 @@ impl Dialer {
 
     async fn keep(&self, link: &Arc<Link>, address: &str) {
         let mut backoff = Backoff::new(self.options.backoff_min, self.options.backoff_max);
-        // Since when it is unreachable, and whether that was told.
+        // Since when the peer is unreachable, and whether that was logged.
         let (mut since, mut told) = (now(), false);
         let mut cluster = self.cluster.clone();
         loop {
@@ -69,7 +65,7 @@ impl Dialer {
             link.down(&detail);
             if was_up {
                 (since, told) = (now(), false);
-                // A peer that takes connections only to break them is not tried any faster.
+                // The back-off keeps growing if a peer accepts connections and drops them at once.
                 if began.elapsed() > self.options.backoff_max {
                     backoff.reset();
                 }
@@ -82,8 +78,8 @@ impl Dialer {
         }
     }
 
-    /// One connection from beginning to end; says whether frames could flow, and why it ended. `missed`:
-    /// the log says that the peer was unreachable.
+    /// Runs one connection. Returns whether it came up, and why it ended. `missed`: the peer was logged as
+    /// unreachable.
     pub async fn connection(
         &self,
         link: &Arc<Link>,
@@ -143,7 +139,7 @@ impl Dialer {
     }
 }
 
-/// Says who we are, and hears who the other side is; `None` if it speaks otherwise.
+/// Sends our hello and reads the peer's; `None` if its bytes are not a hello.
 async fn exchange_hellos(stream: &mut TcpStream, ours: Hello) -> io::Result<Option<Hello>> {
     stream.write_all(&ours.encode()).await?;
     let mut theirs = [0; HELLO_BYTES];
@@ -151,15 +147,16 @@ async fn exchange_hellos(stream: &mut TcpStream, ours: Hello) -> io::Result<Opti
     Ok(Hello::decode(theirs))
 }
 
-/// One connection at work: what is queued goes out together, and answers come in. Ends when it breaks, with why.
+/// An established connection: writes queued frames in batches and reads replies. Resolves to the reason when it
+/// breaks.
 struct Exchange {
     socket: FrameSocket<TcpStream>,
     link: Arc<Link>,
     generation: u64,
     metrics: Arc<Metrics>,
-    /// Read and not yet handed on; empty between two polls.
+    /// Read and not yet delivered; empty between two polls.
     answers: VecDeque<Frame>,
-    /// Others may queue more frames for the next write.
+    /// Lets other tasks queue more frames for the next write.
     step: YieldOnce,
 }
 
@@ -175,7 +172,7 @@ impl Exchange {
         self.socket.poll_beat(cx, true).map_err(lost)
     }
 
-    /// Sends until nothing is queued, or the peer takes no more: frames gather in the link meanwhile.
+    /// Sends until the queue is empty or the socket is full. Meanwhile frames accumulate in the link.
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), String> {
         while let Poll::Ready(flushed) = self.socket.poll_flush(cx) {
             flushed.map_err(lost)?;
@@ -209,10 +206,10 @@ fn lost(error: io::Error) -> String {
     format!("connection lost: {error}")
 }
 
-/// Waits until another cluster is named.
+/// Waits until the cluster id changes.
 async fn changed(cluster: &mut watch::Receiver<u128>) {
     if cluster.changed().await.is_err() {
-        // The transport is going away, and this task with it.
+        // The transport is being dropped, and this task with it.
         std::future::pending::<()>().await;
     }
 }

@@ -1,12 +1,12 @@
-//! What nodes say to each other, byte by byte: a hello each way, then frames.
+//! The wire format between nodes: a hello each way, then frames.
 //!
 //! ```text
 //! hello  magic "RCPH" | protocol u32 | node u64 | cluster u128
 //! frame  payload length u32 | group u32 | id u64 | kind u8 | status u8 | payload
 //! ```
 //!
-//! little-endian. The caller speaks first. Its requests are served in the order in which they arrive; answers return in
-//! any order. Unequal versions of the protocol do not talk.
+//! Numbers are little-endian. The caller sends its hello first. Requests are served in order of arrival; replies
+//! return in any order. Nodes with different protocol versions refuse each other.
 
 use std::io;
 
@@ -14,27 +14,25 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raftcache_core::types::GroupId;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
 
-/// With these bytes each side begins.
+/// The first bytes of a hello.
 pub const MAGIC: [u8; 4] = *b"RCPH";
 /// Bytes of a hello.
 pub const HELLO_BYTES: usize = 32;
 /// Bytes of a frame before its payload.
 pub const HEAD_BYTES: usize = 18;
 
-/// Who speaks: the first that each side says.
+/// The handshake: the first message of each side.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// Version of the protocol.
     pub protocol: u32,
-    /// The node; at least 1 of one that calls.
+    /// The sender's node id; a caller's is at least 1.
     pub node: u64,
-    /// The cluster that it belongs to; 0 while it knows none. Frames other than the hellos that form a cluster are
-    /// served to nodes of one's own cluster only.
+    /// The sender's cluster; 0 while it knows none. Frames other than the hellos that form a cluster are served to
+    /// nodes of one's own cluster only.
     pub cluster_id: u128,
 }
 
 impl Hello {
-    /// Its bytes.
     pub fn encode(&self) -> [u8; HELLO_BYTES] {
         let mut bytes = [0; HELLO_BYTES];
         let mut out = &mut bytes[..];
@@ -54,20 +52,18 @@ impl Hello {
     }
 }
 
-/// What a frame is. Tags go over the wire, append only.
+/// Whether a frame is a request, a reply or a keepalive. Tags go over the wire, append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Status {
-    /// A request.
     Request = 0,
     /// An answer; the payload is what the handler returned.
     Answer = 1,
     /// An answer: refused, nothing was done; the payload is the reason in UTF-8.
     Refused = 2,
-    /// An answer: the handler failed on the way, or what it returned is too large; what it did is unknown. The payload is
-    /// the reason in UTF-8.
+    /// The handler failed, or its reply is too large: the outcome is unknown. The payload is the reason in UTF-8.
     Failed = 3,
-    /// Neither: a keepalive.
+    /// Neither a request nor a reply.
     Keepalive = 4,
 }
 
@@ -82,17 +78,16 @@ impl Status {
 /// A request of a group, or its answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
-    /// Chosen by the caller, used once a connection; an answer repeats it.
+    /// Chosen by the caller, unique per connection; the reply repeats it.
     pub id: u64,
     /// The group; 0 in answers.
     pub group: GroupId,
     /// Tag of a `FrameKind`; 0 in answers.
     pub kind: u8,
-    /// What it is.
     pub status: Status,
     /// At most `FRAME_BYTES_MAX` bytes, together with `rest`.
     pub payload: Bytes,
-    /// More of the payload, sent from where it lies. Empty in a frame that was read.
+    /// Further pieces of the payload, sent without a copy. Empty in a frame that was read.
     pub rest: Vec<Bytes>,
 }
 
@@ -107,7 +102,7 @@ impl Frame {
         HEAD_BYTES + self.payload.len() + self.rest.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Appends all but the payload.
+    /// Appends the frame's header.
     pub fn put_head(&self, out: &mut BytesMut) {
         let len = u32::try_from(self.size_bytes() - HEAD_BYTES).expect("at most FRAME_BYTES_MAX");
         out.put_u32_le(len);
@@ -120,7 +115,7 @@ impl Frame {
     /// Reads what `put_head` wrote: the frame without its payload, and how long that is.
     ///
     /// # Errors
-    /// If it is longer than any frame, or of a status that nobody knows.
+    /// The length exceeds `FRAME_BYTES_MAX`, or the status is unknown.
     pub fn get_head(mut head: &[u8]) -> io::Result<(Self, usize)> {
         let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
         let len = head.get_u32_le() as usize;

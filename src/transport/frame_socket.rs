@@ -1,4 +1,4 @@
-//! Frames over a byte stream: gathered on the way out, whole on the way in, and a keepalive where there are none.
+//! Frames over a byte stream: batched writes, reassembled reads, and keepalives on an idle connection.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -15,39 +15,40 @@ use super::frame::{Frame, HEAD_BYTES, Status};
 use super::transport_options::PeerOptions;
 use crate::runtime::clock::{Instant, now};
 
-/// Room for one read. A frame that fits is copied out of it, so that what keeps a payload keeps no more than that.
+/// Size of the read buffer. A frame that fits is copied out, so that its payload does not pin the buffer.
 const READ_BYTES: usize = 64 * 1024;
-/// Payloads up to here are copied behind their heads; larger ones are written from where they are.
+/// Payloads up to this size are copied behind their headers; larger ones are written without a copy.
 const COPIED_BYTES_MAX: usize = 2 * 1024;
-/// Pieces that one write takes.
+/// Most buffers in one vectored write.
 const PIECES_MAX: usize = 32;
 
 /// A stream of frames each way. One task polls all of it.
 #[derive(Debug)]
 pub struct FrameSocket<S> {
     stream: S,
-    /// Read and not yet parsed. Invariant: never shared, so that its room is used again.
+    /// Read and not yet parsed. Invariant: never shared, so that its capacity is reused.
     input: BytesMut,
-    /// A frame that is larger than `input`, read into a place of its own, and how long it will be.
+    /// A frame larger than `input`, with its own buffer and its full payload length.
     large: Option<(Frame, BytesMut, usize)>,
-    /// On their way out, before `gathered`.
+    /// Queued for writing, ahead of `gathered`.
     pieces: VecDeque<Bytes>,
     gathered: BytesMut,
-    /// Of both.
+    /// Bytes in `pieces` and `gathered`.
     unsent_bytes: usize,
     beat: Interval,
-    /// Something was queued since the last beat.
+    /// A frame other than a keepalive was queued since the last tick.
     has_sent: bool,
     heard_at: Instant,
     silence_max: Duration,
-    /// The peer did not take what was written last.
+    /// The last write found the socket full.
     is_blocked: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
     /// Frames over `stream`, from which both hellos were read.
     pub fn new(stream: S, options: &PeerOptions) -> Self {
-        // What is said between two beats spares the next one, so that each side speaks once in `keepalive_interval`.
+        // A frame between two ticks replaces the next keepalive, so that each side sends at least once per
+        // `keepalive_interval`.
         let mut beat = interval(options.keepalive_interval / 2);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         FrameSocket {
@@ -65,10 +66,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         }
     }
 
-    /// Reads once, and appends the frames that are whole by then. False at the end of the stream.
+    /// Reads once, and appends the frames that are complete. False at the end of the stream.
     ///
     /// # Errors
-    /// If the connection broke, or the peer says what no node says.
+    /// If the connection broke, or the peer violated the protocol.
     pub fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -117,7 +118,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         Ok(None)
     }
 
-    /// Queues a frame. It leaves with `poll_flush`.
+    /// Queues a frame for `poll_flush`.
     pub fn push(&mut self, frame: Frame) {
         self.unsent_bytes += frame.size_bytes();
         self.has_sent |= frame.status != Status::Keepalive;
@@ -134,7 +135,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         }
     }
 
-    /// Bytes queued that the peer has not taken.
+    /// Bytes queued and not yet written to the socket.
     pub fn unsent_bytes(&self) -> usize {
         self.unsent_bytes
     }
@@ -160,7 +161,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
                 several => stream.poll_write_vectored(cx, several)?,
             };
             if std::mem::replace(&mut self.is_blocked, written.is_pending()) && written.is_ready() {
-                // It reads again.
+                // The peer is reading again, so it is alive.
                 self.heard_at = now();
             }
             let mut written = ready!(written);
@@ -179,8 +180,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Queues a keepalive if nothing was sent lately, and looks for those of the peer: what it says if this side
-    /// `listens`, or that it takes what is written. To be called after `poll_read` found nothing more.
+    /// Queues a keepalive if nothing was sent recently, and checks that the peer is alive. Incoming bytes show that
+    /// while this side `listens`; so does progress of a blocked write. Call it after `poll_read` found nothing
+    /// more.
     ///
     /// # Errors
     /// If the peer was silent for too long.
@@ -201,7 +203,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         Ok(())
     }
 
-    /// Gives the stream back; what is not sent is lost.
+    /// Returns the stream; unsent frames are lost.
     pub fn into_stream(self) -> S {
         self.stream
     }

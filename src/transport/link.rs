@@ -1,4 +1,4 @@
-//! The frames on their way to one peer: queued, sent, and the callers that wait for the answers.
+//! The queue of frames to one peer, and the callers that wait for replies.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -32,14 +32,14 @@ pub struct Link {
 #[derive(Debug)]
 struct State {
     phase: Phase,
-    /// Counts connections, so that a broken one takes nothing any more.
+    /// Counts connections, so that a broken one can take no more frames.
     generation: u64,
     next_id: u64,
     queue: VecDeque<Frame>,
     queue_bytes: usize,
     /// Invariant: each queued frame whose caller still waits is here with `sent` false.
     waiting: HashMap<u64, Waiting>,
-    /// Of the connection, when it found nothing to send.
+    /// The connection's waker, stored when it found nothing to send.
     waker: Option<Waker>,
 }
 
@@ -53,20 +53,19 @@ struct Waiting {
 enum Phase {
     /// The very first connection is being made: calls wait for it.
     First,
-    /// Frames flow.
     Up,
     /// Known to be down: calls fail at once.
     Down(Arc<str>),
 }
 
-/// What a connection finds.
+/// The state of the queue, as one connection sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Queue {
-    /// There is something to send.
+    /// Frames are ready to send.
     Frames,
-    /// There is not; the waker is kept.
+    /// Nothing is ready; the waker is stored.
     Empty,
-    /// This connection is over.
+    /// This connection has been closed or replaced.
     Over,
 }
 
@@ -89,7 +88,6 @@ impl Link {
         })
     }
 
-    /// The peer at the other end.
     pub fn peer(&self) -> NodeId {
         self.peer
     }
@@ -153,7 +151,7 @@ impl Link {
         Ok((id, answer))
     }
 
-    /// Whether something can be sent; `waker` is woken when it can, or the connection is over.
+    /// Checks for frames to send. `waker` is woken when there are some, or when the connection ends.
     pub fn look(&self, generation: u64, waker: &Waker) -> Queue {
         let mut state = self.state.lock();
         if state.generation != generation {
@@ -168,7 +166,7 @@ impl Link {
         Queue::Empty
     }
 
-    /// Everything queued, up to `FRAME_BYTES_MAX`, the first frame in any case.
+    /// Takes queued frames up to `FRAME_BYTES_MAX` in total; the first frame is taken whatever its size.
     pub fn take(&self, generation: u64) -> Vec<Frame> {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -183,7 +181,7 @@ impl Link {
             }
             let frame = state.queue.pop_front().expect("just seen at the front");
             state.queue_bytes -= size;
-            // Its caller gave up: what was reported as not delivered must not be delivered.
+            // Its caller gave up: a frame reported as not delivered must not be delivered.
             let Some(waiting) = state.waiting.get_mut(&frame.id) else { continue };
             waiting.sent = true;
             bytes += size;
@@ -192,7 +190,7 @@ impl Link {
         frames
     }
 
-    /// A connection is being made; it takes nothing before [`Link::up`].
+    /// Returns the generation of a new connection, which sends nothing before [`Link::up`].
     pub fn connecting(&self) -> u64 {
         let mut state = self.state.lock();
         state.generation += 1;
@@ -210,7 +208,7 @@ impl Link {
         }
     }
 
-    /// The connection broke or could not be made: nobody waits any longer, and calls fail at once.
+    /// The connection broke or could not be made: waiting calls fail, and new calls fail at once.
     pub fn down(&self, detail: &str) {
         let (waiting, waker) = {
             let mut state = self.state.lock();
@@ -265,7 +263,7 @@ impl Link {
         }
     }
 
-    /// The caller leaves; says whether its frame was sent, `None` if it has been answered.
+    /// Abandons a call. Returns whether its frame was sent, or `None` if it has been answered.
     fn forget(&self, id: u64) -> Option<bool> {
         self.state.lock().waiting.remove(&id).map(|waiting| waiting.sent)
     }
@@ -294,7 +292,7 @@ impl Call {
             Err(_) => match self.link.forget(self.id) {
                 Some(false) => Err(self.link.unreachable("deadline passed before it was sent")),
                 Some(true) => Err(self.link.no_answer("deadline passed")),
-                // Answered in this very moment.
+                // The reply raced with the deadline.
                 None => self.answer.try_recv().unwrap_or_else(|_| Err(lost(&self.link))),
             },
         }

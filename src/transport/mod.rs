@@ -1,9 +1,9 @@
 //! L3: peer connections. Bytes and a group id, nothing more.
 //!
-//! The path of a call: [`tcp_peer`] -> [`link`] (queue) -> [`dial`] (all that is queued, in one write) -> the peer's
-//! [`server`] and [`peer_connection`] -> its [`Handler`] -> back over the same connection -> [`dial`] -> [`link`] (the
-//! waiting caller). [`frame`] has the bytes, [`frame_socket`] brings them through TCP; a place for TLS is there. [`sim`]
-//! stands in for all of it under virtual time.
+//! The path of a call: [`tcp_peer`] -> [`link`] (queue) -> [`dial`] (one write for all queued frames) -> the peer's
+//! [`server`] and [`peer_connection`] -> its [`Handler`] -> back over the same connection -> [`dial`] -> [`link`]
+//! (the waiting caller). [`frame`] defines the wire format, and [`frame_socket`] carries it over TCP; TLS would go
+//! there. [`sim`] replaces all of it under virtual time.
 
 pub mod cluster_clock;
 pub mod dial;
@@ -45,7 +45,7 @@ pub enum FrameKind {
     Snapshot = 5,
     /// Client operations for a group, forwarded to its leader's node.
     Forward = 6,
-    /// Who are you: used to form the cluster (group is the controller).
+    /// A node's identity, used to form the cluster (group is the controller).
     Hello = 7,
     /// Operations for the controller, forwarded to its leader's node.
     Control = 8,
@@ -53,14 +53,14 @@ pub enum FrameKind {
     Table = 9,
     /// Fetch a node's status (for `raftcache status` and the balancer).
     Status = 10,
-    /// What do your clocks show.
+    /// Read the peer's clocks.
     Clock = 11,
     /// Whether the sender still leads a group, by the receiver's vote.
     Confirm = 12,
 }
 
 impl FrameKind {
-    /// The kind of a tag from the wire; `None` if this version knows none such.
+    /// The kind of a tag from the wire; `None` if this version does not know it.
     pub fn from_tag(tag: u8) -> Option<Self> {
         Some(match tag {
             1 => FrameKind::Append,
@@ -85,10 +85,10 @@ impl FrameKind {
     }
 }
 
-/// A payload whose parts lie in several places.
+/// A payload in several buffers.
 #[derive(Debug, Default)]
 pub struct Pieces {
-    /// Apart from the others: one piece takes no allocation.
+    /// Kept apart, so that a single piece needs no allocation.
     first: Bytes,
     rest: Vec<Bytes>,
 }
@@ -100,17 +100,15 @@ impl From<Bytes> for Pieces {
 }
 
 impl Pieces {
-    /// Appends one.
     pub fn push(&mut self, piece: Bytes) {
         if self.first.is_empty() { self.first = piece } else { self.rest.push(piece) }
     }
 
-    /// Bytes of all together.
     pub fn size_bytes(&self) -> usize {
         self.first.len() + self.rest.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// All in one, copied if there are several.
+    /// The payload as one buffer, copied if there are several pieces.
     pub fn joined(mut self) -> Bytes {
         if self.rest.is_empty() {
             return self.first;
@@ -126,25 +124,19 @@ pub enum Error {
     /// Surely not delivered: no address, no connection, queue full.
     #[error("{peer} is unreachable: {detail}")]
     Unreachable {
-        /// The peer.
         peer: NodeId,
-        /// What was seen.
         detail: String,
     },
     /// May have been delivered: the connection broke or the deadline passed after sending.
     #[error("no answer from {peer}: {detail}")]
     NoAnswer {
-        /// The peer.
         peer: NodeId,
-        /// What was seen.
         detail: String,
     },
     /// The peer's handler refused before doing anything (unknown group, shutting down).
     #[error("{peer} refused: {detail}")]
     Refused {
-        /// The peer.
         peer: NodeId,
-        /// Its words.
         detail: String,
     },
 }
@@ -154,13 +146,12 @@ pub enum Error {
 #[error("{0}")]
 pub struct PeerRefusal(pub String);
 
-/// Version of the peer protocol: of `frame` and of what the payloads hold. Nodes of unequal
-/// versions do not talk.
+/// Version of the peer protocol: of `frame` and of the payloads. Nodes with different versions refuse each other.
 pub const PROTOCOL_VERSION: u32 = 19;
 
-/// Serves the frames of peers. `handle` is called in the order frames arrive on a connection; the
-/// returned future is polled once before the next frame is handled, then runs concurrently. It is
-/// dropped unfinished when the connection breaks: what must outlive the caller is not in it.
+/// Serves the frames of peers. `handle` is called in the order frames arrive on a connection; the returned future
+/// is polled once before the next frame is handled, then runs concurrently. It is dropped unfinished when the
+/// connection breaks: work that must outlive the caller must run elsewhere.
 pub trait Handler: Send + Sync + 'static {
     /// The cluster this node belongs to; 0 while it knows none. Once it does, only nodes that name the
     /// same one are served anything but `Hello`.
@@ -194,7 +185,7 @@ pub trait Transport: Send + Sync + Debug + 'static {
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Bytes, Error>>;
 
-    /// The same for a payload in pieces, which a socket takes without a copy. The peer gets it in one.
+    /// Like `call`, for a payload in pieces that are written without a copy. The peer receives one buffer.
     fn call_vectored(
         &self,
         to: NodeId,
@@ -206,14 +197,14 @@ pub trait Transport: Send + Sync + Debug + 'static {
         self.call(to, group, kind, payload.joined(), deadline)
     }
 
-    /// The node knows its cluster, from now on and for ever: peers hear of it. A network that has one
-    /// cluster only need not care.
+    /// Sets the node's cluster id, permanently, and announces it to peers. A network with only one cluster may
+    /// ignore it.
     fn set_cluster(&self, cluster_id: u128) {
         let _ = cluster_id;
     }
 
-    /// True while frames can flow to a peer and its answers come: a peer that does not give a sign of
-    /// life for a second and a half is not connected.
+    /// True while the connection to a peer is up. A peer that is silent for the keepalive interval plus its timeout
+    /// (1.5 s by default) is not connected.
     fn is_connected(&self, peer: NodeId) -> bool;
 
     /// Learns or changes a peer's address.
@@ -229,15 +220,14 @@ pub trait Transport: Send + Sync + Debug + 'static {
     ) -> BoxFuture<'static, Result<Bytes, Error>>;
 }
 
-/// Shared handle.
 pub type SharedTransport = Arc<dyn Transport>;
 
-/// How a node of another cluster is named, to itself and in the log.
+/// The message about a node of another cluster, for that node and for the log.
 pub(crate) fn other_cluster(who: &str, theirs: u128, ours: u128) -> String {
     format!("{who} belongs to cluster {theirs:032x}, this node to {ours:032x}")
 }
 
-/// How two nodes are named that speak different versions of the protocol.
+/// The message about two nodes with different protocol versions.
 fn other_protocol((own, protocol): (NodeId, u32), theirs: &frame::Hello) -> String {
     let frame::Hello { protocol: other, node, .. } = theirs;
     format!("{own} speaks peer protocol {protocol}, {} speaks {other}", NodeId(*node))

@@ -1,4 +1,4 @@
-//! One peer's connection, served: frames handled in order, answers sent together.
+//! An inbound peer connection: requests are handled in order, and replies are sent in batches.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,17 +23,17 @@ use super::yield_once::YieldOnce;
 use super::{FrameKind, Handler, PeerRefusal, other_cluster};
 use crate::metrics::Metrics;
 
-/// Reads before the answers so far are sent.
+/// Reads per turn, before the replies so far are sent.
 const READS_PER_TURN: usize = 16;
-/// Answers of this many bytes are sent at once. While the peer leaves as many untaken, nothing is read.
+/// Replies are sent without waiting once they reach this size. While as many bytes are unsent, nothing is read.
 const GATHERED_BYTES: usize = 64 * 1024;
 
-/// One connection at work. Polling it does all of it: it reads, starts handlers, drives them, and sends what they
-/// answered. Ends when the peer has closed its side, which waits for no answers then, or with why it broke.
+/// A future that reads requests, starts and drives their handlers, and sends the replies. Resolves when the peer
+/// closes its side, after which it expects no replies, or with the error that broke the connection.
 pub struct Connection {
     from: NodeId,
-    /// The cluster that the peer named when it connected; 0 if it knew none. It connects again when
-    /// it knows.
+    /// The cluster that the peer named when it connected; 0 if it knew none. The peer reconnects when it learns its
+    /// cluster.
     cluster_id: u128,
     socket: FrameSocket<TcpStream>,
     handler: Arc<dyn Handler>,
@@ -43,19 +43,19 @@ pub struct Connection {
     /// Frames read and not yet handled.
     inbox: VecDeque<Frame>,
     running: FuturesUnordered<Running>,
-    /// Of the requests in `running`, whether or not their handlers still hold them.
+    /// Bytes of the requests in `running`, whether or not their handlers still hold them.
     running_bytes: usize,
     /// Answers not yet sent.
     outbox: VecDeque<Frame>,
     outbox_bytes: usize,
     ended: bool,
-    /// Others may finish more answers for the message.
+    /// Lets other tasks finish more replies for the next write.
     step: YieldOnce,
 }
 
 type Answer = std::thread::Result<Result<Bytes, PeerRefusal>>;
 
-/// A handler at work, and whom to answer.
+/// A running handler and the id of its request.
 struct Running {
     id: u64,
     size_bytes: usize,
@@ -73,7 +73,7 @@ impl Future for Running {
 }
 
 impl Connection {
-    /// Serves `from`, a node of that cluster, after the hellos.
+    /// Serves the peer `from` after the handshake.
     pub fn new(
         (from, cluster_id): (NodeId, u128),
         stream: TcpStream,
@@ -135,8 +135,8 @@ impl Connection {
                     continue;
                 }
             };
-            // Once before the next frame is handled, whatever tokio's budget says. The waker does
-            // not matter: what is pending is polled again by `running`.
+            // Poll once before the next frame is handled, whatever tokio's budget says. The waker does not matter:
+            // a pending future is polled again by `running`.
             let mut context = Context::from_waker(Waker::noop());
             let polled = tokio::task::unconstrained(&mut future).poll_unpin(&mut context);
             match polled {
@@ -150,8 +150,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Groups of different clusters have the same numbers: what does not come from this node's own
-    /// cluster is refused, all but the hellos by which nodes find their cluster.
+    /// Refuses frames from outside this node's cluster, because group ids repeat across clusters. The hellos by
+    /// which nodes find their cluster are exempt.
     fn foreign(&self, kind: FrameKind) -> Option<PeerRefusal> {
         let ours = self.handler.cluster_id();
         if ours == 0 || self.cluster_id == ours || kind == FrameKind::Hello {
@@ -175,7 +175,7 @@ impl Connection {
             }
             Ok(Ok(payload)) => (Status::Answer, payload),
             Ok(Err(PeerRefusal(text))) => (Status::Refused, Bytes::from(text)),
-            // What it did before it panicked is unknown, so it must not read as refused.
+            // The outcome of a panicked handler is unknown, so it must not be reported as refused.
             Err(panic) => {
                 self.metrics.panics.inc();
                 let message = panic
@@ -192,7 +192,7 @@ impl Connection {
         self.outbox.push_back(frame);
     }
 
-    /// Drives running handlers while there is room for their answers.
+    /// Drives running handlers while the outbox is below its limit.
     fn drive(&mut self, cx: &mut Context<'_>) {
         while self.outbox_bytes < FRAME_BYTES_MAX {
             match Pin::new(&mut self.running).poll_next(cx) {
@@ -225,7 +225,7 @@ impl Connection {
         Ok(true)
     }
 
-    /// Queues all answers so far; the next ones gather while these leave.
+    /// Moves the outbox to the socket; later replies accumulate while these are written.
     fn send(&mut self) {
         if self.outbox.is_empty() {
             return;
@@ -259,7 +259,8 @@ impl Connection {
         Poll::Pending
     }
 
-    /// Sends what was answered, and waits until the peer has read it and closes its side. Handlers at work are dropped.
+    /// Sends the finished replies, and waits until the peer has read them and closes its side. Running handlers are
+    /// dropped.
     pub async fn close(mut self) {
         self.running.clear();
         self.send();
@@ -269,7 +270,7 @@ impl Connection {
     }
 }
 
-/// Closes this side, and waits until the other one has read all and closes its own. What it still sends is not served.
+/// Closes this side, and waits until the other one has read all and closes its own. Further input is discarded.
 pub async fn hang_up(mut stream: TcpStream) {
     let mut rest = vec![0; GATHERED_BYTES];
     if stream.shutdown().await.is_ok() {

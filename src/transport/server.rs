@@ -1,4 +1,4 @@
-//! The side that serves peers: accepts their connections and checks their hellos.
+//! The peer listener: accepts connections and checks their hellos.
 
 use std::fmt::Display;
 use std::io;
@@ -26,7 +26,7 @@ use crate::runtime::task::{guarded, spawn};
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Wait after a failed accept: out of file descriptors, trying at once would only burn a core.
 const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(100);
-/// How often a node of another cluster that keeps connecting is told of.
+/// Minimum interval between log lines about one node of another cluster.
 const FOREIGN_TOLD_EVERY: Duration = Duration::from_secs(30);
 
 /// Serves the peers of a node.
@@ -36,7 +36,7 @@ pub struct PeerService {
     metrics: Arc<Metrics>,
     options: PeerOptions,
     cancel: CancellationToken,
-    /// Nodes of other clusters that were told of.
+    /// Limits the log lines about nodes of other clusters.
     foreign: LogLimit<NodeId>,
 }
 
@@ -57,7 +57,7 @@ impl PeerService {
     /// when the connections are closed, at most a second later.
     pub fn serve(self, listener: TcpListener) -> JoinHandle<Option<()>> {
         let (service, connections) = (Arc::new(self), TaskTracker::new());
-        // Whoever is not gone in time is dropped.
+        // Drops the connections that do not close in time.
         let overdue = CancellationToken::new();
         spawn("peer server", async move {
             let _drops = overdue.clone().drop_guard();
@@ -84,7 +84,7 @@ impl PeerService {
             Ok(Ok(who)) => who,
             Ok(Err(error)) => {
                 told(&error, "peer connection refused", &address);
-                // So that it hears who we are, and sees by itself why.
+                // Lets the peer read our hello, from which it can tell why it was refused.
                 drop(timeout(patience, hang_up(stream)).await);
                 return;
             }
@@ -103,7 +103,7 @@ impl PeerService {
         }
     }
 
-    /// Exchanges hellos and says who speaks, and of which cluster.
+    /// Exchanges hellos; returns the peer's node id and cluster id.
     async fn greet(&self, stream: &mut TcpStream) -> io::Result<(NodeId, u128)> {
         let mut hello = [0; HELLO_BYTES];
         stream.read_exact(&mut hello).await?;
@@ -129,8 +129,8 @@ impl PeerService {
     }
 }
 
-/// A peer that says what no node says is to be looked into. Connections break whenever a node stops, and the side that
-/// made them tells of it if it lasts.
+/// Logs a protocol violation as a warning. Other errors are routine whenever a node stops, and the dialling side
+/// logs them if they last.
 fn told(error: &io::Error, what: &str, peer: &dyn Display) {
     match error.kind() {
         io::ErrorKind::InvalidData => tracing::warn!(%peer, %error, "{what}"),

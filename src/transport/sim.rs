@@ -19,8 +19,7 @@ use super::{Error, FrameKind, Handler, SharedTransport, Transport};
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::random::Random;
 
-/// Says whether a frame passes; asked when it is sent, and for its answer as well. It must not
-/// call the network.
+/// Decides whether a frame is delivered. Called when a request or its reply is sent. It must not call the network.
 pub type Filter = Box<dyn Fn(NodeId, NodeId, FrameKind) -> bool + Send + Sync>;
 
 /// The network. Cheap to clone; all clones are one network.
@@ -33,13 +32,13 @@ struct Inner {
     seed: u64,
     nodes: BTreeMap<NodeId, Node>,
     links: BTreeMap<(NodeId, NodeId), Arc<SimLink>>,
-    /// One random stream a direction, so that a fault on one link leaves the others as they were.
+    /// One random stream per direction, so that a fault on one link leaves the others as they were.
     random: BTreeMap<(NodeId, NodeId), Random>,
     cuts: BTreeSet<(NodeId, NodeId)>,
     filter: Option<Filter>,
     delay: Range<Duration>,
     drop_probability: f64,
-    /// What frames from and to a node take instead of `delay`.
+    /// Overrides `delay` for frames from and to a node.
     slow: BTreeMap<NodeId, Range<Duration>>,
     /// How much later than a frame its copy arrives, while frames are duplicated.
     duplicates: Option<Range<Duration>>,
@@ -51,15 +50,14 @@ struct Inner {
 struct Node {
     /// `None` while the node does not run: connections to it are refused.
     handler: Option<Arc<dyn Handler>>,
-    /// Counts crashes, so that what a crashed node left running cannot speak any more.
+    /// Counts crashes, so that tasks left over from a crashed node cannot send.
     incarnation: u64,
 }
 
-/// What becomes of a frame in one direction.
+/// Whether and when a frame arrives.
 pub(super) enum Fate {
-    /// It arrives then.
     Arrives(Instant),
-    /// It is lost, and nobody is told.
+    /// Dropped silently.
     Lost,
 }
 
@@ -89,13 +87,13 @@ impl SimNetwork {
         SimNetwork { inner: Arc::new(Mutex::new(inner)) }
     }
 
-    /// The transport of `node` as it runs now; of no use any more after [`Self::unregister`].
+    /// The transport of the current incarnation of `node`; it stops working after [`Self::unregister`].
     pub fn transport(&self, node: NodeId) -> SharedTransport {
         let incarnation = self.inner.lock().nodes.entry(node).or_default().incarnation;
         Arc::new(SimTransport { network: self.clone(), node, incarnation })
     }
 
-    /// `node` runs: `handler` serves it.
+    /// Starts `node`, served by `handler`.
     pub fn register(&self, node: NodeId, handler: Arc<dyn Handler>) {
         let mut inner = self.inner.lock();
         inner.nodes.entry(node).or_default().handler = Some(handler);
@@ -151,12 +149,12 @@ impl SimNetwork {
         inner.drop_probability = 0.0;
     }
 
-    /// Time each frame takes one way, drawn evenly. An empty range means its start.
+    /// Time each frame takes one way, drawn uniformly. An empty range means its start.
     pub fn set_delay(&self, delay: Range<Duration>) {
         self.inner.lock().delay = delay;
     }
 
-    /// Time each frame from and to `node` takes, instead of what all others take.
+    /// Overrides the delay of frames from and to `node`.
     pub fn set_slow(&self, node: NodeId, delay: Range<Duration>) {
         self.inner.lock().slow.insert(node, delay);
     }
@@ -187,7 +185,7 @@ impl SimNetwork {
         self.inner.lock().panics += 1;
     }
 
-    /// Draws the fate of a frame or an answer that leaves `from` for `to` now.
+    /// Draws whether and when a frame that leaves `from` for `to` now arrives.
     pub(super) fn fate(&self, from: NodeId, to: NodeId, kind: FrameKind) -> Fate {
         self.inner.lock().fate(from, to, kind)
     }
@@ -248,7 +246,7 @@ impl Inner {
             .random
             .entry((from, to))
             .or_insert_with(|| Random::new(self.seed ^ (from.0 << 32) ^ to.0));
-        // Always two draws, so that a fault does not shift what comes after it.
+        // Always two draws, so that a fault does not shift later random numbers.
         let lost = random.unit() < self.drop_probability;
         let slow = self.slow.get(&from).or_else(|| self.slow.get(&to));
         let delay = random.duration(slow.unwrap_or(&self.delay));
@@ -292,7 +290,7 @@ impl Transport for SimTransport {
         .boxed()
     }
 
-    /// As a keepalive would find out, but at once.
+    /// Reports at once what a keepalive would detect.
     fn is_connected(&self, peer: NodeId) -> bool {
         let inner = self.network.inner.lock();
         let cut = |from, to| inner.cuts.contains(&(from, to));

@@ -1,4 +1,4 @@
-//! One direction between two simulated nodes: frames in flight and the handlers at work on them.
+//! One direction between two simulated nodes: frames in flight and their running handlers.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -19,7 +19,7 @@ use super::sim::{Fate, SimNetwork};
 use super::{Error, FrameKind, PeerRefusal};
 use crate::runtime::clock::{Instant, now};
 
-/// What a handler's future ends with; `Err` is its panic.
+/// The result of a handler's future; `Err` is its panic.
 type Handled = std::thread::Result<Result<Bytes, PeerRefusal>>;
 
 /// A frame and its caller.
@@ -45,7 +45,7 @@ struct State {
     in_flight: BTreeMap<(Instant, u64), Parcel>,
     sent: u64,
     last_arrival: Option<Instant>,
-    /// Callers of what was lost: they hear nothing before the connection breaks.
+    /// Callers of lost frames: they get no result until the connection breaks.
     lost: Vec<oneshot::Sender<Result<Bytes, Error>>>,
 }
 
@@ -72,7 +72,6 @@ impl SimLink {
         link
     }
 
-    /// Puts a frame on its way.
     pub(super) fn send(&self, parcel: Parcel, fate: Fate, reorder: bool) {
         let mut state = self.state.lock();
         state.lost.retain(|caller| !caller.is_closed());
@@ -93,7 +92,7 @@ impl SimLink {
         self.changed.notify_one();
     }
 
-    /// Lets a copy of a frame arrive, whatever was sent since. Nobody waits for its answer.
+    /// Schedules a duplicate of a frame, regardless of order. Nobody waits for its reply.
     pub(super) fn send_copy(&self, of: &Parcel, arrival: Instant) {
         let (payload, answer) = (of.payload.clone(), oneshot::channel().0);
         let mut state = self.state.lock();
@@ -102,7 +101,7 @@ impl SimLink {
         state.in_flight.insert(key, Parcel { group: of.group, kind: of.kind, payload, answer });
     }
 
-    /// Breaks the connection: who waits for an answer hears so, who works on one is dropped.
+    /// Breaks the connection: waiting calls fail, and running handlers are dropped.
     pub(super) fn reset(&self) {
         self.broken.cancel();
         let mut state = self.state.lock();
@@ -151,7 +150,7 @@ impl SimLink {
     ) {
         let Parcel { group, kind, payload, answer } = parcel;
         let Some(handler) = network.handler(self.to) else {
-            // It crashed in this very moment, which resets this link as well.
+            // The node has just crashed, which also resets this link.
             return drop(answer);
         };
         let (from, to) = (self.from, self.to);
@@ -180,7 +179,7 @@ impl SimLink {
         }
     }
 
-    /// Puts an answer on its way back.
+    /// Sends a reply back to the caller.
     fn reply(
         &self,
         network: &SimNetwork,
@@ -193,7 +192,7 @@ impl SimLink {
             Fate::Arrives(arrival) => answers.push(
                 async move {
                     tokio::time::sleep_until(arrival).await;
-                    // A caller that stopped waiting hears nothing.
+                    // The caller may have stopped waiting.
                     let _ = answer.send(result);
                 }
                 .boxed(),
@@ -202,7 +201,7 @@ impl SimLink {
     }
 }
 
-/// A handler has answered.
+/// A handler's result and its caller.
 struct Done {
     kind: FrameKind,
     result: Result<Bytes, Error>,

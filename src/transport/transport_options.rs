@@ -1,4 +1,4 @@
-//! How peer connections are kept; the defaults suit a local network.
+//! Settings of peer connections; the defaults suit a local network.
 
 use std::time::Duration;
 
@@ -24,18 +24,18 @@ section! {
         /// every node.
         #[serde(with = "time")]
         keepalive_interval: Duration = time::ms(500), time::ms(10)..=time::secs(60);
-        /// A peer that was silent for so long beyond that is given up for dead.
+        /// A peer that was silent for this long beyond `keepalive_interval` is considered dead.
         #[serde(with = "time")]
         keepalive_timeout: Duration = time::secs(1), time::ms(10)..=time::secs(60);
         /// Frames queued for one peer before callers are refused.
         queue_frames_max: usize = PEER_QUEUE_MAX, 64..=1 << 20;
-        /// Their bytes.
+        /// Bytes queued for one peer before callers are refused.
         #[serde(with = "size")]
         queue_size_max: usize = 8 * FRAME_BYTES_MAX, 2 * FRAME_BYTES_MAX..=1 << 30;
         /// Requests of one peer being handled; at this many its connection is not read any further.
         #[serde(skip)]
         in_flight_max: usize = 2 * PEER_QUEUE_MAX;
-        /// Bytes of one peer's requests being handled, not counting the one that crosses the line.
+        /// Bytes of one peer's requests being handled, not counting the one that crosses the limit.
         #[serde(skip)]
         in_flight_bytes_max: usize = 8 * FRAME_BYTES_MAX;
         /// The protocol version to speak; only tests speak another than [`PROTOCOL_VERSION`].
