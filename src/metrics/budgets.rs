@@ -10,16 +10,16 @@ use prometheus::{IntGauge, IntGaugeVec};
 #[derive(Clone, Debug)]
 pub struct Budgets {
     /// parking_lot: locked when a node starts and when metrics are read.
-    budgets: Arc<Mutex<Vec<Budget>>>,
+    budgets: Arc<Mutex<Vec<BudgetGauge>>>,
     used: IntGaugeVec,
     limits: IntGaugeVec,
 }
 
 #[derive(Debug)]
-struct Budget {
+struct BudgetGauge {
     name: &'static str,
     used: Arc<AtomicUsize>,
-    shown: IntGauge,
+    gauge: IntGauge,
 }
 
 impl Budgets {
@@ -30,25 +30,25 @@ impl Budgets {
 
     /// The usage counter of a budget, bytes. Callers that pass the same name share one counter.
     pub fn used(&self, name: &'static str, bytes_max: usize) -> Arc<AtomicUsize> {
-        self.limits.with_label_values(&[name]).set(shown(bytes_max));
+        self.limits.with_label_values(&[name]).set(gauge_value(bytes_max));
         let mut budgets = self.budgets.lock();
         if let Some(budget) = budgets.iter().find(|budget| budget.name == name) {
             return Arc::clone(&budget.used);
         }
         let used = Arc::<AtomicUsize>::default();
-        let shown = self.used.with_label_values(&[name]);
-        budgets.push(Budget { name, used: Arc::clone(&used), shown });
+        let gauge = self.used.with_label_values(&[name]);
+        budgets.push(BudgetGauge { name, used: Arc::clone(&used), gauge });
         used
     }
 
     /// Copies the counters to the gauges.
-    pub(super) fn show(&self) {
+    pub(super) fn update_gauges(&self) {
         for budget in self.budgets.lock().iter() {
-            budget.shown.set(shown(budget.used.load(Ordering::Relaxed)));
+            budget.gauge.set(gauge_value(budget.used.load(Ordering::Relaxed)));
         }
     }
 }
 
-fn shown(bytes: usize) -> i64 {
+fn gauge_value(bytes: usize) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }

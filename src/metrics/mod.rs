@@ -32,7 +32,7 @@ pub const COMMON_NAMES: [&str; 5] = [
 #[derive(Clone, Debug)]
 pub struct Metrics {
     registry: Registry,
-    described: Vec<Described>,
+    described: Vec<MetricDescriptor>,
     /// Reads that found a value.
     pub hits: IntCounter,
     /// Reads that found no value.
@@ -157,7 +157,7 @@ pub struct GroupMetrics {
 
 /// The name, type and labels of a metric, for checking docs and dashboards.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Described {
+pub struct MetricDescriptor {
     /// Includes the prefix.
     pub name: String,
     /// `counter`, `gauge` or `histogram`.
@@ -165,10 +165,10 @@ pub struct Described {
     pub labels: Vec<String>,
 }
 
-impl Described {
+impl MetricDescriptor {
     fn new(family: &MetricFamily, prefix: &str, labels: Vec<String>) -> Self {
         let kind = format!("{:?}", family.get_field_type()).to_lowercase();
-        Described { name: format!("{prefix}{}", family.name()), kind, labels }
+        MetricDescriptor { name: format!("{prefix}{}", family.name()), kind, labels }
     }
 }
 
@@ -176,7 +176,7 @@ impl Described {
 #[derive(Debug)]
 struct Registrar {
     registry: Registry,
-    described: Vec<Described>,
+    described: Vec<MetricDescriptor>,
 }
 
 impl Registrar {
@@ -184,7 +184,8 @@ impl Registrar {
         let metric = made.expect("valid metric");
         let labels = metric.desc().first().map(|desc| desc.variable_labels.clone());
         let labels = labels.unwrap_or_default();
-        let described = |family| Described::new(&family, &format!("{PREFIX}_"), labels.clone());
+        let described =
+            |family| MetricDescriptor::new(&family, &format!("{PREFIX}_"), labels.clone());
         self.described.extend(metric.collect().into_iter().map(described));
         let registered = self.registry.register(Box::new(metric.clone()));
         registered.expect("each metric name is registered once");
@@ -226,13 +227,13 @@ impl Registrar {
         let name = |what: &str| format!("{of}_{what}");
         let quorum_age = Opts::new(
             name("quorum_age_seconds"),
-            "Seconds since a majority of the replicas was heard of",
+            "Seconds since a majority of the replicas last responded",
         );
         GroupMetrics {
             leader: self.gauges(&name("leader"), "1 if this node leads", labels),
             has_quorum: self.gauges(
                 &name("has_quorum"),
-                "1 if a majority of the replicas was heard of lately",
+                "1 if a majority of the replicas responded recently",
                 labels,
             ),
             quorum_age: self.add(GaugeVec::new(quorum_age, labels)),
@@ -267,12 +268,12 @@ impl Metrics {
         let shard = &["shard"];
         let metrics = Metrics {
             hits: r.counter("cache_hits_total", "Reads that found a value"),
-            misses: r.counter("cache_misses_total", "Reads that found none"),
+            misses: r.counter("cache_misses_total", "Reads that found no value"),
             sets: r.counter("cache_sets_total", "Sets that took effect, counted at the leader"),
             deletes: r.counter("cache_deletes_total", "Deletes that found their key"),
             operations: r.counters(
                 "cache_operations_total",
-                "Operations asked for at this node",
+                "Operations received by this node",
                 &["operation"],
             ),
             evictions: r.counters(
@@ -295,18 +296,18 @@ impl Metrics {
             ),
             request_seconds: r.latencies(
                 "request_duration_seconds",
-                "Seconds from call to answer",
+                "Request latency in seconds",
                 &["operation", "outcome"],
             ),
             connections: r.gauges("active_connections", "Open client connections", &["protocol"]),
-            in_flight: r.gauge("requests_in_flight", "Requests being worked on"),
+            in_flight: r.gauge("requests_in_flight", "Requests in flight"),
             refused: r.counters(
                 "requests_refused_total",
                 "Requests refused by a limit",
                 &["limit"],
             ),
             budgets: Budgets::new(
-                r.gauges("budget_used_bytes", "Bytes held of a budget", &["budget"]),
+                r.gauges("budget_used_bytes", "Bytes used of a budget", &["budget"]),
                 r.gauges("budget_max_bytes", "Limit of a budget", &["budget"]),
             ),
             connections_closed: r.counters(
@@ -321,7 +322,7 @@ impl Metrics {
             ),
             forwarded: r
                 .counter("forwarded_requests_total", "Operations forwarded to another node"),
-            retried: r.counter("retried_requests_total", "Operations tried again inside the node"),
+            retried: r.counter("retried_requests_total", "Operations retried inside the node"),
             shards: r.group("shard", shard),
             controller: r.group("controller", &[]),
             node_ready: r.gauge("node_ready", "1 if this node serves requests for every shard"),
@@ -330,34 +331,35 @@ impl Metrics {
             shard_keys: r.gauges("shard_keys", "Cache entries held", shard),
             shard_generation: r.gauges(
                 "shard_generation",
-                "How often the shard began empty; more than 1 says that it lost everything",
+                "Generation of the shard; more than 1 means that it lost all its data",
                 shard,
             ),
             alarms_active: r.gauges("alarms_active", "Alarms nobody has acknowledged", &["kind"]),
             batch_writes: r.sizes("batch_writes", "Operations in one Raft entry"),
-            snapshot_step_seconds: r.latency("snapshot_step_seconds", "Seconds of one step"),
+            snapshot_step_seconds: r
+                .latency("snapshot_step_seconds", "Seconds of one snapshot step"),
             flush_seconds: r.latency("wal_flush_seconds", "Seconds of one flush"),
             flush_records: r.sizes("wal_flush_records", "Log records in one flush"),
-            wal_batch_seconds: r.latency("wal_batch_seconds", "Seconds of the flusher for a batch"),
+            wal_batch_seconds: r.latency("wal_batch_seconds", "Seconds to process one batch"),
             reclaim_seconds: r.latency("wal_reclaim_seconds", "Seconds of one reclaim pass"),
             reclaim_wait_seconds: r
                 .latency("wal_reclaim_wait_seconds", "Seconds that appends waited for disk space"),
             replicas_shortened: r.gauge(
                 "replicas_shortened",
-                "Replicas known here whose log lacks what they acknowledged",
+                "Replicas known here whose log lacks acknowledged entries",
             ),
             storage_stalled: r.gauge("storage_stalled", "1 while the disk cannot be written"),
             storage_low: r.gauge("storage_low", "1 while the disk has less space than its reserve"),
-            storage_errors: r.counters("storage_errors_total", "Failures of the disk", &["what"]),
+            storage_errors: r.counters("storage_errors_total", "Disk errors", &["what"]),
             storage_free_bytes: r.gauge("storage_free_bytes", "Space left on the disk"),
             storage_log_bytes: r.gauge("storage_log_bytes", "Bytes of logs on the disk"),
             storage_snapshot_bytes: r.gauge("storage_snapshot_bytes", "Bytes of snapshots on disk"),
-            clock_wrong: r.gauge("clock_wrong", "1 while a majority says that this clock is wrong"),
+            clock_wrong: r.gauge("clock_wrong", "1 while a majority disagrees with this clock"),
             wall_time_unknown: r
                 .gauge("wall_time_unknown", "1 while no majority of the nodes' wall clocks agrees"),
             fill_answers: r.counters(
                 "fill_answers_total",
-                "Answers to reads that may end in a fill, counted at the leader",
+                "Replies to reads that may lead to a fill, counted at the leader",
                 &["answer"],
             ),
             barrier_reads: r.sizes("read_barrier_reads", "Reads served by one barrier"),
@@ -405,7 +407,7 @@ impl Metrics {
 
     /// Every metric that has a value, under each of its names.
     pub fn gather(&self) -> Vec<MetricFamily> {
-        self.budgets.show();
+        self.budgets.update_gauges();
         let mut families = self.registry.gather();
         let common = families.iter().filter_map(|family| {
             let name = family.name().strip_prefix(PREFIX)?.strip_prefix('_')?;
@@ -420,8 +422,8 @@ impl Metrics {
     }
 
     /// Every metric, also those without a value yet; `COMMON_NAMES` are left out.
-    pub fn described(&self) -> Vec<Described> {
-        let described = |family| Described::new(&family, "", Vec::new());
+    pub fn described(&self) -> Vec<MetricDescriptor> {
+        let described = |family| MetricDescriptor::new(&family, "", Vec::new());
         let process = process::gather().into_iter().map(described);
         self.described.iter().cloned().chain(process).collect()
     }

@@ -23,7 +23,7 @@ pub fn started() -> f64 {
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Used {
+pub struct ResourceUsage {
     pub resident_bytes: u64,
     /// CPU time in user mode.
     pub user_seconds: f64,
@@ -35,7 +35,7 @@ pub struct Used {
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The resource usage of this process; `None` without Linux's `/proc`.
-pub fn used() -> Option<Used> {
+pub fn used() -> Option<ResourceUsage> {
     // proc_pid_stat(5): the name of the program may hold spaces and ends with the last parenthesis.
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let (_, fields) = stat.rsplit_once(") ")?;
@@ -45,7 +45,7 @@ pub fn used() -> Option<Used> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let resident_kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
-    Some(Used {
+    Some(ResourceUsage {
         resident_bytes: resident_kib * 1024,
         user_seconds: ticks(14)? / TICKS_PER_SECOND,
         system_seconds: ticks(15)? / TICKS_PER_SECOND,
@@ -65,9 +65,9 @@ pub fn gather() -> Vec<MetricFamily> {
     let gauges = [
         ("process_open_fds", "Open files and connections", files),
         ("process_max_fds", "Limit of open files", files_max),
-        ("process_resident_memory_bytes", "Memory in use", bytes("VmRSS:")),
-        ("process_virtual_memory_bytes", "Memory mapped", bytes("VmSize:")),
-        ("process_start_time_seconds", "Start, seconds since 1970", Some(started())),
+        ("process_resident_memory_bytes", "Resident memory", bytes("VmRSS:")),
+        ("process_virtual_memory_bytes", "Virtual memory", bytes("VmSize:")),
+        ("process_start_time_seconds", "Start time, seconds since 1970", Some(started())),
         ("process_threads", "Threads", field("Threads:")),
     ];
     let mut families = processor_seconds().collect();
@@ -82,7 +82,7 @@ pub fn gather() -> Vec<MetricFamily> {
 
 fn processor_seconds() -> Counter {
     let used = clock_gettime(ClockId::ProcessCPUTime);
-    let help = "Time on processors, user and system";
+    let help = "CPU time, user and system";
     let counter = Counter::new("process_cpu_seconds_total", help).expect("valid metric");
     counter.inc_by(used.tv_sec as f64 + used.tv_nsec as f64 / 1e9);
     counter

@@ -16,23 +16,23 @@ const SUBJECTS_MAX: usize = 256;
 pub struct LogLimit<K> {
     every: Duration,
     /// When each subject was last logged. Held briefly, never across an await.
-    told: Mutex<BTreeMap<K, Instant>>,
+    last_logged: Mutex<BTreeMap<K, Instant>>,
 }
 
 impl<K: Ord + Debug> LogLimit<K> {
     pub fn new(every: Duration) -> Self {
-        LogLimit { every, told: Mutex::default() }
+        LogLimit { every, last_logged: Mutex::default() }
     }
 
     /// Whether `subject` may be logged now. A true result starts its interval.
     pub fn allows(&self, subject: K) -> bool {
         let at = now();
-        let mut told = self.told.lock();
-        told.retain(|_, last| at < *last + self.every);
-        if told.contains_key(&subject) || told.len() >= SUBJECTS_MAX {
+        let mut last_logged = self.last_logged.lock();
+        last_logged.retain(|_, last| at < *last + self.every);
+        if last_logged.contains_key(&subject) || last_logged.len() >= SUBJECTS_MAX {
             return false;
         }
-        told.insert(subject, at);
+        last_logged.insert(subject, at);
         true
     }
 }
@@ -49,7 +49,7 @@ mod tests {
         assert!(!limit.allows(1));
         tokio::time::advance(Duration::from_secs(1)).await;
         assert!(limit.allows(1) && !limit.allows(1));
-        let told = (0..1_000).filter(|subject| limit.allows(*subject)).count();
-        assert_eq!(told, SUBJECTS_MAX - 1);
+        let last_logged = (0..1_000).filter(|subject| limit.allows(*subject)).count();
+        assert_eq!(last_logged, SUBJECTS_MAX - 1);
     }
 }

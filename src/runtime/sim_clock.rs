@@ -7,29 +7,29 @@ use parking_lot::Mutex;
 use super::clock::{Clock, Instant, now};
 
 /// The rate of a clock without drift, parts per million.
-const EVEN_PPM: u64 = 1_000_000;
+const NO_DRIFT_PPM: u64 = 1_000_000;
 
 /// Clocks that follow tokio's (virtual) time, at a rate and with jumps that tests choose.
 #[derive(Debug)]
 pub struct SimClock {
     /// Held briefly.
-    since: Mutex<Since>,
+    baseline: Mutex<Baseline>,
 }
 
 /// The readings of both clocks when their rate was last set.
 #[derive(Clone, Copy, Debug)]
-struct Since {
+struct Baseline {
     at: Instant,
     boot_us: u64,
     wall_us: i64,
     rate_ppm: u64,
 }
 
-impl Since {
-    fn ran_us(&self) -> u64 {
+impl Baseline {
+    fn elapsed_us(&self) -> u64 {
         let true_us = now().duration_since(self.at).as_micros();
-        let ran_us = true_us * u128::from(self.rate_ppm) / u128::from(EVEN_PPM);
-        u64::try_from(ran_us).unwrap_or(u64::MAX)
+        let elapsed_us = true_us * u128::from(self.rate_ppm) / u128::from(NO_DRIFT_PPM);
+        u64::try_from(elapsed_us).unwrap_or(u64::MAX)
     }
 }
 
@@ -37,24 +37,25 @@ impl SimClock {
     /// Starts the wall clock at `wall_ms`.
     pub fn new(wall_ms: u64) -> Arc<Self> {
         let wall_us = i64::try_from(wall_ms.saturating_mul(1_000)).unwrap_or(i64::MAX);
-        let since = Since { at: now(), boot_us: 1_000_000_000, wall_us, rate_ppm: EVEN_PPM };
-        Arc::new(SimClock { since: Mutex::new(since) })
+        let baseline =
+            Baseline { at: now(), boot_us: 1_000_000_000, wall_us, rate_ppm: NO_DRIFT_PPM };
+        Arc::new(SimClock { baseline: Mutex::new(baseline) })
     }
 
     /// Steps the wall clock by `delta_ms`.
     pub fn jump(&self, delta_ms: i64) {
-        let mut since = self.since.lock();
-        since.wall_us = since.wall_us.saturating_add(delta_ms.saturating_mul(1_000));
+        let mut baseline = self.baseline.lock();
+        baseline.wall_us = baseline.wall_us.saturating_add(delta_ms.saturating_mul(1_000));
     }
 
     /// Sets the rate of both clocks, in millionths of true time.
     pub fn set_rate(&self, rate_ppm: u64) {
-        let mut since = self.since.lock();
-        let ran_us = since.ran_us();
-        *since = Since {
+        let mut baseline = self.baseline.lock();
+        let elapsed_us = baseline.elapsed_us();
+        *baseline = Baseline {
             at: now(),
-            boot_us: since.boot_us.saturating_add(ran_us),
-            wall_us: since.wall_us.saturating_add_unsigned(ran_us),
+            boot_us: baseline.boot_us.saturating_add(elapsed_us),
+            wall_us: baseline.wall_us.saturating_add_unsigned(elapsed_us),
             rate_ppm,
         };
     }
@@ -62,13 +63,13 @@ impl SimClock {
 
 impl Clock for SimClock {
     fn wall_us(&self) -> i64 {
-        let since = *self.since.lock();
-        since.wall_us.saturating_add_unsigned(since.ran_us())
+        let baseline = *self.baseline.lock();
+        baseline.wall_us.saturating_add_unsigned(baseline.elapsed_us())
     }
 
     fn boot_us(&self) -> u64 {
-        let since = *self.since.lock();
-        since.boot_us.saturating_add(since.ran_us())
+        let baseline = *self.baseline.lock();
+        baseline.boot_us.saturating_add(baseline.elapsed_us())
     }
 }
 

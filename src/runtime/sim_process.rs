@@ -16,10 +16,10 @@ thread_local! {
 
 /// The tasks of one incarnation of a simulated node. Cheap to clone; its lock is held briefly.
 #[derive(Clone, Debug, Default)]
-pub struct SimProcess(Arc<Mutex<State>>);
+pub struct SimProcess(Arc<Mutex<ProcessState>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct ProcessState {
     paused: bool,
     starved: Option<&'static str>,
     /// Tasks that were woken and not polled, in that order.
@@ -28,8 +28,8 @@ struct State {
 
 impl SimProcess {
     /// `future` as a task of this process, with all that it spawns.
-    pub fn task<F: Future>(&self, name: &'static str, future: F) -> Task<F> {
-        Task { process: Some(self.clone()), name, future: Box::pin(future) }
+    pub fn task<F: Future>(&self, name: &'static str, future: F) -> SimTask<F> {
+        SimTask { process: Some(self.clone()), name, future: Box::pin(future) }
     }
 
     /// Stops polling all tasks, like SIGSTOP. Time keeps advancing.
@@ -58,28 +58,28 @@ impl SimProcess {
 }
 
 /// `future` as a task of the process that calls this, if any does.
-pub fn inherited<F: Future>(name: &'static str, future: F) -> Task<F> {
-    Task { process: CURRENT.with_borrow(Clone::clone), name, future: Box::pin(future) }
+pub fn inherited<F: Future>(name: &'static str, future: F) -> SimTask<F> {
+    SimTask { process: CURRENT.with_borrow(Clone::clone), name, future: Box::pin(future) }
 }
 
 /// A future that is polled only while its process runs.
 #[derive(Debug)]
-pub struct Task<F> {
+pub struct SimTask<F> {
     process: Option<SimProcess>,
     name: &'static str,
     future: Pin<Box<F>>,
 }
 
 /// Restores the previous current process on drop, also after a panic.
-struct Entered(Option<SimProcess>);
+struct RestoreCurrent(Option<SimProcess>);
 
-impl Drop for Entered {
+impl Drop for RestoreCurrent {
     fn drop(&mut self) {
         CURRENT.set(self.0.take());
     }
 }
 
-impl<F: Future> Future for Task<F> {
+impl<F: Future> Future for SimTask<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
@@ -90,7 +90,7 @@ impl<F: Future> Future for Task<F> {
                 return Poll::Pending;
             }
         }
-        let _entered = Entered(CURRENT.replace(self.process.clone()));
+        let _entered = RestoreCurrent(CURRENT.replace(self.process.clone()));
         self.future.as_mut().poll(context)
     }
 }

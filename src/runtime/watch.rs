@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 /// Every sender is gone, and the last value has been seen.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("nobody changes the value any more")]
+#[error("all senders were dropped")]
 pub struct Closed;
 
 #[derive(Debug)]

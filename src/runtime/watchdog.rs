@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 
 use super::task;
 
-const BEAT: Duration = Duration::from_millis(100);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ pub struct Options {
 pub struct Watchdog {
     beats: AtomicU64,
     /// Duration of the current stall; 0 while it is shorter than `Options::stall`.
-    still_ms: AtomicU64,
+    stalled_ms: AtomicU64,
 }
 
 /// One for each runtime of this process; `raftcache dev` has several. Held briefly.
@@ -58,7 +58,7 @@ impl Watchdog {
             while let Some(watchdog) = beating.upgrade() {
                 watchdog.beats.fetch_add(1, Ordering::Relaxed);
                 drop(watchdog);
-                tokio::time::sleep(BEAT).await;
+                tokio::time::sleep(HEARTBEAT_INTERVAL).await;
             }
         });
         let watched = Arc::downgrade(&watchdog);
@@ -68,8 +68,8 @@ impl Watchdog {
     }
 
     fn standstill(&self) -> Option<Duration> {
-        let still_ms = self.still_ms.load(Ordering::Relaxed);
-        (still_ms > 0).then(|| Duration::from_millis(still_ms))
+        let stalled_ms = self.stalled_ms.load(Ordering::Relaxed);
+        (stalled_ms > 0).then(|| Duration::from_millis(stalled_ms))
     }
 }
 
@@ -83,8 +83,8 @@ fn watch(watched: &Weak<Watchdog>, options: Options, end: impl FnOnce()) {
         still = if beats == seen { still + POLL_INTERVAL } else { Duration::ZERO };
         seen = beats;
         let stalled = still >= options.stall;
-        let still_ms = if stalled { still.as_millis() } else { 0 };
-        watchdog.still_ms.store(u64::try_from(still_ms).unwrap_or(u64::MAX), Ordering::Relaxed);
+        let stalled_ms = if stalled { still.as_millis() } else { 0 };
+        watchdog.stalled_ms.store(u64::try_from(stalled_ms).unwrap_or(u64::MAX), Ordering::Relaxed);
         if stalled && before < options.stall {
             tracing::error!(?still, "the runtime stands still: no task runs, nothing is answered");
         } else if before >= options.stall && still.is_zero() {

@@ -67,7 +67,7 @@ pub trait Disk: Send + Sync + Debug + 'static {
 
 /// True for errors that reject a write before it starts: no space, or no permission. After any other error, earlier
 /// unsynced writes may be lost.
-pub fn refused_beforehand(kind: io::ErrorKind) -> bool {
+pub fn is_rejected_write(kind: io::ErrorKind) -> bool {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     matches!(kind, StorageFull | QuotaExceeded | ReadOnlyFilesystem | PermissionDenied)
 }
@@ -94,21 +94,22 @@ pub async fn offload<T: Send + 'static>(
 /// Replaces a small file atomically: after a crash either the old or the new one exists. A partial file is removed.
 pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
-    let written = write_whole(disk, &temporary, bytes).and_then(|()| disk.rename(&temporary, path));
+    let written =
+        write_synced(disk, &temporary, bytes).and_then(|()| disk.rename(&temporary, path));
     if let Err(error) = written {
-        return Err(cleared(disk, &temporary, error));
+        return Err(remove_partial(disk, &temporary, error));
     }
     disk.sync_dir(parent(path))
 }
 
-fn write_whole(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+fn write_synced(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = disk.create(path)?;
     file.append(bytes)?;
     file.sync()
 }
 
 /// Removes a file that could not be written, and returns `error` with the path added.
-fn cleared(disk: &dyn Disk, path: &Path, error: io::Error) -> io::Error {
+fn remove_partial(disk: &dyn Disk, path: &Path, error: io::Error) -> io::Error {
     match disk.remove(path) {
         // On a read-only file system the file was never created.
         Err(left)
@@ -136,8 +137,8 @@ fn cleared(disk: &dyn Disk, path: &Path, error: io::Error) -> io::Error {
 /// The I/O error, with the path.
 pub fn probe(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let path = dir.join("probe.tmp");
-    if let Err(error) = write_whole(disk, &path, &[0x5a; PROBE_BYTES]) {
-        return Err(cleared(disk, &path, error));
+    if let Err(error) = write_synced(disk, &path, &[0x5a; PROBE_BYTES]) {
+        return Err(remove_partial(disk, &path, error));
     }
     disk.remove(&path)?;
     disk.sync_dir(dir)
@@ -173,7 +174,7 @@ fn parent(path: &Path) -> &Path {
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealDisk;
 
-fn named<T>(path: &Path, result: io::Result<T>) -> io::Result<T> {
+fn with_path<T>(path: &Path, result: io::Result<T>) -> io::Result<T> {
     result.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display())))
 }
 
@@ -210,29 +211,29 @@ impl FileReader for RealReader {
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn FileWriter>> {
         let file = OpenOptions::new().write(true).create(true).truncate(true).open(path);
-        Ok(Box::new(RealWriter(named(path, file)?)))
+        Ok(Box::new(RealWriter(with_path(path, file)?)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn FileReader>> {
-        Ok(Box::new(RealReader(named(path, File::open(path))?)))
+        Ok(Box::new(RealReader(with_path(path, File::open(path))?)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        named(to, fs::rename(from, to))
+        with_path(to, fs::rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        named(path, fs::remove_file(path))
+        with_path(path, fs::remove_file(path))
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        named(dir, fs::create_dir_all(dir))?;
-        named(dir, self.sync_dir(parent(dir)))
+        with_path(dir, fs::create_dir_all(dir))?;
+        with_path(dir, self.sync_dir(parent(dir)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in named(dir, fs::read_dir(dir))? {
+        for entry in with_path(dir, fs::read_dir(dir))? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
                 names.push(entry.file_name().to_string_lossy().into_owned());
@@ -243,11 +244,11 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        named(dir, File::open(dir).and_then(|d| d.sync_all()))
+        with_path(dir, File::open(dir).and_then(|d| d.sync_all()))
     }
 
     fn free_bytes(&self, dir: &Path) -> io::Result<Option<u64>> {
-        let of = named(dir, rustix::fs::statvfs(dir).map_err(io::Error::from))?;
+        let of = with_path(dir, rustix::fs::statvfs(dir).map_err(io::Error::from))?;
         Ok(Some(of.f_bavail.saturating_mul(of.f_frsize)))
     }
 
@@ -259,7 +260,7 @@ impl Disk for RealDisk {
                 Ok(metadata) => bytes += metadata.blocks() * 512,
                 // Logs and snapshots are deleted concurrently.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return named(path, Err(error)),
+                Err(error) => return with_path(path, Err(error)),
             }
             Ok(())
         })?;
@@ -268,9 +269,9 @@ impl Disk for RealDisk {
 
     fn drop_cached(&self, dir: &Path) -> io::Result<()> {
         each_file(dir, &mut |path| {
-            let file = named(path, File::open(path))?;
+            let file = with_path(path, File::open(path))?;
             let advice = rustix::fs::Advice::DontNeed;
-            named(path, rustix::fs::fadvise(&file, 0, None, advice).map_err(io::Error::from))
+            with_path(path, rustix::fs::fadvise(&file, 0, None, advice).map_err(io::Error::from))
         })
     }
 
@@ -283,10 +284,10 @@ impl Disk for RealDisk {
 fn each_file(dir: &Path, f: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => named(dir, entries)?,
+        entries => with_path(dir, entries)?,
     };
     for entry in entries {
-        let entry = named(dir, entry)?;
+        let entry = with_path(dir, entry)?;
         match entry.file_type() {
             // A file system keeps it at the root of a volume, and only root may read it.
             Ok(kind) if kind.is_dir() && entry.file_name() == "lost+found" => {}
@@ -294,7 +295,7 @@ fn each_file(dir: &Path, f: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Resu
             Ok(kind) if kind.is_file() => f(&entry.path())?,
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return named(&entry.path(), Err(error)),
+            Err(error) => return with_path(&entry.path(), Err(error)),
         }
     }
     Ok(())

@@ -16,11 +16,7 @@ use super::wal::Error;
 #[derive(Debug)]
 pub enum Change {
     /// A new record. Numbers of one log follow each other without a gap.
-    Record {
-        log: LogKey,
-        seq: u64,
-        value: Numbered,
-    },
+    Record { log: LogKey, seq: u64, value: Numbered },
     /// Deletes the oldest records, and replaces the head that summarises them.
     Cut {
         log: LogKey,
@@ -29,9 +25,7 @@ pub enum Change {
         head: Vec<u8>,
     },
     /// Deletes a whole log.
-    Remove {
-        log: LogKey,
-    },
+    Remove { log: LogKey },
     /// The logs that this batch wrote, with the last record of each.
     Manifest {
         batch: u64,
@@ -43,7 +37,7 @@ pub enum Change {
 
 /// How far a batch must get before `Engine::write` returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Until {
+pub enum WriteLevel {
     /// The engine's buffers.
     Buffer,
     /// The page cache: the batch survives a process crash.
@@ -54,7 +48,7 @@ pub enum Until {
 
 /// A part of a log, as `Engine::read` yields it.
 #[derive(Debug)]
-pub enum Stored<'a> {
+pub enum LogPart<'a> {
     /// The head: comes first if there is one.
     Head(&'a [u8]),
     /// A record and its number; they come in ascending order.
@@ -62,7 +56,7 @@ pub enum Stored<'a> {
 }
 
 /// A visitor of the parts of a log.
-pub type Visit<'a> = &'a mut (dyn FnMut(Stored<'_>) -> Result<(), Error> + Send);
+pub type Visit<'a> = &'a mut (dyn FnMut(LogPart<'_>) -> Result<(), Error> + Send);
 
 /// When an engine's files are worth a call of `Engine::reclaim`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,7 +95,7 @@ pub trait Engine: Send + Sync + Sized + 'static {
     fn logs(&self) -> Result<BTreeSet<LogKey>, Error>;
 
     /// Writes a batch, which may be empty. After an error the store is not written again.
-    fn write(&self, changes: Vec<Change>, until: Until) -> Result<(), Error>;
+    fn write(&self, changes: Vec<Change>, until: WriteLevel) -> Result<(), Error>;
 
     /// The sizes by which `reclaim` is scheduled; `None` if the engine reclaims space by itself.
     fn reclaim_sizes(&self) -> Option<ReclaimSizes> {

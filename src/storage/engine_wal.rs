@@ -19,7 +19,7 @@ use raftcache_core::types::limits::WAL_MANIFEST_FULL_EVERY;
 
 use super::engine::Engine;
 use super::flush_mark::FlushMark;
-use super::flusher::{Flusher, Item, Shared};
+use super::flusher::{Flusher, FlusherShared, Submission};
 use super::log_state::{LogState, Replay};
 use super::raft_engine_wal::RaftEngine;
 use super::reclaimer::Reclaimer;
@@ -35,15 +35,15 @@ const ENGINES: [&str; 2] = [Sled::NAME, RaftEngine::NAME];
 /// Write-ahead log of a node on the engine `E`.
 pub struct EngineWal<E: Engine> {
     path: PathBuf,
-    shared: Arc<Shared>,
+    shared: Arc<FlusherShared>,
     /// The last record of each log according to the manifests; 0: removed.
     expected: Mutex<BTreeMap<LogKey, u64>>,
     /// `None` once closed. Held briefly, never across an await.
-    running: Mutex<Option<Running<E>>>,
+    running: Mutex<Option<OpenEngine<E>>>,
 }
 
 /// The parts that end with `close`.
-struct Running<E> {
+struct OpenEngine<E> {
     engine: Arc<E>,
     flusher: JoinHandle<()>,
 }
@@ -76,11 +76,11 @@ fn guarded<E: Engine, T: Send>(
 }
 
 /// Creates the directory, and refuses one that another engine wrote.
-fn take_directory<E: Engine>(path: &Path) -> Result<(), Error> {
-    let named = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
-    std::fs::create_dir_all(path).map_err(named)?;
+fn claim_directory<E: Engine>(path: &Path) -> Result<(), Error> {
+    let with_path = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
+    std::fs::create_dir_all(path).map_err(with_path)?;
     for found in ENGINES.into_iter().filter(|name| *name != E::NAME) {
-        if path.join(found).try_exists().map_err(named)? {
+        if path.join(found).try_exists().map_err(with_path)? {
             return Err(Error::OtherEngine { path: path.to_owned(), found, asked: E::NAME });
         }
     }
@@ -159,7 +159,7 @@ impl<E: Engine> EngineWal<E> {
         mode: FlushMode,
         sizes: &E::Sizes,
     ) -> Result<Arc<Self>, Error> {
-        take_directory::<E>(path)?;
+        claim_directory::<E>(path)?;
         let (engine, expected, next_batch, mark) = guarded::<E, _>(path, || {
             let engine = E::open(path, sizes)?;
             let (expected, next_batch) = read_manifests(path, &engine)?;
@@ -168,7 +168,7 @@ impl<E: Engine> EngineWal<E> {
             sync_names(path)?;
             Ok((Arc::new(engine), expected, next_batch, mark))
         })?;
-        let shared = Arc::new(Shared::new(path.to_owned(), metrics));
+        let shared = Arc::new(FlusherShared::new(path.to_owned(), metrics));
         let flusher = Flusher {
             shared: Arc::clone(&shared),
             engine: Arc::clone(&engine),
@@ -176,7 +176,7 @@ impl<E: Engine> EngineWal<E> {
             mode,
             mark,
             next_batch,
-            reach: expected.clone(),
+            last_seqs: expected.clone(),
             dirty: false,
             flush_by: None,
         };
@@ -186,7 +186,7 @@ impl<E: Engine> EngineWal<E> {
             path: path.to_owned(),
             shared,
             expected: Mutex::new(expected),
-            running: Mutex::new(Some(Running { engine, flusher })),
+            running: Mutex::new(Some(OpenEngine { engine, flusher })),
         }))
     }
 
@@ -233,7 +233,7 @@ impl<E: Engine> Wal for EngineWal<E> {
     }
 
     fn submit(&self, key: LogKey, op: WalOp, done: Done) {
-        self.shared.push(Item::Change { key, op, done });
+        self.shared.push(Submission::Change { key, op, done });
     }
 
     /// Blocks on the device, behind what is queued.
@@ -241,7 +241,7 @@ impl<E: Engine> Wal for EngineWal<E> {
         let (sender, receiver) = mpsc::sync_channel(1);
         // The receiver waits below, so the send cannot fail while the result is needed.
         let done: Done = Box::new(move |result| drop(sender.send(result)));
-        self.shared.push(Item::Remove { key, done });
+        self.shared.push(Submission::Remove { key, done });
         receiver.recv().map_err(|_| Error::Closed)??;
         self.expected.lock().remove(&key);
         Ok(())

@@ -27,14 +27,14 @@ fn encode(batch: u64) -> [u8; MARK_BYTES] {
 impl FlushMark {
     /// Opens the mark, or creates it at 0 if `may_create`. In a store that has batches, a missing mark is damage at
     /// every attempt. Fails with `InvalidData` on damage.
-    pub(super) fn open(path: &Path, may_begin: bool) -> io::Result<Self> {
+    pub(super) fn open(path: &Path, may_create: bool) -> io::Result<Self> {
         let mut file =
             File::options().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         // No bytes, or zeros: power was lost before the first mark reached the device.
         if bytes.iter().all(|b| *b == 0) && bytes.len() <= MARK_BYTES {
-            if !may_begin {
+            if !may_create {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "flush mark is missing"));
             }
             let mut mark = FlushMark { file, batch: 0 };

@@ -15,7 +15,7 @@ use raftcache_core::types::limits::{
 };
 use raftcache_core::types::{LogKey, limits};
 
-use super::engine::{Change, Engine, Until};
+use super::engine::{Change, Engine, WriteLevel};
 use super::flush_mark::FlushMark;
 use super::log_state::LogState;
 use super::reclaimer::{Passes, Reclaimer};
@@ -28,14 +28,14 @@ use crate::runtime::clock::{Instant, now};
 /// wake-up and a write for each entry.
 const LINGER: std::time::Duration = std::time::Duration::from_millis(5);
 
-pub(super) enum Item {
+pub(super) enum Submission {
     Change { key: LogKey, op: WalOp, done: Done },
     Remove { key: LogKey, done: Done },
 }
 
 #[derive(Default)]
-struct Queue {
-    items: VecDeque<Item>,
+struct SubmitQueue {
+    items: VecDeque<Submission>,
     closing: bool,
     /// The flusher wakes by itself within `LINGER`.
     lingers: bool,
@@ -45,8 +45,8 @@ struct Queue {
 
 /// State shared by the callers and the flusher. Both locks are `parking_lot`: held briefly, never across an await.
 /// `queue` is never locked while `logs` is held.
-pub(super) struct Shared {
-    queue: Mutex<Queue>,
+pub(super) struct FlusherShared {
+    queue: Mutex<SubmitQueue>,
     wake: Condvar,
     /// Logs that were opened. Locked by the flusher while it prepares a batch, not while it flushes.
     pub(super) logs: Mutex<BTreeMap<LogKey, LogState>>,
@@ -56,10 +56,10 @@ pub(super) struct Shared {
     path: PathBuf,
 }
 
-impl Shared {
+impl FlusherShared {
     pub(super) fn new(path: PathBuf, metrics: Arc<Metrics>) -> Self {
         let (queue, logs, passes) = Default::default();
-        Shared { queue, wake: Condvar::new(), logs, passes, metrics, path }
+        FlusherShared { queue, wake: Condvar::new(), logs, passes, metrics, path }
     }
 
     /// Bytes of the records that the open logs need.
@@ -76,7 +76,7 @@ impl Shared {
     /// Over `WAL_QUEUE_MAX` it fails at once, and the log of a refused change is poisoned (later changes would
     /// leave a gap). The groups bound what they have in flight far below that, so only a device that hangs leads
     /// there.
-    pub(super) fn push(&self, item: Item) {
+    pub(super) fn push(&self, item: Submission) {
         let refused = {
             let mut queue = self.queue.lock();
             match queue.refusal() {
@@ -92,7 +92,7 @@ impl Shared {
             }
         };
         let (item, error) = refused;
-        let (Item::Change { key, done, .. } | Item::Remove { key, done }) = item;
+        let (Submission::Change { key, done, .. } | Submission::Remove { key, done }) = item;
         if let Some(log) = self.logs.lock().get_mut(&key) {
             log.poison(error.clone());
         }
@@ -120,10 +120,10 @@ impl Shared {
     }
 
     /// Fails all queued items.
-    fn refuse_rest(&self, error: &Error) {
+    fn fail_queued(&self, error: &Error) {
         let rest = std::mem::take(&mut self.queue.lock().items);
         for item in rest {
-            let (Item::Change { done, .. } | Item::Remove { done, .. }) = item;
+            let (Submission::Change { done, .. } | Submission::Remove { done, .. }) = item;
             done(Err(error.clone()));
         }
     }
@@ -132,7 +132,7 @@ impl Shared {
 /// Calls the engine, which may assert on damage and on I/O errors: a panic in it is a failure of the store, not of
 /// the node. State after a failure is not used again.
 pub(super) fn catch_panic<E: Engine>(
-    shared: &Shared,
+    shared: &FlusherShared,
     f: impl FnOnce() -> Result<(), Error>,
 ) -> Result<(), Error> {
     std::panic::catch_unwind(AssertUnwindSafe(f))
@@ -140,7 +140,7 @@ pub(super) fn catch_panic<E: Engine>(
         .inspect_err(|error| shared.fail(error))
 }
 
-impl Queue {
+impl SubmitQueue {
     fn refusal(&self) -> Option<Error> {
         if let Some(error) = &self.broken {
             return Some(error.clone());
@@ -156,7 +156,7 @@ impl Queue {
     }
 
     /// The next batch, bounded by bytes; at least one item if there is any.
-    fn take(&mut self) -> Vec<Item> {
+    fn take(&mut self) -> Vec<Submission> {
         let mut bytes = 0;
         let mut batch = Vec::new();
         while bytes < WAL_BATCH_BYTES_MAX
@@ -169,25 +169,25 @@ impl Queue {
     }
 }
 
-impl Item {
+impl Submission {
     /// Whether it must be flushed before it is acknowledged. A commit index is a hint, and nobody waits for it.
     fn is_urgent(&self) -> bool {
-        !matches!(self, Item::Change { op: WalOp::Committed(_), .. })
+        !matches!(self, Submission::Change { op: WalOp::Committed(_), .. })
     }
 
     fn bytes(&self) -> usize {
         match self {
-            Item::Change { op: WalOp::Append(records), .. } => {
+            Submission::Change { op: WalOp::Append(records), .. } => {
                 records.iter().map(|r| r.payload.len() + 32).sum()
             }
-            Item::Change { .. } | Item::Remove { .. } => 64,
+            Submission::Change { .. } | Submission::Remove { .. } => 64,
         }
     }
 }
 
 /// The state of the flusher thread.
 pub(super) struct Flusher<E> {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<FlusherShared>,
     pub(super) engine: Arc<E>,
     pub(super) reclaimer: Option<Reclaimer<E>>,
     pub(super) mode: FlushMode,
@@ -195,7 +195,7 @@ pub(super) struct Flusher<E> {
     /// Number of the next batch.
     pub(super) next_batch: u64,
     /// Number of the last record of each log, opened or not; 0: removed.
-    pub(super) reach: BTreeMap<LogKey, u64>,
+    pub(super) last_seqs: BTreeMap<LogKey, u64>,
     /// The engine has writes that have not reached the device.
     pub(super) dirty: bool,
     /// Deadline of the next flush; set under `FlushMode::Every` and at close.
@@ -203,20 +203,20 @@ pub(super) struct Flusher<E> {
 }
 
 /// The callbacks of a batch, each with the result of planning its change.
-type Due = Vec<(LogKey, Done, Result<(), Error>)>;
+type Acks = Vec<(LogKey, Done, Result<(), Error>)>;
 
 /// A batch that is being planned.
 #[derive(Default)]
-struct Plan {
+struct BatchPlan {
     changes: Vec<Change>,
     manifest: Manifest,
-    due: Due,
+    acks: Acks,
     records: usize,
     /// The batch must be flushed before it is acknowledged.
     urgent: bool,
 }
 
-impl Plan {
+impl BatchPlan {
     fn written_bytes(&self) -> u64 {
         let bytes = |change: &Change| match change {
             Change::Record { value, .. } | Change::Manifest { value, .. } => value.sealed().len(),
@@ -250,7 +250,7 @@ impl<E: Engine> Flusher<E> {
         if std::panic::catch_unwind(AssertUnwindSafe(move || self.serve())).is_err() {
             let error = shared.damaged("the flusher panicked".to_owned());
             shared.fail(&error);
-            shared.refuse_rest(&error);
+            shared.fail_queued(&error);
         }
     }
 
@@ -267,11 +267,11 @@ impl<E: Engine> Flusher<E> {
             } else if let Some(reclaimer) = &mut self.reclaimer {
                 reclaimer.on_batch(written_bytes, removed_log);
             }
-            for (_, done, planned) in plan.due {
+            for (_, done, planned) in plan.acks {
                 done(planned.and_then(|()| written.clone()));
             }
             if let Some(reclaimer) = &mut self.reclaimer {
-                reclaimer.wait_for_room();
+                reclaimer.wait_for_space();
             }
             let seconds = now().saturating_duration_since(started).as_secs_f64();
             shared.metrics.wal_batch_seconds.observe(seconds);
@@ -279,9 +279,9 @@ impl<E: Engine> Flusher<E> {
     }
 
     /// Waits for work. An empty batch means a flush is due; `None` means that the log is closed.
-    fn wait(&mut self) -> Option<Vec<Item>> {
+    fn wait(&mut self) -> Option<Vec<Submission>> {
         let mut queue = self.shared.queue.lock();
-        if !queue.closing && !queue.items.iter().any(Item::is_urgent) {
+        if !queue.closing && !queue.items.iter().any(Submission::is_urgent) {
             let left = self.flush_by.map_or(LINGER, |by| by.saturating_duration_since(now()));
             queue.lingers = true;
             self.shared.wake.wait_for(&mut queue, left.min(LINGER));
@@ -307,26 +307,26 @@ impl<E: Engine> Flusher<E> {
         }
     }
 
-    fn plan(&mut self, items: Vec<Item>) -> Plan {
-        let mut plan = Plan::default();
+    fn plan(&mut self, items: Vec<Submission>) -> BatchPlan {
+        let mut plan = BatchPlan::default();
         let mut logs = self.shared.logs.lock();
         // The changes of one log in a batch become one packed value.
         let mut waiting: BTreeMap<LogKey, Vec<WalOp>> = BTreeMap::new();
         for item in items {
             plan.urgent |= item.is_urgent();
             match item {
-                Item::Change { key, op, done } => {
+                Submission::Change { key, op, done } => {
                     plan.records += 1;
                     waiting.entry(key).or_default().push(op);
-                    plan.due.push((key, done, Ok(())));
+                    plan.acks.push((key, done, Ok(())));
                 }
-                Item::Remove { key, done } => {
+                Submission::Remove { key, done } => {
                     // Earlier changes of this log would be deleted at once, so they are not written.
                     waiting.remove(&key);
                     logs.remove(&key);
                     plan.manifest.push((key, 0));
                     plan.changes.push(Change::Remove { log: key });
-                    plan.due.push((key, done, Ok(())));
+                    plan.acks.push((key, done, Ok(())));
                 }
             }
         }
@@ -343,7 +343,7 @@ impl<E: Engine> Flusher<E> {
         logs: &mut BTreeMap<LogKey, LogState>,
         key: LogKey,
         ops: Vec<WalOp>,
-        plan: &mut Plan,
+        plan: &mut BatchPlan,
     ) {
         let planned = match logs.get_mut(&key) {
             Some(log) => {
@@ -358,8 +358,8 @@ impl<E: Engine> Flusher<E> {
         match planned {
             Ok(last_seq) => plan.manifest.push((key, last_seq)),
             Err(error) => {
-                for due in plan.due.iter_mut().filter(|due| due.0 == key) {
-                    due.2 = Err(error.clone());
+                for ack in plan.acks.iter_mut().filter(|ack| ack.0 == key) {
+                    ack.2 = Err(error.clone());
                 }
             }
         }
@@ -368,15 +368,15 @@ impl<E: Engine> Flusher<E> {
     /// Adds the manifest, which lists the last record of each log in the batch. If the engine loses some of the
     /// newest values and keeps others, the next start detects the logs that fell behind. Every few batches the
     /// manifest lists all logs, so that the loss of a whole log is detected too.
-    fn plan_manifest(&mut self, plan: &mut Plan) {
+    fn plan_manifest(&mut self, plan: &mut BatchPlan) {
         if plan.manifest.is_empty() {
             return;
         }
         let batch = self.next_batch;
-        self.reach.extend(plan.manifest.iter().copied());
+        self.last_seqs.extend(plan.manifest.iter().copied());
         if batch.is_multiple_of(WAL_MANIFEST_FULL_EVERY) {
-            self.reach.retain(|_, seq| *seq > 0);
-            plan.manifest = self.reach.iter().map(|(log, seq)| (*log, *seq)).collect();
+            self.last_seqs.retain(|_, seq| *seq > 0);
+            plan.manifest = self.last_seqs.iter().map(|(log, seq)| (*log, *seq)).collect();
         }
         let value = record::encode_manifest(batch, &plan.manifest);
         let keep_from = (batch + 1).saturating_sub(WAL_MANIFESTS_KEPT);
@@ -384,7 +384,7 @@ impl<E: Engine> Flusher<E> {
         self.next_batch += 1;
     }
 
-    fn write(&mut self, plan: &mut Plan) -> Result<(), Error> {
+    fn write(&mut self, plan: &mut BatchPlan) -> Result<(), Error> {
         self.shared.check()?;
         let started = now();
         let changes = std::mem::take(&mut plan.changes);
@@ -397,18 +397,18 @@ impl<E: Engine> Flusher<E> {
         let until = if self.flush_by.is_some_and(|by| by <= started)
             || (plan.urgent && self.mode == FlushMode::Always)
         {
-            Until::Device
+            WriteLevel::Device
         } else if plan.urgent {
-            Until::Kernel
+            WriteLevel::Kernel
         } else {
-            Until::Buffer
+            WriteLevel::Buffer
         };
         // Persist, then reply: the acknowledgements follow when this returns.
         self.engine.write(changes, until)?;
         match until {
-            Until::Buffer => return Ok(()),
-            Until::Kernel => {}
-            Until::Device => {
+            WriteLevel::Buffer => return Ok(()),
+            WriteLevel::Kernel => {}
+            WriteLevel::Device => {
                 self.dirty = false;
                 self.flush_by = None;
             }

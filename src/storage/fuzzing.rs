@@ -49,7 +49,7 @@ pub fn sound() -> Vec<Vec<u8>> {
 }
 
 /// Asserts that a decoded value survives a round trip. False if decoding failed.
-fn same<T: PartialEq + Debug, E>(
+fn round_trips<T: PartialEq + Debug, E>(
     decoded: Result<T, E>,
     again: impl FnOnce(&T) -> Result<T, E>,
 ) -> bool {
@@ -74,38 +74,38 @@ pub fn take(input: &[u8]) -> bool {
     match kind % 9 {
         0 => {
             let key = record::record_key(KEY, 1);
-            same(record::decode_record(&key, &sealed(&key)), |ops| {
+            round_trips(record::decode_record(&key, &sealed(&key)), |ops| {
                 record::decode_record(&key, record::encode_record(KEY, 1, ops).sealed())
             })
         }
-        1 => same(record::decode_head(b"k", &sealed(b"k")), |head| {
+        1 => round_trips(record::decode_head(b"k", &sealed(b"k")), |head| {
             record::decode_head(b"k", &record::encode_head(b"k", head))
         }),
         2 => {
             let key = record::manifest_key(1);
-            same(record::decode_manifest(&key, &sealed(&key)), |manifest| {
+            round_trips(record::decode_manifest(&key, &sealed(&key)), |manifest| {
                 record::decode_manifest(&key, record::encode_manifest(1, manifest).sealed())
             })
         }
-        3 => same(Directory::decode(&sealed(directory::KEY)), |directory| {
+        3 => round_trips(Directory::decode(&sealed(directory::KEY)), |directory| {
             Directory::decode(&directory.encode())
         }),
-        4 => same(snapshot_format::decode_header(bytes()), |(key, name)| {
+        4 => round_trips(snapshot_format::decode_header(bytes()), |(key, name)| {
             snapshot_format::decode_header(snapshot_format::encode_header(*key, name))
         }),
         5 => {
             let trailer = body.first_chunk().copied();
             let _ = trailer.map(snapshot_format::decode_trailer);
             let _ = body.first_chunk().copied().map(snapshot_format::read_frame_head);
-            same(snapshot_format::decode_end(bytes()), |end| {
+            round_trips(snapshot_format::decode_end(bytes()), |end| {
                 snapshot_format::decode_end(snapshot_format::encode_end(end))
             })
         }
         6 => identity::decode(small()).is_ok(),
-        7 => same(replicas_started::decode(small()), |sets| {
+        7 => round_trips(replicas_started::decode(small()), |sets| {
             replicas_started::decode(replicas_started::encode(sets))
         }),
-        _ => same(shortened_replicas::decode(small()), |keys| {
+        _ => round_trips(shortened_replicas::decode(small()), |keys| {
             shortened_replicas::decode(shortened_replicas::encode(keys))
         }),
     }

@@ -40,7 +40,7 @@ impl Display for LowSpace {
 /// Decides whether space is low. `before` is the previous decision.
 ///
 /// Low begins below the reserve and ends a quarter above it; a reserve of 0 is never low.
-pub fn judge_space(before: bool, free_bytes: Option<u64>, reserve_bytes: u64) -> Option<LowSpace> {
+pub fn check_space(before: bool, free_bytes: Option<u64>, reserve_bytes: u64) -> Option<LowSpace> {
     let free_bytes = free_bytes?;
     let line = match before {
         true => reserve_bytes.saturating_add(reserve_bytes / HYSTERESIS),
@@ -63,7 +63,7 @@ pub struct Stall {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Health {
     /// The storage epoch, from 0.
-    pub life: u64,
+    pub epoch: u64,
     /// Set while the storage is stalled.
     pub stall: Option<Stall>,
     /// Set while there is less space than the reserve.
@@ -83,7 +83,7 @@ pub struct StorageHealth {
 #[derive(Clone, Debug)]
 pub struct Reporter {
     health: Arc<StorageHealth>,
-    life: u64,
+    epoch: u64,
 }
 
 impl StorageHealth {
@@ -109,19 +109,19 @@ impl StorageHealth {
 
     /// A reporter for the current epoch.
     pub fn reporter(self: &Arc<Self>) -> Reporter {
-        Reporter { health: Arc::clone(self), life: self.state.borrow().life }
+        Reporter { health: Arc::clone(self), epoch: self.state.borrow().epoch }
     }
 
     /// Starts the next epoch. The storage stays stalled until `mark_recovered`.
-    pub fn next_life(&self) {
-        self.state.send_modify(|health| health.life += 1);
+    pub fn next_epoch(&self) {
+        self.state.send_modify(|health| health.epoch += 1);
     }
 
     /// Ends the stall: the disk is writable and the logs are open.
     pub fn healed(&self) {
         self.metrics.storage_stalled.set(0);
         self.state.send_if_modified(|health| health.stall.take().is_some());
-        tracing::info!("the disk takes writes again: replicas start");
+        tracing::info!("the disk is writable again: starting the replicas");
     }
 
     /// Updates the reason of the stall, and logs it if it changed.
@@ -146,7 +146,7 @@ impl StorageHealth {
         self.metrics.storage_free_bytes.set(free);
         let mut low = None;
         self.state.send_if_modified(|health| {
-            low = judge_space(health.low.is_some(), free_bytes, reserve_bytes);
+            low = check_space(health.low.is_some(), free_bytes, reserve_bytes);
             let changed = health.low.is_some() != low.is_some();
             match &low {
                 Some(low) if changed => {
@@ -173,9 +173,9 @@ impl Reporter {
     /// durable.
     pub fn failed(&self, what: &'static str, error: &(impl Display + ?Sized), kind: io::ErrorKind) {
         let health = &self.health;
-        let lost = health.unflushed && !disk::refused_beforehand(kind);
+        let lost = health.unflushed && !disk::is_rejected_write(kind);
         health.state.send_if_modified(|state| {
-            if state.life != self.life || state.stall.is_some() {
+            if state.epoch != self.epoch || state.stall.is_some() {
                 return false;
             }
             health.metrics.storage_errors.with_label_values(&[what]).inc();
@@ -194,19 +194,19 @@ impl Reporter {
 
     /// True once this epoch has ended: the storage failed, or a later epoch has started.
     pub fn is_over(&self) -> bool {
-        over(&self.health.state.borrow(), self.life)
+        over(&self.health.state.borrow(), self.epoch)
     }
 
     /// Waits until `is_over`.
     pub async fn over(&self) {
         let mut state = self.health.watch();
         // Cannot fail: `self` keeps the sender alive.
-        let _still_open = state.wait_for(|health| over(health, self.life)).await.is_ok();
+        let _still_open = state.wait_for(|health| over(health, self.epoch)).await.is_ok();
     }
 }
 
-fn over(health: &Health, life: u64) -> bool {
-    health.life != life || health.stall.is_some()
+fn over(health: &Health, epoch: u64) -> bool {
+    health.epoch != epoch || health.stall.is_some()
 }
 
 /// The on-disk state of a node. All calls except those of `health` block on the device.
@@ -284,12 +284,12 @@ impl NodeStorage {
         }
         disk::probe(self.disk.as_ref(), &self.data_dir).map_err(|error| error.to_string())?;
         let free = self.free_bytes().map_err(|error| error.to_string())?;
-        if let Some(low) = judge_space(false, free, self.reserve_bytes) {
+        if let Some(low) = check_space(false, free, self.reserve_bytes) {
             return Err(low.to_string());
         }
         // The page cache may hold pages that never reached the device.
         self.drop_cached();
-        self.health.next_life();
+        self.health.next_epoch();
         for slot in self.slots() {
             if let Err(error) = slot.reopen() {
                 self.close();
@@ -316,8 +316,8 @@ impl NodeStorage {
             node, so that its replicas come back under new ids";
         if let Some(identity) = self.identity.as_ref().filter(|identity| !identity.loss_unnoted()) {
             identity
-                .note_loss()
-                .map_err(|error| format!("{RESTART} (and it is not noted: {error})"))?;
+                .set_pending_loss()
+                .map_err(|error| format!("{RESTART} (recording the loss failed: {error})"))?;
         }
         Err(RESTART.to_owned())
     }
@@ -329,12 +329,12 @@ mod tests {
 
     #[test]
     fn low_begins_below_the_reserve_and_ends_a_quarter_above_it() {
-        let low = |before, free| judge_space(before, Some(free), 100).is_some();
+        let low = |before, free| check_space(before, Some(free), 100).is_some();
         assert!(!low(false, 100) && low(false, 99));
         assert!(low(true, 124) && !low(true, 125));
-        assert_eq!(judge_space(true, None, 100), None, "not known is not low");
-        assert_eq!(judge_space(true, Some(0), 0), None, "0 looks at nothing");
-        let text = judge_space(false, Some(7), 100).unwrap().to_string();
+        assert_eq!(check_space(true, None, 100), None, "not known is not low");
+        assert_eq!(check_space(true, Some(0), 0), None, "0 looks at nothing");
+        let text = check_space(false, Some(7), 100).unwrap().to_string();
         assert_eq!(text, "7 bytes left, less than wal.reserve (100B)");
     }
 
@@ -352,7 +352,7 @@ mod tests {
         first.over().await;
         health.still("read-only".to_owned());
         assert_eq!(health.stall().unwrap().why, "read-only");
-        health.next_life();
+        health.next_epoch();
         health.healed();
         assert_eq!((health.stall(), metrics.storage_stalled.get()), (None, 0));
         assert!(first.is_over() && !health.reporter().is_over());

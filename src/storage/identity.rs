@@ -28,35 +28,24 @@ pub enum Error {
     InUse(PathBuf),
     /// A file is damaged: set the directory aside and rejoin as a new store.
     #[error("{path} is damaged: {detail}")]
-    Damaged {
-        path: PathBuf,
-        detail: String,
-    },
+    Damaged { path: PathBuf, detail: String },
     /// The directory belongs to another node.
     #[error(
         "data directory {dir} belongs to node {owner}, but this is node {node}: give each node a \
          node.data_dir of its own, and keep its node.id"
     )]
-    OtherNode {
-        dir: PathBuf,
-        owner: u64,
-        node: u64,
-    },
+    OtherNode { dir: PathBuf, owner: u64, node: u64 },
     /// A build with another format version wrote the directory.
     #[error(
-        "{path} says format {format}; this build knows {expected}: what its log holds would be applied \
-         differently. Start with the build that made it, or with an empty data directory"
+        "{path} has format {format}; this build needs {expected} and would apply the log \
+         differently. Start with the build that wrote it, or with an empty data directory"
     )]
-    Format {
-        path: PathBuf,
-        format: u64,
-        expected: u8,
-    },
+    Format { path: PathBuf, format: u64, expected: u8 },
 }
 
 impl Error {
     /// The error for a file that does not decode.
-    fn of_wire(path: &Path, error: wire::Error) -> Self {
+    fn from_wire(path: &Path, error: wire::Error) -> Self {
         let path = path.to_owned();
         match error {
             wire::Error::Tag { what: "format", tag } => {
@@ -87,7 +76,7 @@ pub(super) fn unseal(bytes: Vec<u8>) -> Result<Bytes, wire::Error> {
 
 /// How the previous process left the directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Previous {
+pub struct PreviousRun {
     /// Boot id of the operating system at the time, if known.
     pub boot_id: Option<String>,
     /// The process shut down cleanly, with everything flushed.
@@ -98,7 +87,7 @@ pub struct Previous {
     pub loss_unnoted: bool,
 }
 
-impl Previous {
+impl PreviousRun {
     /// Whether the operating system may have crashed during that run and lost unflushed writes. An unknown boot id
     /// counts as a crash.
     pub fn lost_unflushed(&self, boot_id: Option<&str>) -> bool {
@@ -114,7 +103,7 @@ pub fn boot_id() -> Option<String> {
 
 /// The contents of the identity file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Found {
+pub struct IdentityFile {
     /// Random id of the store.
     pub store_id: u128,
     /// The node that owns the directory.
@@ -122,7 +111,7 @@ pub struct Found {
     /// Starts so far.
     pub starts: u64,
     /// How the last process left it.
-    pub previous: Previous,
+    pub previous: PreviousRun,
 }
 
 /// The identity of a data directory in use.
@@ -136,7 +125,7 @@ pub struct Identity {
     /// Starts of this store so far, this one included: 1 is the first.
     pub incarnation: u64,
     /// `None` at the first start.
-    pub previous: Option<Previous>,
+    pub previous: Option<PreviousRun>,
     boot_id: Option<String>,
     /// Writes are acknowledged before they are flushed.
     unflushed: bool,
@@ -168,7 +157,7 @@ pub(super) fn encode(
     seal(&out)
 }
 
-pub(super) fn decode(bytes: Vec<u8>) -> Result<Found, wire::Error> {
+pub(super) fn decode(bytes: Vec<u8>) -> Result<IdentityFile, wire::Error> {
     let mut input = unseal(bytes)?;
     let format = get_u8(&mut input, "format")?;
     if format != FORMAT {
@@ -183,24 +172,24 @@ pub(super) fn decode(bytes: Vec<u8>) -> Result<Found, wire::Error> {
         .map_err(|_| wire::Error::Malformed { what: "boot id" })?;
     wire::finish(&input, "identity")?;
     let boot_id = Some(boot_id).filter(|id| !id.is_empty());
-    let previous = Previous {
+    let previous = PreviousRun {
         boot_id,
         clean: state & CLEAN != 0,
         unflushed: state & UNFLUSHED != 0,
         loss_unnoted: state & LOSS_UNNOTED != 0,
     };
-    Ok(Found { store_id: u128::from(high) << 64 | u128::from(low), node, starts, previous })
+    Ok(IdentityFile { store_id: u128::from(high) << 64 | u128::from(low), node, starts, previous })
 }
 
 /// Reads the identity file of `dir` without changing anything; `None` if there is none.
 ///
 /// # Errors
 /// The file cannot be read, is damaged, or has another format version.
-pub fn look(disk: &dyn Disk, dir: &Path) -> Result<Option<Found>, Error> {
+pub fn look(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFile>, Error> {
     let path = dir.join(FILE);
     match disk::read_small(disk, &path, BYTES_MAX)? {
         None => Ok(None),
-        Some(bytes) => decode(bytes).map(Some).map_err(|e| Error::of_wire(&path, e)),
+        Some(bytes) => decode(bytes).map(Some).map_err(|e| Error::from_wire(&path, e)),
     }
 }
 
@@ -208,10 +197,10 @@ pub fn look(disk: &dyn Disk, dir: &Path) -> Result<Option<Found>, Error> {
 ///
 /// # Errors
 /// As `look`; `OtherNode` if it belongs to another node.
-pub fn look_as(disk: &dyn Disk, dir: &Path, node: NodeId) -> Result<Option<Found>, Error> {
+pub fn look_as(disk: &dyn Disk, dir: &Path, node: NodeId) -> Result<Option<IdentityFile>, Error> {
     let found = look(disk, dir)?;
     match found.as_ref().filter(|found| found.node != node) {
-        Some(Found { node: owner, .. }) => {
+        Some(IdentityFile { node: owner, .. }) => {
             Err(Error::OtherNode { dir: dir.to_owned(), owner: owner.0, node: node.0 })
         }
         None => Ok(found),
@@ -278,7 +267,7 @@ impl Identity {
         let damaged = |detail: String| Error::Damaged { path: self.path.clone(), detail };
         let found = disk::read_small(self.disk.as_ref(), &self.path, BYTES_MAX)?
             .ok_or_else(|| damaged("it is gone".to_owned()))?;
-        let store_id = decode(found).map_err(|e| Error::of_wire(&self.path, e))?.store_id;
+        let store_id = decode(found).map_err(|e| Error::from_wire(&self.path, e))?.store_id;
         if store_id != self.store_id {
             return Err(damaged(format!("it belongs to store {store_id:032x}")));
         }
@@ -297,7 +286,7 @@ impl Identity {
     }
 
     /// Durably records that any replica here may have lost writes, until `clear_pending_loss`.
-    pub fn note_loss(&self) -> Result<(), Error> {
+    pub fn set_pending_loss(&self) -> Result<(), Error> {
         let before = self.loss_unnoted.swap(true, Ordering::AcqRel);
         // Restores the flag if the write fails, so that the next attempt writes again.
         self.write(false).inspect_err(|_| self.loss_unnoted.store(before, Ordering::Release))
@@ -321,21 +310,21 @@ pub struct DirLock {
 impl DirLock {
     /// Locks `dir`, creating it if needed. The kernel frees the lock when the process ends.
     pub fn acquire(dir: &Path) -> Result<Self, Error> {
-        let named = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", dir.display()));
-        std::fs::create_dir_all(dir).map_err(named)?;
+        let with_path = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", dir.display()));
+        std::fs::create_dir_all(dir).map_err(with_path)?;
         let path = dir.join("lock");
         if let Err(error) = File::options().write(true).create_new(true).open(&path)
             && error.kind() != io::ErrorKind::AlreadyExists
         {
-            return Err(named(error).into());
+            return Err(with_path(error).into());
         }
         // Held open for reading: a file open for writing keeps a file system from becoming
         // read-only, which an operator may want after a fault.
-        let file = File::open(&path).map_err(named)?;
+        let file = File::open(&path).map_err(with_path)?;
         // Network file systems lock only what is open for writing.
         let (file, locked) = match file.try_lock() {
             Err(TryLockError::Error(_)) => {
-                let file = File::options().write(true).open(&path).map_err(named)?;
+                let file = File::options().write(true).open(&path).map_err(with_path)?;
                 let locked = file.try_lock();
                 (file, locked)
             }
@@ -344,7 +333,7 @@ impl DirLock {
         match locked {
             Ok(()) => Ok(DirLock { _file: file }),
             Err(TryLockError::WouldBlock) => Err(Error::InUse(dir.to_owned())),
-            Err(TryLockError::Error(error)) => Err(named(error).into()),
+            Err(TryLockError::Error(error)) => Err(with_path(error).into()),
         }
     }
 }
@@ -364,8 +353,8 @@ mod tests {
                       0500000000000000 06 026964";
         assert_eq!(hex(&bytes), golden.replace(' ', ""));
         let boot_id = Some("id".to_owned());
-        let previous = Previous { boot_id, clean: false, unflushed: true, loss_unnoted: true };
-        let found = Found { store_id, node: NodeId(300), starts: 5, previous };
+        let previous = PreviousRun { boot_id, clean: false, unflushed: true, loss_unnoted: true };
+        let found = IdentityFile { store_id, node: NodeId(300), starts: 5, previous };
         assert_eq!(decode(bytes), Ok(found));
     }
 }

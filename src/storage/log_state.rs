@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use raftcache_core::types::LogKey;
 
-use super::engine::{Change, Stored};
+use super::engine::{Change, LogPart};
 use super::log_image::{LogImage, check_append};
 use super::store_record::{self as record, Head};
 use super::wal::{Error, LogRecord, Recovered, WalOp};
@@ -124,7 +124,7 @@ impl LogState {
         let mut purges = false;
         for op in &ops {
             purges |= matches!(op, WalOp::Purge { .. });
-            self.note(op);
+            self.track(op);
         }
         for packed in pack(ops) {
             let (log, seq) = (self.key, self.next_seq);
@@ -180,7 +180,7 @@ impl LogState {
         Ok(())
     }
 
-    fn note(&mut self, op: &WalOp) {
+    fn track(&mut self, op: &WalOp) {
         self.last_index = Self::last_after(self.last_index, self.purge_index(), op)
             .expect("check_order accepted the same changes");
         match op {
@@ -225,12 +225,12 @@ impl Replay {
     }
 
     /// Applies the next part; `Damaged` if it is corrupt or out of sequence.
-    pub(super) fn visit(&mut self, stored: Stored<'_>) -> Result<(), Error> {
+    pub(super) fn visit(&mut self, stored: LogPart<'_>) -> Result<(), Error> {
         self.fresh = false;
         let log = self.state.key;
         let damaged = |detail: String| Error::Damaged { log, detail };
         match stored {
-            Stored::Head(value) => {
+            LogPart::Head(value) => {
                 let head = record::decode_head(&record::log_key(log), value)
                     .map_err(|e| damaged(format!("head: {e}")))?;
                 if head.first_seq == 0 {
@@ -240,7 +240,7 @@ impl Replay {
                 self.image = head.clone().into();
                 self.state.head = head;
             }
-            Stored::Record(seq, value) => {
+            LogPart::Record(seq, value) => {
                 let expected = self.state.next_seq;
                 if seq != expected {
                     return Err(damaged(format!("record {expected} missing, {seq} found")));

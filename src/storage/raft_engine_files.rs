@@ -26,7 +26,7 @@ pub(super) type Finding = String;
 /// A partial batch at the end of a file, left by a killed process; raft-engine truncates it. Preallocated zeros do
 /// not count.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Torn {
+pub(super) struct TornTail {
     pub(super) path: PathBuf,
     /// Offset of the partial batch.
     pub(super) at: u64,
@@ -53,7 +53,7 @@ fn is_zero(mut file: impl Read) -> io::Result<bool> {
     }
 }
 
-fn check_file(path: &Path) -> io::Result<Result<Option<Torn>, Finding>> {
+fn check_file(path: &Path) -> io::Result<Result<Option<TornTail>, Finding>> {
     let file = File::open(path)?;
     let bytes = file.metadata()?.len();
     let mut file = BufReader::with_capacity(64 * 1024, file);
@@ -81,7 +81,7 @@ fn check_file(path: &Path) -> io::Result<Result<Option<Torn>, Finding>> {
         if length < BATCH_HEADER as u64 || length > bytes - at {
             // A broken batch, or the trailing zeros: raft-engine stops here too.
             let zero = header == [0; BATCH_HEADER] && is_zero(&mut file)?;
-            return Ok(Ok((!zero).then(|| Torn { path: path.to_owned(), at })));
+            return Ok(Ok((!zero).then(|| TornTail { path: path.to_owned(), at })));
         }
         if compression == COMPRESSED {
             return Ok(Err(format!("a compressed batch at {at}")));
@@ -92,11 +92,11 @@ fn check_file(path: &Path) -> io::Result<Result<Option<Torn>, Finding>> {
     }
     // The rest is shorter than a header.
     let zero = is_zero(&mut file)?;
-    Ok(Ok((!zero).then(|| Torn { path: path.to_owned(), at })))
+    Ok(Ok((!zero).then(|| TornTail { path: path.to_owned(), at })))
 }
 
 /// Checks all files in `dir`, if it exists. Returns those that end in a partial batch.
-pub(super) fn check(dir: &Path) -> io::Result<Result<Vec<Torn>, Finding>> {
+pub(super) fn check(dir: &Path) -> io::Result<Result<Vec<TornTail>, Finding>> {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Ok(Vec::new())),
@@ -146,14 +146,14 @@ mod tests {
             let at = ends.into_iter().rfind(|end| *end <= cut);
             // Six zeros begin the length of a batch: by them alone it cannot be told from room.
             let at = at.filter(|at| cut - at > 6);
-            let torn = at.map(|at| Torn { path: path.clone(), at: at as u64 });
-            let expected: Vec<Torn> = torn.into_iter().collect();
+            let torn = at.map(|at| TornTail { path: path.clone(), at: at as u64 });
+            let expected: Vec<TornTail> = torn.into_iter().collect();
             assert_eq!(look(&whole[..cut]), Ok(expected), "{cut}: it handles a torn end itself");
         }
         let zeros = [&whole[..], &[0; 5000]].concat();
         assert_eq!(look(&zeros), Ok(Vec::new()), "room that was allocated ahead");
         let begun = [&whole[..], &[0; 300], &[1], &[0; 100]].concat();
-        assert_eq!(look(&begun), Ok(vec![Torn { path: path.clone(), at: 224 }]));
+        assert_eq!(look(&begun), Ok(vec![TornTail { path: path.clone(), at: 224 }]));
         look(&file(VERSION, 1 << 58, &[(40, 0)])).unwrap_err();
         look(&file(1, 0, &[(40, 0)])).unwrap_err();
         let finding = look(&file(VERSION, 0, &[(40, 0), (99, 1)])).unwrap_err();

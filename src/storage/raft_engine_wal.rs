@@ -31,7 +31,7 @@ use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryM
 use raftcache_core::types::LogKey;
 use rustix::io::Errno;
 
-use super::engine::{Change, Engine, Numbered, ReclaimSizes, Stored, Until, Visit};
+use super::engine::{Change, Engine, LogPart, Numbered, ReclaimSizes, Visit, WriteLevel};
 use super::engine_wal::EngineWal;
 use super::raft_engine_directory::{self as directory, Directory, META};
 use super::wal::Error;
@@ -96,7 +96,7 @@ impl fmt::Debug for RaftEngine {
 }
 
 /// The operating system's text for an error; raft-engine uses terse ones of its own, such as "nospace".
-fn told(error: &io::Error) -> String {
+fn os_error_text(error: &io::Error) -> String {
     let errno = match error.kind() {
         io::ErrorKind::StorageFull => Errno::NOSPC,
         io::ErrorKind::QuotaExceeded => Errno::DQUOT,
@@ -110,7 +110,7 @@ fn told(error: &io::Error) -> String {
 /// Maps an error of raft-engine to an error of the store in `path`.
 fn engine_error(path: &Path, error: raft_engine::Error) -> Error {
     let what = match &error {
-        raft_engine::Error::Io(e) => told(e),
+        raft_engine::Error::Io(e) => os_error_text(e),
         other => other.to_string(),
     };
     let text = format!("{}: {what}", path.display());
@@ -186,7 +186,7 @@ impl RaftEngine {
         &self,
         region: u64,
         from: u64,
-        mut show: impl FnMut(u64, &[u8]) -> Result<(), Error>,
+        mut visit: impl FnMut(u64, &[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let span = (self.engine.first_index(region), self.engine.last_index(region));
         let (Some(first), Some(last)) = span else { return Ok(()) };
@@ -204,11 +204,11 @@ impl RaftEngine {
                 fetch(&mut found).map_err(|e| self.error(e))?;
             }
             if found.is_empty() {
-                return Err(self.damaged(format!("region {region} does not show entry {next}")));
+                return Err(self.damaged(format!("region {region} has no entry {next}")));
             }
             for entry in found.drain(..) {
                 let seq = Records::index(&entry);
-                show(seq, entry.value.get(8..).unwrap_or_default())?;
+                visit(seq, entry.value.get(8..).unwrap_or_default())?;
                 next = next.max(seq.saturating_add(1));
             }
         }
@@ -218,7 +218,7 @@ impl RaftEngine {
 
 /// Reads and syncs every file before the engine opens it. The engine would truncate an unreadable file as if it
 /// were torn, and the unsynced writes of a killed process must be durable before they count.
-fn settle(dir: &Path) -> io::Result<()> {
+fn read_and_sync(dir: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -247,12 +247,12 @@ impl Engine for RaftEngine {
         };
         let torn = files::check(&dir)?
             .map_err(|detail| Error::DamagedStore { path: path.to_owned(), detail })?;
-        for files::Torn { path, at } in torn {
+        for files::TornTail { path, at } in torn {
             // The flush mark detects whether acknowledged writes are missing.
             let file = path.display();
-            tracing::info!(%file, at, "a batch was half written when the process ended: it is cut off");
+            tracing::info!(%file, at, "truncating a batch that was half written when the process ended");
         }
-        settle(&dir)?;
+        read_and_sync(&dir)?;
         let config = Config {
             dir: name.to_owned(),
             recovery_mode: RecoveryMode::TolerateTailCorruption,
@@ -323,16 +323,16 @@ impl Engine for RaftEngine {
             let head = record::decode_head(&record::log_key(log), &value)
                 .map_err(|e| Error::Damaged { log, detail: format!("head: {e}") })?;
             first = head.first_seq;
-            visit(Stored::Head(&value))?;
+            visit(LogPart::Head(&value))?;
         }
-        self.entries(region, first, |seq, value| visit(Stored::Record(seq, value)))
+        self.entries(region, first, |seq, value| visit(LogPart::Record(seq, value)))
     }
 
     fn logs(&self) -> Result<BTreeSet<LogKey>, Error> {
         Ok(self.directory.lock().logs().collect())
     }
 
-    fn write(&self, changes: Vec<Change>, until: Until) -> Result<(), Error> {
+    fn write(&self, changes: Vec<Change>, until: WriteLevel) -> Result<(), Error> {
         let mut batch = LogBatch::default();
         let mut changed = false;
         {
@@ -346,7 +346,7 @@ impl Engine for RaftEngine {
                     .map_err(|e| self.error(e))?;
             }
         }
-        let sync = until == Until::Device;
+        let sync = until == WriteLevel::Device;
         if sync && batch.is_empty() {
             batch.put(META, SYNCED.to_vec(), Vec::new()).map_err(|e| self.error(e))?;
         }
@@ -424,9 +424,9 @@ mod tests {
     fn a_sync_without_changes_writes_a_batch() {
         let dir = tempfile::tempdir().unwrap();
         let engine = RaftEngine::open(dir.path(), &Sizes::default()).unwrap();
-        engine.write(Vec::new(), Until::Kernel).unwrap();
+        engine.write(Vec::new(), WriteLevel::Kernel).unwrap();
         assert!(engine.engine.get(META, SYNCED).is_none());
-        engine.write(Vec::new(), Until::Device).unwrap();
+        engine.write(Vec::new(), WriteLevel::Device).unwrap();
         assert!(engine.engine.get(META, SYNCED).is_some());
     }
 
@@ -470,8 +470,11 @@ mod tests {
         for attempt in 1..=2 {
             let opened = RaftEngineWal::open(dir.path(), Metrics::new(), FlushMode::Always);
             let error = opened.expect_err("its last batches may be gone");
-            let told = error.to_string();
-            assert!(error.is_damage() && told.contains("flush mark"), "{attempt}: {error}");
+            let os_error_text = error.to_string();
+            assert!(
+                error.is_damage() && os_error_text.contains("flush mark"),
+                "{attempt}: {error}"
+            );
         }
     }
 }

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use parking_lot::{Condvar, Mutex};
 
 use super::engine::{Engine, ReclaimSizes};
-use super::flusher::{Shared, catch_panic};
+use super::flusher::{FlusherShared, catch_panic};
 use crate::runtime::task;
 
 /// Passes that the flusher waits for in a row. raft-engine rewrites a long log in the tenth.
@@ -95,7 +95,7 @@ impl Passes {
 /// The flusher's handle of the thread. Dropping it waits for the passes that were requested.
 pub(super) struct Reclaimer<E> {
     engine: Arc<E>,
-    shared: Arc<Shared>,
+    shared: Arc<FlusherShared>,
     policy: Policy,
     /// The files were above their bound at the last decision.
     over_bound: bool,
@@ -104,7 +104,7 @@ pub(super) struct Reclaimer<E> {
 
 impl<E: Engine> Reclaimer<E> {
     /// Starts the thread; `None` for an engine that reclaims space by itself.
-    pub(super) fn start(engine: &Arc<E>, shared: &Arc<Shared>) -> io::Result<Option<Self>> {
+    pub(super) fn start(engine: &Arc<E>, shared: &Arc<FlusherShared>) -> io::Result<Option<Self>> {
         let Some(sizes) = engine.reclaim_sizes() else { return Ok(None) };
         let (engine, shared) = (Arc::clone(engine), Arc::clone(shared));
         let work = {
@@ -129,7 +129,7 @@ impl<E: Engine> Reclaimer<E> {
     }
 
     /// Blocks while the files are above their bound: the disk is slower than the writers.
-    pub(super) fn wait_for_room(&mut self) {
+    pub(super) fn wait_for_space(&mut self) {
         if !std::mem::take(&mut self.over_bound) {
             return;
         }
@@ -153,7 +153,7 @@ impl<E> Drop for Reclaimer<E> {
     }
 }
 
-fn run<E: Engine>(engine: &E, shared: &Shared) {
+fn run<E: Engine>(engine: &E, shared: &FlusherShared) {
     while shared.passes.begin_next() {
         // A store that has failed is not written again.
         if shared.check().is_ok() {

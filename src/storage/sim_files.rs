@@ -14,7 +14,7 @@ use super::sim_wal::next_random;
 #[derive(Debug)]
 pub struct SimFiles {
     /// Held briefly, never across an await.
-    state: Mutex<State>,
+    state: Mutex<FilesState>,
 }
 
 /// A copy of the files of a directory.
@@ -27,7 +27,7 @@ pub struct SimFilesBackup {
 type Names = BTreeMap<PathBuf, Arc<Mutex<Content>>>;
 
 #[derive(Debug)]
-struct State {
+struct FilesState {
     names: Names,
     /// Names as they will be after a power loss.
     durable: Names,
@@ -50,7 +50,7 @@ struct Content {
 impl SimFiles {
     /// An empty file system. `seed` decides how much unsynced data survives a crash.
     pub fn new(seed: u64) -> Arc<Self> {
-        let state = State {
+        let state = FilesState {
             names: Names::new(),
             durable: Names::new(),
             dirs: BTreeSet::new(),
@@ -153,14 +153,14 @@ fn not_found(path: &Path) -> io::Error {
 struct SimWriter {
     content: Arc<Mutex<Content>>,
     epoch: Arc<Mutex<u64>>,
-    born: u64,
+    opened_epoch: u64,
     failing: Arc<Mutex<Option<io::ErrorKind>>>,
 }
 
 impl SimWriter {
     fn alive(&self) -> io::Result<()> {
         check(&self.failing)?;
-        if *self.epoch.lock() == self.born {
+        if *self.epoch.lock() == self.opened_epoch {
             Ok(())
         } else {
             Err(io::Error::other("the node of this file crashed"))
@@ -218,9 +218,9 @@ impl Disk for SimFiles {
         let content: Arc<Mutex<Content>> = Arc::default();
         state.names.insert(path.to_owned(), Arc::clone(&content));
         let epoch = Arc::clone(&state.epoch);
-        let born = *epoch.lock();
+        let opened_epoch = *epoch.lock();
         let failing = Arc::clone(&state.failing);
-        Ok(Box::new(SimWriter { content, epoch, born, failing }))
+        Ok(Box::new(SimWriter { content, epoch, opened_epoch, failing }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn FileReader>> {
@@ -264,7 +264,7 @@ impl Disk for SimFiles {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         check(&state.failing)?;
-        let State { names, durable, .. } = &mut *state;
+        let FilesState { names, durable, .. } = &mut *state;
         durable.retain(|path, _| path.parent() != Some(dir));
         let inside = names.iter().filter(|(path, _)| path.parent() == Some(dir));
         durable.extend(inside.map(|(path, content)| (path.clone(), Arc::clone(content))));

@@ -15,19 +15,19 @@ use crate::runtime::task::spawn;
 #[derive(Debug)]
 pub struct SimDisk {
     /// Held briefly, never across an await.
-    state: Mutex<State>,
+    state: Mutex<DiskState>,
 }
 
-struct Pending {
+struct UnflushedOp {
     key: LogKey,
     op: WalOp,
     /// `None` once called.
     done: Option<Done>,
 }
 
-struct State {
+struct DiskState {
     durable: BTreeMap<LogKey, LogImage>,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<UnflushedOp>,
     /// Counts the users of the disk: handles of an earlier one are dead.
     epoch: u64,
     flushing: bool,
@@ -40,7 +40,7 @@ struct State {
     flushes: u64,
 }
 
-impl std::fmt::Debug for State {
+impl std::fmt::Debug for DiskState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("State")
             .field("epoch", &self.epoch)
@@ -65,7 +65,7 @@ pub struct DiskCopy(BTreeMap<LogKey, LogImage>);
 impl SimDisk {
     /// An empty disk; `seed` decides what a crash leaves.
     pub fn new(seed: u64) -> Arc<Self> {
-        let state = State {
+        let state = DiskState {
             durable: BTreeMap::new(),
             pending: VecDeque::new(),
             epoch: 0,
@@ -162,7 +162,7 @@ fn refused() -> Error {
     std::io::Error::other("simulated device failure").into()
 }
 
-impl State {
+impl DiskState {
     /// The injected error, if any.
     fn refusal(&self) -> Option<Error> {
         match self.failing {
@@ -191,7 +191,7 @@ impl State {
         self.flushes += 1;
         // `remove` may have taken some of them out.
         let count = count.min(self.pending.len());
-        let flushed: Vec<Pending> = self.pending.drain(..count).collect();
+        let flushed: Vec<UnflushedOp> = self.pending.drain(..count).collect();
         let mut due = Vec::new();
         for mut pending in flushed {
             due.extend(pending.done.take());
@@ -226,7 +226,7 @@ impl SimWal {
         Ok(SimWal::new(Arc::clone(disk), flush_delay))
     }
 
-    fn alive(&self, state: &State) -> Result<(), Error> {
+    fn alive(&self, state: &DiskState) -> Result<(), Error> {
         match (state.epoch == self.epoch, state.refusal()) {
             (false, _) => Err(Error::Closed),
             (true, Some(refusal)) => Err(refusal),
@@ -300,7 +300,7 @@ impl Wal for SimWal {
                 Ok(()) => {
                     let early = state.skip_fsync.then_some(Ok(()));
                     let later = if early.is_some() { None } else { done.take() };
-                    state.pending.push_back(Pending { key, op, done: later });
+                    state.pending.push_back(UnflushedOp { key, op, done: later });
                     (early, !std::mem::replace(&mut state.flushing, true))
                 }
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftcache_core::types::LogKey;
 
-use super::engine::{Change, Engine, Stored, Until, Visit};
+use super::engine::{Change, Engine, LogPart, Visit, WriteLevel};
 use super::engine_wal::EngineWal;
 use super::sled_files::SledFiles;
 use super::store_record as record;
@@ -124,8 +124,8 @@ impl Engine for Sled {
             let seq =
                 record::seq_of(&key).map_err(|e| Error::Damaged { log, detail: e.to_string() })?;
             visit(match seq {
-                None => Stored::Head(&value),
-                Some(seq) => Stored::Record(seq, &value),
+                None => LogPart::Head(&value),
+                Some(seq) => LogPart::Record(seq, &value),
             })?;
         }
         Ok(())
@@ -142,7 +142,7 @@ impl Engine for Sled {
         Ok(found)
     }
 
-    fn write(&self, changes: Vec<Change>, until: Until) -> Result<(), Error> {
+    fn write(&self, changes: Vec<Change>, until: WriteLevel) -> Result<(), Error> {
         if !changes.is_empty() {
             let mut batch = sled::Batch::default();
             for change in changes {
@@ -150,11 +150,11 @@ impl Engine for Sled {
             }
             self.db.apply_batch(batch).map_err(|e| self.error(e))?;
         }
-        if until != Until::Buffer {
+        if until != WriteLevel::Buffer {
             // Hands its buffers to the kernel, which a killed process does not lose.
             self.db.flush().map_err(|e| self.error(e))?;
         }
-        if until == Until::Device {
+        if until == WriteLevel::Device {
             self.files.lock().sync().map_err(unsynced)?;
         }
         Ok(())

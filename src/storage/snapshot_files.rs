@@ -22,16 +22,10 @@ pub enum Error {
     Io(#[from] io::Error),
     /// The file is damaged: discard it and fetch the state from the leader.
     #[error("snapshot file {path} is damaged: {detail}")]
-    Damaged {
-        path: PathBuf,
-        detail: String,
-    },
+    Damaged { path: PathBuf, detail: String },
     /// A chunk, or the meta, is longer than a file may hold.
     #[error("snapshot chunk of {bytes} bytes, more than {bytes_max}")]
-    TooLarge {
-        bytes: usize,
-        bytes_max: usize,
-    },
+    TooLarge { bytes: usize, bytes_max: usize },
     /// The replica stopped after it began the snapshot, so the snapshot is discarded.
     #[error("snapshot of replica {0}, which was stopped")]
     Stopped(LogKey),
@@ -293,7 +287,7 @@ impl SnapshotFile {
     /// call fails.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
         if self.failed {
-            return Err(self.damaged("read on after an error".to_owned()));
+            return Err(self.damaged("an earlier read failed".to_owned()));
         }
         let next = self.read_chunk();
         self.failed = next.is_err();
@@ -307,8 +301,8 @@ impl SnapshotFile {
     fn read_chunk(&mut self) -> Result<Option<Bytes>, Error> {
         if self.offset == self.end_offset {
             let seen = (self.chunks, self.bytes, self.chain, self.hash.digest());
-            let said = (self.end.chunks, self.end.bytes, self.end.chain, self.end.hash);
-            return if seen == said {
+            let recorded = (self.end.chunks, self.end.bytes, self.end.chain, self.end.hash);
+            return if seen == recorded {
                 Ok(None)
             } else {
                 Err(self.damaged("chunks are not those that were written".to_owned()))

@@ -16,10 +16,7 @@ pub enum Error {
     /// A record fails its checksum, is out of place, or is missing: the log must be set aside and the replica
     /// rejoin under a new id. An old id must never get an empty log.
     #[error("write-ahead log of replica {log} is damaged: {detail}")]
-    Damaged {
-        log: LogKey,
-        detail: String,
-    },
+    Damaged { log: LogKey, detail: String },
     /// The whole store is damaged: every log in it must be set aside, as for `Damaged`.
     #[error("write-ahead log in {path} is damaged: {detail}")]
     DamagedStore {
@@ -42,9 +39,7 @@ pub enum Error {
     /// A bug in the caller: the change does not continue its log, or the log was not opened exactly once. Nothing
     /// was written, and the other logs are unaffected.
     #[error("write-ahead log refused: {detail}")]
-    Refused {
-        detail: String,
-    },
+    Refused { detail: String },
     #[error("write-ahead log is closed")]
     Closed,
 }

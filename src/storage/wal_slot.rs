@@ -10,13 +10,13 @@ use super::health::{Reporter, StorageHealth};
 use super::wal::{Done, Error, Recovered, Wal, WalOp};
 
 /// Opens the engine on the existing files.
-pub type Open = Box<dyn Fn() -> Result<Arc<dyn Wal>, Error> + Send + Sync>;
+pub type OpenWal = Box<dyn Fn() -> Result<Arc<dyn Wal>, Error> + Send + Sync>;
 
 /// Holds the open write-ahead log. Each reopening creates a new engine. A handle from before a failure stays dead,
 /// so that no replica of an earlier storage epoch writes into a later one.
 pub struct WalSlot {
     name: &'static str,
-    open: Open,
+    open: OpenWal,
     /// `None` while closed. Locked while the engine is opened or closed, by blocking work only;
     /// nobody asks for a handle then.
     current: Mutex<Option<Arc<WatchedWal>>>,
@@ -35,7 +35,7 @@ impl WalSlot {
         name: &'static str,
         engine: Arc<dyn Wal>,
         health: &Arc<StorageHealth>,
-        open: Open,
+        open: OpenWal,
     ) -> Arc<Self> {
         let first = WatchedWal { engine, reporter: health.reporter() };
         let current = Mutex::new(Some(Arc::new(first)));
@@ -99,14 +99,14 @@ impl WatchedWal {
     fn watched<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         result.inspect_err(|error| {
             if !error.is_damage() {
-                tell(&self.reporter, error);
+                report_failure(&self.reporter, error);
             }
         })
     }
 }
 
 /// Reports the errors that need a new storage epoch.
-fn tell(reporter: &Reporter, error: &Error) {
+fn report_failure(reporter: &Reporter, error: &Error) {
     match error {
         Error::Io(io) => reporter.failed("log", error, io.kind()),
         Error::DamagedStore { .. } => reporter.failed("log", error, io::ErrorKind::InvalidData),
@@ -131,7 +131,7 @@ impl Wal for WatchedWal {
         let reporter = self.reporter.clone();
         let done: Done = Box::new(move |result| {
             if let Err(error) = &result {
-                tell(&reporter, error);
+                report_failure(&reporter, error);
             }
             done(result);
         });
@@ -139,7 +139,7 @@ impl Wal for WatchedWal {
     }
 
     fn remove(&self, key: LogKey) -> Result<(), Error> {
-        self.engine.remove(key).inspect_err(|error| tell(&self.reporter, error))
+        self.engine.remove(key).inspect_err(|error| report_failure(&self.reporter, error))
     }
 
     fn keys(&self) -> Result<Vec<LogKey>, Error> {

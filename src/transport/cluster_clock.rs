@@ -25,29 +25,29 @@ use crate::runtime::task;
 const WALL_EARLIEST_US: i64 = 1_704_067_200_000_000;
 
 /// The number of initial probes of a new peer, and their interval.
-const FIRST: u32 = 4;
-const FIRST_EVERY: Duration = Duration::from_millis(50);
+const INITIAL_PROBES: u32 = 4;
+const INITIAL_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval of later probes.
-const EVERY: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval after a probe that got no reply.
-const SILENT_EVERY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A slower reply is useless as a measurement.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a starting node waits for its peers' clocks before it reports the wall time as unknown.
-const MEET_US: u64 = 1_000_000;
+const STARTUP_GRACE_US: u64 = 1_000_000;
 /// How often the list of nodes is checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the offset of the cluster's wall clock from the boot clock is cached.
-const LOOK_US: u64 = 100_000;
+const OFFSET_CACHE_US: u64 = 100_000;
 
 #[derive(Debug)]
-struct Known {
+struct ClockState {
     peers: PeerClocks,
     /// Configured nodes, this one included; 0 while the cluster is not known.
     nodes: usize,
     /// The cached offset: the boot clock when it was computed, and the cluster's wall clock minus the boot clock.
     /// Both in microseconds.
-    wall_ahead: Option<(u64, Option<i64>)>,
+    wall_offset: Option<(u64, Option<i64>)>,
 }
 
 /// The clocks of this node and of its cluster.
@@ -56,7 +56,7 @@ pub struct ClusterClock {
     clock: SharedClock,
     started_us: u64,
     /// Held briefly.
-    known: Mutex<Known>,
+    state: Mutex<ClockState>,
     /// Caches `deviation().is_some()` for the read path.
     deviates: AtomicBool,
 }
@@ -65,10 +65,10 @@ impl ClusterClock {
     /// The clock of a node that knows no other node yet, nor whether there are any.
     pub fn new(clock: SharedClock) -> Arc<Self> {
         let peers = PeerClocks::new(WALL_EARLIEST_US);
-        let known = Known { peers, nodes: 0, wall_ahead: None };
+        let state = ClockState { peers, nodes: 0, wall_offset: None };
         let started_us = clock.boot_us();
-        let (known, deviates) = (Mutex::new(known), AtomicBool::new(false));
-        Arc::new(ClusterClock { clock, started_us, known, deviates })
+        let (state, deviates) = (Mutex::new(state), AtomicBool::new(false));
+        Arc::new(ClusterClock { clock, started_us, state, deviates })
     }
 
     /// Microseconds of the boot clock (see `Clock::boot_us`).
@@ -88,36 +88,38 @@ impl ClusterClock {
     /// The wall time that a majority of the nodes agrees on, microseconds since the Unix epoch. `None` if no
     /// majority agrees, or the cluster is not known.
     pub fn wall_us(&self) -> Option<i64> {
-        let mut known = self.known.lock();
-        if known.nodes == 0 {
+        let mut state = self.state.lock();
+        if state.nodes == 0 {
             return None;
         }
-        let own = self.own(known.nodes);
-        let ahead_us = match known.wall_ahead {
-            Some((at_us, ahead_us)) if own.boot_us.saturating_sub(at_us) < LOOK_US => ahead_us,
+        let own = self.own(state.nodes);
+        let offset_us = match state.wall_offset {
+            Some((at_us, offset_us)) if own.boot_us.saturating_sub(at_us) < OFFSET_CACHE_US => {
+                offset_us
+            }
             _ => {
-                let wall_us = known.peers.wall_us(own);
-                let ahead_us = wall_us.map(|us| us.saturating_sub_unsigned(own.boot_us));
-                known.wall_ahead = Some((own.boot_us, ahead_us));
-                ahead_us
+                let wall_us = state.peers.wall_us(own);
+                let offset_us = wall_us.map(|us| us.saturating_sub_unsigned(own.boot_us));
+                state.wall_offset = Some((own.boot_us, offset_us));
+                offset_us
             }
         };
-        ahead_us.map(|ahead_us| ahead_us.saturating_add_unsigned(own.boot_us))
+        offset_us.map(|offset_us| offset_us.saturating_add_unsigned(own.boot_us))
     }
 
     /// True if the cluster's wall time is unknown and the node has only just started, so it may be known soon.
     pub fn may_know_soon(&self) -> bool {
         let age_us = self.clock.boot_us().saturating_sub(self.started_us);
-        age_us < MEET_US && self.wall_us().is_none()
+        age_us < STARTUP_GRACE_US && self.wall_us().is_none()
     }
 
     /// How this node's clocks are wrong, if a majority says so.
     pub fn deviation(&self) -> Option<Deviation> {
-        let known = self.known.lock();
-        if known.nodes == 0 {
+        let state = self.state.lock();
+        if state.nodes == 0 {
             return None;
         }
-        known.peers.deviation(self.own(known.nodes))
+        state.peers.deviation(self.own(state.nodes))
     }
 
     /// True if a majority said, a tenth of a second ago at most, that this node's clocks are wrong.
@@ -127,10 +129,10 @@ impl ClusterClock {
 
     /// Sets the nodes of the cluster.
     pub fn configure(&self, nodes: &BTreeSet<NodeId>) {
-        let mut known = self.known.lock();
-        known.peers.retain(|peer| nodes.contains(&peer));
-        if known.nodes != nodes.len() {
-            (known.nodes, known.wall_ahead) = (nodes.len(), None);
+        let mut state = self.state.lock();
+        state.peers.retain(|peer| nodes.contains(&peer));
+        if state.nodes != nodes.len() {
+            (state.nodes, state.wall_offset) = (nodes.len(), None);
         }
     }
 
@@ -143,19 +145,19 @@ impl ClusterClock {
     }
 
     /// Probes `peer` once. False if it did not reply.
-    async fn ask(&self, transport: &SharedTransport, peer: NodeId) -> bool {
-        let asked_us = self.clock.boot_us();
-        let (group, deadline) = (GroupId::CONTROLLER, now() + TIMEOUT);
+    async fn probe(&self, transport: &SharedTransport, peer: NodeId) -> bool {
+        let sent_us = self.clock.boot_us();
+        let (group, deadline) = (GroupId::CONTROLLER, now() + PROBE_TIMEOUT);
         let call = transport.call(peer, group, FrameKind::Clock, Bytes::new(), deadline);
         let Ok(mut answer) = call.await else { return false };
         let boot_us = self.clock.boot_us();
         let peer_boot_us = wire::get_u64(&mut answer, "boot clock of a peer");
         let wall_us = wire::get_u64(&mut answer, "wall clock of a peer").map(u64::cast_signed);
         let (Ok(peer_boot_us), Ok(wall_us)) = (peer_boot_us, wall_us) else { return false };
-        let round_trip_us = boot_us.saturating_sub(asked_us);
-        let mut known = self.known.lock();
-        known.peers.measured(peer, Pong { boot_us, round_trip_us, peer_boot_us, wall_us });
-        known.wall_ahead = None;
+        let round_trip_us = boot_us.saturating_sub(sent_us);
+        let mut state = self.state.lock();
+        state.peers.measured(peer, Pong { boot_us, round_trip_us, peer_boot_us, wall_us });
+        state.wall_offset = None;
         true
     }
 
@@ -167,11 +169,11 @@ impl ClusterClock {
         nodes: impl Fn() -> BTreeSet<NodeId>,
         cancel: CancellationToken,
     ) {
-        let ask = || Arc::clone(&self).ask_all(own, &transport, &nodes, &cancel);
-        task::restarted("clocks", ask).await;
+        let probe = || Arc::clone(&self).probe_all(own, &transport, &nodes, &cancel);
+        task::restarted("clocks", probe).await;
     }
 
-    async fn ask_all(
+    async fn probe_all(
         self: Arc<Self>,
         own: NodeId,
         transport: &SharedTransport,
@@ -180,7 +182,7 @@ impl ClusterClock {
     ) {
         // Consecutive replies, and the time of the next probe; `None` while a probe is in flight.
         let mut peers: BTreeMap<NodeId, (u32, Option<Instant>)> = BTreeMap::new();
-        let mut asked = FuturesUnordered::new();
+        let mut probes = FuturesUnordered::new();
         loop {
             let configured = nodes();
             self.configure(&configured);
@@ -191,7 +193,7 @@ impl ClusterClock {
                 let (_, next) = peers.entry(peer).or_insert((0, Some(at)));
                 if next.take_if(|next| *next <= at).is_some() {
                     let (this, transport) = (Arc::clone(&self), Arc::clone(transport));
-                    asked.push(async move { (peer, this.ask(&transport, peer).await) });
+                    probes.push(async move { (peer, this.probe(&transport, peer).await) });
                 }
             }
             let next = peers.values().filter_map(|(_, next)| *next).min();
@@ -199,13 +201,13 @@ impl ClusterClock {
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return,
-                Some((peer, answered)) = asked.next(), if !asked.is_empty() => {
+                Some((peer, answered)) = probes.next(), if !probes.is_empty() => {
                     if let Some((answers, next)) = peers.get_mut(&peer) {
                         *answers = if answered { answers.saturating_add(1) } else { 0 };
                         *next = Some(now() + match *answers {
-                            0 => SILENT_EVERY,
-                            1..FIRST => FIRST_EVERY,
-                            _ => EVERY,
+                            0 => RETRY_INTERVAL,
+                            1..INITIAL_PROBES => INITIAL_PROBE_INTERVAL,
+                            _ => PROBE_INTERVAL,
                         });
                     }
                 }

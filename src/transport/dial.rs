@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::frame::{Frame, HELLO_BYTES, Hello};
 use super::frame_socket::FrameSocket;
-use super::link::{Link, Queue};
+use super::link::{Link, QueueStatus};
 use super::transport_options::PeerOptions;
 use super::yield_once::YieldOnce;
 use super::{other_cluster, other_protocol};
@@ -24,7 +24,7 @@ use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::now;
 
 /// A peer is logged as unreachable only after this time, which exceeds a restart or a staggered start.
-const TOLD_AFTER: Duration = Duration::from_secs(3);
+const LOG_UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 
 /// This node's side of all outbound connections.
 #[derive(Clone, Debug)]
@@ -42,14 +42,14 @@ impl Dialer {
         tokio::select! {
             biased;
             () = cancel.cancelled() => link.down("the transport to it is closed"),
-            () = self.keep(&link, &address) => {}
+            () = self.reconnect_loop(&link, &address) => {}
         }
     }
 
-    async fn keep(&self, link: &Arc<Link>, address: &str) {
+    async fn reconnect_loop(&self, link: &Arc<Link>, address: &str) {
         let mut backoff = Backoff::new(self.options.backoff_min, self.options.backoff_max);
         // Since when the peer is unreachable, and whether that was logged.
-        let (mut since, mut told) = (now(), false);
+        let (mut since, mut logged) = (now(), false);
         let mut cluster = self.cluster.clone();
         loop {
             let began = now();
@@ -57,34 +57,34 @@ impl Dialer {
             let (was_up, detail) = tokio::select! {
                 biased;
                 () = changed(&mut cluster) => {
-                    link.down("connecting again, as a node of its cluster");
+                    link.down("reconnecting to announce the cluster id");
                     continue;
                 }
-                ended = self.connection(link, address, told) => ended,
+                ended = self.connection(link, address, logged) => ended,
             };
             link.down(&detail);
             if was_up {
-                (since, told) = (now(), false);
+                (since, logged) = (now(), false);
                 // The back-off keeps growing if a peer accepts connections and drops them at once.
                 if began.elapsed() > self.options.backoff_max {
                     backoff.reset();
                 }
             }
-            if !told && since.elapsed() >= TOLD_AFTER {
+            if !logged && since.elapsed() >= LOG_UNREACHABLE_AFTER {
                 tracing::warn!(peer = link.peer().0, address, detail, "peer is unreachable");
-                told = true;
+                logged = true;
             }
             tokio::time::sleep(backoff.spread(rand::random())).await;
         }
     }
 
-    /// Runs one connection. Returns whether it came up, and why it ended. `missed`: the peer was logged as
+    /// Runs one connection. Returns whether it came up, and why it ended. `was_logged`: the peer was logged as
     /// unreachable.
     pub async fn connection(
         &self,
         link: &Arc<Link>,
         address: &str,
-        missed: bool,
+        was_logged: bool,
     ) -> (bool, String) {
         let connected =
             tokio::time::timeout(self.options.connect_timeout, self.connect(link, address)).await;
@@ -95,7 +95,7 @@ impl Dialer {
         };
         link.up();
         let peer = link.peer().0;
-        match missed {
+        match was_logged {
             true => tracing::info!(peer, address, "peer is reachable again"),
             false => tracing::debug!(peer, address, "connected"),
         }
@@ -103,7 +103,7 @@ impl Dialer {
     }
 
     /// Connects and exchanges hellos.
-    async fn connect(&self, link: &Arc<Link>, address: &str) -> Result<Exchange, String> {
+    async fn connect(&self, link: &Arc<Link>, address: &str) -> Result<OutboundConnection, String> {
         let generation = link.connecting();
         let connected = TcpStream::connect(address).await;
         let connected = connected.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
@@ -113,8 +113,10 @@ impl Dialer {
         let PeerOptions { protocol, .. } = self.options;
         let hello = Hello { protocol, node: self.self_node.0, cluster_id: ours };
         let theirs = exchange_hellos(&mut stream, hello).await;
-        let hello = theirs.map_err(|error| format!("{address} does not say who it is: {error}"))?;
-        let hello = hello.ok_or_else(|| format!("{address} is no peer port of a node"))?;
+        let hello =
+            theirs.map_err(|error| format!("{address} did not complete the handshake: {error}"))?;
+        let hello =
+            hello.ok_or_else(|| format!("{address} is not the peer port of a raftcache node"))?;
         if hello.protocol != protocol {
             return Err(other_protocol((self.self_node, protocol), &hello));
         }
@@ -128,7 +130,7 @@ impl Dialer {
                 return Err(other_cluster(&format!("{expected} at {address}"), theirs, ours));
             }
         }
-        Ok(Exchange {
+        Ok(OutboundConnection {
             socket: FrameSocket::new(stream, &self.options),
             link: Arc::clone(link),
             generation,
@@ -149,7 +151,7 @@ async fn exchange_hellos(stream: &mut TcpStream, ours: Hello) -> io::Result<Opti
 
 /// An established connection: writes queued frames in batches and reads replies. Resolves to the reason when it
 /// breaks.
-struct Exchange {
+struct OutboundConnection {
     socket: FrameSocket<TcpStream>,
     link: Arc<Link>,
     generation: u64,
@@ -160,7 +162,7 @@ struct Exchange {
     step: YieldOnce,
 }
 
-impl Exchange {
+impl OutboundConnection {
     fn read(&mut self, cx: &mut Context<'_>) -> Result<(), String> {
         while let Poll::Ready(read) = self.socket.poll_read(cx, &mut self.answers) {
             let is_open = read.map_err(lost)?;
@@ -169,18 +171,18 @@ impl Exchange {
                 return Err("the peer closed the connection".to_owned());
             }
         }
-        self.socket.poll_beat(cx, true).map_err(lost)
+        self.socket.poll_keepalive(cx, true).map_err(lost)
     }
 
     /// Sends until the queue is empty or the socket is full. Meanwhile frames accumulate in the link.
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), String> {
         while let Poll::Ready(flushed) = self.socket.poll_flush(cx) {
             flushed.map_err(lost)?;
-            match self.link.look(self.generation, cx.waker()) {
-                Queue::Empty => return Ok(()),
-                Queue::Over => return Err("the connection is over".to_owned()),
-                Queue::Frames if self.step.poll(cx).is_pending() => return Ok(()),
-                Queue::Frames => self.step.again(),
+            match self.link.poll_queue(self.generation, cx.waker()) {
+                QueueStatus::Empty => return Ok(()),
+                QueueStatus::Closed => return Err("the connection was closed".to_owned()),
+                QueueStatus::Frames if self.step.poll(cx).is_pending() => return Ok(()),
+                QueueStatus::Frames => self.step.again(),
             }
             let frames = self.link.take(self.generation);
             self.metrics.peer_messages.inc();
@@ -191,7 +193,7 @@ impl Exchange {
     }
 }
 
-impl Future for Exchange {
+impl Future for OutboundConnection {
     type Output = String;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<String> {

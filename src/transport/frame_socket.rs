@@ -35,10 +35,10 @@ pub struct FrameSocket<S> {
     gathered: BytesMut,
     /// Bytes in `pieces` and `gathered`.
     unsent_bytes: usize,
-    beat: Interval,
+    keepalive_timer: Interval,
     /// A frame other than a keepalive was queued since the last tick.
     has_sent: bool,
-    heard_at: Instant,
+    peer_active_at: Instant,
     silence_max: Duration,
     /// The last write found the socket full.
     is_blocked: bool,
@@ -49,8 +49,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
     pub fn new(stream: S, options: &PeerOptions) -> Self {
         // A frame between two ticks replaces the next keepalive, so that each side sends at least once per
         // `keepalive_interval`.
-        let mut beat = interval(options.keepalive_interval / 2);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut keepalive_timer = interval(options.keepalive_interval / 2);
+        keepalive_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         FrameSocket {
             stream,
             input: BytesMut::new(),
@@ -58,9 +58,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
             pieces: VecDeque::new(),
             gathered: BytesMut::new(),
             unsent_bytes: 0,
-            beat,
+            keepalive_timer,
             has_sent: true,
-            heard_at: now(),
+            peer_active_at: now(),
             silence_max: options.keepalive_interval + options.keepalive_timeout,
             is_blocked: false,
         }
@@ -86,7 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
                 ready!(poll_read_buf(stream, cx, &mut self.input))?
             }
         };
-        self.heard_at = now();
+        self.peer_active_at = now();
         while let Some(frame) = self.next_frame()? {
             if frame.status != Status::Keepalive {
                 frames.push_back(frame);
@@ -103,13 +103,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
             return Ok(None);
         }
         let (frame, len) = Frame::get_head(&self.input[..HEAD_BYTES])?;
-        let whole = HEAD_BYTES + len;
-        if whole <= self.input.len() {
-            let payload = Bytes::copy_from_slice(&self.input[HEAD_BYTES..whole]);
-            self.input.advance(whole);
+        let frame_bytes = HEAD_BYTES + len;
+        if frame_bytes <= self.input.len() {
+            let payload = Bytes::copy_from_slice(&self.input[HEAD_BYTES..frame_bytes]);
+            self.input.advance(frame_bytes);
             return Ok(Some(Frame { payload, ..frame }));
         }
-        if whole > READ_BYTES {
+        if frame_bytes > READ_BYTES {
             let mut payload = BytesMut::with_capacity(len);
             payload.put_slice(&self.input[HEAD_BYTES..]);
             self.input.clear();
@@ -162,7 +162,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
             };
             if std::mem::replace(&mut self.is_blocked, written.is_pending()) && written.is_ready() {
                 // The peer is reading again, so it is alive.
-                self.heard_at = now();
+                self.peer_active_at = now();
             }
             let mut written = ready!(written);
             if written == 0 {
@@ -186,15 +186,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
     ///
     /// # Errors
     /// If the peer was silent for too long.
-    pub fn poll_beat(&mut self, cx: &mut Context<'_>, listens: bool) -> io::Result<()> {
-        while self.beat.poll_tick(cx).is_ready() {
+    pub fn poll_keepalive(&mut self, cx: &mut Context<'_>, listens: bool) -> io::Result<()> {
+        while self.keepalive_timer.poll_tick(cx).is_ready() {
             if !self.has_sent && self.unsent_bytes == 0 {
                 self.push(Frame::answer(0, Status::Keepalive, Bytes::new()));
             }
             self.has_sent = false;
-            let silent = self.heard_at.elapsed();
+            let silent = self.peer_active_at.elapsed();
             if !listens && !self.is_blocked {
-                self.heard_at = now();
+                self.peer_active_at = now();
             } else if silent >= self.silence_max {
                 let what = format!("the peer was silent for {} ms", silent.as_millis());
                 return Err(io::Error::new(io::ErrorKind::TimedOut, what));
@@ -278,7 +278,7 @@ mod tests {
         let mut read = VecDeque::new();
         let lives = poll_fn(|cx| {
             assert!(one.poll_read(cx, &mut read).is_pending());
-            if let Err(error) = one.poll_beat(cx, true) {
+            if let Err(error) = one.poll_keepalive(cx, true) {
                 return Poll::Ready(error.to_string());
             }
             assert!(one.poll_flush(cx).is_ready());
@@ -303,7 +303,7 @@ mod tests {
             tokio::pin!(until);
             poll_fn(|cx| {
                 assert!(one.poll_flush(cx).is_pending());
-                if let Err(error) = one.poll_beat(cx, false) {
+                if let Err(error) = one.poll_keepalive(cx, false) {
                     return Poll::Ready(Some(error.to_string()));
                 }
                 until.as_mut().poll(cx).map(|()| None)

@@ -17,7 +17,7 @@ use super::transport_options::PeerOptions;
 use super::{Error, FrameKind, Pieces};
 use crate::runtime::clock::Instant;
 
-type Answer = Result<Bytes, Error>;
+type CallResult = Result<Bytes, Error>;
 
 /// One peer's queue and waiting callers; shared by callers and the connection.
 #[derive(Debug)]
@@ -26,31 +26,31 @@ pub struct Link {
     queue_frames_max: usize,
     queue_bytes_max: usize,
     /// std-like lock: held for a few map operations, never across an await.
-    state: Mutex<State>,
+    state: Mutex<LinkState>,
 }
 
 #[derive(Debug)]
-struct State {
-    phase: Phase,
+struct LinkState {
+    phase: LinkPhase,
     /// Counts connections, so that a broken one can take no more frames.
     generation: u64,
     next_id: u64,
     queue: VecDeque<Frame>,
     queue_bytes: usize,
     /// Invariant: each queued frame whose caller still waits is here with `sent` false.
-    waiting: HashMap<u64, Waiting>,
+    waiting: HashMap<u64, PendingCall>,
     /// The connection's waker, stored when it found nothing to send.
     waker: Option<Waker>,
 }
 
 #[derive(Debug)]
-struct Waiting {
-    answer: oneshot::Sender<Answer>,
+struct PendingCall {
+    answer: oneshot::Sender<CallResult>,
     sent: bool,
 }
 
 #[derive(Debug)]
-enum Phase {
+enum LinkPhase {
     /// The very first connection is being made: calls wait for it.
     First,
     Up,
@@ -60,13 +60,13 @@ enum Phase {
 
 /// The state of the queue, as one connection sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Queue {
+pub enum QueueStatus {
     /// Frames are ready to send.
     Frames,
     /// Nothing is ready; the waker is stored.
     Empty,
     /// This connection has been closed or replaced.
-    Over,
+    Closed,
 }
 
 impl Link {
@@ -76,8 +76,8 @@ impl Link {
             peer,
             queue_frames_max: options.queue_frames_max,
             queue_bytes_max: options.queue_size_max,
-            state: Mutex::new(State {
-                phase: Phase::First,
+            state: Mutex::new(LinkState {
+                phase: LinkPhase::First,
                 generation: 0,
                 next_id: 1,
                 queue: VecDeque::new(),
@@ -94,7 +94,7 @@ impl Link {
 
     /// True while frames can flow.
     pub fn is_up(&self) -> bool {
-        matches!(self.state.lock().phase, Phase::Up)
+        matches!(self.state.lock().phase, LinkPhase::Up)
     }
 
     /// Queues a frame at once; the future waits for its answer.
@@ -104,9 +104,11 @@ impl Link {
         kind: FrameKind,
         payload: Pieces,
         deadline: Instant,
-    ) -> BoxFuture<'static, Answer> {
+    ) -> BoxFuture<'static, CallResult> {
         match self.enqueue(group, kind, payload) {
-            Ok((id, answer)) => Call { link: Arc::clone(self), id, answer }.wait(deadline).boxed(),
+            Ok((id, answer)) => {
+                CallGuard { link: Arc::clone(self), id, answer }.wait(deadline).boxed()
+            }
             Err(error) => ready(Err(error)).boxed(),
         }
     }
@@ -116,7 +118,7 @@ impl Link {
         group: GroupId,
         kind: FrameKind,
         payload: Pieces,
-    ) -> Result<(u64, oneshot::Receiver<Answer>), Error> {
+    ) -> Result<(u64, oneshot::Receiver<CallResult>), Error> {
         if payload.size_bytes() > FRAME_BYTES_MAX {
             return Err(Error::Refused {
                 peer: self.peer,
@@ -127,7 +129,7 @@ impl Link {
             });
         }
         let mut state = self.state.lock();
-        if let Phase::Down(detail) = &state.phase {
+        if let LinkPhase::Down(detail) = &state.phase {
             return Err(self.unreachable(detail));
         }
         let id = state.next_id;
@@ -142,7 +144,7 @@ impl Link {
         state.queue_bytes += frame.size_bytes();
         state.queue.push_back(frame);
         let (sender, answer) = oneshot::channel();
-        state.waiting.insert(id, Waiting { answer: sender, sent: false });
+        state.waiting.insert(id, PendingCall { answer: sender, sent: false });
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -152,18 +154,18 @@ impl Link {
     }
 
     /// Checks for frames to send. `waker` is woken when there are some, or when the connection ends.
-    pub fn look(&self, generation: u64, waker: &Waker) -> Queue {
+    pub fn poll_queue(&self, generation: u64, waker: &Waker) -> QueueStatus {
         let mut state = self.state.lock();
         if state.generation != generation {
-            return Queue::Over;
+            return QueueStatus::Closed;
         }
-        if matches!(state.phase, Phase::Up) && !state.queue.is_empty() {
-            return Queue::Frames;
+        if matches!(state.phase, LinkPhase::Up) && !state.queue.is_empty() {
+            return QueueStatus::Frames;
         }
         if state.waker.as_ref().is_none_or(|known| !known.will_wake(waker)) {
             state.waker = Some(waker.clone());
         }
-        Queue::Empty
+        QueueStatus::Empty
     }
 
     /// Takes queued frames up to `FRAME_BYTES_MAX` in total; the first frame is taken whatever its size.
@@ -200,7 +202,7 @@ impl Link {
     /// The peer has answered our hello: frames may flow.
     pub fn up(&self) {
         let mut state = self.state.lock();
-        state.phase = Phase::Up;
+        state.phase = LinkPhase::Up;
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -212,7 +214,7 @@ impl Link {
     pub fn down(&self, detail: &str) {
         let (waiting, waker) = {
             let mut state = self.state.lock();
-            state.phase = Phase::Down(detail.into());
+            state.phase = LinkPhase::Down(detail.into());
             state.generation += 1;
             state.queue.clear();
             state.queue_bytes = 0;
@@ -221,9 +223,9 @@ impl Link {
         if let Some(waker) = waker {
             waker.wake();
         }
-        let mut waiting: Vec<(u64, Waiting)> = waiting.into_iter().collect();
+        let mut waiting: Vec<(u64, PendingCall)> = waiting.into_iter().collect();
         waiting.sort_unstable_by_key(|(id, _)| *id);
-        for (_, Waiting { answer, sent }) in waiting {
+        for (_, PendingCall { answer, sent }) in waiting {
             let error = if sent { self.no_answer(detail) } else { self.unreachable(detail) };
             // A caller that stopped waiting meanwhile needs no answer.
             let _ = answer.send(Err(error));
@@ -251,7 +253,7 @@ impl Link {
         Ok(())
     }
 
-    fn decode(&self, frame: Frame) -> Result<Answer, String> {
+    fn decode(&self, frame: Frame) -> Result<CallResult, String> {
         let text = || String::from_utf8_lossy(&frame.payload).into_owned();
         match frame.status {
             Status::Answer => Ok(Ok(frame.payload)),
@@ -278,14 +280,14 @@ impl Link {
 }
 
 /// A caller that waits; dropping it withdraws the frame if it is still queued.
-struct Call {
+struct CallGuard {
     link: Arc<Link>,
     id: u64,
-    answer: oneshot::Receiver<Answer>,
+    answer: oneshot::Receiver<CallResult>,
 }
 
-impl Call {
-    async fn wait(mut self, deadline: Instant) -> Answer {
+impl CallGuard {
+    async fn wait(mut self, deadline: Instant) -> CallResult {
         let lost = |link: &Link| link.no_answer("the connection's task ended");
         match tokio::time::timeout_at(deadline, &mut self.answer).await {
             Ok(answer) => answer.unwrap_or_else(|_| Err(lost(&self.link))),
@@ -299,7 +301,7 @@ impl Call {
     }
 }
 
-impl Drop for Call {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         if !self.answer.is_terminated() {
             self.link.forget(self.id);

@@ -123,22 +123,13 @@ impl Pieces {
 pub enum Error {
     /// Surely not delivered: no address, no connection, queue full.
     #[error("{peer} is unreachable: {detail}")]
-    Unreachable {
-        peer: NodeId,
-        detail: String,
-    },
+    Unreachable { peer: NodeId, detail: String },
     /// May have been delivered: the connection broke or the deadline passed after sending.
     #[error("no answer from {peer}: {detail}")]
-    NoAnswer {
-        peer: NodeId,
-        detail: String,
-    },
+    NoAnswer { peer: NodeId, detail: String },
     /// The peer's handler refused before doing anything (unknown group, shutting down).
     #[error("{peer} refused: {detail}")]
-    Refused {
-        peer: NodeId,
-        detail: String,
-    },
+    Refused { peer: NodeId, detail: String },
 }
 
 /// A peer's handler refuses a frame (unknown group, malformed, stopping): nothing was done.

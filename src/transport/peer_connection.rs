@@ -30,7 +30,7 @@ const GATHERED_BYTES: usize = 64 * 1024;
 
 /// A future that reads requests, starts and drives their handlers, and sends the replies. Resolves when the peer
 /// closes its side, after which it expects no replies, or with the error that broke the connection.
-pub struct Connection {
+pub struct InboundConnection {
     from: NodeId,
     /// The cluster that the peer named when it connected; 0 if it knew none. The peer reconnects when it learns its
     /// cluster.
@@ -42,7 +42,7 @@ pub struct Connection {
     in_flight_bytes_max: usize,
     /// Frames read and not yet handled.
     inbox: VecDeque<Frame>,
-    running: FuturesUnordered<Running>,
+    running: FuturesUnordered<RunningHandler>,
     /// Bytes of the requests in `running`, whether or not their handlers still hold them.
     running_bytes: usize,
     /// Answers not yet sent.
@@ -53,18 +53,18 @@ pub struct Connection {
     step: YieldOnce,
 }
 
-type Answer = std::thread::Result<Result<Bytes, PeerRefusal>>;
+type HandlerResult = std::thread::Result<Result<Bytes, PeerRefusal>>;
 
 /// A running handler and the id of its request.
-struct Running {
+struct RunningHandler {
     id: u64,
     size_bytes: usize,
-    future: BoxFuture<'static, Answer>,
+    future: BoxFuture<'static, HandlerResult>,
 }
 
-impl Future for Running {
+impl Future for RunningHandler {
     /// Id and size of the request, and what its handler answered.
-    type Output = (u64, usize, Answer);
+    type Output = (u64, usize, HandlerResult);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let (id, size_bytes) = (self.id, self.size_bytes);
@@ -72,7 +72,7 @@ impl Future for Running {
     }
 }
 
-impl Connection {
+impl InboundConnection {
     /// Serves the peer `from` after the handshake.
     pub fn new(
         (from, cluster_id): (NodeId, u128),
@@ -81,7 +81,7 @@ impl Connection {
         metrics: Arc<Metrics>,
         options: &PeerOptions,
     ) -> Self {
-        Connection {
+        InboundConnection {
             from,
             cluster_id,
             socket: FrameSocket::new(stream, options),
@@ -100,13 +100,13 @@ impl Connection {
     }
 
     /// Whether one more handler may be started.
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.running.len() < self.in_flight_max && self.running_bytes < self.in_flight_bytes_max
     }
 
     /// Starts the handlers of the frames read, as far as the limits allow.
     fn start(&mut self) -> io::Result<()> {
-        while self.has_room()
+        while self.has_capacity()
             && self.outbox_bytes < FRAME_BYTES_MAX
             && let Some(frame) = self.inbox.pop_front()
         {
@@ -120,7 +120,7 @@ impl Connection {
                 self.finish(id, Ok(Err(refusal)));
                 continue;
             };
-            if let Some(refusal) = self.foreign(kind) {
+            if let Some(refusal) = self.refuse_foreign(kind) {
                 self.finish(id, Ok(Err(refusal)));
                 continue;
             }
@@ -143,7 +143,7 @@ impl Connection {
                 Poll::Ready(answer) => self.finish(id, answer),
                 Poll::Pending => {
                     self.running_bytes += size_bytes;
-                    self.running.push(Running { id, size_bytes, future });
+                    self.running.push(RunningHandler { id, size_bytes, future });
                 }
             }
         }
@@ -152,7 +152,7 @@ impl Connection {
 
     /// Refuses frames from outside this node's cluster, because group ids repeat across clusters. The hellos by
     /// which nodes find their cluster are exempt.
-    fn foreign(&self, kind: FrameKind) -> Option<PeerRefusal> {
+    fn refuse_foreign(&self, kind: FrameKind) -> Option<PeerRefusal> {
         let ours = self.handler.cluster_id();
         if ours == 0 || self.cluster_id == ours || kind == FrameKind::Hello {
             return None;
@@ -166,7 +166,7 @@ impl Connection {
     }
 
     /// Puts a handler's answer into the outbox.
-    fn finish(&mut self, id: u64, answer: Answer) {
+    fn finish(&mut self, id: u64, answer: HandlerResult) {
         let (status, payload) = match answer {
             Ok(Ok(payload)) if payload.len() > FRAME_BYTES_MAX => {
                 let size = payload.len();
@@ -214,8 +214,8 @@ impl Connection {
                 // Handlers that are ready wait until these answers have left.
                 return Ok(true);
             }
-            if self.ended || !self.inbox.is_empty() || !self.has_room() {
-                return Ok(!self.inbox.is_empty() && self.has_room());
+            if self.ended || !self.inbox.is_empty() || !self.has_capacity() {
+                return Ok(!self.inbox.is_empty() && self.has_capacity());
             }
             match self.socket.poll_read(cx, &mut self.inbox) {
                 Poll::Ready(read) => self.ended = !read?,
@@ -239,8 +239,8 @@ impl Connection {
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let takes_answers = self.socket.unsent_bytes() < GATHERED_BYTES;
         let more = if takes_answers { self.turn(cx)? } else { false };
-        let listens = takes_answers && self.inbox.is_empty() && self.has_room();
-        self.socket.poll_beat(cx, listens)?;
+        let listens = takes_answers && self.inbox.is_empty() && self.has_capacity();
+        self.socket.poll_keepalive(cx, listens)?;
         if self.ended {
             return Poll::Ready(Ok(()));
         }
@@ -265,20 +265,20 @@ impl Connection {
         self.running.clear();
         self.send();
         if std::future::poll_fn(|cx| self.socket.poll_flush(cx)).await.is_ok() {
-            hang_up(self.socket.into_stream()).await;
+            close_gracefully(self.socket.into_stream()).await;
         }
     }
 }
 
 /// Closes this side, and waits until the other one has read all and closes its own. Further input is discarded.
-pub async fn hang_up(mut stream: TcpStream) {
+pub async fn close_gracefully(mut stream: TcpStream) {
     let mut rest = vec![0; GATHERED_BYTES];
     if stream.shutdown().await.is_ok() {
         while stream.read(&mut rest).await.is_ok_and(|read| read > 0) {}
     }
 }
 
-impl Future for Connection {
+impl Future for InboundConnection {
     type Output = io::Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {

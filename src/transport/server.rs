@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::frame::{HELLO_BYTES, Hello};
-use super::peer_connection::{Connection, hang_up};
+use super::peer_connection::{InboundConnection, close_gracefully};
 use super::transport_options::PeerOptions;
 use super::{Handler, other_cluster, other_protocol};
 use crate::metrics::Metrics;
@@ -27,7 +27,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Wait after a failed accept: out of file descriptors, trying at once would only burn a core.
 const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(100);
 /// Minimum interval between log lines about one node of another cluster.
-const FOREIGN_TOLD_EVERY: Duration = Duration::from_secs(30);
+const FOREIGN_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Serves the peers of a node.
 pub struct PeerService {
@@ -49,7 +49,7 @@ impl PeerService {
         options: PeerOptions,
         cancel: CancellationToken,
     ) -> Self {
-        let foreign = LogLimit::new(FOREIGN_TOLD_EVERY);
+        let foreign = LogLimit::new(FOREIGN_LOG_INTERVAL);
         PeerService { self_node, handler, metrics, options, cancel, foreign }
     }
 
@@ -79,13 +79,13 @@ impl PeerService {
 
     /// One connection from its hello to its end.
     async fn connection(&self, mut stream: TcpStream, address: SocketAddr) {
-        let patience = self.options.connect_timeout;
-        let (from, theirs) = match timeout(patience, self.greet(&mut stream)).await {
+        let handshake_timeout = self.options.connect_timeout;
+        let (from, theirs) = match timeout(handshake_timeout, self.handshake(&mut stream)).await {
             Ok(Ok(who)) => who,
             Ok(Err(error)) => {
-                told(&error, "peer connection refused", &address);
+                log_error(&error, "peer connection refused", &address);
                 // Lets the peer read our hello, from which it can tell why it was refused.
-                drop(timeout(patience, hang_up(stream)).await);
+                drop(timeout(handshake_timeout, close_gracefully(stream)).await);
                 return;
             }
             Err(_) => {
@@ -95,16 +95,16 @@ impl PeerService {
         };
         let (handler, metrics) = (Arc::clone(&self.handler), Arc::clone(&self.metrics));
         let mut connection =
-            Connection::new((from, theirs), stream, handler, metrics, &self.options);
+            InboundConnection::new((from, theirs), stream, handler, metrics, &self.options);
         match self.cancel.run_until_cancelled(&mut connection).await {
             None => connection.close().await,
             Some(Ok(())) => {}
-            Some(Err(error)) => told(&error, "peer connection ends", &from),
+            Some(Err(error)) => log_error(&error, "peer connection ends", &from),
         }
     }
 
     /// Exchanges hellos; returns the peer's node id and cluster id.
-    async fn greet(&self, stream: &mut TcpStream) -> io::Result<(NodeId, u128)> {
+    async fn handshake(&self, stream: &mut TcpStream) -> io::Result<(NodeId, u128)> {
         let mut hello = [0; HELLO_BYTES];
         stream.read_exact(&mut hello).await?;
         let (own, protocol) = (self.self_node, self.options.protocol);
@@ -112,7 +112,7 @@ impl PeerService {
         stream.write_all(&Hello { protocol, node: own.0, cluster_id: ours }.encode()).await?;
         let refused = |why: String| Err(io::Error::new(io::ErrorKind::InvalidData, why));
         let Some(hello) = Hello::decode(hello) else {
-            return refused("it does not speak as a node does".to_owned());
+            return refused("it does not speak the peer protocol".to_owned());
         };
         let (from, theirs) = (NodeId(hello.node), hello.cluster_id);
         if hello.protocol != protocol {
@@ -131,7 +131,7 @@ impl PeerService {
 
 /// Logs a protocol violation as a warning. Other errors are routine whenever a node stops, and the dialling side
 /// logs them if they last.
-fn told(error: &io::Error, what: &str, peer: &dyn Display) {
+fn log_error(error: &io::Error, what: &str, peer: &dyn Display) {
     match error.kind() {
         io::ErrorKind::InvalidData => tracing::warn!(%peer, %error, "{what}"),
         _ => tracing::debug!(%peer, %error, "{what}"),

@@ -14,7 +14,7 @@ use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use raftcache_core::types::{GroupId, NodeId};
 use tokio::sync::oneshot;
 
-use super::sim_link::{Parcel, SimLink};
+use super::sim_link::{SimLink, SimRequest};
 use super::{Error, FrameKind, Handler, SharedTransport, Transport};
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::random::Random;
@@ -25,12 +25,12 @@ pub type Filter = Box<dyn Fn(NodeId, NodeId, FrameKind) -> bool + Send + Sync>;
 /// The network. Cheap to clone; all clones are one network.
 #[derive(Clone)]
 pub struct SimNetwork {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<NetworkState>>,
 }
 
-struct Inner {
+struct NetworkState {
     seed: u64,
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: BTreeMap<NodeId, Endpoint>,
     links: BTreeMap<(NodeId, NodeId), Arc<SimLink>>,
     /// One random stream per direction, so that a fault on one link leaves the others as they were.
     random: BTreeMap<(NodeId, NodeId), Random>,
@@ -47,7 +47,7 @@ struct Inner {
 }
 
 #[derive(Default)]
-struct Node {
+struct Endpoint {
     /// `None` while the node does not run: connections to it are refused.
     handler: Option<Arc<dyn Handler>>,
     /// Counts crashes, so that tasks left over from a crashed node cannot send.
@@ -55,7 +55,7 @@ struct Node {
 }
 
 /// Whether and when a frame arrives.
-pub(super) enum Fate {
+pub(super) enum Delivery {
     Arrives(Instant),
     /// Dropped silently.
     Lost,
@@ -70,7 +70,7 @@ impl std::fmt::Debug for SimNetwork {
 impl SimNetwork {
     /// A network without faults; frames take 0.2 to 2 ms one way.
     pub fn new(seed: u64) -> Self {
-        let inner = Inner {
+        let inner = NetworkState {
             seed,
             nodes: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -186,8 +186,8 @@ impl SimNetwork {
     }
 
     /// Draws whether and when a frame that leaves `from` for `to` now arrives.
-    pub(super) fn fate(&self, from: NodeId, to: NodeId, kind: FrameKind) -> Fate {
-        self.inner.lock().fate(from, to, kind)
+    pub(super) fn delivery(&self, from: NodeId, to: NodeId, kind: FrameKind) -> Delivery {
+        self.inner.lock().delivery(from, to, kind)
     }
 
     /// The handler of `node`, if it runs.
@@ -214,7 +214,7 @@ impl SimNetwork {
         if inner.nodes.get(&from).is_some_and(|node| node.incarnation != incarnation) {
             return Err(unreachable("the calling node has crashed"));
         }
-        let fate = inner.fate(from, to, kind);
+        let delivery = inner.delivery(from, to, kind);
         let cut = inner.cuts.contains(&(from, to)) || inner.cuts.contains(&(to, from));
         if !cut && inner.nodes.get(&to).is_none_or(|node| node.handler.is_none()) {
             return Err(unreachable("connection refused"));
@@ -225,23 +225,23 @@ impl SimNetwork {
         );
         let copy_after = inner.copy_after(from, to, kind);
         drop(inner);
-        let parcel = Parcel { group, kind, payload, answer: sender };
-        if let (Fate::Arrives(arrival), Some(later)) = (&fate, copy_after) {
-            link.send_copy(&parcel, *arrival + later);
+        let request = SimRequest { group, kind, payload, answer: sender };
+        if let (Delivery::Arrives(arrival), Some(later)) = (&delivery, copy_after) {
+            link.send_copy(&request, *arrival + later);
         }
-        link.send(parcel, fate, reorder);
+        link.send(request, delivery, reorder);
         Ok(answer)
     }
 }
 
-impl Inner {
+impl NetworkState {
     fn copy_after(&mut self, from: NodeId, to: NodeId, kind: FrameKind) -> Option<Duration> {
         let forwarded = matches!(kind, FrameKind::Forward | FrameKind::Control);
         let later = self.duplicates.as_ref().filter(|_| !forwarded)?;
         Some(self.random.get_mut(&(from, to))?.duration(later))
     }
 
-    fn fate(&mut self, from: NodeId, to: NodeId, kind: FrameKind) -> Fate {
+    fn delivery(&mut self, from: NodeId, to: NodeId, kind: FrameKind) -> Delivery {
         let random = self
             .random
             .entry((from, to))
@@ -252,7 +252,7 @@ impl Inner {
         let delay = random.duration(slow.unwrap_or(&self.delay));
         let passes = !self.cuts.contains(&(from, to))
             && self.filter.as_ref().is_none_or(|filter| filter(from, to, kind));
-        if lost || !passes { Fate::Lost } else { Fate::Arrives(now() + delay) }
+        if lost || !passes { Delivery::Lost } else { Delivery::Arrives(now() + delay) }
     }
 }
 

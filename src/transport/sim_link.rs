@@ -15,15 +15,15 @@ use raftcache_core::types::{GroupId, NodeId};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::sim::{Fate, SimNetwork};
+use super::sim::{Delivery, SimNetwork};
 use super::{Error, FrameKind, PeerRefusal};
 use crate::runtime::clock::{Instant, now};
 
 /// The result of a handler's future; `Err` is its panic.
-type Handled = std::thread::Result<Result<Bytes, PeerRefusal>>;
+type HandlerOutput = std::thread::Result<Result<Bytes, PeerRefusal>>;
 
 /// A frame and its caller.
-pub(super) struct Parcel {
+pub(super) struct SimRequest {
     pub(super) group: GroupId,
     pub(super) kind: FrameKind,
     pub(super) payload: Bytes,
@@ -34,15 +34,15 @@ pub(super) struct Parcel {
 pub(super) struct SimLink {
     from: NodeId,
     to: NodeId,
-    state: Mutex<State>,
+    state: Mutex<SimLinkState>,
     changed: Notify,
     broken: CancellationToken,
 }
 
 #[derive(Default)]
-struct State {
+struct SimLinkState {
     /// By time of arrival, then in the order sent.
-    in_flight: BTreeMap<(Instant, u64), Parcel>,
+    in_flight: BTreeMap<(Instant, u64), SimRequest>,
     sent: u64,
     last_arrival: Option<Instant>,
     /// Callers of lost frames: they get no result until the connection breaks.
@@ -72,12 +72,12 @@ impl SimLink {
         link
     }
 
-    pub(super) fn send(&self, parcel: Parcel, fate: Fate, reorder: bool) {
+    pub(super) fn send(&self, request: SimRequest, delivery: Delivery, reorder: bool) {
         let mut state = self.state.lock();
         state.lost.retain(|caller| !caller.is_closed());
-        match fate {
-            Fate::Lost => state.lost.push(parcel.answer),
-            Fate::Arrives(drawn) => {
+        match delivery {
+            Delivery::Lost => state.lost.push(request.answer),
+            Delivery::Arrives(drawn) => {
                 let arrival = match state.last_arrival {
                     Some(last) if !reorder => drawn.max(last),
                     _ => drawn,
@@ -85,7 +85,7 @@ impl SimLink {
                 state.last_arrival = Some(state.last_arrival.map_or(arrival, |l| l.max(arrival)));
                 state.sent += 1;
                 let key = (arrival, state.sent);
-                state.in_flight.insert(key, parcel);
+                state.in_flight.insert(key, request);
             }
         }
         drop(state);
@@ -93,12 +93,12 @@ impl SimLink {
     }
 
     /// Schedules a duplicate of a frame, regardless of order. Nobody waits for its reply.
-    pub(super) fn send_copy(&self, of: &Parcel, arrival: Instant) {
+    pub(super) fn send_copy(&self, of: &SimRequest, arrival: Instant) {
         let (payload, answer) = (of.payload.clone(), oneshot::channel().0);
         let mut state = self.state.lock();
         state.sent += 1;
         let key = (arrival, state.sent);
-        state.in_flight.insert(key, Parcel { group: of.group, kind: of.kind, payload, answer });
+        state.in_flight.insert(key, SimRequest { group: of.group, kind: of.kind, payload, answer });
     }
 
     /// Breaks the connection: waiting calls fail, and running handlers are dropped.
@@ -111,11 +111,11 @@ impl SimLink {
     }
 
     async fn serve(&self, network: &SimNetwork) {
-        let mut running: FuturesUnordered<BoxFuture<'static, Done>> = FuturesUnordered::new();
+        let mut running: FuturesUnordered<BoxFuture<'static, SimReply>> = FuturesUnordered::new();
         let mut answers: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
         loop {
-            while let Some(parcel) = self.due() {
-                self.deliver(network, parcel, &mut running, &mut answers);
+            while let Some(request) = self.due() {
+                self.deliver(network, request, &mut running, &mut answers);
             }
             let next = self.state.lock().in_flight.keys().next().map(|(arrival, _)| *arrival);
             let arrival = async {
@@ -134,7 +134,7 @@ impl SimLink {
         }
     }
 
-    fn due(&self) -> Option<Parcel> {
+    fn due(&self) -> Option<SimRequest> {
         let mut state = self.state.lock();
         let first = state.in_flight.first_entry()?;
         (first.key().0 <= now()).then(|| first.remove())
@@ -144,11 +144,11 @@ impl SimLink {
     fn deliver(
         &self,
         network: &SimNetwork,
-        parcel: Parcel,
-        running: &mut FuturesUnordered<BoxFuture<'static, Done>>,
+        request: SimRequest,
+        running: &mut FuturesUnordered<BoxFuture<'static, SimReply>>,
         answers: &mut FuturesUnordered<BoxFuture<'static, ()>>,
     ) {
-        let Parcel { group, kind, payload, answer } = parcel;
+        let SimRequest { group, kind, payload, answer } = request;
         let Some(handler) = network.handler(self.to) else {
             // The node has just crashed, which also resets this link.
             return drop(answer);
@@ -159,7 +159,7 @@ impl SimLink {
         let guarded = async move { handler.handle(from, group, kind, payload).await };
         let mut handling = AssertUnwindSafe(guarded).catch_unwind().boxed();
         let watched = network.clone();
-        let done = move |result: Handled| {
+        let done = move |result: HandlerOutput| {
             let result = match result {
                 Ok(result) => {
                     result.map_err(|refusal| Error::Refused { peer: to, detail: refusal.0 })
@@ -170,7 +170,7 @@ impl SimLink {
                     Err(Error::NoAnswer { peer: to, detail: "its handler panicked".to_owned() })
                 }
             };
-            Done { kind, result, answer }
+            SimReply { kind, result, answer }
         };
         let mut context = Context::from_waker(Waker::noop());
         match tokio::task::unconstrained(&mut handling).poll_unpin(&mut context) {
@@ -183,13 +183,13 @@ impl SimLink {
     fn reply(
         &self,
         network: &SimNetwork,
-        done: Done,
+        done: SimReply,
         answers: &mut FuturesUnordered<BoxFuture<'static, ()>>,
     ) {
-        let Done { kind, result, answer } = done;
-        match network.fate(self.to, self.from, kind) {
-            Fate::Lost => self.state.lock().lost.push(answer),
-            Fate::Arrives(arrival) => answers.push(
+        let SimReply { kind, result, answer } = done;
+        match network.delivery(self.to, self.from, kind) {
+            Delivery::Lost => self.state.lock().lost.push(answer),
+            Delivery::Arrives(arrival) => answers.push(
                 async move {
                     tokio::time::sleep_until(arrival).await;
                     // The caller may have stopped waiting.
@@ -202,7 +202,7 @@ impl SimLink {
 }
 
 /// A handler's result and its caller.
-struct Done {
+struct SimReply {
     kind: FrameKind,
     result: Result<Bytes, Error>,
     answer: oneshot::Sender<Result<Bytes, Error>>,

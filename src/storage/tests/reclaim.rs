@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::wal_suite::{entries, key};
 use crate::metrics::Metrics;
 use crate::storage::disk::{Disk, RealDisk};
-use crate::storage::engine::{Change, Engine, ReclaimSizes, Until, Visit};
+use crate::storage::engine::{Change, Engine, ReclaimSizes, Visit, WriteLevel};
 use crate::storage::engine_wal::EngineWal;
 use crate::storage::raft_engine_wal::{RaftEngine, RaftEngineWal, Sizes};
 use crate::storage::wal::{Error, FlushMode, Wal, WalOp};
@@ -76,7 +76,7 @@ impl Engine for Gated {
         self.engine.logs()
     }
 
-    fn write(&self, changes: Vec<Change>, until: Until) -> Result<(), Error> {
+    fn write(&self, changes: Vec<Change>, until: WriteLevel) -> Result<(), Error> {
         self.engine.write(changes, until)
     }
 
