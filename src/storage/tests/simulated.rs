@@ -12,7 +12,7 @@ use super::wal_suite::{entries, key, small, submit};
 use crate::metrics::Metrics;
 use crate::runtime::clock::now;
 use crate::storage::disk::{Disk, RealDisk, offload, read_small, replace};
-use crate::storage::flusher::{Item, Shared};
+use crate::storage::flusher::{FlusherShared, Submission};
 use crate::storage::log_state::LogState;
 use crate::storage::raft_engine_wal::RaftEngineWal;
 use crate::storage::sim_files::SimFiles;
@@ -288,13 +288,13 @@ fn after_a_failure_of_the_device_every_log_of_raft_engine_is_refused() {
 
 #[test]
 fn a_queue_over_its_limit_refuses_at_once_and_poisons_the_log() {
-    let shared = Shared::new("/wal".into(), Metrics::new());
+    let shared = FlusherShared::new("/wal".into(), Metrics::new());
     shared.logs.lock().insert(key(1, 1), LogState::fresh(key(1, 1)));
     // Nobody takes from it: the device hangs.
     let push = |index| {
         let (sender, receiver) = std::sync::mpsc::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
-        shared.push(Item::Change { key: key(1, 1), op: append(index, 1), done });
+        shared.push(Submission::Change { key: key(1, 1), op: append(index, 1), done });
         receiver
     };
     let queued: Vec<_> = (0..WAL_QUEUE_MAX as u64).map(push).collect();
