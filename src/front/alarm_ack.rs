@@ -1,4 +1,4 @@
-//! What the front ends share of alarms: which are acknowledged.
+//! The request that acknowledges alarms, shared by gRPC and HTTP.
 
 use raftcache_core::cluster::machine::alarms::AckAlarms;
 use raftcache_core::types::Error;
@@ -7,11 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::validate::invalid;
 
-/// What is acknowledged; the body of `POST /admin/alarms/ack`.
+/// The body of `POST /admin/alarms/ack`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ack {
-    /// These, by their ids.
     #[serde(default)]
     pub ids: Vec<u64>,
     /// Every alarm that is active when it is applied.
@@ -20,7 +19,7 @@ pub struct Ack {
 }
 
 impl Ack {
-    /// Checks what a caller gave.
+    /// Validates the request.
     ///
     /// # Errors
     /// If it names no alarm, or some and all, or more than there can be.

@@ -1,5 +1,4 @@
-//! What every front end does around a call: deadline, count, time, trace, and an answer even if it panics.
-//! No semantics.
+//! The wrapper around every call, for all protocols: deadline, metrics, tracing and panic recovery.
 
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -18,11 +17,11 @@ use crate::runtime::clock::{Instant, now};
 use crate::runtime::task;
 use crate::service::{Execute, Operation, Request, Response};
 
-/// An answer leaves this much before the caller stops waiting (or an eighth of its time, if that
-/// is less), so that it hears the true outcome and not only its own time-out.
+/// A reply is due this long before the caller's time-out (at most an eighth of it), so that the caller gets the
+/// true outcome.
 const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(20);
 
-/// What a result takes of a reply that says why there is none, about.
+/// Estimated bytes of one failed result in a reply.
 const FAILURE_BYTES_MAX: usize = 256;
 
 /// An operation and the identity under which it may be retried.
@@ -31,9 +30,7 @@ pub type Checked = (Operation, Option<CallerRequestId>);
 /// The service behind a front end, with the front end's limits and measurements.
 #[derive(Debug)]
 pub struct FrontEnd<S> {
-    /// What decides.
     pub service: Arc<S>,
-    /// What is accepted.
     pub limits: FrontLimits,
     /// Histograms by operation and outcome, resolved when first needed.
     seconds: Vec<[OnceLock<Histogram>; 4]>,
@@ -42,12 +39,10 @@ pub struct FrontEnd<S> {
     refused_on_connection: IntCounter,
 }
 
-/// What is known of a call beside what it asks for.
+/// The context of a call.
 #[derive(Clone, Copy, Debug)]
 pub struct Call<'a> {
-    /// When it came in.
     pub arrived: Instant,
-    /// When it must be answered.
     pub deadline: Instant,
     /// The caller's W3C `traceparent`, if it sent one.
     pub trace: Option<&'a str>,
@@ -80,7 +75,6 @@ impl Drop for Running<'_> {
 }
 
 impl<S: Execute> FrontEnd<S> {
-    /// A front end to `service`.
     pub fn new(service: Arc<S>, limits: FrontLimits, metrics: &Metrics) -> Self {
         let seconds =
             OperationKind::ALL.iter().map(|_| std::array::from_fn(|_| OnceLock::new())).collect();
@@ -91,13 +85,13 @@ impl<S: Execute> FrontEnd<S> {
         FrontEnd { service, limits, seconds, all_seconds, in_flight, refused_on_connection }
     }
 
-    /// When an operation must be answered that arrived then and whose caller waits for `asked`.
+    /// The deadline of an operation that arrived at `arrived`, given the caller's time-out.
     pub fn deadline(&self, arrived: Instant, asked: Option<Duration>) -> Instant {
         let timeout = self.limits.timeout(asked);
         arrived + timeout.saturating_sub((timeout / 8).min(ANSWER_MARGIN_MAX))
     }
 
-    /// Room for the reply to a gRPC call that has so many results: as much as its client takes.
+    /// The reply budget of a gRPC call with `results` results: the largest message that its client accepts.
     pub fn grpc_room(&self, activity: Option<&Activity>, results: usize) -> ReplyBudget {
         let Some(activity) = activity else { return ReplyBudget::default() };
         let bytes_max = self.limits.clients.grpc_reply_max;
@@ -110,13 +104,13 @@ impl<S: Execute> FrontEnd<S> {
         self.service.table()
     }
 
-    /// Runs a checked operation, whose reply takes the `room` that it needs. The caller keeps the room until
-    /// the reply was taken.
+    /// Runs a checked operation, and charges its reply to `budget`. The caller keeps the budget until the reply is
+    /// sent.
     ///
     /// # Errors
-    /// What the check or the service says; `DeadlineBeforePropose` if the deadline has passed;
-    /// `ResourceExhausted` if the connection has too many under way, or it, or the node, holds too many bytes of
-    /// replies that were not taken. What changes something is refused for that before it is begun, never after.
+    /// The error of the check or the service; `DeadlineBeforePropose` if the deadline has passed;
+    /// `ResourceExhausted` if the connection has too many operations in flight, or it or the node holds too many
+    /// unsent reply bytes. A write is refused for these reasons before it starts, never after.
     pub async fn run(
         &self,
         kind: OperationKind,

@@ -1,4 +1,4 @@
-//! What the front ends need to know of the configuration.
+//! The configuration of the front ends.
 
 use std::time::Duration;
 
@@ -17,13 +17,9 @@ use super::task::Shutdown;
 /// The sections of the configuration that the front ends read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FrontLimits {
-    /// What a client may ask for.
     pub commands: Limits,
-    /// How many there may be, and how long they are waited for.
     pub clients: ClientLimits,
-    /// What is different for those of Redis.
     pub resp: RespOptions,
-    /// How long a stopping front end waits for them.
     pub shutdown: Shutdown,
 }
 

@@ -1,8 +1,7 @@
 //! L7: the front ends. They check and translate, and hold no semantics: `service::Execute` decides.
 //!
-//! Three of them stand side by side, [`grpc`], [`http`] and [`resp`], each on connections of
-//! [`socket`]. What they share stands beside them: [`front_end`] gives an operation its deadline, counts and
-//! traces it, [`validate`] checks what all of them take.
+//! [`grpc`], [`http`] and [`resp`] each serve connections of [`socket`]. They share [`front_end`], which gives an
+//! operation its deadline, metrics and trace, and [`validate`], which checks input.
 
 pub mod alarm_ack;
 pub mod front_end;

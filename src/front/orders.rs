@@ -1,4 +1,4 @@
-//! What operators may order, as the front ends take it: each struct is the body of a `POST` below `/admin`.
+//! Operators' orders. Each struct is the body of a `POST` under `/admin`.
 
 use std::sync::Arc;
 
@@ -15,13 +15,11 @@ use crate::front::http::page::{MovesPage, NodesPage, ShardsPage, SlotsPage};
 use crate::runtime::clock::Instant;
 use crate::service::{Admin, RecoverShard, ShardRecovery};
 
-/// What is to become of a node: `/admin/nodes`.
+/// Changes a node's membership: `/admin/nodes`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeOrder {
-    /// Its id.
     pub node: u64,
-    /// What is to become of it.
     pub change: Change,
     /// Replace it also if shards have no majority without it: they start again empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -31,7 +29,7 @@ pub struct NodeOrder {
     pub dry_run: bool,
 }
 
-/// See `core::cluster::NodeChange`.
+/// The JSON form of `NodeChange`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
@@ -47,7 +45,7 @@ pub enum Change {
     Replace,
 }
 
-/// What a change of a node is answered.
+/// The response to a `NodeOrder`.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 pub enum NodeAnswer {
@@ -57,17 +55,16 @@ pub enum NodeAnswer {
     Planned(MovesPage),
 }
 
-/// Who is to lead a shard: `/admin/leaders`.
+/// Transfers a shard's leadership: `/admin/leaders`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LeaderOrder {
-    /// The shard.
     pub shard: u64,
     /// A node that holds a replica of it.
     pub node: u64,
 }
 
-/// Leaderships are to be spread over the nodes: `/admin/rebalance`. Replicas are by themselves.
+/// Spreads leaders over the nodes: `/admin/rebalance`. Replicas are rebalanced automatically.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceOrder {
@@ -76,7 +73,7 @@ pub struct RebalanceOrder {
     pub dry_run: bool,
 }
 
-/// The controller is to begin anew on the node that is asked: `/admin/controller/recover`.
+/// Forces a new controller on the node that receives the order: `/admin/controller/recover`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecoverOrder {
@@ -87,19 +84,18 @@ pub struct RecoverOrder {
     pub accept_data_loss: bool,
 }
 
-/// A shard that lost its majority is to get back what the node that is asked still has: `/admin/shards/recover`.
+/// Recovers a shard that lost its majority from this node's set-aside data: `/admin/shards/recover`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ShardOrder {
-    /// The shard.
     pub shard: u64,
-    /// It gets nothing back: it waits for an operator, and starts again empty.
+    /// Restart a shard that waits for an operator empty, instead of recovering data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub empty: bool,
     /// The replica whose data it gets; if none is named, the one that was set aside last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<u64>,
-    /// Where to go on in its data, as the last answer said.
+    /// The position to resume from, as the previous response gave it.
     #[serde(default)]
     pub next: u32,
     /// Write the keys also if the cluster has no room for them.
@@ -107,17 +103,17 @@ pub struct ShardOrder {
     pub allow_eviction: bool,
 }
 
-/// Shards are to come, go or be split: `/admin/slots`. With none of these it only asks what is on its way.
+/// Adds, removes or splits shards: `/admin/slots`. An empty order only reports the progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SlotsOrder {
-    /// So many new shards.
+    /// Number of shards to add.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub add: Option<u64>,
-    /// This one gives its slots to the others, and ends.
+    /// The shard to remove. Its slots migrate to the others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remove: Option<u64>,
-    /// A new one takes half of the slots of this one.
+    /// The shard to split. A new shard takes half of its slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split: Option<u64>,
     /// Slots stay where they are now.
@@ -128,11 +124,10 @@ pub struct SlotsOrder {
     pub allow_eviction: bool,
 }
 
-/// What is answered to it.
+/// The response to a `ShardOrder`.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 pub enum ShardOrderAnswer {
-    /// What it got back.
     Recovered(ShardRecovery),
     /// The shards as they are placed then.
     Restarted(ShardsPage),
@@ -157,7 +152,7 @@ fn node_id(field: &'static str, node: u64) -> Result<NodeId, Error> {
 }
 
 impl NodeOrder {
-    /// Has it done, by whichever node leads the controller.
+    /// Submits the order to the controller's leader.
     ///
     /// # Errors
     /// If there can be no node of that id; if data loss is accepted of a change that costs none; what the service says.
@@ -276,7 +271,7 @@ impl SlotsOrder {
 }
 
 impl ShardOrder {
-    /// Has this node do it.
+    /// Performs the order on this node.
     ///
     /// # Errors
     /// If there can be no such shard; what the service says.
@@ -299,7 +294,7 @@ impl ShardOrder {
 }
 
 impl RecoverOrder {
-    /// Has this node do it; answers the nodes as the new controller knows them.
+    /// Performs the order on this node. Returns the nodes as the new controller knows them.
     ///
     /// # Errors
     /// If there can be no node of such an id; what the service says.

@@ -1,4 +1,4 @@
-//! A running front end: a task that ends when told to, after the requests in flight.
+//! The task of a front end, and its graceful shutdown.
 
 use std::time::Duration;
 

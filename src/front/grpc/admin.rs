@@ -30,7 +30,7 @@ pub struct AdminGrpc<S> {
 }
 
 impl<S: Admin> AdminGrpc<S> {
-    /// A front end; backups end when `cancel` is cancelled.
+    /// Backups end when `cancel` is cancelled.
     pub fn new(front: Arc<FrontEnd<S>>, cancel: CancellationToken) -> Self {
         AdminGrpc { front, cancel }
     }

@@ -1,7 +1,7 @@
-//! gRPC: the operations of `cache.proto`, alone or in a pipeline, and what operators ask of a node.
+//! The gRPC front end: the operations of `cache.proto`, unary or pipelined, and the admin service.
 //!
-//! A call comes in through [`service`] or a [`pipeline`]. [`commands`] check what it asks for and make a
-//! message of the answer; if it failed, [`status`] does.
+//! A call enters through [`service`] or a [`pipeline`]. [`commands`] validates the request and renders the
+//! response; [`error_status`] renders errors.
 
 pub mod admin;
 mod alias;

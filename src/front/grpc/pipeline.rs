@@ -24,11 +24,10 @@ use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::{Instant, now};
 use crate::service::Execute;
 
-/// What the client reads.
 pub type PipelineStream =
     Pin<Box<dyn Stream<Item = Result<pb::PipelineResponse, Status>> + Send + 'static>>;
 
-/// Whose stream it is.
+/// The caller of a stream.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     /// How long it lets the whole stream live.
@@ -57,12 +56,12 @@ where
     let (in_flight_max, bytes_max) =
         (front.limits.clients.pipeline_in_flight_max, front.limits.clients.pipeline_size_max);
     let limits = &front.limits;
-    // As many as the connection has room for, were they as long as they may be.
+    // Admit at first as many reads as the connection's budget holds values of the largest size.
     let longest = limits.clients.connection_replies_size_max / limits.commands.value_max;
     let reply_bytes = bytes_max / longest.max(1) * 9 / 8;
     let stopping = error_status::status(&Reason::Stopping.into(), &front.table());
     let start = move |request, weight: Weight, since: Instant| {
-        // What lay in the socket while the pipeline was full waited for its own client.
+        // Time in the socket while the pipeline was full was spent waiting for the client, not the node.
         let arrived = activity.as_ref().map_or(since, |activity| activity.read_at().max(since));
         one(Arc::clone(&front), request, weight, (arrived, ends), Arc::clone(&caller))
     };
@@ -81,11 +80,11 @@ where
     })
 }
 
-/// The answer to a request that weighed so much.
+/// A finished request.
 struct Answered {
     weight: Weight,
     reply: pb::PipelineResponse,
-    /// Given back when the reply is handed out: from then on its bytes are counted.
+    /// Released when the reply is yielded: the response body counts its bytes from then on.
     room: ReplyBudget,
 }
 
@@ -98,7 +97,6 @@ struct Weight {
     reply_bytes: usize,
 }
 
-/// Whether a value may be answered.
 fn shows_value(request: &pb::PipelineRequest) -> bool {
     use pb::pipeline_request::Operation as Asked;
     match &request.operation {
@@ -110,7 +108,7 @@ fn shows_value(request: &pb::PipelineRequest) -> bool {
     }
 }
 
-/// Bytes of all that it says: key, value, and what the value is compared with.
+/// Encoded bytes of the operation, including any value that it compares with.
 fn weight(request: &pb::PipelineRequest) -> usize {
     request.operation.as_ref().map_or(0, |operation| operation.encoded_len())
 }
@@ -135,14 +133,13 @@ struct Pipeline<I, M, F> {
     /// is read either.
     bytes: usize,
     bytes_max: usize,
-    /// Bytes that a reply with a value is expected to have: the most of late. They hold nothing, and only keep
-    /// the stream from asking for more than its client takes soon: each reply takes its room when its length is
-    /// known.
+    /// Expected bytes of a reply with a value: a decaying maximum of recent replies. It reserves nothing, and only
+    /// keeps the stream from running far ahead of its client. Each reply is charged once its length is known.
     reply_bytes: usize,
     /// Last time the pipeline was full, or its client slow to take an answer: what it reads has
     /// not waited for this node before that.
     busy_at: Instant,
-    /// The last poll handed an answer out.
+    /// The last poll yielded a reply.
     handed: bool,
     start: M,
 }

@@ -20,8 +20,7 @@ use crate::pb;
 use crate::runtime::clock::{Instant, now};
 use crate::service::{self, Execute, NodeStatus};
 
-/// When a request came in, before its message was read, on which connection, and how long its caller
-/// waits.
+/// A call's arrival time (before its message was read), time-out and connection.
 #[derive(Clone, Debug)]
 struct Waits {
     arrived: Instant,
@@ -69,7 +68,7 @@ pub struct CacheGrpc<S> {
 }
 
 impl<S: Execute> CacheGrpc<S> {
-    /// A front end; pipelines end when `cancel` is cancelled.
+    /// Pipelines end when `cancel` is cancelled.
     pub fn new(front: Arc<FrontEnd<S>>, cancel: CancellationToken) -> Self {
         CacheGrpc { front, cancel }
     }
@@ -104,7 +103,7 @@ impl<S: Execute> CacheGrpc<S> {
             answerings = answers;
             Ok(checked)
         };
-        // The answers are read behind the check, which fills in how.
+        // The check fills in the renderers, so the results are rendered after the call.
         let response = self.unary(kind, request, check, Ok).await?;
         let (metadata, response, extensions) = response.into_parts();
         let batch = transaction::batch_response(response, &answerings, &self.front.table());
@@ -141,7 +140,7 @@ impl<S: Execute> CacheGrpc<S> {
         let result = self.front.run(kind, checked, call, &room).await;
         let message = result.and_then(answer).map_err(|error| self.refuse(&error))?;
         let mut response = self.answer(message);
-        // `visitor::Answer` keeps it with the bytes of the message.
+        // `TrackedBody` holds the budget until it counts the encoded message.
         response.extensions_mut().insert(room);
         Ok(response)
     }

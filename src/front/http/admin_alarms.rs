@@ -1,4 +1,4 @@
-//! `GET /admin/alarms`: what nobody has acknowledged yet. `POST /admin/alarms/ack`: acknowledge it.
+//! `GET /admin/alarms` lists the active alarms. `POST /admin/alarms/ack` acknowledges them.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};

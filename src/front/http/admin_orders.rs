@@ -19,7 +19,7 @@ use crate::front::orders::{
 use crate::runtime::clock::Instant;
 use crate::service::{Admin, Execute};
 
-/// One for each order: what it is called, and the body that it takes.
+/// Defines one handler for each order, from its name and body type.
 macro_rules! orders {
     ($($name:ident: $order:ty;)*) => {$(
         pub(super) async fn $name<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
@@ -48,7 +48,7 @@ pub(super) async fn check<S: Admin>(State(http): Shared<S>) -> Response {
 }
 
 impl<S: Execute> Http<S> {
-    /// The order in the body, and until when it may take.
+    /// Reads the order in the body, and its deadline.
     pub(super) async fn ordered<T: DeserializeOwned>(
         &self,
         request: Request,

@@ -1,4 +1,4 @@
-//! The head of a request: who asks, until when, how fresh, under which trace.
+//! The head of a request: its connection, time-out, read consistency and trace.
 
 use std::time::Duration;
 
@@ -19,17 +19,15 @@ use crate::service::Execute;
 /// How long the caller waits: seconds with fractions.
 const REQUEST_TIMEOUT: &str = "request-timeout";
 
-/// Parameters of every question that reads.
+/// A query parameter of every read.
 pub(super) const CONSISTENCY: &str = "consistency";
 /// With `consistency=bounded`.
 pub(super) const MAX_STALENESS: &str = "max_staleness";
 
-/// The head of a request.
 #[derive(Debug)]
 pub(super) struct Asked {
     parts: Parts,
     visitor: Option<Visitor>,
-    /// What its answer takes room of.
     pub(super) room: ReplyBudget,
 }
 
@@ -57,14 +55,13 @@ impl Asked {
         Ok(self.call_within(front, timeout))
     }
 
-    /// The same, whatever its header says.
+    /// As `call`, with the default time-out.
     pub(super) fn call_by_default<S: Execute>(&self, front: &FrontEnd<S>) -> Call<'_> {
         self.call_within(front, None)
     }
 
     fn call_within<S: Execute>(&self, front: &FrontEnd<S>, timeout: Option<Duration>) -> Call<'_> {
-        // The last byte of it has waited for its turn since it was read; a client's time to send a
-        // body is its own.
+        // Queueing starts when the last byte was read. The time to send the body is the client's own.
         let arrived = self.visitor.as_ref().map_or_else(now, |visitor| visitor.0.read_at());
         Call {
             arrived,
@@ -85,7 +82,7 @@ impl Asked {
     }
 }
 
-/// How fresh a read must be.
+/// Parses the consistency of a read.
 ///
 /// # Errors
 /// If it is unknown, or `max_staleness` is missing or out of place.

@@ -49,7 +49,7 @@ impl<S: Execute> Http<S> {
         match self.run(&asked, kind, checked).await? {
             service::Response::Multi(all) if all.len() == verbs.len() => {
                 let table = self.front.table();
-                // Room for what was only read may be refused; what was changed must be told.
+                // The reply budget may refuse a read, but the result of a write must be delivered.
                 let writes = all.iter().flatten().any(|a| !matches!(a, ShardAnswer::Read { .. }));
                 self.json(&asked, &results(verbs.into_iter().zip(&all), &table), writes)
             }
@@ -61,7 +61,6 @@ impl<S: Execute> Http<S> {
     }
 }
 
-/// A batch as it is sent.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Body<'a> {
@@ -77,7 +76,7 @@ struct Body<'a> {
     max_staleness: Option<&'a serde_json::value::RawValue>,
 }
 
-/// A key that must be as it was.
+/// A watch in the body of a batch.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SentWatch<'a> {

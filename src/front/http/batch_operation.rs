@@ -15,7 +15,7 @@ use super::value::{Text, given, of_base64, one_value};
 use crate::front::FrontLimits;
 use crate::front::validate::{self, invalid};
 
-/// What an operation of a batch does; also tells how its answer is shown.
+/// The `op` of a batch operation. It also selects how the result is rendered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Verb {
@@ -31,7 +31,6 @@ pub(super) enum Verb {
     Persist,
 }
 
-/// One operation as it is sent.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Sent<'a> {
@@ -200,7 +199,7 @@ pub(super) fn increment_by(key: Bytes, by: Option<&RawValue>) -> Result<Command,
     Ok(Command::IncrementFloat(IncrementFloat { key, delta, new_ttl_ms: None }))
 }
 
-/// The same error as one of the operation at `at`.
+/// Prefixes an error with the index of its operation.
 pub(super) fn of_operation(at: usize, error: Error) -> Error {
     match error.reason {
         Reason::InvalidArgument { field, problem } => {

@@ -24,7 +24,7 @@ enum OneResult<'a> {
     Failed(Box<Problem>),
 }
 
-/// One result: what is there of it. A failed one is a `Problem` instead; both have a status.
+/// A successful result. A failed one is a `Problem`; both have a status.
 #[derive(Debug, Default, Serialize)]
 struct Done<'a> {
     status: u16,
@@ -122,7 +122,7 @@ fn odd() -> Problem {
     Problem::of(&ShardAnswer::mismatch(), &RoutingTable::default())
 }
 
-/// What an increment made.
+/// The result of an increment.
 #[derive(Debug, Serialize)]
 pub(super) struct Sum {
     value: Box<RawValue>,

@@ -35,9 +35,9 @@ pub(super) struct Bodies {
     /// Bytes of them that this node holds.
     held: Arc<AtomicUsize>,
     held_max: usize,
-    /// Between two pieces.
+    /// Longest wait for the next chunk.
     piece: Duration,
-    /// From the head to the end.
+    /// Longest wait for the whole body.
     whole: Duration,
     refused_large: IntCounter,
     refused_slow: IntCounter,

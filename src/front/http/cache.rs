@@ -126,7 +126,7 @@ fn guarded(command: Command, key: Bytes, condition: Condition) -> Operation {
     Operation::Multi(Multi { steps, watches, atomic: true, ..Multi::default() })
 }
 
-/// What a GET says.
+/// The conditions and representation that a GET asks for.
 struct GetHead {
     conditions: OfGet,
     raw: bool,
@@ -176,8 +176,8 @@ fn raw(found: &Found) -> Response {
     ([(header::CONTENT_TYPE, kind)], found.value.data.clone()).into_response()
 }
 
-/// Version, time to live and freshness, in headers. Whoever keeps an answer asks again before it serves
-/// it, with the tag: one served for as long as the key lives would be a stale read once it is overwritten.
+/// Sets the version, TTL and freshness headers. Caches must revalidate with the entity tag: a response cached for
+/// the key's whole TTL would be a stale read after an overwrite.
 fn describe(headers: &mut HeaderMap, found: Option<&Found>, raw: bool, freshness: Freshness) {
     let Freshness { term, index, age_ms, version } = freshness;
     let log_id = HeaderValue::try_from(format!("{term}.{index}")).expect("digits and a point");

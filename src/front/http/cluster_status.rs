@@ -19,7 +19,6 @@ use crate::service::{Admin, ReplicaStatus};
 /// How long to wait for another node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The answer.
 #[derive(Debug, Serialize)]
 struct Page {
     /// Every node answered and is ready, every shard has a leader, and no alarm is active.
@@ -40,7 +39,7 @@ struct Page {
 struct Node {
     #[serde(flatten)]
     at: NodeSummary,
-    /// What it said of itself; `error` if it said nothing.
+    /// As the node reported; `error` is set if it did not answer.
     ready: bool,
     not_ready_because: Vec<String>,
     warnings: Vec<String>,

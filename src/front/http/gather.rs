@@ -29,14 +29,11 @@ pub struct ClusterStatus {
     pub nodes: Vec<NodeReport>,
 }
 
-/// What a node said, or why it did not.
+/// A node's status, or why it is missing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// The node.
     pub node: NodeId,
-    /// What it said.
     pub status: Option<NodeStatus>,
-    /// Why it said nothing.
     pub error: Option<String>,
 }
 

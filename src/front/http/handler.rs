@@ -1,4 +1,4 @@
-//! What the handlers share: the way to the service, and to an answer.
+//! The state and helpers that the HTTP handlers share.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,6 @@ use crate::front::front_end::{Checked, FrontEnd};
 use crate::metrics::Metrics;
 use crate::service::{self, Execute};
 
-/// What the handlers share.
 pub(super) struct Http<S> {
     pub(super) front: FrontEnd<S>,
     pub(super) scrape: Scrape,
@@ -43,7 +42,6 @@ impl<S: Execute> Http<S> {
         }
     }
 
-    /// Runs one operation that was asked for.
     pub(super) async fn run(
         &self,
         asked: &Asked,
@@ -61,8 +59,8 @@ impl<S: Execute> Http<S> {
         result.map_err(|error| self.problem(&error))
     }
 
-    /// A body of JSON. It may be several times as long as the values in it: room for it is taken before it is
-    /// written, or held if it `must` be told.
+    /// Renders a JSON body, which may be several times as long as its values. The body is charged to the reply
+    /// budget before it is written. With `must`, it is sent even over the budget.
     pub(super) fn json(
         &self,
         asked: &Asked,
@@ -96,7 +94,7 @@ impl<S: Execute> Http<S> {
         response.into_shard().map_err(|error| self.problem(&error))
     }
 
-    /// The answer to what was not understood; counted as a call.
+    /// Refuses an invalid request, and counts it as a call.
     pub(super) async fn refused(
         &self,
         asked: &Asked,
@@ -132,7 +130,6 @@ impl io::Write for Length {
     }
 }
 
-/// Either way it is an answer.
 pub(super) fn answered(result: Result<Response, Problem>) -> Response {
     plain(result.unwrap_or_else(IntoResponse::into_response))
 }

@@ -8,8 +8,8 @@
 //! `Idempotency-Age` says how long ago the request was first sent, so that a node that may have forgotten
 //! the answer does not take a retry for a new request, nor a new request for a retry.
 //!
-//! Each is a session of one operation: numbers of a common session would have to come in order
-//! (`core::sessions` forgets the lowest), and keys have none.
+//! Each request is a session of one operation. The numbers of a shared session would have to come in order, because
+//! a shard forgets the lowest, and idempotency keys have no order.
 
 use axum::http::HeaderMap;
 use raftcache_core::codec::log_record::encode_writes;
@@ -98,7 +98,7 @@ fn id(key: &[u8], tag: u8, command: Command) -> RequestId {
     RequestId { session: hash.digest128().max(1), sequence: SEQUENCE }
 }
 
-/// With the request id that its caller wants it to have.
+/// Pairs an operation with the request id of its `Idempotency-Key`, if any.
 pub(super) fn with_id(asked: &Asked, operation: Operation) -> Result<Checked, Error> {
     let id = request_id(asked.headers(), &operation)?;
     Ok((operation, id))

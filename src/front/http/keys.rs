@@ -1,4 +1,4 @@
-//! `GET /cache`: some of all keys. `DELETE /cache`: none of them.
+//! `GET /cache` scans the keys. `DELETE /cache` flushes them.
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
@@ -31,11 +31,9 @@ pub(super) async fn flush<S: Execute>(State(http): Shared<S>, request: Request) 
     answered(http.flush(Asked::new(request.into_parts().0)).await)
 }
 
-/// Some keys.
 #[derive(Serialize)]
 struct Page<'a> {
-    /// What to go on with; `null` at the end. A string, because it has more bits than numbers of
-    /// JavaScript.
+    /// The next cursor; `null` at the end. A string, because it has more bits than JavaScript's numbers.
     cursor: Option<String>,
     /// Those that are UTF-8.
     keys: Vec<&'a str>,
@@ -90,7 +88,7 @@ fn scan_of(asked: &Asked) -> Result<ScanRequest, Error> {
     })
 }
 
-/// Nobody empties a cache by leaving out a key.
+/// Requires `confirm=flush`, so that a missing key in the path cannot flush the cache.
 fn confirmed(asked: &Asked) -> Result<(), Error> {
     match Parameters::of(asked.uri(), &[CONFIRM])?.text(CONFIRM)? {
         Some("flush") => Ok(()),

@@ -1,9 +1,8 @@
 //! The HTTP front end: `/cache`, for programs and curl, and the pages for operators. See docs/reference/http.md.
 //!
-//! [`browser`] refuses what web pages send.
-//! A call comes in through [`cache`], [`put`], [`batch`] or [`keys`]; [`asked`] reads its head and [`body`] what
-//! it brings; [`value`] and [`precondition`] translate; [`idempotency_key`] makes a request id of its
-//! `Idempotency-Key`. What fails goes back as a [`problem`].
+//! [`browser`] refuses requests from web pages. A call enters through [`cache`], [`put`], [`batch`] or [`keys`].
+//! [`request_head`] and [`body`] read it, [`value`] and [`precondition`] translate it, and [`idempotency`] derives
+//! its request id. Errors are rendered as a [`problem`].
 
 mod admin_alarms;
 mod admin_nodes;

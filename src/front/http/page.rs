@@ -45,7 +45,7 @@ pub struct TableSummary {
     pub nodes: Vec<NodeSummary>,
     /// Shards by id.
     pub shards: Vec<ShardSummary>,
-    /// What an operator has not acknowledged yet, oldest first.
+    /// Unacknowledged alarms, oldest first.
     #[serde(default)]
     pub alarms: Vec<Alarm>,
 }
@@ -53,7 +53,7 @@ pub struct TableSummary {
 /// Answer of `GET /admin/alarms` and `POST /admin/alarms/ack`; the JSON of `raftcache alarm --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AlarmsPage {
-    /// What an operator has not acknowledged yet, oldest first.
+    /// Unacknowledged alarms, oldest first.
     pub alarms: Vec<Alarm>,
     /// See `NodeStatus::move_stalled`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,7 +63,6 @@ pub struct AlarmsPage {
 /// A node of the table.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeSummary {
-    /// The node.
     pub node: NodeId,
     /// Address of its gRPC port.
     pub grpc_addr: String,
@@ -79,7 +78,6 @@ pub struct NodeSummary {
     /// It holds a replica of the controller, or one joins there.
     #[serde(default)]
     pub controller: bool,
-    /// Whether it takes more.
     #[serde(default)]
     pub state: NodeState,
 }
@@ -88,7 +86,7 @@ pub struct NodeSummary {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It does.
+    /// The node takes replicas.
     #[default]
     Member,
     /// An operator drains it: its replicas go to other nodes.
@@ -108,7 +106,6 @@ pub struct NodesPage {
 }
 
 impl NodesPage {
-    /// The nodes of `table`.
     pub fn new(table: &RoutingTable) -> Self {
         NodesPage { nodes: table.nodes.keys().map(|node| NodeSummary::new(*node, table)).collect() }
     }
@@ -137,25 +134,22 @@ pub struct MovesPage {
     pub emptied: Vec<ShardId>,
 }
 
-/// Answer of `POST /admin/slots`: what is on its way from shard to shard.
+/// Answer of `POST /admin/slots`: the progress of slot migrations.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotsPage {
-    /// Shards there are, those that are to end included.
+    /// Number of shards, including those being removed.
     pub shards: usize,
-    /// Slots that are to change hands and have not.
+    /// Slots still to migrate.
     pub left: usize,
-    /// Those that are changing hands now.
+    /// Migrations in progress.
     pub migrations: Vec<MigrationSummary>,
 }
 
 /// Slots that go from one shard to another.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigrationSummary {
-    /// Its id.
     pub migration: MigrationId,
-    /// The shard that has had them.
     pub from: ShardId,
-    /// The shard that is to have them.
     pub to: ShardId,
     /// The slots, for example `0-99 7000`.
     pub slots: String,
@@ -179,21 +173,21 @@ pub struct MoveSummary {
 /// Answer of `POST /admin/check`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CheckPage {
-    /// The node that has read its memory.
+    /// The node that verified its replicas.
     pub node: NodeId,
     /// Its replicas of shards.
     pub replicas: Vec<Verified>,
 }
 
 impl CheckPage {
-    /// Has the node behind `service` read its memory.
+    /// Verifies the replicas of the node behind `service`.
     pub async fn of(service: &impl Admin) -> Self {
         CheckPage { node: service.status().node, replicas: service.verify().await }
     }
 }
 
 impl MovesPage {
-    /// What happens from now on if nobody does anything else but `order`, as the node behind `service` knows it.
+    /// The moves that would follow from `order` alone, by this node's routing table.
     ///
     /// # Errors
     /// `InvalidArgument` if the order cannot be; `NotReady` before the cluster has formed.
@@ -227,7 +221,6 @@ impl MovesPage {
 /// A shard of the table.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShardSummary {
-    /// The shard.
     pub shard: ShardId,
     /// How often its group started empty.
     pub generation: Generation,
@@ -238,7 +231,6 @@ pub struct ShardSummary {
 }
 
 impl ShardsPage {
-    /// The shards of `table`.
     pub fn new(table: &RoutingTable) -> Self {
         let shards = table.shards.iter().map(|(shard, placement)| ShardSummary {
             shard: *shard,
@@ -251,7 +243,6 @@ impl ShardsPage {
 }
 
 impl SlotsPage {
-    /// What `table` says.
     pub fn new(table: &RoutingTable) -> Self {
         let migrations = table.migrations.iter().map(|(id, known)| MigrationSummary {
             migration: *id,
@@ -266,14 +257,12 @@ impl SlotsPage {
 }
 
 impl StatusPage {
-    /// The page of a node.
     pub fn new(status: NodeStatus, table: &RoutingTable) -> Self {
         StatusPage { status, table: TableSummary::new(table) }
     }
 }
 
 impl TableSummary {
-    /// Sums up `table`.
     pub fn new(table: &RoutingTable) -> Self {
         TableSummary {
             epoch: table.epoch,

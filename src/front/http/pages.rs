@@ -23,7 +23,7 @@ pub(super) async fn health<S: Execute>(State(http): Shared<S>) -> Response {
     (code, Json(page)).into_response()
 }
 
-/// A runtime that stands still answers nothing at all; one that does so in part may still bring this.
+/// A fully stalled runtime does not answer; a partly stalled one may still report its stall here.
 fn liveness(status: &NodeStatus, standstill: Option<Duration>) -> (StatusCode, Value) {
     let (node, version) = (status.node, &status.version);
     match standstill {

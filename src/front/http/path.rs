@@ -1,4 +1,4 @@
-//! Keys in paths, and what stands behind the question mark: percent-decoded, any bytes.
+//! Keys in paths, and query parameters. Both are percent-decoded and may hold any bytes.
 
 use axum::http::Uri;
 use bytes::Bytes;

@@ -24,7 +24,7 @@ pub(super) fn etag_as(version: Version, raw: bool) -> HeaderValue {
     HeaderValue::try_from(format!("\"{}{suffix}\"", version.0)).expect("ASCII in quotes")
 }
 
-/// What one of the two headers asks for.
+/// The value of `If-Match` or `If-None-Match`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Tags {
     /// `*`.
@@ -80,12 +80,12 @@ fn list(mut text: &str) -> Option<Vec<Tag>> {
     }
 }
 
-/// What a write is asked to hold, or that it surely does not hold.
+/// The precondition of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Asked {
     /// To be checked where the write is applied.
     If(Condition),
-    /// No key has such a tag: nothing needs to be asked.
+    /// No version has such a tag, so the write fails without a call to the service.
     Never,
 }
 
@@ -173,8 +173,7 @@ impl OfGet {
         Ok(OfGet { if_match, if_none_match })
     }
 
-    /// Of a key that is at `current`: whether the caller has what it asks for, its bytes alone if
-    /// `raw`, already.
+    /// Whether the caller already has version `current` in the requested representation.
     ///
     /// # Errors
     /// If `If-Match` does not hold.
@@ -193,7 +192,7 @@ impl OfGet {
         if self.if_match.as_ref().is_some_and(|tags| !has(tags, &|tag| !tag.weak)) {
             return Err(Problem::condition("If-Match", current));
         }
-        // Who has the one representation does not have the other.
+        // A tag matches only its own representation.
         Ok(self.if_none_match.as_ref().is_some_and(|tags| has(tags, &|tag| tag.raw == raw)))
     }
 }

@@ -31,13 +31,12 @@ fn kind_of(reason: &str) -> String {
     format!("/openapi.json#/x-problems/{reason}")
 }
 
-/// What is wrong by the rules of HTTP, or of this front end, before or after the service is asked. Nothing
-/// was applied.
+/// An error that the HTTP front end raises itself, before or after the call to the service. Nothing was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Oddity {
     /// Nothing is served at the path.
     NoSuchPath,
-    /// Something is, but not by this method.
+    /// The path does not take this method.
     MethodNotAllowed,
     /// The key is absent.
     NotFound,
@@ -56,7 +55,6 @@ pub enum Oddity {
 }
 
 impl Oddity {
-    /// All of them.
     pub const ALL: [Oddity; 9] = [
         Oddity::NoSuchPath,
         Oddity::MethodNotAllowed,
@@ -69,7 +67,7 @@ impl Oddity {
         Oddity::Forbidden,
     ];
 
-    /// Its stable name, beside those of `Reason::name`; its status; what it is called.
+    /// The stable name (distinct from every `Reason::name`), status and title.
     pub fn facts(self) -> (&'static str, StatusCode, &'static str) {
         match self {
             Oddity::NoSuchPath => ("no_such_path", StatusCode::NOT_FOUND, "No such path"),
@@ -100,7 +98,6 @@ impl Oddity {
         }
     }
 
-    /// The problem that says so.
     pub fn problem(self, detail: impl Into<String>) -> Problem {
         let (reason, status, title) = self.facts();
         Problem {
@@ -122,7 +119,6 @@ impl Oddity {
 /// Where the leader of a shard is reached.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Leader {
-    /// The node.
     pub node: NodeId,
     /// Its HTTP address, if it is known.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -137,7 +133,6 @@ pub struct Problem {
     pub kind: String,
     /// The same for every problem of the type.
     pub title: &'static str,
-    /// The status code.
     pub status: u16,
     /// What happened this time.
     pub detail: String,
@@ -233,7 +228,7 @@ impl IntoResponse for Problem {
     }
 }
 
-/// What every answer to a question about a key carries beside its own headers.
+/// Adds the header that every response about a key carries.
 pub(super) fn plain(mut response: Response) -> Response {
     let nosniff = HeaderValue::from_static("nosniff");
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);

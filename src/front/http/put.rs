@@ -1,4 +1,4 @@
-//! `PUT /cache/{key}`: what it says in its head and its body, and whether the key is new.
+//! `PUT /cache/{key}`.
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -67,7 +67,7 @@ impl<S: Execute> Http<S> {
     }
 }
 
-/// What a PUT says before its body.
+/// The key and options of a PUT, from its path, query and headers.
 struct PutHead {
     key: Bytes,
     condition: precondition::Asked,

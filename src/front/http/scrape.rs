@@ -1,4 +1,4 @@
-//! What `GET /metrics` does: brings the gauges up to date and renders them.
+//! `GET /metrics`: refreshes the gauges and renders all metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,6 @@ pub struct Scrape {
 }
 
 impl Scrape {
-    /// Renders `metrics`.
     pub fn new(metrics: Arc<Metrics>) -> Self {
         Scrape { metrics: Mutex::new(metrics) }
     }

@@ -83,7 +83,7 @@ pub fn of_base64(field: &'static str, text: &str) -> Result<Bytes, Error> {
     STANDARD.decode(text).map(Bytes::from).map_err(|_| invalid(field, "is not base64"))
 }
 
-/// A value, or a part of an answer that may be absent, as JSON shows it.
+/// A stored value as JSON renders it.
 #[derive(Debug)]
 pub enum Shown<'a> {
     /// It reads as JSON.
@@ -113,7 +113,7 @@ pub(super) struct Entry<'a> {
     value_base64: Option<Base64<'a>>,
     #[serde(flatten)]
     version: VersionMembers,
-    /// Seconds until it ends.
+    /// Seconds until the key expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl: Option<OfMs>,
 }

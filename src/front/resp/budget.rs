@@ -1,11 +1,11 @@
-//! What incomplete commands and queued ones may hold, over all Redis connections (INV-8).
+//! The memory budget for partial and queued commands, over all Redis connections (INV-8).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::metrics::Metrics;
 
-/// Bytes of one connection that are not counted: what every connection has.
+/// Bytes that each connection may hold without being counted.
 const FREE_BYTES: usize = 64 * 1024;
 
 /// A number of bytes that all connections share.
@@ -15,7 +15,7 @@ pub(super) struct Budget {
     used: Arc<AtomicUsize>,
 }
 
-/// What one connection has of it; given back when dropped.
+/// One connection's share of the budget; released on drop.
 #[derive(Debug)]
 pub(super) struct Share {
     budget: Arc<Budget>,
@@ -34,8 +34,8 @@ impl Budget {
 }
 
 impl Share {
-    /// The connection holds so many bytes now. False if all connections together hold too much:
-    /// then this one must not let its own grow.
+    /// Sets the bytes that the connection holds. Returns false if the budget is exceeded: the connection must not
+    /// grow its buffers then.
     pub(super) fn hold(&mut self, bytes: usize) -> bool {
         let bytes = bytes.saturating_sub(FREE_BYTES);
         let used = &self.budget.used;

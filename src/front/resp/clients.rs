@@ -1,4 +1,4 @@
-//! Who is connected to the front end: what `CLIENT` shows of them, and does to them.
+//! The registry of connected clients, behind `CLIENT LIST`, `CLIENT KILL` and `INFO`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -19,7 +19,7 @@ use crate::runtime::clock::{Instant, now};
 /// The clients of one front end.
 #[derive(Debug)]
 pub(super) struct Clients {
-    /// Ids are given once.
+    /// Ids are never reused.
     last_id: AtomicU64,
     /// parking_lot: held while a list is written, never across an await.
     by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
@@ -27,15 +27,14 @@ pub(super) struct Clients {
     pub(super) commands: AtomicU64,
     pub(super) rate: Rate,
     pub(super) pause: Pause,
-    /// What clients called that have left. parking_lot: as `by_id`, and always locked before it, so that no
-    /// client is missed, or counted twice, while it leaves.
+    /// Command statistics of disconnected clients. parking_lot: as `by_id`, and always locked before it, so that a
+    /// disconnecting client is counted exactly once.
     left: Mutex<Usage>,
     started: Instant,
     /// Forty hexadecimal digits, drawn at the start.
     pub(super) run_id: String,
 }
 
-/// The ends of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ends {
     pub(super) peer: SocketAddr,
@@ -45,7 +44,6 @@ pub(super) struct Ends {
     pub(super) fd: i32,
 }
 
-/// One client.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) id: u64,
@@ -53,30 +51,30 @@ pub(super) struct Client {
     since: Instant,
     /// Milliseconds from `since` to its last command.
     used_ms: AtomicU64,
-    /// Cancelled when somebody has its connection closed, and when the node stops.
+    /// Cancelled by `CLIENT KILL`, and when the node stops.
     pub(super) over: CancellationToken,
     /// parking_lot: held for a copy, never across an await.
     told: Mutex<Told>,
 }
 
-/// Bytes that its connection holds, as it last told.
+/// The sizes of a connection's buffers as last reported, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Holds {
-    /// Read and not yet understood.
+    /// Read and not yet parsed.
     pub(super) input: usize,
-    /// Room that is left behind them.
+    /// Free capacity of the input buffer.
     pub(super) input_free: usize,
-    /// Arguments of half a command.
+    /// Arguments of a partly read command.
     pub(super) arguments: usize,
     /// Commands that wait for `EXEC`.
     pub(super) queued: usize,
-    /// Replies that were not taken.
+    /// Replies not yet written.
     pub(super) output: usize,
-    /// What they take with the room behind them.
+    /// Capacity of the output buffer.
     pub(super) output_room: usize,
 }
 
-/// What it told of itself, and did.
+/// The state of a client that `CLIENT LIST` and `INFO` report.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Told {
     pub(super) name: String,
@@ -84,28 +82,28 @@ pub(super) struct Told {
     pub(super) library_version: String,
     pub(super) protocol: Protocol,
     pub(super) readonly: bool,
-    /// It waits for the end of a pause.
+    /// Blocked by `CLIENT PAUSE`.
     pub(super) blocked: bool,
-    /// It said `CLIENT NO-EVICT ON`.
+    /// Set by `CLIENT NO-EVICT ON`.
     pub(super) no_evict: bool,
     /// Commands queued behind `MULTI`; `None` outside of it.
     pub(super) queued: Option<usize>,
-    /// Empty before the first one, and after one that there is none of.
+    /// Empty before the first command, and after an unknown one.
     pub(super) last_command: &'static str,
     pub(super) usage: Usage,
     holds: Holds,
-    /// The most replies that it ever held.
+    /// The peak of `BufferSizes::output`.
     output_peak: usize,
 }
 
-/// A client's place in the list, until dropped.
+/// Keeps a client in the registry until dropped.
 #[derive(Debug)]
 pub(super) struct Listed {
     clients: Arc<Clients>,
     pub(super) client: Arc<Client>,
 }
 
-/// Which clients are meant. Every client is of the kind that Redis calls normal, and the default user.
+/// Selects clients. Every client has the Redis type `normal` and is the default user.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Filter {
     pub(super) ids: Option<BTreeSet<u64>>,
@@ -113,7 +111,7 @@ pub(super) struct Filter {
     pub(super) peer: Option<String>,
     /// `ip:port` that it connected to.
     pub(super) local: Option<String>,
-    /// Only clients of a kind that there are none of.
+    /// The filter names a client type that does not exist here.
     pub(super) nobody: bool,
 }
 
@@ -154,7 +152,7 @@ impl Default for Clients {
 }
 
 impl Clients {
-    /// Lists a client that has connected; `stop` is cancelled when the node stops.
+    /// Registers a new client. `stop` is cancelled when the node stops.
     pub(super) fn add(self: &Arc<Self>, ends: Ends, stop: &CancellationToken) -> Listed {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let client = Arc::new(Client {
@@ -169,12 +167,11 @@ impl Clients {
         Listed { clients: Arc::clone(self), client }
     }
 
-    /// How many are connected.
     pub(super) fn count(&self) -> usize {
         self.by_id.lock().len()
     }
 
-    /// How many ever were.
+    /// Connections accepted since the start.
     pub(super) fn total(&self) -> u64 {
         self.last_id.load(Ordering::Relaxed)
     }
@@ -184,7 +181,7 @@ impl Clients {
         millis(now() - self.started)
     }
 
-    /// Who is meant, but for those whose connections are being closed.
+    /// The clients that match, except those that are being closed.
     fn those(&self, filter: &Filter) -> Vec<Arc<Client>> {
         let clients = self.by_id.lock();
         let there = clients.values().filter(|client| !client.over.is_cancelled());
@@ -196,7 +193,7 @@ impl Clients {
         self.those(filter).iter().map(|client| client.line()).collect()
     }
 
-    /// Has the connections of these clients closed, but for `own`. How many, and whether `own` is meant.
+    /// Closes the matching connections, except `own`. Returns their number, and whether `own` matches.
     pub(super) fn kill(&self, filter: &Filter, own: u64) -> (usize, bool) {
         let (meant, others): (Vec<_>, Vec<_>) =
             self.those(filter).into_iter().partition(|client| client.id == own);
@@ -204,7 +201,7 @@ impl Clients {
         (others.len(), !meant.is_empty())
     }
 
-    /// What all clients ever called.
+    /// Command statistics of all clients since the start.
     pub(super) fn usage(&self) -> Usage {
         let left = self.left.lock();
         let mut usage = left.clone();
@@ -220,27 +217,24 @@ fn millis(time: Duration) -> u64 {
 }
 
 impl Client {
-    /// Changes what is told of it.
     pub(super) fn tell(&self, change: impl FnOnce(&mut Told)) {
         change(&mut self.told.lock());
     }
 
-    /// What is told of it.
     pub(super) fn told(&self) -> Told {
         self.told.lock().clone()
     }
 
-    /// It asks for something now.
+    /// Resets the client's idle time.
     pub(super) fn used(&self) {
         self.used_ms.store(millis(now() - self.since), Ordering::Relaxed);
     }
 
-    /// Its connection holds so much now.
     pub(super) fn holds(&self, holds: Holds) {
         self.tell(|told| told.hold(holds));
     }
 
-    /// It has so many bytes of replies to take before its connection goes on.
+    /// Records the reply bytes that the client must read before its connection continues.
     pub(super) fn is_sent(&self, output: usize) {
         self.tell(|told| {
             let output_room = told.holds.output_room.max(output);
@@ -248,8 +242,8 @@ impl Client {
         });
     }
 
-    /// As `CLIENT LIST` of Redis 7.0 shows it, in its order: client libraries refuse names that they do not
-    /// know. Those of the library, which are younger, are shown once it was told.
+    /// The client's line in `CLIENT LIST`, with the fields of Redis 7.0 in their order: client libraries refuse
+    /// unknown fields. The newer `lib-name` and `lib-ver` appear only once set.
     pub(super) fn line(&self) -> String {
         let told = self.told();
         let marks = [

@@ -1,4 +1,4 @@
-//! All commands of the front end, as `COMMAND INFO` and `COMMAND DOCS` of Redis 7.0 tell of them.
+//! The command table, as `COMMAND INFO` and `COMMAND DOCS` of Redis 7.0 report it.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
@@ -9,29 +9,29 @@ use raftcache_core::codec::resp::value::RespValue;
 pub struct Command {
     /// In lower case; `object|encoding` for a subcommand.
     pub name: &'static str,
-    /// Arguments with the name (and the subcommand's); at least so many if negative.
+    /// Number of arguments, including the command and subcommand names. A negative arity is a minimum.
     pub arity: i32,
     /// As `COMMAND` lists them.
     pub flags: &'static [&'static str],
-    /// Where the first key stands; 0 without keys, and where they are counted.
+    /// Index of the first key; 0 if there are no keys, or `numkeys` counts them.
     pub first_key: i32,
-    /// Where the last one stands; counted from the end if negative.
+    /// Index of the last key; counted from the end if negative.
     pub last_key: i32,
     /// From one key to the next.
     pub step: i32,
     /// Its group in `COMMAND DOCS`.
     pub group: &'static str,
-    /// What it does, one line.
+    /// One line for `COMMAND DOCS`.
     pub summary: &'static str,
 }
 
-/// Longest name there is room for when one is looked up, bytes.
+/// Longest command name that a lookup accepts, bytes.
 const NAME_BYTES_MAX: usize = 32;
-/// Most of an unknown word that an error repeats, bytes (`%.128s` in Redis).
+/// Most bytes of an argument that an error quotes (`%.128s` in Redis).
 const SHOWN_BYTES_MAX: usize = 128;
 
 impl Command {
-    /// Redis's error if a command with `args` arguments (its name counted) has too few or too many.
+    /// Checks the number of arguments, including the command name.
     ///
     /// # Errors
     /// `ERR wrong number of arguments for '...' command`.
@@ -85,7 +85,7 @@ impl Command {
     }
 }
 
-/// Where the command of this name stands in `COMMANDS`; the case does not matter.
+/// The index of a command in `COMMANDS`. Ignores case.
 pub fn position(name: &[u8]) -> Option<usize> {
     let mut lower = [0; NAME_BYTES_MAX];
     let lower = lower.get_mut(..name.len())?;
@@ -100,8 +100,7 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
     position(name).map(|at| &COMMANDS[at])
 }
 
-/// The command that these words ask for: the subcommand, where they name a container. `None` if there is
-/// no command of this name.
+/// Looks up the command or subcommand that `args` call. `None` for an unknown command.
 ///
 /// # Errors
 /// As Redis says it, if there is no such subcommand or the number of arguments is wrong.
@@ -110,7 +109,7 @@ pub fn resolve(args: &[Bytes]) -> Option<Result<&'static Command, RespValue>> {
 }
 
 impl Command {
-    /// Itself or the subcommand that the second word names.
+    /// Returns this command, or the subcommand that `args[1]` names.
     ///
     /// # Errors
     /// As Redis says it, if there is no such subcommand or the number of arguments is wrong.
@@ -119,12 +118,12 @@ impl Command {
         found.check_arity(args.len()).map(|()| found)
     }
 
-    /// The same, whatever the number of arguments.
+    /// As `resolve`, without the arity check.
     ///
     /// # Errors
     /// As Redis says it, if there is no such subcommand.
     pub fn named(&'static self, args: &[Bytes]) -> Result<&'static Command, RespValue> {
-        // A command with a key is none, which spares `GET` and `SET` the search.
+        // A command with a key is no container, which spares `GET` and `SET` the search.
         let is_container = || self.first_key == 0 && self.subcommands().next().is_some();
         let Some(word) = args.get(1).filter(|_| is_container()) else {
             return Ok(self);
@@ -134,7 +133,7 @@ impl Command {
         self.subcommands().find(named).ok_or_else(|| self.unknown(word))
     }
 
-    /// Whether a key stands at place `at` of a call, however many words that has; 0 is the name.
+    /// Whether argument `at` is a key, for any number of arguments. Index 0 is the command name.
     pub fn has_key_at(&self, at: usize) -> bool {
         let at = i32::try_from(at).unwrap_or(i32::MAX);
         match self.first_key {
@@ -146,22 +145,21 @@ impl Command {
         }
     }
 
-    /// Redis's error for a subcommand there is none of.
+    /// Redis's error for an unknown subcommand.
     fn unknown(&self, word: &[u8]) -> RespValue {
         let (word, name) = (shown(word), self.name.to_ascii_uppercase());
         RespValue::error(format!("ERR unknown subcommand '{word}'. Try {name} HELP."))
     }
 }
 
-/// A word of the client's within an error: cut short, on one line.
+/// An argument as an error quotes it: truncated, on one line.
 pub fn shown(word: &[u8]) -> String {
     let end = word.iter().position(|byte| *byte == 0).unwrap_or(word.len());
     let text = String::from_utf8_lossy(&word[..end.min(SHOWN_BYTES_MAX)]);
     text.replace(['\r', '\n'], " ")
 }
 
-/// Whether Redis has a command of this name that this front end has not: one of another data type, of
-/// scripts, of publish and subscribe, of replication. The case does not matter.
+/// Whether `name` is a Redis command that this server does not implement. Ignores case.
 pub fn is_of_redis_alone(name: &[u8]) -> bool {
     NOT_HERE.iter().any(|other| other.as_bytes().eq_ignore_ascii_case(name))
 }
@@ -310,7 +308,7 @@ pub const SUBCOMMANDS: &[Command] = commands! {
     "object|refcount" 3 ["readonly"] 2 2 1 "generic" "Get the number of references to the value of the key";
 };
 
-/// What Redis 7.0 has beside them.
+/// The commands of Redis 7.0 that this server does not implement.
 #[rustfmt::skip]
 pub const NOT_HERE: &[&str] = &[
     "acl", "bgrewriteaof", "bgsave", "bitcount", "bitfield", "bitfield_ro", "bitop", "bitpos",

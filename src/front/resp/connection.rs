@@ -1,9 +1,8 @@
-//! One connection: reads, works on what is whole, writes.
+//! One Redis connection: its read, execute and write loop.
 //!
-//! What was read is parsed as far as it is whole, at most `resp.pipeline_commands_max` commands at a time;
-//! those are worked on together ([`super::pipeline`]) while earlier answers are being written. A
-//! client that does not take its answers is read from no more once `resp.output_size_max` wait, so
-//! neither it nor a pipeline of a million commands makes the node hold more than that.
+//! The loop parses at most `resp.pipeline_commands_max` complete commands at a time. It executes them as one batch
+//! ([`super::pipeline`]) while it writes earlier replies. It stops reading once `resp.output_size_max` bytes of
+//! replies are unsent, so neither a slow client nor a pipeline of a million commands makes the node hold more.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,7 +28,6 @@ use crate::front::socket::connection::Connection;
 use crate::runtime::clock::{Instant, now};
 use crate::service::Execute;
 
-/// See the module's text.
 pub(super) struct Connected<S> {
     resp: Arc<Resp<S>>,
     activity: Arc<Activity>,
@@ -37,24 +35,24 @@ pub(super) struct Connected<S> {
     parser: Parser,
     session: Session,
     share: Share,
-    /// Bytes of the commands that were taken out of the input together and are worked on.
+    /// Bytes of the batch of commands being executed.
     taken_up: usize,
-    /// Told to the activity: something is worked on or waits to be taken.
+    /// As reported to `activity`: a command is executing, or a reply is unsent.
     busy: bool,
 }
 
-/// How long a connection that was refused is read on: its client may never stop.
+/// How long a refused connection is still read: its client may never stop sending.
 const REFUSED_LINGER: Duration = Duration::from_secs(1);
 
 /// Why a connection ends.
 enum End {
-    /// All answers are given.
+    /// All replies are sent.
     Done,
-    /// What it said cannot be understood, or is past a limit; the answer says what.
+    /// A protocol error or an exceeded limit, with the error reply.
     Refused(String),
-    /// The node stops, and the client was told so if it asked for anything.
+    /// The node is stopping. A client that sent a command got an error.
     Stopped,
-    /// `CLIENT KILL`: it hears nothing more.
+    /// `CLIENT KILL`: no more replies are sent.
     Killed,
 }
 
@@ -83,17 +81,17 @@ impl<S: Execute> Connected<S> {
                     self.wire.output.put(RespValue::Error(text), self.session.protocol);
                     Some(REFUSED_LINGER)
                 }
-                // Answers may be on their way, and what the client still sends must not cost them.
+                // Replies may be in transit, and further input must not reset the connection.
                 End::Done if self.busy => Some(limits.clients.stall_timeout),
                 End::Stopped if self.busy => Some(limits.shutdown.quiet),
                 End::Done | End::Stopped => None,
                 End::Killed => return self.set_busy(false),
             };
-            // A client that went away takes no farewell.
+            // Closing fails if the client is gone.
             if self.wire.close().await.is_ok()
                 && let Some(timeout) = timeout
             {
-                // What was sent is held no more, so nobody else has to wait for it.
+                // Release the budget of the sent replies before lingering.
                 self.hold();
                 self.wire.linger(timeout).await;
             }
@@ -105,7 +103,7 @@ impl<S: Execute> Connected<S> {
         let resp = Arc::clone(&self.resp);
         let output_bytes_max = resp.front.limits.resp.output_size_max;
         let over = self.session.listed.client.over.clone();
-        // What lies in the input from the second round on has waited for its own client.
+        // From the second round on, buffered input has waited for its own client, not for the node.
         let mut since = now();
         loop {
             if over.is_cancelled() {
@@ -149,7 +147,7 @@ impl<S: Execute> Connected<S> {
         }
     }
 
-    /// Works on commands that came together; `since` when the last of them was answered.
+    /// Executes a batch of commands, and sets `since` to the time of the last reply.
     async fn answer(
         &mut self,
         mut requests: VecDeque<Parsed>,
@@ -168,14 +166,14 @@ impl<S: Execute> Connected<S> {
                 tokio::select! {
                     biased;
                     _ = passed => {}
-                    // Nobody waits for the answers any more: nothing is done for them.
+                    // The client is gone: drop its commands.
                     () = self.wire.left() => return self.wire.check().map(|()| Some(End::Killed)),
                 }
                 if now() > waits {
-                    // The pause was no wait for the node.
+                    // Time spent paused is not queueing delay.
                     *since = now();
                 }
-                // Each command is looked at by itself.
+                // During a pause, commands are checked one by one.
                 behind = requests.split_off(1);
             }
             if client.over.is_cancelled() {
@@ -205,14 +203,14 @@ impl<S: Execute> Connected<S> {
         Ok(None)
     }
 
-    /// Why the connection ends before its client wants it to.
+    /// Why the server closes the connection.
     fn over(&self) -> End {
         if self.resp.cancel.is_cancelled() { End::Stopped } else { End::Killed }
     }
 
-    /// The node stops: refuses what the client has sent or is just sending, so that it knows that nothing of
-    /// it was done, and ends behind that. One that is sent to another node may first ask this one for the slots.
-    /// A client that is silent for `shutdown.quiet` is not waited for.
+    /// At shutdown, refuses the commands that the client has sent or is sending, so that it knows that none was
+    /// applied. A client may still ask for the slots before it moves to another node. Returns once the client is
+    /// silent for `shutdown.quiet`.
     async fn refuse_the_rest(&mut self) -> io::Result<End> {
         let limits = self.resp.front.limits;
         let (mut told, opened) = (false, now() + limits.shutdown.quiet);
@@ -241,8 +239,8 @@ impl<S: Execute> Connected<S> {
         }
     }
 
-    /// Refuses commands of which nothing was done, because the node stops, and answers those that ask for no data:
-    /// clients send such by themselves when they connect, and before they go elsewhere. True if one was refused.
+    /// At shutdown, refuses data commands and answers the others, which client libraries send when they connect and
+    /// before they move to another node. Returns true if a command was refused.
     fn refuse_all(&mut self, requests: impl IntoIterator<Item = Parsed>) -> bool {
         let mut refused = false;
         for request in requests {
@@ -253,7 +251,7 @@ impl<S: Execute> Connected<S> {
                 Turn::Info(words) => server::info(&self.resp, &words),
                 Turn::Plan(..) | Turn::Watch(_) | Turn::Exec | Turn::Sleep(_) => {
                     refused = true;
-                    // What is behind a refused `EXEC` is not queued for it.
+                    // Commands after a refused `EXEC` must not be queued.
                     self.session.queue = None;
                     fault(&Reason::Stopping.into())
                 }
@@ -266,7 +264,7 @@ impl<S: Execute> Connected<S> {
         refused
     }
 
-    /// Whole commands of the input, and why none follows them.
+    /// Parses the complete commands in the input, up to the first protocol error.
     fn parse(&mut self) -> (Vec<Parsed>, Option<ProtocolError>) {
         let limits = &self.resp.front.limits;
         let mut requests = Vec::new();
@@ -300,7 +298,7 @@ impl<S: Execute> Connected<S> {
             if waits <= output_bytes_max && (room || waits == 0) {
                 return Ok(None);
             }
-            // Where all connections together hold too much, this one goes on without any.
+            // If the shared budget is exhausted, drain the output completely.
             let line = if room { output_bytes_max } else { 0 };
             let drained = async {
                 match line {
@@ -310,14 +308,14 @@ impl<S: Execute> Connected<S> {
             };
             match over.run_until_cancelled(drained).await.transpose()? {
                 Some(_) => {}
-                // What was answered is given before the node stops. `clients.stall_timeout` bounds it.
+                // Send the finished replies before the node stops. `clients.stall_timeout` bounds the wait.
                 None if self.resp.cancel.is_cancelled() => self.wire.drain().await?,
                 None => return Ok(Some(End::Killed)),
             }
         }
     }
 
-    /// Half a command is more than all connections together may hold.
+    /// Refuses a partial command that exceeds the shared buffer budget.
     fn refuse(&self) -> End {
         self.resp.metrics.refused.with_label_values(&["resp_buffers"]).inc();
         let limit = self.resp.front.limits.resp.buffers_size_max;
@@ -325,7 +323,7 @@ impl<S: Execute> Connected<S> {
         End::Refused(format!("TRYAGAIN {what} is at its limit of {limit}"))
     }
 
-    /// Tells what the connection holds. False if all together hold too much.
+    /// Reports the connection's buffer sizes. Returns false if the shared budget is exceeded.
     fn hold(&mut self) -> bool {
         let (wire, client) = (&self.wire, &self.session.listed.client);
         let (input, output) = (wire.input.len(), wire.output.len());

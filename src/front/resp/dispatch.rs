@@ -1,4 +1,4 @@
-//! What is to be done about one command: answered at once, planned, queued behind `MULTI`, or refused.
+//! Dispatches one command: replies at once, plans it, queues it after `MULTI`, or refuses it.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::parse::{OverLimit, Parsed};
@@ -18,7 +18,7 @@ use crate::service::Execute;
 /// Most bytes of the arguments that the error for an unknown command repeats, as Redis has it.
 const UNKNOWN_ARGUMENTS_BYTES_MAX: usize = 128;
 
-/// Takes one command up.
+/// Looks up and checks one command, and returns the action that it needs.
 pub(super) fn take_up<S: Execute>(resp: &Resp<S>, session: &mut Session, request: Parsed) -> Turn {
     resp.clients.commands.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     session.command = "";
@@ -33,7 +33,7 @@ pub(super) fn take_up<S: Execute>(resp: &Resp<S>, session: &mut Session, request
         Some(Ok(command)) => command,
         Some(Err(error)) => return ill_formed(session, &args, error),
         None => {
-            // What a browser sends for another page, which must not become commands: as Redis does.
+            // A cross-protocol request from a web page: close the connection, as Redis does.
             let http = |name: &Bytes| {
                 name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
             };
@@ -54,7 +54,7 @@ pub(super) fn take_up<S: Execute>(resp: &Resp<S>, session: &mut Session, request
     now(resp, session, command, args)
 }
 
-/// Takes a command up outside of `MULTI`, or one that `EXEC` has come to.
+/// Calls a checked command, outside `MULTI` or from `EXEC`.
 pub(super) fn now<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
@@ -80,8 +80,8 @@ fn planned<S>(
     commands::plan(args, &context)
 }
 
-/// How fresh the reads of a command are. What Redis calls a write is never stale, also where it comes to
-/// a read (`GETEX` without a time, `SETRANGE` of nothing): its clients take the answer for the key's.
+/// The consistency of a command's reads. A command flagged `write` is never stale, even when it only reads (`GETEX`
+/// without a time, an empty `SETRANGE`): clients take its reply as current.
 fn consistency<S>(resp: &Resp<S>, session: &Session, command: &Command) -> Consistency {
     match command.flags.contains(&"write") {
         true => Consistency::Linearizable,
@@ -99,8 +99,8 @@ fn refuse(session: &mut Session, error: RespValue) -> Turn {
     Turn::Reply(error)
 }
 
-/// Refuses a command that exists and was called with words that it does not take. `EXEC` ends its
-/// transaction all the same, as in Redis.
+/// Refuses a known command with a wrong arity or an unknown subcommand. A malformed `EXEC` still discards its
+/// transaction, as in Redis.
 fn ill_formed(session: &mut Session, args: &[Bytes], error: RespValue) -> Turn {
     let container = args.first().and_then(|name| command_table::find(name));
     // None where there is no such subcommand: nothing is counted then.
@@ -121,7 +121,7 @@ fn ill_formed(session: &mut Session, args: &[Bytes], error: RespValue) -> Turn {
     }
 }
 
-/// The error for a command that is past a limit: the limit by its name.
+/// The error for a command over a limit. It names the limit.
 fn past_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
     let (of_command, of_data) = (&limits.resp.command, &limits.commands);
     RespValue::error(match refusal {
@@ -150,7 +150,7 @@ fn past_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
     })
 }
 
-/// Queues a command behind `MULTI`. What cannot be part of one transaction is refused now.
+/// Queues a command after `MULTI`, or refuses one that cannot be part of a transaction.
 fn queue<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
@@ -191,8 +191,7 @@ fn queue<S: Execute>(
     Turn::Reply(RespValue::Simple("QUEUED"))
 }
 
-/// The error for a name that is no command here. Redis's text where Redis knows none either; where
-/// Redis has one, ours says what is here.
+/// The error for an unknown command: Redis's text, or ours for a Redis command that is not implemented.
 fn unknown(args: &[Bytes]) -> RespValue {
     let Some((name, rest)) = args.split_first() else { return RespValue::error("ERR no command") };
     if command_table::is_of_redis_alone(name) {
@@ -209,7 +208,7 @@ fn unknown(args: &[Bytes]) -> RespValue {
         if left == 0 {
             break;
         }
-        // Only what is repeated is looked at.
+        // Convert only the bytes that are quoted.
         let part = shown(&argument[..argument.len().min(left)]);
         text.push('\'');
         text.push_str(&part);

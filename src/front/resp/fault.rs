@@ -1,7 +1,7 @@
-//! Errors of the service as a Redis client is told them: a code word, then the text.
+//! Service errors as Redis error replies: a prefix, then the text.
 //!
-//! Where Redis has words for it they are Redis's. Otherwise the code word says what a client may do, and
-//! `UNKNOWN` that the command may have taken effect (INV-5): under any other it surely has not. See
+//! An error that Redis has keeps Redis's text. Otherwise the prefix says what a client may do. `UNKNOWN` means that
+//! the command may have taken effect; any other prefix means that it has not (INV-5). See
 //! `docs/reference/redis.md`.
 
 use raftcache_core::codec::resp::value::RespValue;
@@ -18,8 +18,8 @@ pub fn fault(error: &Error) -> RespValue {
     }
 }
 
-/// The error reply for a command of which a part failed so, while `done` others of its parts took
-/// effect: what surely has not taken effect as a part has done so as a whole (INV-5).
+/// The error reply for a command that failed after `done` of its steps took effect. Its outcome is unknown then,
+/// even if the failed step was rejected (INV-5).
 pub fn partly(error: &Error, done: usize) -> RespValue {
     if done == 0 {
         return fault(error);

@@ -1,8 +1,8 @@
-//! The protocol of Redis.
+//! The Redis front end (RESP).
 //!
-//! A connection ([`connection`]) reads commands, [`dispatch`] decides about each, and [`pipeline`] works
-//! on those that came together. [`commands`] translate data commands, by family; those of the connection,
-//! the server and the cluster are under [`server`]. [`table`] lists all.
+//! [`connection`] reads commands, [`dispatch`] turns each into an [`action`], and [`pipeline`] executes them in
+//! batches. [`commands`] holds the data commands, and [`server`] the connection, server and cluster commands.
+//! [`command_table`] lists them all.
 
 mod budget;
 mod clients;

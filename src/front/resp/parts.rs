@@ -1,8 +1,8 @@
-//! How the steps of commands are cut into requests of several, and what came of them.
+//! Splits the steps of a pipeline into requests, and collects their results.
 //!
-//! A request takes so many steps and bytes. What it answers must have room: a step for whose value there is
-//! none was not done, and neither was any behind it that its shard does in order. It is asked for again when
-//! the client has taken the replies before it.
+//! A request has a limit of steps and bytes, and its values must fit the reply budget. A step whose value does not
+//! fit is not executed, nor is any later step that its shard executes in order. These steps are retried once the
+//! client has read the earlier replies.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,7 +16,7 @@ use crate::reply_budget::{ANSWER_OVERHEAD_BYTES, is_left_out};
 
 type Answered = Result<ShardAnswer, Error>;
 
-/// Commands that are worked on.
+/// The steps and results of the commands being executed.
 pub(super) struct Work {
     steps: Vec<TransactionStep>,
     /// One for each step; `None` until it was done.
@@ -25,20 +25,20 @@ pub(super) struct Work {
     commands: VecDeque<Range<usize>>,
 }
 
-/// What one request takes of them.
+/// The steps of one request.
 pub(super) struct Part {
     pub(super) steps: Vec<TransactionStep>,
-    /// Where they are in `Work`, in order.
+    /// Their indices in `Work`, ascending.
     places: Vec<usize>,
-    /// It goes on with a command that an earlier part began, and holds nothing else.
+    /// The part continues a command that an earlier part began, and holds nothing else.
     pub(super) continues: bool,
-    /// So many of them have a value in their reply.
+    /// Number of its commands that return a value.
     pub(super) showing: usize,
     only_reads: bool,
 }
 
 impl Work {
-    /// Of commands that have so many steps each.
+    /// `counts` gives the number of steps of each command.
     pub(super) fn new(steps: Vec<TransactionStep>, counts: impl Iterator<Item = usize>) -> Self {
         let mut end = 0_usize;
         let mut range = |count: usize| {
@@ -51,10 +51,9 @@ impl Work {
         Work { steps, results, commands }
     }
 
-    /// As many steps as one request takes, at least one; of commands with a value in their reply so many at most;
-    /// `None` if none are left. A command that fits into a request is never parted: its steps on one shard are one
-    /// entry of the log. A part that goes on with a command takes of this alone, because only this one has waited
-    /// for its beginning.
+    /// The steps of the next request; `None` if none are left. At most `showing_max` of its commands return a
+    /// value. A command that fits into a request is never split, so its steps on one shard are one log entry. A
+    /// part that continues a command holds no other, because only that command has already waited.
     pub(super) fn next_part(&mut self, limits: &Limits, showing_max: usize) -> Option<Part> {
         let (mut places, mut bytes) = (Vec::new(), 0);
         let (mut showing, mut continues) = (0, false);
@@ -90,10 +89,10 @@ impl Work {
                 break;
             }
         }
-        // What answers no value is never left out.
+        // Steps that return no value are never retried.
         let take = |at: &usize| match showing > 0 {
             true => self.steps[*at].clone(),
-            // Something is in its place, which nobody looks at.
+            // A placeholder that is never read.
             false => std::mem::replace(&mut self.steps[*at], TransactionStep::Write(Command::Tick)),
         };
         let steps: Vec<TransactionStep> = places.iter().map(take).collect();
@@ -101,8 +100,9 @@ impl Work {
         (!places.is_empty()).then_some(Part { steps, places, continues, showing, only_reads })
     }
 
-    /// Notes what came of a part. What was left out is done later, and so is what was only read behind it: it
-    /// would hold room that the first needs. Returns why, if anything was left out.
+    /// Records the results of a part. Steps that did not fit the reply budget stay open for a retry. In a read-only
+    /// part so do the steps after them, which would hold the budget that the first needs. Returns the error of the
+    /// first step to retry.
     pub(super) fn note(&mut self, part: &Part, results: Vec<Answered>) -> Option<Error> {
         let again: Vec<bool> =
             (0..results.len()).map(|i| self.goes_again(part, &results, i)).collect();
@@ -118,8 +118,9 @@ impl Work {
         left.and_then(|(_, result)| result.err())
     }
 
-    /// Whether a step was left out and can be done later: not if another of its key was done behind it and either
-    /// of them writes, which is where values have grown after the room for them was taken. Then its error stands.
+    /// Whether a step did not fit the reply budget and can be retried. It cannot if a later step on the same key
+    /// was executed and either of them writes; its error stands then. That happens when a value grew after its
+    /// budget was reserved.
     fn goes_again(&self, part: &Part, results: &[Answered], i: usize) -> bool {
         let left_out = |result: &Answered| result.as_ref().is_err_and(is_left_out);
         let Some(step) = part.places.get(i).map(|at| &self.steps[*at]) else { return false };
@@ -134,13 +135,13 @@ impl Work {
                 || !behind.any(|(at, done)| !left_out(done) && depends(&self.steps[*at])))
     }
 
-    /// Where the command of a step begins.
+    /// The index of the first step of the command that `step` belongs to.
     fn begin(&self, step: usize) -> usize {
         let command = self.commands.iter().find(|command| command.contains(&step));
         command.map_or(step, |command| command.start)
     }
 
-    /// Nothing can make room for the first commands: this is what became of them.
+    /// Fails the unfinished steps of the first `commands` commands with `error`.
     pub(super) fn give_up(&mut self, commands: usize, error: &Error) {
         for undone in self.commands.iter().take(commands).cloned() {
             for result in &mut self.results[undone] {
@@ -159,7 +160,7 @@ impl Work {
         Some(self.results[first].iter_mut().filter_map(Option::take).collect())
     }
 
-    /// Bytes that the results take room of which were not taken yet.
+    /// Bytes of the results that are not yet rendered.
     pub(super) fn held_bytes(&self) -> usize {
         let results = self.results.iter().flatten().flatten();
         results.map(|answer| answer.payload_bytes() + ANSWER_OVERHEAD_BYTES).sum()

@@ -1,4 +1,4 @@
-//! `CLIENT PAUSE`: the Redis clients of this node wait, or those of them that write.
+//! `CLIENT PAUSE`: blocks all commands, or all writes, of this node's Redis clients.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,21 +10,20 @@ use super::session::Session;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
 
-/// A pause that is longer has no end but `CLIENT UNPAUSE`.
+/// Caps a pause, so that its end is a valid `Instant`.
 const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Paused {
     until: Instant,
-    /// Not only those that write.
+    /// Reads are paused too.
     all: bool,
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub(super) struct Pause {
     paused: watch::Sender<Option<Paused>>,
-    /// Whether there may be one; saves every batch of commands a lock. Changed under that of `paused`.
+    /// Whether a pause may be active; saves each batch of commands a lock. Changed under the lock of `paused`.
     any: AtomicBool,
     waiting: AtomicUsize,
 }
@@ -61,7 +60,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Pause {
-    /// Begins one. Of two that overlap the later end holds, and if one is for all, all wait.
+    /// Starts a pause. Overlapping pauses merge into the later end and the wider scope.
     pub(super) fn begin(&self, length: Duration, all: bool) {
         let at = now();
         let until = at + length.min(LONGEST);
@@ -76,7 +75,6 @@ impl Pause {
         });
     }
 
-    /// Ends it.
     pub(super) fn end(&self) {
         self.paused.send_if_modified(|paused| {
             self.any.store(false, Ordering::Relaxed);
@@ -84,18 +82,18 @@ impl Pause {
         });
     }
 
-    /// It ran out: nobody has to look at it any more.
+    /// Clears an expired pause.
     fn forget_past(&self) {
         self.paused.send_if_modified(|paused| {
             if paused.take_if(|paused| paused.until <= now()).is_some() {
                 self.any.store(false, Ordering::Relaxed);
             }
-            // Whoever waits for it looks at the clock.
+            // Waiters have their own timers.
             false
         });
     }
 
-    /// Whether there may be one: commands that came together are looked at one by one then.
+    /// Whether a pause may be active. The commands of a batch are then checked one by one.
     pub(super) fn is_on(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
@@ -105,7 +103,7 @@ impl Pause {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    /// Waits until this request may be taken up.
+    /// Waits until no pause blocks `request`.
     pub(super) async fn pass(&self, session: &Session, request: &Parsed) {
         if !self.is_on() {
             return;

@@ -1,4 +1,4 @@
-//! How the reply to a command comes about, once the steps it came to are done.
+//! A reply that waits for the results of its command's steps.
 
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::{Error, Reason, ShardAnswer};
@@ -6,18 +6,16 @@ use raftcache_core::types::{Error, Reason, ShardAnswer};
 use super::fault::fault;
 use super::plan::{RenderAll, RenderOne};
 
-/// See the module's text.
 pub(super) enum Pending {
-    /// It is known already.
+    /// Needs no results.
     Done(RespValue),
-    /// Of one step.
+    /// Rendered from one result.
     One(RenderOne),
-    /// Of so many.
+    /// Rendered from this many results.
     All(RenderAll, usize),
 }
 
 impl Pending {
-    /// How many steps it takes the results of.
     pub(super) fn steps(&self) -> usize {
         match self {
             Pending::Done(_) => 0,
@@ -26,7 +24,7 @@ impl Pending {
         }
     }
 
-    /// Takes its results, exactly as many as it had steps, and shows them.
+    /// Consumes exactly one result for each step, and renders the reply.
     pub(super) fn show(
         self,
         results: &mut impl Iterator<Item = Result<ShardAnswer, Error>>,
@@ -37,7 +35,7 @@ impl Pending {
             Pending::All(render, steps) => {
                 let mut own = results.by_ref().take(steps);
                 let value = render(&mut own);
-                // Whatever it did not look at is still its own.
+                // Skip the results that the renderer left, which belong to this command.
                 own.for_each(drop);
                 value
             }
@@ -45,12 +43,12 @@ impl Pending {
     }
 }
 
-/// Results are as many as steps; if they were not, nobody could say whose are missing.
+/// The internal error for fewer results than steps.
 pub(super) fn lacking() -> Error {
     Reason::Internal { detail: "a result is missing".to_owned() }.into()
 }
 
-/// The reply to an operation that was expected to answer something else.
+/// The reply for an error, or for an answer of the wrong type.
 pub(super) fn odd<A>(result: Result<A, Error>) -> RespValue {
     match result {
         Ok(_) => fault(&lacking()),

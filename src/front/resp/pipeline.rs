@@ -1,12 +1,11 @@
-//! Commands that came together, worked on together.
+//! Executes the commands that arrived together as one batch.
 //!
-//! Steps of consecutive commands become one request of several, which the service splits by shard:
-//! what belongs to one shard is done in order and, if there is a write among it, in one Raft entry.
-//! A command that is an operation of its own, or must see what those before it did (`EXEC`, `WATCH`),
-//! waits for them. Replies leave in the order of the commands.
+//! The steps of consecutive commands become one request, which the service splits by shard. The steps of one shard
+//! run in order, and in one Raft entry if any of them writes. A command that is its own operation, or must see the
+//! earlier effects (`EXEC`, `WATCH`), waits for the commands before it. Replies keep the order of the commands.
 //!
-//! What is answered has room before it is read. A connection without room waits until its client has taken what
-//! it was sent before, and then asks again; only a command for which there is no room even then is refused.
+//! A value is charged to the reply budget before it is read. If the budget is exhausted, the connection waits until
+//! its client has read the earlier replies, and retries. A command is refused only if it still does not fit.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,33 +31,32 @@ use crate::reply_budget::{Held, ReplyBudget, is_left_out};
 use crate::runtime::clock::{Instant, now};
 use crate::service::{Execute, Multi, Operation, Response};
 
-/// See the module's text.
 pub(super) struct Pipeline<'a, S, O> {
     resp: &'a Resp<S>,
     session: &'a mut Session,
     outlet: &'a mut O,
     activity: Option<&'a Activity>,
-    /// How long what is worked on now has waited for the node; what this connection's own commands
-    /// take does not count.
+    /// How long the current request has waited for the node. Time spent on this connection's own commands does not
+    /// count.
     waited: Duration,
     /// Of the commands in `slots`, in their order.
     steps: Vec<TransactionStep>,
-    /// How fresh the reads among them are; `None` without any.
+    /// The consistency of the reads in `steps`; `None` without reads.
     reads: Option<Consistency>,
     /// Commands whose replies are not encoded yet.
     slots: VecDeque<Slot>,
-    /// Answers that wait for others before them; once they are encoded the outlet counts them.
+    /// Charges the results that wait for earlier ones. Once they are encoded, the sink counts them.
     held: Option<Held>,
 }
 
-/// A command that was taken up.
+/// The reply to a dispatched command, not yet encoded.
 struct Slot {
     reply: Pending,
-    /// What its client spoke then.
+    /// The connection's protocol when the command was dispatched.
     protocol: Protocol,
-    /// Its reply is not wanted.
+    /// Suppressed by `CLIENT REPLY`.
     silent: bool,
-    /// Its name, if it was not refused.
+    /// Empty if the command was refused.
     command: &'static str,
 }
 
@@ -76,8 +74,8 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
         Pipeline { resp, session, outlet, activity, waited, steps, reads, slots, held }
     }
 
-    /// Works on the commands, in order, until all are done or their replies take more than they may
-    /// before some are written, or one of them may have the others wait.
+    /// Executes the commands in order. Returns early if the output must drain first, or a command may have paused
+    /// the others.
     pub(super) async fn run(&mut self, requests: &mut VecDeque<Parsed>) {
         let output_bytes_max = self.resp.front.limits.resp.output_size_max;
         while let Some(request) = requests.pop_front() {
@@ -88,7 +86,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
             if self.session.leaving {
                 requests.clear();
             }
-            // An answer that waits for nobody is encoded at once, so that what it takes is counted.
+            // A reply that waits for no step is encoded at once, so that its bytes are counted.
             if self.steps.is_empty() {
                 self.flush().await;
             }
@@ -139,8 +137,8 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
         self.slots.push_back(Slot { reply, protocol, silent, command });
     }
 
-    /// Room for the answers to one request. Each has its own: what is still under way when its time is over
-    /// gives back what it took then.
+    /// The reply budget of one request. Each request has its own, so work that outlives its deadline releases only
+    /// its own reservation.
     fn room(&self, bytes_max: usize) -> ReplyBudget {
         let room = self.activity.map(|activity| activity.replies().room(bytes_max).waiting());
         room.unwrap_or_default()
@@ -169,7 +167,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
         exec.show(answered, &mut self.session.usage)
     }
 
-    /// Takes the steps of a data command up, or does at once what is not done in steps.
+    /// Adds a data command's steps to the batch. A command that is its own operation is executed at once.
     async fn plan(&mut self, plan: Plan, consistency: Consistency) -> Pending {
         match plan {
             Plan::Reply(value) => Pending::Done(value),
@@ -199,7 +197,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
         }
     }
 
-    /// One request has one freshness of reads: steps that read with another wait for those so far.
+    /// A request has one read consistency, so the batch is flushed before a read with another.
     async fn make_way(&mut self, steps: &[TransactionStep], consistency: Consistency) {
         if !steps.iter().any(|step| matches!(step, TransactionStep::Read(_))) {
             return;
@@ -210,8 +208,8 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
         self.reads = Some(consistency);
     }
 
-    /// Does what the commands so far ask for, and encodes their replies. A command has one deadline, however
-    /// many parts it takes: each part gets a new one but for those that go on with a command.
+    /// Executes the batched steps and encodes the replies. Each part gets a new deadline unless it continues a
+    /// command, so a command has one deadline however many parts it takes.
     async fn flush(&mut self) {
         let steps = std::mem::take(&mut self.steps);
         let mut work = Work::new(steps, self.slots.iter().map(|slot| slot.reply.steps()));
@@ -224,7 +222,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
                 break;
             };
             if self.outlet.len() > output_bytes_max {
-                // Whether or not it helps: what was taken up is answered.
+                // Even if draining fails, dispatched commands are answered.
                 self.drain(output_bytes_max).await;
                 deadline = None;
             }
@@ -232,7 +230,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
                 deadline = None;
             }
             let until = *deadline.get_or_insert_with(|| self.call().deadline);
-            // With replies of others before it, or behind, it takes no more than a client is sent at once.
+            // A command that shares the output with other replies is limited to `resp.output_size_max`.
             let alone = part.showing <= 1 && self.outlet.len() == 0;
             let bytes_max = match alone {
                 true => limits.commands.reads_reply_size_max.saturating_sub(work.held_bytes()),
@@ -261,7 +259,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
                 work.give_up(1, &error);
                 continue;
             }
-            // Nothing is held for them while the client takes its time.
+            // Hold no budget while waiting for the client.
             drop(room);
             if !self.drain(0).await {
                 // The node stops, or nobody reads the answers any more.
@@ -271,7 +269,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
         self.reads = None;
     }
 
-    /// Encodes the replies of the first commands, as far as everything before them is done.
+    /// Encodes the finished replies at the front of the queue.
     fn show(&mut self, work: &mut Work) {
         while let Some(slot) = self.slots.front() {
             let results = match slot.reply.steps() {
@@ -297,11 +295,11 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
         }
     }
 
-    /// Waits until the client has taken all but so many bytes of what it was sent.
+    /// Waits until at most `bytes_max` bytes of replies are unwritten.
     async fn drain(&mut self, bytes_max: usize) -> bool {
         self.session.listed.client.is_sent(self.outlet.len());
         let made = self.outlet.make_way(bytes_max, &self.session.listed.client.over).await;
-        // What follows has waited for its own client.
+        // Later commands have waited for their own client, not for the node.
         self.waited = Duration::ZERO;
         made
     }
@@ -321,7 +319,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
         }
     }
 
-    /// Runs one operation; again once the client has taken what it was sent, if there was no room before.
+    /// Runs one operation. If its reply does not fit the budget, drains the output and retries once.
     async fn execute(&mut self, operation: Operation) -> Result<Response, Error> {
         let room = self.room(usize::MAX);
         if self.outlet.len() > 0 {
@@ -358,7 +356,7 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
         // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
         let run = std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, room));
         let result = self.outlet.during(run).await;
-        // What follows has waited for this, not for the node.
+        // Later commands have waited for this one, not for the node.
         self.waited = Duration::ZERO;
         result
     }
@@ -371,7 +369,6 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
     }
 }
 
-/// Whether a reply takes much more than a word.
 fn is_long(value: &RespValue) -> bool {
     match value {
         RespValue::Array(items) | RespValue::Set(items) | RespValue::Push(items) => {

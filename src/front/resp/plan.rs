@@ -1,4 +1,4 @@
-//! What a data command of Redis becomes: operations, and how their answers are shown.
+//! The plan of a data command: its steps or operation, and how its reply is rendered.
 
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::{Consistency, Error, ShardAnswer, TransactionStep};
@@ -7,41 +7,35 @@ use super::procedure::Procedure;
 use crate::front::FrontLimits;
 use crate::service::{Operation, Response};
 
-/// Shows the answer of one step. A closure that captures nothing costs no allocation.
+/// Renders the result of one step. A closure that captures nothing costs no allocation.
 pub type RenderOne = Box<dyn FnOnce(Result<ShardAnswer, Error>) -> RespValue + Send>;
 
-/// Shows the answers of several: takes from the iterator exactly as many as there were steps, in
-/// their order, so that the answers of many commands can be shown one after the other.
+/// Renders the results of several steps. It consumes exactly one result for each step, in order, so that many
+/// commands can share one iterator.
 pub type RenderAll =
     Box<dyn FnOnce(&mut dyn Iterator<Item = Result<ShardAnswer, Error>>) -> RespValue + Send>;
 
-/// Shows the answer of an operation of its own.
+/// Renders the result of a standalone operation.
 pub type RenderOperation = Box<dyn FnOnce(Result<Response, Error>) -> RespValue + Send>;
 
-/// What a command becomes. Everything in it is within `Context::limits`, so no command spoils the
-/// request it is joined into.
+/// How to execute a command. A plan is within `Context::limits`, so it cannot invalidate a request that it is
+/// joined into.
 pub enum Plan {
     /// One step. It may be joined with those of other commands into one `Multi` (a pipeline, `EXEC`),
     /// or run alone.
     Step {
-        /// What to do.
         step: TransactionStep,
-        /// Shows its answer.
         render: RenderOne,
     },
     /// Several steps, at least one, that may be joined as well. There may be more of them (or more bytes)
     /// than one request takes: outside of `EXEC` they are split, in their order.
     Steps {
-        /// What to do.
         steps: Vec<TransactionStep>,
-        /// Shows their answers.
         render: RenderAll,
     },
-    /// An operation of its own (scan, size, flush, `MSETNX`); not joined with others.
+    /// A standalone operation (scan, size, flush, `MSETNX`); not joined with others.
     Operation {
-        /// What to do.
         operation: Operation,
-        /// Shows its answer.
         render: RenderOperation,
     },
     /// Several operations one after the other; not joined with others.
@@ -64,20 +58,17 @@ impl std::fmt::Debug for Plan {
     }
 }
 
-/// What the translation of a command depends on beside its words.
+/// The inputs of a plan, besides the command's arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
-    /// What the front end accepts.
     pub limits: &'a FrontLimits,
-    /// The wall clock, milliseconds since the Unix epoch: decides only whether a deadline is one Redis
-    /// would refuse or has come already; what is relative stays relative to log time.
+    /// The wall clock in Unix milliseconds. It only decides whether Redis would refuse a deadline, or the deadline
+    /// has passed. Relative times stay relative to log time.
     pub now_ms: u64,
-    /// How fresh reads are.
     pub consistency: Consistency,
 }
 
 impl Plan {
-    /// One step and how its answer is shown.
     pub fn one(
         step: TransactionStep,
         render: impl FnOnce(Result<ShardAnswer, Error>) -> RespValue + Send + 'static,
@@ -85,7 +76,6 @@ impl Plan {
         Plan::Step { step, render: Box::new(render) }
     }
 
-    /// Several steps and how their answers are shown.
     pub fn many(
         steps: Vec<TransactionStep>,
         render: impl FnOnce(&mut dyn Iterator<Item = Result<ShardAnswer, Error>>) -> RespValue
@@ -95,7 +85,6 @@ impl Plan {
         Plan::Steps { steps, render: Box::new(render) }
     }
 
-    /// An operation of its own and how its answer is shown.
     pub fn operation(
         operation: Operation,
         render: impl FnOnce(Result<Response, Error>) -> RespValue + Send + 'static,

@@ -24,22 +24,20 @@ const RANDOM_AMONG: u32 = 16;
 /// Several operations one after the other. Other callers may come in between.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Procedure {
-    /// `KEYS`: every key that matches. Each is there if it is from the first operation to the last.
+    /// `KEYS`: all matching keys. A key that exists from the first operation to the last is included.
     Keys {
         /// Glob pattern; `None` for all.
         pattern: Option<Bytes>,
-        /// How fresh.
         consistency: Consistency,
     },
     /// `RANDOMKEY`: any key, or nothing if there is none.
     RandomKey {
-        /// How fresh.
         consistency: Consistency,
     },
 }
 
 impl Procedure {
-    /// Runs it to its end or to the deadline of the call.
+    /// Runs the procedure until it finishes or the call's deadline passes.
     pub(super) async fn run<S: Execute>(
         self,
         resp: &Resp<S>,
@@ -120,7 +118,7 @@ async fn scanned<S: Execute>(
 ) -> Result<(u64, Vec<Bytes>), Error> {
     let checked = Ok((Operation::Scan(scan), None));
     let scanned = front.run(OperationKind::Scan, checked, *call, room).await;
-    // What follows has waited for this, not for the node. The deadline stays.
+    // The next scan has waited for this one, not for the node. The deadline stays.
     call.arrived = now();
     match scanned? {
         Response::Scanned { cursor, keys } => Ok((cursor, keys)),

@@ -1,4 +1,4 @@
-//! How many commands a second there were of late: what `INFO` calls `instantaneous_ops_per_sec`.
+//! The recent command rate: `instantaneous_ops_per_sec` of `INFO`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,7 +17,7 @@ pub(super) struct Rate {
 }
 
 impl Rate {
-    /// So many commands came in, `at_ms` after the start.
+    /// Counts commands that arrived `at_ms` after the start.
     pub(super) fn add(&self, commands: usize, at_ms: u64) {
         let number = at_ms / SAMPLE_MS;
         let count = u64::try_from(commands).unwrap_or(u64::MAX).min(u64::from(u32::MAX));

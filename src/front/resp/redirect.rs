@@ -15,9 +15,9 @@ use crate::service::Execute;
 /// Redis's text where the keys of a command belong to several slots.
 pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
-/// `MOVED` if the client wants to be told and another node leads the slot, `CROSSSLOT` if it wants to be
-/// told and there are several slots; else `None`. Where no leader is known, or not how to reach it, the
-/// command is served here: it waits for a leader and is forwarded.
+/// For a connection that takes redirects: `CROSSSLOT` if the keys span slots, `MOVED` if another node leads their
+/// slot. Otherwise `None`. If the leader or its address is unknown, the command is served here: it waits for a
+/// leader and is forwarded.
 pub(super) fn check<S: Execute>(
     resp: &Resp<S>,
     session: &Session,

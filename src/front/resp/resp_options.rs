@@ -1,4 +1,4 @@
-//! How the front end for Redis clients behaves, and what it accepts beside what all front ends do.
+//! Settings of the Redis front end.
 
 use std::time::Duration;
 
@@ -7,15 +7,15 @@ use raftcache_core::section;
 use raftcache_core::types::units::{size, time};
 use serde::{Deserialize, Serialize};
 
-/// What a Redis client is answered for a key that another node leads.
+/// How a command is served whose key another node leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Redirect {
-    /// `MOVED` if it has asked for the slots of the cluster, else the answer from there.
+    /// `MOVED` if the client has asked for the cluster's slots; otherwise forward.
     Auto,
     /// `MOVED`.
     Moved,
-    /// The answer from there.
+    /// Forward the command to the leader.
     Forward,
 }
 

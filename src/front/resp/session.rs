@@ -1,10 +1,8 @@
-//! What a connection has said about itself, and what it is in the middle of.
+//! The state of one Redis connection: its modes, its transaction and its watches.
 //!
-//! It lives as long as the connection. It is no session in the sense of `core::sessions`: the protocol
-//! has no request ids, so a client that comes back on another connection cannot name what it asked for
-//! on the first. What the node itself tries again carries an id of the node's own pool
-//! (`service::request_ids`), exactly as if the connection had a session; one of the connection's would
-//! add nothing but another limit.
+//! This is not a session for request ids. RESP has none, so a client that reconnects cannot name an earlier
+//! request. The node's own retries carry ids from its pool (`service::request_ids`); an id per connection would
+//! only add another limit.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
@@ -15,35 +13,34 @@ use super::clients::Listed;
 use super::resp_options::Redirect;
 use super::usage::Usage;
 
-/// See the module's text.
 pub(super) struct Session {
     pub(super) listed: Listed,
     pub(super) protocol: Protocol,
     /// Reads may be answered by any replica, as old as the configuration allows.
     pub(super) readonly: bool,
-    /// As the front end's configuration says, or the client since.
+    /// From `resp.redirect`, or set by `CLIENT REDIRECT`.
     pub(super) redirect: Redirect,
     redirect_default: Redirect,
-    /// It has asked which node serves which slots.
+    /// The client has asked for the cluster's slot map.
     pub(super) asked_slots: bool,
     /// Between `MULTI` and `EXEC`.
     pub(super) queue: Option<Queue>,
     /// Keys that must not change until `EXEC`.
     pub(super) watches: Vec<Watch>,
     pub(super) replies: Replies,
-    /// It said `QUIT`.
+    /// Set by `QUIT`, and by a `CLIENT KILL` of this connection.
     pub(super) leaving: bool,
-    /// Commands with a value in their reply that are asked for at once: more as long as all find room.
+    /// Most value-returning commands in one request. It doubles while their replies fit the budget.
     pub(super) together: usize,
-    /// The commands behind the present one are looked at anew: they may have to wait.
+    /// Ends the batch after this command, because a pause may block the next.
     pub(super) yields: bool,
-    /// The command that was taken up last, as the table names it; empty if it was refused.
+    /// The table name of the command dispatched last; empty if it was refused.
     pub(super) command: &'static str,
-    /// What was called since the list of clients was told.
+    /// Command statistics not yet published to the client registry.
     pub(super) usage: Usage,
 }
 
-/// So many at first: nobody knows how long the values are.
+/// Small, because the sizes of the values are unknown at first.
 const TOGETHER_FIRST: usize = 32;
 
 /// Commands that wait for `EXEC`.
@@ -52,7 +49,7 @@ pub(super) struct Queue {
     pub(super) requests: Vec<Vec<Bytes>>,
     /// Bytes that their arguments take.
     pub(super) bytes: usize,
-    /// One of them was refused, so `EXEC` will be.
+    /// A command was refused, so `EXEC` will abort.
     pub(super) spoiled: bool,
     /// One of them writes.
     pub(super) writes: bool,
@@ -61,7 +58,7 @@ pub(super) struct Queue {
 /// Arguments below this are copied when they are kept, bytes.
 const OWNED_BYTES_MAX: usize = 16 * 1024;
 
-/// An argument that is kept: a short one must not keep the whole buffer it was read into.
+/// Copies a short argument that is kept, so that it does not pin the whole read buffer.
 pub(super) fn own(argument: Bytes) -> Bytes {
     if argument.len() < OWNED_BYTES_MAX { Bytes::copy_from_slice(&argument) } else { argument }
 }
@@ -104,7 +101,7 @@ impl Session {
         }
     }
 
-    /// As it began (`RESET`), but for its place in the list of clients.
+    /// `RESET`. The client stays registered.
     pub(super) fn reset(&mut self) {
         self.protocol = Protocol::default();
         self.readonly = false;
@@ -121,7 +118,7 @@ impl Session {
         });
     }
 
-    /// Whether it is to be sent to the node that leads.
+    /// Whether the client gets `MOVED` for keys that another node leads.
     pub(super) fn is_redirected(&self) -> bool {
         match self.redirect {
             Redirect::Moved => true,
@@ -130,7 +127,6 @@ impl Session {
         }
     }
 
-    /// How fresh its reads are.
     pub(super) fn consistency(&self, readonly_staleness_ms: u64) -> Consistency {
         match self.readonly {
             true => Consistency::Bounded { staleness_ms_max: readonly_staleness_ms },
@@ -138,14 +134,14 @@ impl Session {
         }
     }
 
-    /// A command was refused: a transaction it was meant for must not be applied without it.
+    /// Marks the open transaction dirty after a refused command, so that `EXEC` aborts.
     pub(super) fn spoil(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.spoiled = true;
         }
     }
 
-    /// Shows in the list of clients what is queued.
+    /// Publishes the length of the `MULTI` queue to `CLIENT LIST`.
     pub(super) fn tell_queued(&self) {
         let queued = self.queue.as_ref().map(|queue| queue.requests.len());
         self.listed.client.tell(|told| told.queued = queued);
@@ -176,7 +172,7 @@ impl Session {
         RespValue::OK
     }
 
-    /// A command begins. True if its reply is not wanted.
+    /// Starts a command. Returns true if its reply is suppressed.
     pub(super) fn begin(&mut self) -> bool {
         if self.replies == Replies::SkipNext {
             self.replies = Replies::Skip;
@@ -184,12 +180,12 @@ impl Session {
         self.is_silent()
     }
 
-    /// Whether the reply to the command under way is not wanted.
+    /// Whether `CLIENT REPLY` suppresses the current command's reply.
     pub(super) fn is_silent(&self) -> bool {
         self.replies != Replies::All
     }
 
-    /// The command was taken up; the next one is another.
+    /// Ends the current command.
     pub(super) fn end(&mut self) {
         if self.replies == Replies::Skip {
             self.replies = Replies::All;

@@ -1,4 +1,4 @@
-//! What all connections of Redis clients share.
+//! The state that all Redis connections share.
 
 use std::sync::Arc;
 
@@ -11,7 +11,6 @@ use crate::front::front_end::FrontEnd;
 use crate::metrics::Metrics;
 use crate::runtime::clock::SharedClock;
 
-/// See the module's text.
 pub(super) struct Resp<S> {
     pub(super) front: FrontEnd<S>,
     pub(super) node: NodeId,

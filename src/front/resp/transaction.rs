@@ -1,10 +1,9 @@
 //! `WATCH` and `EXEC` (<https://redis.io/docs/latest/develop/interact/transactions/>).
 //!
-//! `WATCH` reads the version a key has; `EXEC` asks for one atomic request of all that was queued, which
-//! is applied only if every watched key still has its version. Versions only grow, so a key that was
-//! changed and changed back counts as changed, as in Redis. An absent key has no version: that of the
-//! state it was absent in stands for it, and whatever was removed since is known by its own. All keys
-//! belong to one shard.
+//! `WATCH` reads a key's version. `EXEC` sends the queued commands as one atomic request, which is applied only if
+//! every watched key still has its version. Versions only grow, so a key that was changed and changed back counts
+//! as changed, as in Redis. An absent key is watched by the version of the shard's state, which is compared with
+//! the versions of later removals. All keys belong to one shard.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
@@ -22,7 +21,7 @@ use super::usage::Usage;
 use super::{command_table, dispatch};
 use crate::service::{Execute, Multi, Operation, Response};
 
-/// Keys that are to be watched and are not yet, and what reads their versions.
+/// Returns the keys not yet watched, and the operation that reads their versions.
 ///
 /// # Errors
 /// The reply, if they are too many.
@@ -76,7 +75,7 @@ pub(super) fn watched(
     RespValue::OK
 }
 
-/// What `EXEC` does of all that was queued.
+/// A transaction that is ready to execute.
 pub(super) struct Exec {
     /// One atomic request; `None` if no key is asked for or watched.
     pub(super) operation: Option<Operation>,
@@ -111,7 +110,8 @@ impl Exec {
         Ok(Exec { operation: asks.then_some(Operation::Multi(multi)), commands })
     }
 
-    /// The reply, once the request was answered; `None` if there was none. Counts the commands that failed.
+    /// Renders the reply of `EXEC`, and counts the commands that failed. `answered` is `None` if no request was
+    /// needed.
     pub(super) fn show(
         self,
         answered: Option<Result<Response, Error>>,
@@ -135,7 +135,7 @@ impl Exec {
     }
 }
 
-/// A queued command, when its turn has come. What it asks of keys goes to `steps`.
+/// Calls a queued command, and appends its steps to `steps`.
 fn command<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,

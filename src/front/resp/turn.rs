@@ -1,4 +1,4 @@
-//! What a command comes to, once it was understood.
+//! The result of dispatching a command: what the pipeline must do next.
 
 use std::time::Duration;
 
@@ -9,26 +9,23 @@ use raftcache_core::types::Consistency;
 use super::plan::Plan;
 use super::session::Session;
 
-/// See the module's text.
 pub(super) enum Turn {
-    /// Answered.
     Reply(RespValue),
-    /// What the data commands come to, and how fresh their reads are.
+    /// Execute a data command with this read consistency.
     Plan(Plan, Consistency),
-    /// Changes how what follows is read: what came before is done first.
+    /// Change the session's mode, after the earlier commands have finished.
     Switch(Box<dyn FnOnce(&mut Session) -> RespValue + Send>),
     /// `WATCH` of these keys.
     Watch(Vec<Bytes>),
     /// `EXEC` of what was queued.
     Exec,
-    /// `INFO` with these words: it tells of what came before.
+    /// `INFO` with these arguments. It runs after the earlier commands, which it counts.
     Info(Vec<Bytes>),
     /// `DEBUG SLEEP`.
     Sleep(Duration),
 }
 
 impl Turn {
-    /// An error of the client's.
     pub(super) fn error(text: impl Into<String>) -> Turn {
         Turn::Reply(RespValue::error(text))
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 /// What is counted of one command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Calls {
-    /// Done, with whatever answer.
+    /// Executed, successfully or not.
     pub(super) calls: u64,
-    /// From being taken up to the answer. Those that came together share their time equally.
+    /// From dispatch to reply. The commands of a batch share its time equally.
     pub(super) time: Duration,
     /// Refused before anything was done: a wrong number of arguments, `MOVED`.
     pub(super) rejected: u64,
@@ -38,7 +38,7 @@ impl Usage {
         &mut self.0[at].1
     }
 
-    /// Those so far took so long together.
+    /// Spreads `time` over the calls counted so far.
     pub(super) fn took(&mut self, time: Duration) {
         let calls = self.0.iter().map(|(_, calls)| calls.calls).sum::<u64>().max(1);
         let calls = u32::try_from(calls).unwrap_or(u32::MAX);

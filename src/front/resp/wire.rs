@@ -1,4 +1,4 @@
-//! A connection's socket with what was read from it and what is to be written to it.
+//! A connection's socket with its input and output buffers.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -16,24 +16,23 @@ use super::outlet::Outlet;
 use crate::front::socket::connection::Connection;
 use crate::reply_budget::Held;
 
-/// Room for one read of a connection that says little.
+/// Smallest read buffer, for a connection with little traffic.
 const READ_BYTES_MIN: usize = 4 * 1024;
-/// And of one that fills it.
+/// Largest read buffer.
 const READ_BYTES_MAX: usize = 64 * 1024;
 
 /// How much a connection is read on after the last answer.
 const LINGER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// See the module's text.
 pub(super) struct Wire {
     socket: Connection,
     /// Read and not yet parsed.
     pub(super) input: BytesMut,
     /// Not yet written.
     pub(super) output: Output,
-    /// What it holds of the replies of the node.
+    /// Charges `output` to the node's reply budget.
     held: Held,
-    /// Writing failed while something was worked on: the client is gone.
+    /// A write failed while a command was executing: the client is gone.
     failed: Option<io::Error>,
     /// Something was written since the last flush.
     dirty: bool,
@@ -47,9 +46,9 @@ pub(super) struct Wire {
 pub(super) enum Event {
     /// More was read.
     Read,
-    /// The client will say nothing more.
+    /// End of input.
     End,
-    /// So little waits to be written that the connection may go on.
+    /// The output has drained enough for the connection to continue.
     ReplyBudget,
 }
 
@@ -68,8 +67,8 @@ impl Wire {
         }
     }
 
-    /// Gives the input's memory back when nothing is in it and much has passed through it: an idle
-    /// connection does not keep what its largest request took.
+    /// Frees an empty input buffer after heavy use, so that an idle connection does not keep the memory of its
+    /// largest request.
     pub(super) fn rest(&mut self) {
         if self.input.is_empty() && self.read_since > READ_BYTES_MAX {
             self.input = BytesMut::new();
@@ -77,8 +76,8 @@ impl Wire {
         }
     }
 
-    /// Waits for more input, and writes what waits meanwhile. With more than `output_bytes_max`
-    /// waiting nothing is read: whoever does not take answers is not asked for requests.
+    /// Waits for input, and writes replies meanwhile. Reads nothing while more than `output_bytes_max` are
+    /// unwritten (backpressure).
     pub(super) async fn next(&mut self, output_bytes_max: usize) -> io::Result<Event> {
         let full = self.output.len() > output_bytes_max;
         let waited = !self.output.is_empty();
@@ -136,9 +135,8 @@ impl Wire {
         poll_fn(|cx| Pin::new(&mut self.socket).poll_shutdown(cx)).await
     }
 
-    /// Reads on after `close` without a look at it, until the client closes as well or for `timeout`: a
-    /// socket that is closed with unread bytes, or sent more, tells its peer so at once, and answers that
-    /// the peer has not read are lost.
+    /// After `close`, discards input until the client closes too, or for `timeout`. A socket that is closed with
+    /// unread bytes resets the connection, and the client loses the replies that it has not read.
     pub(super) async fn linger(&mut self, timeout: Duration) {
         self.input.clear();
         let mut left = LINGER_BYTES_MAX;
@@ -222,7 +220,7 @@ impl Outlet for Wire {
         let mut work = pin!(work);
         poll_fn(|cx| {
             if !self.output.is_empty() && self.failed.is_none() {
-                // Pending or not: who is waited for is the work.
+                // A pending write does not matter here: only `work` is awaited.
                 self.failed = self.poll_write(cx).err();
             }
             work.as_mut().poll(cx)

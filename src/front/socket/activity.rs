@@ -1,11 +1,9 @@
-//! What goes on on one client connection, and when this node has waited long enough for its client.
+//! The activity and time-outs of one client connection.
 //!
-//! The socket ([`super::connection`]) tells what was read, the front ends tell which requests are under
-//! way and whether their answers are taken ([`super::visitor`]). Four things close a connection:
-//! its client did not make itself understood in time (slow or half handshakes), asked for nothing
-//! for a long time, does not end what it began to ask, or does not take the answers to what it asked for.
-//! The first two spare Redis clients by default; their quiet connections are closed only to make room for new ones
-//! ([`super::places`]).
+//! The socket ([`super::connection`]) reports reads. The front ends report requests in flight, and whether the
+//! client reads its replies ([`super::tracking`]). Four time-outs close a connection: a slow handshake, idleness,
+//! an unfinished request, and unread replies. The first two spare Redis clients by default; their idle connections
+//! are closed only to admit new ones ([`super::limiter`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -19,8 +17,8 @@ use crate::front::front_limits::ClientLimits;
 use crate::reply_budget::Share;
 use crate::runtime::clock::{Instant, now};
 
-/// Bytes of an HTTP/2 connection preface (24) and the head of the first frame (9), RFC 9113,
-/// section 3.4: who has sent them speaks HTTP/2, and is asked for signs of life from then on.
+/// Bytes of an HTTP/2 connection preface (24) and the first frame header (9), RFC 9113, section 3.4. A client that
+/// has sent them speaks HTTP/2, and gets keepalive probes from then on.
 pub const HTTP2_GREETING_BYTES: usize = 33;
 
 /// How long a connection may keep this node waiting.
@@ -64,13 +62,13 @@ fn us(time: Duration) -> u64 {
 /// Why a connection is closed; names in metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Closed {
-    /// Its client did not make itself understood in time.
+    /// The handshake timed out.
     Handshake,
-    /// Its client asked for nothing for too long.
+    /// The client sent no request for too long.
     Idle,
-    /// Its client does not take its answers, or does not end a request.
+    /// The client does not read its replies, or does not finish a request.
     Stalled,
-    /// It was quiet, and a new connection needed its place.
+    /// The connection was idle, and a new one needed its permit.
     Reclaimed,
 }
 
@@ -86,7 +84,7 @@ impl Closed {
     }
 }
 
-/// What goes on on one connection. Times are microseconds since it was accepted.
+/// The activity of one connection. Times are microseconds since it was accepted.
 #[derive(Debug)]
 pub struct Activity {
     accepted: Instant,
@@ -96,13 +94,13 @@ pub struct Activity {
     bytes_read: AtomicUsize,
     /// Last time anything was read.
     read_us: AtomicU64,
-    /// Since when half a request is held; 0: none is.
+    /// Since when a partial request is buffered; 0 if none is.
     half_us: AtomicU64,
     /// Requests whose answers are not wholly handed over.
     requests: AtomicUsize,
     /// Last time a request began or ended.
     used_us: AtomicU64,
-    /// What the replies hold that were not taken.
+    /// The connection's share of the reply budget.
     replies: Arc<Share>,
     /// Operations in flight; more than requests where streams carry many.
     operations: AtomicUsize,
@@ -110,7 +108,7 @@ pub struct Activity {
     offered: AtomicUsize,
     /// Last time one was offered to a client that had taken all, or taken.
     taken_us: AtomicU64,
-    /// Its place went to another connection.
+    /// The connection's permit went to another.
     reclaimed: AtomicBool,
     /// The task that waits to read, and must learn of that.
     reader: AtomicWaker,
@@ -171,7 +169,7 @@ impl Activity {
         self.at(self.read_us.load(Ordering::Relaxed))
     }
 
-    /// Tells whether what was read ends within a request.
+    /// Records whether the input ends inside a request.
     pub(in crate::front) fn half_read(&self, half: bool) {
         match half {
             true if self.half_us.load(Ordering::Relaxed) == 0 => {
@@ -238,12 +236,12 @@ impl Activity {
         self.reader.register(waker);
     }
 
-    /// What its replies hold that were not taken.
+    /// The connection's share of the reply budget.
     pub fn replies(&self) -> &Arc<Share> {
         &self.replies
     }
 
-    /// Leave for one operation, or `ResourceExhausted` at once.
+    /// A permit for one operation, or `ResourceExhausted` at once.
     pub fn operation(&self) -> Result<OnConnection<'_>, Error> {
         let before = self.operations.fetch_add(1, Ordering::Relaxed);
         let held = OnConnection { activity: self };
@@ -254,8 +252,8 @@ impl Activity {
         Ok(held)
     }
 
-    /// Whether the connection is to be closed at `now_us`, else when to look again.
-    /// `blocked_us`: since when the socket has taken nothing.
+    /// Returns why the connection must close at `now_us`, or else the time of the next check. `blocked_us` is since
+    /// when writes have blocked.
     pub fn verdict(&self, now_us: u64, blocked_us: Option<u64>) -> Result<u64, Closed> {
         let ConnTimeouts { handshake_us, idle_us, stall_us, whole_us, .. } = self.timeouts;
         let mut look_us = u64::MAX;
@@ -276,7 +274,7 @@ impl Activity {
             }
             let half_us = self.half_us.load(Ordering::Relaxed);
             if half_us > 0 {
-                // Neither silence nor one byte after the other holds what others could have.
+                // Bound both a silent client and one that trickles bytes: each holds shared memory.
                 due(self.read_us.load(Ordering::Relaxed).max(half_us), stall_us, Closed::Stalled)?;
                 due(half_us, whole_us, Closed::Stalled)?;
             }
@@ -291,7 +289,7 @@ impl Activity {
     }
 }
 
-/// One operation of a connection; given back when dropped.
+/// Counts one operation in flight on a connection, until dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct OnConnection<'a> {

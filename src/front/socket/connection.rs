@@ -1,5 +1,4 @@
-//! A client's connection: a socket that keeps count of what goes on on it, and ends when its client
-//! has kept this node waiting for too long.
+//! A client's socket, which records its activity and enforces its time-outs.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,7 +20,7 @@ use super::places::Place;
 use super::visitor::Visitor;
 use crate::runtime::clock::Instant;
 
-/// A client's connection; its place is free again when it is dropped.
+/// A client's connection. Dropping it releases its permit.
 pub struct Connection {
     socket: Corked,
     activity: Arc<Activity>,
@@ -67,7 +66,6 @@ impl Connection {
         }
     }
 
-    /// Who the front ends see.
     pub fn visitor(&self) -> Visitor {
         Visitor(Arc::clone(&self.activity))
     }
@@ -99,7 +97,7 @@ impl Connection {
         self.look.as_mut().reset(at);
     }
 
-    /// Looks again at the latest then.
+    /// Schedules the next check for `look_us` at the latest.
     fn look_by(&mut self, look_us: u64) {
         if self.look_us > look_us {
             self.look_at(look_us);
@@ -112,7 +110,7 @@ impl Connection {
         tracing::debug!(why = why.name(), "connection closed");
     }
 
-    /// What reading or writing comes to while it would block.
+    /// Enforces the time-outs while a read or write would block.
     fn poll_blocked(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let why = ready!(self.poll_over(cx));
         self.count(why);

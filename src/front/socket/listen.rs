@@ -119,7 +119,7 @@ impl Listener {
         reclaimed
     }
 
-    /// A free place, or that of a quiet connection.
+    /// A free permit, or that of an idle connection.
     fn place(&self, address: IpAddr, activity: &Arc<Activity>) -> Result<Place, Full> {
         let take = || self.places.take(address, activity, &self.limits);
         take().or_else(|full| {

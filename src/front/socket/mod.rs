@@ -1,5 +1,4 @@
-//! Connections of clients, whatever protocol they speak: who may connect, how long one may be silent,
-//! and how much of its replies it may leave untaken.
+//! Client connections of every protocol: connection limits, time-outs and the accounting of unsent replies.
 
 pub mod activity;
 pub(super) mod connection;

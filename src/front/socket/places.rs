@@ -1,5 +1,5 @@
-//! How many may be connected to a front end, in all and from one address (INV-8), and which quiet connection
-//! makes room for a new one.
+//! Limits the connections of a front end, in total and per address (INV-8). An idle connection may be closed to
+//! admit a new one.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -12,13 +12,13 @@ use super::activity::Activity;
 use crate::front::front_limits::ClientLimits;
 use crate::runtime::clock::{Instant, now};
 
-/// A connection must be quiet for so long before it is closed for a new one. Without that, more clients than
-/// places would close each other's connections in turn.
+/// A connection must be idle this long before it is closed for a new one. Otherwise clients over the limit would
+/// close each other's connections in turn.
 const QUIET_MIN: Duration = Duration::from_secs(10);
 /// Least time between two scans of all connections, however many new ones arrive.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Who is connected. One a front end.
+/// The open connections of one front end.
 #[derive(Debug, Default)]
 pub(super) struct Places {
     /// parking_lot: never held across an await.
@@ -36,14 +36,14 @@ struct Taken {
     scanned: Option<Instant>,
 }
 
-/// Which limit a newcomer met.
+/// The limit that a new connection hit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Full {
     FrontEnd,
     Address,
 }
 
-/// The place of one connection; free again when dropped.
+/// Admits one connection, until dropped.
 #[derive(Debug)]
 pub(super) struct Place {
     places: Arc<Places>,

@@ -1,5 +1,5 @@
-//! Tells a connection of the requests on it: a layer around the services of the gRPC front end, and a
-//! middleware of the HTTP front end.
+//! Reports requests and replies to their connection's `Activity`: a tower layer for gRPC, and a middleware for
+//! HTTP.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,10 +37,9 @@ impl Drop for Visit {
     }
 }
 
-/// The body of an answer; tells whether its client takes it. A server asks for the next piece only
-/// when its client has room for one: from the moment a piece is handed out until the next is asked
-/// for, it is the client that is waited for. Each piece is counted among the replies of its connection
-/// until its last byte was written.
+/// A response body that reports whether its client reads it. A server polls for the next frame only when the client
+/// can take one, so the time between two polls is spent waiting for the client. Each frame is charged to the
+/// connection's reply budget until its last byte is written.
 #[derive(Debug)]
 pub struct Answer<B> {
     body: B,
@@ -48,11 +47,11 @@ pub struct Answer<B> {
     offered: bool,
     /// `None`: nobody knows on which connection it travels.
     visit: Option<Visit>,
-    /// What the values of the next piece hold, if anything is known of them.
+    /// The reservation for the values in the next frame, if there is one.
     room: Option<ReplyBudget>,
 }
 
-/// Bytes on their way to a client, with what is held for them.
+/// Unsent bytes with their charge to the reply budget.
 struct OnTheWay {
     bytes: Bytes,
     _held: Held,
@@ -64,7 +63,7 @@ impl AsRef<[u8]> for OnTheWay {
     }
 }
 
-/// The same bytes; what is held is given back when the last of them was written, or dropped.
+/// Wraps `bytes` so that `held` is released when the last of them is written or dropped.
 fn on_the_way(bytes: Bytes, held: Held) -> Bytes {
     Bytes::from_owner(OnTheWay { bytes, _held: held })
 }
@@ -95,7 +94,7 @@ impl<B> Answer<B> {
     fn count(&mut self, piece: Bytes) -> Bytes {
         let Some(visit) = &self.visit else { return piece };
         let held = visit.0.replies().hold(piece.len());
-        // The values themselves are gone: what was made of them is all there is.
+        // The frame has replaced the values that it encodes.
         drop(self.room.take());
         on_the_way(piece, held)
     }
@@ -176,7 +175,7 @@ where
     }
 }
 
-/// The same for axum. The request carries its room as an extension.
+/// The axum counterpart of [`Visited`]. The request carries its reply budget as an extension.
 pub async fn visited(
     ConnectInfo(visitor): ConnectInfo<Visitor>,
     mut request: axum::extract::Request,

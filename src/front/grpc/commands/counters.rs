@@ -1,4 +1,4 @@
-//! Values that are numbers.
+//! `Increment` and `IncrementFloat`.
 
 use raftcache_core::types::{
     Command, Error, Increment, IncrementFloat, OperationKind, Reply, ShardAnswer,

@@ -1,4 +1,4 @@
-//! When keys end.
+//! `Expire`: sets or removes a key's deadline, or touches the key.
 
 use raftcache_core::types::{
     Command, Error, Expire, ExpireCondition, Expiry, OperationKind, Reply, ShardAnswer,

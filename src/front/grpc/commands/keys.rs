@@ -1,4 +1,4 @@
-//! Keys, whatever they hold.
+//! `Inspect` and `Delete`.
 
 use raftcache_core::types::{
     Answer, Command, Condition, Delete, Error, Inspect, OperationKind, Query, Reply, ShardAnswer,

@@ -1,4 +1,4 @@
-//! The messages that ask for an operation, by family: how each is checked and how it is answered.
+//! The gRPC requests, one file a family: how each is validated and its response rendered.
 
 mod counters;
 mod expiry;
@@ -18,10 +18,9 @@ use crate::pb;
 
 /// A message that asks for one operation of one key.
 pub trait ShardRequest: Sized {
-    /// The message that answers it.
     type Response;
 
-    /// Which operation it is, also where it is refused.
+    /// The kind of operation, also for an invalid request.
     fn kind(&self) -> OperationKind;
 
     /// The operation, and the identity under which it may be retried.
@@ -40,7 +39,7 @@ pub trait ShardRequest: Sized {
 /// An operation that was checked, and the identity under which it may be retried.
 pub type CheckedOne = Result<(ShardOp, Option<CallerRequestId>), Error>;
 
-/// How an operation is answered.
+/// Renders a shard's answer as the result of a pipeline operation.
 pub type Answering = fn(ShardAnswer) -> Result<Answered, Error>;
 
 macro_rules! read {
@@ -55,8 +54,7 @@ macro_rules! read {
     };
 }
 
-/// Reads what a pipeline or a batch asks for: which operation it is, the operation itself, and how it is
-/// answered.
+/// Validates one operation of a pipeline or batch. Returns its kind, the operation and its renderer.
 pub fn read(limits: &FrontLimits, asked: Asked) -> (OperationKind, CheckedOne, Answering) {
     read! {
         limits, asked:
@@ -88,7 +86,7 @@ macro_rules! same {
     };
 }
 
-/// An operation of a batch as one of a pipeline.
+/// Converts a batch operation to a pipeline operation.
 pub fn of_batch(operation: pb::batch_operation::Operation) -> Option<Asked> {
     use pb::batch_operation::Operation as Wire;
     same!(
@@ -97,7 +95,7 @@ pub fn of_batch(operation: pb::batch_operation::Operation) -> Option<Asked> {
     )
 }
 
-/// The answer to one of a pipeline as one of a batch; `None` for what a batch cannot ask.
+/// Converts a pipeline result to a batch result; `None` for operations that a batch does not have.
 pub fn to_batch(answered: Answered) -> Option<pb::batch_result::Result> {
     use pb::batch_result::Result as Wire;
     same!(

@@ -1,4 +1,4 @@
-//! What is about all keys.
+//! `Scan`, `Size` and `Flush`.
 
 use bytes::Bytes;
 use raftcache_core::types::{Error, Reply, ShardAnswer};
@@ -24,7 +24,6 @@ pub fn scan(request: pb::ScanRequest) -> Result<Checked, Error> {
     Ok((Operation::Scan(scan), None))
 }
 
-/// Answer to a scan.
 pub fn scan_response(response: Response) -> Result<pb::ScanResponse, Error> {
     match response {
         Response::Scanned { cursor, keys } => Ok(pb::ScanResponse { cursor, keys }),
@@ -32,13 +31,11 @@ pub fn scan_response(response: Response) -> Result<pb::ScanResponse, Error> {
     }
 }
 
-/// Checks a question for the size.
 pub fn size(request: pb::SizeRequest) -> Result<Checked, Error> {
     let consistency = consistency(request.consistency, request.max_staleness)?;
     Ok((Operation::Size { consistency }, None))
 }
 
-/// Answer to it.
 pub fn size_response(response: Response) -> Result<pb::SizeResponse, Error> {
     match response {
         Response::Size(keys) => Ok(pb::SizeResponse { keys }),
@@ -46,12 +43,10 @@ pub fn size_response(response: Response) -> Result<pb::SizeResponse, Error> {
     }
 }
 
-/// Checks a flush.
 pub fn flush(request: pb::FlushRequest) -> Result<Checked, Error> {
     Ok((Operation::Flush, request_id(request.request_id)?))
 }
 
-/// Answer to a flush.
 pub fn flush_response(response: Response) -> Result<pb::FlushResponse, Error> {
     match response {
         Response::Shard(ShardAnswer::Written(Reply::Done)) => Ok(pb::FlushResponse {}),

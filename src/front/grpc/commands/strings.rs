@@ -1,4 +1,4 @@
-//! Values as a whole or in part.
+//! `Get`, `GetRange`, `Set`, `Append` and `SetRange`.
 
 use raftcache_core::types::{
     Answer, Append, Command, Error, Expiry, Found, Get, GetRange, OperationKind, Query, Reply, Set,

@@ -36,7 +36,6 @@ fn step(limits: &FrontLimits, asked: Asked) -> Result<(TransactionStep, Answerin
     }
 }
 
-/// Checks a batch.
 pub fn batch(limits: &FrontLimits, request: pb::BatchRequest) -> Result<CheckedMany, Error> {
     let mut multi = Multi {
         atomic: request.atomic,

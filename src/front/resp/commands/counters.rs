@@ -47,7 +47,7 @@ pub fn increment_float(
     Ok(Plan::one(TransactionStep::Write(increment), float))
 }
 
-/// Redis answers the sum as the text it stored.
+/// Redis returns the sum as the text it stored.
 fn float(result: Result<ShardAnswer, Error>) -> RespValue {
     show::answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Float { text, .. }) => Some(RespValue::text(text.to_string())),

@@ -1,4 +1,4 @@
-//! When keys end: `EXPIRE` and its kin, `PERSIST`, `GETEX`, `TTL` and its kin.
+//! Expiry: the `EXPIRE` family, `PERSIST`, `GETEX` and the `TTL` family.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
@@ -13,7 +13,7 @@ use crate::front::resp::command_table;
 use crate::front::resp::fault::fault;
 use crate::front::resp::plan::{Context, Plan};
 
-/// `EXPIRE key time [NX | XX | GT | LT]`. A time that is over deletes the key.
+/// `EXPIRE key time [NX | XX | GT | LT]`. A time in the past deletes the key.
 pub fn expire(
     command: &'static command_table::Command,
     args: &[Bytes],
@@ -61,7 +61,7 @@ fn condition(words: &[Bytes]) -> Result<ExpireCondition, RespValue> {
             let text = "ERR GT and LT options at the same time are not compatible";
             return Err(RespValue::error(text));
         }
-        // A key without a deadline never has an earlier one than the new.
+        // A key without a deadline counts as expiring last.
         (_, true, false) => ExpireCondition::IfLater,
         (true, false, true) => ExpireCondition::IfSomeAndEarlier,
         (false, false, true) => ExpireCondition::IfEarlier,
@@ -71,8 +71,8 @@ fn condition(words: &[Bytes]) -> Result<ExpireCondition, RespValue> {
     })
 }
 
-/// `GETEX key [EX | PX | EXAT | PXAT time | PERSIST]`. Without an option it is a read. A time that is
-/// wrong is an error only if the key is there, as in Redis.
+/// `GETEX key [EX | PX | EXAT | PXAT time | PERSIST]`. Without an option it is a read. An invalid time is an error
+/// only if the key exists, as in Redis.
 pub fn get_ex(
     command: &'static command_table::Command,
     args: &[Bytes],
@@ -109,7 +109,8 @@ pub fn get_ex(
     Ok(Plan::one(TransactionStep::Write(Command::GetExpire(expire)), show::was))
 }
 
-/// -2 without the key, -1 without a deadline; seconds are rounded to the nearest, as in Redis.
+/// `TTL`, `PTTL`, `EXPIRETIME`, `PEXPIRETIME`: -2 for a missing key, -1 for a key without a deadline. Seconds are
+/// rounded to the nearest, as in Redis.
 pub fn ttl(
     command: &'static command_table::Command,
     args: &[Bytes],
@@ -131,7 +132,7 @@ pub fn ttl(
     }))
 }
 
-/// When it ends as a time of day; `None` if never.
+/// The key's deadline in Unix milliseconds; `None` if it never expires.
 fn wall_ms(meta: &Meta) -> Result<Option<u64>, Reason> {
     if meta.deadline.is_never() {
         return Ok(None);

@@ -1,5 +1,4 @@
-//! Keys, whatever they hold: whether they are there, `DEL`, `GETDEL`, `TOUCH`, `RENAME`, `COPY`, and what
-//! `OBJECT` and `MEMORY USAGE` tell of them.
+//! Commands for keys of any type: `EXISTS`, `DEL`, `GETDEL`, `TOUCH`, `RENAME`, `COPY`, `OBJECT`, `MEMORY USAGE`.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
@@ -32,7 +31,7 @@ pub fn exists(
     Ok(Plan::many(steps, move |results| show::found(results, count)))
 }
 
-/// `DEL key [key ...]`, and `UNLINK`: memory is given back in the same way by both.
+/// `DEL key [key ...]` and `UNLINK`, which free memory in the same way.
 pub fn del(
     _: &'static command_table::Command,
     args: &[Bytes],
@@ -82,7 +81,7 @@ pub fn key_flags_of_delex(args: &[Bytes]) -> &'static [&'static str] {
     if args.len() > 2 { &["RW", "delete"] } else { &["RM", "delete"] }
 }
 
-/// `TOUCH key [key ...]`: makes them the most recent ones.
+/// `TOUCH key [key ...]`: marks the keys as recently used.
 pub fn touch(
     _: &'static command_table::Command,
     args: &[Bytes],
@@ -90,7 +89,7 @@ pub fn touch(
 ) -> Result<Plan, RespValue> {
     let steps = each(args, context, steps::touch)?;
     let count = steps.len();
-    // A touch that took effect and one that failed change no value: the failure says all.
+    // A touch changes no value, so a partial failure is reported as a plain error.
     Ok(Plan::many(steps, move |results| show::found(results, count)))
 }
 
@@ -123,7 +122,7 @@ pub fn get_del(
     Ok(Plan::one(TransactionStep::Write(Command::GetDelete(delete)), show::was))
 }
 
-/// Redis's text for the number of a database that is none of 32 bits.
+/// Redis's error for a database number that does not fit 32 bits.
 const NOT_INT: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
 
 /// `RENAME key newkey`, `RENAMENX key newkey`.
@@ -232,7 +231,7 @@ pub fn object(
     };
     match command.name {
         "object|encoding" => {
-            // One byte more than the longest embedded string tells all longer ones.
+            // One byte more than the longest embedded string identifies all longer ones.
             let (start, end) = (0, EMBEDDED_BYTES_MAX as i64);
             let query = Query::GetRange(GetRange { key: key(&args[2], context)?, start, end });
             Ok(Plan::one(TransactionStep::Read(query), encoding))
@@ -276,7 +275,7 @@ fn help(lines: &[&'static str]) -> Plan {
     Plan::Reply(RespValue::Array(lines.iter().map(|line| RespValue::Simple(line)).collect()))
 }
 
-/// What Redis would say of a value that was set to these bytes.
+/// The encoding that Redis would report for a value set to these bytes.
 fn encoding(result: Result<ShardAnswer, Error>) -> RespValue {
     show::answer(result, |answer| match answer {
         ShardAnswer::Read { answer: Answer::Value(None), .. } => Some(RespValue::Null),

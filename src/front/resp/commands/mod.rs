@@ -1,6 +1,5 @@
-//! The data commands of Redis, by family: their words are read with [`parse`], become steps with [`steps`],
-//! and the answers are shown with [`show`]. Commands of the connection, the server and the cluster are in
-//! `server`.
+//! The data commands of Redis, one file a family. A command parses its arguments with [`parse`], builds its steps
+//! with [`steps`] and renders its reply with [`render`]. Connection, server and cluster commands are in `server`.
 
 mod counters;
 mod expiry;
@@ -24,11 +23,10 @@ use super::plan::{Context, Plan};
 type Translation =
     fn(&'static command_table::Command, &[Bytes], &Context<'_>) -> Result<Plan, RespValue>;
 
-/// Translates a data command. `args[0]` is its name; the case does not matter. `None` if it is not a
-/// data command (but one of the connection, the server or the cluster, or unknown).
+/// Plans a data command. `args[0]` is its name, in any case. `None` for any other command, known or not.
 ///
 /// # Errors
-/// Redis's error, text for text, where the arguments are wrong; ours where they are past a limit.
+/// Redis's exact error for invalid arguments; our own for arguments over a limit.
 pub fn plan(args: &[Bytes], context: &Context<'_>) -> Option<Result<Plan, RespValue>> {
     let at = command_table::position(args.first()?)?;
     let translate = translation(at)?;
@@ -36,7 +34,7 @@ pub fn plan(args: &[Bytes], context: &Context<'_>) -> Option<Result<Plan, RespVa
     Some(checked.and_then(|command| translate(command, args, context)))
 }
 
-/// How the command at this place of `command_table::COMMANDS` is translated, if it is a data command.
+/// The translation of `command_table::COMMANDS[at]`, if that is a data command.
 fn translation(at: usize) -> Option<Translation> {
     static ALL: LazyLock<Vec<Option<Translation>>> = LazyLock::new(|| {
         command_table::COMMANDS.iter().map(|command| of_name(command.name)).collect()
@@ -44,7 +42,7 @@ fn translation(at: usize) -> Option<Translation> {
     ALL.get(at).copied().flatten()
 }
 
-/// How a call uses its key, as flags of a key specification; `None` where its words do not matter.
+/// The key specification flags of a call; `None` if they do not depend on its arguments.
 pub fn key_flags_of_call(name: &str, args: &[Bytes]) -> Option<&'static [&'static str]> {
     match name {
         "set" => Some(strings::key_flags_of_set(args)),

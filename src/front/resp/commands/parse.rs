@@ -1,4 +1,4 @@
-//! How words are read, and the errors of Redis where they are wrong.
+//! Argument parsers, with Redis's errors.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
@@ -8,13 +8,13 @@ use crate::front::resp::fault::{NOT_INTEGER, fault};
 use crate::front::resp::plan::Context;
 use crate::front::validate;
 
-/// Whether an argument is this word; the case does not matter. What follows a zero byte is not looked at,
-/// as in Redis, which compares C strings here.
+/// Whether an argument equals `keyword`, ignoring case. Bytes after a NUL are ignored, because Redis compares C
+/// strings here.
 pub fn is(arg: &[u8], word: &str) -> bool {
     c_string(arg).eq_ignore_ascii_case(word.as_bytes())
 }
 
-/// What C sees of an argument.
+/// An argument up to its first NUL.
 pub fn c_string(arg: &[u8]) -> &[u8] {
     let end = arg.iter().position(|byte| *byte == 0).unwrap_or(arg.len());
     &arg[..end]
@@ -25,8 +25,7 @@ pub fn syntax() -> RespValue {
     RespValue::error("ERR syntax error")
 }
 
-/// A whole number of 64 bits in the only form Redis takes (`string2ll`): no space, no `+`, no leading
-/// zero, no `-0`.
+/// Parses an integer as Redis does (`string2ll`): no space, no `+`, no leading zero, no `-0`.
 ///
 /// # Errors
 /// `ERR value is not an integer or out of range`.
@@ -44,7 +43,7 @@ pub fn whole(arg: &[u8]) -> Result<i64, RespValue> {
 /// A key within the limits of the front end.
 ///
 /// # Errors
-/// If it is empty or too long, by name of the limit.
+/// If the key is empty or too long. The error names the limit.
 pub fn key(arg: &Bytes, context: &Context<'_>) -> Result<Bytes, RespValue> {
     validate::key(context.limits, arg.clone()).map_err(|error| fault(&error))
 }
@@ -52,7 +51,7 @@ pub fn key(arg: &Bytes, context: &Context<'_>) -> Result<Bytes, RespValue> {
 /// A value within the limits of the front end.
 ///
 /// # Errors
-/// If it is too long, by name of the limit.
+/// If the value is too long. The error names the limit.
 pub fn value(arg: &Bytes, context: &Context<'_>) -> Result<Value, RespValue> {
     let data = validate::value(context.limits, arg.clone()).map_err(|error| fault(&error))?;
     Ok(Value { data, kind: ValueKind::Bytes })

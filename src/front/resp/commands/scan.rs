@@ -1,4 +1,4 @@
-//! `KEYS`, `SCAN`, `RANDOMKEY`, `DBSIZE`, `FLUSHDB`, `FLUSHALL`: what is about all keys of the cluster.
+//! Commands over the whole keyspace: `KEYS`, `SCAN`, `RANDOMKEY`, `DBSIZE`, `FLUSHDB`, `FLUSHALL`.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
@@ -90,8 +90,8 @@ pub fn size(
     }))
 }
 
-/// `FLUSHDB [ASYNC | SYNC]`, `FLUSHALL [ASYNC | SYNC]`: always at once for callers, and the memory is
-/// given back in the background.
+/// `FLUSHDB [ASYNC | SYNC]`, `FLUSHALL [ASYNC | SYNC]`. In both modes the keys vanish at once, and their memory is
+/// freed in the background.
 pub fn flush(
     _: &'static command_table::Command,
     args: &[Bytes],

@@ -1,12 +1,12 @@
-//! How answers are shown.
+//! Renders the results of steps as RESP replies.
 
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::{Answer, Error, Found, Meta, Outcome, Reply, ShardAnswer};
 
 use crate::front::resp::fault::{fault, partly};
 
-/// Shows an answer, or the failure in its place. `show` gives `None` for an answer that does not belong
-/// to the question: a fault of this node.
+/// Renders an answer, or its error. `render` returns `None` for an answer of the wrong type, which is a bug in this
+/// node.
 pub fn answer<A>(
     result: Result<A, Error>,
     show: impl FnOnce(&A) -> Option<RespValue>,
@@ -17,7 +17,7 @@ pub fn answer<A>(
     }
 }
 
-/// The value found, or nothing.
+/// The value read, or null.
 pub fn value(result: Result<ShardAnswer, Error>) -> RespValue {
     answer(result, |answer| match answer {
         ShardAnswer::Read { answer: Answer::Value(found), .. } => Some(bulk(found.as_ref())),
@@ -25,12 +25,12 @@ pub fn value(result: Result<ShardAnswer, Error>) -> RespValue {
     })
 }
 
-/// The bytes found, or nothing.
+/// A bulk string, or null.
 pub fn bulk(found: Option<&Found>) -> RespValue {
     found.map_or(RespValue::Null, |found| RespValue::Bulk(found.value.data.clone()))
 }
 
-/// A number made of what is known of the key.
+/// Renders a key's metadata; `render` gets `None` for a missing key.
 pub fn meta(
     result: Result<ShardAnswer, Error>,
     show: impl FnOnce(Option<&Meta>) -> RespValue,
@@ -57,7 +57,7 @@ pub fn took_effect(result: Result<ShardAnswer, Error>) -> RespValue {
     }
 }
 
-/// Bytes of the value after a write; none if there was nothing to write and no key.
+/// The value's length after a write; 0 if the key is missing and nothing was written.
 pub fn length(result: Result<ShardAnswer, Error>) -> RespValue {
     answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Length { value_bytes, .. }) => Some(integer(*value_bytes)),
@@ -66,7 +66,7 @@ pub fn length(result: Result<ShardAnswer, Error>) -> RespValue {
     })
 }
 
-/// A count as the protocol has it.
+/// A count as a RESP integer, saturating.
 pub fn integer(count: u64) -> RespValue {
     RespValue::Integer(i64::try_from(count).unwrap_or(i64::MAX))
 }
@@ -74,7 +74,7 @@ pub fn integer(count: u64) -> RespValue {
 /// Whether a write took effect, or a read found its key.
 ///
 /// # Errors
-/// That of the operation; `Internal` for an answer of another one.
+/// The operation's error; `Internal` for an answer of the wrong type.
 pub fn effect(result: Result<ShardAnswer, Error>) -> Result<bool, Error> {
     match result? {
         ShardAnswer::Written(Reply::Set { .. } | Reply::Deleted { .. } | Reply::Expires { .. }) => {
@@ -86,8 +86,7 @@ pub fn effect(result: Result<ShardAnswer, Error>) -> Result<bool, Error> {
     }
 }
 
-/// How many of `steps` writes took effect. If one failed, what happened to the others is not known to
-/// the caller, and the error says so.
+/// Counts the writes that took effect. After a partial failure the error reports an unknown outcome.
 pub fn count(
     results: &mut dyn Iterator<Item = Result<ShardAnswer, Error>>,
     steps: usize,
@@ -116,7 +115,7 @@ pub fn tally(
     first.map_or(Ok(took), |error| Err(partly(&error, took)))
 }
 
-/// The error that speaks for several: one of an unknown outcome before any other (INV-5).
+/// Picks the error to report for several steps: the first with an unknown outcome, else the first (INV-5).
 fn graver(first: Option<Error>, error: Error) -> Error {
     match first {
         Some(first) if first.outcome() == Outcome::Unknown => first,
@@ -140,7 +139,7 @@ pub fn found(
     first.map_or_else(|| integer(found), |error| fault(&error))
 }
 
-/// The value there was, if there was one.
+/// The key's value before the write, or null.
 pub fn was(result: Result<ShardAnswer, Error>) -> RespValue {
     answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Taken(found) | Reply::Got(found)) => Some(bulk(Some(found))),

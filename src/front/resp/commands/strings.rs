@@ -1,4 +1,4 @@
-//! Values as a whole or in part: `GET`, `SET` and their kin, `APPEND`, `GETRANGE`, `MGET`, `MSET`.
+//! String commands: the `GET` and `SET` families, `APPEND`, `GETRANGE`, `MGET`, `MSET`.
 
 use std::mem::discriminant;
 
@@ -75,7 +75,7 @@ pub fn append(
     ))
 }
 
-/// `SETRANGE key offset value`. Nothing to put is a read, as in Redis.
+/// `SETRANGE key offset value`. With an empty value it is a read, as in Redis.
 pub fn set_range(
     _: &'static command_table::Command,
     args: &[Bytes],
@@ -116,7 +116,7 @@ fn length(result: Result<ShardAnswer, Error>) -> RespValue {
 /// Makes a condition of the value to compare with.
 pub type Comparison = fn(Bytes) -> Condition;
 
-/// The condition that a word makes of the value behind it: `IFEQ` and `IFNE`. `None` for any other word.
+/// The comparison that `IFEQ` or `IFNE` selects. `None` for any other argument.
 ///
 /// # Errors
 /// For `IFDEQ` and `IFDNE`, which compare digests of Redis's own.
@@ -132,7 +132,7 @@ pub fn comparison(word: &[u8]) -> Result<Option<Comparison>, RespValue> {
 /// A value to compare with, within the limits of the front end.
 ///
 /// # Errors
-/// If it is too long, by name of the limit.
+/// If the value is too long. The error names the limit.
 pub fn compared(arg: &Bytes, context: &Context<'_>) -> Result<Bytes, RespValue> {
     let (bytes, bytes_max) = (arg.len(), context.limits.commands.value_max);
     if bytes > bytes_max {
@@ -180,7 +180,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// When what command `name` sets ends.
+    /// The expiry that the options give. `name` is the command, for errors.
     fn expiry(&self, name: &str, context: &Context<'_>) -> Result<Expiry, RespValue> {
         match self.time {
             Some((unit, time)) => unit.positive(time, name, context),
@@ -199,7 +199,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// How `SET` uses its key: `GET` and a comparison read it, wherever the words stand.
+/// The key flags of `SET`: `GET` or a comparison anywhere in the options makes it read the key.
 pub fn key_flags_of_set(args: &[Bytes]) -> &'static [&'static str] {
     let mut words = args.iter().skip(3);
     match words.clone().any(|word| is(word, "get")) {
@@ -258,7 +258,7 @@ fn ok_or_nothing(result: Result<ShardAnswer, Error>) -> RespValue {
     })
 }
 
-/// What the key was before, whether it was set or not.
+/// The key's previous value, whether or not the write took effect.
 pub fn old(result: Result<ShardAnswer, Error>) -> RespValue {
     show::answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Swapped { old, .. }) => Some(show::bulk(old.as_deref())),
@@ -279,7 +279,7 @@ pub fn get_set(
     Ok(Plan::one(TransactionStep::Write(swap), old))
 }
 
-/// `MGET key [key ...]`. Keys of one shard are read at one moment only among writes.
+/// `MGET key [key ...]`. Keys of one shard are read atomically only when batched with writes.
 pub fn mget(
     _: &'static command_table::Command,
     args: &[Bytes],
@@ -299,7 +299,7 @@ pub fn mget(
     }))
 }
 
-/// `MSET key value [key value ...]`. At one moment for keys of one shard; each shard at its own.
+/// `MSET key value [key value ...]`. Atomic within each shard, not across shards.
 pub fn mset(
     command: &'static command_table::Command,
     args: &[Bytes],
@@ -347,7 +347,7 @@ pub fn mset_ex(
     Ok(all_or_none(steps.collect::<Result<_, RespValue>>()?, &options.condition, context))
 }
 
-/// A transaction that watches all its keys: each must meet the condition, and be no lock.
+/// A transaction that watches all its keys: each must meet the condition and must not hold a lock.
 fn all_or_none(steps: Vec<TransactionStep>, condition: &Condition, context: &Context<'_>) -> Plan {
     let keys = steps.iter().filter_map(TransactionStep::key);
     let watches = keys.map(|key| Watch::new(key.clone(), condition.clone())).collect();

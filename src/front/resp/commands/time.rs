@@ -1,4 +1,4 @@
-//! When a key ends, as words say it.
+//! Parses expiry arguments.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
@@ -9,7 +9,7 @@ use crate::front::resp::fault::fault;
 use crate::front::resp::plan::Context;
 use crate::front::validate;
 
-/// How a time is meant.
+/// The unit and origin of a time argument.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unit {
     /// Seconds; milliseconds otherwise.
@@ -35,7 +35,7 @@ impl Unit {
     /// (`getExpireMillisecondsOrReply` of Redis).
     ///
     /// # Errors
-    /// That it is no number, or no time for command `name`; past `limits.ttl_max`, that.
+    /// If the time is no integer, is invalid for command `name`, or exceeds `limits.ttl_max`.
     pub fn positive(
         self,
         arg: &Bytes,
@@ -49,10 +49,10 @@ impl Unit {
         self.of_number(time, name, context)
     }
 
-    /// A time to live of `EXPIRE` and its kin, where one that is over deletes the key.
+    /// A time to live of the `EXPIRE` family, where a time in the past deletes the key.
     ///
     /// # Errors
-    /// That it does not fit 64 bits as a deadline; past `limits.ttl_max`, that.
+    /// If the deadline does not fit 64 bits, or exceeds `limits.ttl_max`.
     pub fn of_number(
         self,
         time: i64,
@@ -65,7 +65,7 @@ impl Unit {
         if time_ms.checked_add(base_ms).is_none() && time_ms > 0 {
             return Err(invalid(name));
         }
-        // What is over in any case is over now.
+        // A negative time expires the key now.
         let Ok(ms) = u64::try_from(time_ms) else { return Ok(Expiry::AfterMs(0)) };
         if !self.relative {
             return Ok(Expiry::AtMs(ms));

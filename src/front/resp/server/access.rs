@@ -1,5 +1,4 @@
-//! What `COMMAND` tells of commands that the table has no column for: categories and the use of keys, as
-//! Redis 7.0 has them.
+//! ACL categories and key flags for `COMMAND`, as in Redis 7.0. The command table has no columns for them.
 
 use bytes::Bytes;
 
@@ -73,7 +72,7 @@ pub(super) fn key_flags(command: &Command, at: usize) -> &'static [&'static str]
     }
 }
 
-/// The same of one call: what depends on its words is known then.
+/// The key flags of one call, which may depend on its arguments.
 pub(super) fn key_flags_of_call(
     command: &Command,
     args: &[Bytes],

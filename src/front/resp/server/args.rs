@@ -1,9 +1,9 @@
-//! What the arguments of these commands are read with.
+//! Argument parsers of the server commands.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
 
-/// A whole number of the client's.
+/// Parses an integer argument.
 ///
 /// # Errors
 /// Redis's text.
@@ -18,7 +18,7 @@ pub(super) fn integer(word: &Bytes) -> Result<i64, RespValue> {
     number.ok_or_else(|| RespValue::error("ERR value is not an integer or out of range"))
 }
 
-/// Whether a word of the client's is this one; the case does not matter.
+/// Whether an argument equals `expected`, ignoring case.
 pub(super) fn is(word: &Bytes, expected: &str) -> bool {
     word.eq_ignore_ascii_case(expected.as_bytes())
 }

@@ -1,4 +1,4 @@
-//! `CLIENT`: what a connection says and asks about connections.
+//! The `CLIENT` subcommands.
 
 use std::time::Duration;
 
@@ -155,7 +155,7 @@ fn kill<S>(resp: &Resp<S>, session: &mut Session, words: &[Bytes]) -> RespValue 
     };
     let (others, own) = resp.clients.kill(&filter, session.listed.client.id);
     let own = own && !skips_own;
-    // It still hears the answer.
+    // The reply is still sent.
     session.leaving |= own;
     match others + usize::from(own) {
         killed if counts => RespValue::Integer(i64::try_from(killed).unwrap_or(i64::MAX)),
@@ -164,7 +164,7 @@ fn kill<S>(resp: &Resp<S>, session: &mut Session, words: &[Bytes]) -> RespValue 
     }
 }
 
-/// The error for a word too many, as Redis has it where the number of words is checked late.
+/// Redis's error for an extra argument that the arity check lets through.
 fn too_many(args: &[Bytes]) -> RespValue {
     let word = args.get(1).map(|word| shown(word)).unwrap_or_default();
     RespValue::error(format!(
@@ -252,7 +252,7 @@ fn set_info(session: &Session, what: &Bytes, value: Option<&Bytes>) -> RespValue
     }
 }
 
-/// What stands in one field of a line of the list: printable ASCII without spaces.
+/// Checks a value for a field of `CLIENT LIST`: printable ASCII without spaces.
 fn checked(name: &Bytes) -> Option<String> {
     let fits = name.len() <= NAME_BYTES_MAX && name.iter().all(u8::is_ascii_graphic);
     fits.then(|| String::from_utf8_lossy(name).into_owned())

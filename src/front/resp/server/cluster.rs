@@ -108,7 +108,7 @@ fn read(
     Turn::Plan(Plan::Operation { operation, render: Box::new(render) }, consistency)
 }
 
-/// Who leads what, as this node knows.
+/// This node's view of the cluster.
 struct Map {
     table: std::sync::Arc<RoutingTable>,
     node: NodeId,

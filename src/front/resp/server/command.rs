@@ -87,7 +87,7 @@ fn find(name: &Bytes) -> Option<&'static Command> {
     }
 }
 
-/// A whole command and the keys among its arguments.
+/// Resolves a full command line and extracts its keys.
 fn keys(args: &[Bytes]) -> Result<(&'static Command, Vec<Bytes>), RespValue> {
     let invalid = || RespValue::error("ERR Invalid command specified");
     let command = match command_table::resolve(args) {

@@ -1,4 +1,4 @@
-//! `PING`, `HELLO`, `AUTH`, `SELECT`, `READONLY`: a connection as Redis without a password has it.
+//! `PING`, `HELLO`, `AUTH`, `SELECT`, `READONLY`, as in a Redis without a password.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;

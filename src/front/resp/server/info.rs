@@ -1,7 +1,7 @@
-//! `INFO`: the fields of Redis's that have a meaning here, and nothing that is not so.
+//! `INFO`: only those fields of Redis that have a meaning here.
 //!
-//! Monitoring sums these figures over the nodes, so what the cluster has once is told by one node: keys,
-//! and what became of them, by the node that leads their shard. Memory and processor time are this node's.
+//! Monitoring sums these figures over the nodes, so each key statistic is reported only by the leader of its shard.
+//! Memory and processor time are this node's.
 
 use std::sync::atomic::Ordering;
 
@@ -32,7 +32,7 @@ const SECTIONS: [&str; 10] = [
 /// Shown only if it is asked for, or everything is.
 const NOT_BY_DEFAULT: &str = "commandstats";
 
-/// `INFO [section ...]`; whoever answers it has awaited what came before it.
+/// `INFO [section ...]`. The caller has awaited the earlier commands.
 pub(in crate::front::resp) fn info<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespValue {
     let asked = args.get(1..).unwrap_or_default();
     let is_asked =

@@ -21,7 +21,7 @@ use super::shared::Resp;
 use super::turn::Turn;
 use crate::service::Execute;
 
-/// Takes up a command that is no data command.
+/// Runs a connection, server or cluster command.
 pub(super) fn run<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
@@ -77,7 +77,7 @@ pub(super) fn may_be_queued(command: &Command) -> bool {
             | "client|reply"
             | "cluster|countkeysinslot"
             | "cluster|getkeysinslot"
-            // What these answer is large: a thousand of them at one moment would be too much.
+            // These replies are large: a thousand of them at once would take too much memory.
             | "cluster|nodes"
             | "cluster|shards"
             | "cluster|slots"
