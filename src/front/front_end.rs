@@ -86,13 +86,13 @@ impl<S: Execute> FrontEnd<S> {
     }
 
     /// The deadline of an operation that arrived at `arrived`, given the caller's time-out.
-    pub fn deadline(&self, arrived: Instant, asked: Option<Duration>) -> Instant {
-        let timeout = self.limits.timeout(asked);
+    pub fn deadline(&self, arrived: Instant, requested: Option<Duration>) -> Instant {
+        let timeout = self.limits.timeout(requested);
         arrived + timeout.saturating_sub((timeout / 8).min(ANSWER_MARGIN_MAX))
     }
 
     /// The reply budget of a gRPC call with `results` results: the largest message that its client accepts.
-    pub fn grpc_room(&self, activity: Option<&Activity>, results: usize) -> ReplyBudget {
+    pub fn grpc_reply_budget(&self, activity: Option<&Activity>, results: usize) -> ReplyBudget {
         let Some(activity) = activity else { return ReplyBudget::default() };
         let bytes_max = self.limits.clients.grpc_reply_max;
         let bytes_max = bytes_max.saturating_sub(results * FAILURE_BYTES_MAX);
@@ -116,7 +116,7 @@ impl<S: Execute> FrontEnd<S> {
         kind: OperationKind,
         checked: Result<Checked, Error>,
         call: Call<'_>,
-        room: &ReplyBudget,
+        budget: &ReplyBudget,
     ) -> Result<Response, Error> {
         self.in_flight.inc();
         let mut running = Running {
@@ -128,7 +128,7 @@ impl<S: Execute> FrontEnd<S> {
             outcome: CANCELLED,
         };
         // A panic must cost neither the other streams of the connection nor the caller its answer.
-        let execute = pin!(self.execute(kind, checked, call, room));
+        let execute = pin!(self.execute(kind, checked, call, budget));
         let result = task::guarded("request", execute).await.unwrap_or_else(|| {
             Err(Reason::Internal { detail: "the request's task panicked".to_owned() }.into())
         });
@@ -147,18 +147,18 @@ impl<S: Execute> FrontEnd<S> {
         kind: OperationKind,
         checked: Result<Checked, Error>,
         call: Call<'_>,
-        room: &ReplyBudget,
+        budget: &ReplyBudget,
     ) -> Result<Response, Error> {
         let Call { arrived, deadline, trace, activity } = call;
         let held = activity.map(Activity::operation).transpose();
         let _held = held.inspect_err(|_| self.refused_on_connection.inc())?;
         let (operation, request_id) = checked?;
-        room.admit()?;
+        budget.admit()?;
         if deadline <= now() {
             return Err(Reason::DeadlineBeforePropose.into());
         }
         let (span, trace) = span(kind, trace);
-        let room = room.clone();
+        let room = budget.clone();
         let request = Request { operation, request_id, arrived, deadline, trace, room };
         let execute = pin!(async {
             let result = self.service.execute(request).await;

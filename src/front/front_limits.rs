@@ -79,8 +79,8 @@ section! {
 }
 
 impl FrontLimits {
-    /// How long to work on a request whose caller waits for `asked`.
-    pub fn timeout(&self, asked: Option<Duration>) -> Duration {
-        asked.unwrap_or(self.clients.deadline_default).min(self.clients.deadline_max)
+    /// How long to work on a request whose caller waits for `requested`.
+    pub fn timeout(&self, requested: Option<Duration>) -> Duration {
+        requested.unwrap_or(self.clients.deadline_default).min(self.clients.deadline_max)
     }
 }

@@ -197,11 +197,11 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
             Err(error) => Err(error),
         };
         let front = Arc::clone(&self.front);
-        let told = move |error| error_status::status(&error, &front.table());
+        let to_status = move |error| error_status::status(&error, &front.table());
         let chunks = chunks.map_err(|error| self.refused(&error))?;
         let chunks = chunks.map(move |chunk| match chunk {
             Ok(chunk) => Ok(pb::BackupChunk { chunk }),
-            Err(error) => Err(told(error)),
+            Err(error) => Err(to_status(error)),
         });
         // Cut short when the node stops; whoever reads it misses the last chunk.
         Ok(self.answer(chunks.take_until(self.cancel.clone().cancelled_owned()).boxed()))

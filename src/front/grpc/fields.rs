@@ -95,15 +95,15 @@ pub(super) fn consistency(
 }
 
 pub(super) fn request_id(id: Option<pb::RequestId>) -> Result<Option<CallerRequestId>, Error> {
-    use pb::request_id::Sent as Said;
-    let Some(said) = id else { return Ok(None) };
-    let sent = match said.sent {
+    use pb::request_id::Sent as Wire;
+    let Some(message) = id else { return Ok(None) };
+    let sent = match message.sent {
         None => Sent::Unsaid,
-        Some(Said::First(true)) => Sent::First,
-        Some(Said::First(false)) => return Err(invalid("request_id.first", "must be true")),
-        Some(Said::SentBeforeMs(ms)) => Sent::Before { ms },
+        Some(Wire::First(true)) => Sent::First,
+        Some(Wire::First(false)) => return Err(invalid("request_id.first", "must be true")),
+        Some(Wire::SentBeforeMs(ms)) => Sent::Before { ms },
     };
-    let id = validate::request_id(&said.session, said.sequence)?;
+    let id = validate::request_id(&message.session, message.sequence)?;
     Ok(Some(CallerRequestId { id, sent }))
 }
 

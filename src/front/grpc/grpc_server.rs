@@ -18,7 +18,7 @@ use crate::front::FrontLimits;
 use crate::front::front_end::FrontEnd;
 use crate::front::socket::activity::HTTP2_GREETING_BYTES;
 use crate::front::socket::listen::Listener;
-use crate::front::socket::visitor::VisitedLayer;
+use crate::front::socket::tracking::TrackingLayer;
 use crate::front::task::{FrontHandle, grace, quiet_after};
 use crate::metrics::Metrics;
 use crate::pb::admin_service_server::AdminServiceServer;
@@ -38,8 +38,8 @@ const HEADERS_BYTES_MAX: u32 = 16 * 1024;
 const RESET_STREAMS_MAX: usize = 32;
 
 /// Serves `cache.CacheService` (also as `pb.CacheService`), `cache.AdminService`, health and reflection (v1 and
-/// v1alpha) on `listener` until `cancel` is cancelled; then pipelines stop reading, after `shutdown.quiet` no connection is
-/// accepted, and the task ends when the requests in flight are answered or the grace has passed.
+/// v1alpha) on `listener` until `cancel` is cancelled; then pipelines stop reading, after `shutdown.quiet` no
+/// connection is accepted, and the task ends when the requests in flight are answered or the grace has passed.
 pub fn serve_grpc<S: Admin>(
     listener: TcpListener,
     service: Arc<S>,
@@ -93,7 +93,7 @@ async fn serve_router<S: Admin>(
         .http2_keepalive_timeout(Some(limits.clients.keepalive_timeout))
         .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
         .http2_max_header_list_size(Some(HEADERS_BYTES_MAX))
-        .layer(VisitedLayer)
+        .layer(TrackingLayer)
         .add_service(Alias(cache.clone()))
         .add_service(cache)
         .add_service(admin)

@@ -14,7 +14,7 @@ use raftcache_core::types::{Error, Reason};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 
-use super::commands::{Answered as Answer, read};
+use super::commands::{PipelineResult, read};
 use super::{error_status, fields};
 use crate::front::front_end::{Call, FrontEnd};
 use crate::front::socket::activity::Activity;
@@ -50,7 +50,7 @@ where
     S: Execute,
     I: Stream<Item = Result<pb::PipelineRequest, Status>> + Send + Unpin + 'static,
 {
-    let ends = caller.timeout.and_then(|timeout| now().checked_add(timeout));
+    let stream_deadline = caller.timeout.and_then(|timeout| now().checked_add(timeout));
     let activity = caller.activity.clone();
     let caller = Arc::new(caller);
     let (in_flight_max, bytes_max) =
@@ -63,7 +63,7 @@ where
     let start = move |request, weight: Weight, since: Instant| {
         // Time in the socket while the pipeline was full was spent waiting for the client, not the node.
         let arrived = activity.as_ref().map_or(since, |activity| activity.read_at().max(since));
-        one(Arc::clone(&front), request, weight, (arrived, ends), Arc::clone(&caller))
+        one(Arc::clone(&front), request, weight, (arrived, stream_deadline), Arc::clone(&caller))
     };
     Box::pin(Pipeline {
         input: Input::Open(input),
@@ -75,17 +75,17 @@ where
         bytes_max,
         reply_bytes,
         busy_at: now(),
-        handed: false,
+        yielded: false,
         start,
     })
 }
 
 /// A finished request.
-struct Answered {
+struct Completion {
     weight: Weight,
     reply: pb::PipelineResponse,
     /// Released when the reply is yielded: the response body counts its bytes from then on.
-    room: ReplyBudget,
+    budget: ReplyBudget,
 }
 
 /// What a request counts for while it is in flight.
@@ -97,7 +97,7 @@ struct Weight {
     reply_bytes: usize,
 }
 
-fn shows_value(request: &pb::PipelineRequest) -> bool {
+fn returns_value(request: &pb::PipelineRequest) -> bool {
     use pb::pipeline_request::Operation as Asked;
     match &request.operation {
         Some(Asked::Get(_) | Asked::GetRange(_) | Asked::GetOrFill(_)) => true,
@@ -140,7 +140,7 @@ struct Pipeline<I, M, F> {
     /// not waited for this node before that.
     busy_at: Instant,
     /// The last poll yielded a reply.
-    handed: bool,
+    yielded: bool,
     start: M,
 }
 
@@ -151,9 +151,9 @@ impl<I, M, F> Pipeline<I, M, F>
 where
     I: Stream<Item = Result<pb::PipelineRequest, Status>> + Unpin,
     M: FnMut(pb::PipelineRequest, Weight, Instant) -> F,
-    F: Future<Output = Answered>,
+    F: Future<Output = Completion>,
 {
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.in_flight.len() < self.in_flight_max && self.bytes < self.bytes_max
     }
 
@@ -164,11 +164,11 @@ where
             self.input = Input::Closed(self.stopping.take());
         }
         let mut started = false;
-        while self.has_room() {
+        while self.has_capacity() {
             let Input::Open(input) = &mut self.input else { break };
             match Pin::new(input).poll_next(cx) {
                 Poll::Ready(Some(Ok(request))) => {
-                    let reply_bytes = if shows_value(&request) { self.reply_bytes } else { 0 };
+                    let reply_bytes = if returns_value(&request) { self.reply_bytes } else { 0 };
                     let weight = Weight { bytes: weight(&request), reply_bytes };
                     self.bytes += weight.bytes + weight.reply_bytes;
                     self.in_flight.push((self.start)(request, weight, self.busy_at));
@@ -187,7 +187,7 @@ impl<I, M, F> Stream for Pipeline<I, M, F>
 where
     I: Stream<Item = Result<pb::PipelineRequest, Status>> + Unpin,
     M: FnMut(pb::PipelineRequest, Weight, Instant) -> F,
-    F: Future<Output = Answered>,
+    F: Future<Output = Completion>,
 {
     type Item = Result<pb::PipelineResponse, Status>;
 
@@ -196,7 +196,7 @@ where
     /// flight were both polled, so that either wakes the task.
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
-        if std::mem::take(&mut this.handed) || !this.has_room() {
+        if std::mem::take(&mut this.yielded) || !this.has_capacity() {
             this.busy_at = now();
         }
         loop {
@@ -205,9 +205,9 @@ where
                 this.bytes -= bytes + reply_bytes;
                 if reply_bytes > 0 {
                     let less = this.reply_bytes - this.reply_bytes / 8;
-                    this.reply_bytes = answered.room.bytes().max(less);
+                    this.reply_bytes = answered.budget.bytes().max(less);
                 }
-                this.handed = true;
+                this.yielded = true;
                 return Poll::Ready(Some(Ok(answered.reply)));
             }
             if this.read(cx) {
@@ -235,10 +235,10 @@ async fn one<S: Execute>(
     weight: Weight,
     times: (Instant, Option<Instant>),
     caller: Arc<Caller>,
-) -> Answered {
+) -> Completion {
     let id = request.id;
-    let room = front.grpc_room(caller.activity.as_deref(), 1);
-    let result = match answer(&front, request, times, &caller, &room).await {
+    let budget = front.grpc_reply_budget(caller.activity.as_deref(), 1);
+    let result = match answer(&front, request, times, &caller, &budget).await {
         Ok(answered) => answered,
         Err(error) => {
             pb::pipeline_response::Result::Failure(error_status::failure(&error, &front.table()))
@@ -246,26 +246,27 @@ async fn one<S: Execute>(
     };
     let routing_epoch = front.table().epoch.0;
     let reply = pb::PipelineResponse { id, result: Some(result), routing_epoch };
-    Answered { weight, reply, room }
+    Completion { weight, reply, budget }
 }
 
 async fn answer<S: Execute>(
     front: &FrontEnd<S>,
     request: pb::PipelineRequest,
-    (arrived, ends): (Instant, Option<Instant>),
+    (arrived, stream_deadline): (Instant, Option<Instant>),
     caller: &Caller,
-    room: &ReplyBudget,
-) -> Result<Answer, Error> {
+    budget: &ReplyBudget,
+) -> Result<PipelineResult, Error> {
     let timeout = request.timeout.map(|t| fields::duration("timeout", t)).transpose()?;
     let deadline = front.deadline(arrived, timeout);
-    let deadline = ends.map_or(deadline, |ends| ends.min(deadline));
+    let deadline =
+        stream_deadline.map_or(deadline, |stream_deadline| stream_deadline.min(deadline));
     let (trace, activity) = (caller.trace.as_deref(), caller.activity.as_deref());
     let call = Call { arrived, deadline, trace, activity };
-    let asked = request.operation.ok_or_else(|| {
+    let operation = request.operation.ok_or_else(|| {
         validate::invalid("operation", "is missing, or of a kind that this node does not know")
     })?;
-    let (kind, checked, answering) = read(&front.limits, asked);
+    let (kind, checked, render) = read(&front.limits, operation);
     let checked = checked.map(|(operation, request_id)| (operation.into(), request_id));
-    let response = front.run(kind, checked, call, room).await?;
-    answering(response.into_shard()?)
+    let response = front.run(kind, checked, call, budget).await?;
+    render(response.into_shard()?)
 }

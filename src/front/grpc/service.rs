@@ -14,7 +14,7 @@ use super::commands::{ShardRequest, scan, transaction};
 use super::pipeline::{self, PipelineStream};
 use super::{error_status, routing};
 use crate::front::front_end::{Call, Checked, FrontEnd};
-use crate::front::socket::visitor::Visitor;
+use crate::front::socket::tracking::ConnectionHandle;
 use crate::front::{FrontLimits, validate};
 use crate::pb;
 use crate::runtime::clock::{Instant, now};
@@ -22,10 +22,10 @@ use crate::service::{self, Execute, NodeStatus};
 
 /// A call's arrival time (before its message was read), time-out and connection.
 #[derive(Clone, Debug)]
-struct Waits {
+struct CallInfo {
     arrived: Instant,
     timeout: Option<Duration>,
-    visitor: Option<Visitor>,
+    handle: Option<ConnectionHandle>,
 }
 
 /// Looks at the head of each request; must stand before [`CacheGrpc`].
@@ -42,21 +42,21 @@ pub fn head<S: Execute>(
             other => other,
         };
         let timeout = timeout.map_err(|error| error_status::status(&error, &front.table()))?;
-        let visitor = request.extensions().get::<Visitor>().cloned();
+        let handle = request.extensions().get::<ConnectionHandle>().cloned();
         // It has waited for its turn since it was read.
-        let arrived = visitor.as_ref().map_or_else(now, |visitor| visitor.0.read_at());
-        request.extensions_mut().insert(Waits { arrived, timeout, visitor });
+        let arrived = handle.as_ref().map_or_else(now, |handle| handle.0.read_at());
+        request.extensions_mut().insert(CallInfo { arrived, timeout, handle });
         Ok(request)
     }
 }
 
-fn waits(extensions: &Extensions) -> Waits {
-    extensions.get::<Waits>().expect("`head` stands before this service").clone()
+fn call_info(extensions: &Extensions) -> CallInfo {
+    extensions.get::<CallInfo>().expect("`head` stands before this service").clone()
 }
 
 /// When a call of another service behind `head` must be answered.
 pub(super) fn deadline<S: Execute>(front: &FrontEnd<S>, extensions: &Extensions) -> Instant {
-    let Waits { arrived, timeout, .. } = waits(extensions);
+    let CallInfo { arrived, timeout, .. } = call_info(extensions);
     front.deadline(arrived, timeout)
 }
 
@@ -97,16 +97,16 @@ impl<S: Execute> CacheGrpc<S> {
         request: Request<Q>,
         check: impl FnOnce(&FrontLimits, Q) -> Result<CheckedMany, Error>,
     ) -> Result<Response<pb::BatchResponse>, Status> {
-        let mut answerings = Vec::new();
+        let mut renderers = Vec::new();
         let check = |limits: &FrontLimits, message| {
             let (checked, answers) = check(limits, message)?;
-            answerings = answers;
+            renderers = answers;
             Ok(checked)
         };
         // The check fills in the renderers, so the results are rendered after the call.
         let response = self.unary(kind, request, check, Ok).await?;
         let (metadata, response, extensions) = response.into_parts();
-        let batch = transaction::batch_response(response, &answerings, &self.front.table());
+        let batch = transaction::batch_response(response, &renderers, &self.front.table());
         let batch = batch.map_err(|error| self.refuse(&error))?;
         Ok(Response::from_parts(metadata, batch, extensions))
     }
@@ -127,21 +127,21 @@ impl<S: Execute> CacheGrpc<S> {
         answer: impl FnOnce(service::Response) -> Result<A, Error>,
     ) -> Result<Response<A>, Status> {
         let (metadata, extensions, message) = request.into_parts();
-        let Waits { arrived, timeout, visitor } = waits(&extensions);
+        let CallInfo { arrived, timeout, handle } = call_info(&extensions);
         let call = Call {
             arrived,
             deadline: self.front.deadline(arrived, timeout),
             trace: traceparent(&metadata),
-            activity: visitor.as_ref().map(|visitor| visitor.0.as_ref()),
+            activity: handle.as_ref().map(|handle| handle.0.as_ref()),
         };
         let checked = check(&self.front.limits, message);
         let results = checked.as_ref().map_or(1, |(operation, _)| operation.weight());
-        let room = self.front.grpc_room(call.activity, results);
-        let result = self.front.run(kind, checked, call, &room).await;
+        let budget = self.front.grpc_reply_budget(call.activity, results);
+        let result = self.front.run(kind, checked, call, &budget).await;
         let message = result.and_then(answer).map_err(|error| self.refuse(&error))?;
         let mut response = self.answer(message);
         // `TrackedBody` holds the budget until it counts the encoded message.
-        response.extensions_mut().insert(room);
+        response.extensions_mut().insert(budget);
         Ok(response)
     }
 }
@@ -347,11 +347,11 @@ impl<S: Execute> pb::cache_service_server::CacheService for CacheGrpc<S> {
         request: Request<Streaming<pb::PipelineRequest>>,
     ) -> Result<Response<PipelineStream>, Status> {
         let (metadata, extensions, input) = request.into_parts();
-        let Waits { timeout, visitor, .. } = waits(&extensions);
+        let CallInfo { timeout, handle, .. } = call_info(&extensions);
         let trace = traceparent(&metadata).map(str::to_owned);
         let front = Arc::clone(&self.front);
         let cancel = self.cancel.clone();
-        let caller = pipeline::Caller { timeout, trace, activity: visitor.map(|v| v.0) };
+        let caller = pipeline::Caller { timeout, trace, activity: handle.map(|v| v.0) };
         Ok(self.answer(pipeline::run(front, input, caller, cancel)))
     }
 }

@@ -3,7 +3,7 @@
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 
-use super::handler::{Http, Shared, answered};
+use super::handler::{Http, Shared, respond};
 use super::page::AlarmsPage;
 use super::problem::Problem;
 use crate::front::alarm_ack::Ack;
@@ -16,12 +16,12 @@ pub(super) async fn list<S: Execute>(State(http): Shared<S>) -> Response {
 }
 
 pub(super) async fn ack<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
-    answered(http.ack(request).await)
+    respond(http.ack(request).await)
 }
 
 impl<S: Admin> Http<S> {
     async fn ack(&self, request: Request) -> Result<Response, Problem> {
-        let (ack, deadline) = self.ordered::<Ack>(request).await?;
+        let (ack, deadline) = self.read_order::<Ack>(request).await?;
         let refused = |error| self.problem(&error);
         let which = ack.checked().map_err(refused)?;
         let acknowledged = self.front.service.acknowledge(which, deadline).await;

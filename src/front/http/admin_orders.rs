@@ -7,12 +7,12 @@ use raftcache_core::types::Error;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::asked::Asked;
 use super::body::{json_or_empty, parsed};
-use super::handler::{Http, Shared, answered};
+use super::handler::{Http, Shared, respond};
 use super::page::CheckPage;
 use super::path::Parameters;
 use super::problem::Problem;
+use super::request_head::RequestHead;
 use crate::front::orders::{
     LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder,
 };
@@ -23,13 +23,13 @@ use crate::service::{Admin, Execute};
 macro_rules! orders {
     ($($name:ident: $order:ty;)*) => {$(
         pub(super) async fn $name<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
-            let answer = match http.ordered::<$order>(request).await {
+            let answer = match http.read_order::<$order>(request).await {
                 Ok((order, deadline)) => {
                     http.done(order.perform(&*http.front.service, deadline).await)
                 }
                 Err(problem) => Err(problem),
             };
-            answered(answer)
+            respond(answer)
         }
     )*};
 }
@@ -49,18 +49,18 @@ pub(super) async fn check<S: Admin>(State(http): Shared<S>) -> Response {
 
 impl<S: Execute> Http<S> {
     /// Reads the order in the body, and its deadline.
-    pub(super) async fn ordered<T: DeserializeOwned>(
+    pub(super) async fn read_order<T: DeserializeOwned>(
         &self,
         request: Request,
     ) -> Result<(T, Instant), Problem> {
         let (parts, body) = request.into_parts();
-        let asked = Asked::new(parts);
+        let head = RequestHead::new(parts);
         let refused = |error| self.problem(&error);
-        Parameters::of(asked.uri(), &[]).map_err(refused)?;
+        Parameters::of(head.uri(), &[]).map_err(refused)?;
         let body =
-            self.bodies.read(asked.headers(), body, self.limits().clients.message_max).await?;
-        let order = parsed::<T>(json_or_empty(asked.headers(), &body)?).map_err(refused)?;
-        Ok((order, asked.call(&self.front).map_err(refused)?.deadline))
+            self.bodies.read(head.headers(), body, self.limits().clients.message_max).await?;
+        let order = parsed::<T>(json_or_empty(head.headers(), &body)?).map_err(refused)?;
+        Ok((order, head.call(&self.front).map_err(refused)?.deadline))
     }
 
     fn done(&self, answer: Result<impl Serialize, Error>) -> Result<Response, Problem> {

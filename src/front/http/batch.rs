@@ -9,16 +9,16 @@ use raftcache_core::types::{Consistency, Error, OperationKind, Reply, ShardAnswe
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::asked::{Asked, consistency_of};
-use super::batch_operation::{Sent, Verb, key_of, of_operation};
+use super::batch_operation::{BatchOperation, Verb, key_of, of_operation};
 use super::batch_results::results;
 use super::body::{is_json, not_json, parsed};
-use super::handler::{Http, Shared, answered};
+use super::handler::{Http, Shared, respond};
 use super::idempotency::with_id;
 use super::json_version::VersionArgument;
 use super::path::Parameters;
 use super::precondition;
 use super::problem::Problem;
+use super::request_head::{RequestHead, consistency_of};
 use super::value::Text;
 use crate::front::FrontLimits;
 use crate::front::front_end::Checked;
@@ -26,32 +26,32 @@ use crate::front::validate::invalid;
 use crate::service::{self, Execute, Multi, Operation};
 
 pub(super) async fn batch<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
-    answered(http.batch(request).await)
+    respond(http.batch(request).await)
 }
 
 impl<S: Execute> Http<S> {
     async fn batch(&self, request: Request) -> Result<Response, Problem> {
         let (parts, body) = request.into_parts();
         precondition::of_unversioned(&parts.method, &parts.headers)?;
-        let asked = Asked::new(parts);
-        if let Err(error) = Parameters::of(asked.uri(), &[]) {
-            return Err(self.refused(&asked, OperationKind::Multi, error).await);
+        let head = RequestHead::new(parts);
+        if let Err(error) = Parameters::of(head.uri(), &[]) {
+            return Err(self.refused(&head, OperationKind::Multi, error).await);
         }
-        if !is_json(asked.headers()) {
+        if !is_json(head.headers()) {
             return Err(not_json());
         }
         let body =
-            self.bodies.read(asked.headers(), body, self.limits().clients.message_max).await?;
+            self.bodies.read(head.headers(), body, self.limits().clients.message_max).await?;
         let mut verbs = Vec::new();
-        let checked = operation(self.limits(), &asked, &body, &mut verbs);
+        let checked = operation(self.limits(), &head, &body, &mut verbs);
         drop(body);
         let kind = checked.as_ref().map_or(OperationKind::Multi, |(operation, _)| operation.kind());
-        match self.run(&asked, kind, checked).await? {
+        match self.run(&head, kind, checked).await? {
             service::Response::Multi(all) if all.len() == verbs.len() => {
                 let table = self.front.table();
                 // The reply budget may refuse a read, but the result of a write must be delivered.
                 let writes = all.iter().flatten().any(|a| !matches!(a, ShardAnswer::Read { .. }));
-                self.json(&asked, &results(verbs.into_iter().zip(&all), &table), writes)
+                self.json(&head, &results(verbs.into_iter().zip(&all), &table), writes)
             }
             service::Response::Shard(ShardAnswer::Written(Reply::Aborted { watch, current })) => {
                 Err(Problem::condition(&format!("watches[{watch}]"), current))
@@ -65,11 +65,11 @@ impl<S: Execute> Http<S> {
 #[serde(deny_unknown_fields)]
 struct Body<'a> {
     #[serde(borrow)]
-    operations: Bounded<Sent<'a>>,
+    operations: Bounded<BatchOperation<'a>>,
     #[serde(default)]
     atomic: bool,
     #[serde(borrow, default)]
-    watches: Bounded<SentWatch<'a>>,
+    watches: Bounded<BatchWatch<'a>>,
     #[serde(borrow, default)]
     consistency: Option<Text<'a>>,
     #[serde(borrow, default)]
@@ -79,7 +79,7 @@ struct Body<'a> {
 /// A watch in the body of a batch.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct SentWatch<'a> {
+struct BatchWatch<'a> {
     #[serde(borrow, default)]
     key: Option<Text<'a>>,
     #[serde(borrow, default)]
@@ -93,14 +93,14 @@ struct SentWatch<'a> {
 
 fn operation(
     limits: &FrontLimits,
-    asked: &Asked,
+    head: &RequestHead,
     body: &[u8],
     verbs: &mut Vec<Verb>,
 ) -> Result<Checked, Error> {
     let body: Body<'_> = parsed(body)?;
     let mut steps = Vec::with_capacity(body.operations.0.len());
-    for (at, sent) in body.operations.0.iter().enumerate() {
-        let (verb, step) = sent.step(limits).map_err(|error| of_operation(at, error))?;
+    for (at, item) in body.operations.0.iter().enumerate() {
+        let (verb, step) = item.step(limits).map_err(|error| of_operation(at, error))?;
         verbs.push(verb);
         steps.push(step);
     }
@@ -125,7 +125,7 @@ fn operation(
         return Err(invalid("consistency", "is always linearizable for an atomic batch"));
     }
     let multi = Multi { steps, atomic: body.atomic, watches, consistency };
-    with_id(asked, Operation::Multi(multi))
+    with_id(head, Operation::Multi(multi))
 }
 
 /// An array of at most as many elements as a request of several operations may ever have; the next is

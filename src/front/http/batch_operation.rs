@@ -33,7 +33,7 @@ pub(super) enum Verb {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Sent<'a> {
+pub(super) struct BatchOperation<'a> {
     op: Verb,
     #[serde(borrow, default)]
     key: Option<Text<'a>>,
@@ -80,7 +80,7 @@ impl Verb {
     }
 }
 
-impl Sent<'_> {
+impl BatchOperation<'_> {
     /// The step, and what it does.
     ///
     /// # Errors

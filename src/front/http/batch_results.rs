@@ -20,13 +20,13 @@ pub(super) struct Results<'a> {
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 enum OneResult<'a> {
-    Done(Box<Done<'a>>),
+    Done(Box<Success<'a>>),
     Failed(Box<Problem>),
 }
 
 /// A successful result. A failed one is a `Problem`; both have a status.
 #[derive(Debug, Default, Serialize)]
-struct Done<'a> {
+struct Success<'a> {
     status: u16,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
     entry: Option<Entry<'a>>,
@@ -62,12 +62,12 @@ fn json(of: &impl Serialize) -> Box<RawValue> {
     serde_json::value::to_raw_value(of).expect("strings, numbers and JSON are JSON")
 }
 
-fn done(verb: Verb, answer: &ShardAnswer) -> Result<Done<'_>, Problem> {
-    let ok = Done { status: 200, ..Done::default() };
+fn done(verb: Verb, answer: &ShardAnswer) -> Result<Success<'_>, Problem> {
+    let ok = Success { status: 200, ..Success::default() };
     Ok(match answer {
         ShardAnswer::Read { answer, .. } => match answer {
-            Answer::Value(Some(found)) => Done { entry: Some(Entry::of(found)), ..ok },
-            Answer::Meta(Some(meta)) => Done {
+            Answer::Value(Some(found)) => Success { entry: Some(Entry::of(found)), ..ok },
+            Answer::Meta(Some(meta)) => Success {
                 version: Some(meta.version.into()),
                 value_bytes: Some(meta.value_bytes),
                 expires_at_ms: meta.deadline.wall_ms(),
@@ -75,33 +75,33 @@ fn done(verb: Verb, answer: &ShardAnswer) -> Result<Done<'_>, Problem> {
             },
             Answer::Value(None) | Answer::Meta(None) => return Err(Problem::absent()),
             Answer::Keys(_) | Answer::Size(_) | Answer::WrongKind | Answer::NotOwner(_) => {
-                return Err(odd());
+                return Err(mismatch());
             }
         },
         ShardAnswer::Written(reply) => written(verb, reply, ok).ok_or_else(|| failed(reply))?,
-        ShardAnswer::Fill(_) => return Err(odd()),
+        ShardAnswer::Fill(_) => return Err(mismatch()),
     })
 }
 
-fn written<'a>(verb: Verb, reply: &'a Reply, ok: Done<'a>) -> Option<Done<'a>> {
+fn written<'a>(verb: Verb, reply: &'a Reply, ok: Success<'a>) -> Option<Success<'a>> {
     let entry = |found: &'a Found| Some(Entry::of(found));
     Some(match reply {
         Reply::Set { version, .. } | Reply::Deleted { version } => {
-            Done { version: Some((*version).into()), ..ok }
+            Success { version: Some((*version).into()), ..ok }
         }
         Reply::Expires { version, deadline } => {
-            Done { version: Some((*version).into()), expires_at_ms: deadline.wall_ms(), ..ok }
+            Success { version: Some((*version).into()), expires_at_ms: deadline.wall_ms(), ..ok }
         }
         Reply::Length { version, value_bytes } => {
-            Done { version: Some((*version).into()), value_bytes: Some(*value_bytes), ..ok }
+            Success { version: Some((*version).into()), value_bytes: Some(*value_bytes), ..ok }
         }
-        Reply::Integer { .. } | Reply::Float { .. } => Done { sum: sum_of(reply), ..ok },
-        Reply::Swapped { version, old } => Done {
+        Reply::Integer { .. } | Reply::Float { .. } => Success { sum: sum_of(reply), ..ok },
+        Reply::Swapped { version, old } => Success {
             version: Some((*version).into()),
             old: Some(old.as_deref().and_then(entry)),
             ..ok
         },
-        Reply::Taken(found) if verb == Verb::GetDelete => Done { old: Some(entry(found)), ..ok },
+        Reply::Taken(found) if verb == Verb::GetDelete => Success { old: Some(entry(found)), ..ok },
         _ => return None,
     })
 }
@@ -114,11 +114,11 @@ fn failed(reply: &Reply) -> Problem {
         Reply::NotSwapped { current } => {
             Problem::condition("the condition", current.as_ref().map(|found| found.version))
         }
-        _ => odd(),
+        _ => mismatch(),
     }
 }
 
-fn odd() -> Problem {
+fn mismatch() -> Problem {
     Problem::of(&ShardAnswer::mismatch(), &RoutingTable::default())
 }
 

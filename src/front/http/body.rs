@@ -25,7 +25,7 @@ const SKIP_BYTES_MAX: usize = 16 * 1024 * 1024;
 const SKIP: Duration = Duration::from_secs(5);
 
 /// Longest part of a parser's message that is passed on: it may quote what was sent.
-const PARSER_WORDS_MAX: usize = 200;
+const PARSER_MESSAGE_CHARS_MAX: usize = 200;
 
 const WHAT: &str = "bytes of HTTP bodies being read";
 
@@ -45,12 +45,12 @@ pub(super) struct Bodies {
 }
 
 /// A share of `Bodies::held`; given back when dropped.
-struct Held<'a> {
+struct BodyShare<'a> {
     bodies: &'a Bodies,
     bytes: usize,
 }
 
-impl Held<'_> {
+impl BodyShare<'_> {
     fn more(&mut self, bytes: usize) -> Result<(), Error> {
         self.bytes += bytes;
         let before = self.bodies.held.fetch_add(bytes, Ordering::Relaxed);
@@ -61,7 +61,7 @@ impl Held<'_> {
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for BodyShare<'_> {
     fn drop(&mut self) {
         self.bodies.held.fetch_sub(self.bytes, Ordering::Relaxed);
     }
@@ -97,7 +97,7 @@ impl Bodies {
             self.skip(&mut body).await;
             return Err(self.too_large(bytes_max));
         }
-        let mut held = Held { bodies: self, bytes: 0 };
+        let mut held = BodyShare { bodies: self, bytes: 0 };
         let end = now() + self.whole;
         let mut first = Bytes::new();
         let mut all = BytesMut::new();
@@ -210,7 +210,7 @@ pub(super) fn parsed<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Error>
     }
     serde_json::from_slice(body).map_err(|error| {
         let text = error.to_string();
-        let words: String = text.chars().take(PARSER_WORDS_MAX).collect();
+        let words: String = text.chars().take(PARSER_MESSAGE_CHARS_MAX).collect();
         invalid("body", format!("is not the JSON that is expected here: {words}"))
     })
 }

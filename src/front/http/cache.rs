@@ -11,13 +11,13 @@ use raftcache_core::types::{
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::asked::{Asked, CONSISTENCY, MAX_STALENESS, consistency};
 use super::body::{json_or_empty, parsed};
-use super::handler::{Http, Shared, answered};
+use super::handler::{Http, Shared, respond};
 use super::idempotency::with_id;
 use super::path::{self, Parameters};
-use super::precondition::{self, OfGet, etag, etag_as, never};
+use super::precondition::{self, OfGet, etag, etag_as, never_matches};
 use super::problem::Problem;
+use super::request_head::{CONSISTENCY, MAX_STALENESS, RequestHead, consistency};
 use super::value::Entry;
 use super::{batch_operation, batch_results};
 use crate::front::FrontLimits;
@@ -27,50 +27,50 @@ use crate::service::{self, Execute, Multi, Operation};
 const RAW: &str = "raw";
 
 pub(super) async fn get<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
-    answered(http.get(Asked::new(request.into_parts().0)).await)
+    respond(http.get(RequestHead::new(request.into_parts().0)).await)
 }
 
 pub(super) async fn delete<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
-    answered(http.delete(Asked::new(request.into_parts().0)).await)
+    respond(http.delete(RequestHead::new(request.into_parts().0)).await)
 }
 
 pub(super) async fn increment<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
-    answered(http.increment(request).await)
+    respond(http.increment(request).await)
 }
 
 impl<S: Execute> Http<S> {
-    async fn get(&self, asked: Asked) -> Result<Response, Problem> {
-        let head = GetHead::of(self.limits(), &asked);
-        let (checked, head) = match head {
-            Ok((operation, head)) => (Ok((operation, None)), Some(head)),
+    async fn get(&self, head: RequestHead) -> Result<Response, Problem> {
+        let options = GetOptions::of(self.limits(), &head);
+        let (checked, options) = match options {
+            Ok((operation, options)) => (Ok((operation, None)), Some(options)),
             Err(error) => (Err(error), None),
         };
-        let answer = self.run_one(&asked, OperationKind::Get, checked).await?;
+        let answer = self.run_one(&head, OperationKind::Get, checked).await?;
         let ShardAnswer::Read { answer, freshness } = answer else {
             return Err(self.problem(&ShardAnswer::mismatch()));
         };
-        let head = head.expect("what was not understood was refused");
+        let options = options.expect("what was not understood was refused");
         let found = answer.into_found();
         let current = found.as_ref().map(|found| found.version);
-        let not_modified = head.conditions.not_modified(current, head.raw)?;
+        let not_modified = options.conditions.not_modified(current, options.raw)?;
         let mut response = match &found {
             None => Problem::absent().into_response(),
             Some(_) if not_modified => StatusCode::NOT_MODIFIED.into_response(),
-            Some(found) if head.raw => raw(found),
-            Some(found) => self.json(&asked, &Entry::of(found), false)?,
+            Some(found) if options.raw => raw(found),
+            Some(found) => self.json(&head, &Entry::of(found), false)?,
         };
-        describe(response.headers_mut(), found.as_ref(), head.raw, freshness);
+        describe(response.headers_mut(), found.as_ref(), options.raw, freshness);
         Ok(response)
     }
 
-    async fn delete(&self, asked: Asked) -> Result<Response, Problem> {
-        let checked = delete_of(self.limits(), &asked);
+    async fn delete(&self, head: RequestHead) -> Result<Response, Problem> {
+        let checked = delete_of(self.limits(), &head);
         if let Ok(None) = checked {
-            return Err(never());
+            return Err(never_matches());
         }
         let checked = checked
-            .and_then(|operation| with_id(&asked, operation.expect("the other case has returned")));
-        match self.run_one(&asked, OperationKind::Delete, checked).await? {
+            .and_then(|operation| with_id(&head, operation.expect("the other case has returned")));
+        match self.run_one(&head, OperationKind::Delete, checked).await? {
             ShardAnswer::Written(Reply::Deleted { .. }) => {
                 Ok(StatusCode::NO_CONTENT.into_response())
             }
@@ -84,23 +84,23 @@ impl<S: Execute> Http<S> {
 
     async fn increment(&self, request: Request) -> Result<Response, Problem> {
         let (parts, body) = request.into_parts();
-        let asked = Asked::new(parts);
-        let head = Parameters::of(asked.uri(), &[]).and_then(|_| {
-            Ok((path::key(self.limits(), asked.uri())?, precondition::of_put(asked.headers())?))
+        let head = RequestHead::new(parts);
+        let options = Parameters::of(head.uri(), &[]).and_then(|_| {
+            Ok((path::key(self.limits(), head.uri())?, precondition::of_put(head.headers())?))
         });
-        let (key, condition) = match head {
-            Ok((key, precondition::Asked::If(condition))) => (key, condition),
-            Ok((_, precondition::Asked::Never)) => return Err(never()),
-            Err(error) => return Err(self.refused(&asked, OperationKind::Increment, error).await),
+        let (key, condition) = match options {
+            Ok((key, precondition::Precondition::If(condition))) => (key, condition),
+            Ok((_, precondition::Precondition::Never)) => return Err(never_matches()),
+            Err(error) => return Err(self.refused(&head, OperationKind::Increment, error).await),
         };
         let header_name =
             if condition == Condition::IfAbsent { "If-None-Match" } else { "If-Match" };
         let body =
-            self.bodies.read(asked.headers(), body, self.limits().clients.message_max).await?;
-        let command = increment_of(key.clone(), json_or_empty(asked.headers(), &body)?);
+            self.bodies.read(head.headers(), body, self.limits().clients.message_max).await?;
+        let command = increment_of(key.clone(), json_or_empty(head.headers(), &body)?);
         let kind = command.as_ref().map_or(OperationKind::Increment, Command::kind);
-        let checked = command.and_then(|command| with_id(&asked, guarded(command, key, condition)));
-        let answer = match self.run(&asked, kind, checked).await? {
+        let checked = command.and_then(|command| with_id(&head, guarded(command, key, condition)));
+        let answer = match self.run(&head, kind, checked).await? {
             service::Response::Shard(ShardAnswer::Written(Reply::Aborted { current, .. })) => {
                 return Err(Problem::condition(header_name, current));
             }
@@ -127,23 +127,23 @@ fn guarded(command: Command, key: Bytes, condition: Condition) -> Operation {
 }
 
 /// The conditions and representation that a GET asks for.
-struct GetHead {
+struct GetOptions {
     conditions: OfGet,
     raw: bool,
 }
 
-impl GetHead {
-    fn of(limits: &FrontLimits, asked: &Asked) -> Result<(Operation, Self), Error> {
-        let key = path::key(limits, asked.uri())?;
-        let parameters = Parameters::of(asked.uri(), &[CONSISTENCY, MAX_STALENESS, RAW])?;
+impl GetOptions {
+    fn of(limits: &FrontLimits, head: &RequestHead) -> Result<(Operation, Self), Error> {
+        let key = path::key(limits, head.uri())?;
+        let parameters = Parameters::of(head.uri(), &[CONSISTENCY, MAX_STALENESS, RAW])?;
         let consistency = consistency(&parameters)?;
         let raw = match parameters.text(RAW)? {
-            None => !accepts_json(asked.headers()),
+            None => !accepts_json(head.headers()),
             Some("" | "1" | "true") => true,
             Some(_) => return Err(invalid(RAW, "is neither empty, 1 nor true")),
         };
-        let conditions = OfGet::of(asked.headers())?;
-        Ok((Operation::read(Query::Get(Get { key }), consistency), GetHead { conditions, raw }))
+        let conditions = OfGet::of(head.headers())?;
+        Ok((Operation::read(Query::Get(Get { key }), consistency), GetOptions { conditions, raw }))
     }
 }
 
@@ -196,12 +196,12 @@ fn describe(headers: &mut HeaderMap, found: Option<&Found>, raw: bool, freshness
 }
 
 /// `None`: no version has such a tag.
-fn delete_of(limits: &FrontLimits, asked: &Asked) -> Result<Option<Operation>, Error> {
-    Parameters::of(asked.uri(), &[])?;
-    let key = path::key(limits, asked.uri())?;
-    Ok(match precondition::of_delete(asked.headers())? {
-        precondition::Asked::Never => None,
-        precondition::Asked::If(condition) => {
+fn delete_of(limits: &FrontLimits, head: &RequestHead) -> Result<Option<Operation>, Error> {
+    Parameters::of(head.uri(), &[])?;
+    let key = path::key(limits, head.uri())?;
+    Ok(match precondition::of_delete(head.headers())? {
+        precondition::Precondition::Never => None,
+        precondition::Precondition::If(condition) => {
             Some(Command::Delete(Delete { key, condition }).into())
         }
     })

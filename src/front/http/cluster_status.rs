@@ -20,7 +20,7 @@ use crate::service::{Admin, ReplicaStatus};
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Serialize)]
-struct Page {
+struct ClusterStatusPage {
     /// Every node answered and is ready, every shard has a leader, and no alarm is active.
     healthy: bool,
     cluster_id: String,
@@ -90,7 +90,7 @@ pub(super) async fn page<S: Admin>(State(http): Shared<S>) -> Response {
 }
 
 impl<S: Admin> Http<S> {
-    async fn cluster_status(&self) -> Result<Page, Problem> {
+    async fn cluster_status(&self) -> Result<ClusterStatusPage, Problem> {
         let Ok(_permit) = self.gathers.try_acquire() else {
             self.refused_gathers.inc();
             let error = Error::exhausted("callers of the cluster's status", GATHERS_MAX);
@@ -106,32 +106,32 @@ impl<S: Admin> Http<S> {
             let status = service.peer_status(node.node, deadline).await;
             Ok(StatusPage { status: status.map_err(anyhow::Error::msg)?, table: table.clone() })
         };
-        Ok(Page::new(answered_by, &gather_from(own, ask).await))
+        Ok(ClusterStatusPage::new(answered_by, &gather_from(own, ask).await))
     }
 }
 
-type Known<'a> = BTreeMap<GroupId, Vec<(NodeId, &'a ReplicaStatus)>>;
+type ReplicasByGroup<'a> = BTreeMap<GroupId, Vec<(NodeId, &'a ReplicaStatus)>>;
 
-impl Page {
+impl ClusterStatusPage {
     fn new(answered_by: NodeId, status: &ClusterStatus) -> Self {
-        let mut known = Known::new();
+        let mut by_group = ReplicasByGroup::new();
         for report in &status.nodes {
             for replica in report.status.iter().flat_map(|status| &status.replicas) {
-                known.entry(replica.group).or_default().push((report.node, replica));
+                by_group.entry(replica.group).or_default().push((report.node, replica));
             }
         }
         let table = &status.table;
         let shards: Vec<Shard> =
-            table.shards.iter().map(|shard| Shard::new(shard, &known)).collect();
+            table.shards.iter().map(|shard| Shard::new(shard, &by_group)).collect();
         let led = shards.iter().all(|shard| shard.group.leader.is_some());
-        Page {
+        ClusterStatusPage {
             healthy: status.healthy() && led && !shards.is_empty(),
             cluster_id: table.cluster_id.clone(),
             epoch: table.epoch,
             answered_by,
             keys: shards.iter().filter_map(|shard| shard.group.keys).sum(),
             nodes: table.nodes.iter().map(|node| Node::new(node, &status.nodes)).collect(),
-            controller: Group::new(GroupId::CONTROLLER, &[], &known),
+            controller: Group::new(GroupId::CONTROLLER, &[], &by_group),
             shards,
             alarms: table.alarms.clone(),
         }
@@ -157,21 +157,21 @@ impl Node {
 }
 
 impl Shard {
-    fn new(shard: &ShardSummary, known: &Known<'_>) -> Self {
+    fn new(shard: &ShardSummary, by_group: &ReplicasByGroup<'_>) -> Self {
         let placed: Vec<_> = shard.replicas.iter().map(|r| (r.replica, r.node)).collect();
         Shard {
             shard: shard.shard,
             generation: shard.generation,
             slots: shard.slots,
-            group: Group::new(GroupId::of_shard(shard.shard), &placed, known),
+            group: Group::new(GroupId::of_shard(shard.shard), &placed, by_group),
         }
     }
 }
 
 impl Group {
     /// `placed`: the replicas that should be; of the controller it is not told.
-    fn new(group: GroupId, placed: &[(ReplicaId, NodeId)], known: &Known<'_>) -> Self {
-        let seen = known.get(&group).map_or(&[][..], Vec::as_slice);
+    fn new(group: GroupId, placed: &[(ReplicaId, NodeId)], by_group: &ReplicasByGroup<'_>) -> Self {
+        let seen = by_group.get(&group).map_or(&[][..], Vec::as_slice);
         // The one of the highest term: another may not have heard of it yet.
         let leader = seen.iter().filter(|(_, replica)| replica.role == "leader");
         let leader = leader.max_by_key(|(_, replica)| replica.term);

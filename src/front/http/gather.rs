@@ -53,8 +53,8 @@ pub async fn gather_from<F: Future<Output = anyhow::Result<StatusPage>>>(
     first: StatusPage,
     ask: impl Fn(NodeSummary) -> F,
 ) -> ClusterStatus {
-    let asked = first.table.nodes.iter().filter(|node| node.node != first.status.node);
-    let others = join_all(asked.map(|node| {
+    let peers = first.table.nodes.iter().filter(|node| node.node != first.status.node);
+    let others = join_all(peers.map(|node| {
         let (id, page) = (node.node, ask(node.clone()));
         async move { (id, page.await.map_err(|error| format!("{error:#}"))) }
     }))

@@ -10,10 +10,10 @@ use raftcache_core::types::{Error, OperationKind, ShardAnswer};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
-use super::asked::Asked;
 use super::body::Bodies;
 use super::gather::GATHERS_MAX;
-use super::problem::{Problem, plain};
+use super::problem::{Problem, with_nosniff};
+use super::request_head::RequestHead;
 use super::scrape::Scrape;
 use crate::front::FrontLimits;
 use crate::front::front_end::{Checked, FrontEnd};
@@ -44,16 +44,16 @@ impl<S: Execute> Http<S> {
 
     pub(super) async fn run(
         &self,
-        asked: &Asked,
+        head: &RequestHead,
         kind: OperationKind,
         checked: Result<Checked, Error>,
     ) -> Result<service::Response, Problem> {
-        let result = match asked.call(&self.front) {
-            Ok(call) => self.front.run(kind, checked, call, &asked.room).await,
+        let result = match head.call(&self.front) {
+            Ok(call) => self.front.run(kind, checked, call, &head.budget).await,
             // Counted as any bad input is.
             Err(error) => {
-                let call = asked.call_by_default(&self.front);
-                self.front.run(kind, Err(error), call, &asked.room).await
+                let call = head.call_by_default(&self.front);
+                self.front.run(kind, Err(error), call, &head.budget).await
             }
         };
         result.map_err(|error| self.problem(&error))
@@ -63,7 +63,7 @@ impl<S: Execute> Http<S> {
     /// budget before it is written. With `must`, it is sent even over the budget.
     pub(super) fn json(
         &self,
-        asked: &Asked,
+        head: &RequestHead,
         body: &impl Serialize,
         must: bool,
     ) -> Result<Response, Problem> {
@@ -71,10 +71,10 @@ impl<S: Execute> Http<S> {
         let written = serde_json::to_writer(&mut length, body);
         let taken = match must {
             true => {
-                asked.room.hold(length.0);
+                head.budget.hold(length.0);
                 Ok(())
             }
-            false => asked.room.take(length.0),
+            false => head.budget.take(length.0),
         };
         taken.map_err(|error| self.problem(&error))?;
         let mut text = Vec::with_capacity(length.0);
@@ -86,22 +86,22 @@ impl<S: Execute> Http<S> {
     /// `run` for an operation of one key.
     pub(super) async fn run_one(
         &self,
-        asked: &Asked,
+        head: &RequestHead,
         kind: OperationKind,
         checked: Result<Checked, Error>,
     ) -> Result<ShardAnswer, Problem> {
-        let response = self.run(asked, kind, checked).await?;
+        let response = self.run(head, kind, checked).await?;
         response.into_shard().map_err(|error| self.problem(&error))
     }
 
     /// Refuses an invalid request, and counts it as a call.
     pub(super) async fn refused(
         &self,
-        asked: &Asked,
+        head: &RequestHead,
         kind: OperationKind,
         error: Error,
     ) -> Problem {
-        match self.run(asked, kind, Err(error)).await {
+        match self.run(head, kind, Err(error)).await {
             Err(problem) => problem,
             Ok(_) => self.problem(&ShardAnswer::mismatch()),
         }
@@ -130,6 +130,6 @@ impl io::Write for Length {
     }
 }
 
-pub(super) fn answered(result: Result<Response, Problem>) -> Response {
-    plain(result.unwrap_or_else(IntoResponse::into_response))
+pub(super) fn respond(result: Result<Response, Problem>) -> Response {
+    with_nosniff(result.unwrap_or_else(IntoResponse::into_response))
 }

@@ -16,13 +16,13 @@ pub struct HttpOptions {
 fn host_names<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a list of host names")]
-    enum Given {
+    enum HostNames {
         List(Vec<String>),
         Text(String),
     }
-    let names = match Given::deserialize(input)? {
-        Given::List(names) => names,
-        Given::Text(text) => {
+    let names = match HostNames::deserialize(input)? {
+        HostNames::List(names) => names,
+        HostNames::Text(text) => {
             let names = text.split(',').map(str::trim);
             names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
         }

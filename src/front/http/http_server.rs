@@ -15,7 +15,7 @@ use super::http_options::HttpOptions;
 use super::router;
 use crate::front::FrontLimits;
 use crate::front::socket::listen::Listener;
-use crate::front::socket::visitor::{Visitor, visited};
+use crate::front::socket::tracking::{ConnectionHandle, track_request};
 use crate::front::task::{FrontHandle, grace, quiet_after};
 use crate::metrics::Metrics;
 use crate::runtime::task::spawn;
@@ -52,8 +52,9 @@ pub fn serve_http_with<S: Admin>(
         cancel: cancel.clone(),
     };
     let gate = middleware::from_fn_with_state(Arc::new(gate), pass_gate::<S>);
-    let router = router(service, limits, metrics).layer(gate).layer(middleware::from_fn(visited));
-    let router = router.into_make_service_with_connect_info::<Visitor>();
+    let router =
+        router(service, limits, metrics).layer(gate).layer(middleware::from_fn(track_request));
+    let router = router.into_make_service_with_connect_info::<ConnectionHandle>();
     spawn("http front end", async move {
         let stopped = quiet.cancelled_owned();
         let serve = axum::serve(listener, router).with_graceful_shutdown(stopped);

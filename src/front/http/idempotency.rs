@@ -19,7 +19,7 @@ use raftcache_core::types::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
-use super::asked::Asked;
+use super::request_head::RequestHead;
 use super::seconds;
 use crate::front::front_end::Checked;
 use crate::front::validate::{invalid, millis_up};
@@ -99,8 +99,8 @@ fn id(key: &[u8], tag: u8, command: Command) -> RequestId {
 }
 
 /// Pairs an operation with the request id of its `Idempotency-Key`, if any.
-pub(super) fn with_id(asked: &Asked, operation: Operation) -> Result<Checked, Error> {
-    let id = request_id(asked.headers(), &operation)?;
+pub(super) fn with_id(head: &RequestHead, operation: Operation) -> Result<Checked, Error> {
+    let id = request_id(head.headers(), &operation)?;
     Ok((operation, id))
 }
 

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use raftcache_core::types::{Error, OperationKind, Reply, ShardAnswer};
 use serde::Serialize;
 
-use super::asked::{Asked, CONSISTENCY, MAX_STALENESS, consistency};
-use super::handler::{Http, Shared, answered};
+use super::handler::{Http, Shared, respond};
 use super::idempotency::with_id;
 use super::path::Parameters;
 use super::problem::Problem;
+use super::request_head::{CONSISTENCY, MAX_STALENESS, RequestHead, consistency};
 use super::value::Base64;
 use crate::front::validate::invalid;
 use crate::service::{self, Execute, Operation, ScanRequest};
@@ -24,15 +24,15 @@ const CONFIRM: &str = "confirm";
 const COUNT_DEFAULT: u32 = 100;
 
 pub(super) async fn scan<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
-    answered(http.scan(Asked::new(request.into_parts().0)).await)
+    respond(http.scan(RequestHead::new(request.into_parts().0)).await)
 }
 
 pub(super) async fn flush<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
-    answered(http.flush(Asked::new(request.into_parts().0)).await)
+    respond(http.flush(RequestHead::new(request.into_parts().0)).await)
 }
 
 #[derive(Serialize)]
-struct Page<'a> {
+struct ScanPage<'a> {
     /// The next cursor; `null` at the end. A string, because it has more bits than JavaScript's numbers.
     cursor: Option<String>,
     /// Those that are UTF-8.
@@ -42,7 +42,7 @@ struct Page<'a> {
     keys_base64: Vec<Base64<'a>>,
 }
 
-impl<'a> Page<'a> {
+impl<'a> ScanPage<'a> {
     fn new(cursor: u64, found: &'a [Bytes]) -> Self {
         let (mut keys, mut keys_base64) = (Vec::new(), Vec::new());
         for key in found {
@@ -51,24 +51,24 @@ impl<'a> Page<'a> {
                 Err(_) => keys_base64.push(Base64(key)),
             }
         }
-        Page { cursor: (cursor != 0).then(|| cursor.to_string()), keys, keys_base64 }
+        ScanPage { cursor: (cursor != 0).then(|| cursor.to_string()), keys, keys_base64 }
     }
 }
 
 impl<S: Execute> Http<S> {
-    async fn scan(&self, asked: Asked) -> Result<Response, Problem> {
-        let checked = scan_of(&asked).map(|scan| (Operation::Scan(scan), None));
-        match self.run(&asked, OperationKind::Scan, checked).await? {
+    async fn scan(&self, head: RequestHead) -> Result<Response, Problem> {
+        let checked = scan_of(&head).map(|scan| (Operation::Scan(scan), None));
+        match self.run(&head, OperationKind::Scan, checked).await? {
             service::Response::Scanned { cursor, keys } => {
-                self.json(&asked, &Page::new(cursor, &keys), false)
+                self.json(&head, &ScanPage::new(cursor, &keys), false)
             }
             _ => Err(self.problem(&ShardAnswer::mismatch())),
         }
     }
 
-    async fn flush(&self, asked: Asked) -> Result<Response, Problem> {
-        let checked = confirmed(&asked).and_then(|()| with_id(&asked, Operation::Flush));
-        match self.run(&asked, OperationKind::Flush, checked).await? {
+    async fn flush(&self, head: RequestHead) -> Result<Response, Problem> {
+        let checked = confirmed(&head).and_then(|()| with_id(&head, Operation::Flush));
+        match self.run(&head, OperationKind::Flush, checked).await? {
             service::Response::Shard(ShardAnswer::Written(Reply::Done)) => {
                 Ok(StatusCode::NO_CONTENT.into_response())
             }
@@ -77,9 +77,9 @@ impl<S: Execute> Http<S> {
     }
 }
 
-fn scan_of(asked: &Asked) -> Result<ScanRequest, Error> {
+fn scan_of(head: &RequestHead) -> Result<ScanRequest, Error> {
     let allowed = [CURSOR, COUNT, MATCH, CONSISTENCY, MAX_STALENESS];
-    let parameters = Parameters::of(asked.uri(), &allowed)?;
+    let parameters = Parameters::of(head.uri(), &allowed)?;
     Ok(ScanRequest {
         cursor: parameters.number(CURSOR)?.unwrap_or(0),
         count: parameters.number(COUNT)?.unwrap_or(COUNT_DEFAULT),
@@ -89,8 +89,8 @@ fn scan_of(asked: &Asked) -> Result<ScanRequest, Error> {
 }
 
 /// Requires `confirm=flush`, so that a missing key in the path cannot flush the cache.
-fn confirmed(asked: &Asked) -> Result<(), Error> {
-    match Parameters::of(asked.uri(), &[CONFIRM])?.text(CONFIRM)? {
+fn confirmed(head: &RequestHead) -> Result<(), Error> {
+    match Parameters::of(head.uri(), &[CONFIRM])?.text(CONFIRM)? {
         Some("flush") => Ok(()),
         _ => Err(invalid(CONFIRM, "must be flush: every key of the cluster is removed")),
     }

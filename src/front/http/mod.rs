@@ -7,7 +7,6 @@
 mod admin_alarms;
 mod admin_nodes;
 mod admin_orders;
-mod asked;
 mod batch;
 mod batch_operation;
 mod batch_results;
@@ -28,6 +27,7 @@ mod path;
 mod precondition;
 pub mod problem;
 mod put;
+mod request_head;
 mod scrape;
 mod seconds;
 pub mod value;

@@ -82,7 +82,7 @@ fn list(mut text: &str) -> Option<Vec<Tag>> {
 
 /// The precondition of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Asked {
+pub(super) enum Precondition {
     /// To be checked where the write is applied.
     If(Condition),
     /// No version has such a tag, so the write fails without a call to the service.
@@ -90,7 +90,7 @@ pub(super) enum Asked {
 }
 
 /// A condition that no key can meet.
-pub(super) fn never() -> Problem {
+pub(super) fn never_matches() -> Problem {
     Oddity::PreconditionFailed.problem("If-Match: no version has such a tag")
 }
 
@@ -98,13 +98,13 @@ pub(super) fn never() -> Problem {
 ///
 /// # Errors
 /// If a header is malformed, or asks for what cannot be checked as one with the write.
-pub(super) fn of_put(headers: &HeaderMap) -> Result<Asked, Error> {
+pub(super) fn of_put(headers: &HeaderMap) -> Result<Precondition, Error> {
     let if_match = tags(headers, &header::IF_MATCH, "if-match")?;
     let if_none_match = tags(headers, &header::IF_NONE_MATCH, "if-none-match")?;
     match (if_match, if_none_match) {
-        (None, None) => Ok(Asked::If(Condition::Always)),
+        (None, None) => Ok(Precondition::If(Condition::Always)),
         (Some(tags), None) => of_match(&tags),
-        (None, Some(Tags::Any)) => Ok(Asked::If(Condition::IfAbsent)),
+        (None, Some(Tags::Any)) => Ok(Precondition::If(Condition::IfAbsent)),
         (None, Some(Tags::Some(_))) => Err(invalid("if-none-match", "only * is allowed here")),
         (Some(_), Some(_)) => Err(invalid("if-none-match", "is not allowed beside if-match")),
     }
@@ -114,12 +114,12 @@ pub(super) fn of_put(headers: &HeaderMap) -> Result<Asked, Error> {
 ///
 /// # Errors
 /// As [`of_put`]; `If-None-Match` has no meaning here.
-pub(super) fn of_delete(headers: &HeaderMap) -> Result<Asked, Error> {
+pub(super) fn of_delete(headers: &HeaderMap) -> Result<Precondition, Error> {
     if headers.contains_key(header::IF_NONE_MATCH) {
         return Err(invalid("if-none-match", "is not allowed for DELETE"));
     }
     let if_match = tags(headers, &header::IF_MATCH, "if-match")?;
-    if_match.map_or(Ok(Asked::If(Condition::Always)), |tags| of_match(&tags))
+    if_match.map_or(Ok(Precondition::If(Condition::Always)), |tags| of_match(&tags))
 }
 
 /// The conditions of a request that is not about one key. Its resource has no tag, so none can match. It exists,
@@ -143,14 +143,14 @@ pub(super) fn of_unversioned(method: &Method, headers: &HeaderMap) -> Result<(),
 }
 
 /// By strong comparison: a weak tag matches nothing.
-fn of_match(tags: &Tags) -> Result<Asked, Error> {
-    let Tags::Some(tags) = tags else { return Ok(Asked::If(Condition::IfPresent)) };
+fn of_match(tags: &Tags) -> Result<Precondition, Error> {
+    let Tags::Some(tags) = tags else { return Ok(Precondition::If(Condition::IfPresent)) };
     let strong = tags.iter().filter(|tag| !tag.weak).filter_map(|tag| tag.version);
     let mut versions: Vec<Version> = strong.collect();
     versions.dedup();
     match versions[..] {
-        [] => Ok(Asked::Never),
-        [version] => Ok(Asked::If(Condition::IfVersion(version))),
+        [] => Ok(Precondition::Never),
+        [version] => Ok(Precondition::If(Condition::IfVersion(version))),
         _ => Err(invalid("if-match", "has several tags; one is allowed")),
     }
 }
@@ -209,22 +209,22 @@ mod tests {
         map
     }
 
-    fn put(pairs: &[(&'static str, &str)]) -> Option<Asked> {
+    fn put(pairs: &[(&'static str, &str)]) -> Option<Precondition> {
         of_put(&headers(pairs)).ok()
     }
 
     #[test]
     fn a_write_is_asked_to_hold_one_thing() {
-        let version = |n| Some(Asked::If(Condition::IfVersion(Version(n))));
-        assert_eq!(put(&[]), Some(Asked::If(Condition::Always)));
+        let version = |n| Some(Precondition::If(Condition::IfVersion(Version(n))));
+        assert_eq!(put(&[]), Some(Precondition::If(Condition::Always)));
         assert_eq!(put(&[("if-match", "\"7\"")]), version(7));
         assert_eq!(put(&[("if-match", " \"7\" , \"x\",W/\"8\"")]), version(7));
         assert_eq!(put(&[("if-match", "\"7\""), ("if-match", "\"7\"")]), version(7));
-        assert_eq!(put(&[("if-match", "*")]), Some(Asked::If(Condition::IfPresent)));
-        assert_eq!(put(&[("if-none-match", "*")]), Some(Asked::If(Condition::IfAbsent)));
+        assert_eq!(put(&[("if-match", "*")]), Some(Precondition::If(Condition::IfPresent)));
+        assert_eq!(put(&[("if-none-match", "*")]), Some(Precondition::If(Condition::IfAbsent)));
         assert_eq!(put(&[("if-match", "\"7-raw\"")]), version(7), "either form means the version");
         assert_eq!(put(&[("if-match", "\"7\", \"7-raw\"")]), version(7));
-        for never in [
+        for never_matches in [
             "W/\"7\"",
             "\"-raw\"",
             "\"7-RAW\"",
@@ -234,7 +234,11 @@ mod tests {
             "\"+7\"",
             "\"99999999999999999999\"",
         ] {
-            assert_eq!(put(&[("if-match", never)]), Some(Asked::Never), "{never}");
+            assert_eq!(
+                put(&[("if-match", never_matches)]),
+                Some(Precondition::Never),
+                "{never_matches}"
+            );
         }
         for bad in
             ["7", "W/W/\"7\"", "", "\"7", "\"7\" \"8\"", "\"7\",", "*, \"7\"", "\"7\", \"8\""]

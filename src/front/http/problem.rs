@@ -68,7 +68,7 @@ impl Oddity {
     ];
 
     /// The stable name (distinct from every `Reason::name`), status and title.
-    pub fn facts(self) -> (&'static str, StatusCode, &'static str) {
+    pub fn info(self) -> (&'static str, StatusCode, &'static str) {
         match self {
             Oddity::NoSuchPath => ("no_such_path", StatusCode::NOT_FOUND, "No such path"),
             Oddity::MethodNotAllowed => {
@@ -99,7 +99,7 @@ impl Oddity {
     }
 
     pub fn problem(self, detail: impl Into<String>) -> Problem {
-        let (reason, status, title) = self.facts();
+        let (reason, status, title) = self.info();
         Problem {
             kind: kind_of(reason),
             title,
@@ -203,8 +203,8 @@ impl Problem {
     /// Whole seconds for `Retry-After`, rounded up.
     fn retry_after_seconds(&self) -> Option<u64> {
         let default = (self.status == 503 && self.retryable).then_some(RETRY_AFTER_DEFAULT);
-        let asked = self.retry_after_ms.map(Duration::from_millis);
-        asked.or(default).map(|after| after.as_millis().div_ceil(1_000).max(1) as u64)
+        let hint = self.retry_after_ms.map(Duration::from_millis);
+        hint.or(default).map(|after| after.as_millis().div_ceil(1_000).max(1) as u64)
     }
 }
 
@@ -221,15 +221,15 @@ impl IntoResponse for Problem {
         if let Some(seconds) = self.retry_after_seconds() {
             headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }
-        if self.reason == Oddity::BodyTooSlow.facts().0 {
+        if self.reason == Oddity::BodyTooSlow.info().0 {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        plain(response)
+        with_nosniff(response)
     }
 }
 
 /// Adds the header that every response about a key carries.
-pub(super) fn plain(mut response: Response) -> Response {
+pub(super) fn with_nosniff(mut response: Response) -> Response {
     let nosniff = HeaderValue::from_static("nosniff");
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
     response

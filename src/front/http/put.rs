@@ -11,14 +11,14 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::asked::Asked;
 use super::body::{is_json, media_type, parsed};
-use super::handler::{Http, Shared, answered};
+use super::handler::{Http, Shared, respond};
 use super::idempotency::with_id;
 use super::json_version::VersionString;
 use super::path::{self, Parameters};
-use super::precondition::{self, etag, never};
+use super::precondition::{self, etag, never_matches};
 use super::problem::Problem;
+use super::request_head::RequestHead;
 use super::seconds;
 use super::value::{Text, given, one_value};
 use crate::front::FrontLimits;
@@ -28,30 +28,30 @@ use crate::service::{Execute, Operation};
 const TTL: &str = "ttl";
 
 pub(super) async fn put<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
-    answered(http.put(request).await)
+    respond(http.put(request).await)
 }
 
 impl<S: Execute> Http<S> {
     async fn put(&self, request: Request) -> Result<Response, Problem> {
         let (parts, body) = request.into_parts();
-        let asked = Asked::new(parts);
-        let head = match PutHead::of(self.limits(), &asked) {
-            Ok(head) => head,
+        let head = RequestHead::new(parts);
+        let options = match PutOptions::of(self.limits(), &head) {
+            Ok(options) => options,
             // Counted, and refused before the body is read.
-            Err(error) => return Err(self.refused(&asked, OperationKind::Set, error).await),
+            Err(error) => return Err(self.refused(&head, OperationKind::Set, error).await),
         };
-        let precondition::Asked::If(condition) = head.condition.clone() else {
-            return Err(never());
+        let precondition::Precondition::If(condition) = options.condition.clone() else {
+            return Err(never_matches());
         };
         let if_absent = condition == Condition::IfAbsent;
-        let bytes_max = match head.json {
+        let bytes_max = match options.json {
             true => self.limits().clients.message_max,
             false => self.limits().commands.value_max,
         };
-        let body = self.bodies.read(asked.headers(), body, bytes_max).await?;
-        let operation = head.operation(self.limits(), condition, body);
-        let checked = operation.and_then(|operation| with_id(&asked, operation));
-        let (version, created) = match self.run_one(&asked, OperationKind::Set, checked).await? {
+        let body = self.bodies.read(head.headers(), body, bytes_max).await?;
+        let operation = options.operation(self.limits(), condition, body);
+        let checked = operation.and_then(|operation| with_id(&head, operation));
+        let (version, created) = match self.run_one(&head, OperationKind::Set, checked).await? {
             ShardAnswer::Written(Reply::Set { version, created }) => (version, created),
             ShardAnswer::Written(Reply::ConditionFailed { current }) => {
                 let what = if if_absent { "If-None-Match" } else { "If-Match" };
@@ -68,19 +68,19 @@ impl<S: Execute> Http<S> {
 }
 
 /// The key and options of a PUT, from its path, query and headers.
-struct PutHead {
+struct PutOptions {
     key: Bytes,
-    condition: precondition::Asked,
+    condition: precondition::Precondition,
     json: bool,
     text: bool,
     expiry: Option<Expiry>,
 }
 
-impl PutHead {
-    fn of(limits: &FrontLimits, asked: &Asked) -> Result<Self, Error> {
-        let headers = asked.headers();
-        let key = path::key(limits, asked.uri())?;
-        let parameters = Parameters::of(asked.uri(), &[TTL])?;
+impl PutOptions {
+    fn of(limits: &FrontLimits, head: &RequestHead) -> Result<Self, Error> {
+        let headers = head.headers();
+        let key = path::key(limits, head.uri())?;
+        let parameters = Parameters::of(head.uri(), &[TTL])?;
         let in_query = parameters.text(TTL)?;
         let in_query = in_query.map(|text| seconds::expiry(limits, text)).transpose()?;
         let in_header = max_age(limits, headers)?;
@@ -92,7 +92,7 @@ impl PutHead {
             kind.len() > 5 && kind.as_bytes()[..5].eq_ignore_ascii_case(b"text/")
         });
         let condition = precondition::of_put(headers)?;
-        Ok(PutHead { key, condition, json, text, expiry: in_query.or(in_header) })
+        Ok(PutOptions { key, condition, json, text, expiry: in_query.or(in_header) })
     }
 
     fn operation(

@@ -10,30 +10,30 @@ const FREE_BYTES: usize = 64 * 1024;
 
 /// A number of bytes that all connections share.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct BufferBudget {
     bytes_max: usize,
     used: Arc<AtomicUsize>,
 }
 
 /// One connection's share of the budget; released on drop.
 #[derive(Debug)]
-pub(super) struct Share {
-    budget: Arc<Budget>,
+pub(super) struct BufferShare {
+    budget: Arc<BufferBudget>,
     held: usize,
 }
 
-impl Budget {
+impl BufferBudget {
     pub(super) fn new(bytes_max: usize, metrics: &Metrics) -> Arc<Self> {
-        Arc::new(Budget { bytes_max, used: metrics.budgets.used("resp_buffers", bytes_max) })
+        Arc::new(BufferBudget { bytes_max, used: metrics.budgets.used("resp_buffers", bytes_max) })
     }
 
     /// The share of a connection that holds nothing yet.
-    pub(super) fn share(self: &Arc<Self>) -> Share {
-        Share { budget: Arc::clone(self), held: 0 }
+    pub(super) fn share(self: &Arc<Self>) -> BufferShare {
+        BufferShare { budget: Arc::clone(self), held: 0 }
     }
 }
 
-impl Share {
+impl BufferShare {
     /// Sets the bytes that the connection holds. Returns false if the budget is exceeded: the connection must not
     /// grow its buffers then.
     pub(super) fn hold(&mut self, bytes: usize) -> bool {
@@ -51,7 +51,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for BufferShare {
     fn drop(&mut self) {
         self.hold(0);
     }
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn all_connections_share_one_number() {
-        let budget = Budget::new(100_000, &Metrics::new());
+        let budget = BufferBudget::new(100_000, &Metrics::new());
         let (mut one, mut other) = (budget.share(), budget.share());
         assert!(one.hold(FREE_BYTES + 60_000));
         assert!(other.hold(FREE_BYTES), "what every connection has is free");

@@ -29,14 +29,14 @@ pub(super) struct Clients {
     pub(super) pause: Pause,
     /// Command statistics of disconnected clients. parking_lot: as `by_id`, and always locked before it, so that a
     /// disconnecting client is counted exactly once.
-    left: Mutex<Usage>,
+    departed: Mutex<Usage>,
     started: Instant,
     /// Forty hexadecimal digits, drawn at the start.
     pub(super) run_id: String,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ends {
+pub(super) struct Endpoints {
     pub(super) peer: SocketAddr,
     /// `None` if the connection was gone before it could be asked.
     pub(super) local: Option<SocketAddr>,
@@ -47,19 +47,19 @@ pub(super) struct Ends {
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) id: u64,
-    ends: Ends,
+    endpoints: Endpoints,
     since: Instant,
     /// Milliseconds from `since` to its last command.
-    used_ms: AtomicU64,
+    active_ms: AtomicU64,
     /// Cancelled by `CLIENT KILL`, and when the node stops.
-    pub(super) over: CancellationToken,
+    pub(super) closing: CancellationToken,
     /// parking_lot: held for a copy, never across an await.
-    told: Mutex<Told>,
+    state: Mutex<ClientState>,
 }
 
 /// The sizes of a connection's buffers as last reported, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Holds {
+pub(super) struct BufferSizes {
     /// Read and not yet parsed.
     pub(super) input: usize,
     /// Free capacity of the input buffer.
@@ -71,12 +71,12 @@ pub(super) struct Holds {
     /// Replies not yet written.
     pub(super) output: usize,
     /// Capacity of the output buffer.
-    pub(super) output_room: usize,
+    pub(super) output_capacity: usize,
 }
 
 /// The state of a client that `CLIENT LIST` and `INFO` report.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Told {
+pub(super) struct ClientState {
     pub(super) name: String,
     pub(super) library: String,
     pub(super) library_version: String,
@@ -91,14 +91,14 @@ pub(super) struct Told {
     /// Empty before the first command, and after an unknown one.
     pub(super) last_command: &'static str,
     pub(super) usage: Usage,
-    holds: Holds,
+    buffers: BufferSizes,
     /// The peak of `BufferSizes::output`.
     output_peak: usize,
 }
 
 /// Keeps a client in the registry until dropped.
 #[derive(Debug)]
-pub(super) struct Listed {
+pub(super) struct Registration {
     clients: Arc<Clients>,
     pub(super) client: Arc<Client>,
 }
@@ -112,23 +112,23 @@ pub(super) struct Filter {
     /// `ip:port` that it connected to.
     pub(super) local: Option<String>,
     /// The filter names a client type that does not exist here.
-    pub(super) nobody: bool,
+    pub(super) match_none: bool,
 }
 
-impl Told {
-    fn hold(&mut self, holds: Holds) {
-        self.holds = holds;
-        self.output_peak = self.output_peak.max(holds.output);
+impl ClientState {
+    fn hold(&mut self, buffers: BufferSizes) {
+        self.buffers = buffers;
+        self.output_peak = self.output_peak.max(buffers.output);
     }
 }
 
 impl Filter {
-    fn means(&self, client: &Client) -> bool {
-        let Ends { peer, local, .. } = client.ends;
-        let is = |asked: &Option<String>, address: Option<SocketAddr>| {
-            asked.as_ref().is_none_or(|asked| address.is_some_and(|a| a.to_string() == *asked))
+    fn matches(&self, client: &Client) -> bool {
+        let Endpoints { peer, local, .. } = client.endpoints;
+        let is = |wanted: &Option<String>, address: Option<SocketAddr>| {
+            wanted.as_ref().is_none_or(|wanted| address.is_some_and(|a| a.to_string() == *wanted))
         };
-        !self.nobody
+        !self.match_none
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && is(&self.peer, Some(peer))
             && is(&self.local, local)
@@ -144,7 +144,7 @@ impl Default for Clients {
             commands: AtomicU64::new(0),
             rate: Rate::default(),
             pause: Pause::default(),
-            left: Mutex::default(),
+            departed: Mutex::default(),
             started: now(),
             run_id: format!("{high:032x}{low:08x}"),
         }
@@ -153,18 +153,22 @@ impl Default for Clients {
 
 impl Clients {
     /// Registers a new client. `stop` is cancelled when the node stops.
-    pub(super) fn add(self: &Arc<Self>, ends: Ends, stop: &CancellationToken) -> Listed {
+    pub(super) fn add(
+        self: &Arc<Self>,
+        endpoints: Endpoints,
+        stop: &CancellationToken,
+    ) -> Registration {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let client = Arc::new(Client {
             id,
-            ends,
+            endpoints,
             since: now(),
-            used_ms: AtomicU64::new(0),
-            over: stop.child_token(),
-            told: Mutex::default(),
+            active_ms: AtomicU64::new(0),
+            closing: stop.child_token(),
+            state: Mutex::default(),
         });
         self.by_id.lock().insert(id, Arc::clone(&client));
-        Listed { clients: Arc::clone(self), client }
+        Registration { clients: Arc::clone(self), client }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -182,31 +186,31 @@ impl Clients {
     }
 
     /// The clients that match, except those that are being closed.
-    fn those(&self, filter: &Filter) -> Vec<Arc<Client>> {
+    fn matching(&self, filter: &Filter) -> Vec<Arc<Client>> {
         let clients = self.by_id.lock();
-        let there = clients.values().filter(|client| !client.over.is_cancelled());
-        there.filter(|client| filter.means(client)).cloned().collect()
+        let open = clients.values().filter(|client| !client.closing.is_cancelled());
+        open.filter(|client| filter.matches(client)).cloned().collect()
     }
 
     /// One line a client.
     pub(super) fn list(&self, filter: &Filter) -> String {
-        self.those(filter).iter().map(|client| client.line()).collect()
+        self.matching(filter).iter().map(|client| client.line()).collect()
     }
 
     /// Closes the matching connections, except `own`. Returns their number, and whether `own` matches.
     pub(super) fn kill(&self, filter: &Filter, own: u64) -> (usize, bool) {
-        let (meant, others): (Vec<_>, Vec<_>) =
-            self.those(filter).into_iter().partition(|client| client.id == own);
-        others.iter().for_each(|client| client.over.cancel());
-        (others.len(), !meant.is_empty())
+        let (own_client, others): (Vec<_>, Vec<_>) =
+            self.matching(filter).into_iter().partition(|client| client.id == own);
+        others.iter().for_each(|client| client.closing.cancel());
+        (others.len(), !own_client.is_empty())
     }
 
     /// Command statistics of all clients since the start.
     pub(super) fn usage(&self) -> Usage {
-        let left = self.left.lock();
-        let mut usage = left.clone();
+        let departed = self.departed.lock();
+        let mut usage = departed.clone();
         for client in self.by_id.lock().values() {
-            usage.take(&mut client.told().usage);
+            usage.take(&mut client.state().usage);
         }
         usage
     }
@@ -217,51 +221,52 @@ fn millis(time: Duration) -> u64 {
 }
 
 impl Client {
-    pub(super) fn tell(&self, change: impl FnOnce(&mut Told)) {
-        change(&mut self.told.lock());
+    pub(super) fn update(&self, change: impl FnOnce(&mut ClientState)) {
+        change(&mut self.state.lock());
     }
 
-    pub(super) fn told(&self) -> Told {
-        self.told.lock().clone()
+    pub(super) fn state(&self) -> ClientState {
+        self.state.lock().clone()
     }
 
     /// Resets the client's idle time.
-    pub(super) fn used(&self) {
-        self.used_ms.store(millis(now() - self.since), Ordering::Relaxed);
+    pub(super) fn mark_active(&self) {
+        self.active_ms.store(millis(now() - self.since), Ordering::Relaxed);
     }
 
-    pub(super) fn holds(&self, holds: Holds) {
-        self.tell(|told| told.hold(holds));
+    pub(super) fn set_buffers(&self, buffers: BufferSizes) {
+        self.update(|state| state.hold(buffers));
     }
 
     /// Records the reply bytes that the client must read before its connection continues.
-    pub(super) fn is_sent(&self, output: usize) {
-        self.tell(|told| {
-            let output_room = told.holds.output_room.max(output);
-            told.hold(Holds { output, output_room, ..told.holds });
+    pub(super) fn set_output_bytes(&self, output: usize) {
+        self.update(|state| {
+            let output_capacity = state.buffers.output_capacity.max(output);
+            state.hold(BufferSizes { output, output_capacity, ..state.buffers });
         });
     }
 
     /// The client's line in `CLIENT LIST`, with the fields of Redis 7.0 in their order: client libraries refuse
     /// unknown fields. The newer `lib-name` and `lib-ver` appear only once set.
     pub(super) fn line(&self) -> String {
-        let told = self.told();
+        let state = self.state();
         let marks = [
-            (told.queued.is_some(), 'x'),
-            (told.blocked, 'b'),
-            (told.readonly, 'r'),
-            (told.no_evict, 'e'),
+            (state.queued.is_some(), 'x'),
+            (state.blocked, 'b'),
+            (state.readonly, 'r'),
+            (state.no_evict, 'e'),
         ];
         let marks: String = marks.into_iter().filter(|(is, _)| *is).map(|(_, mark)| mark).collect();
         let flags = if marks.is_empty() { "N" } else { marks.as_str() };
-        let command = if told.last_command.is_empty() { "NULL" } else { told.last_command };
-        let multi = told.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
-        let Ends { peer, local, fd } = self.ends;
+        let command = if state.last_command.is_empty() { "NULL" } else { state.last_command };
+        let multi = state.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
+        let Endpoints { peer, local, fd } = self.endpoints;
         let local = local.map(|local| local.to_string()).unwrap_or_default();
         let age_ms = millis(now() - self.since);
-        let idle_ms = age_ms.saturating_sub(self.used_ms.load(Ordering::Relaxed));
-        let Holds { input, input_free, arguments, queued, output, output_room: room } = told.holds;
-        let all = size_of::<Client>() + input + input_free + arguments + queued + room;
+        let idle_ms = age_ms.saturating_sub(self.active_ms.load(Ordering::Relaxed));
+        let BufferSizes { input, input_free, arguments, queued, output, output_capacity } =
+            state.buffers;
+        let all = size_of::<Client>() + input + input_free + arguments + queued + output_capacity;
         let (id, events) = (self.id, if output > 0 { "rw" } else { "r" });
         let mut line = String::new();
         // Writing into a string cannot fail. Replies are no list of buffers here: that is empty.
@@ -269,15 +274,15 @@ impl Client {
             line,
             "id={id} addr={peer} laddr={local} fd={fd} name={} age={} idle={} flags={flags} db=0 sub=0 \
              psub=0 ssub=0 multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={arguments} \
-             multi-mem={queued} rbs={room} rbp={} obl={output} oll=0 omem=0 tot-mem={all} \
+             multi-mem={queued} rbs={output_capacity} rbp={} obl={output} oll=0 omem=0 tot-mem={all} \
              events={events} cmd={command} user=default redir=-1 resp={}",
-            told.name,
+            state.name,
             age_ms / 1_000,
             idle_ms / 1_000,
-            told.output_peak,
-            told.protocol.number(),
+            state.output_peak,
+            state.protocol.number(),
         );
-        for (name, value) in [("lib-name", told.library), ("lib-ver", told.library_version)] {
+        for (name, value) in [("lib-name", state.library), ("lib-ver", state.library_version)] {
             if !value.is_empty() {
                 let _ = write!(line, " {name}={value}");
             }
@@ -287,11 +292,11 @@ impl Client {
     }
 }
 
-impl Drop for Listed {
+impl Drop for Registration {
     fn drop(&mut self) {
-        let mut left = self.clients.left.lock();
+        let mut departed = self.clients.departed.lock();
         self.clients.by_id.lock().remove(&self.client.id);
-        self.client.tell(|told| left.take(&mut told.usage));
+        self.client.update(|state| departed.take(&mut state.usage));
     }
 }
 
@@ -299,63 +304,69 @@ impl Drop for Listed {
 mod tests {
     use super::*;
 
-    fn ends(port: u16) -> Ends {
+    fn endpoints(port: u16) -> Endpoints {
         let local = Some(([127, 0, 0, 1], 7001).into());
-        Ends { peer: ([127, 0, 0, 1], port).into(), local, fd: 9 }
+        Endpoints { peer: ([127, 0, 0, 1], port).into(), local, fd: 9 }
     }
 
     /// go-redis refuses a name that it does not know, redis-py misses those that it reads as numbers.
     #[tokio::test]
     async fn a_line_has_the_fields_of_redis_in_their_order() {
         let clients = Arc::<Clients>::default();
-        let listed = clients.add(ends(1), &CancellationToken::new());
+        let registration = clients.add(endpoints(1), &CancellationToken::new());
         let names = |line: &str| -> Vec<String> {
             let fields = line.trim_end().split(' ').map(|field| field.split_once('=').unwrap().0);
             fields.map(str::to_owned).collect()
         };
         let of_redis = "id addr laddr fd name age idle flags db sub psub ssub multi qbuf qbuf-free argv-mem \
                         multi-mem rbs rbp obl oll omem tot-mem events cmd user redir resp";
-        assert_eq!(names(&listed.client.line()), of_redis.split(' ').collect::<Vec<_>>());
-        listed.client.tell(|told| told.library = "lib".to_owned());
-        assert!(listed.client.line().ends_with(" resp=2 lib-name=lib\n"));
-        assert!(listed.client.line().contains(" addr=127.0.0.1:1 laddr=127.0.0.1:7001 fd=9 "));
-        let line = listed.client.line();
+        assert_eq!(names(&registration.client.line()), of_redis.split(' ').collect::<Vec<_>>());
+        registration.client.update(|state| state.library = "lib".to_owned());
+        assert!(registration.client.line().ends_with(" resp=2 lib-name=lib\n"));
+        assert!(
+            registration.client.line().contains(" addr=127.0.0.1:1 laddr=127.0.0.1:7001 fd=9 ")
+        );
+        let line = registration.client.line();
         assert!(line.contains(" flags=N ") && line.contains(" cmd=NULL "), "{line}");
-        listed.client.tell(|told| {
-            told.queued = Some(0);
-            told.no_evict = true;
+        registration.client.update(|state| {
+            state.queued = Some(0);
+            state.no_evict = true;
         });
-        assert!(listed.client.line().contains(" flags=xe "));
+        assert!(registration.client.line().contains(" flags=xe "));
     }
 
     #[tokio::test]
     async fn filters_choose_and_who_was_killed_is_gone_at_once() {
         let (clients, stop) = (Arc::<Clients>::default(), CancellationToken::new());
-        let listed: Vec<Listed> = (1..=4).map(|port| clients.add(ends(port), &stop)).collect();
+        let registration: Vec<Registration> =
+            (1..=4).map(|port| clients.add(endpoints(port), &stop)).collect();
         let ids = |filter: &Filter| -> Vec<u64> {
-            clients.those(filter).iter().map(|client| client.id).collect()
+            clients.matching(filter).iter().map(|client| client.id).collect()
         };
         let peer = |text: &str| Filter { peer: Some(text.to_owned()), ..Filter::default() };
         let of =
             |ids: &[u64]| Filter { ids: Some(ids.iter().copied().collect()), ..Filter::default() };
         assert_eq!(ids(&Filter::default()), [1, 2, 3, 4]);
-        assert!(ids(&Filter { nobody: true, ..Filter::default() }).is_empty());
+        assert!(ids(&Filter { match_none: true, ..Filter::default() }).is_empty());
         assert_eq!(ids(&of(&[9, 3, 1])), [1, 3]);
         assert_eq!(ids(&peer("127.0.0.1:2")), [2]);
         assert!(ids(&peer("127.0.0.1:20")).is_empty());
         assert_eq!(clients.kill(&of(&[1, 2, 9]), 2), (1, true));
-        assert!(listed[0].client.over.is_cancelled() && !listed[1].client.over.is_cancelled());
+        assert!(
+            registration[0].client.closing.is_cancelled()
+                && !registration[1].client.closing.is_cancelled()
+        );
         assert_eq!(ids(&Filter::default()), [2, 3, 4]);
         stop.cancel();
-        assert!(listed[1].client.over.is_cancelled());
+        assert!(registration[1].client.closing.is_cancelled());
     }
 
     #[tokio::test]
     async fn what_clients_called_is_known_when_they_have_left() {
         let (clients, stop) = (Arc::<Clients>::default(), CancellationToken::new());
         for port in 1..=3 {
-            let listed = clients.add(ends(port), &stop);
-            listed.client.tell(|told| told.usage.of("get").calls += 1);
+            let registration = clients.add(endpoints(port), &stop);
+            registration.client.update(|state| state.usage.of("get").calls += 1);
             assert_eq!(clients.usage().sorted()[0].1.calls, u64::from(port));
         }
         assert_eq!(clients.usage().sorted()[0].1.calls, 3);

@@ -28,7 +28,7 @@ pub struct Command {
 /// Longest command name that a lookup accepts, bytes.
 const NAME_BYTES_MAX: usize = 32;
 /// Most bytes of an argument that an error quotes (`%.128s` in Redis).
-const SHOWN_BYTES_MAX: usize = 128;
+const QUOTED_BYTES_MAX: usize = 128;
 
 impl Command {
     /// Checks the number of arguments, including the command name.
@@ -62,8 +62,8 @@ impl Command {
         }
         if self.counts_keys() {
             let count = std::str::from_utf8(&args[1]).ok().and_then(|text| text.parse().ok());
-            let words = count.and_then(|count: usize| args[2..].get(..count.checked_mul(2)?));
-            return words.unwrap_or_default().iter().step_by(2).collect();
+            let pairs = count.and_then(|count: usize| args[2..].get(..count.checked_mul(2)?));
+            return pairs.unwrap_or_default().iter().step_by(2).collect();
         }
         let count = i64::try_from(args.len()).unwrap_or(i64::MAX);
         let last = i64::from(self.last_key);
@@ -125,12 +125,12 @@ impl Command {
     pub fn named(&'static self, args: &[Bytes]) -> Result<&'static Command, RespValue> {
         // A command with a key is no container, which spares `GET` and `SET` the search.
         let is_container = || self.first_key == 0 && self.subcommands().next().is_some();
-        let Some(word) = args.get(1).filter(|_| is_container()) else {
+        let Some(arg) = args.get(1).filter(|_| is_container()) else {
             return Ok(self);
         };
         let named =
-            |sub: &&Command| sub.name.as_bytes()[self.name.len() + 1..].eq_ignore_ascii_case(word);
-        self.subcommands().find(named).ok_or_else(|| self.unknown(word))
+            |sub: &&Command| sub.name.as_bytes()[self.name.len() + 1..].eq_ignore_ascii_case(arg);
+        self.subcommands().find(named).ok_or_else(|| self.unknown(arg))
     }
 
     /// Whether argument `at` is a key, for any number of arguments. Index 0 is the command name.
@@ -146,22 +146,22 @@ impl Command {
     }
 
     /// Redis's error for an unknown subcommand.
-    fn unknown(&self, word: &[u8]) -> RespValue {
-        let (word, name) = (shown(word), self.name.to_ascii_uppercase());
-        RespValue::error(format!("ERR unknown subcommand '{word}'. Try {name} HELP."))
+    fn unknown(&self, arg: &[u8]) -> RespValue {
+        let (arg, name) = (printable(arg), self.name.to_ascii_uppercase());
+        RespValue::error(format!("ERR unknown subcommand '{arg}'. Try {name} HELP."))
     }
 }
 
 /// An argument as an error quotes it: truncated, on one line.
-pub fn shown(word: &[u8]) -> String {
-    let end = word.iter().position(|byte| *byte == 0).unwrap_or(word.len());
-    let text = String::from_utf8_lossy(&word[..end.min(SHOWN_BYTES_MAX)]);
+pub fn printable(arg: &[u8]) -> String {
+    let end = arg.iter().position(|byte| *byte == 0).unwrap_or(arg.len());
+    let text = String::from_utf8_lossy(&arg[..end.min(QUOTED_BYTES_MAX)]);
     text.replace(['\r', '\n'], " ")
 }
 
 /// Whether `name` is a Redis command that this server does not implement. Ignores case.
-pub fn is_of_redis_alone(name: &[u8]) -> bool {
-    NOT_HERE.iter().any(|other| other.as_bytes().eq_ignore_ascii_case(name))
+pub fn is_unsupported(name: &[u8]) -> bool {
+    UNSUPPORTED.iter().any(|other| other.as_bytes().eq_ignore_ascii_case(name))
 }
 
 macro_rules! commands {
@@ -310,7 +310,7 @@ pub const SUBCOMMANDS: &[Command] = commands! {
 
 /// The commands of Redis 7.0 that this server does not implement.
 #[rustfmt::skip]
-pub const NOT_HERE: &[&str] = &[
+pub const UNSUPPORTED: &[&str] = &[
     "acl", "bgrewriteaof", "bgsave", "bitcount", "bitfield", "bitfield_ro", "bitop", "bitpos",
     "blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin", "dump",
     "eval", "eval_ro", "evalsha", "evalsha_ro", "failover", "fcall", "fcall_ro", "function",
@@ -349,11 +349,11 @@ mod tests {
         }
         for command in COMMANDS {
             assert_eq!(find(command.name.to_uppercase().as_bytes()), Some(command));
-            assert!(!is_of_redis_alone(command.name.as_bytes()));
+            assert!(!is_unsupported(command.name.as_bytes()));
         }
         assert_eq!(find(b"nothing"), None);
         assert_eq!(find(&[b'g'; NAME_BYTES_MAX + 1]), None);
-        assert!(is_of_redis_alone(b"LPush"));
+        assert!(is_unsupported(b"LPush"));
     }
 
     #[test]

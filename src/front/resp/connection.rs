@@ -14,13 +14,13 @@ use raftcache_core::codec::resp::parse::{Parsed, Parser, ProtocolError};
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::Reason;
 
-use super::budget::Share;
-use super::clients::{Ends, Holds};
-use super::fault::fault;
+use super::action::Action;
+use super::budget::BufferShare;
+use super::clients::{BufferSizes, Endpoints};
+use super::error_reply::error_reply;
 use super::pipeline::Pipeline;
 use super::session::Session;
 use super::shared::Resp;
-use super::turn::Turn;
 use super::wire::{Event, Wire};
 use super::{dispatch, server};
 use crate::front::socket::activity::Activity;
@@ -28,15 +28,15 @@ use crate::front::socket::connection::Connection;
 use crate::runtime::clock::{Instant, now};
 use crate::service::Execute;
 
-pub(super) struct Connected<S> {
+pub(super) struct RespConnection<S> {
     resp: Arc<Resp<S>>,
     activity: Arc<Activity>,
     wire: Wire,
     parser: Parser,
     session: Session,
-    share: Share,
+    share: BufferShare,
     /// Bytes of the batch of commands being executed.
-    taken_up: usize,
+    batch_bytes: usize,
     /// As reported to `activity`: a command is executing, or a reply is unsent.
     busy: bool,
 }
@@ -45,7 +45,7 @@ pub(super) struct Connected<S> {
 const REFUSED_LINGER: Duration = Duration::from_secs(1);
 
 /// Why a connection ends.
-enum End {
+enum Exit {
     /// All replies are sent.
     Done,
     /// A protocol error or an exceeded limit, with the error reply.
@@ -56,36 +56,36 @@ enum End {
     Killed,
 }
 
-impl<S: Execute> Connected<S> {
+impl<S: Execute> RespConnection<S> {
     pub(super) fn new(resp: Arc<Resp<S>>, socket: Connection, peer: SocketAddr) -> Self {
-        let activity = socket.visitor().0;
+        let activity = socket.handle().0;
         let parser = Parser::new(resp.front.limits.resp.command);
-        let ends = Ends { peer, local: socket.local_address(), fd: socket.descriptor() };
-        let listed = resp.clients.add(ends, &resp.cancel);
-        let session = Session::new(listed, resp.front.limits.resp.redirect);
+        let endpoints = Endpoints { peer, local: socket.local_address(), fd: socket.descriptor() };
+        let registration = resp.clients.add(endpoints, &resp.cancel);
+        let session = Session::new(registration, resp.front.limits.resp.redirect);
         let share = resp.budget.share();
         let wire = Wire::new(socket);
-        Connected { resp, activity, wire, parser, session, share, taken_up: 0, busy: false }
+        RespConnection { resp, activity, wire, parser, session, share, batch_bytes: 0, busy: false }
     }
 
     /// Serves the client until it leaves, breaks the protocol, or the front end closes.
     pub(super) async fn serve(mut self) {
         let end = match self.work().await {
-            Ok(End::Stopped) => self.refuse_the_rest().await,
+            Ok(Exit::Stopped) => self.refuse_the_rest().await,
             end => end,
         };
         if let Ok(end) = end {
             let limits = &self.resp.front.limits;
             let timeout = match end {
-                End::Refused(text) => {
+                Exit::Refused(text) => {
                     self.wire.output.put(RespValue::Error(text), self.session.protocol);
                     Some(REFUSED_LINGER)
                 }
                 // Replies may be in transit, and further input must not reset the connection.
-                End::Done if self.busy => Some(limits.clients.stall_timeout),
-                End::Stopped if self.busy => Some(limits.shutdown.quiet),
-                End::Done | End::Stopped => None,
-                End::Killed => return self.set_busy(false),
+                Exit::Done if self.busy => Some(limits.clients.stall_timeout),
+                Exit::Stopped if self.busy => Some(limits.shutdown.quiet),
+                Exit::Done | Exit::Stopped => None,
+                Exit::Killed => return self.set_busy(false),
             };
             // Closing fails if the client is gone.
             if self.wire.close().await.is_ok()
@@ -99,50 +99,50 @@ impl<S: Execute> Connected<S> {
         self.set_busy(false);
     }
 
-    async fn work(&mut self) -> io::Result<End> {
+    async fn work(&mut self) -> io::Result<Exit> {
         let resp = Arc::clone(&self.resp);
         let output_bytes_max = resp.front.limits.resp.output_size_max;
-        let over = self.session.listed.client.over.clone();
+        let closing = self.session.registration.client.closing.clone();
         // From the second round on, buffered input has waited for its own client, not for the node.
         let mut since = now();
         loop {
-            if over.is_cancelled() {
-                return Ok(self.over());
+            if closing.is_cancelled() {
+                return Ok(self.exit_reason());
             }
-            let (requests, fault) = self.parse();
+            let (requests, broken) = self.parse();
             if requests.is_empty() {
-                if let Some(fault) = fault {
-                    return Ok(End::Refused(fault.reply()));
+                if let Some(broken) = broken {
+                    return Ok(Exit::Refused(broken.reply()));
                 }
                 if self.wire.output.is_empty() {
                     self.set_busy(false);
                 }
-                self.wire.rest();
-                let half = !(self.parser.is_between() && self.wire.input.is_empty());
-                self.activity.half_read(half);
+                self.wire.shrink_input();
+                let partial = !(self.parser.is_between() && self.wire.input.is_empty());
+                self.activity.set_partial_request(partial);
                 let next = self.wire.next(output_bytes_max);
-                match over.run_until_cancelled(next).await.transpose()? {
-                    None => return Ok(self.over()),
-                    Some(Event::End) => return Ok(End::Done),
-                    Some(Event::Read | Event::ReplyBudget) => since = self.activity.read_at(),
+                match closing.run_until_cancelled(next).await.transpose()? {
+                    None => return Ok(self.exit_reason()),
+                    Some(Event::End) => return Ok(Exit::Done),
+                    Some(Event::Read | Event::Drained) => since = self.activity.read_at(),
                 }
-                if let Some(end) = self.room().await? {
+                if let Some(end) = self.wait_for_capacity().await? {
                     return Ok(end);
                 }
                 continue;
             }
-            self.activity.half_read(false);
+            self.activity.set_partial_request(false);
             self.set_busy(true);
             let end = self.answer(requests.into(), &mut since).await?;
-            self.taken_up = 0;
+            self.batch_bytes = 0;
             if let Some(end) = end {
                 return Ok(end);
             }
-            if let Some(fault) = fault {
-                return Ok(End::Refused(fault.reply()));
+            if let Some(broken) = broken {
+                return Ok(Exit::Refused(broken.reply()));
             }
-            if self.session.leaving {
-                return Ok(End::Done);
+            if self.session.close_after_reply {
+                return Ok(Exit::Done);
             }
         }
     }
@@ -152,36 +152,36 @@ impl<S: Execute> Connected<S> {
         &mut self,
         mut requests: VecDeque<Parsed>,
         since: &mut Instant,
-    ) -> io::Result<Option<End>> {
+    ) -> io::Result<Option<Exit>> {
         let resp = Arc::clone(&self.resp);
-        let (client, clients) = (Arc::clone(&self.session.listed.client), &resp.clients);
-        client.used();
+        let (client, clients) = (Arc::clone(&self.session.registration.client), &resp.clients);
+        client.mark_active();
         clients.rate.add(requests.len(), clients.uptime_ms());
         while let Some(first) = requests.front() {
             let mut behind = VecDeque::new();
-            if clients.pause.is_on() && !client.over.is_cancelled() {
-                let waits = now();
+            if clients.pause.is_on() && !client.closing.is_cancelled() {
+                let waiting = now();
                 let passed =
-                    client.over.run_until_cancelled(clients.pause.pass(&self.session, first));
+                    client.closing.run_until_cancelled(clients.pause.pass(&self.session, first));
                 tokio::select! {
                     biased;
                     _ = passed => {}
                     // The client is gone: drop its commands.
-                    () = self.wire.left() => return self.wire.check().map(|()| Some(End::Killed)),
+                    () = self.wire.closed() => return self.wire.check().map(|()| Some(Exit::Killed)),
                 }
-                if now() > waits {
+                if now() > waiting {
                     // Time spent paused is not queueing delay.
                     *since = now();
                 }
                 // During a pause, commands are checked one by one.
                 behind = requests.split_off(1);
             }
-            if client.over.is_cancelled() {
+            if client.closing.is_cancelled() {
                 requests.extend(behind);
                 if resp.cancel.is_cancelled() {
                     self.refuse_all(requests);
                 }
-                return Ok(Some(self.over()));
+                return Ok(Some(self.exit_reason()));
             }
             let (began, activity) = (now(), Some(&*self.activity));
             let arrived = self.activity.read_at().max(*since);
@@ -192,11 +192,11 @@ impl<S: Execute> Connected<S> {
             *since = now();
             self.session.usage.took(*since - began);
             let usage = &mut self.session.usage;
-            client.tell(|told| told.usage.take(usage));
-            if self.session.leaving {
+            client.update(|state| state.usage.take(usage));
+            if self.session.close_after_reply {
                 break;
             }
-            if let Some(end) = self.room().await? {
+            if let Some(end) = self.wait_for_capacity().await? {
                 return Ok(Some(end));
             }
         }
@@ -204,36 +204,36 @@ impl<S: Execute> Connected<S> {
     }
 
     /// Why the server closes the connection.
-    fn over(&self) -> End {
-        if self.resp.cancel.is_cancelled() { End::Stopped } else { End::Killed }
+    fn exit_reason(&self) -> Exit {
+        if self.resp.cancel.is_cancelled() { Exit::Stopped } else { Exit::Killed }
     }
 
     /// At shutdown, refuses the commands that the client has sent or is sending, so that it knows that none was
     /// applied. A client may still ask for the slots before it moves to another node. Returns once the client is
     /// silent for `shutdown.quiet`.
-    async fn refuse_the_rest(&mut self) -> io::Result<End> {
+    async fn refuse_the_rest(&mut self) -> io::Result<Exit> {
         let limits = self.resp.front.limits;
-        let (mut told, opened) = (false, now() + limits.shutdown.quiet);
+        let (mut notified, opened) = (false, now() + limits.shutdown.quiet);
         loop {
             let (requests, broken) = self.parse();
             let silent = requests.is_empty();
-            told |= self.refuse_all(requests) || (!silent && now() >= opened);
-            if told {
+            notified |= self.refuse_all(requests) || (!silent && now() >= opened);
+            if notified {
                 self.set_busy(true);
             }
             if let Some(broken) = broken {
-                return Ok(End::Refused(broken.reply()));
+                return Ok(Exit::Refused(broken.reply()));
             }
             let between = self.parser.is_between() && self.wire.input.is_empty();
-            if silent && told && between {
-                return Ok(End::Stopped);
+            if silent && notified && between {
+                return Ok(Exit::Stopped);
             }
             let next = self.wire.next(limits.resp.output_size_max);
             let event = tokio::time::timeout(limits.shutdown.quiet, next).await.ok().transpose()?;
             if event == Some(Event::End) || (event.is_none() && self.wire.output.is_empty()) {
-                return Ok(End::Stopped);
+                return Ok(Exit::Stopped);
             }
-            if let Some(end) = self.room().await? {
+            if let Some(end) = self.wait_for_capacity().await? {
                 return Ok(end);
             }
         }
@@ -245,15 +245,15 @@ impl<S: Execute> Connected<S> {
         let mut refused = false;
         for request in requests {
             let silent = self.session.begin();
-            let reply = match dispatch::take_up(&self.resp, &mut self.session, request) {
-                Turn::Reply(reply) => reply,
-                Turn::Switch(switch) => switch(&mut self.session),
-                Turn::Info(words) => server::info(&self.resp, &words),
-                Turn::Plan(..) | Turn::Watch(_) | Turn::Exec | Turn::Sleep(_) => {
+            let reply = match dispatch::dispatch(&self.resp, &mut self.session, request) {
+                Action::Reply(reply) => reply,
+                Action::Switch(switch) => switch(&mut self.session),
+                Action::Info(args) => server::info(&self.resp, &args),
+                Action::Plan(..) | Action::Watch(_) | Action::Exec | Action::Sleep(_) => {
                     refused = true;
                     // Commands after a refused `EXEC` must not be queued.
                     self.session.queue = None;
-                    fault(&Reason::Stopping.into())
+                    error_reply(&Reason::Stopping.into())
                 }
             };
             if !silent {
@@ -268,75 +268,75 @@ impl<S: Execute> Connected<S> {
     fn parse(&mut self) -> (Vec<Parsed>, Option<ProtocolError>) {
         let limits = &self.resp.front.limits;
         let mut requests = Vec::new();
-        self.taken_up = 0;
+        self.batch_bytes = 0;
         while requests.len() < limits.resp.pipeline_commands_max
-            && self.taken_up < limits.commands.transaction_size_max
+            && self.batch_bytes < limits.commands.transaction_size_max
         {
             match self.parser.next(&mut self.wire.input) {
                 Ok(Some(request)) => {
-                    self.taken_up += request.bytes();
+                    self.batch_bytes += request.bytes();
                     requests.push(request);
                 }
                 Ok(None) => break,
-                Err(fault) => return (requests, Some(fault)),
+                Err(broken) => return (requests, Some(broken)),
             }
         }
         (requests, None)
     }
 
     /// Waits until the connection may hold more.
-    async fn room(&mut self) -> io::Result<Option<End>> {
+    async fn wait_for_capacity(&mut self) -> io::Result<Option<Exit>> {
         let output_bytes_max = self.resp.front.limits.resp.output_size_max;
-        let over = self.session.listed.client.over.clone();
+        let closing = self.session.registration.client.closing.clone();
         loop {
             let within = self.hold();
-            let room = within && self.activity.replies().has_room();
-            let waits = self.wire.output.len();
-            if waits == 0 && !within && !self.parser.is_between() {
+            let has_budget = within && self.activity.replies().has_room();
+            let waiting = self.wire.output.len();
+            if waiting == 0 && !within && !self.parser.is_between() {
                 return Ok(Some(self.refuse()));
             }
-            if waits <= output_bytes_max && (room || waits == 0) {
+            if waiting <= output_bytes_max && (has_budget || waiting == 0) {
                 return Ok(None);
             }
             // If the shared budget is exhausted, drain the output completely.
-            let line = if room { output_bytes_max } else { 0 };
+            let bytes_max = if has_budget { output_bytes_max } else { 0 };
             let drained = async {
-                match line {
-                    0 => self.wire.drain().await.map(|()| Event::ReplyBudget),
-                    line => self.wire.next(line).await,
+                match bytes_max {
+                    0 => self.wire.drain().await.map(|()| Event::Drained),
+                    bytes_max => self.wire.next(bytes_max).await,
                 }
             };
-            match over.run_until_cancelled(drained).await.transpose()? {
+            match closing.run_until_cancelled(drained).await.transpose()? {
                 Some(_) => {}
                 // Send the finished replies before the node stops. `clients.stall_timeout` bounds the wait.
                 None if self.resp.cancel.is_cancelled() => self.wire.drain().await?,
-                None => return Ok(Some(End::Killed)),
+                None => return Ok(Some(Exit::Killed)),
             }
         }
     }
 
     /// Refuses a partial command that exceeds the shared buffer budget.
-    fn refuse(&self) -> End {
+    fn refuse(&self) -> Exit {
         self.resp.metrics.refused.with_label_values(&["resp_buffers"]).inc();
         let limit = self.resp.front.limits.resp.buffers_size_max;
-        let what = "what half commands hold (resp.buffers_size_max)";
-        End::Refused(format!("TRYAGAIN {what} is at its limit of {limit}"))
+        let what = "memory for partial commands (resp.buffers_size_max)";
+        Exit::Refused(format!("TRYAGAIN {what} is at its limit of {limit}"))
     }
 
     /// Reports the connection's buffer sizes. Returns false if the shared budget is exceeded.
     fn hold(&mut self) -> bool {
-        let (wire, client) = (&self.wire, &self.session.listed.client);
+        let (wire, client) = (&self.wire, &self.session.registration.client);
         let (input, output) = (wire.input.len(), wire.output.len());
         let (arguments, queued) = (self.parser.held_bytes(), self.session.held_bytes());
-        client.holds(Holds {
+        client.set_buffers(BufferSizes {
             input,
             input_free: wire.input.capacity() - input,
             arguments,
             queued,
             output,
-            output_room: wire.output.room(),
+            output_capacity: wire.output.room(),
         });
-        self.share.hold(input + arguments + queued + self.taken_up)
+        self.share.hold(input + arguments + queued + self.batch_bytes)
     }
 
     fn set_busy(&mut self, busy: bool) {

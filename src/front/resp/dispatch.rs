@@ -6,11 +6,11 @@ use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::Consistency;
 use raftcache_core::types::units::time::millis;
 
-use super::command_table::{self, Command, shown};
+use super::action::Action;
+use super::command_table::{self, Command, printable};
 use super::plan::{Context, Plan};
-use super::session::{Session, own};
+use super::session::{Session, detach};
 use super::shared::Resp;
-use super::turn::Turn;
 use super::{commands, redirect, server};
 use crate::front::FrontLimits;
 use crate::service::Execute;
@@ -19,30 +19,34 @@ use crate::service::Execute;
 const UNKNOWN_ARGUMENTS_BYTES_MAX: usize = 128;
 
 /// Looks up and checks one command, and returns the action that it needs.
-pub(super) fn take_up<S: Execute>(resp: &Resp<S>, session: &mut Session, request: Parsed) -> Turn {
+pub(super) fn dispatch<S: Execute>(
+    resp: &Resp<S>,
+    session: &mut Session,
+    request: Parsed,
+) -> Action {
     resp.clients.commands.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     session.command = "";
     let args = match request {
         Parsed::Words(args) => args,
         Parsed::Refused(refusal) => {
             resp.metrics.refused.with_label_values(&["resp_command"]).inc();
-            return refuse(session, past_limit(&resp.front.limits, &refusal));
+            return refuse(session, over_limit(&resp.front.limits, &refusal));
         }
     };
     let command = match command_table::resolve(&args) {
         Some(Ok(command)) => command,
-        Some(Err(error)) => return ill_formed(session, &args, error),
+        Some(Err(error)) => return refuse_malformed(session, &args, error),
         None => {
             // A cross-protocol request from a web page: close the connection, as Redis does.
             let http = |name: &Bytes| {
                 name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
             };
-            session.leaving |= args.first().is_some_and(http);
-            session.listed.client.tell(|told| told.last_command = "");
+            session.close_after_reply |= args.first().is_some_and(http);
+            session.registration.client.update(|state| state.last_command = "");
             return refuse(session, unknown(&args));
         }
     };
-    session.listed.client.tell(|told| told.last_command = command.name);
+    session.registration.client.update(|state| state.last_command = command.name);
     if let Some(error) = redirect::check(resp, session, command, &args) {
         session.usage.of(command.name).rejected += 1;
         return refuse(session, error);
@@ -51,21 +55,21 @@ pub(super) fn take_up<S: Execute>(resp: &Resp<S>, session: &mut Session, request
     if session.queue.is_some() && !is_immediate(command) {
         return queue(resp, session, command, args);
     }
-    now(resp, session, command, args)
+    call(resp, session, command, args)
 }
 
 /// Calls a checked command, outside `MULTI` or from `EXEC`.
-pub(super) fn now<S: Execute>(
+pub(super) fn call<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
     command: &'static Command,
     args: Vec<Bytes>,
-) -> Turn {
+) -> Action {
     session.usage.of(command.name).calls += 1;
     let consistency = consistency(resp, session, command);
     match planned(resp, consistency, &args) {
-        Some(Ok(plan)) => Turn::Plan(plan, consistency),
-        Some(Err(error)) => Turn::Reply(error),
+        Some(Ok(plan)) => Action::Plan(plan, consistency),
+        Some(Err(error)) => Action::Reply(error),
         None => server::run(resp, session, command, args),
     }
 }
@@ -94,19 +98,19 @@ fn is_immediate(command: &Command) -> bool {
     matches!(command.name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
 }
 
-fn refuse(session: &mut Session, error: RespValue) -> Turn {
-    session.spoil();
-    Turn::Reply(error)
+fn refuse(session: &mut Session, error: RespValue) -> Action {
+    session.mark_dirty();
+    Action::Reply(error)
 }
 
 /// Refuses a known command with a wrong arity or an unknown subcommand. A malformed `EXEC` still discards its
 /// transaction, as in Redis.
-fn ill_formed(session: &mut Session, args: &[Bytes], error: RespValue) -> Turn {
+fn refuse_malformed(session: &mut Session, args: &[Bytes], error: RespValue) -> Action {
     let container = args.first().and_then(|name| command_table::find(name));
     // None where there is no such subcommand: nothing is counted then.
     let command = container.and_then(|container| container.named(args).ok());
     let name = command.map_or("", |command| command.name);
-    session.listed.client.tell(|told| told.last_command = name);
+    session.registration.client.update(|state| state.last_command = name);
     if command.is_some() {
         session.usage.of(name).rejected += 1;
     }
@@ -115,14 +119,14 @@ fn ill_formed(session: &mut Session, args: &[Bytes], error: RespValue) -> Turn {
             session.queue = None;
             session.unwatch();
             let why = text.strip_prefix("ERR ").unwrap_or(&text);
-            Turn::error(format!("EXECABORT Transaction discarded because of: {why}"))
+            Action::error(format!("EXECABORT Transaction discarded because of: {why}"))
         }
         error => refuse(session, error),
     }
 }
 
 /// The error for a command over a limit. It names the limit.
-fn past_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
+fn over_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
     let (of_command, of_data) = (&limits.resp.command, &limits.commands);
     RespValue::error(match refusal {
         OverLimit::Words { count } => {
@@ -156,11 +160,11 @@ fn queue<S: Execute>(
     session: &mut Session,
     command: &'static Command,
     args: Vec<Bytes>,
-) -> Turn {
+) -> Action {
     let limits = &resp.front.limits.commands;
     let bytes = args.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
     let plan = planned(resp, consistency(resp, session, command), &args);
-    let Some(queue) = &mut session.queue else { return Turn::error("ERR EXEC without MULTI") };
+    let Some(queue) = &mut session.queue else { return Action::error("ERR EXEC without MULTI") };
     let refused = match &plan {
         Some(Ok(Plan::Operation { .. } | Plan::Procedure(_))) => Some(format!(
             "ERR '{}' cannot be part of a transaction here: it is no operation on keys of one shard",
@@ -186,22 +190,22 @@ fn queue<S: Execute>(
     }
     queue.bytes += bytes;
     queue.writes |= command.flags.contains(&"write");
-    queue.requests.push(args.into_iter().map(own).collect());
-    session.tell_queued();
-    Turn::Reply(RespValue::Simple("QUEUED"))
+    queue.requests.push(args.into_iter().map(detach).collect());
+    session.publish_queued();
+    Action::Reply(RespValue::Simple("QUEUED"))
 }
 
 /// The error for an unknown command: Redis's text, or ours for a Redis command that is not implemented.
 fn unknown(args: &[Bytes]) -> RespValue {
     let Some((name, rest)) = args.split_first() else { return RespValue::error("ERR no command") };
-    if command_table::is_of_redis_alone(name) {
-        let name = shown(name).to_ascii_uppercase();
+    if command_table::is_unsupported(name) {
+        let name = printable(name).to_ascii_uppercase();
         return RespValue::error(format!(
             "ERR '{name}' is not served: this cache holds strings, with counters, expiry, scans and \
              transactions over them; COMMAND LIST names what there is"
         ));
     }
-    let mut text = format!("ERR unknown command '{}', with args beginning with: ", shown(name));
+    let mut text = format!("ERR unknown command '{}', with args beginning with: ", printable(name));
     let begin = text.len();
     for argument in rest {
         let left = UNKNOWN_ARGUMENTS_BYTES_MAX.saturating_sub(text.len() - begin);
@@ -209,7 +213,7 @@ fn unknown(args: &[Bytes]) -> RespValue {
             break;
         }
         // Convert only the bytes that are quoted.
-        let part = shown(&argument[..argument.len().min(left)]);
+        let part = printable(&argument[..argument.len().min(left)]);
         text.push('\'');
         text.push_str(&part);
         text.push_str("' ");

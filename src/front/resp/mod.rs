@@ -4,14 +4,14 @@
 //! batches. [`commands`] holds the data commands, and [`server`] the connection, server and cluster commands.
 //! [`command_table`] lists them all.
 
+mod action;
 mod budget;
 mod clients;
 pub mod command_table;
 pub mod commands;
 mod connection;
 mod dispatch;
-pub mod fault;
-mod outlet;
+pub mod error_reply;
 mod parts;
 mod pause;
 mod pending;
@@ -20,13 +20,13 @@ pub mod plan;
 pub mod procedure;
 mod rate;
 mod redirect;
+mod reply_sink;
 pub mod resp_options;
 pub mod resp_server;
 mod server;
 mod session;
 mod shared;
 mod transaction;
-mod turn;
 mod usage;
 mod wire;
 

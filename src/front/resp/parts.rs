@@ -11,16 +11,16 @@ use bytes::Bytes;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{Command, Error, ShardAnswer, TransactionStep};
 
-use super::pending::lacking;
+use super::pending::missing_result;
 use crate::reply_budget::{ANSWER_OVERHEAD_BYTES, is_left_out};
 
-type Answered = Result<ShardAnswer, Error>;
+type StepResult = Result<ShardAnswer, Error>;
 
 /// The steps and results of the commands being executed.
-pub(super) struct Work {
+pub(super) struct StepBatch {
     steps: Vec<TransactionStep>,
     /// One for each step; `None` until it was done.
-    results: Vec<Option<Answered>>,
+    results: Vec<Option<StepResult>>,
     /// The steps of each command that has any, from the first whose results were not taken.
     commands: VecDeque<Range<usize>>,
 }
@@ -28,16 +28,16 @@ pub(super) struct Work {
 /// The steps of one request.
 pub(super) struct Part {
     pub(super) steps: Vec<TransactionStep>,
-    /// Their indices in `Work`, ascending.
-    places: Vec<usize>,
+    /// Their indices in `StepBatch`, ascending.
+    indices: Vec<usize>,
     /// The part continues a command that an earlier part began, and holds nothing else.
     pub(super) continues: bool,
     /// Number of its commands that return a value.
-    pub(super) showing: usize,
+    pub(super) value_replies: usize,
     only_reads: bool,
 }
 
-impl Work {
+impl StepBatch {
     /// `counts` gives the number of steps of each command.
     pub(super) fn new(steps: Vec<TransactionStep>, counts: impl Iterator<Item = usize>) -> Self {
         let mut end = 0_usize;
@@ -48,15 +48,15 @@ impl Work {
         let commands = counts.filter(|count| *count > 0).map(&mut range).collect();
         assert_eq!(end, steps.len(), "each step belongs to a command");
         let results = steps.iter().map(|_| None).collect();
-        Work { steps, results, commands }
+        StepBatch { steps, results, commands }
     }
 
-    /// The steps of the next request; `None` if none are left. At most `showing_max` of its commands return a
+    /// The steps of the next request; `None` if none are left. At most `value_replies_max` of its commands return a
     /// value. A command that fits into a request is never split, so its steps on one shard are one log entry. A
     /// part that continues a command holds no other, because only that command has already waited.
-    pub(super) fn next_part(&mut self, limits: &Limits, showing_max: usize) -> Option<Part> {
-        let (mut places, mut bytes) = (Vec::new(), 0);
-        let (mut showing, mut continues) = (0, false);
+    pub(super) fn next_part(&mut self, limits: &Limits, value_replies_max: usize) -> Option<Part> {
+        let (mut indices, mut bytes) = (Vec::new(), 0);
+        let (mut value_replies, mut continues) = (0, false);
         for command in &self.commands {
             let undone = || command.clone().filter(|at| self.results[*at].is_none());
             let (count, more) = undone().fold((0, 0), |(count, bytes), at| {
@@ -65,52 +65,60 @@ impl Work {
             if count == 0 {
                 continue;
             }
-            let fits = places.len() + count <= limits.transaction_operations_max
+            let fits = indices.len() + count <= limits.transaction_operations_max
                 && bytes + more <= limits.transaction_size_max;
             let begun = count < command.len();
-            let shows = undone().any(|at| self.steps[at].shown_key().is_some());
-            if !places.is_empty() && (begun || !fits || shows && showing >= showing_max) {
+            let returns_value = undone().any(|at| self.steps[at].shown_key().is_some());
+            if !indices.is_empty()
+                && (begun || !fits || returns_value && value_replies >= value_replies_max)
+            {
                 break;
             }
-            showing += usize::from(shows);
+            value_replies += usize::from(returns_value);
             continues = begun;
             for at in undone() {
                 let step_bytes = self.steps[at].payload_bytes();
                 // Only of a command that is too long for any request.
-                let full = places.len() == limits.transaction_operations_max
+                let full = indices.len() == limits.transaction_operations_max
                     || bytes + step_bytes > limits.transaction_size_max;
-                if full && !places.is_empty() {
+                if full && !indices.is_empty() {
                     break;
                 }
                 bytes += step_bytes;
-                places.push(at);
+                indices.push(at);
             }
             if continues || !fits {
                 break;
             }
         }
         // Steps that return no value are never retried.
-        let take = |at: &usize| match showing > 0 {
+        let take = |at: &usize| match value_replies > 0 {
             true => self.steps[*at].clone(),
             // A placeholder that is never read.
             false => std::mem::replace(&mut self.steps[*at], TransactionStep::Write(Command::Tick)),
         };
-        let steps: Vec<TransactionStep> = places.iter().map(take).collect();
+        let steps: Vec<TransactionStep> = indices.iter().map(take).collect();
         let only_reads = steps.iter().all(|step| matches!(step, TransactionStep::Read(_)));
-        (!places.is_empty()).then_some(Part { steps, places, continues, showing, only_reads })
+        (!indices.is_empty()).then_some(Part {
+            steps,
+            indices,
+            continues,
+            value_replies,
+            only_reads,
+        })
     }
 
     /// Records the results of a part. Steps that did not fit the reply budget stay open for a retry. In a read-only
     /// part so do the steps after them, which would hold the budget that the first needs. Returns the error of the
     /// first step to retry.
-    pub(super) fn note(&mut self, part: &Part, results: Vec<Answered>) -> Option<Error> {
+    pub(super) fn record(&mut self, part: &Part, results: Vec<StepResult>) -> Option<Error> {
         let again: Vec<bool> =
-            (0..results.len()).map(|i| self.goes_again(part, &results, i)).collect();
+            (0..results.len()).map(|i| self.can_retry(part, &results, i)).collect();
         let first = again.iter().position(|again| *again);
-        let left = first.map(|i| (self.begin(part.places[i]), results[i].clone()));
+        let left = first.map(|i| (self.begin(part.indices[i]), results[i].clone()));
         let mut results = results.into_iter().zip(again);
-        for at in &part.places {
-            let (result, again) = results.next().unwrap_or_else(|| (Err(lacking()), false));
+        for at in &part.indices {
+            let (result, again) = results.next().unwrap_or_else(|| (Err(missing_result()), false));
             let behind = left.as_ref().is_some_and(|(begin, _)| *at >= *begin);
             let again = again || behind && part.only_reads;
             self.results[*at] = (!again).then_some(result);
@@ -121,15 +129,15 @@ impl Work {
     /// Whether a step did not fit the reply budget and can be retried. It cannot if a later step on the same key
     /// was executed and either of them writes; its error stands then. That happens when a value grew after its
     /// budget was reserved.
-    fn goes_again(&self, part: &Part, results: &[Answered], i: usize) -> bool {
-        let left_out = |result: &Answered| result.as_ref().is_err_and(is_left_out);
-        let Some(step) = part.places.get(i).map(|at| &self.steps[*at]) else { return false };
+    fn can_retry(&self, part: &Part, results: &[StepResult], i: usize) -> bool {
+        let left_out = |result: &StepResult| result.as_ref().is_err_and(is_left_out);
+        let Some(step) = part.indices.get(i).map(|at| &self.steps[*at]) else { return false };
         let writes = |step: &TransactionStep| matches!(step, TransactionStep::Write(_));
         let depends = |other: &TransactionStep| {
             (writes(step) || writes(other))
                 && keys_of(other).any(|key| keys_of(step).any(|own| own == key))
         };
-        let mut behind = part.places.iter().zip(results).skip(i + 1);
+        let mut behind = part.indices.iter().zip(results).skip(i + 1);
         left_out(&results[i])
             && (part.only_reads
                 || !behind.any(|(at, done)| !left_out(done) && depends(&self.steps[*at])))
@@ -142,7 +150,7 @@ impl Work {
     }
 
     /// Fails the unfinished steps of the first `commands` commands with `error`.
-    pub(super) fn give_up(&mut self, commands: usize, error: &Error) {
+    pub(super) fn fail_first(&mut self, commands: usize, error: &Error) {
         for undone in self.commands.iter().take(commands).cloned() {
             for result in &mut self.results[undone] {
                 result.get_or_insert_with(|| Err(error.clone()));
@@ -151,7 +159,7 @@ impl Work {
     }
 
     /// The results of the first command, if all are there.
-    pub(super) fn take_first(&mut self) -> Option<Vec<Answered>> {
+    pub(super) fn take_first(&mut self) -> Option<Vec<StepResult>> {
         let first = self.commands.front()?.clone();
         if self.results[first.clone()].iter().any(Option::is_none) {
             return None;
@@ -177,17 +185,17 @@ mod tests {
 
     use super::*;
 
-    fn work(commands: &[usize]) -> Work {
+    fn work(commands: &[usize]) -> StepBatch {
         let get = Query::Get(Get { key: Bytes::from_static(b"k") });
         let steps = vec![TransactionStep::Read(get); commands.iter().sum()];
-        Work::new(steps, commands.iter().copied())
+        StepBatch::new(steps, commands.iter().copied())
     }
 
-    fn found() -> Answered {
+    fn found() -> StepResult {
         Ok(ShardAnswer::Read { answer: Answer::Value(None), freshness: Freshness::default() })
     }
 
-    fn left_out() -> Answered {
+    fn left_out() -> StepResult {
         Err(Reason::ReplyTooLarge { bytes: 2, bytes_max: 1 }.into())
     }
 
@@ -198,7 +206,7 @@ mod tests {
         let mut parts = Vec::new();
         while let Some(part) = work.next_part(&limits, usize::MAX) {
             parts.push((part.steps.len(), part.continues));
-            assert_eq!(work.note(&part, vec![found(); part.steps.len()]), None);
+            assert_eq!(work.record(&part, vec![found(); part.steps.len()]), None);
         }
         parts
     }
@@ -221,17 +229,17 @@ mod tests {
         let mut work = work(&[1, 3, 1]);
         let part = work.next_part(&Limits::default(), usize::MAX).unwrap();
         let results = vec![found(), found(), left_out(), found(), found()];
-        assert!(work.note(&part, results).is_some_and(|error| is_left_out(&error)));
+        assert!(work.record(&part, results).is_some_and(|error| is_left_out(&error)));
         assert_eq!(work.take_first().map(|results| results.len()), Some(1));
         assert!(work.take_first().is_none() && work.held_bytes() == 0);
         let part = work.next_part(&Limits::default(), 1).unwrap();
-        assert_eq!((part.steps.len(), part.showing, part.continues), (3, 1, false));
+        assert_eq!((part.steps.len(), part.value_replies, part.continues), (3, 1, false));
         // There is still no room, and nothing more to wait for.
-        let error = work.note(&part, vec![left_out(); 3]).unwrap();
-        work.give_up(1, &error);
+        let error = work.record(&part, vec![left_out(); 3]).unwrap();
+        work.fail_first(1, &error);
         assert_eq!(work.take_first(), Some(vec![left_out(); 3]));
         let part = work.next_part(&Limits::default(), 1).unwrap();
-        assert_eq!(work.note(&part, vec![found()]), None);
+        assert_eq!(work.record(&part, vec![found()]), None);
         assert_eq!(work.take_first(), Some(vec![found()]));
         assert!(work.next_part(&Limits::default(), 1).is_none());
     }
@@ -248,7 +256,7 @@ mod tests {
         work.steps[1] = delete("k");
         let part = work.next_part(&Limits::default(), usize::MAX).unwrap();
         let done = Ok(ShardAnswer::Written(Reply::Done));
-        assert_eq!(work.note(&part, vec![left_out(), done.clone()]), None);
+        assert_eq!(work.record(&part, vec![left_out(), done.clone()]), None);
         assert_eq!(work.take_first(), Some(vec![left_out()]), "it is told");
         assert_eq!(work.take_first(), Some(vec![done]));
     }
@@ -259,7 +267,7 @@ mod tests {
         let mut work = work(&[1, 1]);
         work.steps[0] = delete("k");
         let part = work.next_part(&Limits::default(), usize::MAX).unwrap();
-        assert_eq!(work.note(&part, vec![left_out(), found()]), None);
+        assert_eq!(work.record(&part, vec![left_out(), found()]), None);
         assert_eq!(work.take_first(), Some(vec![left_out()]), "it is told");
         assert_eq!(work.take_first(), Some(vec![found()]));
     }
@@ -271,10 +279,10 @@ mod tests {
         work.steps[1] = delete("other");
         let part = work.next_part(&Limits::default(), usize::MAX).unwrap();
         let done = Ok(ShardAnswer::Written(Reply::Done));
-        work.note(&part, vec![left_out(), done.clone(), found()]);
+        work.record(&part, vec![left_out(), done.clone(), found()]);
         let part = work.next_part(&Limits::default(), usize::MAX).unwrap();
-        assert_eq!((part.steps.len(), part.places[0]), (1, 0));
-        assert_eq!(work.note(&part, vec![found()]), None);
+        assert_eq!((part.steps.len(), part.indices[0]), (1, 0));
+        assert_eq!(work.record(&part, vec![found()]), None);
         assert_eq!(work.take_first(), Some(vec![found()]));
         assert_eq!(work.take_first(), Some(vec![done]));
         assert_eq!(work.take_first(), Some(vec![found()]));

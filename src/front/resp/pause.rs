@@ -43,9 +43,9 @@ struct Waiting<'a> {
 
 impl<'a> Waiting<'a> {
     fn new(count: &'a AtomicUsize, session: &'a Session, command: &'static str) -> Self {
-        session.listed.client.tell(|told| {
-            told.blocked = true;
-            told.last_command = command;
+        session.registration.client.update(|state| {
+            state.blocked = true;
+            state.last_command = command;
         });
         count.fetch_add(1, Ordering::Relaxed);
         Waiting { count, session }
@@ -54,7 +54,7 @@ impl<'a> Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.session.listed.client.tell(|told| told.blocked = false);
+        self.session.registration.client.update(|state| state.blocked = false);
         self.count.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -129,8 +129,8 @@ impl Pause {
 /// The command of a request, and whether it writes, or will once it is executed; `None` if no pause concerns it:
 /// it is refused in any case, or ends the pause.
 fn kind(session: &Session, request: &Parsed) -> Option<(&'static str, bool)> {
-    let Parsed::Words(words) = request else { return None };
-    let command = command_table::resolve(words)?.ok()?;
+    let Parsed::Words(args) = request else { return None };
+    let command = command_table::resolve(args)?.ok()?;
     let writes = match command.name {
         "client|unpause" => return None,
         "exec" => session.queue.as_ref().is_some_and(|queue| queue.writes),
@@ -173,12 +173,12 @@ mod tests {
         let mut waits = Box::pin(pause.pass(&session, &get));
         assert!(futures_util::poll!(waits.as_mut()).is_pending());
         assert_eq!(pause.waiting(), 1);
-        let line = session.listed.client.line();
+        let line = session.registration.client.line();
         assert!(line.contains(" flags=b ") && line.contains(" cmd=get "), "{line}");
         pause.end();
         waits.await;
         assert_eq!(pause.waiting(), 0);
-        assert!(session.listed.client.line().contains(" flags=N "));
+        assert!(session.registration.client.line().contains(" flags=N "));
         assert_eq!(now() - began, Duration::from_millis(400));
     }
 }

@@ -16,14 +16,14 @@ use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::{Consistency, Error, Reason, ShardOp, TransactionStep};
 
-use super::outlet::Outlet;
-use super::parts::Work;
-use super::pending::{Pending, lacking};
+use super::action::Action;
+use super::parts::StepBatch;
+use super::pending::{PendingReply, missing_result};
 use super::plan::Plan;
+use super::reply_sink::ReplySink;
 use super::session::Session;
 use super::shared::Resp;
 use super::transaction::{self, Exec};
-use super::turn::Turn;
 use super::{dispatch, server};
 use crate::front::front_end::Call;
 use crate::front::socket::activity::Activity;
@@ -34,24 +34,24 @@ use crate::service::{Execute, Multi, Operation, Response};
 pub(super) struct Pipeline<'a, S, O> {
     resp: &'a Resp<S>,
     session: &'a mut Session,
-    outlet: &'a mut O,
+    sink: &'a mut O,
     activity: Option<&'a Activity>,
     /// How long the current request has waited for the node. Time spent on this connection's own commands does not
     /// count.
     waited: Duration,
-    /// Of the commands in `slots`, in their order.
+    /// Of the commands in `queue`, in their order.
     steps: Vec<TransactionStep>,
     /// The consistency of the reads in `steps`; `None` without reads.
     reads: Option<Consistency>,
     /// Commands whose replies are not encoded yet.
-    slots: VecDeque<Slot>,
+    queue: VecDeque<QueuedReply>,
     /// Charges the results that wait for earlier ones. Once they are encoded, the sink counts them.
     held: Option<Held>,
 }
 
 /// The reply to a dispatched command, not yet encoded.
-struct Slot {
-    reply: Pending,
+struct QueuedReply {
+    reply: PendingReply,
     /// The connection's protocol when the command was dispatched.
     protocol: Protocol,
     /// Suppressed by `CLIENT REPLY`.
@@ -60,18 +60,18 @@ struct Slot {
     command: &'static str,
 }
 
-impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
+impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
     pub(super) fn new(
         resp: &'a Resp<S>,
         session: &'a mut Session,
-        outlet: &'a mut O,
+        sink: &'a mut O,
         activity: Option<&'a Activity>,
         arrived: Instant,
     ) -> Self {
-        let (steps, reads, slots) = (Vec::new(), None, VecDeque::new());
+        let (steps, reads, queue) = (Vec::new(), None, VecDeque::new());
         let waited = now().saturating_duration_since(arrived);
         let held = activity.map(|activity| activity.replies().hold(0));
-        Pipeline { resp, session, outlet, activity, waited, steps, reads, slots, held }
+        Pipeline { resp, session, sink, activity, waited, steps, reads, queue, held }
     }
 
     /// Executes the commands in order. Returns early if the output must drain first, or a command may have paused
@@ -80,10 +80,10 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
         let output_bytes_max = self.resp.front.limits.resp.output_size_max;
         while let Some(request) = requests.pop_front() {
             self.session.begin();
-            let turn = dispatch::take_up(self.resp, self.session, request);
-            self.turn(turn).await;
+            let action = dispatch::dispatch(self.resp, self.session, request);
+            self.perform(action).await;
             self.session.end();
-            if self.session.leaving {
+            if self.session.close_after_reply {
                 requests.clear();
             }
             // A reply that waits for no step is encoded at once, so that its bytes are counted.
@@ -91,57 +91,58 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
                 self.flush().await;
             }
             let yields = std::mem::take(&mut self.session.yields);
-            let room = self.activity.is_none_or(|activity| activity.replies().has_room());
-            if yields || self.outlet.len() > output_bytes_max || !(room || self.outlet.len() == 0) {
+            let has_budget = self.activity.is_none_or(|activity| activity.replies().has_room());
+            if yields || self.sink.len() > output_bytes_max || !(has_budget || self.sink.len() == 0)
+            {
                 break;
             }
         }
         self.flush().await;
     }
 
-    async fn turn(&mut self, turn: Turn) {
-        let reply = match turn {
-            Turn::Reply(value) => {
+    async fn perform(&mut self, action: Action) {
+        let reply = match action {
+            Action::Reply(value) => {
                 if is_long(&value) {
                     // Encoded at once, so that a thousand of them are not held at the same time.
                     self.flush().await;
                 }
-                Pending::Done(value)
+                PendingReply::Ready(value)
             }
-            Turn::Plan(plan, consistency) => self.plan(plan, consistency).await,
-            Turn::Switch(switch) => {
+            Action::Plan(plan, consistency) => self.plan(plan, consistency).await,
+            Action::Switch(switch) => {
                 self.flush().await;
-                Pending::Done(switch(self.session))
+                PendingReply::Ready(switch(self.session))
             }
-            Turn::Watch(keys) => {
+            Action::Watch(keys) => {
                 self.flush().await;
-                Pending::Done(Box::pin(self.watch(keys)).await)
+                PendingReply::Ready(Box::pin(self.watch(keys)).await)
             }
-            Turn::Exec => {
+            Action::Exec => {
                 self.flush().await;
-                Pending::Done(Box::pin(self.exec()).await)
+                PendingReply::Ready(Box::pin(self.exec()).await)
             }
-            Turn::Info(words) => {
+            Action::Info(args) => {
                 self.flush().await;
-                Pending::Done(server::info(self.resp, &words))
+                PendingReply::Ready(server::info(self.resp, &args))
             }
-            Turn::Sleep(time) => {
+            Action::Sleep(time) => {
                 self.flush().await;
-                self.outlet.during(tokio::time::sleep(time)).await;
+                self.sink.write_during(tokio::time::sleep(time)).await;
                 self.waited = Duration::ZERO;
-                Pending::Done(RespValue::OK)
+                PendingReply::Ready(RespValue::OK)
             }
         };
         let (protocol, silent) = (self.session.protocol, self.session.is_silent());
         let command = self.session.command;
-        self.slots.push_back(Slot { reply, protocol, silent, command });
+        self.queue.push_back(QueuedReply { reply, protocol, silent, command });
     }
 
     /// The reply budget of one request. Each request has its own, so work that outlives its deadline releases only
     /// its own reservation.
-    fn room(&self, bytes_max: usize) -> ReplyBudget {
-        let room = self.activity.map(|activity| activity.replies().room(bytes_max).waiting());
-        room.unwrap_or_default()
+    fn reply_budget(&self, bytes_max: usize) -> ReplyBudget {
+        let budget = self.activity.map(|activity| activity.replies().room(bytes_max).waiting());
+        budget.unwrap_or_default()
     }
 
     async fn watch(&mut self, keys: Vec<Bytes>) -> RespValue {
@@ -164,41 +165,41 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
             Some(operation) => Some(self.execute(operation).await),
             None => None,
         };
-        exec.show(answered, &mut self.session.usage)
+        exec.render(answered, &mut self.session.usage)
     }
 
     /// Adds a data command's steps to the batch. A command that is its own operation is executed at once.
-    async fn plan(&mut self, plan: Plan, consistency: Consistency) -> Pending {
+    async fn plan(&mut self, plan: Plan, consistency: Consistency) -> PendingReply {
         match plan {
-            Plan::Reply(value) => Pending::Done(value),
+            Plan::Reply(value) => PendingReply::Ready(value),
             Plan::Step { step, render } => {
-                self.make_way(std::slice::from_ref(&step), consistency).await;
+                self.set_read_consistency(std::slice::from_ref(&step), consistency).await;
                 self.steps.push(step);
-                Pending::One(render)
+                PendingReply::One(render)
             }
             Plan::Steps { steps, render } => {
-                self.make_way(&steps, consistency).await;
+                self.set_read_consistency(&steps, consistency).await;
                 let count = steps.len();
                 self.steps.extend(steps);
-                Pending::All(render, count)
+                PendingReply::All(render, count)
             }
             Plan::Operation { operation, render } => {
                 self.flush().await;
-                Pending::Done(render(self.execute(operation).await))
+                PendingReply::Ready(render(self.execute(operation).await))
             }
             Plan::Procedure(procedure) => {
                 self.flush().await;
-                let (call, room) = (self.call(), self.room(usize::MAX));
-                let run = Box::pin(procedure.run(self.resp, call, &room));
-                let done = self.outlet.during(run).await;
+                let (call, budget) = (self.call(), self.reply_budget(usize::MAX));
+                let run = Box::pin(procedure.run(self.resp, call, &budget));
+                let done = self.sink.write_during(run).await;
                 self.waited = Duration::ZERO;
-                Pending::Done(done)
+                PendingReply::Ready(done)
             }
         }
     }
 
     /// A request has one read consistency, so the batch is flushed before a read with another.
-    async fn make_way(&mut self, steps: &[TransactionStep], consistency: Consistency) {
+    async fn set_read_consistency(&mut self, steps: &[TransactionStep], consistency: Consistency) {
         if !steps.iter().any(|step| matches!(step, TransactionStep::Read(_))) {
             return;
         }
@@ -212,16 +213,17 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
     /// command, so a command has one deadline however many parts it takes.
     async fn flush(&mut self) {
         let steps = std::mem::take(&mut self.steps);
-        let mut work = Work::new(steps, self.slots.iter().map(|slot| slot.reply.steps()));
+        let mut work = StepBatch::new(steps, self.queue.iter().map(|queued| queued.reply.steps()));
         let limits = &self.resp.front.limits;
         let output_bytes_max = limits.resp.output_size_max;
         let mut deadline = None;
         loop {
-            self.show(&mut work);
-            let Some(mut part) = work.next_part(&limits.commands, self.session.together) else {
+            self.encode_ready(&mut work);
+            let Some(mut part) = work.next_part(&limits.commands, self.session.value_replies_max)
+            else {
                 break;
             };
-            if self.outlet.len() > output_bytes_max {
+            if self.sink.len() > output_bytes_max {
                 // Even if draining fails, dispatched commands are answered.
                 self.drain(output_bytes_max).await;
                 deadline = None;
@@ -231,63 +233,65 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
             }
             let until = *deadline.get_or_insert_with(|| self.call().deadline);
             // A command that shares the output with other replies is limited to `resp.output_size_max`.
-            let alone = part.showing <= 1 && self.outlet.len() == 0;
+            let alone = part.value_replies <= 1 && self.sink.len() == 0;
             let bytes_max = match alone {
                 true => limits.commands.reads_reply_size_max.saturating_sub(work.held_bytes()),
                 false => output_bytes_max,
             };
-            let room = self.room(bytes_max);
+            let budget = self.reply_budget(bytes_max);
             let count = part.steps.len();
-            let asked = self.together(std::mem::take(&mut part.steps));
-            let results = match self.execute_until(asked, until, &room).await {
+            let operation = self.join_steps(std::mem::take(&mut part.steps));
+            let results = match self.execute_until(operation, until, &budget).await {
                 Ok(Response::Multi(all)) if count > 1 => all,
                 Ok(Response::Shard(one)) if count == 1 => vec![Ok(one)],
-                Ok(_) => (0..count).map(|_| Err(lacking())).collect(),
+                Ok(_) => (0..count).map(|_| Err(missing_result())).collect(),
                 Err(error) => (0..count).map(|_| Err(error.clone())).collect(),
             };
-            let Some(error) = work.note(&part, results) else {
-                if part.showing == self.session.together {
-                    self.session.together = self.session.together.saturating_mul(2);
+            let Some(error) = work.record(&part, results) else {
+                if part.value_replies == self.session.value_replies_max {
+                    self.session.value_replies_max =
+                        self.session.value_replies_max.saturating_mul(2);
                 }
                 continue;
             };
-            self.show(&mut work);
-            self.session.together = (part.showing / 2).max(1);
+            self.encode_ready(&mut work);
+            self.session.value_replies_max = (part.value_replies / 2).max(1);
             deadline = None;
             if alone {
-                room.refused(&error);
-                work.give_up(1, &error);
+                budget.refused(&error);
+                work.fail_first(1, &error);
                 continue;
             }
             // Hold no budget while waiting for the client.
-            drop(room);
+            drop(budget);
             if !self.drain(0).await {
                 // The node stops, or nobody reads the answers any more.
-                work.give_up(usize::MAX, &Reason::Stopping.into());
+                work.fail_first(usize::MAX, &Reason::Stopping.into());
             }
         }
         self.reads = None;
     }
 
     /// Encodes the finished replies at the front of the queue.
-    fn show(&mut self, work: &mut Work) {
-        while let Some(slot) = self.slots.front() {
-            let results = match slot.reply.steps() {
+    fn encode_ready(&mut self, work: &mut StepBatch) {
+        while let Some(queued) = self.queue.front() {
+            let results = match queued.reply.steps() {
                 0 => Vec::new(),
                 _ => match work.take_first() {
                     Some(results) => results,
                     None => break,
                 },
             };
-            let Some(Slot { reply, protocol, silent, command }) = self.slots.pop_front() else {
+            let Some(QueuedReply { reply, protocol, silent, command }) = self.queue.pop_front()
+            else {
                 break;
             };
-            let value = reply.show(&mut results.into_iter());
+            let value = reply.render(&mut results.into_iter());
             if !command.is_empty() && matches!(value, RespValue::Error(_)) {
                 self.session.usage.of(command).failed += 1;
             }
             if !silent {
-                self.outlet.put(value, protocol);
+                self.sink.put(value, protocol);
             }
         }
         if let Some(held) = &self.held {
@@ -297,14 +301,15 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
 
     /// Waits until at most `bytes_max` bytes of replies are unwritten.
     async fn drain(&mut self, bytes_max: usize) -> bool {
-        self.session.listed.client.is_sent(self.outlet.len());
-        let made = self.outlet.make_way(bytes_max, &self.session.listed.client.over).await;
+        self.session.registration.client.set_output_bytes(self.sink.len());
+        let drained =
+            self.sink.drain_to(bytes_max, &self.session.registration.client.closing).await;
         // Later commands have waited for their own client, not for the node.
         self.waited = Duration::ZERO;
-        made
+        drained
     }
 
-    fn together(&self, mut steps: Vec<TransactionStep>) -> Operation {
+    fn join_steps(&self, mut steps: Vec<TransactionStep>) -> Operation {
         let consistency = self.reads.unwrap_or_default();
         match (steps.pop(), steps.is_empty()) {
             (Some(TransactionStep::Write(command)), true) => command.into(),
@@ -321,41 +326,41 @@ impl<'a, S: Execute, O: Outlet> Pipeline<'a, S, O> {
 
     /// Runs one operation. If its reply does not fit the budget, drains the output and retries once.
     async fn execute(&mut self, operation: Operation) -> Result<Response, Error> {
-        let room = self.room(usize::MAX);
-        if self.outlet.len() > 0 {
+        let budget = self.reply_budget(usize::MAX);
+        if self.sink.len() > 0 {
             let (again, deadline) = (operation.clone(), self.call().deadline);
-            match self.execute_until(operation, deadline, &room).await {
+            match self.execute_until(operation, deadline, &budget).await {
                 Err(error) if is_left_out(&error) => {
                     self.drain(0).await;
                 }
                 done => return done,
             }
-            return self.execute_alone(again, &room).await;
+            return self.execute_alone(again, &budget).await;
         }
-        self.execute_alone(operation, &room).await
+        self.execute_alone(operation, &budget).await
     }
 
     async fn execute_alone(
         &mut self,
         operation: Operation,
-        room: &ReplyBudget,
+        budget: &ReplyBudget,
     ) -> Result<Response, Error> {
         let deadline = self.call().deadline;
-        let done = self.execute_until(operation, deadline, room).await;
-        done.inspect_err(|error| room.refused(error))
+        let done = self.execute_until(operation, deadline, budget).await;
+        done.inspect_err(|error| budget.refused(error))
     }
 
     async fn execute_until(
         &mut self,
         operation: Operation,
         deadline: Instant,
-        room: &ReplyBudget,
+        budget: &ReplyBudget,
     ) -> Result<Response, Error> {
         let kind = operation.kind();
         let call = Call { deadline, ..self.call() };
         // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
-        let run = std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, room));
-        let result = self.outlet.during(run).await;
+        let run = std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
+        let result = self.sink.write_during(run).await;
         // Later commands have waited for this one, not for the node.
         self.waited = Duration::ZERO;
         result

@@ -23,21 +23,12 @@ pub type RenderOperation = Box<dyn FnOnce(Result<Response, Error>) -> RespValue 
 pub enum Plan {
     /// One step. It may be joined with those of other commands into one `Multi` (a pipeline, `EXEC`),
     /// or run alone.
-    Step {
-        step: TransactionStep,
-        render: RenderOne,
-    },
+    Step { step: TransactionStep, render: RenderOne },
     /// Several steps, at least one, that may be joined as well. There may be more of them (or more bytes)
     /// than one request takes: outside of `EXEC` they are split, in their order.
-    Steps {
-        steps: Vec<TransactionStep>,
-        render: RenderAll,
-    },
+    Steps { steps: Vec<TransactionStep>, render: RenderAll },
     /// A standalone operation (scan, size, flush, `MSETNX`); not joined with others.
-    Operation {
-        operation: Operation,
-        render: RenderOperation,
-    },
+    Operation { operation: Operation, render: RenderOperation },
     /// Several operations one after the other; not joined with others.
     Procedure(Procedure),
     /// Answered here, without the service.

@@ -6,7 +6,7 @@ use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
 use raftcache_core::types::limits::SCAN_KEYS_MAX;
 use raftcache_core::types::{Consistency, Error, OperationKind, SLOTS, ShardAnswer, Slot};
 
-use super::fault::fault;
+use super::error_reply::error_reply;
 use super::shared::Resp;
 use crate::front::front_end::{Call, FrontEnd};
 use crate::front::validate;
@@ -31,9 +31,7 @@ pub enum Procedure {
         consistency: Consistency,
     },
     /// `RANDOMKEY`: any key, or nothing if there is none.
-    RandomKey {
-        consistency: Consistency,
-    },
+    RandomKey { consistency: Consistency },
 }
 
 impl Procedure {
@@ -42,23 +40,23 @@ impl Procedure {
         self,
         resp: &Resp<S>,
         call: Call<'_>,
-        room: &ReplyBudget,
+        budget: &ReplyBudget,
     ) -> RespValue {
         let done = match self {
             Procedure::Keys { pattern, consistency } => {
-                keys(resp, (call, room), pattern, consistency).await
+                keys(resp, (call, budget), pattern, consistency).await
             }
             Procedure::RandomKey { consistency } => {
-                random_key(&resp.front, (call, room), consistency).await
+                random_key(&resp.front, (call, budget), consistency).await
             }
         };
-        done.inspect_err(|error| room.refused(error)).unwrap_or_else(|error| fault(&error))
+        done.inspect_err(|error| budget.refused(error)).unwrap_or_else(|error| error_reply(&error))
     }
 }
 
 async fn keys<S: Execute>(
     resp: &Resp<S>,
-    (mut call, room): (Call<'_>, &ReplyBudget),
+    (mut call, budget): (Call<'_>, &ReplyBudget),
     pattern: Option<Bytes>,
     consistency: Consistency,
 ) -> Result<RespValue, Error> {
@@ -66,7 +64,7 @@ async fn keys<S: Execute>(
     loop {
         let pattern = pattern.clone();
         let scan = ScanRequest { cursor, count: SCAN_KEYS_MAX, pattern, consistency };
-        let (next, keys) = scanned(&resp.front, (&mut call, room), scan).await?;
+        let (next, keys) = scanned(&resp.front, (&mut call, budget), scan).await?;
         bytes += keys.iter().map(|key| key.len() + KEY_OVERHEAD_BYTES).sum::<usize>();
         let bytes_max = resp.front.limits.resp.keys_size_max;
         if bytes > bytes_max {
@@ -91,7 +89,7 @@ async fn keys<S: Execute>(
 /// Begins at a random position and goes round once, so that it finds a key if there is one.
 async fn random_key<S: Execute>(
     front: &FrontEnd<S>,
-    (mut call, room): (Call<'_>, &ReplyBudget),
+    (mut call, budget): (Call<'_>, &ReplyBudget),
     consistency: Consistency,
 ) -> Result<RespValue, Error> {
     let slot = Slot(rand::random_range(0..SLOTS));
@@ -100,7 +98,7 @@ async fn random_key<S: Execute>(
     let mut rounds = usize::from(cursor == 0);
     while rounds < 2 {
         let scan = ScanRequest { cursor, count: RANDOM_AMONG, pattern: None, consistency };
-        let (next, mut keys) = scanned(front, (&mut call, room), scan).await?;
+        let (next, mut keys) = scanned(front, (&mut call, budget), scan).await?;
         if !keys.is_empty() {
             let key = keys.swap_remove(rand::random_range(0..keys.len()));
             return Ok(RespValue::Bulk(key));
@@ -113,11 +111,11 @@ async fn random_key<S: Execute>(
 
 async fn scanned<S: Execute>(
     front: &FrontEnd<S>,
-    (call, room): (&mut Call<'_>, &ReplyBudget),
+    (call, budget): (&mut Call<'_>, &ReplyBudget),
     scan: ScanRequest,
 ) -> Result<(u64, Vec<Bytes>), Error> {
     let checked = Ok((Operation::Scan(scan), None));
-    let scanned = front.run(OperationKind::Scan, checked, *call, room).await;
+    let scanned = front.run(OperationKind::Scan, checked, *call, budget).await;
     // The next scan has waited for this one, not for the node. The deadline stays.
     call.arrived = now();
     match scanned? {

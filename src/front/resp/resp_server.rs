@@ -7,8 +7,8 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::budget::Budget;
-use super::connection::Connected;
+use super::budget::BufferBudget;
+use super::connection::RespConnection;
 use super::shared::Resp;
 use crate::front::front_end::FrontEnd;
 use crate::front::socket::listen::Listener;
@@ -39,7 +39,7 @@ pub fn serve_resp<S: Execute>(
         front: FrontEnd::new(service, limits, metrics),
         node,
         clients: Arc::default(),
-        budget: Budget::new(limits.resp.buffers_size_max, metrics),
+        budget: BufferBudget::new(limits.resp.buffers_size_max, metrics),
         metrics: Arc::clone(metrics),
         clock: Arc::new(SystemClock),
         port,
@@ -53,7 +53,7 @@ pub fn serve_resp<S: Execute>(
                 () = quiet.cancelled() => break,
                 accepted = listener.next() => accepted,
             };
-            let connected = Connected::new(Arc::clone(&resp), socket, address);
+            let connected = RespConnection::new(Arc::clone(&resp), socket, address);
             drop(spawn("resp connection", connections.track_future(connected.serve())));
         }
         drop(listener);

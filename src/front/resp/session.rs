@@ -9,12 +9,12 @@ use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::{Consistency, Watch};
 
-use super::clients::Listed;
+use super::clients::Registration;
 use super::resp_options::Redirect;
 use super::usage::Usage;
 
 pub(super) struct Session {
-    pub(super) listed: Listed,
+    pub(super) registration: Registration,
     pub(super) protocol: Protocol,
     /// Reads may be answered by any replica, as old as the configuration allows.
     pub(super) readonly: bool,
@@ -24,14 +24,14 @@ pub(super) struct Session {
     /// The client has asked for the cluster's slot map.
     pub(super) asked_slots: bool,
     /// Between `MULTI` and `EXEC`.
-    pub(super) queue: Option<Queue>,
+    pub(super) queue: Option<MultiState>,
     /// Keys that must not change until `EXEC`.
     pub(super) watches: Vec<Watch>,
-    pub(super) replies: Replies,
+    pub(super) replies: ReplyMode,
     /// Set by `QUIT`, and by a `CLIENT KILL` of this connection.
-    pub(super) leaving: bool,
+    pub(super) close_after_reply: bool,
     /// Most value-returning commands in one request. It doubles while their replies fit the budget.
-    pub(super) together: usize,
+    pub(super) value_replies_max: usize,
     /// Ends the batch after this command, because a pause may block the next.
     pub(super) yields: bool,
     /// The table name of the command dispatched last; empty if it was refused.
@@ -41,16 +41,16 @@ pub(super) struct Session {
 }
 
 /// Small, because the sizes of the values are unknown at first.
-const TOGETHER_FIRST: usize = 32;
+const VALUE_REPLIES_INITIAL: usize = 32;
 
 /// Commands that wait for `EXEC`.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct MultiState {
     pub(super) requests: Vec<Vec<Bytes>>,
     /// Bytes that their arguments take.
     pub(super) bytes: usize,
     /// A command was refused, so `EXEC` will abort.
-    pub(super) spoiled: bool,
+    pub(super) dirty: bool,
     /// One of them writes.
     pub(super) writes: bool,
 }
@@ -59,13 +59,13 @@ pub(super) struct Queue {
 const OWNED_BYTES_MAX: usize = 16 * 1024;
 
 /// Copies a short argument that is kept, so that it does not pin the whole read buffer.
-pub(super) fn own(argument: Bytes) -> Bytes {
+pub(super) fn detach(argument: Bytes) -> Bytes {
     if argument.len() < OWNED_BYTES_MAX { Bytes::copy_from_slice(&argument) } else { argument }
 }
 
 /// Which replies the client wants (`CLIENT REPLY`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Replies {
+pub(super) enum ReplyMode {
     All,
     /// All but that of the next command.
     SkipNext,
@@ -82,9 +82,9 @@ impl Session {
         queued + self.watches.iter().map(watched).sum::<usize>()
     }
 
-    pub(super) fn new(listed: Listed, redirect: Redirect) -> Self {
+    pub(super) fn new(registration: Registration, redirect: Redirect) -> Self {
         Session {
-            listed,
+            registration,
             protocol: Protocol::default(),
             readonly: false,
             redirect,
@@ -92,9 +92,9 @@ impl Session {
             asked_slots: false,
             queue: None,
             watches: Vec::new(),
-            replies: Replies::All,
-            leaving: false,
-            together: TOGETHER_FIRST,
+            replies: ReplyMode::All,
+            close_after_reply: false,
+            value_replies_max: VALUE_REPLIES_INITIAL,
             yields: false,
             command: "",
             usage: Usage::default(),
@@ -109,12 +109,12 @@ impl Session {
         self.asked_slots = false;
         self.queue = None;
         self.watches.clear();
-        self.replies = Replies::All;
-        self.listed.client.tell(|told| {
-            told.name.clear();
-            told.protocol = Protocol::default();
-            told.readonly = false;
-            told.queued = None;
+        self.replies = ReplyMode::All;
+        self.registration.client.update(|state| {
+            state.name.clear();
+            state.protocol = Protocol::default();
+            state.readonly = false;
+            state.queued = None;
         });
     }
 
@@ -135,16 +135,16 @@ impl Session {
     }
 
     /// Marks the open transaction dirty after a refused command, so that `EXEC` aborts.
-    pub(super) fn spoil(&mut self) {
+    pub(super) fn mark_dirty(&mut self) {
         if let Some(queue) = &mut self.queue {
-            queue.spoiled = true;
+            queue.dirty = true;
         }
     }
 
     /// Publishes the length of the `MULTI` queue to `CLIENT LIST`.
-    pub(super) fn tell_queued(&self) {
+    pub(super) fn publish_queued(&self) {
         let queued = self.queue.as_ref().map(|queue| queue.requests.len());
-        self.listed.client.tell(|told| told.queued = queued);
+        self.registration.client.update(|state| state.queued = queued);
     }
 
     /// `MULTI`.
@@ -152,8 +152,8 @@ impl Session {
         if self.queue.is_some() {
             return RespValue::error("ERR MULTI calls can not be nested");
         }
-        self.queue = Some(Queue::default());
-        self.tell_queued();
+        self.queue = Some(MultiState::default());
+        self.publish_queued();
         RespValue::OK
     }
 
@@ -168,27 +168,27 @@ impl Session {
     /// `UNWATCH`.
     pub(super) fn unwatch(&mut self) -> RespValue {
         self.watches.clear();
-        self.tell_queued();
+        self.publish_queued();
         RespValue::OK
     }
 
     /// Starts a command. Returns true if its reply is suppressed.
     pub(super) fn begin(&mut self) -> bool {
-        if self.replies == Replies::SkipNext {
-            self.replies = Replies::Skip;
+        if self.replies == ReplyMode::SkipNext {
+            self.replies = ReplyMode::Skip;
         }
         self.is_silent()
     }
 
     /// Whether `CLIENT REPLY` suppresses the current command's reply.
     pub(super) fn is_silent(&self) -> bool {
-        self.replies != Replies::All
+        self.replies != ReplyMode::All
     }
 
     /// Ends the current command.
     pub(super) fn end(&mut self) {
-        if self.replies == Replies::Skip {
-            self.replies = Replies::All;
+        if self.replies == ReplyMode::Skip {
+            self.replies = ReplyMode::All;
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raftcache_core::types::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use super::budget::Budget;
+use super::budget::BufferBudget;
 use super::clients::Clients;
 use crate::front::front_end::FrontEnd;
 use crate::metrics::Metrics;
@@ -15,7 +15,7 @@ pub(super) struct Resp<S> {
     pub(super) front: FrontEnd<S>,
     pub(super) node: NodeId,
     pub(super) clients: Arc<Clients>,
-    pub(super) budget: Arc<Budget>,
+    pub(super) budget: Arc<BufferBudget>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) clock: SharedClock,
     pub(super) port: u16,

@@ -18,10 +18,10 @@ use raftcache_core::types::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::budget::Budget;
-use super::clients::{Clients, Ends};
-use super::outlet::Outlet;
+use super::budget::BufferBudget;
+use super::clients::{Clients, Endpoints};
 use super::pipeline::Pipeline;
+use super::reply_sink::ReplySink;
 use super::session::Session;
 use super::shared::Resp;
 use crate::front::FrontLimits;
@@ -98,7 +98,7 @@ pub(super) fn front(limits: FrontLimits) -> Resp<Noting> {
         front: FrontEnd::new(service, limits, &metrics),
         node: NodeId(1),
         clients: Arc::default(),
-        budget: Budget::new(limits.resp.buffers_size_max, &metrics),
+        budget: BufferBudget::new(limits.resp.buffers_size_max, &metrics),
         metrics,
         clock: Arc::new(SystemClock),
         port: 0,
@@ -107,7 +107,7 @@ pub(super) fn front(limits: FrontLimits) -> Resp<Noting> {
 }
 
 /// A client that takes everything when all is done.
-impl Outlet for Output {
+impl ReplySink for Output {
     fn len(&self) -> usize {
         Output::len(self)
     }
@@ -116,14 +116,14 @@ impl Outlet for Output {
         Output::put(self, value, protocol);
     }
 
-    async fn during<F: Future + Send>(&mut self, work: F) -> F::Output
+    async fn write_during<F: Future + Send>(&mut self, work: F) -> F::Output
     where
         F::Output: Send,
     {
         work.await
     }
 
-    async fn make_way(&mut self, _: usize, _: &CancellationToken) -> bool {
+    async fn drain_to(&mut self, _: usize, _: &CancellationToken) -> bool {
         false
     }
 }
@@ -132,7 +132,7 @@ impl Outlet for Output {
 pub(super) fn session(resp: &Resp<Noting>) -> Session {
     let clients: &Arc<Clients> = &resp.clients;
     let peer: SocketAddr = ([127, 0, 0, 1], 1).into();
-    let ends = Ends { peer, local: None, fd: 0 };
+    let ends = Endpoints { peer, local: None, fd: 0 };
     Session::new(clients.add(ends, &resp.cancel), resp.front.limits.resp.redirect)
 }
 

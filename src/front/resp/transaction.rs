@@ -11,12 +11,12 @@ use raftcache_core::types::{
     Answer, Consistency, Error, Inspect, Query, Reply, ShardAnswer, TransactionStep, Watch,
 };
 
-use super::fault::fault;
-use super::pending::{Pending, lacking, odd};
+use super::action::Action;
+use super::error_reply::error_reply;
+use super::pending::{PendingReply, missing_result, unexpected_reply};
 use super::plan::Plan;
-use super::session::{Session, own};
+use super::session::{Session, detach};
 use super::shared::Resp;
-use super::turn::Turn;
 use super::usage::Usage;
 use super::{command_table, dispatch};
 use crate::service::{Execute, Multi, Operation, Response};
@@ -35,7 +35,7 @@ pub(super) fn watch(
         // A key that is watched already keeps its version.
         let known = session.watches.iter().any(|watch| watch.key == key);
         if !known && !new.contains(&key) {
-            new.push(own(key));
+            new.push(detach(key));
         }
         if session.watches.len() + new.len() > operations_max {
             let text = format!("ERR at most {operations_max} keys can be watched");
@@ -56,7 +56,7 @@ pub(super) fn watched(
 ) -> RespValue {
     let results = match read {
         Ok(Response::Multi(results)) => results,
-        other => return odd(other),
+        other => return unexpected_reply(other),
     };
     let mut watches = Vec::with_capacity(keys.len());
     for (key, result) in keys.into_iter().zip(results) {
@@ -67,11 +67,11 @@ pub(super) fn watched(
             Ok(ShardAnswer::Read { answer: Answer::Meta(None), freshness }) => {
                 watches.push(Watch::absent_since(key, freshness.version));
             }
-            other => return odd(other),
+            other => return unexpected_reply(other),
         }
     }
     session.watches.extend(watches);
-    session.tell_queued();
+    session.publish_queued();
     RespValue::OK
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Exec {
     /// One atomic request; `None` if no key is asked for or watched.
     pub(super) operation: Option<Operation>,
     /// The commands, in their order, by their names.
-    commands: Vec<(&'static str, Pending)>,
+    commands: Vec<(&'static str, PendingReply)>,
 }
 
 impl Exec {
@@ -93,8 +93,8 @@ impl Exec {
             return Err(RespValue::error("ERR EXEC without MULTI"));
         };
         let watches = std::mem::take(&mut session.watches);
-        if queue.spoiled {
-            session.tell_queued();
+        if queue.dirty {
+            session.publish_queued();
             let text = "EXECABORT Transaction discarded because of previous errors.";
             return Err(RespValue::error(text));
         }
@@ -103,7 +103,7 @@ impl Exec {
             commands.push(command(resp, session, request, &mut steps));
         }
         // Not before: `CLIENT INFO` among them tells of the transaction.
-        session.tell_queued();
+        session.publish_queued();
         let asks = !steps.is_empty() || !watches.is_empty();
         let consistency = Consistency::Linearizable;
         let multi = Multi { steps, atomic: true, watches, consistency };
@@ -112,7 +112,7 @@ impl Exec {
 
     /// Renders the reply of `EXEC`, and counts the commands that failed. `answered` is `None` if no request was
     /// needed.
-    pub(super) fn show(
+    pub(super) fn render(
         self,
         answered: Option<Result<Response, Error>>,
         usage: &mut Usage,
@@ -123,11 +123,11 @@ impl Exec {
             Some(Ok(Response::Shard(ShardAnswer::Written(Reply::Aborted { .. })))) => {
                 return RespValue::NullArray;
             }
-            Some(other) => return odd(other),
+            Some(other) => return unexpected_reply(other),
         };
         let mut results = results.into_iter();
         let values = self.commands.into_iter().map(|(name, command)| {
-            let value = command.show(&mut results);
+            let value = command.render(&mut results);
             usage.of(name).failed += u64::from(matches!(value, RespValue::Error(_)));
             value
         });
@@ -141,32 +141,32 @@ fn command<S: Execute>(
     session: &mut Session,
     request: Vec<Bytes>,
     steps: &mut Vec<TransactionStep>,
-) -> (&'static str, Pending) {
+) -> (&'static str, PendingReply) {
     let command = match command_table::resolve(&request) {
         Some(Ok(command)) => command,
-        Some(Err(error)) => return ("", Pending::Done(error)),
-        None => return ("", Pending::Done(fault(&lacking()))),
+        Some(Err(error)) => return ("", PendingReply::Ready(error)),
+        None => return ("", PendingReply::Ready(error_reply(&missing_result()))),
     };
-    let pending = match dispatch::now(resp, session, command, request) {
-        Turn::Reply(value) | Turn::Plan(Plan::Reply(value), _) => Pending::Done(value),
-        Turn::Switch(switch) => Pending::Done(switch(session)),
-        Turn::Plan(Plan::Step { step, render }, _) => {
+    let pending = match dispatch::call(resp, session, command, request) {
+        Action::Reply(value) | Action::Plan(Plan::Reply(value), _) => PendingReply::Ready(value),
+        Action::Switch(switch) => PendingReply::Ready(switch(session)),
+        Action::Plan(Plan::Step { step, render }, _) => {
             steps.push(step);
-            Pending::One(render)
+            PendingReply::One(render)
         }
-        Turn::Plan(Plan::Steps { steps: more, render }, _) => {
+        Action::Plan(Plan::Steps { steps: more, render }, _) => {
             let count = more.len();
             steps.extend(more);
-            Pending::All(render, count)
+            PendingReply::All(render, count)
         }
         // Not queued in the first place.
-        Turn::Plan(Plan::Operation { .. } | Plan::Procedure(_), _)
-        | Turn::Watch(_)
-        | Turn::Exec
-        | Turn::Info(_)
-        | Turn::Sleep(_) => {
-            Pending::Done(RespValue::error("ERR the command cannot be part of a transaction here"))
-        }
+        Action::Plan(Plan::Operation { .. } | Plan::Procedure(_), _)
+        | Action::Watch(_)
+        | Action::Exec
+        | Action::Info(_)
+        | Action::Sleep(_) => PendingReply::Ready(RespValue::error(
+            "ERR the command cannot be part of a transaction here",
+        )),
     };
     (command.name, pending)
 }

@@ -12,7 +12,7 @@ use raftcache_core::codec::resp::value::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio_util::sync::CancellationToken;
 
-use super::outlet::Outlet;
+use super::reply_sink::ReplySink;
 use crate::front::socket::connection::Connection;
 use crate::reply_budget::Held;
 
@@ -49,12 +49,12 @@ pub(super) enum Event {
     /// End of input.
     End,
     /// The output has drained enough for the connection to continue.
-    ReplyBudget,
+    Drained,
 }
 
 impl Wire {
     pub(super) fn new(socket: Connection) -> Self {
-        let held = socket.visitor().0.replies().hold(0);
+        let held = socket.handle().0.replies().hold(0);
         Wire {
             socket,
             input: BytesMut::new(),
@@ -69,7 +69,7 @@ impl Wire {
 
     /// Frees an empty input buffer after heavy use, so that an idle connection does not keep the memory of its
     /// largest request.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn shrink_input(&mut self) {
         if self.input.is_empty() && self.read_since > READ_BYTES_MAX {
             self.input = BytesMut::new();
             (self.read_bytes, self.read_since) = (READ_BYTES_MIN, 0);
@@ -84,12 +84,12 @@ impl Wire {
         poll_fn(|cx| {
             let wrote = self.poll_write(cx)?;
             if full {
-                let room = wrote.is_ready() || self.output.len() <= output_bytes_max;
-                return if room { Poll::Ready(Ok(Event::ReplyBudget)) } else { Poll::Pending };
+                let drained = wrote.is_ready() || self.output.len() <= output_bytes_max;
+                return if drained { Poll::Ready(Ok(Event::Drained)) } else { Poll::Pending };
             }
             match self.poll_read(cx) {
                 // Everything was taken: the connection is idle from now on.
-                Poll::Pending if waited && wrote.is_ready() => Poll::Ready(Ok(Event::ReplyBudget)),
+                Poll::Pending if waited && wrote.is_ready() => Poll::Ready(Ok(Event::Drained)),
                 read => read,
             }
         })
@@ -98,7 +98,7 @@ impl Wire {
 
     /// Ends when the client has closed its side, or writing fails. Meanwhile what waits is written, and what comes
     /// is read as far as one read takes.
-    pub(super) async fn left(&mut self) {
+    pub(super) async fn closed(&mut self) {
         poll_fn(|cx| {
             if let Err(error) = self.poll_write(cx) {
                 self.failed = Some(error);
@@ -107,7 +107,7 @@ impl Wire {
             while self.input.len() < READ_BYTES_MAX {
                 match ready!(self.poll_read(cx)) {
                     Ok(Event::End) => return Poll::Ready(()),
-                    Ok(Event::Read | Event::ReplyBudget) => {}
+                    Ok(Event::Read | Event::Drained) => {}
                     Err(error) => {
                         self.failed = Some(error);
                         return Poll::Ready(());
@@ -184,26 +184,26 @@ impl Wire {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Event>> {
-        let room = self.input.capacity() - self.input.len();
-        if room < self.read_bytes / 2 {
+        let free = self.input.capacity() - self.input.len();
+        if free < self.read_bytes / 2 {
             // Grows with what was read, never with what a client announces.
             self.input.reserve(self.read_bytes);
         }
-        let room = self.input.capacity() - self.input.len();
+        let free = self.input.capacity() - self.input.len();
         let read = pin!(self.socket.read_buf(&mut self.input)).poll(cx);
         let read = ready!(read)?;
         if read == 0 {
             return Poll::Ready(Ok(Event::End));
         }
         self.read_since = self.read_since.saturating_add(read);
-        if read == room {
+        if read == free {
             self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
         }
         Poll::Ready(Ok(Event::Read))
     }
 }
 
-impl Outlet for Wire {
+impl ReplySink for Wire {
     fn len(&self) -> usize {
         self.output.len()
     }
@@ -213,7 +213,7 @@ impl Outlet for Wire {
         self.held.settle(self.output.len());
     }
 
-    async fn during<F: Future + Send>(&mut self, work: F) -> F::Output
+    async fn write_during<F: Future + Send>(&mut self, work: F) -> F::Output
     where
         F::Output: Send,
     {
@@ -228,7 +228,7 @@ impl Outlet for Wire {
         .await
     }
 
-    async fn make_way(&mut self, bytes_max: usize, over: &CancellationToken) -> bool {
+    async fn drain_to(&mut self, bytes_max: usize, closing: &CancellationToken) -> bool {
         if self.failed.is_some() {
             return false;
         }
@@ -236,7 +236,7 @@ impl Outlet for Wire {
             let all = self.poll_write(cx)?.is_ready();
             if all || self.output.len() <= bytes_max { Poll::Ready(Ok(())) } else { Poll::Pending }
         });
-        match over.run_until_cancelled(written).await {
+        match closing.run_until_cancelled(written).await {
             Some(written) => self.failed = written.err(),
             None => return false,
         }

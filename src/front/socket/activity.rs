@@ -27,7 +27,7 @@ pub struct ConnTimeouts {
     handshake_us: u64,
     idle_us: u64,
     stall_us: u64,
-    whole_us: u64,
+    request_us: u64,
     /// Bytes that make a greeting; none: a whole request.
     greeting_bytes: Option<usize>,
 }
@@ -39,7 +39,7 @@ impl ConnTimeouts {
             handshake_us: us(limits.handshake_timeout.duration()),
             idle_us: us(limits.idle_timeout.duration()),
             stall_us: us(limits.stall_timeout),
-            whole_us: us(limits.deadline_max),
+            request_us: us(limits.deadline_max),
             greeting_bytes,
         }
     }
@@ -61,7 +61,7 @@ fn us(time: Duration) -> u64 {
 
 /// Why a connection is closed; names in metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Closed {
+pub enum CloseReason {
     /// The handshake timed out.
     Handshake,
     /// The client sent no request for too long.
@@ -72,14 +72,14 @@ pub enum Closed {
     Reclaimed,
 }
 
-impl Closed {
+impl CloseReason {
     /// Name in metrics and logs.
     pub fn name(self) -> &'static str {
         match self {
-            Closed::Handshake => "handshake",
-            Closed::Idle => "idle",
-            Closed::Stalled => "stalled",
-            Closed::Reclaimed => "reclaimed",
+            CloseReason::Handshake => "handshake",
+            CloseReason::Idle => "idle",
+            CloseReason::Stalled => "stalled",
+            CloseReason::Reclaimed => "reclaimed",
         }
     }
 }
@@ -95,7 +95,7 @@ pub struct Activity {
     /// Last time anything was read.
     read_us: AtomicU64,
     /// Since when a partial request is buffered; 0 if none is.
-    half_us: AtomicU64,
+    partial_us: AtomicU64,
     /// Requests whose answers are not wholly handed over.
     requests: AtomicUsize,
     /// Last time a request began or ended.
@@ -125,7 +125,7 @@ impl Activity {
             greeted: AtomicBool::new(false),
             bytes_read: AtomicUsize::new(0),
             read_us: AtomicU64::new(0),
-            half_us: AtomicU64::new(0),
+            partial_us: AtomicU64::new(0),
             requests: AtomicUsize::new(0),
             replies,
             used_us: AtomicU64::new(0),
@@ -170,13 +170,13 @@ impl Activity {
     }
 
     /// Records whether the input ends inside a request.
-    pub(in crate::front) fn half_read(&self, half: bool) {
+    pub(in crate::front) fn set_partial_request(&self, half: bool) {
         match half {
-            true if self.half_us.load(Ordering::Relaxed) == 0 => {
-                self.half_us.store(self.now_us().max(1), Ordering::Relaxed);
+            true if self.partial_us.load(Ordering::Relaxed) == 0 => {
+                self.partial_us.store(self.now_us().max(1), Ordering::Relaxed);
             }
             true => {}
-            false => self.half_us.store(0, Ordering::Relaxed),
+            false => self.partial_us.store(0, Ordering::Relaxed),
         }
     }
 
@@ -215,7 +215,8 @@ impl Activity {
 
     /// Time since its last request ended, or since it was accepted; zero while a request is under way.
     pub(super) fn quiet_for(&self) -> Duration {
-        if self.requests.load(Ordering::Relaxed) > 0 || self.half_us.load(Ordering::Relaxed) > 0 {
+        if self.requests.load(Ordering::Relaxed) > 0 || self.partial_us.load(Ordering::Relaxed) > 0
+        {
             return Duration::ZERO;
         }
         Duration::from_micros(self.now_us().saturating_sub(self.used_us.load(Ordering::Relaxed)))
@@ -242,9 +243,9 @@ impl Activity {
     }
 
     /// A permit for one operation, or `ResourceExhausted` at once.
-    pub fn operation(&self) -> Result<OnConnection<'_>, Error> {
+    pub fn operation(&self) -> Result<OperationPermit<'_>, Error> {
         let before = self.operations.fetch_add(1, Ordering::Relaxed);
-        let held = OnConnection { activity: self };
+        let held = OperationPermit { activity: self };
         if before >= self.operations_max {
             let what = "requests in flight on the connection";
             return Err(Error::exhausted(what, self.operations_max));
@@ -254,49 +255,53 @@ impl Activity {
 
     /// Returns why the connection must close at `now_us`, or else the time of the next check. `blocked_us` is since
     /// when writes have blocked.
-    pub fn verdict(&self, now_us: u64, blocked_us: Option<u64>) -> Result<u64, Closed> {
-        let ConnTimeouts { handshake_us, idle_us, stall_us, whole_us, .. } = self.timeouts;
-        let mut look_us = u64::MAX;
-        let mut due = |since_us: u64, timeout_us: u64, why: Closed| {
+    pub fn verdict(&self, now_us: u64, blocked_us: Option<u64>) -> Result<u64, CloseReason> {
+        let ConnTimeouts { handshake_us, idle_us, stall_us, request_us, .. } = self.timeouts;
+        let mut check_us = u64::MAX;
+        let mut due = |since_us: u64, timeout_us: u64, why: CloseReason| {
             let due_us = since_us.saturating_add(timeout_us);
-            look_us = look_us.min(due_us);
+            check_us = check_us.min(due_us);
             if now_us >= due_us { Err(why) } else { Ok(()) }
         };
         if let Some(since_us) = blocked_us {
-            due(since_us, stall_us, Closed::Stalled)?;
+            due(since_us, stall_us, CloseReason::Stalled)?;
         }
         if self.requests.load(Ordering::Relaxed) == 0 {
             // Without a time-out for the handshake, the one for idleness counts from the start.
             if !self.has_greeted() && handshake_us != u64::MAX {
-                due(0, handshake_us, Closed::Handshake)?;
+                due(0, handshake_us, CloseReason::Handshake)?;
             } else {
-                due(self.used_us.load(Ordering::Relaxed), idle_us, Closed::Idle)?;
+                due(self.used_us.load(Ordering::Relaxed), idle_us, CloseReason::Idle)?;
             }
-            let half_us = self.half_us.load(Ordering::Relaxed);
-            if half_us > 0 {
+            let partial_us = self.partial_us.load(Ordering::Relaxed);
+            if partial_us > 0 {
                 // Bound both a silent client and one that trickles bytes: each holds shared memory.
-                due(self.read_us.load(Ordering::Relaxed).max(half_us), stall_us, Closed::Stalled)?;
-                due(half_us, whole_us, Closed::Stalled)?;
+                due(
+                    self.read_us.load(Ordering::Relaxed).max(partial_us),
+                    stall_us,
+                    CloseReason::Stalled,
+                )?;
+                due(partial_us, request_us, CloseReason::Stalled)?;
             }
         } else {
             if self.offered.load(Ordering::Relaxed) > 0 {
-                due(self.taken_us.load(Ordering::Relaxed), stall_us, Closed::Stalled)?;
+                due(self.taken_us.load(Ordering::Relaxed), stall_us, CloseReason::Stalled)?;
             }
             // What is not offered yet may be at any time.
-            look_us = look_us.min(now_us.saturating_add(stall_us));
+            check_us = check_us.min(now_us.saturating_add(stall_us));
         }
-        Ok(look_us)
+        Ok(check_us)
     }
 }
 
 /// Counts one operation in flight on a connection, until dropped.
 #[derive(Debug)]
 #[must_use]
-pub struct OnConnection<'a> {
+pub struct OperationPermit<'a> {
     activity: &'a Activity,
 }
 
-impl Drop for OnConnection<'_> {
+impl Drop for OperationPermit<'_> {
     fn drop(&mut self) {
         self.activity.operations.fetch_sub(1, Ordering::Relaxed);
     }
@@ -325,13 +330,13 @@ mod tests {
         assert_eq!(grpc.verdict(0, None), Ok(10 * S));
         // One byte after the other does not help.
         grpc.has_read(32);
-        assert_eq!(grpc.verdict(10 * S, None), Err(Closed::Handshake));
+        assert_eq!(grpc.verdict(10 * S, None), Err(CloseReason::Handshake));
         grpc.has_read(1);
         assert_eq!(grpc.verdict(10 * S, None), Ok(600 * S));
 
         let http = activity(None);
         http.has_read(1_000);
-        assert_eq!(http.verdict(10 * S, None), Err(Closed::Handshake), "half a head");
+        assert_eq!(http.verdict(10 * S, None), Err(CloseReason::Handshake), "half a head");
         http.request_began();
         http.request_ended();
         assert_eq!(http.verdict(10 * S, None), Ok(600 * S));
@@ -346,7 +351,7 @@ mod tests {
         assert_eq!(activity.verdict(activity.now_us(), None), Ok(5_020 * S));
         activity.request_ended();
         assert_eq!(activity.verdict(activity.now_us(), None), Ok(5_600 * S));
-        assert_eq!(activity.verdict(5_600 * S, None), Err(Closed::Idle));
+        assert_eq!(activity.verdict(5_600 * S, None), Err(CloseReason::Idle));
     }
 
     #[tokio::test(start_paused = true)]
@@ -355,21 +360,25 @@ mod tests {
         activity.request_began();
         activity.request_ended();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        activity.half_read(true);
+        activity.set_partial_request(true);
         assert_eq!(activity.verdict(activity.now_us(), None), Ok(21 * S));
         for _ in 0..3 {
             tokio::time::sleep(Duration::from_secs(19)).await;
             activity.has_read(1);
-            activity.half_read(true);
+            activity.set_partial_request(true);
             assert!(activity.verdict(activity.now_us(), None).is_ok(), "it goes on");
         }
         tokio::time::sleep(Duration::from_secs(4)).await;
-        assert_eq!(activity.verdict(activity.now_us(), None), Err(Closed::Stalled), "for too long");
-        activity.half_read(false);
+        assert_eq!(
+            activity.verdict(activity.now_us(), None),
+            Err(CloseReason::Stalled),
+            "for too long"
+        );
+        activity.set_partial_request(false);
         assert!(activity.verdict(activity.now_us(), None).is_ok());
-        activity.half_read(true);
+        activity.set_partial_request(true);
         tokio::time::sleep(Duration::from_secs(20)).await;
-        assert_eq!(activity.verdict(activity.now_us(), None), Err(Closed::Stalled), "silence");
+        assert_eq!(activity.verdict(activity.now_us(), None), Err(CloseReason::Stalled), "silence");
     }
 
     #[tokio::test(start_paused = true)]
@@ -384,12 +393,12 @@ mod tests {
             activity.offered();
         }
         tokio::time::sleep(Duration::from_secs(20)).await;
-        assert_eq!(activity.verdict(activity.now_us(), None), Err(Closed::Stalled));
+        assert_eq!(activity.verdict(activity.now_us(), None), Err(CloseReason::Stalled));
         activity.taken();
         let now_us = activity.now_us();
         assert!(activity.verdict(now_us, None).is_ok());
         // The socket itself is full.
-        assert_eq!(activity.verdict(now_us, Some(now_us - 20 * S)), Err(Closed::Stalled));
+        assert_eq!(activity.verdict(now_us, Some(now_us - 20 * S)), Err(CloseReason::Stalled));
         activity.request_ended();
     }
 

@@ -15,9 +15,9 @@ use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use super::activity::{Activity, Closed};
-use super::places::Place;
-use super::visitor::Visitor;
+use super::activity::{Activity, CloseReason};
+use super::limiter::ConnectionPermit;
+use super::tracking::ConnectionHandle;
 use crate::runtime::clock::Instant;
 
 /// A client's connection. Dropping it releases its permit.
@@ -25,8 +25,8 @@ pub struct Connection {
     socket: Corked,
     activity: Arc<Activity>,
     /// Fires when the next verdict is due.
-    look: Pin<Box<Sleep>>,
-    look_us: u64,
+    timer: Pin<Box<Sleep>>,
+    check_us: u64,
     /// Since when the socket has taken nothing of what was to be written.
     blocked_us: Option<u64>,
     /// Until the first byte: a stopping node waits for no first request.
@@ -34,7 +34,7 @@ pub struct Connection {
     open: IntGauge,
     /// Until the connection is counted: a server may read again after the end.
     closed: Option<IntCounterVec>,
-    _place: Place,
+    _permit: ConnectionPermit,
 }
 
 impl Connection {
@@ -45,29 +45,29 @@ impl Connection {
         open: IntGauge,
         closed: IntCounterVec,
         cancel: CancellationToken,
-        place: Place,
+        permit: ConnectionPermit,
     ) -> Self {
         open.inc();
         // A connection just accepted is due later.
-        let look_us = activity.verdict(0, None).unwrap_or(0);
-        let look = Box::pin(tokio::time::sleep_until(activity.at(look_us)));
+        let check_us = activity.verdict(0, None).unwrap_or(0);
+        let timer = Box::pin(tokio::time::sleep_until(activity.at(check_us)));
         let silent = Some(Box::pin(cancel.cancelled_owned()));
         let blocked_us = None;
         Connection {
             socket: Corked::new(socket),
             activity,
-            look,
-            look_us,
+            timer,
+            check_us,
             blocked_us,
             silent,
             open,
             closed: Some(closed),
-            _place: place,
+            _permit: permit,
         }
     }
 
-    pub fn visitor(&self) -> Visitor {
-        Visitor(Arc::clone(&self.activity))
+    pub fn handle(&self) -> ConnectionHandle {
+        ConnectionHandle(Arc::clone(&self.activity))
     }
 
     /// The address that the client connected to, if the connection is still there.
@@ -81,30 +81,30 @@ impl Connection {
     }
 
     /// Ready when the connection is to be closed; otherwise the task is woken when it may be.
-    fn poll_over(&mut self, cx: &mut Context<'_>) -> Poll<Closed> {
+    fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<CloseReason> {
         loop {
-            ready!(self.look.as_mut().poll(cx));
+            ready!(self.timer.as_mut().poll(cx));
             match self.activity.verdict(self.activity.now_us(), self.blocked_us) {
-                Ok(look_us) => self.look_at(look_us),
+                Ok(check_us) => self.check_at(check_us),
                 Err(why) => return Poll::Ready(why),
             }
         }
     }
 
-    fn look_at(&mut self, look_us: u64) {
-        self.look_us = look_us;
-        let at: Instant = self.activity.at(look_us);
-        self.look.as_mut().reset(at);
+    fn check_at(&mut self, check_us: u64) {
+        self.check_us = check_us;
+        let at: Instant = self.activity.at(check_us);
+        self.timer.as_mut().reset(at);
     }
 
-    /// Schedules the next check for `look_us` at the latest.
-    fn look_by(&mut self, look_us: u64) {
-        if self.look_us > look_us {
-            self.look_at(look_us);
+    /// Schedules the next check for `check_us` at the latest.
+    fn check_by(&mut self, check_us: u64) {
+        if self.check_us > check_us {
+            self.check_at(check_us);
         }
     }
 
-    fn count(&mut self, why: Closed) {
+    fn count(&mut self, why: CloseReason) {
         let Some(closed) = self.closed.take() else { return };
         closed.with_label_values(&[why.name()]).inc();
         tracing::debug!(why = why.name(), "connection closed");
@@ -112,12 +112,14 @@ impl Connection {
 
     /// Enforces the time-outs while a read or write would block.
     fn poll_blocked(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let why = ready!(self.poll_over(cx));
+        let why = ready!(self.poll_timeout(cx));
         self.count(why);
         match why {
             // Nothing read and no error: end of file.
-            Closed::Handshake | Closed::Idle | Closed::Reclaimed => Poll::Ready(Ok(())),
-            Closed::Stalled => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
+            CloseReason::Handshake | CloseReason::Idle | CloseReason::Reclaimed => {
+                Poll::Ready(Ok(()))
+            }
+            CloseReason::Stalled => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
         }
     }
 
@@ -135,8 +137,8 @@ impl Connection {
             let now_us = self.activity.now_us();
             self.blocked_us = Some(now_us);
             // A verdict cannot be due yet, but must be before the stall has lasted too long.
-            if let Ok(look_us) = self.activity.verdict(now_us, self.blocked_us) {
-                self.look_by(look_us);
+            if let Ok(check_us) = self.activity.verdict(now_us, self.blocked_us) {
+                self.check_by(check_us);
             }
         }
         match ready!(self.poll_blocked(cx)) {
@@ -153,10 +155,10 @@ impl Drop for Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = Visitor;
+    type ConnectInfo = ConnectionHandle;
 
-    fn connect_info(&self) -> Visitor {
-        self.visitor()
+    fn connect_info(&self) -> ConnectionHandle {
+        self.handle()
     }
 }
 
@@ -176,7 +178,7 @@ impl AsyncRead for Connection {
             this.silent = None;
             let (now_us, stall_us) = this.activity.has_read(buf.filled().len() - before);
             // It may be a request, whose answer must be taken.
-            this.look_by(now_us.saturating_add(stall_us));
+            this.check_by(now_us.saturating_add(stall_us));
             return Poll::Ready(read);
         }
         if let Some(silent) = &mut this.silent

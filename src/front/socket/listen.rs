@@ -14,10 +14,10 @@ use rustix::net::sockopt::{self, set_socket_send_buffer_size};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use super::activity::{Activity, Closed, ConnTimeouts};
+use super::activity::{Activity, CloseReason, ConnTimeouts};
 use super::connection::Connection;
-use super::places::{Full, Place, Places};
-use super::visitor::Visitor;
+use super::limiter::{ConnectionLimiter, ConnectionPermit, Full};
+use super::tracking::ConnectionHandle;
 use crate::front::front_limits::ClientLimits;
 use crate::metrics::Metrics;
 use crate::reply_budget::Replies;
@@ -42,7 +42,7 @@ pub struct Listener {
     timeouts: ConnTimeouts,
     /// See [`Listener::keeping_quiet`].
     keeps_quiet: bool,
-    places: Arc<Places>,
+    limiter: Arc<ConnectionLimiter>,
     replies: Arc<Replies>,
     open: IntGauge,
     closed: IntCounterVec,
@@ -69,7 +69,7 @@ impl Listener {
             limits,
             timeouts: ConnTimeouts::new(&limits, greeting_bytes),
             keeps_quiet: false,
-            places: Arc::default(),
+            limiter: Arc::default(),
             replies: Replies::new(
                 limits.replies_size_max,
                 limits.connection_replies_size_max,
@@ -112,16 +112,16 @@ impl Listener {
 
     /// Closes a quiet connection, of `address` if one is given. False if there is none to close.
     fn reclaim(&self, address: Option<IpAddr>) -> bool {
-        let reclaimed = self.keeps_quiet && self.places.reclaim(address);
+        let reclaimed = self.keeps_quiet && self.limiter.reclaim(address);
         if reclaimed {
-            self.closed.with_label_values(&[Closed::Reclaimed.name()]).inc();
+            self.closed.with_label_values(&[CloseReason::Reclaimed.name()]).inc();
         }
         reclaimed
     }
 
     /// A free permit, or that of an idle connection.
-    fn place(&self, address: IpAddr, activity: &Arc<Activity>) -> Result<Place, Full> {
-        let take = || self.places.take(address, activity, &self.limits);
+    fn permit(&self, address: IpAddr, activity: &Arc<Activity>) -> Result<ConnectionPermit, Full> {
+        let take = || self.limiter.take(address, activity, &self.limits);
         take().or_else(|full| {
             let same_address = (full == Full::Address).then_some(address);
             if self.reclaim(same_address) { take() } else { Err(full) }
@@ -131,8 +131,8 @@ impl Listener {
     fn admit(&self, socket: TcpStream, peer: SocketAddr) -> Option<Connection> {
         let (in_flight_max, replies) = (self.limits.connection_in_flight_max, self.replies.share());
         let activity = Arc::new(Activity::new(self.timeouts, in_flight_max, replies));
-        let place = match self.place(peer.ip(), &activity) {
-            Ok(place) => place,
+        let permit = match self.permit(peer.ip(), &activity) {
+            Ok(permit) => permit,
             Err(full) => {
                 match full {
                     Full::FrontEnd => self.refused.inc(),
@@ -155,7 +155,7 @@ impl Listener {
             tracing::debug!(protocol = self.protocol, %peer, %error, "no TCP keepalive");
         }
         let (open, closed) = (self.open.clone(), self.closed.clone());
-        Some(Connection::new(socket, activity, open, closed, self.cancel.clone(), place))
+        Some(Connection::new(socket, activity, open, closed, self.cancel.clone(), permit))
     }
 
     /// The connections as tonic takes them.
@@ -198,8 +198,8 @@ impl axum::serve::Listener for Listener {
     }
 }
 
-impl Connected<IncomingStream<'_, Listener>> for Visitor {
+impl Connected<IncomingStream<'_, Listener>> for ConnectionHandle {
     fn connect_info(stream: IncomingStream<'_, Listener>) -> Self {
-        stream.io().visitor()
+        stream.io().handle()
     }
 }

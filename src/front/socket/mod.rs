@@ -2,7 +2,7 @@
 
 pub mod activity;
 pub(super) mod connection;
+mod limiter;
 pub mod listen;
-mod places;
 pub mod timeout;
-pub mod visitor;
+pub mod tracking;

@@ -10,7 +10,7 @@ mod strings;
 pub mod transaction;
 
 pub use pb::pipeline_request::Operation as Asked;
-pub use pb::pipeline_response::Result as Answered;
+pub use pb::pipeline_response::Result as PipelineResult;
 use raftcache_core::types::{CallerRequestId, Error, OperationKind, ShardAnswer, ShardOp};
 
 use crate::front::FrontLimits;
@@ -40,22 +40,22 @@ pub trait ShardRequest: Sized {
 pub type CheckedOne = Result<(ShardOp, Option<CallerRequestId>), Error>;
 
 /// Renders a shard's answer as the result of a pipeline operation.
-pub type Answering = fn(ShardAnswer) -> Result<Answered, Error>;
+pub type Renderer = fn(ShardAnswer) -> Result<PipelineResult, Error>;
 
 macro_rules! read {
     ($limits:ident, $asked:ident: $($name:ident($message:ident) => $answered:ident,)+) => {
         match $asked {
             $(Asked::$name(message) => {
-                let answering: Answering =
-                    |answer| pb::$message::response(answer).map(Answered::$answered);
-                (message.kind(), message.check($limits), answering)
+                let render: Renderer =
+                    |answer| pb::$message::response(answer).map(PipelineResult::$answered);
+                (message.kind(), message.check($limits), render)
             })+
         }
     };
 }
 
 /// Validates one operation of a pipeline or batch. Returns its kind, the operation and its renderer.
-pub fn read(limits: &FrontLimits, asked: Asked) -> (OperationKind, CheckedOne, Answering) {
+pub fn read(limits: &FrontLimits, asked: Asked) -> (OperationKind, CheckedOne, Renderer) {
     read! {
         limits, asked:
         Get(GetRequest) => Get,
@@ -96,10 +96,10 @@ pub fn of_batch(operation: pb::batch_operation::Operation) -> Option<Asked> {
 }
 
 /// Converts a pipeline result to a batch result; `None` for operations that a batch does not have.
-pub fn to_batch(answered: Answered) -> Option<pb::batch_result::Result> {
+pub fn to_batch(answered: PipelineResult) -> Option<pb::batch_result::Result> {
     use pb::batch_result::Result as Wire;
     same!(
-        answered, Answered => Wire: Get, Set, Delete, Expire, Increment, IncrementFloat, Length,
+        answered, PipelineResult => Wire: Get, Set, Delete, Expire, Increment, IncrementFloat, Length,
         Inspect, Lock, Unlock, Failure
     )
 }

@@ -5,7 +5,7 @@ use raftcache_core::types::{
     Consistency, Error, Get, Query, Reply, ShardAnswer, ShardOp, TransactionStep, Version, Watch,
 };
 
-use super::{Answered, Answering, Asked, ShardRequest as _, of_batch, read, to_batch};
+use super::{Asked, PipelineResult, Renderer, ShardRequest as _, of_batch, read, to_batch};
 use crate::front::FrontLimits;
 use crate::front::front_end::Checked;
 use crate::front::grpc::error_status;
@@ -15,19 +15,19 @@ use crate::pb;
 use crate::service::{Multi, Operation, Response};
 
 /// A request of several operations, and how each is answered.
-pub type CheckedMany = (Checked, Vec<Answering>);
+pub type CheckedMany = (Checked, Vec<Renderer>);
 
 /// One operation of a batch as a step.
-fn step(limits: &FrontLimits, asked: Asked) -> Result<(TransactionStep, Answering), Error> {
-    let (_, checked, answering) = read(limits, asked);
+fn step(limits: &FrontLimits, asked: Asked) -> Result<(TransactionStep, Renderer), Error> {
+    let (_, checked, render) = read(limits, asked);
     let (operation, request_id) = checked?;
     if request_id.is_some() {
         return Err(invalid("request_id", "is given to the whole request, not to a part of it"));
     }
     match operation {
-        ShardOp::Write(write) => Ok((TransactionStep::Write(write.command), answering)),
+        ShardOp::Write(write) => Ok((TransactionStep::Write(write.command), render)),
         ShardOp::Read { query, consistency: Consistency::Linearizable } => {
-            Ok((TransactionStep::Read(query), answering))
+            Ok((TransactionStep::Read(query), render))
         }
         ShardOp::Read { .. } => {
             Err(invalid("consistency", "is given to the whole request, not to a part of it"))
@@ -42,14 +42,14 @@ pub fn batch(limits: &FrontLimits, request: pb::BatchRequest) -> Result<CheckedM
         consistency: consistency(request.consistency, request.max_staleness)?,
         ..Multi::default()
     };
-    let mut answerings = Vec::with_capacity(request.operations.len());
+    let mut renderers = Vec::with_capacity(request.operations.len());
     for operation in request.operations {
         let asked = operation.operation.and_then(of_batch).ok_or_else(|| {
             invalid("operations", "has one that is missing or of an unknown kind")
         })?;
-        let (step, answering) = step(limits, asked)?;
+        let (step, render) = step(limits, asked)?;
         multi.steps.push(step);
-        answerings.push(answering);
+        renderers.push(render);
     }
     for watch in request.watches {
         let key = key_of!(limits, watch, watch.key_form);
@@ -64,46 +64,46 @@ pub fn batch(limits: &FrontLimits, request: pb::BatchRequest) -> Result<CheckedM
             _ => return Err(invalid("watches.absent_since", "is only allowed with version 0")),
         });
     }
-    Ok(((Operation::Multi(multi), request_id(request.request_id)?), answerings))
+    Ok(((Operation::Multi(multi), request_id(request.request_id)?), renderers))
 }
 
 /// Checks a set of many keys.
 pub fn multi_set(limits: &FrontLimits, request: pb::MultiSetRequest) -> Result<CheckedMany, Error> {
     let mut multi = Multi { atomic: request.atomic, ..Multi::default() };
-    let mut answerings = Vec::with_capacity(request.entries.len());
+    let mut renderers = Vec::with_capacity(request.entries.len());
     for set in request.entries {
-        let (step, answering) = step(limits, Asked::Set(set))?;
+        let (step, render) = step(limits, Asked::Set(set))?;
         multi.steps.push(step);
-        answerings.push(answering);
+        renderers.push(render);
     }
-    Ok(((Operation::Multi(multi), request_id(request.request_id)?), answerings))
+    Ok(((Operation::Multi(multi), request_id(request.request_id)?), renderers))
 }
 
 /// Checks a read of many keys.
 pub fn multi_get(limits: &FrontLimits, request: pb::MultiGetRequest) -> Result<CheckedMany, Error> {
     let consistency = consistency(request.consistency, request.max_staleness)?;
-    let answering: Answering = |answer| pb::GetRequest::response(answer).map(Answered::Get);
+    let render: Renderer = |answer| pb::GetRequest::response(answer).map(PipelineResult::Get);
     let mut steps = Vec::with_capacity(request.keys.len());
     for key in request.keys {
         steps.push(TransactionStep::Read(Query::Get(Get {
             key: key_of!(limits, key, key.key_form),
         })));
     }
-    let answerings = vec![answering; steps.len()];
+    let renderers = vec![render; steps.len()];
     let multi = Multi { steps, consistency, ..Multi::default() };
-    Ok(((Operation::Multi(multi), None), answerings))
+    Ok(((Operation::Multi(multi), None), renderers))
 }
 
 /// Answer to several operations. A failed one is a result as well.
 pub fn batch_response(
     response: Response,
-    answerings: &[Answering],
+    renderers: &[Renderer],
     table: &RoutingTable,
 ) -> Result<pb::BatchResponse, Error> {
     match response {
-        Response::Multi(results) if results.len() == answerings.len() => {
-            let results = results.into_iter().zip(answerings).map(|(result, answering)| {
-                let answered = result.and_then(answering);
+        Response::Multi(results) if results.len() == renderers.len() => {
+            let results = results.into_iter().zip(renderers).map(|(result, render)| {
+                let answered = result.and_then(render);
                 let result = match answered {
                     Ok(answered) => to_batch(answered),
                     Err(error) => {

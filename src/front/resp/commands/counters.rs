@@ -7,8 +7,8 @@ use raftcache_core::types::{
     Command, Error, Increment, IncrementFloat, Reply, ShardAnswer, TransactionStep,
 };
 
-use super::parse::{key, whole};
-use super::show;
+use super::parse::{key, parse_i64};
+use super::render;
 use crate::front::resp::command_table;
 use crate::front::resp::plan::{Context, Plan};
 
@@ -18,7 +18,7 @@ pub fn increment(
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
-    let number = args.get(2).map_or(Ok(1), |arg| whole(arg))?;
+    let number = args.get(2).map_or(Ok(1), |arg| parse_i64(arg))?;
     let delta = match command.name.starts_with("decr") {
         true => number.checked_neg(),
         false => Some(number),
@@ -26,7 +26,7 @@ pub fn increment(
     let delta = delta.ok_or_else(|| RespValue::error("ERR decrement would overflow"))?;
     let increment = Increment { key: key(&args[1], context)?, delta, new_ttl_ms: None };
     Ok(Plan::one(TransactionStep::Write(Command::Increment(increment)), |result| {
-        show::answer(result, |answer| match answer {
+        render::answer(result, |answer| match answer {
             ShardAnswer::Written(Reply::Integer { value, .. }) => Some(RespValue::Integer(*value)),
             _ => None,
         })
@@ -49,7 +49,7 @@ pub fn increment_float(
 
 /// Redis returns the sum as the text it stored.
 fn float(result: Result<ShardAnswer, Error>) -> RespValue {
-    show::answer(result, |answer| match answer {
+    render::answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Float { text, .. }) => Some(RespValue::text(text.to_string())),
         _ => None,
     })
@@ -88,11 +88,11 @@ mod tests {
     fn answers_are_shown() {
         let version = Version(1);
         assert_eq!(
-            shown(&["incr", "k"], Reply::Integer { version, value: 5 }),
+            rendered(&["incr", "k"], Reply::Integer { version, value: 5 }),
             RespValue::Integer(5)
         );
         let text = "1.5".into();
-        let float = shown(&["incrbyfloat", "k", "1"], Reply::Float { version, text });
+        let float = rendered(&["incrbyfloat", "k", "1"], Reply::Float { version, text });
         assert_eq!(float, RespValue::text("1.5"));
         let texts = [
             (Reason::NotInteger, "ERR value is not an integer or out of range"),
@@ -101,8 +101,8 @@ mod tests {
             (Reason::NotFinite, "ERR increment would produce NaN or Infinity"),
         ];
         for (reason, text) in texts {
-            let shown = render(&["incr", "k"], Err(reason.into()));
-            assert_eq!(shown, RespValue::error(text));
+            let rendered = render(&["incr", "k"], Err(reason.into()));
+            assert_eq!(rendered, RespValue::error(text));
         }
     }
 }

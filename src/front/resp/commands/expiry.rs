@@ -6,11 +6,11 @@ use raftcache_core::types::{
     Command, Expire, ExpireCondition, Expiry, Meta, Reason, TransactionStep,
 };
 
-use super::parse::{is, key, syntax, whole};
+use super::parse::{is, key, parse_i64, syntax_error};
 use super::time::Unit;
-use super::{show, steps};
+use super::{render, steps};
 use crate::front::resp::command_table;
-use crate::front::resp::fault::fault;
+use crate::front::resp::error_reply::error_reply;
 use crate::front::resp::plan::{Context, Plan};
 
 /// `EXPIRE key time [NX | XX | GT | LT]`. A time in the past deletes the key.
@@ -22,9 +22,9 @@ pub fn expire(
     let condition = condition(&args[3..])?;
     let name = command.name;
     let unit = Unit { seconds: !name.starts_with('p'), relative: !name.ends_with("at") };
-    let expiry = unit.of_number(whole(&args[2])?, name, context)?;
+    let expiry = unit.of_number(parse_i64(&args[2])?, name, context)?;
     let expire = Expire { key: key(&args[1], context)?, expiry, condition };
-    Ok(Plan::one(TransactionStep::Write(Command::Expire(expire)), show::took_effect))
+    Ok(Plan::one(TransactionStep::Write(Command::Expire(expire)), render::took_effect))
 }
 
 /// `PERSIST key`.
@@ -35,20 +35,20 @@ pub fn persist(
 ) -> Result<Plan, RespValue> {
     let (expiry, condition) = (Expiry::Never, ExpireCondition::IfSome);
     let expire = Expire { key: key(&args[1], context)?, expiry, condition };
-    Ok(Plan::one(TransactionStep::Write(Command::Expire(expire)), show::took_effect))
+    Ok(Plan::one(TransactionStep::Write(Command::Expire(expire)), render::took_effect))
 }
 
-fn condition(words: &[Bytes]) -> Result<ExpireCondition, RespValue> {
+fn condition(options: &[Bytes]) -> Result<ExpireCondition, RespValue> {
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
-    for word in words {
-        match word {
-            word if is(word, "nx") => nx = true,
-            word if is(word, "xx") => xx = true,
-            word if is(word, "gt") => gt = true,
-            word if is(word, "lt") => lt = true,
-            word => {
-                let word = command_table::shown(word);
-                return Err(RespValue::error(format!("ERR Unsupported option {word}")));
+    for keyword in options {
+        match keyword {
+            keyword if is(keyword, "nx") => nx = true,
+            keyword if is(keyword, "xx") => xx = true,
+            keyword if is(keyword, "gt") => gt = true,
+            keyword if is(keyword, "lt") => lt = true,
+            keyword => {
+                let keyword = command_table::printable(keyword);
+                return Err(RespValue::error(format!("ERR Unsupported option {keyword}")));
             }
         }
     }
@@ -79,34 +79,34 @@ pub fn get_ex(
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
     let (mut persist, mut time) = (false, None);
-    let mut words = args[2..].iter();
-    while let Some(word) = words.next() {
-        if is(word, "persist") && time.is_none() {
+    let mut options = args[2..].iter();
+    while let Some(keyword) = options.next() {
+        if is(keyword, "persist") && time.is_none() {
             persist = true;
             continue;
         }
-        let unit = Unit::of_option(word).ok_or_else(syntax)?;
+        let unit = Unit::of_option(keyword).ok_or_else(syntax_error)?;
         let same = time.is_none_or(|(other, _)| other == unit);
         if persist || !same {
-            return Err(syntax());
+            return Err(syntax_error());
         }
-        time = Some((unit, words.next().ok_or_else(syntax)?));
+        time = Some((unit, options.next().ok_or_else(syntax_error)?));
     }
     let key = key(&args[1], context)?;
     let expiry = match time {
         Some((unit, time)) => match unit.positive(time, command.name, context) {
             Ok(expiry) => expiry,
             Err(error) => {
-                let show = |meta: Option<&_>| meta.map_or(RespValue::Null, |_| error);
-                let render = |result| show::meta(result, show);
+                let reply = |meta: Option<&_>| meta.map_or(RespValue::Null, |_| error);
+                let render = |result| render::meta(result, reply);
                 return Ok(Plan::one(steps::inspect(key), render));
             }
         },
         None if persist => Expiry::Never,
-        None => return Ok(Plan::one(steps::get(key), show::value)),
+        None => return Ok(Plan::one(steps::get(key), render::value)),
     };
     let expire = Expire { key, expiry, condition: ExpireCondition::Always };
-    Ok(Plan::one(TransactionStep::Write(Command::GetExpire(expire)), show::was))
+    Ok(Plan::one(TransactionStep::Write(Command::GetExpire(expire)), render::previous_value))
 }
 
 /// `TTL`, `PTTL`, `EXPIRETIME`, `PEXPIRETIME`: -2 for a missing key, -1 for a key without a deadline. Seconds are
@@ -116,18 +116,18 @@ pub fn ttl(
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
-    let show: fn(&Meta) -> Result<Option<u64>, Reason> = match command.name {
+    let time_of: fn(&Meta) -> Result<Option<u64>, Reason> = match command.name {
         "ttl" => |meta| Ok(meta.ttl_ms.map(seconds)),
         "pttl" => |meta| Ok(meta.ttl_ms),
         "expiretime" => |meta| Ok(wall_ms(meta)?.map(seconds)),
         _ => wall_ms,
     };
     Ok(Plan::one(steps::inspect(key(&args[1], context)?), move |result| {
-        show::meta(result, |meta| match meta.map(show) {
+        render::meta(result, |meta| match meta.map(time_of) {
             None => RespValue::Integer(-2),
             Some(Ok(None)) => RespValue::Integer(-1),
-            Some(Ok(Some(time))) => show::integer(time),
-            Some(Err(reason)) => fault(&reason.into()),
+            Some(Ok(Some(time))) => render::integer(time),
+            Some(Err(reason)) => error_reply(&reason.into()),
         })
     }))
 }
@@ -205,11 +205,11 @@ mod tests {
         let version = Version(1);
         let words = &["expire", "k", "1"];
         let expires = Reply::Expires { version, deadline: Deadline::new(1, None) };
-        assert_eq!(shown(words, expires), RespValue::Integer(1));
-        assert_eq!(shown(words, Reply::Deleted { version }), RespValue::Integer(1));
-        assert_eq!(shown(words, Reply::NotFound), RespValue::Integer(0));
+        assert_eq!(rendered(words, expires), RespValue::Integer(1));
+        assert_eq!(rendered(words, Reply::Deleted { version }), RespValue::Integer(1));
+        assert_eq!(rendered(words, Reply::NotFound), RespValue::Integer(0));
         let failed = Reply::ConditionFailed { current: Some(version) };
-        assert_eq!(shown(words, failed), RespValue::Integer(0));
+        assert_eq!(rendered(words, failed), RespValue::Integer(0));
     }
 
     fn expiry(words: &[&str]) -> Expiry {
@@ -250,14 +250,17 @@ mod tests {
 
     #[test]
     fn values_are_shown() {
-        let was = || Box::new(found("v"));
-        assert_eq!(shown(&["getdel", "k"], Reply::Taken(was())), RespValue::text("v"));
-        assert_eq!(shown(&["getdel", "k"], Reply::NotFound), RespValue::Null);
+        let previous_value = || Box::new(found("v"));
+        assert_eq!(
+            rendered(&["getdel", "k"], Reply::Taken(previous_value())),
+            RespValue::text("v")
+        );
+        assert_eq!(rendered(&["getdel", "k"], Reply::NotFound), RespValue::Null);
         let get_ex = &["getex", "k", "ex", "1"];
-        assert_eq!(shown(get_ex, Reply::Got(was())), RespValue::text("v"));
-        assert_eq!(shown(get_ex, Reply::Taken(was())), RespValue::text("v"));
+        assert_eq!(rendered(get_ex, Reply::Got(previous_value())), RespValue::text("v"));
+        assert_eq!(rendered(get_ex, Reply::Taken(previous_value())), RespValue::text("v"));
         let swapped = Reply::Swapped { version: Version(1), old: None };
-        assert_eq!(shown(&["getset", "k", "v"], swapped), RespValue::Null);
+        assert_eq!(rendered(&["getset", "k", "v"], swapped), RespValue::Null);
     }
 
     #[test]

@@ -8,9 +8,9 @@ use raftcache_core::types::{
     TransactionStep,
 };
 
-use super::parse::{is, key, syntax, whole};
+use super::parse::{is, key, parse_i64, syntax_error};
 use super::strings::{compared, comparison};
-use super::{show, steps};
+use super::{render, steps};
 use crate::front::resp::command_table;
 use crate::front::resp::plan::{Context, Plan};
 
@@ -24,11 +24,11 @@ pub fn exists(
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
     if let [_, arg] = args {
-        return Ok(Plan::one(steps::inspect(key(arg, context)?), show::took_effect));
+        return Ok(Plan::one(steps::inspect(key(arg, context)?), render::took_effect));
     }
     let steps = each(args, context, steps::inspect)?;
     let count = steps.len();
-    Ok(Plan::many(steps, move |results| show::found(results, count)))
+    Ok(Plan::many(steps, move |results| render::found(results, count)))
 }
 
 /// `DEL key [key ...]` and `UNLINK`, which free memory in the same way.
@@ -38,11 +38,11 @@ pub fn del(
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
     if let [_, arg] = args {
-        return Ok(Plan::one(steps::delete(key(arg, context)?), show::took_effect));
+        return Ok(Plan::one(steps::delete(key(arg, context)?), render::took_effect));
     }
     let steps = each(args, context, steps::delete)?;
     let count = steps.len();
-    Ok(Plan::many(steps, move |results| show::count(results, count)))
+    Ok(Plan::many(steps, move |results| render::count(results, count)))
 }
 
 /// `DELEX key [IFEQ value | IFNE value]`.
@@ -53,8 +53,8 @@ pub fn del_ex(
 ) -> Result<Plan, RespValue> {
     let condition = match &args[2..] {
         [] => Condition::Always,
-        [word, value] => {
-            let condition = comparison(word)?.ok_or_else(|| RespValue::error(NO_COMPARISON))?;
+        [keyword, value] => {
+            let condition = comparison(keyword)?.ok_or_else(|| RespValue::error(NO_COMPARISON))?;
             condition(compared(value, context)?)
         }
         _ => return Err(command.wrong_arity()),
@@ -73,7 +73,7 @@ pub fn del_if_eq(
 
 fn del_if(arg: &Bytes, condition: Condition, context: &Context<'_>) -> Result<Plan, RespValue> {
     let delete = Delete { key: key(arg, context)?, condition };
-    Ok(Plan::one(TransactionStep::Write(Command::Delete(delete)), show::took_effect))
+    Ok(Plan::one(TransactionStep::Write(Command::Delete(delete)), render::took_effect))
 }
 
 /// How `DELEX` uses its key: a comparison reads it.
@@ -90,7 +90,7 @@ pub fn touch(
     let steps = each(args, context, steps::touch)?;
     let count = steps.len();
     // A touch changes no value, so a partial failure is reported as a plain error.
-    Ok(Plan::many(steps, move |results| show::found(results, count)))
+    Ok(Plan::many(steps, move |results| render::found(results, count)))
 }
 
 /// `TYPE key`: every value is a string.
@@ -100,7 +100,7 @@ pub fn type_of(
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
     Ok(Plan::one(steps::inspect(key(&args[1], context)?), |result| {
-        show::meta(result, |meta| RespValue::Simple(meta.map_or("none", |_| "string")))
+        render::meta(result, |meta| RespValue::Simple(meta.map_or("none", |_| "string")))
     }))
 }
 
@@ -119,7 +119,7 @@ pub fn get_del(
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
     let delete = Delete { key: key(&args[1], context)?, condition: Condition::Always };
-    Ok(Plan::one(TransactionStep::Write(Command::GetDelete(delete)), show::was))
+    Ok(Plan::one(TransactionStep::Write(Command::GetDelete(delete)), render::previous_value))
 }
 
 /// Redis's error for a database number that does not fit 32 bits.
@@ -139,7 +139,7 @@ pub fn rename(
 }
 
 fn renamed(result: Result<ShardAnswer, Error>, if_absent: bool) -> RespValue {
-    show::answer(result, |answer| match answer {
+    render::answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Set { .. }) if if_absent => Some(RespValue::Integer(1)),
         ShardAnswer::Written(Reply::Set { .. }) => Some(RespValue::OK),
         ShardAnswer::Written(Reply::ConditionFailed { .. }) => Some(RespValue::Integer(0)),
@@ -155,12 +155,12 @@ pub fn copy(
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
     let mut condition = Condition::IfAbsent;
-    let mut words = args[3..].iter();
-    while let Some(word) = words.next() {
-        if is(word, "replace") {
+    let mut options = args[3..].iter();
+    while let Some(keyword) = options.next() {
+        if is(keyword, "replace") {
             condition = Condition::Always;
-        } else if is(word, "db") {
-            let database = whole(words.next().ok_or_else(syntax)?)?;
+        } else if is(keyword, "db") {
+            let database = parse_i64(options.next().ok_or_else(syntax_error)?)?;
             if i32::try_from(database).is_err() {
                 return Err(RespValue::error(NOT_INT));
             }
@@ -168,7 +168,7 @@ pub fn copy(
                 return Err(RespValue::error("ERR DB index is out of range"));
             }
         } else {
-            return Err(syntax());
+            return Err(syntax_error());
         }
     }
     if args[1] == args[2] {
@@ -176,7 +176,7 @@ pub fn copy(
     }
     let (key, to) = (key(&args[1], context)?, key(&args[2], context)?);
     let copy = TransactionStep::Write(Command::Copy(CopyKey { key, to, condition }));
-    Ok(Plan::one(copy, show::took_effect))
+    Ok(Plan::one(copy, render::took_effect))
 }
 
 /// Longest string that Redis keeps in one allocation with its object
@@ -224,10 +224,10 @@ pub fn object(
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
-    let there = |shown: RespValue| {
+    let if_exists = |reply: RespValue| {
         let step = key(&args[2], context).map(steps::inspect)?;
-        let show = move |meta: Option<&_>| meta.map_or(RespValue::Null, |_| shown);
-        Ok(Plan::one(step, move |result| show::meta(result, show)))
+        let of_meta = move |meta: Option<&_>| meta.map_or(RespValue::Null, |_| reply);
+        Ok(Plan::one(step, move |result| render::meta(result, of_meta)))
     };
     match command.name {
         "object|encoding" => {
@@ -236,9 +236,9 @@ pub fn object(
             let query = Query::GetRange(GetRange { key: key(&args[2], context)?, start, end });
             Ok(Plan::one(TransactionStep::Read(query), encoding))
         }
-        "object|refcount" => there(RespValue::Integer(1)),
-        "object|freq" => there(RespValue::error(NO_FREQUENCY)),
-        "object|idletime" => there(RespValue::error(NO_IDLE_TIME)),
+        "object|refcount" => if_exists(RespValue::Integer(1)),
+        "object|freq" => if_exists(RespValue::error(NO_FREQUENCY)),
+        "object|idletime" => if_exists(RespValue::error(NO_IDLE_TIME)),
         _ => Ok(help(OBJECT_HELP)),
     }
 }
@@ -253,19 +253,19 @@ pub fn memory(
         return Ok(help(MEMORY_HELP));
     }
     for option in args[3..].chunks(2) {
-        let [word, samples] = option else { return Err(syntax()) };
-        if !is(word, "samples") || whole(samples)? < 0 {
-            return Err(syntax());
+        let [keyword, samples] = option else { return Err(syntax_error()) };
+        if !is(keyword, "samples") || parse_i64(samples)? < 0 {
+            return Err(syntax_error());
         }
     }
     let key = key(&args[2], context)?;
     let key_len = key.len();
     Ok(Plan::one(steps::inspect(key), move |result| {
-        show::meta(result, |meta| match meta {
+        render::meta(result, |meta| match meta {
             None => RespValue::Null,
             Some(meta) => {
                 let value_len = usize::try_from(meta.value_bytes).unwrap_or(usize::MAX / 2);
-                show::integer(logical_bytes(key_len + value_len))
+                render::integer(logical_bytes(key_len + value_len))
             }
         })
     }))
@@ -277,12 +277,12 @@ fn help(lines: &[&'static str]) -> Plan {
 
 /// The encoding that Redis would report for a value set to these bytes.
 fn encoding(result: Result<ShardAnswer, Error>) -> RespValue {
-    show::answer(result, |answer| match answer {
+    render::answer(result, |answer| match answer {
         ShardAnswer::Read { answer: Answer::Value(None), .. } => Some(RespValue::Null),
         ShardAnswer::Read { answer: Answer::Value(Some(found)), .. } => {
             let data = &found.value.data;
             let name = match data.len() {
-                0..=EMBEDDED_BYTES_MAX if whole(data).is_ok() => "int",
+                0..=EMBEDDED_BYTES_MAX if parse_i64(data).is_ok() => "int",
                 0..=EMBEDDED_BYTES_MAX => "embstr",
                 _ => "raw",
             };
@@ -300,7 +300,7 @@ mod tests {
 
     use super::*;
     use crate::front::resp::commands::tests::*;
-    use crate::front::resp::fault::NOT_INTEGER;
+    use crate::front::resp::error_reply::NOT_INTEGER;
 
     fn meta() -> Meta {
         let (version, kind) = (Version(1), ValueKind::Bytes);
@@ -314,19 +314,20 @@ mod tests {
             Ok(ShardAnswer::Read { answer, freshness })
         };
         let words = &["exists", "a", "b", "a"];
-        let shown = shown_all(words, vec![there(Some(meta())), there(None), there(Some(meta()))]);
-        assert_eq!(shown, RespValue::Integer(2));
+        let reply =
+            rendered_all(words, vec![there(Some(meta())), there(None), there(Some(meta()))]);
+        assert_eq!(reply, RespValue::Integer(2));
         assert_eq!(read(&["exists", "a"], Answer::Meta(None)), RespValue::Integer(0));
         let version = Version(1);
         let results = || {
             let deleted = Ok(ShardAnswer::Written(Reply::Deleted { version }));
             vec![deleted, Ok(ShardAnswer::Written(Reply::NotFound))]
         };
-        assert_eq!(shown_all(&["del", "a", "b"], results()), RespValue::Integer(1));
-        assert_eq!(shown_all(&["unlink", "a", "b"], results()), RespValue::Integer(1));
+        assert_eq!(rendered_all(&["del", "a", "b"], results()), RespValue::Integer(1));
+        assert_eq!(rendered_all(&["unlink", "a", "b"], results()), RespValue::Integer(1));
         let touched =
             Ok(ShardAnswer::Written(Reply::Expires { version, deadline: Deadline::NEVER }));
-        assert_eq!(shown_all(&["touch", "a"], vec![touched]), RespValue::Integer(1));
+        assert_eq!(rendered_all(&["touch", "a"], vec![touched]), RespValue::Integer(1));
     }
 
     #[test]
@@ -345,9 +346,9 @@ mod tests {
             assert_eq!(error(words), "ERR wrong number of arguments for 'delex' command");
         }
         let words = &["delifeq", "k", "v"];
-        assert_eq!(shown(words, Reply::Deleted { version: Version(1) }), RespValue::Integer(1));
+        assert_eq!(reply(words, Reply::Deleted { version: Version(1) }), RespValue::Integer(1));
         for kept in [Reply::NotFound, Reply::ConditionFailed { current: Some(Version(1)) }] {
-            assert_eq!(shown(words, kept), RespValue::Integer(0));
+            assert_eq!(reply(words, kept), RespValue::Integer(0));
         }
     }
 
@@ -357,7 +358,7 @@ mod tests {
         let deleted = Ok(ShardAnswer::Written(Reply::Deleted { version: Version(1) }));
         let results = vec![deleted, Err(Reason::Stopping.into())];
         let text = "UNKNOWN 1 of the keys were changed; the node is stopping";
-        assert_eq!(shown_all(&["del", "a", "b"], results), RespValue::error(text));
+        assert_eq!(rendered_all(&["del", "a", "b"], results), RespValue::error(text));
     }
 
     #[test]
@@ -396,13 +397,13 @@ mod tests {
             (Reply::Set { version, created: false }, Reply::ConditionFailed { current: None });
         let (rename, nx) = (&["rename", "a", "b"], &["renamenx", "a", "b"]);
         let copy = &["copy", "a", "b"];
-        assert_eq!(shown(rename, set.clone()), RespValue::OK);
-        assert_eq!(shown(nx, set.clone()), RespValue::Integer(1));
-        assert_eq!(shown(copy, set), RespValue::Integer(1));
-        assert_eq!(shown(nx, failed.clone()), RespValue::Integer(0));
-        assert_eq!(shown(copy, failed), RespValue::Integer(0));
-        assert_eq!(shown(rename, Reply::NotFound), RespValue::error("ERR no such key"));
-        assert_eq!(shown(copy, Reply::NotFound), RespValue::Integer(0));
+        assert_eq!(reply(rename, set.clone()), RespValue::OK);
+        assert_eq!(reply(nx, set.clone()), RespValue::Integer(1));
+        assert_eq!(reply(copy, set), RespValue::Integer(1));
+        assert_eq!(reply(nx, failed.clone()), RespValue::Integer(0));
+        assert_eq!(reply(copy, failed), RespValue::Integer(0));
+        assert_eq!(reply(rename, Reply::NotFound), RespValue::error("ERR no such key"));
+        assert_eq!(reply(copy, Reply::NotFound), RespValue::Integer(0));
     }
 
     #[test]

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::{Value, ValueKind};
 
-use crate::front::resp::fault::{NOT_INTEGER, fault};
+use crate::front::resp::error_reply::{NOT_INTEGER, error_reply};
 use crate::front::resp::plan::Context;
 use crate::front::validate;
 
 /// Whether an argument equals `keyword`, ignoring case. Bytes after a NUL are ignored, because Redis compares C
 /// strings here.
-pub fn is(arg: &[u8], word: &str) -> bool {
-    c_string(arg).eq_ignore_ascii_case(word.as_bytes())
+pub fn is(arg: &[u8], keyword: &str) -> bool {
+    c_string(arg).eq_ignore_ascii_case(keyword.as_bytes())
 }
 
 /// An argument up to its first NUL.
@@ -20,8 +20,8 @@ pub fn c_string(arg: &[u8]) -> &[u8] {
     &arg[..end]
 }
 
-/// `ERR syntax error`.
-pub fn syntax() -> RespValue {
+/// `ERR syntax_error error`.
+pub fn syntax_error() -> RespValue {
     RespValue::error("ERR syntax error")
 }
 
@@ -29,7 +29,7 @@ pub fn syntax() -> RespValue {
 ///
 /// # Errors
 /// `ERR value is not an integer or out of range`.
-pub fn whole(arg: &[u8]) -> Result<i64, RespValue> {
+pub fn parse_i64(arg: &[u8]) -> Result<i64, RespValue> {
     let digits = arg.strip_prefix(b"-").unwrap_or(arg);
     let plain = match digits {
         [b'0'] => arg.len() == 1,
@@ -45,7 +45,7 @@ pub fn whole(arg: &[u8]) -> Result<i64, RespValue> {
 /// # Errors
 /// If the key is empty or too long. The error names the limit.
 pub fn key(arg: &Bytes, context: &Context<'_>) -> Result<Bytes, RespValue> {
-    validate::key(context.limits, arg.clone()).map_err(|error| fault(&error))
+    validate::key(context.limits, arg.clone()).map_err(|error| error_reply(&error))
 }
 
 /// A value within the limits of the front end.
@@ -53,7 +53,7 @@ pub fn key(arg: &Bytes, context: &Context<'_>) -> Result<Bytes, RespValue> {
 /// # Errors
 /// If the value is too long. The error names the limit.
 pub fn value(arg: &Bytes, context: &Context<'_>) -> Result<Value, RespValue> {
-    let data = validate::value(context.limits, arg.clone()).map_err(|error| fault(&error))?;
+    let data = validate::value(context.limits, arg.clone()).map_err(|error| error_reply(&error))?;
     Ok(Value { data, kind: ValueKind::Bytes })
 }
 
@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn numbers_are_those_of_redis() {
         for n in [0, 1, -1, 10, i64::MAX, i64::MIN] {
-            assert_eq!(whole(n.to_string().as_bytes()), Ok(n));
+            assert_eq!(parse_i64(n.to_string().as_bytes()), Ok(n));
         }
         let none: [&[u8]; 12] = [
             b"",
@@ -81,7 +81,7 @@ mod tests {
             b"\xff",
         ];
         for text in none {
-            assert_eq!(whole(text), Err(RespValue::error(NOT_INTEGER)), "{text:?}");
+            assert_eq!(parse_i64(text), Err(RespValue::error(NOT_INTEGER)), "{text:?}");
         }
     }
 

@@ -5,10 +5,10 @@ use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::limits::SCAN_KEYS_MAX;
 use raftcache_core::types::{Reply, ShardAnswer};
 
-use super::parse::{c_string, is, syntax, whole};
-use super::show;
+use super::parse::{c_string, is, parse_i64, syntax_error};
+use super::render;
 use crate::front::resp::command_table;
-use crate::front::resp::fault::fault;
+use crate::front::resp::error_reply::error_reply;
 use crate::front::resp::plan::{Context, Plan};
 use crate::front::resp::procedure::Procedure;
 use crate::front::validate;
@@ -46,25 +46,25 @@ pub fn scan(
     let cursor = cursor(&args[1])?;
     let (mut count, mut matching, mut strings) = (COUNT_DEFAULT, None, true);
     for option in args[2..].chunks(2) {
-        let [word, argument] = option else { return Err(syntax()) };
-        if is(word, "count") {
-            let asked = whole(argument)?;
+        let [keyword, argument] = option else { return Err(syntax_error()) };
+        if is(keyword, "count") {
+            let asked = parse_i64(argument)?;
             if asked < 1 {
-                return Err(syntax());
+                return Err(syntax_error());
             }
             count = u32::try_from(asked).unwrap_or(u32::MAX).min(SCAN_KEYS_MAX);
-        } else if is(word, "match") {
+        } else if is(keyword, "match") {
             matching = pattern(argument)?;
-        } else if is(word, "type") {
+        } else if is(keyword, "type") {
             strings = is(argument, "string");
         } else {
-            return Err(syntax());
+            return Err(syntax_error());
         }
     }
     let consistency = context.consistency;
     let scan = ScanRequest { cursor, count, pattern: matching, consistency };
     Ok(Plan::operation(Operation::Scan(scan), move |result| {
-        show::answer(result, |answer| match answer {
+        render::answer(result, |answer| match answer {
             Response::Scanned { cursor, keys } => {
                 let keys = keys.iter().filter(|_| strings).cloned().map(RespValue::Bulk);
                 let keys = RespValue::Array(keys.collect());
@@ -83,8 +83,8 @@ pub fn size(
 ) -> Result<Plan, RespValue> {
     let consistency = context.consistency;
     Ok(Plan::operation(Operation::Size { consistency }, |result| {
-        show::answer(result, |answer| match answer {
-            Response::Size(keys) => Some(show::integer(*keys)),
+        render::answer(result, |answer| match answer {
+            Response::Size(keys) => Some(render::integer(*keys)),
             _ => None,
         })
     }))
@@ -99,11 +99,11 @@ pub fn flush(
 ) -> Result<Plan, RespValue> {
     match &args[1..] {
         [] => {}
-        [word] if is(word, "async") || is(word, "sync") => {}
-        _ => return Err(syntax()),
+        [keyword] if is(keyword, "async") || is(keyword, "sync") => {}
+        _ => return Err(syntax_error()),
     }
     Ok(Plan::operation(Operation::Flush, |result| {
-        show::answer(result, |answer| match answer {
+        render::answer(result, |answer| match answer {
             Response::Shard(ShardAnswer::Written(Reply::Done)) => Some(RespValue::OK),
             _ => None,
         })
@@ -112,7 +112,7 @@ pub fn flush(
 
 /// `None` for the pattern that every key matches.
 fn pattern(arg: &Bytes) -> Result<Option<Bytes>, RespValue> {
-    validate::pattern(arg).map_err(|error| fault(&error))?;
+    validate::pattern(arg).map_err(|error| error_reply(&error))?;
     Ok((&arg[..] != b"*").then(|| arg.clone()))
 }
 
@@ -174,8 +174,8 @@ mod tests {
     fn keys_found_are_shown_unless_another_type_was_asked_for() {
         let found = || Ok(Response::Scanned { cursor: 7, keys: vec!["a".into()] });
         let of = |keys| RespValue::Array(vec![RespValue::text("7"), RespValue::Array(keys)]);
-        let shown = render_operation(&["scan", "0"], found());
-        assert_eq!(shown, of(vec![RespValue::text("a")]));
+        let rendered = render_operation(&["scan", "0"], found());
+        assert_eq!(rendered, of(vec![RespValue::text("a")]));
         assert_eq!(render_operation(&["scan", "0", "type", "hash"], found()), of(Vec::new()));
     }
 

@@ -9,11 +9,11 @@ use raftcache_core::types::{
     SetRange, ShardAnswer, TransactionStep, Watch,
 };
 
-use super::parse::{is, key, syntax, value, whole};
+use super::parse::{is, key, parse_i64, syntax_error, value};
 use super::time::Unit;
-use super::{show, steps};
+use super::{render, steps};
 use crate::front::resp::command_table;
-use crate::front::resp::fault::{fault, partly};
+use crate::front::resp::error_reply::{error_reply, partial_error_reply};
 use crate::front::resp::plan::{Context, Plan};
 use crate::front::validate;
 use crate::service::{Multi, Operation, Response};
@@ -31,7 +31,7 @@ pub fn get(
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
-    Ok(Plan::one(steps::get(key(&args[1], context)?), show::value))
+    Ok(Plan::one(steps::get(key(&args[1], context)?), render::value))
 }
 
 /// `STRLEN key`.
@@ -49,10 +49,10 @@ pub fn get_range(
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
-    let (start, end) = (whole(&args[2])?, whole(&args[3])?);
+    let (start, end) = (parse_i64(&args[2])?, parse_i64(&args[3])?);
     let key = key(&args[1], context)?;
     Ok(Plan::one(TransactionStep::Read(Query::GetRange(GetRange { key, start, end })), |result| {
-        show::answer(result, |answer| match answer {
+        render::answer(result, |answer| match answer {
             ShardAnswer::Read { answer: Answer::Value(found), .. } => {
                 let part = found.as_ref().map(|found| found.value.data.clone());
                 Some(RespValue::Bulk(part.unwrap_or_default()))
@@ -81,7 +81,7 @@ pub fn set_range(
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
-    let offset = u64::try_from(whole(&args[2])?)
+    let offset = u64::try_from(parse_i64(&args[2])?)
         .map_err(|_| RespValue::error("ERR offset is out of range"))?;
     let (key, value) = (key(&args[1], context)?, value(&args[3], context)?);
     if value.data.is_empty() {
@@ -103,13 +103,13 @@ pub fn set_range(
 }
 
 fn value_bytes(result: Result<ShardAnswer, Error>) -> RespValue {
-    show::meta(result, |meta| show::integer(meta.map_or(0, |meta| meta.value_bytes)))
+    render::meta(result, |meta| render::integer(meta.map_or(0, |meta| meta.value_bytes)))
 }
 
 fn length(result: Result<ShardAnswer, Error>) -> RespValue {
     match result {
         Err(Error { reason: Reason::TooLarge { .. }, .. }) => RespValue::error(TOO_LONG),
-        result => show::length(result),
+        result => render::length(result),
     }
 }
 
@@ -120,11 +120,13 @@ pub type Comparison = fn(Bytes) -> Condition;
 ///
 /// # Errors
 /// For `IFDEQ` and `IFDNE`, which compare digests of Redis's own.
-pub fn comparison(word: &[u8]) -> Result<Option<Comparison>, RespValue> {
-    match word {
-        word if is(word, "ifeq") => Ok(Some(Condition::IfValue)),
-        word if is(word, "ifne") => Ok(Some(Condition::IfNotValue)),
-        word if is(word, "ifdeq") || is(word, "ifdne") => Err(RespValue::error(NO_DIGESTS)),
+pub fn comparison(keyword: &[u8]) -> Result<Option<Comparison>, RespValue> {
+    match keyword {
+        keyword if is(keyword, "ifeq") => Ok(Some(Condition::IfValue)),
+        keyword if is(keyword, "ifne") => Ok(Some(Condition::IfNotValue)),
+        keyword if is(keyword, "ifdeq") || is(keyword, "ifdne") => {
+            Err(RespValue::error(NO_DIGESTS))
+        }
         _ => Ok(None),
     }
 }
@@ -137,7 +139,7 @@ pub fn compared(arg: &Bytes, context: &Context<'_>) -> Result<Bytes, RespValue> 
     let (bytes, bytes_max) = (arg.len(), context.limits.commands.value_max);
     if bytes > bytes_max {
         let problem = format!("has {bytes} bytes; at most {bytes_max} are allowed");
-        return Err(fault(&validate::invalid("condition", problem)));
+        return Err(error_reply(&validate::invalid("condition", problem)));
     }
     Ok(arg.clone())
 }
@@ -152,28 +154,30 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(words: &'a [Bytes], context: &Context<'_>) -> Result<Self, RespValue> {
+    fn parse(rest: &'a [Bytes], context: &Context<'_>) -> Result<Self, RespValue> {
         let condition = Condition::Always;
         let mut options = Options { condition, get: false, keep_ttl: false, time: None };
-        let mut words = words.iter();
-        while let Some(word) = words.next() {
-            match word {
-                word if is(word, "nx") => options.only(Condition::IfAbsent)?,
-                word if is(word, "xx") => options.only(Condition::IfPresent)?,
-                word if is(word, "get") => options.get = true,
-                word if is(word, "keepttl") && options.time.is_none() => options.keep_ttl = true,
-                word => {
-                    if let Some(condition) = comparison(word)? {
-                        let value = words.next().ok_or_else(syntax)?;
+        let mut rest = rest.iter();
+        while let Some(keyword) = rest.next() {
+            match keyword {
+                keyword if is(keyword, "nx") => options.only(Condition::IfAbsent)?,
+                keyword if is(keyword, "xx") => options.only(Condition::IfPresent)?,
+                keyword if is(keyword, "get") => options.get = true,
+                keyword if is(keyword, "keepttl") && options.time.is_none() => {
+                    options.keep_ttl = true
+                }
+                keyword => {
+                    if let Some(condition) = comparison(keyword)? {
+                        let value = rest.next().ok_or_else(syntax_error)?;
                         options.only(condition(compared(value, context)?))?;
                         continue;
                     }
-                    let unit = Unit::of_option(word).ok_or_else(syntax)?;
+                    let unit = Unit::of_option(keyword).ok_or_else(syntax_error)?;
                     let same = options.time.is_none_or(|(other, _)| other == unit);
                     if options.keep_ttl || !same {
-                        return Err(syntax());
+                        return Err(syntax_error());
                     }
-                    options.time = Some((unit, words.next().ok_or_else(syntax)?));
+                    options.time = Some((unit, rest.next().ok_or_else(syntax_error)?));
                 }
             }
         }
@@ -192,7 +196,7 @@ impl<'a> Options<'a> {
     fn only(&mut self, condition: Condition) -> Result<(), RespValue> {
         let same = discriminant(&self.condition) == discriminant(&condition);
         if !same && self.condition != Condition::Always {
-            return Err(syntax());
+            return Err(syntax_error());
         }
         self.condition = condition;
         Ok(())
@@ -201,10 +205,10 @@ impl<'a> Options<'a> {
 
 /// The key flags of `SET`: `GET` or a comparison anywhere in the options makes it read the key.
 pub fn key_flags_of_set(args: &[Bytes]) -> &'static [&'static str] {
-    let mut words = args.iter().skip(3);
-    match words.clone().any(|word| is(word, "get")) {
+    let mut rest = args.iter().skip(3);
+    match rest.clone().any(|keyword| is(keyword, "get")) {
         true => &["RW", "access", "update"],
-        false if words.any(|word| !matches!(comparison(word), Ok(None))) => &["RW", "update"],
+        false if rest.any(|keyword| !matches!(comparison(keyword), Ok(None))) => &["RW", "update"],
         false => &["OW", "update"],
     }
 }
@@ -234,7 +238,7 @@ pub fn set_nx(
     let (key, value) = (key(&args[1], context)?, value(&args[2], context)?);
     let (expiry, condition) = (Expiry::Never, Condition::IfAbsent);
     let set = Command::Set(Set { key, value, expiry, condition });
-    Ok(Plan::one(TransactionStep::Write(set), show::took_effect))
+    Ok(Plan::one(TransactionStep::Write(set), render::took_effect))
 }
 
 /// `SETEX key seconds value`, `PSETEX key milliseconds value`.
@@ -247,11 +251,11 @@ pub fn set_ex(
     let expiry = unit.positive(&args[2], command.name, context)?;
     let (key, value) = (key(&args[1], context)?, value(&args[3], context)?);
     let set = Set { key, value, expiry, condition: Condition::Always };
-    Ok(Plan::one(TransactionStep::Write(Command::Set(set)), show::ok))
+    Ok(Plan::one(TransactionStep::Write(Command::Set(set)), render::ok))
 }
 
 fn ok_or_nothing(result: Result<ShardAnswer, Error>) -> RespValue {
-    show::answer(result, |answer| match answer {
+    render::answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Set { .. }) => Some(RespValue::OK),
         ShardAnswer::Written(Reply::ConditionFailed { .. }) => Some(RespValue::Null),
         _ => None,
@@ -260,9 +264,11 @@ fn ok_or_nothing(result: Result<ShardAnswer, Error>) -> RespValue {
 
 /// The key's previous value, whether or not the write took effect.
 pub fn old(result: Result<ShardAnswer, Error>) -> RespValue {
-    show::answer(result, |answer| match answer {
-        ShardAnswer::Written(Reply::Swapped { old, .. }) => Some(show::bulk(old.as_deref())),
-        ShardAnswer::Written(Reply::NotSwapped { current }) => Some(show::bulk(current.as_deref())),
+    render::answer(result, |answer| match answer {
+        ShardAnswer::Written(Reply::Swapped { old, .. }) => Some(render::bulk(old.as_deref())),
+        ShardAnswer::Written(Reply::NotSwapped { current }) => {
+            Some(render::bulk(current.as_deref()))
+        }
         _ => None,
     })
 }
@@ -290,7 +296,7 @@ pub fn mget(
         keys.map(|key| key.map(steps::get)).collect::<Result<Vec<TransactionStep>, RespValue>>()?;
     let count = steps.len();
     Ok(Plan::many(steps, move |results| {
-        let values: Vec<RespValue> = results.take(count).map(show::value).collect();
+        let values: Vec<RespValue> = results.take(count).map(render::value).collect();
         let failed = values.iter().position(|value| matches!(value, RespValue::Error(_)));
         match failed {
             Some(at) => values.into_iter().nth(at).expect("it was found there"),
@@ -308,7 +314,7 @@ pub fn mset(
     let steps = sets(command, args, context)?;
     let count = steps.len();
     Ok(Plan::many(steps, move |results| {
-        show::tally(results, count).map_or_else(|error| error, |_| RespValue::OK)
+        render::tally(results, count).map_or_else(|error| error, |_| RespValue::OK)
     }))
 }
 
@@ -327,16 +333,16 @@ pub fn mset_ex(
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
-    let count = whole(&args[1]).ok().filter(|count| (1..=i64::from(i32::MAX)).contains(count));
+    let count = parse_i64(&args[1]).ok().filter(|count| (1..=i64::from(i32::MAX)).contains(count));
     let count = count.and_then(|count| usize::try_from(count).ok());
     let count = count.ok_or_else(|| RespValue::error("ERR invalid numkeys value"))?;
-    let Some((pairs, words)) = args[2..].split_at_checked(2 * count) else {
+    let Some((pairs, rest)) = args[2..].split_at_checked(2 * count) else {
         return Err(RespValue::error("ERR wrong number of key-value pairs"));
     };
-    let options = Options::parse(words, context)?;
+    let options = Options::parse(rest, context)?;
     let compares = matches!(options.condition, Condition::IfValue(_) | Condition::IfNotValue(_));
     if options.get || compares {
-        return Err(syntax());
+        return Err(syntax_error());
     }
     let expiry = options.expiry(command.name, context)?;
     let steps = pairs.chunks_exact(2).map(|pair| {
@@ -375,12 +381,12 @@ fn set_all(result: Result<Response, Error>) -> RespValue {
         Ok(Response::Shard(ShardAnswer::Written(Reply::Aborted { .. }))) => {
             return RespValue::Integer(0);
         }
-        Ok(_) => return fault(&ShardAnswer::mismatch()),
-        Err(error) => return fault(&error),
+        Ok(_) => return error_reply(&ShardAnswer::mismatch()),
+        Err(error) => return error_reply(&error),
     };
     let set = results.iter().filter(|result| result.is_ok()).count();
     match results.into_iter().find_map(Result::err) {
-        Some(error) => partly(&error, set),
+        Some(error) => partial_error_reply(&error, set),
         None => RespValue::Integer(1),
     }
 }
@@ -409,15 +415,15 @@ mod tests {
     #[test]
     fn lengths_are_shown_and_bounded() {
         let written = Reply::Length { version: Version(1), value_bytes: 7 };
-        assert_eq!(shown(&["append", "k", "v"], written.clone()), RespValue::Integer(7));
-        assert_eq!(shown(&["setrange", "k", "1", "v"], written), RespValue::Integer(7));
+        assert_eq!(rendered(&["append", "k", "v"], written.clone()), RespValue::Integer(7));
+        assert_eq!(rendered(&["setrange", "k", "1", "v"], written), RespValue::Integer(7));
         assert!(matches!(step(&["setrange", "k", "999999999", ""]), TransactionStep::Read(_)));
         assert_eq!(read(&["strlen", "k"], Answer::Meta(None)), RespValue::Integer(0));
         assert_eq!(error(&["setrange", "k", "-1", "v"]), "ERR offset is out of range");
         assert_eq!(error(&["setrange", "k", "1048576", "v"]), TOO_LONG);
         let too_large = Reason::TooLarge { bytes: 2, bytes_max: 1 };
-        let shown = render(&["append", "k", "v"], Err(too_large.into()));
-        assert_eq!(shown, RespValue::error(TOO_LONG));
+        let rendered = render(&["append", "k", "v"], Err(too_large.into()));
+        assert_eq!(rendered, RespValue::error(TOO_LONG));
     }
 
     fn condition(words: &[&str]) -> Condition {
@@ -437,7 +443,7 @@ mod tests {
         assert_eq!(condition(&["set", "k", "v", "ifeq", "nx"]), equal("nx"));
         let other = Condition::IfNotValue("old".into());
         assert_eq!(condition(&["set", "k", "v", "IFNE", "old", "px", "5"]), other);
-        let syntax: [&[&str]; 7] = [
+        let syntax_error: [&[&str]; 7] = [
             &["set", "k", "v", "ifeq"],
             &["set", "k", "v", "ifeq", "a", "nx"],
             &["set", "k", "v", "nx", "ifeq", "a"],
@@ -446,7 +452,7 @@ mod tests {
             &["set", "k", "v", "ifeq", "a", "ifne", "a"],
             &["set", "k", "v", "ifne", "a", "ifeq", "a"],
         ];
-        for words in syntax {
+        for words in syntax_error {
             assert_eq!(error(words), "ERR syntax error", "{words:?}");
         }
         for word in ["ifdeq", "IFDNE"] {
@@ -497,7 +503,7 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_told_as_redis_does() {
-        let syntax: [&[&'static str]; 7] = [
+        let syntax_error: [&[&'static str]; 7] = [
             &["set", "k", "v", "other"],
             &["set", "k", "v", "nx", "xx"],
             &["set", "k", "v", "ex"],
@@ -506,7 +512,7 @@ mod tests {
             &["set", "k", "v", "keepttl", "ex", "1"],
             &["set", "k", "v", "persist"],
         ];
-        for words in syntax {
+        for words in syntax_error {
             assert_eq!(error(words), "ERR syntax error", "{words:?}");
         }
         let invalid = "ERR invalid expire time in 'set' command";
@@ -537,18 +543,18 @@ mod tests {
     fn answers_are_shown() {
         let (version, current) = (Version(1), Some(Version(1)));
         let plain = &["set", "k", "v"];
-        assert_eq!(shown(plain, Reply::Set { version, created: false }), RespValue::OK);
-        assert_eq!(shown(plain, Reply::ConditionFailed { current }), RespValue::Null);
+        assert_eq!(rendered(plain, Reply::Set { version, created: false }), RespValue::OK);
+        assert_eq!(rendered(plain, Reply::ConditionFailed { current }), RespValue::Null);
         let get = &["set", "k", "v", "nx", "get"];
         let old = || Some(Box::new(found("old")));
-        assert_eq!(shown(get, Reply::Swapped { version, old: old() }), RespValue::text("old"));
-        assert_eq!(shown(get, Reply::NotSwapped { current: old() }), RespValue::text("old"));
-        assert_eq!(shown(get, Reply::NotSwapped { current: None }), RespValue::Null);
+        assert_eq!(rendered(get, Reply::Swapped { version, old: old() }), RespValue::text("old"));
+        assert_eq!(rendered(get, Reply::NotSwapped { current: old() }), RespValue::text("old"));
+        assert_eq!(rendered(get, Reply::NotSwapped { current: None }), RespValue::Null);
         let nx = &["setnx", "k", "v"];
-        assert_eq!(shown(nx, Reply::Set { version, created: false }), RespValue::Integer(1));
-        assert_eq!(shown(nx, Reply::ConditionFailed { current }), RespValue::Integer(0));
+        assert_eq!(rendered(nx, Reply::Set { version, created: false }), RespValue::Integer(1));
+        assert_eq!(rendered(nx, Reply::ConditionFailed { current }), RespValue::Integer(0));
         assert!(
-            matches!(shown(plain, Reply::NotFound), RespValue::Error(text) if text.starts_with("UNKNOWN internal"))
+            matches!(rendered(plain, Reply::NotFound), RespValue::Error(text) if text.starts_with("UNKNOWN internal"))
         );
     }
 
@@ -560,11 +566,11 @@ mod tests {
     fn mget_shows_each_value_or_nothing() {
         let words = &["mget", "a", "b"];
         assert_eq!(steps(words).len(), 2);
-        let values = shown_all(words, vec![one(Some(found("1"))), one(None)]);
+        let values = rendered_all(words, vec![one(Some(found("1"))), one(None)]);
         assert_eq!(values, RespValue::Array(vec![RespValue::text("1"), RespValue::Null]));
         let failed = vec![one(None), Err(Reason::Stopping.into())];
         let error = RespValue::error("TRYAGAIN the node is stopping");
-        assert_eq!(shown_all(words, failed), error);
+        assert_eq!(rendered_all(words, failed), error);
     }
 
     #[test]
@@ -577,9 +583,9 @@ mod tests {
         let words = &["mset", "a", "1", "b", "2"];
         let version = Version(1);
         let set = || Ok(ShardAnswer::Written(Reply::Set { version, created: false }));
-        assert_eq!(shown_all(words, vec![set(), set()]), RespValue::OK);
+        assert_eq!(rendered_all(words, vec![set(), set()]), RespValue::OK);
         let text = "UNKNOWN 1 of the keys were changed; the node is stopping";
-        let half = shown_all(words, vec![set(), Err(Reason::Stopping.into())]);
+        let half = rendered_all(words, vec![set(), Err(Reason::Stopping.into())]);
         assert_eq!(half, RespValue::error(text), "INV-5");
     }
 
@@ -629,9 +635,9 @@ mod tests {
             let text = "ERR wrong number of key-value pairs";
             assert_eq!(error(&["msetex", count, "a", "1", "b"]), text);
         }
-        let syntax: [&[&'static str]; 5] =
+        let syntax_error: [&[&'static str]; 5] =
             [&["get"], &["nx", "xx"], &["ifeq", "a"], &["ex"], &["ex", "1", "keepttl"]];
-        for words in syntax {
+        for words in syntax_error {
             assert_eq!(error(&with(words)), "ERR syntax error", "{words:?}");
         }
         let invalid = "ERR invalid expire time in 'msetex' command";

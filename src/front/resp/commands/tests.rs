@@ -86,7 +86,7 @@ pub fn render_operation(words: &[&str], result: Result<Response, Error>) -> Resp
 }
 
 /// How a command shows the reply of its write.
-pub fn shown(words: &[&str], reply: Reply) -> RespValue {
+pub fn rendered(words: &[&str], reply: Reply) -> RespValue {
     render(words, Ok(ShardAnswer::Written(reply)))
 }
 
@@ -96,7 +96,7 @@ pub fn read(words: &[&str], answer: Answer) -> RespValue {
 }
 
 /// How a command of several steps shows their answers.
-pub fn shown_all(words: &[&str], results: Vec<Result<ShardAnswer, Error>>) -> RespValue {
+pub fn rendered_all(words: &[&str], results: Vec<Result<ShardAnswer, Error>>) -> RespValue {
     match plan_of(words) {
         Plan::Steps { render, .. } => render(&mut results.into_iter()),
         other => panic!("{words:?}: {other:?}"),

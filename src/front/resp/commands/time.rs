@@ -4,8 +4,8 @@ use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::Expiry;
 
-use super::parse::{is, whole};
-use crate::front::resp::fault::fault;
+use super::parse::{is, parse_i64};
+use crate::front::resp::error_reply::error_reply;
 use crate::front::resp::plan::Context;
 use crate::front::validate;
 
@@ -42,7 +42,7 @@ impl Unit {
         name: &str,
         context: &Context<'_>,
     ) -> Result<Expiry, RespValue> {
-        let time = whole(arg)?;
+        let time = parse_i64(arg)?;
         if time <= 0 {
             return Err(invalid(name));
         }
@@ -73,7 +73,7 @@ impl Unit {
         let ms_max = context.limits.commands.ttl_ms_max();
         if ms > ms_max {
             let problem = format!("is {ms} ms; at most {ms_max} are allowed");
-            return Err(fault(&validate::invalid("ttl", problem)));
+            return Err(error_reply(&validate::invalid("ttl", problem)));
         }
         Ok(Expiry::AfterMs(ms))
     }

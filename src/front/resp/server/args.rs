@@ -7,8 +7,8 @@ use raftcache_core::codec::resp::value::RespValue;
 ///
 /// # Errors
 /// Redis's text.
-pub(super) fn integer(word: &Bytes) -> Result<i64, RespValue> {
-    let text = std::str::from_utf8(word).ok();
+pub(super) fn integer(arg: &Bytes) -> Result<i64, RespValue> {
+    let text = std::str::from_utf8(arg).ok();
     // No plus, no leading zeros, as `string2ll` has it.
     let plain = |text: &&str| {
         let digits = text.strip_prefix('-').unwrap_or(text);
@@ -19,8 +19,8 @@ pub(super) fn integer(word: &Bytes) -> Result<i64, RespValue> {
 }
 
 /// Whether an argument equals `expected`, ignoring case.
-pub(super) fn is(word: &Bytes, expected: &str) -> bool {
-    word.eq_ignore_ascii_case(expected.as_bytes())
+pub(super) fn is(arg: &Bytes, expected: &str) -> bool {
+    arg.eq_ignore_ascii_case(expected.as_bytes())
 }
 
 /// Redis's text for options that do not fit together.

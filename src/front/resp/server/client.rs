@@ -6,12 +6,12 @@ use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
 
 use super::args::{integer, is, syntax_error};
-use crate::front::resp::clients::{Filter, Told};
-use crate::front::resp::command_table::{Command, shown};
+use crate::front::resp::action::Action;
+use crate::front::resp::clients::{ClientState, Filter};
+use crate::front::resp::command_table::{Command, printable};
 use crate::front::resp::resp_options::Redirect;
-use crate::front::resp::session::{Replies, Session};
+use crate::front::resp::session::{ReplyMode, Session};
 use crate::front::resp::shared::Resp;
-use crate::front::resp::turn::Turn;
 
 /// Longest name of a client or its library, bytes: each is kept.
 const NAME_BYTES_MAX: usize = 256;
@@ -21,20 +21,20 @@ pub(super) fn run<S>(
     session: &mut Session,
     command: &Command,
     args: &[Bytes],
-) -> Turn {
+) -> Action {
     let first = args.get(2);
     let reply = match (command.name, first) {
         ("client|id", _) => {
-            RespValue::Integer(i64::try_from(session.listed.client.id).unwrap_or(i64::MAX))
+            RespValue::Integer(i64::try_from(session.registration.client.id).unwrap_or(i64::MAX))
         }
-        ("client|getname", _) => match session.listed.client.told().name {
+        ("client|getname", _) => match session.registration.client.state().name {
             name if name.is_empty() => RespValue::Null,
             name => RespValue::text(name),
         },
         ("client|setname", Some(name)) => set_name(session, name),
         ("client|setinfo", Some(what)) => set_info(session, what, args.get(3)),
-        ("client|info", _) => RespValue::Verbatim(session.listed.client.line()),
-        ("client|list", _) => match listed(&args[2..]) {
+        ("client|info", _) => RespValue::Verbatim(session.registration.client.line()),
+        ("client|list", _) => match list_filter(&args[2..]) {
             Ok(filter) => RespValue::Verbatim(resp.clients.list(&filter)),
             Err(error) => error,
         },
@@ -46,20 +46,18 @@ pub(super) fn run<S>(
         }
         ("client|unblock", Some(id)) => unblock(id, args),
         // Nothing of a client is ever evicted: it is shown in the list alone.
-        ("client|no-evict", Some(word)) => match on_off(word) {
+        ("client|no-evict", Some(arg)) => match on_off(arg) {
             Some(on) => {
-                session.listed.client.tell(|told| told.no_evict = on);
+                session.registration.client.update(|state| state.no_evict = on);
                 RespValue::OK
             }
             None => syntax_error(),
         },
         // The reads of every client count alike.
-        ("client|no-touch", Some(word)) => {
-            on_off(word).map_or_else(syntax_error, |_| RespValue::OK)
-        }
-        ("client|reply", Some(word)) => return reply_mode(session, word),
-        ("client|redirect", Some(word)) => set_redirect(session, word),
-        ("client|tracking", Some(word)) => match on_off(word) {
+        ("client|no-touch", Some(arg)) => on_off(arg).map_or_else(syntax_error, |_| RespValue::OK),
+        ("client|reply", Some(arg)) => return reply_mode(session, arg),
+        ("client|redirect", Some(arg)) => set_redirect(session, arg),
+        ("client|tracking", Some(arg)) => match on_off(arg) {
             Some(false) => RespValue::OK,
             Some(true) => RespValue::error(
                 "ERR client side caching is not served: nobody would tell the client of changes",
@@ -74,7 +72,7 @@ pub(super) fn run<S>(
         ("client|getredir", _) => RespValue::Integer(-1),
         (name, _) => RespValue::error(format!("ERR '{name}' is not served here")),
     };
-    Turn::Reply(reply)
+    Action::Reply(reply)
 }
 
 /// Whether there are clients of this kind. Nobody subscribes here, and no server replicates over this
@@ -84,24 +82,24 @@ fn is_normal(kind: &Bytes) -> Result<bool, RespValue> {
     match kind {
         kind if is(kind, "normal") => Ok(true),
         kind if others.iter().any(|other| is(kind, other)) => Ok(false),
-        kind => Err(RespValue::error(format!("ERR Unknown client type '{}'", shown(kind)))),
+        kind => Err(RespValue::error(format!("ERR Unknown client type '{}'", printable(kind)))),
     }
 }
 
-fn text(word: &Bytes) -> Option<String> {
-    Some(String::from_utf8_lossy(word).into_owned())
+fn text(arg: &Bytes) -> Option<String> {
+    Some(String::from_utf8_lossy(arg).into_owned())
 }
 
 /// `CLIENT LIST [TYPE type | ID id ... | ADDR ip:port]`; the last is of Valkey 8.1.
-fn listed(words: &[Bytes]) -> Result<Filter, RespValue> {
-    match words {
+fn list_filter(args: &[Bytes]) -> Result<Filter, RespValue> {
+    match args {
         [] => Ok(Filter::default()),
         [by, kind] if is(by, "type") => {
-            Ok(Filter { nobody: !is_normal(kind)?, ..Filter::default() })
+            Ok(Filter { match_none: !is_normal(kind)?, ..Filter::default() })
         }
         [by, address] if is(by, "addr") => Ok(Filter { peer: text(address), ..Filter::default() }),
         [by, ids @ ..] if is(by, "id") && !ids.is_empty() => {
-            let id = |word| integer(word).map_err(|_| RespValue::error("ERR Invalid client ID"));
+            let id = |arg| integer(arg).map_err(|_| RespValue::error("ERR Invalid client ID"));
             let ids: Vec<i64> = ids.iter().map(id).collect::<Result<_, _>>()?;
             let ids = ids.into_iter().filter_map(|id| u64::try_from(id).ok()).collect();
             Ok(Filter { ids: Some(ids), ..Filter::default() })
@@ -111,10 +109,10 @@ fn listed(words: &[Bytes]) -> Result<Filter, RespValue> {
 }
 
 /// The options of `CLIENT KILL`, and whether the connection that asks is left out.
-fn killed(mut words: &[Bytes]) -> Result<(Filter, bool), RespValue> {
+fn kill_filter(mut args: &[Bytes]) -> Result<(Filter, bool), RespValue> {
     let (mut filter, mut skips_own) = (Filter::default(), true);
-    while !words.is_empty() {
-        let [option, value, rest @ ..] = words else { return Err(syntax_error()) };
+    while !args.is_empty() {
+        let [option, value, rest @ ..] = args else { return Err(syntax_error()) };
         match option {
             option if is(option, "id") => {
                 let id = integer(value).ok().and_then(|id| u64::try_from(id).ok());
@@ -123,12 +121,12 @@ fn killed(mut words: &[Bytes]) -> Result<(Filter, bool), RespValue> {
                     .ok_or_else(|| RespValue::error("ERR client-id should be greater than 0"))?;
                 filter.ids = Some([id].into());
             }
-            option if is(option, "type") => filter.nobody = !is_normal(value)?,
+            option if is(option, "type") => filter.match_none = !is_normal(value)?,
             option if is(option, "addr") => filter.peer = text(value),
             option if is(option, "laddr") => filter.local = text(value),
             option if is(option, "user") => {
                 if value != "default" {
-                    let user = shown(value);
+                    let user = printable(value);
                     return Err(RespValue::error(format!("ERR No such user '{user}'")));
                 }
             }
@@ -139,24 +137,24 @@ fn killed(mut words: &[Bytes]) -> Result<(Filter, bool), RespValue> {
             },
             _ => return Err(syntax_error()),
         }
-        words = rest;
+        args = rest;
     }
     Ok((filter, skips_own))
 }
 
 /// `CLIENT KILL ip:port`, which may be the connection that asks, or `CLIENT KILL option value ...`.
-fn kill<S>(resp: &Resp<S>, session: &mut Session, words: &[Bytes]) -> RespValue {
-    let (filter, skips_own, counts) = match words {
+fn kill<S>(resp: &Resp<S>, session: &mut Session, args: &[Bytes]) -> RespValue {
+    let (filter, skips_own, counts) = match args {
         [address] => (Filter { peer: text(address), ..Filter::default() }, false, false),
-        words => match killed(words) {
+        args => match kill_filter(args) {
             Ok((filter, skips_own)) => (filter, skips_own, true),
             Err(error) => return error,
         },
     };
-    let (others, own) = resp.clients.kill(&filter, session.listed.client.id);
+    let (others, own) = resp.clients.kill(&filter, session.registration.client.id);
     let own = own && !skips_own;
     // The reply is still sent.
-    session.leaving |= own;
+    session.close_after_reply |= own;
     match others + usize::from(own) {
         killed if counts => RespValue::Integer(i64::try_from(killed).unwrap_or(i64::MAX)),
         0 => RespValue::error("ERR No such client"),
@@ -166,9 +164,9 @@ fn kill<S>(resp: &Resp<S>, session: &mut Session, words: &[Bytes]) -> RespValue 
 
 /// Redis's error for an extra argument that the arity check lets through.
 fn too_many(args: &[Bytes]) -> RespValue {
-    let word = args.get(1).map(|word| shown(word)).unwrap_or_default();
+    let arg = args.get(1).map(|arg| printable(arg)).unwrap_or_default();
     RespValue::error(format!(
-        "ERR unknown subcommand or wrong number of arguments for '{word}'. Try CLIENT HELP."
+        "ERR unknown subcommand or wrong number of arguments for '{arg}'. Try CLIENT HELP."
     ))
 }
 
@@ -176,8 +174,8 @@ fn too_many(args: &[Bytes]) -> RespValue {
 fn pause<S>(resp: &Resp<S>, session: &mut Session, length: &Bytes, args: &[Bytes]) -> RespValue {
     let all = match args.get(3..).unwrap_or_default() {
         [] => true,
-        [word] if is(word, "all") => true,
-        [word] if is(word, "write") => false,
+        [arg] if is(arg, "all") => true,
+        [arg] if is(arg, "write") => false,
         [_] => return RespValue::error("ERR CLIENT PAUSE mode must be WRITE or ALL"),
         _ => return too_many(args),
     };
@@ -198,7 +196,7 @@ fn pause<S>(resp: &Resp<S>, session: &mut Session, length: &Bytes, args: &[Bytes
 fn unblock(id: &Bytes, args: &[Bytes]) -> RespValue {
     match args.get(3..).unwrap_or_default() {
         [] => {}
-        [word] if is(word, "timeout") || is(word, "error") => {}
+        [arg] if is(arg, "timeout") || is(arg, "error") => {}
         [_] => return RespValue::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
         _ => return too_many(args),
     }
@@ -218,7 +216,7 @@ fn tracking_info() -> RespValue {
 pub(super) fn set_name(session: &Session, name: &Bytes) -> RespValue {
     match checked(name) {
         Some(name) => {
-            session.listed.client.tell(|told| told.name = name);
+            session.registration.client.update(|state| state.name = name);
             RespValue::OK
         }
         None => RespValue::error(
@@ -230,21 +228,21 @@ pub(super) fn set_name(session: &Session, name: &Bytes) -> RespValue {
 /// `CLIENT SETINFO LIB-NAME|LIB-VER`, which is of Redis 7.2: client libraries send it unasked.
 fn set_info(session: &Session, what: &Bytes, value: Option<&Bytes>) -> RespValue {
     let Some(value) = value else { return syntax_error() };
-    let set: fn(&mut Told, String) = match what {
-        what if is(what, "lib-name") => |told, value| told.library = value,
-        what if is(what, "lib-ver") => |told, value| told.library_version = value,
+    let set: fn(&mut ClientState, String) = match what {
+        what if is(what, "lib-name") => |state, value| state.library = value,
+        what if is(what, "lib-ver") => |state, value| state.library_version = value,
         what => {
-            let what = shown(what);
+            let what = printable(what);
             return RespValue::error(format!("ERR Unrecognized option '{what}'"));
         }
     };
     match checked(value) {
         Some(value) => {
-            session.listed.client.tell(|told| set(told, value));
+            session.registration.client.update(|state| set(state, value));
             RespValue::OK
         }
         None => {
-            let what = shown(what).to_ascii_lowercase();
+            let what = printable(what).to_ascii_lowercase();
             RespValue::error(format!(
                 "ERR {what} cannot contain spaces, newlines or special characters."
             ))
@@ -258,35 +256,35 @@ fn checked(name: &Bytes) -> Option<String> {
     fits.then(|| String::from_utf8_lossy(name).into_owned())
 }
 
-fn on_off(word: &Bytes) -> Option<bool> {
-    match word {
-        word if is(word, "on") => Some(true),
-        word if is(word, "off") => Some(false),
+fn on_off(arg: &Bytes) -> Option<bool> {
+    match arg {
+        arg if is(arg, "on") => Some(true),
+        arg if is(arg, "off") => Some(false),
         _ => None,
     }
 }
 
 /// `CLIENT REPLY ON|OFF|SKIP`: only `ON` is answered.
-fn reply_mode(session: &mut Session, word: &Bytes) -> Turn {
-    session.replies = match word {
-        word if is(word, "on") => Replies::All,
-        word if is(word, "off") => Replies::None,
-        word if is(word, "skip") => match session.replies {
-            Replies::None => Replies::None,
-            _ => Replies::SkipNext,
+fn reply_mode(session: &mut Session, arg: &Bytes) -> Action {
+    session.replies = match arg {
+        arg if is(arg, "on") => ReplyMode::All,
+        arg if is(arg, "off") => ReplyMode::None,
+        arg if is(arg, "skip") => match session.replies {
+            ReplyMode::None => ReplyMode::None,
+            _ => ReplyMode::SkipNext,
         },
-        _ => return Turn::Reply(syntax_error()),
+        _ => return Action::Reply(syntax_error()),
     };
-    Turn::Reply(RespValue::OK)
+    Action::Reply(RespValue::OK)
 }
 
 /// `CLIENT REDIRECT AUTO|MOVED|FORWARD`, which is ours: whether this connection is told which node
 /// leads a key or gets the answer from there.
-fn set_redirect(session: &mut Session, word: &Bytes) -> RespValue {
-    session.redirect = match word {
-        word if is(word, "auto") => Redirect::Auto,
-        word if is(word, "moved") => Redirect::Moved,
-        word if is(word, "forward") => Redirect::Forward,
+fn set_redirect(session: &mut Session, arg: &Bytes) -> RespValue {
+    session.redirect = match arg {
+        arg if is(arg, "auto") => Redirect::Auto,
+        arg if is(arg, "moved") => Redirect::Moved,
+        arg if is(arg, "forward") => Redirect::Forward,
         _ => return syntax_error(),
     };
     RespValue::OK

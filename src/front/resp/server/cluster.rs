@@ -20,14 +20,14 @@ use raftcache_core::types::{
 };
 
 use super::args::integer;
+use crate::front::resp::action::Action;
 use crate::front::resp::command_table::Command;
-use crate::front::resp::fault::fault;
-use crate::front::resp::pending::odd;
+use crate::front::resp::error_reply::error_reply;
+use crate::front::resp::pending::unexpected_reply;
 use crate::front::resp::plan::Plan;
 use crate::front::resp::redirect::address;
 use crate::front::resp::session::Session;
 use crate::front::resp::shared::Resp;
-use crate::front::resp::turn::Turn;
 use crate::service::{Execute, Operation, Response};
 
 pub(super) fn run<S: Execute>(
@@ -35,12 +35,12 @@ pub(super) fn run<S: Execute>(
     session: &mut Session,
     command: &Command,
     args: &[Bytes],
-) -> Turn {
+) -> Action {
     if matches!(command.name, "cluster|slots" | "cluster|shards" | "cluster|nodes") {
         session.asked_slots = true;
     }
-    let map = || Map::of(resp);
-    Turn::Reply(match command.name {
+    let map = || Topology::of(resp);
+    Action::Reply(match command.name {
         "cluster|slots" => map().slots(),
         "cluster|shards" => map().shards(),
         "cluster|nodes" => RespValue::Verbatim(map().nodes()),
@@ -56,34 +56,34 @@ pub(super) fn run<S: Execute>(
     })
 }
 
-fn slot(word: Option<&Bytes>) -> Result<Option<Slot>, RespValue> {
-    let number = word.map_or(Ok(-1), integer)?;
+fn slot(arg: Option<&Bytes>) -> Result<Option<Slot>, RespValue> {
+    let number = arg.map_or(Ok(-1), integer)?;
     Ok(u16::try_from(number).ok().filter(|slot| *slot < SLOTS).map(Slot))
 }
 
-fn count_keys(args: &[Bytes]) -> Turn {
+fn count_keys(args: &[Bytes]) -> Action {
     let slot = match slot(args.get(2)) {
         Ok(Some(slot)) => slot,
-        Ok(None) => return Turn::error("ERR Invalid slot"),
-        Err(error) => return Turn::Reply(error),
+        Ok(None) => return Action::error("ERR Invalid slot"),
+        Err(error) => return Action::Reply(error),
     };
     let render = |result: Result<Response, Error>| match result {
         Ok(Response::Shard(ShardAnswer::Read { answer: Answer::Size(keys), .. })) => {
             RespValue::Integer(i64::try_from(keys).unwrap_or(i64::MAX))
         }
-        other => odd(other),
+        other => unexpected_reply(other),
     };
     read(Query::Size(Size::of_slot(slot)), render)
 }
 
-fn get_keys(args: &[Bytes]) -> Turn {
+fn get_keys(args: &[Bytes]) -> Action {
     let (slot, count) = match (slot(args.get(2)), args.get(3).map_or(Ok(-1), integer)) {
         (Ok(Some(slot)), Ok(count @ 0..)) => (slot, count),
-        (Ok(_), Ok(_)) => return Turn::error("ERR Invalid slot or number of keys"),
-        (Err(error), _) | (_, Err(error)) => return Turn::Reply(error),
+        (Ok(_), Ok(_)) => return Action::error("ERR Invalid slot or number of keys"),
+        (Err(error), _) | (_, Err(error)) => return Action::Reply(error),
     };
     let Some(keys_max) = u32::try_from(count).ok().filter(|count| *count > 0) else {
-        return Turn::Reply(RespValue::Array(Vec::new()));
+        return Action::Reply(RespValue::Array(Vec::new()));
     };
     let (first, last) = (slot_position(slot), slot_position_last(slot));
     let slots = [slot].into_iter().collect();
@@ -93,8 +93,8 @@ fn get_keys(args: &[Bytes]) -> Turn {
             let keys = keys.keys.into_iter().take(keys_max as usize);
             RespValue::Array(keys.map(RespValue::Bulk).collect())
         }
-        Ok(_) => odd(result),
-        Err(error) => fault(&error),
+        Ok(_) => unexpected_reply(result),
+        Err(error) => error_reply(&error),
     };
     read(Query::Scan(Scan { first, last, slots, keys_max, pattern: None }), render)
 }
@@ -102,14 +102,14 @@ fn get_keys(args: &[Bytes]) -> Turn {
 fn read(
     query: Query,
     render: impl FnOnce(Result<Response, Error>) -> RespValue + Send + 'static,
-) -> Turn {
+) -> Action {
     let consistency = Consistency::Linearizable;
     let operation = Operation::read(query, consistency);
-    Turn::Plan(Plan::Operation { operation, render: Box::new(render) }, consistency)
+    Action::Plan(Plan::Operation { operation, render: Box::new(render) }, consistency)
 }
 
 /// This node's view of the cluster.
-struct Map {
+struct Topology {
     table: std::sync::Arc<RoutingTable>,
     node: NodeId,
     /// Leader of each shard; where none is known, the replica that is preferred as one.
@@ -120,8 +120,8 @@ struct Map {
     away: BTreeSet<NodeId>,
 }
 
-impl Map {
-    fn of<S: Execute>(resp: &Resp<S>) -> Map {
+impl Topology {
+    fn of<S: Execute>(resp: &Resp<S>) -> Topology {
         let table = resp.front.table();
         let leader =
             |(shard, placement): (&ShardId, &raftcache_core::cluster::table::ShardPlacement)| {
@@ -135,7 +135,7 @@ impl Map {
         let lost = shards.filter(|shard| !service.has_quorum(*shard)).collect();
         let nodes = table.nodes.keys().copied();
         let away = nodes.filter(|node| !service.is_connected(*node)).collect();
-        Map { leaders, lost, away, node: resp.node, table }
+        Topology { leaders, lost, away, node: resp.node, table }
     }
 
     /// Ranges of slots, first and last, and who leads them.

@@ -7,7 +7,7 @@ use raftcache_core::shard::glob;
 use super::access::{categories, key_flags, key_flags_of_call};
 use super::args::{is, syntax_error};
 use crate::front::resp::command_table::{self, COMMANDS, Command};
-use crate::front::resp::fault::fault;
+use crate::front::resp::error_reply::error_reply;
 use crate::front::validate;
 
 pub(super) fn run(command: &Command, args: &[Bytes]) -> RespValue {
@@ -49,14 +49,14 @@ pub(super) fn run(command: &Command, args: &[Bytes]) -> RespValue {
     }
 }
 
-fn simple(words: &[&'static str]) -> Vec<RespValue> {
-    words.iter().map(|word| RespValue::Simple(word)).collect()
+fn simple(texts: &[&'static str]) -> Vec<RespValue> {
+    texts.iter().map(|text| RespValue::Simple(text)).collect()
 }
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`: subcommands follow their
 /// container. There are no modules.
-fn list(words: &[Bytes]) -> Result<RespValue, RespValue> {
-    let matches: Box<dyn Fn(&Command) -> bool> = match words {
+fn list(args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let matches: Box<dyn Fn(&Command) -> bool> = match args {
         [] => Box::new(|_| true),
         [by, kind, _] if is(by, "filterby") && is(kind, "module") => Box::new(|_| false),
         [by, kind, category] if is(by, "filterby") && is(kind, "aclcat") => {
@@ -64,7 +64,7 @@ fn list(words: &[Bytes]) -> Result<RespValue, RespValue> {
             Box::new(move |command| categories(command).iter().any(named))
         }
         [by, kind, pattern] if is(by, "filterby") && is(kind, "pattern") => {
-            validate::pattern(pattern).map_err(|error| fault(&error))?;
+            validate::pattern(pattern).map_err(|error| error_reply(&error))?;
             let pattern = pattern.to_ascii_lowercase();
             Box::new(move |command| glob::matches(&pattern, command.name.as_bytes()).0)
         }

@@ -6,17 +6,17 @@ use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::shard::glob;
 use raftcache_core::types::limits::CONFIG_PATTERNS_MAX;
 
-use crate::front::resp::command_table::{Command, shown};
-use crate::front::resp::fault::fault;
+use crate::front::resp::command_table::{Command, printable};
+use crate::front::resp::error_reply::error_reply;
 use crate::front::resp::shared::Resp;
 use crate::front::validate;
 use crate::service::Execute;
 
 pub(super) fn run<S: Execute>(resp: &Resp<S>, command: &Command, args: &[Bytes]) -> RespValue {
-    let words = args.get(2..).unwrap_or_default();
+    let args = args.get(2..).unwrap_or_default();
     match command.name {
-        "config|get" => get(resp, words),
-        "config|set" => set(resp, words),
+        "config|get" => get(resp, args),
+        "config|set" => set(resp, args),
         "config|resetstat" => RespValue::OK,
         name => RespValue::error(format!("ERR '{name}' is not served here")),
     }
@@ -51,10 +51,10 @@ fn get<S: Execute>(resp: &Resp<S>, patterns: &[Bytes]) -> RespValue {
     let count = patterns.len();
     if count > CONFIG_PATTERNS_MAX {
         let problem = format!("are {count}; at most {CONFIG_PATTERNS_MAX} are allowed");
-        return fault(&validate::invalid("patterns", problem));
+        return error_reply(&validate::invalid("patterns", problem));
     }
     if let Err(error) = patterns.iter().try_for_each(validate::pattern) {
-        return fault(&error);
+        return error_reply(&error);
     }
     let asked = |name: &str| {
         patterns
@@ -67,10 +67,10 @@ fn get<S: Execute>(resp: &Resp<S>, patterns: &[Bytes]) -> RespValue {
     )
 }
 
-fn set<S: Execute>(resp: &Resp<S>, words: &[Bytes]) -> RespValue {
-    let name = words.first().map(|word| shown(word)).unwrap_or_default();
+fn set<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespValue {
+    let name = args.first().map(|arg| printable(arg)).unwrap_or_default();
     let known = settings(resp).iter().any(|(known, _)| known.eq_ignore_ascii_case(&name));
-    if !known || !words.len().is_multiple_of(2) {
+    if !known || !args.len().is_multiple_of(2) {
         return RespValue::error(format!(
             "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
         ));

@@ -6,9 +6,9 @@ use raftcache_core::codec::resp::value::RespValue;
 
 use super::args::{integer, is, syntax_error};
 use super::client::set_name;
-use crate::front::resp::command_table::shown;
+use crate::front::resp::action::Action;
+use crate::front::resp::command_table::printable;
 use crate::front::resp::session::Session;
-use crate::front::resp::turn::Turn;
 
 /// The version of Redis whose behaviour clients may expect.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
@@ -52,10 +52,10 @@ pub(super) fn select(args: &[Bytes]) -> RespValue {
 }
 
 /// `READONLY` and `READWRITE`.
-pub(super) fn set_readonly(readonly: bool) -> Turn {
-    Turn::Switch(Box::new(move |session| {
+pub(super) fn set_readonly(readonly: bool) -> Action {
+    Action::Switch(Box::new(move |session| {
         session.readonly = readonly;
-        session.listed.client.tell(|told| told.readonly = readonly);
+        session.registration.client.update(|state| state.readonly = readonly);
         RespValue::OK
     }))
 }
@@ -78,19 +78,19 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> RespValue {
     loop {
         rest = match rest {
             [] => break,
-            [word, user, _password, after @ ..] if is(word, "auth") => {
+            [arg, user, _password, after @ ..] if is(arg, "auth") => {
                 if let error @ RespValue::Error(_) = login(user) {
                     return error;
                 }
                 after
             }
-            [word, given, after @ ..] if is(word, "setname") => {
+            [arg, given, after @ ..] if is(arg, "setname") => {
                 name = Some(given);
                 after
             }
-            [word, ..] => {
-                let word = shown(word);
-                return RespValue::error(format!("ERR Syntax error in HELLO option '{word}'"));
+            [arg, ..] => {
+                let arg = printable(arg);
+                return RespValue::error(format!("ERR Syntax error in HELLO option '{arg}'"));
             }
         };
     }
@@ -100,8 +100,8 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> RespValue {
         return error;
     }
     session.protocol = protocol;
-    session.listed.client.tell(|told| told.protocol = protocol);
-    let id = i64::try_from(session.listed.client.id).unwrap_or(i64::MAX);
+    session.registration.client.update(|state| state.protocol = protocol);
+    let id = i64::try_from(session.registration.client.id).unwrap_or(i64::MAX);
     let pair = |key: &str, value| (RespValue::text(key), value);
     RespValue::Map(vec![
         pair("server", RespValue::text("redis")),

@@ -35,15 +35,14 @@ const NOT_BY_DEFAULT: &str = "commandstats";
 /// `INFO [section ...]`. The caller has awaited the earlier commands.
 pub(in crate::front::resp) fn info<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespValue {
     let asked = args.get(1..).unwrap_or_default();
-    let is_asked =
-        |names: &[&str]| asked.iter().any(|word| names.iter().any(|name| is(word, name)));
+    let is_asked = |names: &[&str]| asked.iter().any(|arg| names.iter().any(|name| is(arg, name)));
     let all = is_asked(&["all", "everything"]);
     let default = asked.is_empty() || is_asked(&["default"]);
     let status = resp.front.service.status();
     let mut text = String::new();
     for section in SECTIONS {
-        let shown = all || (default && section != NOT_BY_DEFAULT) || is_asked(&[section]);
-        if !shown {
+        let included = all || (default && section != NOT_BY_DEFAULT) || is_asked(&[section]);
+        if !included {
             continue;
         }
         if !text.is_empty() {
@@ -245,7 +244,7 @@ mod tests {
 
     #[test]
     fn sizes_are_written_as_redis_does() {
-        let shown = [0, 1_023, 1_024, 1_868_760, 25_276_178_432].map(human);
-        assert_eq!(shown, ["0B", "1023B", "1.00K", "1.78M", "23.54G"]);
+        let texts = [0, 1_023, 1_024, 1_868_760, 25_276_178_432].map(human);
+        assert_eq!(texts, ["0B", "1023B", "1.00K", "1.78M", "23.54G"]);
     }
 }

@@ -15,10 +15,10 @@ use bytes::Bytes;
 pub(super) use info::info;
 use raftcache_core::codec::resp::value::RespValue;
 
+use super::action::Action;
 use super::command_table::Command;
 use super::session::Session;
 use super::shared::Resp;
-use super::turn::Turn;
 use crate::service::Execute;
 
 /// Runs a connection, server or cluster command.
@@ -27,43 +27,45 @@ pub(super) fn run<S: Execute>(
     session: &mut Session,
     command: &'static Command,
     args: Vec<Bytes>,
-) -> Turn {
+) -> Action {
     let (name, sub) = command.name.split_once('|').unwrap_or((command.name, ""));
     if let Some(lines) = (sub == "help").then(|| help::help(name)).flatten() {
-        return Turn::Reply(lines);
+        return Action::Reply(lines);
     }
     match name {
-        "ping" => Turn::Reply(hello::ping(&args)),
-        "echo" => Turn::Reply(args.into_iter().nth(1).map_or(RespValue::Null, RespValue::Bulk)),
-        "hello" => Turn::Reply(hello::hello(session, &args)),
-        "auth" => Turn::Reply(hello::auth(&args)),
-        "select" => Turn::Reply(hello::select(&args)),
-        "asking" => Turn::Reply(RespValue::OK),
+        "ping" => Action::Reply(hello::ping(&args)),
+        "echo" => Action::Reply(args.into_iter().nth(1).map_or(RespValue::Null, RespValue::Bulk)),
+        "hello" => Action::Reply(hello::hello(session, &args)),
+        "auth" => Action::Reply(hello::auth(&args)),
+        "select" => Action::Reply(hello::select(&args)),
+        "asking" => Action::Reply(RespValue::OK),
         "quit" => {
-            session.leaving = true;
-            Turn::Reply(RespValue::OK)
+            session.close_after_reply = true;
+            Action::Reply(RespValue::OK)
         }
-        "reset" => Turn::Switch(Box::new(|session| {
+        "reset" => Action::Switch(Box::new(|session| {
             session.reset();
             RespValue::Simple("RESET")
         })),
         "readonly" => hello::set_readonly(true),
         "readwrite" => hello::set_readonly(false),
-        "multi" => Turn::Reply(session.multi()),
-        "exec" => Turn::Exec,
-        "discard" => Turn::Reply(session.discard()),
-        "watch" if session.queue.is_some() => Turn::error("ERR WATCH inside MULTI is not allowed"),
-        "watch" => Turn::Watch(args.into_iter().skip(1).collect()),
-        "unwatch" => Turn::Reply(session.unwatch()),
+        "multi" => Action::Reply(session.multi()),
+        "exec" => Action::Exec,
+        "discard" => Action::Reply(session.discard()),
+        "watch" if session.queue.is_some() => {
+            Action::error("ERR WATCH inside MULTI is not allowed")
+        }
+        "watch" => Action::Watch(args.into_iter().skip(1).collect()),
+        "unwatch" => Action::Reply(session.unwatch()),
         "client" => client::run(resp, session, command, &args),
         "cluster" => cluster::run(resp, session, command, &args),
-        "command" => Turn::Reply(command::run(command, &args)),
-        "config" => Turn::Reply(config::run(resp, command, &args)),
-        "info" => Turn::Info(args),
-        "time" => Turn::Reply(time::time(resp)),
-        "wait" => Turn::Reply(time::wait(resp, &args)),
+        "command" => Action::Reply(command::run(command, &args)),
+        "config" => Action::Reply(config::run(resp, command, &args)),
+        "info" => Action::Info(args),
+        "time" => Action::Reply(time::time(resp)),
+        "wait" => Action::Reply(time::wait(resp, &args)),
         "debug" => time::debug(resp, &args),
-        name => Turn::error(format!("ERR '{name}' is not served here")),
+        name => Action::error(format!("ERR '{name}' is not served here")),
     }
 }
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
 
 use super::args::{integer, is};
+use crate::front::resp::action::Action;
 use crate::front::resp::shared::Resp;
-use crate::front::resp::turn::Turn;
 use crate::service::Execute;
 
 /// Longest `DEBUG SLEEP`, seconds.
@@ -25,8 +25,8 @@ pub(super) fn time<S>(resp: &Resp<S>) -> RespValue {
 /// `WAIT`: on how many other replicas everything that was acknowledged surely is. A write is
 /// acknowledged once a majority has it, so nothing is left to wait for.
 pub(super) fn wait<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespValue {
-    for word in args.get(1..3).unwrap_or_default() {
-        if let Err(error) = integer(word) {
+    for arg in args.get(1..3).unwrap_or_default() {
+        if let Err(error) = integer(arg) {
             return error;
         }
     }
@@ -39,19 +39,19 @@ pub(super) fn wait<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespValue {
 }
 
 /// `DEBUG SLEEP`, where the configuration allows it: holds up this connection alone.
-pub(super) fn debug<S>(resp: &Resp<S>, args: &[Bytes]) -> Turn {
+pub(super) fn debug<S>(resp: &Resp<S>, args: &[Bytes]) -> Action {
     if !resp.front.limits.resp.debug_commands {
-        return Turn::error(
+        return Action::error(
             "ERR DEBUG command not allowed: it is for tests, which set resp.debug_commands",
         );
     }
-    let seconds = args.get(2).and_then(|word| std::str::from_utf8(word).ok()?.parse::<f64>().ok());
+    let seconds = args.get(2).and_then(|arg| std::str::from_utf8(arg).ok()?.parse::<f64>().ok());
     match (args.get(1), seconds) {
-        (Some(word), Some(seconds))
-            if is(word, "sleep") && (0.0..=SLEEP_S_MAX).contains(&seconds) =>
+        (Some(arg), Some(seconds))
+            if is(arg, "sleep") && (0.0..=SLEEP_S_MAX).contains(&seconds) =>
         {
-            Turn::Sleep(Duration::from_secs_f64(seconds))
+            Action::Sleep(Duration::from_secs_f64(seconds))
         }
-        _ => Turn::error(format!("ERR only DEBUG SLEEP 0 to {SLEEP_S_MAX} is served")),
+        _ => Action::error(format!("ERR only DEBUG SLEEP 0 to {SLEEP_S_MAX} is served")),
     }
 }

@@ -4,7 +4,7 @@ use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::codec::resp::value::RespValue;
 use tokio_util::sync::CancellationToken;
 
-pub(super) trait Outlet: Send {
+pub(super) trait ReplySink: Send {
     /// Bytes not yet written.
     fn len(&self) -> usize;
 
@@ -12,14 +12,14 @@ pub(super) trait Outlet: Send {
     fn put(&mut self, value: RespValue, protocol: Protocol);
 
     /// Awaits `work`, and writes buffered replies meanwhile.
-    fn during<F: Future + Send>(&mut self, work: F) -> impl Future<Output = F::Output> + Send
+    fn write_during<F: Future + Send>(&mut self, work: F) -> impl Future<Output = F::Output> + Send
     where
         F::Output: Send;
 
-    /// Waits until at most `bytes_max` are unwritten. Returns false if the client is gone or `over` is cancelled.
-    fn make_way(
+    /// Waits until at most `bytes_max` are unwritten. Returns false if the client is gone or `closing` is cancelled.
+    fn drain_to(
         &mut self,
         bytes_max: usize,
-        over: &CancellationToken,
+        closing: &CancellationToken,
     ) -> impl Future<Output = bool> + Send;
 }

@@ -9,7 +9,7 @@ use raftcache_core::types::Consistency;
 use super::plan::Plan;
 use super::session::Session;
 
-pub(super) enum Turn {
+pub(super) enum Action {
     Reply(RespValue),
     /// Execute a data command with this read consistency.
     Plan(Plan, Consistency),
@@ -25,8 +25,8 @@ pub(super) enum Turn {
     Sleep(Duration),
 }
 
-impl Turn {
-    pub(super) fn error(text: impl Into<String>) -> Turn {
-        Turn::Reply(RespValue::error(text))
+impl Action {
+    pub(super) fn error(text: impl Into<String>) -> Action {
+        Action::Reply(RespValue::error(text))
     }
 }

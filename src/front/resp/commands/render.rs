@@ -3,17 +3,17 @@
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::{Answer, Error, Found, Meta, Outcome, Reply, ShardAnswer};
 
-use crate::front::resp::fault::{fault, partly};
+use crate::front::resp::error_reply::{error_reply, partial_error_reply};
 
 /// Renders an answer, or its error. `render` returns `None` for an answer of the wrong type, which is a bug in this
 /// node.
 pub fn answer<A>(
     result: Result<A, Error>,
-    show: impl FnOnce(&A) -> Option<RespValue>,
+    render: impl FnOnce(&A) -> Option<RespValue>,
 ) -> RespValue {
     match result {
-        Ok(answer) => show(&answer).unwrap_or_else(|| fault(&ShardAnswer::mismatch())),
-        Err(error) => fault(&error),
+        Ok(answer) => render(&answer).unwrap_or_else(|| error_reply(&ShardAnswer::mismatch())),
+        Err(error) => error_reply(&error),
     }
 }
 
@@ -33,10 +33,10 @@ pub fn bulk(found: Option<&Found>) -> RespValue {
 /// Renders a key's metadata; `render` gets `None` for a missing key.
 pub fn meta(
     result: Result<ShardAnswer, Error>,
-    show: impl FnOnce(Option<&Meta>) -> RespValue,
+    render: impl FnOnce(Option<&Meta>) -> RespValue,
 ) -> RespValue {
     answer(result, |answer| match answer {
-        ShardAnswer::Read { answer: Answer::Meta(meta), .. } => Some(show(meta.as_ref())),
+        ShardAnswer::Read { answer: Answer::Meta(meta), .. } => Some(render(meta.as_ref())),
         _ => None,
     })
 }
@@ -53,7 +53,7 @@ pub fn ok(result: Result<ShardAnswer, Error>) -> RespValue {
 pub fn took_effect(result: Result<ShardAnswer, Error>) -> RespValue {
     match effect(result) {
         Ok(took) => RespValue::Integer(i64::from(took)),
-        Err(error) => fault(&error),
+        Err(error) => error_reply(&error),
     }
 }
 
@@ -109,14 +109,14 @@ pub fn tally(
     for result in results.take(steps) {
         match effect(result) {
             Ok(effect) => took += usize::from(effect),
-            Err(error) => first = Some(graver(first, error)),
+            Err(error) => first = Some(more_severe(first, error)),
         }
     }
-    first.map_or(Ok(took), |error| Err(partly(&error, took)))
+    first.map_or(Ok(took), |error| Err(partial_error_reply(&error, took)))
 }
 
 /// Picks the error to report for several steps: the first with an unknown outcome, else the first (INV-5).
-fn graver(first: Option<Error>, error: Error) -> Error {
+fn more_severe(first: Option<Error>, error: Error) -> Error {
     match first {
         Some(first) if first.outcome() == Outcome::Unknown => first,
         Some(first) if error.outcome() == Outcome::Rejected => first,
@@ -133,14 +133,14 @@ pub fn found(
     for result in results.take(steps) {
         match effect(result) {
             Ok(is_there) => found += u64::from(is_there),
-            Err(error) => first = Some(graver(first, error)),
+            Err(error) => first = Some(more_severe(first, error)),
         }
     }
-    first.map_or_else(|| integer(found), |error| fault(&error))
+    first.map_or_else(|| integer(found), |error| error_reply(&error))
 }
 
 /// The key's value before the write, or null.
-pub fn was(result: Result<ShardAnswer, Error>) -> RespValue {
+pub fn previous_value(result: Result<ShardAnswer, Error>) -> RespValue {
     answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Taken(found) | Reply::Got(found)) => Some(bulk(Some(found))),
         ShardAnswer::Written(Reply::NotFound) => Some(RespValue::Null),
@@ -159,16 +159,16 @@ mod tests {
         let rejected = || Err(Error::from(Reason::Stopping));
         let unknown = || Err(Error::from(Reason::DeadlineAfterPropose));
         for results in [[rejected(), unknown()], [unknown(), rejected()]] {
-            let told = count(&mut results.into_iter(), 2);
+            let reply = count(&mut results.into_iter(), 2);
             assert!(
-                matches!(&told, RespValue::Error(text) if text.starts_with("UNKNOWN")),
-                "{told:?}"
+                matches!(&reply, RespValue::Error(text) if text.starts_with("UNKNOWN")),
+                "{reply:?}"
             );
         }
-        let told = count(&mut [rejected(), rejected()].into_iter(), 2);
+        let reply = count(&mut [rejected(), rejected()].into_iter(), 2);
         assert!(
-            matches!(&told, RespValue::Error(text) if !text.starts_with("UNKNOWN")),
-            "{told:?}"
+            matches!(&reply, RespValue::Error(text) if !text.starts_with("UNKNOWN")),
+            "{reply:?}"
         );
     }
 }

@@ -10,7 +10,7 @@ use raftcache_core::types::{Consistency, Error};
 use super::path::Parameters;
 use super::seconds;
 use crate::front::front_end::{Call, FrontEnd};
-use crate::front::socket::visitor::Visitor;
+use crate::front::socket::tracking::ConnectionHandle;
 use crate::front::validate::{self, invalid};
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::now;
@@ -25,17 +25,18 @@ pub(super) const CONSISTENCY: &str = "consistency";
 pub(super) const MAX_STALENESS: &str = "max_staleness";
 
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct RequestHead {
     parts: Parts,
-    visitor: Option<Visitor>,
-    pub(super) room: ReplyBudget,
+    handle: Option<ConnectionHandle>,
+    pub(super) budget: ReplyBudget,
 }
 
-impl Asked {
+impl RequestHead {
     pub(super) fn new(parts: Parts) -> Self {
-        let visitor = parts.extensions.get::<ConnectInfo<Visitor>>().map(|info| info.0.clone());
-        let room = parts.extensions.get::<ReplyBudget>().cloned().unwrap_or_default();
-        Asked { parts, visitor, room }
+        let handle =
+            parts.extensions.get::<ConnectInfo<ConnectionHandle>>().map(|info| info.0.clone());
+        let budget = parts.extensions.get::<ReplyBudget>().cloned().unwrap_or_default();
+        RequestHead { parts, handle, budget }
     }
 
     pub(super) fn headers(&self) -> &HeaderMap {
@@ -62,12 +63,12 @@ impl Asked {
 
     fn call_within<S: Execute>(&self, front: &FrontEnd<S>, timeout: Option<Duration>) -> Call<'_> {
         // Queueing starts when the last byte was read. The time to send the body is the client's own.
-        let arrived = self.visitor.as_ref().map_or_else(now, |visitor| visitor.0.read_at());
+        let arrived = self.handle.as_ref().map_or_else(now, |handle| handle.0.read_at());
         Call {
             arrived,
             deadline: front.deadline(arrived, timeout),
             trace: self.text("traceparent"),
-            activity: self.visitor.as_ref().map(|visitor| visitor.0.as_ref()),
+            activity: self.handle.as_ref().map(|handle| handle.0.as_ref()),
         }
     }
 

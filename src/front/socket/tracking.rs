@@ -18,20 +18,20 @@ use crate::reply_budget::{Held, ReplyBudget};
 
 /// The connection that a request came on; an extension of each request.
 #[derive(Clone, Debug)]
-pub struct Visitor(pub Arc<Activity>);
+pub struct ConnectionHandle(pub Arc<Activity>);
 
 /// One request, until its answer was handed over.
 #[derive(Debug)]
-struct Visit(Arc<Activity>);
+struct RequestGuard(Arc<Activity>);
 
-impl Visit {
+impl RequestGuard {
     fn begin(activity: Arc<Activity>) -> Self {
         activity.request_began();
-        Visit(activity)
+        RequestGuard(activity)
     }
 }
 
-impl Drop for Visit {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.0.request_ended();
     }
@@ -41,72 +41,72 @@ impl Drop for Visit {
 /// can take one, so the time between two polls is spent waiting for the client. Each frame is charged to the
 /// connection's reply budget until its last byte is written.
 #[derive(Debug)]
-pub struct Answer<B> {
+pub struct TrackedBody<B> {
     body: B,
     /// A piece, or at first the head, waits to be taken.
     offered: bool,
     /// `None`: nobody knows on which connection it travels.
-    visit: Option<Visit>,
+    request_guard: Option<RequestGuard>,
     /// The reservation for the values in the next frame, if there is one.
-    room: Option<ReplyBudget>,
+    budget: Option<ReplyBudget>,
 }
 
 /// Unsent bytes with their charge to the reply budget.
-struct OnTheWay {
+struct CountedBytes {
     bytes: Bytes,
     _held: Held,
 }
 
-impl AsRef<[u8]> for OnTheWay {
+impl AsRef<[u8]> for CountedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 /// Wraps `bytes` so that `held` is released when the last of them is written or dropped.
-fn on_the_way(bytes: Bytes, held: Held) -> Bytes {
-    Bytes::from_owner(OnTheWay { bytes, _held: held })
+fn counted(bytes: Bytes, held: Held) -> Bytes {
+    Bytes::from_owner(CountedBytes { bytes, _held: held })
 }
 
-impl<B> Answer<B> {
-    fn new(body: B, visit: Option<Visit>, room: Option<ReplyBudget>) -> Self {
-        let mut answer = Answer { body, offered: false, visit, room };
+impl<B> TrackedBody<B> {
+    fn new(body: B, request_guard: Option<RequestGuard>, budget: Option<ReplyBudget>) -> Self {
+        let mut answer = TrackedBody { body, offered: false, request_guard, budget };
         answer.offer();
         answer
     }
 
     fn offer(&mut self) {
-        if let Some(visit) = &self.visit {
-            visit.0.offered();
+        if let Some(request_guard) = &self.request_guard {
+            request_guard.0.offered();
             self.offered = true;
         }
     }
 
     fn take(&mut self) {
-        if let Some(visit) = &self.visit
+        if let Some(request_guard) = &self.request_guard
             && std::mem::take(&mut self.offered)
         {
-            visit.0.taken();
+            request_guard.0.taken();
         }
     }
 
     /// Counts a piece until it is gone.
-    fn count(&mut self, piece: Bytes) -> Bytes {
-        let Some(visit) = &self.visit else { return piece };
-        let held = visit.0.replies().hold(piece.len());
+    fn count(&mut self, chunk: Bytes) -> Bytes {
+        let Some(request_guard) = &self.request_guard else { return chunk };
+        let held = request_guard.0.replies().hold(chunk.len());
         // The frame has replaced the values that it encodes.
-        drop(self.room.take());
-        on_the_way(piece, held)
+        drop(self.budget.take());
+        counted(chunk, held)
     }
 }
 
-impl<B> Drop for Answer<B> {
+impl<B> Drop for TrackedBody<B> {
     fn drop(&mut self) {
         self.take();
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Answer<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for TrackedBody<B> {
     type Data = B::Data;
     type Error = B::Error;
 
@@ -118,7 +118,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Answer<B> {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         let Poll::Ready(Some(Ok(frame))) = polled else { return polled };
         self.offer();
-        Poll::Ready(Some(Ok(frame.map_data(|piece| self.count(piece)))))
+        Poll::Ready(Some(Ok(frame.map_data(|chunk| self.count(chunk)))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -130,31 +130,31 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Answer<B> {
     }
 }
 
-/// Puts [`Visited`] around a service.
+/// Puts [`Tracked`] around a service.
 #[derive(Clone, Copy, Debug)]
-pub struct VisitedLayer;
+pub struct TrackingLayer;
 
-impl<S> Layer<S> for VisitedLayer {
-    type Service = Visited<S>;
+impl<S> Layer<S> for TrackingLayer {
+    type Service = Tracked<S>;
 
-    fn layer(&self, inner: S) -> Visited<S> {
-        Visited { inner }
+    fn layer(&self, inner: S) -> Tracked<S> {
+        Tracked { inner }
     }
 }
 
 /// Tells the connection of each request when it begins and ends.
 #[derive(Clone, Debug)]
-pub struct Visited<S> {
+pub struct Tracked<S> {
     inner: S,
 }
 
-impl<S, Q, A> Service<http::Request<Q>> for Visited<S>
+impl<S, Q, A> Service<http::Request<Q>> for Tracked<S>
 where
     S: Service<http::Request<Q>, Response = http::Response<A>>,
     S::Future: Send + 'static,
     S::Error: 'static,
 {
-    type Response = http::Response<Answer<A>>;
+    type Response = http::Response<TrackedBody<A>>;
     type Error = S::Error;
     type Future = BoxFuture<'static, Result<Self::Response, S::Error>>;
 
@@ -163,29 +163,31 @@ where
     }
 
     fn call(&mut self, request: http::Request<Q>) -> Self::Future {
-        let visitor = request.extensions().get::<Visitor>().cloned();
-        let visit = visitor.map(|visitor| Visit::begin(visitor.0));
+        let handle = request.extensions().get::<ConnectionHandle>().cloned();
+        let request_guard = handle.map(|handle| RequestGuard::begin(handle.0));
         let answer = self.inner.call(request);
         async move {
             let mut answer = answer.await?;
-            let room = answer.extensions_mut().remove::<ReplyBudget>();
-            Ok(answer.map(|body| Answer::new(body, visit, room)))
+            let budget = answer.extensions_mut().remove::<ReplyBudget>();
+            Ok(answer.map(|body| TrackedBody::new(body, request_guard, budget)))
         }
         .boxed()
     }
 }
 
-/// The axum counterpart of [`Visited`]. The request carries its reply budget as an extension.
-pub async fn visited(
-    ConnectInfo(visitor): ConnectInfo<Visitor>,
+/// The axum counterpart of [`Tracked`]. The request carries its reply budget as an extension.
+pub async fn track_request(
+    ConnectInfo(handle): ConnectInfo<ConnectionHandle>,
     mut request: axum::extract::Request,
     next: Next,
 ) -> axum::response::Response {
-    let room = visitor.0.replies().room(usize::MAX);
-    request.extensions_mut().insert(room.clone());
-    let visit = Visit::begin(visitor.0);
+    let budget = handle.0.replies().room(usize::MAX);
+    request.extensions_mut().insert(budget.clone());
+    let request_guard = RequestGuard::begin(handle.0);
     let answer = next.run(request).await;
-    answer.map(|body| axum::body::Body::new(Answer::new(body, Some(visit), Some(room))))
+    answer.map(|body| {
+        axum::body::Body::new(TrackedBody::new(body, Some(request_guard), Some(budget)))
+    })
 }
 
 #[cfg(test)]
@@ -198,7 +200,7 @@ mod tests {
     fn what_is_on_the_way_is_counted_until_its_last_byte_is_gone() {
         let share = Replies::new(1 << 20, 1 << 20, &Metrics::new()).share();
         let whole = || share.room(1 << 20).take((1 << 20) - 1_024);
-        let mut bytes = on_the_way(Bytes::from_static(b"answer"), share.hold(2_048));
+        let mut bytes = counted(Bytes::from_static(b"answer"), share.hold(2_048));
         let first = bytes.split_to(3);
         drop(bytes);
         assert_eq!(&first[..], b"ans");

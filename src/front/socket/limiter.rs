@@ -20,13 +20,13 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The open connections of one front end.
 #[derive(Debug, Default)]
-pub(super) struct Places {
+pub(super) struct ConnectionLimiter {
     /// parking_lot: never held across an await.
-    taken: Mutex<Taken>,
+    taken: Mutex<OpenConnections>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct OpenConnections {
     next_id: u64,
     connections: HashMap<u64, (IpAddr, Arc<Activity>)>,
     /// Invariant: counts `connections`, and has no zero in it.
@@ -45,18 +45,18 @@ pub(super) enum Full {
 
 /// Admits one connection, until dropped.
 #[derive(Debug)]
-pub(super) struct Place {
-    places: Arc<Places>,
+pub(super) struct ConnectionPermit {
+    limiter: Arc<ConnectionLimiter>,
     id: u64,
 }
 
-impl Places {
+impl ConnectionLimiter {
     pub(super) fn take(
         self: &Arc<Self>,
         address: IpAddr,
         activity: &Arc<Activity>,
         limits: &ClientLimits,
-    ) -> Result<Place, Full> {
+    ) -> Result<ConnectionPermit, Full> {
         let mut taken = self.taken.lock();
         let of_address = taken.by_address.get(&address).copied().unwrap_or(0);
         // First, because closing a connection of another address does not help against this limit.
@@ -72,7 +72,7 @@ impl Places {
         taken.next_id += 1;
         taken.connections.insert(id, (address, Arc::clone(activity)));
         taken.by_address.insert(address, of_address + 1);
-        Ok(Place { places: Arc::clone(self), id })
+        Ok(ConnectionPermit { limiter: Arc::clone(self), id })
     }
 
     /// Closes one quiet connection, of `address` if one is given, and frees its place at once. Connections that
@@ -96,7 +96,7 @@ impl Places {
     }
 }
 
-impl Taken {
+impl OpenConnections {
     fn scan(&mut self) {
         if self.scanned.is_some_and(|scanned| now() - scanned < SCAN_INTERVAL) {
             return;
@@ -122,9 +122,9 @@ impl Taken {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.places.taken.lock().release(self.id);
+        self.limiter.taken.lock().release(self.id);
     }
 }
 
@@ -152,8 +152,8 @@ mod tests {
             connections_per_address_max: 2,
             ..ClientLimits::default()
         };
-        let places = Arc::new(Places::default());
-        let take = |last| places.take(address(last), &activity(), &limits);
+        let limiter = Arc::new(ConnectionLimiter::default());
+        let take = |last| limiter.take(address(last), &activity(), &limits);
         let (first, _second) = (take(1).unwrap(), take(1).unwrap());
         assert_eq!(take(1).unwrap_err(), Full::Address);
         let third = take(2).unwrap();
@@ -162,40 +162,40 @@ mod tests {
         drop(first);
         drop(third);
         let _fourth = take(1).unwrap();
-        let taken = places.taken.lock();
+        let taken = limiter.taken.lock();
         let counts = (taken.connections.len(), taken.by_address.len());
         assert_eq!(counts, (2, 1), "who left leaves no trace");
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_quiet_connections_are_reclaimed_and_unused_ones_first() {
-        let (places, limits) = (Arc::new(Places::default()), ClientLimits::default());
+        let (limiter, limits) = (Arc::new(ConnectionLimiter::default()), ClientLimits::default());
         let all = [(); 6].map(|()| activity());
         let [oldest, older, unused, busy, half, elsewhere] = &all;
         let from = |one: &Arc<Activity>| address(if Arc::ptr_eq(one, elsewhere) { 2 } else { 1 });
-        let held = all.each_ref().map(|one| places.take(from(one), one, &limits).unwrap());
+        let held = all.each_ref().map(|one| limiter.take(from(one), one, &limits).unwrap());
         let request = |one: &Activity| {
             one.request_began();
             one.request_ended();
         };
         busy.request_began();
-        half.half_read(true);
+        half.set_partial_request(true);
         for one in [oldest, older, elsewhere] {
             tokio::time::sleep(Duration::from_secs(1)).await;
             request(one);
         }
-        assert!(!places.reclaim(None), "none was quiet for long enough");
+        assert!(!limiter.reclaim(None), "none was quiet for long enough");
         tokio::time::sleep(QUIET_MIN).await;
         let reclaimed = || all.each_ref().map(|one| one.is_reclaimed());
-        assert!(places.reclaim(Some(address(2))) && !places.reclaim(Some(address(2))));
+        assert!(limiter.reclaim(Some(address(2))) && !limiter.reclaim(Some(address(2))));
         assert_eq!(reclaimed(), [false, false, false, false, false, true]);
-        assert!(places.reclaim(None) && unused.is_reclaimed() && !oldest.is_reclaimed());
-        assert!(places.reclaim(None) && oldest.is_reclaimed());
+        assert!(limiter.reclaim(None) && unused.is_reclaimed() && !oldest.is_reclaimed());
+        assert!(limiter.reclaim(None) && oldest.is_reclaimed());
         request(older);
-        assert!(!places.reclaim(None), "it has spoken since the scan");
+        assert!(!limiter.reclaim(None), "it has spoken since the scan");
         assert_eq!(reclaimed(), [true, false, true, false, false, true]);
-        assert_eq!(places.taken.lock().connections.len(), 3);
+        assert_eq!(limiter.taken.lock().connections.len(), 3);
         drop(held);
-        assert!(places.taken.lock().by_address.is_empty());
+        assert!(limiter.taken.lock().by_address.is_empty());
     }
 }

@@ -10,7 +10,7 @@ use raftcache_core::types::error::RedisText;
 use raftcache_core::types::{Error, Reason};
 
 /// The error reply for a failed operation.
-pub fn fault(error: &Error) -> RespValue {
+pub fn error_reply(error: &Error) -> RespValue {
     let reason = &error.reason;
     match reason.info().redis {
         RedisText::Prefix(code) => RespValue::error(format!("{code} {}", one_line(reason))),
@@ -20,9 +20,9 @@ pub fn fault(error: &Error) -> RespValue {
 
 /// The error reply for a command that failed after `done` of its steps took effect. Its outcome is unknown then,
 /// even if the failed step was rejected (INV-5).
-pub fn partly(error: &Error, done: usize) -> RespValue {
+pub fn partial_error_reply(error: &Error, done: usize) -> RespValue {
     if done == 0 {
-        return fault(error);
+        return error_reply(error);
     }
     RespValue::error(format!(
         "UNKNOWN {done} of the keys were changed; {}",
@@ -46,7 +46,7 @@ mod tests {
         let two_lines = Reason::Lost { detail: "a\r\nb".to_owned() };
         for reason in Reason::examples().into_iter().chain([two_lines]) {
             let error = Error::from(reason);
-            let RespValue::Error(text) = fault(&error) else { panic!("an error") };
+            let RespValue::Error(text) = error_reply(&error) else { panic!("an error") };
             let unknown = error.outcome() == Outcome::Unknown;
             assert_eq!(text.starts_with("UNKNOWN "), unknown, "{text}");
             assert!(!text.contains(['\r', '\n']), "{text}");
@@ -56,8 +56,11 @@ mod tests {
     #[test]
     fn a_part_that_took_effect_makes_the_whole_unknown() {
         let error = Error::from(Reason::Stopping);
-        assert_eq!(partly(&error, 0), RespValue::error("TRYAGAIN the node is stopping"));
+        assert_eq!(
+            partial_error_reply(&error, 0),
+            RespValue::error("TRYAGAIN the node is stopping")
+        );
         let text = "UNKNOWN 2 of the keys were changed; the node is stopping";
-        assert_eq!(partly(&error, 2), RespValue::error(text));
+        assert_eq!(partial_error_reply(&error, 2), RespValue::error(text));
     }
 }
