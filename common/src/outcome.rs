@@ -10,7 +10,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Its name in metadata, answers and metrics.
+    /// The name in gRPC metadata, responses and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Outcome::Rejected => "rejected",

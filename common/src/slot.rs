@@ -47,8 +47,8 @@ pub fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, byte| (crc << 8) ^ TABLE[usize::from((crc >> 8) ^ u16::from(*byte))])
 }
 
-/// Slot of a key. Only what stands between the first `{` and the first `}` after it is hashed, if
-/// that is not empty, so that a client can place keys together.
+/// The slot of a key. If the key has a non-empty hash tag (the bytes between the first `{` and the next `}`), only the
+/// tag is hashed, so that a client can place keys together.
 pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc16(hash_tag(key).unwrap_or(key)) % SLOTS)
 }

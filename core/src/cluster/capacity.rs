@@ -1,5 +1,5 @@
-//! Whether the cluster has room for what an operator orders (docs/adr/0016-quotas.md). Each function answers the
-//! figures for the operator if it has not.
+//! Capacity checks for an operator's orders (docs/adr/0016-quotas.md). Each function returns `None` if the keys fit,
+//! and otherwise a message with the figures.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::types::limits::QUOTA_TIMES_MAX;
 use crate::types::units::size::print_rounded;
 use crate::types::{NodeId, ShardId};
 
-/// Logical bytes of each shard. One that is missing in `held` may be full, if it has slots.
+/// Logical bytes of each shard. A shard that owns slots and is missing in `held` counts as full.
 fn bytes_by_shard(table: &RoutingTable, held: &BTreeMap<ShardId, u64>) -> BTreeMap<ShardId, u64> {
     let of = |shard: &ShardId| match held.get(shard) {
         Some(bytes) => *bytes,
@@ -42,7 +42,7 @@ pub fn removal_shortage(
     shortage.map(|figures| with_silent(table, held, figures))
 }
 
-/// Adds to the figures that they may be too high.
+/// Adds a note that the figures may be too high, because some shards did not answer.
 fn with_silent(table: &RoutingTable, held: &BTreeMap<ShardId, u64>, figures: String) -> String {
     let is_silent = |shard: &&ShardId| !held.contains_key(shard) && table.slots.contains(shard);
     match table.shards.keys().filter(is_silent).count() {
@@ -51,7 +51,7 @@ fn with_silent(table: &RoutingTable, held: &BTreeMap<ShardId, u64>, figures: Str
     }
 }
 
-/// Whether keys of so many logical bytes, by slot, can be written beside what is `held`. Unlike keys that move, they need
+/// Whether keys with `slot_bytes` logical bytes per slot fit in addition to `held`. Unlike migrated keys, they must fit
 /// their shards' quotas on every node.
 pub fn import_shortage(
     table: &RoutingTable,

@@ -53,21 +53,21 @@ pub const NODES_MAX: usize = 256;
 /// proposed again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClusterCommand {
-    /// A node tells who and where it is, after each start.
+    /// A node registers its identity and addresses after each start.
     RegisterNode(RegisterNode),
     /// The cluster is formed; shards are placed once enough nodes have registered.
     Form(Form),
-    /// Replicas are gone.
+    /// The logs of some replicas are gone.
     ReportLost(ReportLost),
-    /// A group's log has the voters that a replacement asked for, or those of before for good.
+    /// A replacement has finished or was rolled back in its group's log.
     EndReplacement(EndReplacement),
-    /// What a replica's log says of its group's voters.
+    /// A replica reports the voters in its log.
     ReportVoters(ReportVoters),
-    /// A node tells what an operator must know.
+    /// A node raises an alarm.
     RaiseAlarm(RaiseAlarm),
-    /// An operator has seen alarms.
+    /// An operator acknowledges alarms.
     AckAlarms(AckAlarms),
-    /// An operator drains a node, takes it back or removes it.
+    /// An operator changes a node's state (`NodeChange`).
     ChangeNode(ChangeNode),
     /// A replica has not answered for long.
     ReportSilent(ReportSilent),
@@ -75,19 +75,20 @@ pub enum ClusterCommand {
     BeginReplacement(BeginReplacement),
     /// An operator wants another node to lead a shard.
     TransferLeader(TransferLeader),
-    /// An operator wants leaderships to be spread over the nodes as evenly as they can.
+    /// An operator wants leaders spread evenly over the nodes.
     SpreadLeaders,
-    /// First command of a controller that takes the place of one which lost its majority.
+    /// First command of a forced new controller, after the old one lost its majority.
     Recover(Box<Recover>),
-    /// An operator decided what becomes of a shard that waits for it: it starts again empty.
+    /// An operator restarts, empty, a shard that lost its majority and waits.
     RestartShard(ShardId),
     /// An operator wants more shards, or fewer.
     ChangeShards(ChangeShards),
-    /// A backup is about to come back: every shard gives versions of this epoch or a later one, in later generations too.
+    /// Before a backup is restored: every shard assigns versions of this epoch or a later one, in later generations
+    /// too.
     RaiseVersions(u32),
-    /// The leader of a shard begins to give slots away.
+    /// The leader of a shard starts to migrate slots to another shard.
     StartMigration(StartMigration),
-    /// It has given them, or gives up.
+    /// The source's leader commits or aborts a migration.
     DecideMigration(DecideMigration),
     /// A group has nothing left to do for a migration.
     EndMigration(EndMigration),
@@ -95,24 +96,24 @@ pub enum ClusterCommand {
     ReportQuota(ReportQuota),
 }
 
-/// What operators want of a cluster that is formed.
+/// An operator's request to a formed cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// To drain a node, to take it back, to work on it, to remove or to replace it.
+    /// Change a node's state (`NodeChange`).
     ChangeNode(ChangeNode),
-    /// To have another node lead a shard.
+    /// Make another node lead a shard.
     TransferLeader(TransferLeader),
-    /// To spread leaderships over the nodes.
+    /// Spread leaders over the nodes.
     SpreadLeaders,
-    /// To have a shard start again empty that lost its majority and waits.
+    /// Restart, empty, a shard that lost its majority and waits.
     RestartShard(ShardId),
-    /// To have a number of shards in all, or fewer shards.
+    /// Change the shards, with counts given as totals.
     ChangeShards(ChangeShards),
-    /// To create so many shards, however many there are.
+    /// Add this many shards to the current number.
     AddShards(u16),
-    /// To create a shard that takes half of the slots of this one.
+    /// Create a shard that takes half of this shard's slots.
     SplitShard(ShardId),
-    /// To have every shard give versions of this epoch or a later one.
+    /// Make every shard assign versions of this epoch or a later one.
     RaiseVersions(u32),
 }
 
@@ -138,24 +139,23 @@ impl Order {
     }
 }
 
-/// A node tells who and where it is.
+/// A node's registration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegisterNode {
-    /// The node.
     pub node: NodeId,
     /// Its store, addresses and zone.
     pub info: NodeInfo,
-    /// Its restart count: a late command of an earlier life is refused.
+    /// The node's restart count: a late command from an earlier incarnation is refused.
     pub incarnation: u64,
-    /// Replicas of shards that ran on this node in earlier lives and whose logs are gone, as in
-    /// `ReportLost`. In the same entry, so that no table shows this life beside them.
+    /// Shard replicas that ran on this node earlier and whose logs are gone, as in `ReportLost`. They are in the same
+    /// entry so that no table shows the new incarnation with these replicas intact.
     pub lost: Vec<ReplicaId>,
 }
 
 /// First command of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Form {
-    /// Name of the cluster, not 0.
+    /// Never 0.
     pub cluster_id: u128,
     /// The controller's first voters.
     pub founders: Vec<Founder>,
@@ -167,9 +167,9 @@ pub struct Form {
     pub replicas: u16,
     /// Logical bytes of a shard.
     pub bytes_max: u64,
-    /// What linearizable reads rest on.
+    /// How leaders confirm linearizable reads.
     pub reads: LinearizableReads,
-    /// What becomes of a shard that lost its majority for good.
+    /// What happens to a shard that has permanently lost its majority.
     pub on_majority_loss: OnMajorityLoss,
     /// Shards' hash seeds are drawn from it.
     pub seed: u64,
@@ -178,51 +178,49 @@ pub struct Form {
 /// One of the controller's first voters. Its replica id is its node id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Founder {
-    /// The node.
     pub node: NodeId,
     /// The store that holds its log.
     pub store_id: u128,
 }
 
 impl Founder {
-    /// Its replica of the controller.
+    /// The founder's replica of the controller.
     pub fn placement(&self) -> ReplicaPlacement {
         ReplicaPlacement { replica: ReplicaId(self.node.0), node: self.node }
     }
 }
 
-/// What applying a command answers.
+/// The result of applying a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClusterReply {
-    /// Done, or done before.
+    /// Applied, now or earlier.
     Done {
-        /// Epoch that shows it.
+        /// An epoch whose table shows the result.
         epoch: RoutingEpoch,
     },
-    /// The opposite was decided before, and stands.
+    /// The opposite was decided earlier, and that decision is final.
     Otherwise {
-        /// Epoch that shows it.
+        /// An epoch whose table shows the decision.
         epoch: RoutingEpoch,
     },
     /// The cluster has not formed yet.
     NotFormed,
-    /// The node id is registered with another store, and this one does not take its place yet.
+    /// The node id is registered with another store, which this store may not replace yet.
     StoreConflict {
-        /// The store that is known.
+        /// The registered store.
         known: u128,
-        /// Why not, and what would change that.
+        /// The reason and the remedy.
         why: String,
     },
-    /// The store was given up, and the node's replicas have been replaced: it can never register again.
+    /// The store was retired and the node's replicas were replaced: it can never register again.
     StoreRetired,
-    /// A later life of the node has registered.
+    /// A later incarnation of the node has registered.
     Superseded {
-        /// Its restart count.
+        /// That incarnation.
         incarnation: u64,
     },
-    /// The cluster was formed under another name.
+    /// The cluster was formed with another id.
     OtherCluster {
-        /// Its name.
         cluster_id: u128,
     },
     /// The command breaks a limit.
@@ -247,21 +245,21 @@ struct State {
     next_replica: u64,
     /// Invariant: above every shard ever made.
     next_shard: u16,
-    /// Groups that start again empty get a generation above this one: a controller that was lost may have given those
-    /// up to it.
+    /// A group that restarts empty gets a generation above this one: a lost controller may have assigned those up to
+    /// it.
     generations_from: u32,
     incarnations: BTreeMap<NodeId, u64>,
-    /// Stores that others took the place of, the oldest first: they never register again.
+    /// Stores that were replaced, oldest first: they never register again.
     retired_stores: VecDeque<u128>,
     settings: Settings,
-    /// Wall time of the leader that proposed the last command, milliseconds since 1970. For people
-    /// to read: nothing is decided by it.
+    /// Wall time of the leader that proposed the last command, milliseconds since 1970. For display only: no decision
+    /// depends on it.
     unix_ms: u64,
 }
 
 impl State {
-    /// Seed of the key hash, one for all groups: so a key has one position wherever it lives. It was drawn at random when
-    /// the cluster formed, for xxh3 can be collided on purpose.
+    /// Seed of the key hash. All groups share it, so a key has the same position in every group. It is drawn at random
+    /// when the cluster forms, because an attacker can construct xxh3 collisions.
     fn hash_seed(&self) -> u64 {
         let known = self.table.shards.values().next().map(|placement| placement.hash_seed);
         known.unwrap_or_else(|| xxh3_64_with_seed(b"keys", self.settings.seed))

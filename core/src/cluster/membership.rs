@@ -1,16 +1,15 @@
-//! Who votes in a group, and the next step of replacing one of them. Pure.
+//! The members of a group, and the next step of a membership change. Pure.
 //!
-//! A replica is replaced by one joint change (Ongaro, "Consensus: Bridging Theory and Practice", 4.3): the
-//! new one learns, catches up, both sets of voters decide together, then the new set alone. Each step is one
-//! log entry, computed from the configuration as it is now, so whoever drives it may stop anywhere and
-//! another goes on.
+//! A replica is replaced by one joint change (Ongaro, "Consensus: Bridging Theory and Practice", 4.3): the new replica
+//! joins as a learner and catches up, the group enters the joint configuration, then it leaves it. Each step is one log
+//! entry, computed from the current configuration alone, so a new leader can resume at any point.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::table::ReplicaPlacement;
 use crate::types::{NodeId, ReplicaId};
 
-/// Position of a log entry. An index alone names nothing: another term may have written it anew.
+/// Position of a log entry. An index alone is ambiguous: a later term may overwrite it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LogPosition {
     /// Term of the leader that proposed it.
@@ -28,69 +27,67 @@ pub struct Members {
     pub nodes: BTreeMap<ReplicaId, NodeId>,
 }
 
-/// The replacement of a replica of a group, or of none by one more, or of one by none.
+/// A membership change: one replica joins, one leaves, or both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Replacement {
-    /// Who joins, under an id that was never used.
+    /// The joining replica, with an id that was never used.
     pub joins: Option<ReplicaPlacement>,
-    /// Who leaves.
     pub leaves: Option<ReplicaId>,
-    /// The one that leaves is well: it can wait until every other member answers.
+    /// The leaving replica is healthy, so the change can wait until every other member answers.
     pub can_wait: bool,
-    /// The one that joins is lost itself, or is not wanted any more: back to the voters of before.
+    /// The joining replica is lost or no longer wanted: roll back to the old voters.
     pub take_back: bool,
-    /// Term of the leader who was told by the controller that the replacement stands. One that knows an old routing
-    /// table would begin anew what was taken back.
+    /// The term in which the controller confirmed the replacement to the leader. Without this check, a leader with a
+    /// stale routing table would restart a replacement that was rolled back.
     pub confirmed: Option<u64>,
 }
 
-/// What a leader knows when it takes a step.
+/// The leader's view of its group, from which the next step is computed.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
     /// The newest configuration in its log.
     pub members: &'a Members,
-    /// It is committed, and so is an entry of the leader's own term.
+    /// That configuration is committed, and so is an entry of the leader's own term.
     pub committed: bool,
     /// The leader's own replica.
     pub leader: ReplicaId,
-    /// Its term.
     pub term: u64,
-    /// The one that joins has the log, and answered lately.
+    /// The joining replica has the log, and answered recently.
     pub caught_up: bool,
-    /// So did every other member that stays. While two sets of voters decide, one that is missing counts twice.
+    /// So did every other member that stays. In a joint configuration, a missing member counts against both majorities.
     pub all_answer: bool,
-    /// The one that joins would take the leadership, and no other voter would: disks are full, or clocks are wrong.
+    /// Only the joining replica would accept leadership: the other voters have full disks or wrong clocks.
     pub only_joiner_would_lead: bool,
 }
 
-/// What is to be done now.
+/// The leader's next step in a membership change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Nothing, for this reason; then look again.
+    /// Wait for the named event, then try again.
     Wait(&'static str),
-    /// The controller is to be asked whether the replacement stands, and this is the leader's term.
+    /// Ask the controller whether the replacement is still wanted.
     Confirm {
-        /// For `Replacement::confirmed`.
+        /// The leader's term, for `Replacement::confirmed`.
         term: u64,
     },
-    /// Append this configuration, on the condition that the one that was seen is still the newest.
+    /// Append this configuration, provided that the one in the view is still the newest.
     Append(Members),
-    /// The leader itself leaves: another one has to lead first.
+    /// The leader itself leaves, so it must transfer leadership first.
     HandOver,
-    /// It is over, and committed.
+    /// The change has ended and is committed.
     Done {
-        /// The voters are the new ones; else it was taken back.
+        /// True if the voters are the new ones; false if the change was rolled back.
         joined: bool,
     },
 }
 
 impl Members {
-    /// Whether it votes, in any set.
+    /// Whether the replica is in any voter set.
     pub fn is_voter(&self, replica: ReplicaId) -> bool {
         self.voters.iter().any(|half| half.contains(&replica))
     }
 
-    /// The same replicas, but for those that `voters` leaves out and `nodes` does not want to keep.
+    /// The configuration with only these voters, and no learners.
     fn only(&self, voters: BTreeSet<ReplicaId>) -> Members {
         let nodes = self.nodes.iter().filter(|(id, _)| voters.contains(id));
         Members { nodes: nodes.map(|(id, node)| (*id, *node)).collect(), voters: vec![voters] }
@@ -98,8 +95,8 @@ impl Members {
 }
 
 impl Replacement {
-    /// How far these voters are: 0 before the replacement, `done` after it. One voter alone is replaced
-    /// over a set of two, since somebody has to lead throughout.
+    /// Progress of this voter set: 0 before the replacement, `done` after it. A single voter is replaced by way of a
+    /// set of two, because the group needs a leader throughout.
     fn progress(&self, voters: &BTreeSet<ReplicaId>) -> u8 {
         let joined = self.joins.is_some_and(|joins| voters.contains(&joins.replica));
         let left = self.leaves.is_some_and(|leaves| !voters.contains(&leaves));
@@ -122,7 +119,7 @@ impl Replacement {
         if let [voters] = halves.as_slice() {
             return self.step_of_one_set(voters, seen);
         }
-        // Finished, or taken back; never left joint.
+        // Finish or roll back; never stay in the joint configuration.
         let end = match self.take_back {
             false => halves.iter().max_by_key(|half| self.progress(half)),
             true => halves.iter().min_by_key(|half| self.progress(half)),
@@ -137,11 +134,11 @@ impl Replacement {
     fn step_of_one_set(&self, voters: &BTreeSet<ReplicaId>, seen: &Seen<'_>) -> Step {
         let members = seen.members;
         let progress = self.progress(voters);
-        // The one that leaves may never have been a voter: a place that was empty from the beginning.
+        // The leaving replica may never have been a voter: a placeholder that was lost from the start.
         let is_back = self.take_back
             && self.joins.map_or(progress == 0, |joins| !voters.contains(&joins.replica));
         if progress == self.done() || is_back {
-            // What neither votes nor is wanted any more: the learner of a change that was taken back.
+            // The learner of a change that was rolled back must be removed.
             let stray = |id: &ReplicaId| !voters.contains(id) && self.concerns(*id);
             return match members.nodes.keys().any(stray) {
                 true => Step::Append(members.only(voters.clone())),
@@ -174,7 +171,7 @@ impl Replacement {
         if after == *voters {
             return Step::Wait("another replica: the last one never leaves");
         }
-        // A learner cannot take over: then it becomes a voter first, and the leader goes while both sets decide.
+        // A learner cannot lead. So it becomes a voter first, and the leader transfers during the joint configuration.
         let later = seen.only_joiner_would_lead && !self.take_back;
         if !after.contains(&seen.leader) && !later {
             return Step::HandOver;

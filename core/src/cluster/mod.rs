@@ -1,5 +1,5 @@
-//! The state machine of the controller ([`machine::ClusterStateMachine`]), the routing table that it publishes, and
-//! the policies that place slots, replicas and memory.
+//! The controller's state machine ([`machine::ClusterMachine`]), the routing table that it publishes, and the policies
+//! that place slots, replicas and memory.
 
 pub mod capacity;
 pub mod machine;

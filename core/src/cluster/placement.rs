@@ -1,5 +1,5 @@
-//! plan: which nodes hold the replicas of each shard, and which of them should lead; and which replica stands
-//! where it should not. Pure.
+//! The placement policy: which nodes hold the replicas of each shard, which of them should lead, and which replica
+//! should move. Pure.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,10 +18,10 @@ pub struct Site {
 /// Nodes that may be given replicas.
 pub type Sites = BTreeMap<NodeId, Site>;
 
-/// How full a node is: what it holds, for its weight.
+/// The replicas of a node relative to its weight.
 #[derive(Clone, Copy, Debug)]
 struct Load {
-    /// Twice the replicas, less one; so that what one more does to the sum of squares can be compared.
+    /// `2 * replicas - 1`: what the last replica adds to the sum of squares.
     held: u64,
     weight: u64,
 }
@@ -80,12 +80,12 @@ pub fn plan(sites: &Sites, shards: u16, factor: u16) -> Vec<Vec<NodeId>> {
     placed
 }
 
-/// A replica that another node should hold, by the positions of its shard and of its place there.
+/// A replica that should move to another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Misplaced {
-    /// The shard, by its position.
+    /// Index of the shard.
     pub shard: usize,
-    /// The replica, by its position in the shard.
+    /// Index of the replica within the shard.
     pub replica: usize,
     /// The node that should hold it.
     pub to: NodeId,
@@ -95,8 +95,8 @@ pub struct Misplaced {
 /// zone with more replicas of its shard than it has to, then one of the node that holds the most for its weight.
 /// `held` counts what each node holds; a shard that is `None` is left as it is.
 ///
-/// Invariant: each such step lessens, in this order, the replicas on other nodes, the pairs of a shard's replicas
-/// in one zone, and the sum of the squares of `held`, each divided by the node's weight. So they come to an end.
+/// Invariant: each move reduces, in lexicographic order, the replicas outside `sites`, the pairs of a shard's replicas
+/// in one zone, and the sum of the squares of `held`, each divided by the node's weight. So the moves terminate.
 pub fn misplaced<'a>(
     sites: &Sites,
     held: &BTreeMap<NodeId, usize>,
@@ -125,8 +125,8 @@ pub fn misplaced<'a>(
     worst.map(|(_, misplaced)| misplaced)
 }
 
-/// The node that should take a replica of a shard which `others` hold too: in the zone with the fewest of them,
-/// and there the one that holds the least for its weight; but not `never`.
+/// The best node for one more replica of a shard that `others` already hold: the least loaded node in the zone with the
+/// fewest of them, excluding `never`.
 pub fn next_of(
     sites: &Sites,
     held: &BTreeMap<NodeId, usize>,
@@ -161,9 +161,8 @@ fn choose(sites: &Sites, held: &BTreeMap<NodeId, usize>, factor: usize) -> Vec<N
 
 /// Orders each shard's nodes so that every node comes first about equally often.
 ///
-/// Begins greedily and then moves first places along shortest paths from a node with more to one
-/// with at least two fewer, until there is no such path: that is an optimal semi-matching (Harvey,
-/// Ladner, Lovasz, Tamir, 2003).
+/// Starts greedily, then shifts leaderships along shortest paths from a node with more to one with at least two fewer,
+/// until no such path exists. The result is an optimal semi-matching (Harvey, Ladner, Lovasz, Tamir, 2003).
 fn prefer_leaders(placed: &mut [Vec<NodeId>]) {
     let mut leads: BTreeMap<NodeId, usize> = BTreeMap::new();
     for nodes in placed.iter_mut() {
@@ -177,7 +176,7 @@ fn prefer_leaders(placed: &mut [Vec<NodeId>]) {
     level_leaders(placed);
 }
 
-/// Hands first places on until they are spread as evenly as the replicas allow. Changes nothing where they are.
+/// Spreads the preferred leaders as evenly as the replicas allow. Changes nothing if they are already even.
 pub fn level_leaders(placed: &mut [Vec<NodeId>]) {
     let mut leads: BTreeMap<NodeId, usize> = BTreeMap::new();
     for node in placed.iter().flatten() {
@@ -197,9 +196,8 @@ pub fn level_leaders(placed: &mut [Vec<NodeId>]) {
     }
 }
 
-/// A chain of first places to hand on, as (shard, its new first node), that takes one from a node
-/// with more and gives one to a node with at least two fewer. The last shards go first: those that are new serve nobody
-/// yet.
+/// A chain of leader changes, as (shard, new leader), that shifts one leadership from a node with more to a node with
+/// at least two fewer. Prefers the last shards: new ones serve no clients yet.
 fn relief(placed: &[Vec<NodeId>], leads: &BTreeMap<NodeId, usize>) -> Option<Vec<(usize, NodeId)>> {
     let count = |node: NodeId| leads.get(&node).copied().unwrap_or(0);
     for start in leads.keys().copied() {

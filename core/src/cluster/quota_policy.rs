@@ -1,8 +1,8 @@
 //! What the leader of a shard reports about its quota, and how much it gives up when it holds more than that
 //! (docs/adr/0016-quotas.md).
 //!
-//! The controller's machine only moves quota by these reports (`core::cluster::quotas`). Nothing here is replicated, so
-//! the rules may change between builds.
+//! The controller moves quota only on these reports (`cluster::machine::quotas`). Nothing here is replicated, so the
+//! rules may change between builds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,6 @@ const REPORTED: u64 = 1;
 /// How much quota a shard can get without making another shard evict.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Supply {
-    /// Nothing.
     None,
     /// A step that another shard may need next. Only a shard whose writes wait for it asks.
     Scarce,
@@ -53,7 +52,6 @@ fn offer(table: &RoutingTable, placement: &ShardPlacement) -> Supply {
 }
 
 impl QuotaPool {
-    /// The pool that a table shows.
     pub fn of(table: &RoutingTable) -> Self {
         let mut nodes: BTreeMap<NodeId, NodePool> = BTreeMap::new();
         for (shard, placement) in &table.shards {
@@ -102,9 +100,9 @@ pub fn may_grow(table: &RoutingTable, placement: &ShardPlacement) -> bool {
 /// A shard's memory as its leader sees it, logical bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Demand {
-    /// What it holds, and what the writes that wait for quota add.
+    /// Bytes held, plus those of the writes that wait for quota.
     pub bytes: u64,
-    /// What came of slots that it does not serve yet.
+    /// Bytes staged by migrations, of slots that the shard does not serve yet.
     pub staged_bytes: u64,
     /// It has evicted since it last had a step free.
     pub evicts: bool,

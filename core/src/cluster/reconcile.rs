@@ -1,4 +1,4 @@
-//! diff: what this node should do so that it runs what the routing table places on it. Pure.
+//! Reconciliation: the actions that make a node run the replicas which the routing table places on it. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +8,10 @@ use crate::types::{Generation, GroupId, LogKey, NodeId, ReplicaId, ShardId};
 /// Everything needed to start one replica of a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StartReplica {
-    /// Group and replica.
     pub key: LogKey,
-    /// The shard served.
     pub shard: ShardId,
     /// Generation of the group.
     pub generation: Generation,
-    /// What it begins with.
     pub genesis: Genesis,
     /// All replicas, in order of preference for leadership.
     pub members: Vec<ReplicaPlacement>,
@@ -22,9 +19,9 @@ pub struct StartReplica {
     pub bytes_max: u64,
     /// Seed of the group's key hash when it is created.
     pub hash_seed: u64,
-    /// When it is this replica's turn to make the members known to the group, from 0; `None` once the
-    /// group's log has other members than the first, and for one that joined later. Each of the first has
-    /// a turn, because those before it may never run; making the same members known twice is safe.
+    /// This replica's turn to initialise the group, from 0; `None` once the group's members have changed, and for a
+    /// replica that joined later. Every initial member has a turn, because those before it may never run; initialising
+    /// twice with the same members is safe.
     pub turn: Option<u32>,
 }
 
@@ -60,9 +57,8 @@ pub fn diff(
 /// Replicas of shards among `present`, which are on the disk of `node` in `store_id`, that the table
 /// no longer places there. Their ids are never given again, and they are served no more.
 ///
-/// What they left is kept (set aside), not deleted: that a table does not name a replica does not say
-/// that its group can do without it. Only a record that its removal from the group was committed says
-/// that; the table carries none yet. Those with such a record will be told apart here.
+/// Their data is set aside, not deleted: absence from a table does not prove that the group can do without a replica.
+/// Only a committed removal proves that (`RoutingTable::moved`).
 ///
 /// A replica that is lost but still placed here stays: it is being replaced. A table
 /// without shards, or one that knows the node by another store, says nothing.

@@ -5,8 +5,8 @@
 //! Loads" (Mirrokni, Thorup, Zadimoghaddam, 2016): no shard owns more than 5 % over the mean, and
 //! a shard that comes or goes moves little more than its own share.
 //!
-//! Slots lie on the ring in their order, so that a shard owns few ranges of them: a client of Redis clusters is told
-//! every range, each time it asks who serves what. Keys are spread over the slots by their own hash.
+//! Slots lie on the ring in order, so that a shard owns few ranges: a Redis Cluster client receives every range each
+//! time it asks for the slot map. The key hash already spreads keys over the slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,9 +52,9 @@ pub fn assign(shards: &[ShardId]) -> Vec<ShardId> {
     slots
 }
 
-/// Owners after shards came or went, moving as few slots as that takes. Each slot of a shard that went goes to whom the
-/// ring gives it, and one that came takes its fair share from all: first what the ring gives it, then from those that have
-/// the most.
+/// The owners after shards were added or removed, moving as few slots as possible. The slots of a removed shard go to
+/// their owners on the ring. A new shard takes a fair share: first its slots on the ring, then slots of the largest
+/// shards.
 pub fn rebalance(now: &[ShardId], shards: &[ShardId]) -> Vec<ShardId> {
     let ring = assign(shards);
     if now.is_empty() || ring.is_empty() {
@@ -87,7 +87,7 @@ pub fn rebalance(now: &[ShardId], shards: &[ShardId]) -> Vec<ShardId> {
         while loads[&to] < fair {
             let most = loads.iter().max_by_key(|(_, load)| **load).map(|(shard, _)| *shard);
             let from = most.expect("there is a shard");
-            // From its end: what stays together is told as one range.
+            // Take from the end, so that the slots stay contiguous and form one range.
             let Some(at) = next.iter().rposition(|owner| *owner == from) else { break };
             next[at] = to;
             *loads.entry(from).or_default() -= 1;

@@ -17,16 +17,16 @@ use crate::types::{
 pub struct RoutingTable {
     /// Grows with every change.
     pub epoch: RoutingEpoch,
-    /// Name of the cluster, drawn at random when it formed; 0 before.
+    /// Drawn at random when the cluster formed; 0 before.
     pub cluster_id: u128,
     /// Owner of each slot. Invariant: empty before the shards are placed, else `SLOTS` long and
     /// every owner is in `shards`.
     pub slots: Vec<ShardId>,
-    /// Owner that each slot is to have, where that is another one: empty if every slot is where it shall be.
+    /// Desired owner of each slot; empty if it equals `slots`.
     pub target: Vec<ShardId>,
-    /// Slots on their way from one shard to another.
+    /// Unfinished migrations.
     pub migrations: BTreeMap<MigrationId, Migration>,
-    /// The last one that was begun: ids are never used twice.
+    /// The last migration id that was assigned: ids are never reused.
     pub last_migration: MigrationId,
     /// Shards and their replicas.
     pub shards: BTreeMap<ShardId, ShardPlacement>,
@@ -34,29 +34,29 @@ pub struct RoutingTable {
     pub nodes: BTreeMap<NodeId, NodeInfo>,
     /// Replicas of the controller's own group.
     pub controller: Vec<ReplicaPlacement>,
-    /// The one of them that is being replaced.
+    /// The running replacement of one of the controller's replicas.
     pub controller_replacing: Option<Replacing>,
     /// Replicas whose log is gone. They must never run again under their id (see `ReplicaId`). When a majority
     /// of a shard is lost, fresh replicas take the place of all.
     pub lost: BTreeSet<ReplicaId>,
-    /// Nodes that shall hold no replicas: an operator drains them.
+    /// Nodes that an operator is draining.
     pub draining: BTreeSet<NodeId>,
-    /// Nodes that did not answer for a while: they get nothing until they register again.
+    /// Nodes that stopped answering: they get no replicas until they register again.
     pub silent: BTreeSet<NodeId>,
-    /// Those of them that did not answer for long: what they hold goes to others, if there are enough.
+    /// Nodes that have been silent for a long time: their replicas move to other nodes, if there are enough.
     pub gone: BTreeSet<NodeId>,
-    /// Nodes that an operator works on: they keep what they hold, however long they are away, and get nothing.
+    /// Nodes in maintenance: they keep their replicas however long they are down, and get no new ones.
     pub maintenance: BTreeSet<NodeId>,
-    /// Replicas that moved away, the newest `MOVED_MAX`. Their groups have committed that they are no members, so
-    /// what they left on their nodes is not needed.
+    /// The newest `MOVED_MAX` replicas that moved away. Their groups have committed their removal, so their data can be
+    /// deleted.
     pub moved: BTreeSet<ReplicaId>,
     /// How the cluster was formed.
     pub formed: Formed,
-    /// What an operator has not acknowledged yet.
+    /// Unacknowledged alarms.
     pub alarms: Alarms,
 }
 
-/// Settings that count when a cluster is formed and not later.
+/// Settings that are fixed when the cluster forms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Formed {
     /// Nodes that had to register before shards were placed.
@@ -67,9 +67,9 @@ pub struct Formed {
     pub replicas: u16,
     /// Logical bytes of a shard.
     pub bytes_max: u64,
-    /// What linearizable reads rest on.
+    /// How leaders confirm linearizable reads.
     pub reads: LinearizableReads,
-    /// What becomes of a shard that lost its majority for good.
+    /// What happens to a shard that has permanently lost its majority.
     pub on_majority_loss: OnMajorityLoss,
 }
 
@@ -114,29 +114,26 @@ impl fmt::Display for LinearizableReads {
     }
 }
 
-/// Slots on their way from one shard to another.
+/// A transfer of slots from one shard to another.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Migration {
-    /// Who has the slots unless it is committed.
+    /// The owner unless the migration commits.
     pub from: ShardId,
-    /// Who has them then.
+    /// The owner after the commit.
     pub to: ShardId,
-    /// What moves.
     pub slots: SlotSet,
-    /// Who drives it: a leader of the source, by a number that it drew.
+    /// A random number that identifies the source's leader that drives the migration.
     pub driver: u64,
-    /// What was decided.
     pub phase: Phase,
     /// The source has nothing left to do.
     pub source_ended: bool,
     /// The target has nothing left to do.
     pub target_ended: bool,
-    /// The controller was begun anew since: the one before may have committed it and told only the target.
+    /// A new controller was forced meanwhile: the old one may have committed the migration and told only the target.
     pub doubtful: bool,
 }
 
 impl Migration {
-    /// One that has just begun.
     pub fn new(from: ShardId, to: ShardId, slots: SlotSet, driver: u64) -> Self {
         let phase = Phase::Running;
         let (source_ended, target_ended, doubtful) = (false, false, false);
@@ -144,11 +141,11 @@ impl Migration {
     }
 }
 
-/// What was decided about a migration. It stands for ever.
+/// The decision on a migration. `Committed` and `Aborted` are final.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// Nothing yet.
+    /// Not decided yet.
     Running,
     /// The target owns the slots.
     Committed,
@@ -163,7 +160,7 @@ pub struct ShardPlacement {
     pub generation: Generation,
     /// Logical bytes the group may hold when it is created; later changed only through its log.
     pub bytes_max: u64,
-    /// What it shall be allowed to hold now.
+    /// The desired limit now.
     pub quota: Quota,
     /// Seed of the group's key hash, replicated state (xxh3 can be collided on purpose).
     pub hash_seed: u64,
@@ -171,78 +168,78 @@ pub struct ShardPlacement {
     pub replicas: Vec<ReplicaPlacement>,
     /// The replica that is being replaced. `replicas` names it until the group's log has the new voters.
     pub replacing: Option<Replacing>,
-    /// The group's log had other voters since: nobody makes members known to it any more.
+    /// The group's voters have changed since it started, so no replica may initialise it again.
     pub initialized: bool,
-    /// It has no majority for good, and waits for an operator (`OnMajorityLoss::Wait`).
+    /// The shard has permanently lost its majority, and waits for an operator (`OnMajorityLoss::Wait`).
     pub waits: bool,
-    /// It gives its slots to the others, and ends.
+    /// The shard is being removed: its slots migrate to the others.
     pub leaves: bool,
-    /// What every replica of this generation begins with. It never changes: slots come and go by the group's log.
+    /// The initial state of every replica of this generation. It never changes: slots come and go through the group's
+    /// log.
     pub genesis: Genesis,
-    /// Highest epoch of any version that a key of the group may have (`core::machine::versions_from`).
+    /// Highest epoch of any version that a key of the group may have (`shard::machine::versions_from`).
     pub version_epoch: u32,
 }
 
-/// How much of its nodes' memory a shard has, logical bytes: see `core::cluster::quotas`.
+/// A shard's share of its nodes' memory, logical bytes: see `cluster::machine::quotas`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Quota {
-    /// Limit that the log of its group shall have.
+    /// The desired limit in the group's log.
     pub bytes_max: u64,
-    /// The largest one that may still be in force there. Never below `bytes_max`.
+    /// The largest limit that may still be in force. Invariant: at least `bytes_max`.
     pub held: u64,
-    /// It is almost full, and wants more.
+    /// The shard is nearly full, and wants more.
     pub wants: bool,
-    /// What it can do without.
+    /// Bytes that the shard can spare.
     pub spare: u64,
 }
 
 impl Quota {
-    /// What a shard begins with.
+    /// The quota of a new shard.
     pub fn new(bytes_max: u64) -> Self {
         Quota { bytes_max, held: bytes_max, wants: false, spare: 0 }
     }
 
-    /// The shard begins anew, with this limit in force, and shall have what it had.
+    /// The quota after the shard restarts empty with `bytes_max` in force. The desired limit stays the same.
     pub fn of_next_generation(self, bytes_max: u64) -> Self {
         Quota { held: self.bytes_max.max(bytes_max), wants: false, spare: 0, ..self }
     }
 
-    /// Whether the limit that it shall have is in force.
+    /// Whether the desired limit is in force.
     pub fn is_in_force(&self) -> bool {
         self.held == self.bytes_max
     }
 }
 
-/// What a generation of a group begins with.
+/// The initial state of a generation of a group.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Genesis {
-    /// Slots that it owns.
+    /// The slots that the group owns at first.
     pub slots: SlotSet,
-    /// Epoch of the versions that it gives.
+    /// Epoch of the versions that the group assigns.
     pub version_epoch: u32,
-    /// The last migration that was begun before: none up to this one is about this generation.
+    /// The last migration that started earlier: none up to this one concerns this generation.
     pub migrations_after: MigrationId,
 }
 
-/// A replica takes the place of another, whose log is gone or whose node shall not hold it any more. Written down
-/// before the group's voters change, so that it can be told which configurations its log may hold.
+/// The replacement of a replica that is lost or must move. It is recorded before the group's voters change, so that the
+/// controller knows which configurations the group's log may hold.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Replacing {
-    /// The new one. Its id names the replacement: it is never used twice.
+    /// The new replica. Its id is never reused, so it identifies the replacement.
     pub joins: ReplicaPlacement,
-    /// The old one.
+    /// The old replica.
     pub leaves: ReplicaId,
-    /// The old one is not lost: it could have the new voters in its log.
+    /// The old replica is alive, so its log may hold the new voters.
     pub moves: bool,
-    /// The new one shall not join after all: back to the voters of before.
+    /// The replacement is being rolled back to the old voters.
     pub take_back: bool,
-    /// What replicas that do not lead found in their logs, once it was in doubt whether the group has a
-    /// majority: sets of voters.
+    /// The voter sets that non-leaders reported from their logs, once the group's majority was in doubt.
     pub found: BTreeMap<ReplicaId, Vec<BTreeSet<ReplicaId>>>,
 }
 
 impl Replacing {
-    /// One that has just begun, of a replica that is lost.
+    /// A new replacement of a lost replica.
     pub fn new(joins: ReplicaPlacement, leaves: ReplicaId) -> Self {
         Replacing { joins, leaves, moves: false, take_back: false, found: BTreeMap::new() }
     }
@@ -271,7 +268,7 @@ impl ShardPlacement {
         }
     }
 
-    /// The same group, beginning with this.
+    /// Sets the initial state.
     pub fn begins(self, genesis: Genesis) -> Self {
         let version_epoch = genesis.version_epoch;
         ShardPlacement { genesis, version_epoch, ..self }
@@ -295,9 +292,9 @@ impl ShardPlacement {
 /// The replicas of a shard's group, or of the controller's.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupReplicas<'a> {
-    /// Those placed.
+    /// The replicas in the routing table, without the joining one.
     pub placed: &'a [ReplicaPlacement],
-    /// The one of them that is being replaced.
+    /// The running replacement.
     pub replacing: Option<&'a Replacing>,
 }
 
@@ -322,14 +319,14 @@ pub struct ReplicaPlacement {
     pub node: NodeId,
 }
 
-/// No data directory is named so.
+/// A store id that no data directory has.
 pub const NO_STORE: u128 = 0;
 
-/// What is known of a node.
+/// A registered node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// Random name of the node's data directory: another one is another store, whose logs are gone. `NO_STORE` if
-    /// the directory is given up and no other has taken its place yet.
+    /// Random id of the node's data directory: another id means another store, without the old logs. `NO_STORE` if the
+    /// directory is retired and not yet replaced.
     pub store_id: u128,
     /// Address of the peer port.
     pub peer_addr: String,
@@ -341,7 +338,7 @@ pub struct NodeInfo {
     pub zone: String,
     /// Address of the port for Redis clients, as they reach it; empty if it is not known.
     pub resp_addr: String,
-    /// Nodes hold replicas in this proportion: by the memory that each may take.
+    /// Nodes hold replicas in proportion to their weights, which follow the memory that each may use.
     pub weight: u32,
 }
 
@@ -352,8 +349,8 @@ impl NodeInfo {
     }
 }
 
-/// The owner of each run of slots. Runs are few: what is looked up or sorted for each slot instead takes a millisecond,
-/// on every node at each step of a migration.
+/// The owner of each run of slots. There are few runs; a lookup or sort per slot would take a millisecond, on every
+/// node at each step of a migration.
 pub(super) fn owners_of_runs(owners: &[ShardId]) -> impl Iterator<Item = &ShardId> {
     owners.chunk_by(|owner, next| owner == next).map(|run| &run[0])
 }
@@ -364,7 +361,7 @@ impl RoutingTable {
         self.slots.get(usize::from(slot.0 % SLOTS)).copied()
     }
 
-    /// Who is to have `slot` in the end; `None` before the shards are placed.
+    /// Desired owner of `slot`; `None` before the shards are placed.
     pub fn target_of(&self, slot: Slot) -> Option<ShardId> {
         if self.target.is_empty() {
             self.owner(slot)
@@ -379,13 +376,13 @@ impl RoutingTable {
         owners.filter(|(owner, _)| **owner == shard).map(|(_, slot)| slot).collect()
     }
 
-    /// Slots that are to change hands and have not.
+    /// Number of slots that still have to migrate.
     pub fn slots_to_move(&self) -> usize {
         self.slots.iter().zip(&self.target).filter(|(now, then)| now != then).count()
     }
 
-    /// Whether owners are complete and known. The machine keeps it so; what came from the network
-    /// or the disk is checked with it.
+    /// Checks that every slot has a known owner. The state machine maintains this; tables from the network or the disk
+    /// are checked with it.
     pub fn is_consistent(&self) -> bool {
         let whole = |owners: &[ShardId]| owners.is_empty() || owners.len() == usize::from(SLOTS);
         let known = |shard: &ShardId| self.shards.contains_key(shard);
@@ -401,12 +398,12 @@ impl RoutingTable {
         self.keeps_replicas(node) && !self.maintenance.contains(&node)
     }
 
-    /// Whether a node may hold the replicas that it has, and others in the place of those that it lost.
+    /// Whether a node may keep its replicas, and get successors for those that it lost.
     pub fn keeps_replicas(&self, node: NodeId) -> bool {
         self.answers(node) && !self.draining.contains(&node)
     }
 
-    /// Whether a node is there, with its data directory, as far as is known.
+    /// Whether a node has a store and is not known to be silent.
     pub fn answers(&self, node: NodeId) -> bool {
         let has_store = self.nodes.get(&node).is_some_and(|info| info.store_id != NO_STORE);
         has_store && !self.silent.contains(&node)

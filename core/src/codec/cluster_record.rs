@@ -2,11 +2,10 @@
 //!
 //! They are declared there and not as structs with tags, which would be twice as long and hide the numbers.
 //!
-//! A command, a kind or a part that is missing or unknown is an error and no default: replicas of other builds
-//! would apply it differently (INV-3). A field that this build does not know is passed over. It stays in
-//! forwarded commands and in log entries, which carry a command's bytes as they came; a snapshot holds only what
-//! was applied. So a field that changes what apply does needs a new peer protocol and a new format of data
-//! directories, which keep builds apart that do not know it.
+//! A missing or unknown command, kind or part is an error, never a default: replicas of other builds would apply it
+//! differently (INV-3). An unknown field is skipped. It survives in forwarded commands and in log entries, which carry
+//! a command's bytes unchanged, but a snapshot holds only what was applied. So a field that changes the effect of a
+//! command needs a new peer protocol and a new data directory format, to exclude builds that do not know it.
 
 use std::collections::BTreeSet;
 
@@ -31,31 +30,29 @@ use crate::types::{
     Generation, GroupId, MigrationId, NodeId, ReplicaId, RoutingEpoch, ShardId, SlotSet,
 };
 
-/// What `proto/cluster.proto` generates.
+/// Generated from `proto/cluster.proto`.
 mod proto {
     include!(concat!(env!("OUT_DIR"), "/raftcache.cluster.v1.rs"));
 }
 
 /// Longest address or zone, bytes.
 const TEXT_BYTES_MAX: usize = 1024;
-/// Longest command, bytes: more is not decoded, for lists take more room than their bytes. A routing table is the
-/// longest part of one.
+/// Longest command that is decoded, bytes: decoded lists take more memory than their encoding. The longest part of a
+/// command is a routing table.
 const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 const _: () = assert!(5 * TEXT_BYTES_MAX + 10 * LOST_REPORTED_MAX + 1024 < COMMAND_BYTES_MAX);
 const _: () = assert!(10 * ALARMS_MAX + 1024 < COMMAND_BYTES_MAX);
 
-/// What the log holds: a command and what its leader's clock showed when it proposed it.
+/// Encodes a log entry: a command and the leader's wall time when it proposed the command.
 pub fn encode_entry(unix_ms: u64, command: Bytes) -> Bytes {
     proto::Entry { unix_ms, command }.encode_to_vec().into()
 }
 
-/// Decodes what the log holds.
 pub fn decode_entry(input: Bytes) -> Result<(u64, ClusterCommand), Error> {
     let proto::Entry { unix_ms, command } = decode(input, "entry of the controller")?;
     Ok((unix_ms, decode_command(command)?))
 }
 
-/// Encodes a command.
 pub fn encode_command(command: &ClusterCommand) -> Bytes {
     let change = match command.clone() {
         ClusterCommand::RegisterNode(register) => Change::RegisterNode(proto::RegisterNode {
@@ -125,7 +122,6 @@ pub fn encode_command(command: &ClusterCommand) -> Bytes {
     proto::Command { change: Some(change) }.encode_to_vec().into()
 }
 
-/// Decodes a command.
 pub fn decode_command(input: Bytes) -> Result<ClusterCommand, Error> {
     const WHAT: &str = "cluster command";
     if input.len() > COMMAND_BYTES_MAX {
@@ -302,7 +298,6 @@ fn recover(message: proto::Recover) -> Result<Recover, Error> {
     Ok(Recover { table, seed: message.seed, gone })
 }
 
-/// Encodes a reply.
 pub fn encode_reply(reply: &ClusterReply) -> Bytes {
     let outcome = match reply {
         ClusterReply::Done { epoch } => Outcome::Done(epoch.0),
@@ -320,7 +315,6 @@ pub fn encode_reply(reply: &ClusterReply) -> Bytes {
     proto::Reply { outcome: Some(outcome) }.encode_to_vec().into()
 }
 
-/// Decodes a reply.
 pub fn decode_reply(input: Bytes) -> Result<ClusterReply, Error> {
     const WHAT: &str = "cluster reply";
     let reply: proto::Reply = decode(input, WHAT)?;

@@ -1,4 +1,4 @@
-//! Frames of forwarded operations: what one node asks of the node that leads a group.
+//! Frames of forwarded operations: a node's request to the node that leads a group, and the response.
 //!
 //! Tags and field order are append only; a golden-bytes test guards them. All numbers are LEB128
 //! unless said otherwise. Input comes from a peer, so decoding returns errors and never panics.
@@ -28,34 +28,31 @@ const ITEM_BYTES_MIN: usize = 1;
 /// Operations of one group, as one unit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// Routing epoch of the asking node.
+    /// Routing epoch of the sender.
     pub epoch: RoutingEpoch,
-    /// Number of the frame at the asking node, so that a batch can be followed across nodes.
+    /// The sender's frame number, so that a batch can be traced across nodes.
     pub batch: u64,
-    /// Milliseconds the asking node still waits. Relative: wall clocks of nodes differ.
+    /// Milliseconds that the sender still waits. Relative, because the wall clocks of nodes differ.
     pub deadline_ms: u64,
-    /// Bytes of values that it has room for in the answer. What does not fit is left out.
+    /// The sender's budget for values in the response, bytes. Operations that do not fit are deferred.
     pub room_bytes: u64,
-    /// What to do.
     pub operations: Operations,
-    /// Trace ids of those operations that are followed, in order; none while nobody follows any.
+    /// Trace ids of the traced operations, in order; empty if none is traced.
     pub traces: Vec<u128>,
 }
 
-/// What a frame asks for: operations of one kind and one freshness, because a failure is of the whole
-/// frame, and that of a write has another outcome than that of a read (INV-5).
+/// The operations of a frame. All have the same kind and consistency, because a frame fails as a whole, and a failed
+/// write has another outcome than a failed read (INV-5).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Operations {
     /// Writes, in order.
     Writes(Vec<Write>),
     /// Reads of one consistency.
     Reads {
-        /// How fresh.
         consistency: Consistency,
-        /// What to read.
         queries: Vec<Query>,
     },
-    /// One key to read or to fill. May be answered late, so it shares its frame with no other.
+    /// May block until another caller's fill ends, so it has a frame to itself.
     Lease(GetOrFill),
 }
 
@@ -64,49 +61,45 @@ pub enum Operations {
 pub struct Response {
     /// Routing epoch of the answering node.
     pub epoch: RoutingEpoch,
-    /// What became of the operations.
     pub results: Results,
 }
 
-/// What became of a frame's operations.
+/// The results of a frame's operations.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Results {
     /// One reply for each of the first writes, in order.
     Writes {
-        /// What they answer.
         replies: Vec<Reply>,
-        /// Those for whose values there was no room.
+        /// The remaining writes, whose values exceed the budget.
         left: Left,
     },
     /// One answer for each of the first queries, in order.
     Reads {
-        /// What was found.
         answers: Vec<Answer>,
-        /// What state it shows.
         freshness: Freshness,
-        /// Those for whose values there was no room.
+        /// The remaining queries, whose values exceed the budget.
         left: Left,
     },
-    /// Of the one key.
+    /// The result of `GetOrFill`.
     Fill(Box<FillAnswer>),
-    /// The value of the one key has so many bytes, for which there was no room.
+    /// The value for `GetOrFill` has this many bytes and exceeds the budget.
     FillLeft(u64),
-    /// The group, or the node, failed all of them.
+    /// The group or the node failed the whole frame.
     Failed(Failure),
 }
 
-/// The last operations of a frame, which have no answer in it: the asking node sends them again once it has
-/// room for them.
+/// The trailing operations of a request that the response does not answer. The sender retries them once its reply
+/// budget allows.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Left {
-    /// Bytes of the values that each answers, going by what is there now.
+    /// Bytes of values that each operation would return now.
     pub bytes: Vec<u64>,
-    /// So many of the first were done, and their replies are remembered. The others were not begun.
+    /// This many leading operations were applied, and their replies are remembered. The others were not started.
     pub done: u64,
 }
 
 impl Left {
-    /// Operations that were not begun.
+    /// None of the operations was started.
     pub fn not_begun(bytes: Vec<u64>) -> Self {
         Left { bytes, done: 0 }
     }
@@ -134,8 +127,7 @@ impl Operations {
     /// The operations of one frame. `None` if there are none.
     ///
     /// # Panics
-    /// If they are not of one kind and one freshness (`ShardOp::consistency`), or one of several may be
-    /// answered late.
+    /// If the operations differ in kind or consistency (`ShardOp::consistency`), or a `GetOrFill` is not alone.
     pub fn of(operations: impl IntoIterator<Item = ShardOp>) -> Option<Self> {
         let mut operations = operations.into_iter();
         let mut frame = match operations.next()? {
@@ -158,7 +150,6 @@ impl Operations {
         Some(frame)
     }
 
-    /// How many.
     pub fn len(&self) -> usize {
         match self {
             Operations::Writes(writes) => writes.len(),
@@ -167,17 +158,16 @@ impl Operations {
         }
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
 impl Results {
-    /// The answers, in the order of the operations, and what was left out.
+    /// The answers, in the order of the operations, and the deferred rest.
     ///
     /// # Errors
-    /// What failed all of them.
+    /// The error that failed the whole frame.
     pub fn into_answers(self) -> Result<(Vec<ShardAnswer>, Left), Failure> {
         match self {
             Results::Writes { replies, left } => {
@@ -213,8 +203,6 @@ impl Results {
 }
 
 impl Request {
-    /// As bytes.
-    ///
     /// # Panics
     /// If there are more than `BATCH_WRITES_MAX` writes.
     pub fn encode(&self) -> Bytes {
@@ -230,7 +218,7 @@ impl Request {
                 wire::put_bytes(&mut out, &log_record::encode_writes(writes));
             }
             Operations::Reads { consistency, queries } => {
-                // The first tag is older than other reads than `Get`, and shorter.
+                // Tag 2 is a shorter encoding for a frame that has only `Get`.
                 let values = queries.iter().all(|query| matches!(query, Query::Get(_)));
                 out.put_u8(if values { 2 } else { 3 });
                 put_consistency(&mut out, *consistency);
@@ -255,7 +243,7 @@ impl Request {
         out.freeze()
     }
 
-    /// From bytes; keys and values share the input's buffer.
+    /// Keys and values share the input's buffer.
     pub fn decode(mut input: Bytes) -> Result<Self, Error> {
         let input = &mut input;
         get_format(input)?;
@@ -295,9 +283,8 @@ impl Request {
 }
 
 impl Response {
-    /// As bytes.
     pub fn encode(&self) -> Bytes {
-        // Exactly as much as it takes: what grows by doubling takes twice that.
+        // Reserve the full size at once: growth by doubling takes twice the memory.
         let mut out = BytesMut::with_capacity(32 + self.results.bytes_hint());
         out.put_u8(FORMAT);
         wire::put_varint(&mut out, self.epoch.0);
@@ -342,7 +329,7 @@ impl Response {
         out.freeze()
     }
 
-    /// From bytes; values share the input's buffer.
+    /// Values share the input's buffer.
     pub fn decode(mut input: Bytes) -> Result<Self, Error> {
         let input = &mut input;
         get_format(input)?;
@@ -412,7 +399,7 @@ fn get_list<T>(
 ) -> Result<Vec<T>, Error> {
     let len =
         usize::try_from(wire::get_varint(input, what)?).map_err(|_| Error::Malformed { what })?;
-    // A list longer than its bytes can hold is a lie: refuse it before reserving memory for it.
+    // Refuse a length that the input cannot hold before reserving memory for it.
     if len > input.len() / ITEM_BYTES_MIN {
         return Err(Error::Short { what });
     }

@@ -9,8 +9,8 @@
 //! command = tag u8 | fields (`types::commands`)
 //! ```
 //!
-//! Little-endian. Tags are append only: what was written once must be read for ever. Decoding
-//! copies nothing: keys and values are slices of the input.
+//! Little-endian. Tags are append only: every log entry ever written must stay readable. Decoding copies nothing: keys
+//! and values are slices of the input.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -71,7 +71,7 @@ pub fn encode_batch(batch: &Batch) -> Bytes {
 /// Decodes what `encode_batch` wrote.
 ///
 /// # Errors
-/// If the bytes are none of its, or a count or length is over its bound.
+/// If the input is malformed, or a count or length exceeds its limit.
 pub fn decode_batch(mut bytes: Bytes) -> Result<Batch, Error> {
     let input = &mut bytes;
     check_format(input, BATCH_FORMAT)?;
@@ -136,7 +136,7 @@ pub fn encode_writes(writes: &[Write]) -> Bytes {
 /// Decodes what `encode_writes` wrote.
 ///
 /// # Errors
-/// If the bytes are none of its, or a count or length is over its bound.
+/// If the input is malformed, or a count or length exceeds its limit.
 pub fn decode_writes(mut bytes: Bytes) -> Result<Vec<Write>, Error> {
     check_format(&mut bytes, WRITES_FORMAT)?;
     let writes = get_writes(&mut bytes)?;
@@ -228,7 +228,7 @@ fn get_once(flags: u8, input: &mut Bytes) -> Result<IdempotencyKey, Error> {
     let id = RequestId { session, sequence: get_varint(input, "sequence")? };
     let part = match flags & FLAG_PART {
         0 => 0,
-        // 0 is told by the flag alone: one write has one encoding.
+        // Part 0 is encoded by the absence of the flag: a write has exactly one encoding.
         _ => match u16::try_from(get_varint(input, "part")?) {
             Ok(part) if part != 0 => part,
             _ => return Err(Error::Malformed { what: "part" }),

@@ -1,4 +1,4 @@
-//! Bytes <-> types.
+//! Encodings of log entries, forwarded operations and the Redis protocol.
 
 pub mod cluster_record;
 pub mod forward;

@@ -1,24 +1,25 @@
-//! Safeguards that a test can take out, to show that what they prevent happens without them.
-//! Only the feature `testing` has the switch, and only a call of `take_out` moves it.
+//! Safeguards that a test can disable, to show that the failure they prevent then happens. The switch exists only with
+//! the feature `testing`, and only `take_out` sets it.
 
-/// What a test can take out.
+/// A safeguard that a test can disable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Safeguard {
-    /// A restarted replica keeps still for one election time-out.
+    /// A restarted replica stays silent for one election time-out.
     RestartGuard,
     /// Peers are asked for their pre-vote; openraft's default grants it unasked.
     PreVote,
     /// A leader whose majority is silent renews the promise of no follower, not even of one that answers.
     CheckQuorum,
-    /// A leader that hears nobody stops renewing promises after two heartbeats, not after an election time-out.
+    /// A leader that hears from no follower stops renewing promises after two heartbeats, not after an election
+    /// time-out.
     DeafSoon,
-    /// A follower whose log is full of what is not committed takes the entry that commits it.
+    /// A follower whose log is full of uncommitted entries accepts the entry that commits them.
     UncommittedLog,
-    /// A snapshot ends fill tokens when it is installed, not when it has arrived: it may be a deposed leader's.
+    /// A snapshot invalidates fill tokens when it is installed, not when it arrives: it may come from a deposed leader.
     TakeOverLast,
     /// A replica whose snapshot is damaged is reported as lost, as one whose log is.
     DamagedSnapshot,
-    /// A replica whose clock is wrong tells no age by a rate that it measured before.
+    /// A replica whose clock is wrong does not compute an age from a rate that it measured earlier.
     CurrentRate,
     /// The request to take over leadership is sent; openraft's default is an error.
     TransferLeader,
@@ -26,42 +27,42 @@ pub enum Safeguard {
     AppendTimeout,
     /// Every responder of an applied entry is answered.
     ApplyAnswer,
-    /// A deadline that passes after the proposal is told as `Unknown`.
+    /// A deadline that passes after the proposal is reported as `Unknown`.
     UnknownAfterPropose,
     /// Frames for another replica id are refused.
     TargetReplica,
     /// A replica whose log is shorter than what it acknowledged is lost.
     ShortenedLog,
-    /// An echo counts in the life of the follower that it is of.
+    /// An echo counts only for the incarnation of the follower that caused it.
     EchoOfThisLife,
-    /// The log is cut, durably, before a snapshot that contradicts it is published.
+    /// The log is truncated, durably, before a snapshot that contradicts it is published.
     TruncateFirst,
-    /// That, and a log that contradicts the snapshot beside it is dropped at the start.
+    /// `TruncateFirst`, and a log that contradicts its snapshot is dropped at start-up.
     FollowSnapshot,
-    /// Remembered replies age by what cannot leap, and a retry is looked up before any is dropped.
+    /// Remembered replies age by a clock that cannot jump, and a retry is looked up before any reply is dropped.
     RetryBeforeExpiry,
     /// A node reports the replica ids that ran on it and whose logs are gone, not all that the table
     /// places on it.
     LostReplicaIds,
     /// Log time is what a majority of clocks says, not what the leader's does.
     MajorityClock,
-    /// Whoever takes part in an election counts as heard: a missing leader is no lost quorum.
+    /// A replica that takes part in an election counts as reachable: a missing leader is not a lost quorum.
     VotersHeard,
-    /// A leader asks a majority whether it still is one before it answers a read.
+    /// A leader confirms its leadership with a majority before it answers a read.
     ReadsConfirmed,
-    /// A leader that hands over has no lease any more.
+    /// A leader gives up its lease when it transfers leadership.
     LeaseEnds,
-    /// An entry is applied at the time that it says, not at what the replica's own clock shows.
+    /// An entry is applied at its logged time, not at the replica's local time.
     LoggedTime,
     /// A snapshot holds the replies that are remembered.
     SnapshotReplies,
-    /// A group serves the slots alone that it owns.
+    /// A group serves only the slots that it owns.
     OwnedSlots,
-    /// The lease is looked at after the read; that the replica took itself for the leader before is not enough.
+    /// The lease is checked after the read; having been the leader before the read is not enough.
     LeaseAfterRead,
     /// A voter confirms a leader by the vote in its log, not by what a watch has published of it.
     ConfirmedByVote,
-    /// Reads change the order of eviction through the log, not at the leader alone.
+    /// Reads change the eviction order through the log, not only at the leader.
     LoggedTouches,
     /// A change of members asks for a majority of all new voters.
     NewMajority,
@@ -99,7 +100,7 @@ mod switched {
 
     thread_local! {
         // A simulation runs in one thread.
-        /// A bit for each that is out.
+        /// One bit for each disabled safeguard.
         static OUT: Cell<u64> = const { Cell::new(0) };
         static FAILS_EARLY: Cell<Option<NodeId>> = const { Cell::new(None) };
         static EARLY_FAILURES: Cell<u64> = const { Cell::new(0) };
@@ -141,7 +142,7 @@ mod switched {
         1 << which as u64
     }
 
-    /// Puts the safeguard back when dropped.
+    /// Enables the safeguard again when dropped.
     #[derive(Debug)]
     pub struct TakenOut(Safeguard);
 
@@ -151,13 +152,13 @@ mod switched {
         }
     }
 
-    /// Takes one safeguard out on this thread, until what it gives is dropped.
+    /// Disables one safeguard on this thread until the guard is dropped.
     pub fn take_out(which: Safeguard) -> TakenOut {
         OUT.set(OUT.get() | bit(which));
         TakenOut(which)
     }
 
-    /// Whether a test has taken it out on this thread.
+    /// Whether a test has disabled the safeguard on this thread.
     pub fn taken_out(which: Safeguard) -> bool {
         OUT.get() & bit(which) != 0
     }

@@ -1,7 +1,7 @@
-//! States that a simulation must reach, counted where they are reached: a test of faults that never
-//! meets them proves nothing about them. (FoundationDB's `CODE_PROBE`.)
+//! Rare states that a simulation must reach, counted where they occur: a fault test that never reaches a state proves
+//! nothing about it. (FoundationDB's `CODE_PROBE`.)
 //!
-//! Only builds with the feature `testing` count, by thread: a simulation runs in one.
+//! Only builds with the feature `testing` count. Counts are per thread, because a simulation runs in one thread.
 
 /// A state that is reached rarely.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -14,13 +14,13 @@ pub enum Probe {
     SessionForgotten,
     /// A read barrier ended because its leader lost the leadership or its quorum.
     BarrierLost,
-    /// A lock was renewed or given back under a token that is not its holder's.
+    /// A lock was renewed or released with a token that is not its holder's.
     FenceRefused,
     /// A fill was refused because its token was outdated.
     FillRefused,
     /// A caller waited for another's fill and was woken by it.
     FillAwaited,
-    /// A transaction was given up because a watched key had changed.
+    /// A transaction was aborted because a watched key had changed.
     TransactionAborted,
     /// A read waited for a tick that brought log time to its deadline.
     TickForRead,
@@ -28,7 +28,7 @@ pub enum Probe {
     TooStale,
     /// A read was served by the leader's lease.
     LeaseRead,
-    /// The clock that a leader sent back was not of the follower's present life.
+    /// A leader echoed a clock reading from an earlier incarnation of the follower.
     StaleEchoDropped,
     /// A replica found its log shorter than what it had acknowledged.
     ShortLogFound,
@@ -40,34 +40,33 @@ pub enum Probe {
     MinorityLost,
     /// A shard started again empty, in a new generation.
     NewGeneration,
-    /// A leader is about to replace a replica, and the controller says that it stands.
+    /// A leader is about to replace a replica, and the controller has confirmed the replacement.
     ReplacementConfirmed,
-    /// The new replica learns.
+    /// The new replica was added as a learner.
     LearnerAdded,
-    /// The voters of before and those of after decide together.
+    /// The group entered the joint configuration of old and new voters.
     VotersJoint,
-    /// The voters of after decide alone.
+    /// The group left the joint configuration.
     VotersChanged,
-    /// The controller knows it, and publishes it.
+    /// The controller recorded and published the replacement.
     ReplacementTold,
-    /// What the old replica left is deleted.
+    /// The old replica's data was deleted.
     MovedDeleted,
-    /// The target of a migration takes slots in.
+    /// The target of a migration staged slots.
     SlotsStaged,
-    /// The source serves them no more.
+    /// The source stopped serving the slots.
     SlotsFenced,
-    /// The target has all there is.
+    /// The target has all data of the slots.
     SlotsSealed,
-    /// The target serves them.
+    /// The target serves the slots.
     SlotsCame,
-    /// The source has forgotten them.
+    /// The source deleted the slots.
     SlotsGone,
-    /// A migration was given up.
+    /// A migration was aborted.
     MigrationAborted,
 }
 
 impl Probe {
-    /// All of them.
     pub const ALL: [Probe; 29] = [
         Probe::RetryAnswered,
         Probe::ReplyForgotten,
@@ -136,8 +135,8 @@ mod counted {
         wait_at_failpoint(probe);
     }
 
-    /// For tests of processes, which name a directory in `FAILPOINTS_OF_RAFTCACHE`. While it has a file named like the
-    /// state, the thread stands still; it writes into the file to say so.
+    /// A failpoint for process tests, which name a directory in `FAILPOINTS_OF_RAFTCACHE`. The thread blocks while that
+    /// directory has a file named like the probe, and sets the file's length to 1 to signal that it is blocked.
     fn wait_at_failpoint(probe: Probe) {
         static DIRECTORY: LazyLock<Option<PathBuf>> =
             LazyLock::new(|| std::env::var_os("FAILPOINTS_OF_RAFTCACHE").map(PathBuf::from));
@@ -149,12 +148,12 @@ mod counted {
         }
     }
 
-    /// Does this when the state is reached next on this thread, before anything else happens. One at a time.
+    /// Runs `action` inline the next time that this thread reaches `probe`. Replaces any earlier action.
     pub fn at(probe: Probe, action: impl FnOnce() + 'static) {
         NEXT.set(Some((probe, Box::new(action))));
     }
 
-    /// What was reached on this thread since the last call.
+    /// Returns and resets this thread's counts.
     pub fn take() -> BTreeMap<Probe, u64> {
         COUNTS.take()
     }

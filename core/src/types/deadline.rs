@@ -1,23 +1,22 @@
-//! When something ends.
+//! The expiry time of a key or a lock.
 
 use serde::{Deserialize, Serialize};
 
-/// When something ends: by log time, which decides, and by the wall, which people read
-/// (docs/adr/0005-log-time.md). Two words, because replies hold it by the million.
+/// An expiry time. Log time decides; the wall time is for display (docs/adr/0005-log-time.md). Only two words, because
+/// millions of replies hold one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Deadline {
-    /// Milliseconds of log time; `u64::MAX` if it never ends.
+    /// Milliseconds of log time; `u64::MAX` means never.
     log_ms: u64,
-    /// Wall time less log time, milliseconds; `i64::MIN` while nobody knows.
+    /// Wall time minus log time, milliseconds; `i64::MIN` if unknown.
     wall_offset_ms: i64,
 }
 
 impl Deadline {
-    /// Of what never ends.
     pub const NEVER: Deadline = Deadline { log_ms: u64::MAX, wall_offset_ms: i64::MIN };
 
-    /// At this log time, which is never if it is `u64::MAX`. `wall_offset_ms` is the wall less log time, if the
-    /// group knows it.
+    /// Expires at `log_ms`, or never if that is `u64::MAX`. `wall_offset_ms` is wall time minus log time, if the group
+    /// knows it.
     pub fn new(log_ms: u64, wall_offset_ms: Option<i64>) -> Self {
         if log_ms == u64::MAX {
             return Deadline::NEVER;
@@ -25,22 +24,21 @@ impl Deadline {
         Deadline { log_ms, wall_offset_ms: wall_offset_ms.unwrap_or(i64::MIN) }
     }
 
-    /// Whether it never ends.
     pub fn is_never(self) -> bool {
         self == Deadline::NEVER
     }
 
-    /// Log time, milliseconds; `None` if it never ends.
+    /// Log time, milliseconds; `None` means never.
     pub fn log_ms(self) -> Option<u64> {
         (!self.is_never()).then_some(self.log_ms)
     }
 
-    /// Wall time less log time, milliseconds, if the group knew it.
+    /// Wall time minus log time, milliseconds, if the group knew it.
     pub fn wall_offset_ms(self) -> Option<i64> {
         (self.wall_offset_ms != i64::MIN).then_some(self.wall_offset_ms)
     }
 
-    /// Milliseconds since the Unix epoch; `None` if it never ends, or nobody knows the time of day.
+    /// Milliseconds since the Unix epoch; `None` for never, or if the wall time is unknown.
     pub fn wall_ms(self) -> Option<u64> {
         Some(self.log_ms()?.saturating_add_signed(self.wall_offset_ms()?))
     }

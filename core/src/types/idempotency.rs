@@ -1,4 +1,4 @@
-//! Under which name a write is known, should it come again (INV-6).
+//! Idempotency keys: how a shard recognises the retry of a write (INV-6).
 
 use std::time::Duration;
 
@@ -7,26 +7,23 @@ use serde::{Deserialize, Serialize};
 use super::ids::RequestId;
 use super::limits::{DEADLINE_MS_MAX, SESSION_IDLE_MS_MAX};
 
-/// How much faster the age of a group may pass than the clock of who asks it.
+/// How many times faster a group's age may advance than the caller's clock.
 const AGE_RATE_MAX: u64 = 2;
-/// How much age may pass between the look at that clock and the proposal: a request waits at most for
-/// its deadline on its way.
+/// How far the age may advance between the caller's clock reading and the proposal: a request is in transit for at most
+/// its deadline.
 const AGE_ON_THE_WAY_MS_MAX: u64 = AGE_RATE_MAX * DEADLINE_MS_MAX;
 
-// A retry within a deadline asks for less than what is remembered.
+// A retry within the deadline never reaches back further than replies are remembered.
 const _: () = assert!(2 * AGE_ON_THE_WAY_MS_MAX < SESSION_IDLE_MS_MAX);
 
-/// What a caller says of an operation: its id, and whether it sent it before.
+/// A request id from a caller, and whether the operation is a retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CallerRequestId {
-    /// The id.
     pub id: RequestId,
-    /// Whether it was sent before.
     pub sent: Sent,
 }
 
 impl From<RequestId> for CallerRequestId {
-    /// Of a caller who says no more.
     fn from(id: RequestId) -> Self {
         CallerRequestId { id, sent: Sent::Unsaid }
     }
@@ -35,21 +32,19 @@ impl From<RequestId> for CallerRequestId {
 /// Whether an operation was sent before under its request id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Sent {
-    /// Never.
     First,
-    /// It was, for the first time this long ago.
+    /// A retry; the first attempt was this long ago.
     Before {
         /// Milliseconds, rounded up.
         ms: u64,
     },
-    /// The caller does not say. It is taken for one that was sent within the time for which an id is
-    /// good (`SESSION_IDLE_MS_MAX`).
+    /// The caller does not say. Treated as a retry within the lifetime of a request id (`SESSION_IDLE_MS_MAX`).
     #[default]
     Unsaid,
 }
 
 impl Sent {
-    /// Of the same operation that is sent again after this time.
+    /// The value for a retry that is sent `time` later.
     #[must_use]
     pub fn again_after(self, time: Duration) -> Sent {
         let later_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).saturating_add(1);
@@ -60,45 +55,42 @@ impl Sent {
         }
     }
 
-    /// How much age of a group may have passed since the operation was first sent; none if it never
-    /// was.
+    /// Upper bound of how far a group's age has advanced since the first attempt; `None` for the first attempt.
     pub fn age_ms_max(self) -> Option<u64> {
         match self {
             Sent::First => None,
             Sent::Before { ms } => {
                 Some(ms.saturating_mul(AGE_RATE_MAX).saturating_add(AGE_ON_THE_WAY_MS_MAX))
             }
-            // What is dropped for idleness was last used longer ago than this.
+            // A session that was dropped as idle was last used longer ago than this.
             Sent::Unsaid => Some(SESSION_IDLE_MS_MAX - 1),
         }
     }
 }
 
-/// Whose memory of replies an id belongs to: what one of them must forget, the other keeps.
+/// Who assigned a request id. Each origin has its own memory of replies, so neither evicts the other's.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Origin {
-    /// A node gave the id, for its own retries.
+    /// A node, for its own retries.
     Node,
-    /// A caller gave it.
+    /// A caller.
     Caller,
 }
 
-/// Under which name a write is known, should it come again.
+/// Identifies a write across its retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdempotencyKey {
-    /// The id of the request.
     pub id: RequestId,
-    /// Which part of the request it is: the position of its first operation. 0 for all of it.
+    /// The part of the request, as the index of its first operation. 0 for a whole request.
     pub part: u16,
-    /// Who gave the id.
     pub origin: Origin,
-    /// How much age of the group may have passed since the write was first sent, milliseconds; none
-    /// if it is sent for the first time.
+    /// Upper bound of how far the group's age has advanced since the first attempt, milliseconds; `None` for the first
+    /// attempt.
     pub age_ms_max: Option<u64>,
 }
 
 impl From<RequestId> for IdempotencyKey {
-    /// The whole request of a node, sent for the first time.
+    /// The first attempt of a node's whole request.
     fn from(id: RequestId) -> Self {
         IdempotencyKey { id, part: 0, origin: Origin::Node, age_ms_max: None }
     }

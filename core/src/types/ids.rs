@@ -1,7 +1,7 @@
 //! Identifiers. Each is a newtype so that one cannot be passed where another is meant.
 //!
-//! People read them as numbers, the same in every place: shard 3 is `3` in pages, metrics and fields of the
-//! log, and "shard 3" in a sentence. What they show is for people only; no file is named by it.
+//! Ids are displayed the same way everywhere: shard 3 is `3` in pages, metrics and log fields, and "shard 3" in a
+//! sentence. `Display` is for people only; no file name depends on it.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -60,12 +60,12 @@ id!(
     ""
 );
 id!(
-    /// Of a group that had to start again empty (INV-7); 1 is the first.
+    /// Counts the times that a group started empty (INV-7); 1 is the first.
     Generation(u32),
     ""
 );
 id!(
-    /// Version of a value: each write of a group gives the next one, and it only grows wherever the key lives.
+    /// Version of a value. Each write of a group gets the next one; a key's version only grows, even across migrations.
     Version(u64),
     ""
 );
@@ -75,8 +75,7 @@ id!(
     "migration "
 );
 
-/// A Raft group. 0 is the controller; shard `s` is served by group `s + 1`. People are told of the shard,
-/// never of this number.
+/// A Raft group. 0 is the controller; shard `s` is served by group `s + 1`. Users see the shard, never this number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct GroupId(pub u32);
@@ -121,20 +120,20 @@ pub struct LogKey {
 }
 
 impl LogKey {
-    /// What its files are named by.
+    /// The stem of the replica's file names.
     pub fn file_stem(&self) -> String {
         format!("g{}-r{}", self.group.0, self.replica.0)
     }
 }
 
-/// To stand after "replica": `5 of shard 3`.
+/// Follows the word "replica": `5 of shard 3`.
 impl fmt::Display for LogKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {}", self.replica.0, self.group)
     }
 }
 
-/// Many groups in short, for example `the controller, shards 0-3, 7`.
+/// Formats a set of groups compactly, for example `the controller, shards 0-3, 7`.
 pub fn names(groups: &BTreeSet<GroupId>) -> String {
     let mut ranges: Vec<(u16, u16)> = Vec::new();
     for shard in groups.iter().filter_map(|group| group.shard()) {

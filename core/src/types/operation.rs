@@ -1,6 +1,6 @@
-//! One operation of one shard, and its answer: the same from the front end that builds it, through the
-//! service and the frames between nodes, to the group that serves it. There many writes become one log
-//! entry, a batch; its encoding is in `codec::log_record`.
+//! An operation on one shard, and its answer. The same types are used by the front ends, the service, the frames
+//! between nodes and the group. The group combines many writes into one log entry, a [`Batch`], which
+//! `codec::log_record` encodes.
 
 use super::commands::{Command, FillAnswer, GetOrFill, OperationKind, Query};
 use super::error::{Error, Reason};
@@ -11,32 +11,27 @@ use super::reply::{Answer, Reply};
 /// One operation of one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ShardOp {
-    /// Goes through the log. Its request id is given by the service.
+    /// Goes through the log. The service assigns its request id.
     Write(Write),
     /// Changes nothing.
     Read {
-        /// What to read.
         query: Query,
-        /// How fresh.
         consistency: Consistency,
     },
-    /// Read a key, or get the right to fill it (`Command::Fill`). May be answered late.
+    /// Read a key, or get a token to fill it (`Command::Fill`). May block until another caller's fill ends.
     GetOrFill(GetOrFill),
 }
 
-/// What it answers.
+/// The result of a [`ShardOp`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ShardAnswer {
-    /// Of a write. Never `Reply::Refused` to a caller: refusals become errors (`into_result`).
+    /// A caller never sees `Reply::Refused`: `into_result` turns refusals into errors.
     Written(Reply),
-    /// Of a read.
     Read {
-        /// What was found.
         answer: Answer,
-        /// What state it shows; no log id for a read among writes.
+        /// The state that was read; has no log id for a read inside a transaction.
         freshness: Freshness,
     },
-    /// Of `GetOrFill`.
     Fill(Box<FillAnswer>),
 }
 
@@ -47,7 +42,7 @@ impl From<Command> for ShardOp {
 }
 
 impl ShardOp {
-    /// Which operation it is, for metrics and spans.
+    /// The kind of operation, for metrics and spans.
     pub fn kind(&self) -> OperationKind {
         match self {
             ShardOp::Write(write) => write.command.kind(),
@@ -65,8 +60,8 @@ impl ShardOp {
         }
     }
 
-    /// How fresh its answer must be; `None` for a write. Operations of one freshness may fail together:
-    /// a failure leaves a write perhaps applied, and a read never (INV-5).
+    /// The consistency of a read; `None` for a write. Only operations with the same result here may fail together: a
+    /// failed write may have been applied, a failed read never (INV-5).
     pub fn consistency(&self) -> Option<Consistency> {
         match self {
             ShardOp::Write(_) => None,
@@ -89,10 +84,10 @@ impl From<Reply> for ShardAnswer {
 }
 
 impl ShardAnswer {
-    /// The answer for the caller; what the shard refused is an error.
+    /// Turns a refusal by the shard into an error.
     ///
     /// # Errors
-    /// As the shard refused it: surely not applied, but for `SessionExpired`.
+    /// The shard's refusal. The operation was not applied, unless the reason is `SessionExpired`.
     pub fn into_result(self) -> Result<Self, Error> {
         match self {
             ShardAnswer::Written(Reply::Refused(refusal)) => Err(refusal.into()),
@@ -104,12 +99,12 @@ impl ShardAnswer {
         }
     }
 
-    /// For who asked for one thing and got the answer of another: a fault of this program.
+    /// The error for an answer that does not match its operation, which is a bug.
     pub fn mismatch() -> Error {
         Reason::Internal { detail: "the answer of another operation".to_owned() }.into()
     }
 
-    /// Gives what is in it allocations of its own: values in a frame of a peer keep all of it alive.
+    /// Copies keys and values into their own allocations: a slice of a peer's frame keeps the whole frame alive.
     pub fn detach(&mut self) {
         match self {
             ShardAnswer::Written(reply) => reply.detach(usize::MAX),
@@ -123,7 +118,7 @@ impl ShardAnswer {
         }
     }
 
-    /// Bytes of values and keys in it.
+    /// Bytes of values and keys.
     pub fn payload_bytes(&self) -> usize {
         match self {
             ShardAnswer::Written(reply) => reply.payload_bytes(),
@@ -133,7 +128,7 @@ impl ShardAnswer {
     }
 }
 
-/// Log id and age of what a read shows.
+/// Log id and age of the state that a read saw.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Freshness {
     /// Term of the applied log id.
@@ -142,22 +137,22 @@ pub struct Freshness {
     pub index: u64,
     /// Upper bound of the age in milliseconds; 0 for linearizable reads.
     pub age_ms: u64,
-    /// Version of the state: that of every write in it is at most this, of every later one above. What
-    /// is absent in it has no version of its own (`Watch::since`). 0 if it is not known.
+    /// Version of the state: every applied write has at most this version, every later write a higher one. It stands in
+    /// for the version of an absent key (`Watch::since`). 0 if unknown.
     pub version: Version,
 }
 
 /// Consistency of a read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Consistency {
-    /// Every write acknowledged before the read, as the cluster makes sure of it: `Quorum` or `Lease`
-    /// (`cluster.linearizable_reads`).
+    /// Sees every write acknowledged before the read. Served as `Quorum` or `Lease`, according to
+    /// `cluster.linearizable_reads`.
     #[default]
     Linearizable,
-    /// The same, confirmed by a majority that was asked after the read had begun.
+    /// Linearizable, confirmed by a majority after the read began.
     Quorum,
-    /// The same by the leader's lease: as long as no clock runs a quarter faster than another, and no machine is
-    /// paused with its clocks.
+    /// Linearizable by the leader's lease, as long as no clock runs 25 % faster than another and no machine is paused
+    /// together with its clocks.
     Lease,
     /// Any replica not older than this many milliseconds.
     Bounded {
@@ -180,19 +175,17 @@ impl Consistency {
 pub struct Write {
     /// Present when the operation may be retried: the first reply is remembered (INV-6).
     pub request_id: Option<IdempotencyKey>,
-    /// What to do.
     pub command: Command,
 }
 
 impl From<Command> for Write {
-    /// Without an id: it must not be sent twice.
     fn from(command: Command) -> Self {
         Write { request_id: None, command }
     }
 }
 
-/// Positions that writes take together: at most `BATCH_WRITES_MAX` in one batch, because each
-/// gives a version.
+/// Positions that these writes take in a batch. Each position may assign a version, so a batch has at most
+/// `BATCH_WRITES_MAX`.
 pub fn positions(writes: &[Write]) -> usize {
     writes.iter().map(|write| write.command.positions()).sum()
 }
@@ -202,23 +195,22 @@ pub fn positions(writes: &[Write]) -> usize {
 pub struct Batch {
     /// The leader's log time, milliseconds: the machine's becomes `max(last, stamp_ms)`.
     pub stamp_ms: u64,
-    /// What else it says of time.
     pub clock: ClockUpdate,
-    /// Recency hints: 4-byte hashes of keys that were read (see `core::keyspace`).
+    /// Recency hints: 4-byte hashes of keys that were read (see `shard::keyspace`).
     pub touches: Vec<u32>,
     /// Operations, applied in order.
     pub writes: Vec<Write>,
 }
 
-/// What an entry says of time besides its stamp (docs/adr/0005-log-time.md). Mostly nothing.
+/// Clock information in a log entry besides its stamp (docs/adr/0005-log-time.md). Usually empty.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClockUpdate {
-    /// No majority knows how much time passed before this entry: what log time is on the wall is not
-    /// known any more, unless `wall_offset_ms` says it.
+    /// No majority knows how much time passed before this entry. The wall offset becomes unknown, unless
+    /// `wall_offset_ms` sets it.
     pub wall_offset_unknown: bool,
-    /// Wall time less log time from here on, milliseconds.
+    /// Wall time minus log time from this entry on, milliseconds.
     pub wall_offset_ms: Option<i64>,
-    /// Log time up to which replicas counted, milliseconds. What lies between it and the stamp comes from
-    /// wall clocks alone, so locks are held for that much longer.
+    /// Log time up to which replicas measured elapsed time, milliseconds. The rest, up to the stamp, comes from wall
+    /// clocks alone, so locks are extended by that much.
     pub counted_ms: Option<u64>,
 }

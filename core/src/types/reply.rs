@@ -1,4 +1,4 @@
-//! What an operation answers.
+//! The results of writes ([`Reply`]) and reads ([`Answer`]).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use super::error::{Error, Reason};
 use super::ids::{RoutingEpoch, Version};
 use super::limits::{FIELD_WORK, WHAT_LOCKS};
 
-/// Answer to one `Write`, as decided at apply. Remembered by sessions, so it is encodable.
+/// The result of one `Write`, decided at apply. Sessions remember it, so it has an encoding (`reply_record`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Reply {
     /// The write took effect.
@@ -21,7 +21,7 @@ pub enum Reply {
     },
     /// The key was present and is gone.
     Deleted {
-        /// Version it had.
+        /// The version that the key had.
         version: Version,
     },
     /// Delete found no such key.
@@ -39,23 +39,22 @@ pub enum Reply {
     Swapped {
         /// Version the key has now.
         version: Version,
-        /// What it was before, `None` if it was absent.
+        /// The previous value, `None` if the key was absent.
         old: Option<Box<Found>>,
     },
     /// The condition of `GetSet` or `GetDelete` did not hold; nothing changed.
     NotSwapped {
-        /// What the key is, `None` if it is absent.
+        /// The current value, `None` if the key is absent.
         current: Option<Box<Found>>,
     },
-    /// The key was present and is gone; this it was.
+    /// The key was deleted; carries its last value.
     Taken(Box<Found>),
-    /// `GetExpire` took effect; this the key is now.
+    /// `GetExpire` took effect; carries the value with its new time to live.
     Got(Box<Found>),
-    /// `Expire` took effect and the key lives.
+    /// `Expire` took effect and did not delete the key.
     Expires {
         /// Version the key has now.
         version: Version,
-        /// When it ends.
         deadline: Deadline,
     },
     /// `Increment` took effect.
@@ -69,7 +68,7 @@ pub enum Reply {
     Float {
         /// Version the key has now.
         version: Version,
-        /// The sum, as the value has it.
+        /// The sum, as it is stored.
         text: Box<str>,
     },
     /// `Append` or `SetRange` took effect.
@@ -81,43 +80,42 @@ pub enum Reply {
     },
     /// A transaction was applied: one reply for each step, `Read` for reads.
     Transaction(Vec<Reply>),
-    /// A watched key is not as it was; nothing changed.
+    /// A watch failed; nothing changed.
     Aborted {
-        /// Which of the watches, from 0.
+        /// Index of the watch that failed.
         watch: u32,
         /// Version the key has, `None` if it is absent.
         current: Option<Version>,
     },
     /// What a read inside a transaction found.
     Read(Box<Answer>),
-    /// The lock is the caller's.
+    /// The caller holds the lock.
     Locked {
-        /// Its fencing token: the version of the key.
+        /// The fencing token: the version of the key.
         token: Version,
-        /// When it ends.
         deadline: Deadline,
     },
-    /// Somebody else has the lock; nothing changed.
+    /// Another owner holds the lock; nothing changed.
     LockHeld {
-        /// The token of who has it.
+        /// The holder's token.
         token: Version,
-        /// Milliseconds until it ends, by log time.
+        /// Milliseconds until the lock expires, by log time.
         ttl_ms: u64,
     },
-    /// The caller does not have the lock (any more); nothing changed.
+    /// The caller does not hold the lock; nothing changed.
     NotHeld {
-        /// The token of who has it, `None` if nobody does.
+        /// The holder's token, `None` if the lock is free.
         current: Option<Version>,
     },
 }
 
-/// Bytes a reply counts for among those of a transaction: the same on every machine.
+/// Size charged for each reply in a transaction. A constant, so that it is the same on every platform.
 const STEP_REPLY_BYTES: usize = 32;
-// Remembered by the million: what is large is boxed.
+// Sessions remember millions of replies, so large variants are boxed.
 const _: () = assert!(size_of::<Reply>() <= STEP_REPLY_BYTES);
 
 impl Reply {
-    /// Bytes of values in it: what it takes beyond its own size.
+    /// Bytes of values, in addition to the size of the enum.
     pub fn payload_bytes(&self) -> usize {
         let of = |found: &Found| found.value.data.len();
         match self {
@@ -148,8 +146,8 @@ impl Reply {
 }
 
 impl Reply {
-    /// Gives values shorter than `below` bytes an allocation of their own, so that a remembered reply
-    /// keeps nothing else alive.
+    /// Copies values shorter than `below` bytes into their own allocations, so that a remembered reply keeps no other
+    /// buffer alive.
     pub fn detach(&mut self, below: usize) {
         let detach = |found: &mut Found| {
             if found.value.data.len() < below {
@@ -184,42 +182,38 @@ pub enum Refusal {
     TooLarge {
         /// Logical bytes of the entry.
         bytes: u64,
-        /// The limit.
         bytes_max: u64,
     },
     /// The session's first reply to this request id has been forgotten; the outcome is `Unknown`.
     SessionExpired,
-    /// The value is not a whole number of 64 bits.
+    /// The value is not a 64-bit integer.
     NotInteger,
-    /// The sum is no whole number of 64 bits.
+    /// The sum does not fit a 64-bit integer.
     Overflow,
-    /// The value, or what to add, is not a decimal number.
+    /// The value or the increment is not a decimal number.
     NotFloat,
     /// The sum is infinite, or too large to be written out.
     NotFinite,
-    /// With this step the replies of the transaction would be larger than they may be.
+    /// This step would take the transaction's replies over their limit.
     ReplyTooLarge {
-        /// Bytes of values with it.
+        /// Bytes of values, including this step's.
         bytes: u64,
-        /// The limit.
         bytes_max: u64,
     },
-    /// The key is a lock where a value was meant, or the other way round.
+    /// The key holds a lock where a value was expected, or the reverse.
     WrongKind,
-    /// The group holds as many locks, or bytes of locks, as it may.
+    /// The group has reached its limit on the number or the bytes of locks.
     Locks {
-        /// The limit.
         limit: u64,
     },
-    /// Something happened to the key since the token of the fill was given.
+    /// The key has changed since the fill token was issued.
     OutdatedToken,
-    /// An end was given as a time of day, and the group does not know it.
+    /// The expiry is a wall time, and the group does not know the wall time.
     NoWallTime,
-    /// The transaction touches more of large values than one may; nothing of it was done.
+    /// The transaction would touch too many bytes of large values; no step was applied.
     TooMuchWork {
         /// Bytes it would touch.
         bytes: u64,
-        /// The limit.
         bytes_max: u64,
     },
 }
@@ -244,7 +238,6 @@ impl Refusal {
 }
 
 impl From<Refusal> for Error {
-    /// What the caller sees of it.
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::NotOwner { epoch } => Reason::NotOwner { epoch },
@@ -285,12 +278,12 @@ pub enum Answer {
     Size(u64),
     /// Of `Get` and `GetRange`: the key is a lock.
     WrongKind,
-    /// Of any: the group does not serve the slots, as the routing table of this epoch says.
+    /// For any query: the group does not serve the slots, according to the routing table of this epoch.
     NotOwner(RoutingEpoch),
 }
 
 impl Answer {
-    /// Bytes of values and keys in it.
+    /// Bytes of values and keys.
     pub fn payload_bytes(&self) -> usize {
         match self {
             Answer::Value(Some(found)) => found.value.data.len(),
@@ -303,7 +296,7 @@ impl Answer {
         }
     }
 
-    /// Gives what is in it an allocation of its own, so that it keeps nothing else alive.
+    /// Copies keys and values into their own allocations, so that they keep no other buffer alive.
     pub fn detach(&mut self) {
         match self {
             Answer::Value(Some(found)) => found.detach(),
@@ -321,7 +314,7 @@ impl Answer {
         }
     }
 
-    /// The value found; `None` if there is none or something else was asked.
+    /// The value; `None` if the key is absent or the query returns no value.
     pub fn into_found(self) -> Option<Found> {
         match self {
             Answer::Value(found) => found,
@@ -333,7 +326,7 @@ impl Answer {
         }
     }
 
-    /// Whether the key was there; `None` if it was not about a key.
+    /// Whether the key was present; `None` if the query has no key.
     pub fn hit(&self) -> Option<bool> {
         match self {
             Answer::Value(found) => Some(found.is_some()),
@@ -343,41 +336,35 @@ impl Answer {
     }
 }
 
-/// A value and what belongs to it.
+/// A value with its version and time to live.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Found {
-    /// The value.
     pub value: Value,
-    /// Its version.
     pub version: Version,
-    /// Milliseconds until it ends, by log time; `None` if never.
+    /// Milliseconds until the key expires, by log time; `None` if never.
     pub ttl_ms: Option<u64>,
 }
 
 impl Found {
-    /// Gives the value an allocation of its own, so that it keeps nothing else alive.
+    /// Copies the value into its own allocation, so that it keeps no other buffer alive.
     pub fn detach(&mut self) {
         self.value.data = Bytes::copy_from_slice(&self.value.data);
     }
 }
 
-/// All of a cache entry but its value.
+/// The metadata of a cache entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Meta {
-    /// Its version.
     pub version: Version,
     /// Bytes of the value.
     pub value_bytes: u64,
-    /// How the value was given.
     pub kind: ValueKind,
-    /// Milliseconds until it ends, by log time; `None` if never.
+    /// Milliseconds until the key expires, by log time; `None` if never.
     pub ttl_ms: Option<u64>,
-    /// When it ends.
     pub deadline: Deadline,
 }
 
 impl Keys {
-    /// Bytes of the keys.
     pub fn payload_bytes(&self) -> usize {
         self.keys.iter().map(Bytes::len).sum()
     }
@@ -388,8 +375,8 @@ impl Keys {
 pub struct Keys {
     /// In the order of their positions.
     pub keys: Vec<Bytes>,
-    /// The position of each.
+    /// The position of each key.
     pub positions: Vec<u32>,
-    /// Position at which to go on; `None` if the walk has come to its last position.
+    /// Position at which to resume; `None` if the scan has reached its last position.
     pub next: Option<u32>,
 }

@@ -1,5 +1,5 @@
-//! Replies and answers as bytes: what sessions remember in a snapshot, what a peer answers, and what
-//! the digest hashes. Tags are append only.
+//! The encoding of replies and answers, used for remembered replies in snapshots, responses to peers and the digest.
+//! Tags are append only.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -132,7 +132,7 @@ fn put_version(out: &mut BytesMut, version: Option<Version>) {
 /// Reads a reply. Values share the input's buffer (see `Reply::detach`).
 ///
 /// # Errors
-/// If the bytes are none, or a transaction stands within a transaction.
+/// If the input is malformed, or transactions are nested.
 pub fn get_reply(input: &mut Bytes) -> Result<Reply, Error> {
     let tag = wire::get_u8(input, WHAT)?;
     get_reply_of(tag, input)
@@ -243,9 +243,6 @@ pub fn put_found(out: &mut BytesMut, found: Option<&Found>) {
 }
 
 /// Reads what `put_found` wrote.
-///
-/// # Errors
-/// If the bytes are none of its.
 pub fn get_found(input: &mut Bytes) -> Result<Option<Found>, Error> {
     let Some(kind) = get_kind(input)? else { return Ok(None) };
     let version = Version(wire::get_varint(input, WHAT)?);
@@ -258,7 +255,7 @@ fn get_some(input: &mut Bytes) -> Result<Found, Error> {
     get_found(input)?.ok_or(Error::Malformed { what: WHAT })
 }
 
-/// 0 for nothing, else one more than the tag of the kind.
+/// The byte is 0 for `None`, else the kind's tag plus 1.
 fn get_kind(input: &mut Bytes) -> Result<Option<ValueKind>, Error> {
     match wire::get_u8(input, WHAT)? {
         0 => Ok(None),
@@ -302,9 +299,6 @@ pub fn put_answer(out: &mut BytesMut, answer: &Answer) {
 }
 
 /// Reads what `put_answer` wrote.
-///
-/// # Errors
-/// If the bytes are none of its.
 pub fn get_answer(input: &mut Bytes) -> Result<Answer, Error> {
     Ok(match wire::get_u8(input, WHAT)? {
         1 => Answer::Value(get_found(input)?),
@@ -317,7 +311,7 @@ pub fn get_answer(input: &mut Bytes) -> Result<Answer, Error> {
     })
 }
 
-/// 0 for never; else log time behind 1, or behind 2 with what the wall is ahead of it.
+/// Tag 0: never. Tag 1: log time follows. Tag 2: log time and the wall offset follow.
 fn put_deadline(out: &mut BytesMut, deadline: Deadline) {
     let Some(log_ms) = deadline.log_ms() else { return out.put_u8(0) };
     let wall_offset_ms = deadline.wall_offset_ms();

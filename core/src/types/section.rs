@@ -1,28 +1,27 @@
-//! How a section of the configuration is written: each key once, with its default and what it may be.
+//! The `section!` macro, which declares each configuration key once, with its default and its range.
 //!
-//! The struct that a layer works with is the section; `config::Config` puts them together.
+//! A layer uses its section's struct directly; `config::Config` combines the sections.
 
 /// A section of the configuration.
 pub trait Section: Default {
-    /// The keys that are bounded by themselves. Rules between keys are in `config::rules`.
+    /// The ranges of single keys. Rules between keys are in `config::rules`.
     fn bounds(&self) -> Vec<Bound<Self>>;
 }
 
-/// What one key may be.
+/// The allowed range of one key.
 #[derive(Debug)]
 pub struct Bound<S> {
-    /// Its name in the section.
     pub key: &'static str,
-    /// Whether its value is within the bounds.
+    /// Whether the key's value is in the range.
     pub holds: bool,
-    /// The defaults with the least value of the key: the section knows how to print it.
+    /// The default section with this key at its minimum; serialising it prints the minimum in the key's unit.
     pub least: S,
-    /// The same with its greatest.
+    /// The same for the maximum.
     pub most: S,
 }
 
-/// Declares a section: `key: Type = default;` or `key: Type = default, least..=most;`. Keys that people
-/// do not set are marked `#[serde(skip)]`.
+/// Declares a section: `key: Type = default;` or `key: Type = default, least..=most;`. Keys that users cannot set are
+/// marked `#[serde(skip)]`.
 #[macro_export]
 macro_rules! section {
     (

@@ -21,17 +21,15 @@ impl SlotSet {
     /// Bytes of the encoded form.
     pub const ENCODED_BYTES: usize = WORDS * 8;
 
-    /// No slot.
     pub fn empty() -> Self {
         SlotSet { words: Box::new([0; WORDS]) }
     }
 
-    /// Every slot.
     pub fn all() -> Self {
         SlotSet { words: Box::new([u64::MAX; WORDS]) }
     }
 
-    /// Whether `slot` is in the set; never for a number that is no slot.
+    /// Whether `slot` is in the set; false for a number that is not below `SLOTS`.
     pub fn contains(&self, slot: Slot) -> bool {
         self.words
             .get(usize::from(slot.0 / 64))
@@ -46,7 +44,7 @@ impl SlotSet {
         self.words[usize::from(slot.0 / 64)] |= 1 << (slot.0 % 64);
     }
 
-    /// Takes a slot out.
+    /// Removes a slot.
     ///
     /// # Panics
     /// If `slot` is not below `SLOTS`.
@@ -54,12 +52,10 @@ impl SlotSet {
         self.words[usize::from(slot.0 / 64)] &= !(1 << (slot.0 % 64));
     }
 
-    /// Number of slots in the set.
     pub fn len(&self) -> usize {
         self.words.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Whether no slot is in the set.
     pub fn is_empty(&self) -> bool {
         self.words.iter().all(|word| *word == 0)
     }
@@ -86,7 +82,7 @@ impl SlotSet {
         self.words.iter_mut().zip(other.words.iter()).for_each(|(here, there)| *here |= there);
     }
 
-    /// Takes the slots of the other set out.
+    /// Removes the slots of the other set.
     pub fn remove_all(&mut self, other: &SlotSet) {
         self.words.iter_mut().zip(other.words.iter()).for_each(|(here, there)| *here &= !there);
     }
@@ -108,7 +104,7 @@ impl SlotSet {
         ranges
     }
 
-    /// The next slot from here on that is in the set, or that is not; `SLOTS` if there is none.
+    /// The first slot at or after `from` whose membership equals `within`; `SLOTS` if there is none.
     fn next(&self, from: u16, within: bool) -> u16 {
         let mut at = usize::from(from);
         while let Some(word) = self.words.get(at / 64) {
@@ -121,7 +117,7 @@ impl SlotSet {
         SLOTS
     }
 
-    /// Appends the ranges: their number, and of each how far it is from the one before and how long.
+    /// Appends the number of ranges, then for each range the gap before it and its length.
     pub fn encode(&self, out: &mut impl BufMut) {
         let ranges = self.ranges();
         put_varint(out, ranges.len() as u64);
@@ -136,7 +132,7 @@ impl SlotSet {
     /// Reads what `encode` wrote.
     ///
     /// # Errors
-    /// If the bytes are none of its: a set has one encoding.
+    /// If the input is malformed or not canonical: a set has exactly one encoding.
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
         let what = "slots";
         let malformed = || Error::Malformed { what };

@@ -1,8 +1,8 @@
 //! Sizes and durations as people write them: `64MiB`, `512mb`, `1.5Gi`, `150ms`, `1h30m`.
 //!
 //! Sizes have the meanings of `redis.conf` and of Kubernetes; where the two disagree (`512m`) the text is refused.
-//! What is printed is exact: one whole number and one unit. (Of the crates for this, humantime prints ten years in
-//! months of 30.44 days and reads `1M` as one of them; bytesize rounds what it prints and reads `1mb` as a million.)
+//! Printing is exact: one integer and one unit. The usual crates do not fit: humantime prints ten years in months of
+//! 30.44 days and reads `1M` as a month; bytesize rounds when it prints and reads `1mb` as a million.
 //!
 //! An error continues the sentence "... is X, which ...".
 //!
@@ -10,7 +10,7 @@
 
 use serde::de::{Error, Visitor};
 
-/// The units that are printed, and what each is worth; the smallest is first, and worth 1.
+/// The units that are printed, with their factors; the first is the smallest and has factor 1.
 type Units = [(&'static str, u64)];
 
 /// Bytes.
@@ -81,7 +81,7 @@ impl<'a> Term<'a> {
     }
 }
 
-/// The text without surrounding space, unless it has a fault that sizes and durations share.
+/// Trims the text, and refuses a minus sign or a comma.
 fn trimmed(text: &str) -> Result<&str, String> {
     let text = text.trim();
     if text.starts_with('-') {
@@ -111,7 +111,7 @@ fn parse_bytes(text: &str) -> Result<u64, String> {
     }
 }
 
-/// `bare_unit`: the unit of a number that stands alone. Without one, only 0 may.
+/// `bare_unit` is the unit of a number that has none. With `None`, only 0 may omit its unit.
 fn parse_millis(text: &str, bare_unit: Option<&str>) -> Result<u64, String> {
     let text = trimmed(text)?;
     let (mut rest, mut total, mut previous) = (text, 0u64, u64::MAX);
@@ -128,7 +128,7 @@ fn parse_millis(text: &str, bare_unit: Option<&str>) -> Result<u64, String> {
             }
             unit => unit,
         };
-        // Units must get smaller: `1s1s` and `30s1m` are slips.
+        // Units must get smaller: `1s1s` and `30s1m` are typos.
         let worth = millis_of(unit).filter(|worth| *worth < previous).ok_or(NO_DURATION)?;
         let (millis, true) = term.times(worth)? else {
             return Err("is not a whole number of milliseconds".to_owned());
@@ -141,14 +141,14 @@ fn parse_millis(text: &str, bare_unit: Option<&str>) -> Result<u64, String> {
     }
 }
 
-/// In the largest unit of which it is a whole number.
+/// Prints the value in the largest unit that divides it.
 fn print(value: u64, units: &Units) -> String {
     let whole = |(_, worth): &&(&str, u64)| value >= *worth && value.is_multiple_of(*worth);
     let (name, worth) = units.iter().rev().find(whole).unwrap_or(&units[0]);
     format!("{}{name}", value / worth)
 }
 
-/// Reads text with its parser.
+/// A serde visitor that parses a string with the given function.
 struct WithUnit(fn(&str) -> Result<u64, String>);
 
 impl Visitor<'_> for WithUnit {
@@ -170,20 +170,17 @@ pub mod size {
 
     use super::{SIZES, WithUnit};
 
-    /// Bytes from text.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Parses a size.
     pub fn parse(text: &str) -> Result<u64, String> {
         super::parse_bytes(text)
     }
 
-    /// Text from bytes.
+    /// Prints a size exactly.
     pub fn print(bytes: u64) -> String {
         super::print(bytes, &SIZES)
     }
 
-    /// Short text from bytes: of large ones only whole mebibytes or kibibytes.
+    /// Prints a size, rounding large ones down to whole kibibytes or mebibytes.
     pub fn print_rounded(bytes: u64) -> String {
         let bits = match bytes {
             0..0x4000 => 0,
@@ -193,10 +190,7 @@ pub mod size {
         print(bytes >> bits << bits)
     }
 
-    /// For serde.
-    ///
-    /// # Errors
-    /// Those of the serializer.
+    /// For `#[serde(with = "size")]`.
     pub fn serialize<T, S>(bytes: &T, out: S) -> Result<S::Ok, S::Error>
     where
         T: Copy + TryInto<u64>,
@@ -206,10 +200,7 @@ pub mod size {
         out.serialize_str(&print(bytes))
     }
 
-    /// For serde.
-    ///
-    /// # Errors
-    /// What is wrong with the text, or that it is none.
+    /// For `#[serde(with = "size")]`.
     pub fn deserialize<'de, T, D>(input: D) -> Result<T, D::Error>
     where
         T: TryFrom<u64>,
@@ -220,7 +211,7 @@ pub mod size {
     }
 }
 
-/// Lengths of time in milliseconds: `150ms`, `10s`, `5m`, `1h30m`, `1.5 days`.
+/// Durations in whole milliseconds: `150ms`, `10s`, `5m`, `1h30m`, `1.5 days`.
 pub mod time {
     use std::time::Duration;
 
@@ -228,62 +219,45 @@ pub mod time {
 
     use super::{TIMES, WithUnit};
 
-    /// Milliseconds.
     pub const fn ms(number: u64) -> Duration {
         Duration::from_millis(number)
     }
 
-    /// Seconds.
     pub const fn secs(number: u64) -> Duration {
         Duration::from_secs(number)
     }
 
-    /// A length of time from text.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Parses a duration; a number other than 0 needs a unit.
     pub fn parse(text: &str) -> Result<Duration, String> {
         super::parse_millis(text, None).map(Duration::from_millis)
     }
 
-    /// As [`parse`], but a number alone is seconds.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Like [`parse`], but a bare number is seconds.
     pub fn parse_or_seconds(text: &str) -> Result<Duration, String> {
         super::parse_millis(text, Some("s")).map(Duration::from_millis)
     }
 
-    /// Milliseconds from text, for flags that end in `-ms`: a number alone is milliseconds.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Parses a flag that ends in `-ms`: a bare number is milliseconds.
     pub fn parse_millis(text: &str) -> Result<u64, String> {
         super::parse_millis(text, Some("ms"))
     }
 
-    /// Its whole milliseconds.
+    /// Whole milliseconds, saturating.
     pub fn millis(time: Duration) -> u64 {
         u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Text from a length of time.
+    /// Prints a duration in whole milliseconds or a larger unit.
     pub fn print(time: Duration) -> String {
         super::print(millis(time), &TIMES)
     }
 
-    /// For serde.
-    ///
-    /// # Errors
-    /// Those of the serializer.
+    /// For `#[serde(with = "time")]`.
     pub fn serialize<S: Serializer>(time: &Duration, out: S) -> Result<S::Ok, S::Error> {
         out.serialize_str(&print(*time))
     }
 
-    /// For serde.
-    ///
-    /// # Errors
-    /// What is wrong with the text, or that it is none.
+    /// For `#[serde(with = "time")]`.
     pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
         let text = WithUnit(|text| super::parse_millis(text, None));
         input.deserialize_any(text).map(Duration::from_millis)

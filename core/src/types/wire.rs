@@ -2,27 +2,23 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-/// Input that cannot be decoded: from disk or a peer, so never a panic.
+/// Input that cannot be decoded. It comes from a disk or a peer, so decoding never panics. `what` names the field.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Error {
     /// Fewer bytes than a field needs.
     #[error("{what}: input ends early")]
     Short {
-        /// Field that was read.
         what: &'static str,
     },
-    /// A tag nobody wrote.
+    /// An unknown tag.
     #[error("{what}: unknown tag {tag}")]
     Tag {
-        /// Field that was read.
         what: &'static str,
-        /// Its value.
         tag: u64,
     },
     /// A number out of range, or bytes left over.
     #[error("{what}: malformed")]
     Malformed {
-        /// Field that was read.
         what: &'static str,
     },
 }
@@ -88,7 +84,7 @@ pub fn finish(input: &Bytes, what: &'static str) -> Result<(), Error> {
     if input.is_empty() { Ok(()) } else { Err(Error::Malformed { what }) }
 }
 
-/// As golden bytes are written in tests.
+/// Lower-case hex, the notation of golden bytes in tests.
 #[cfg(any(test, feature = "testing"))]
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

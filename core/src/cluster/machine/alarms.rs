@@ -1,6 +1,5 @@
-//! What an operator must be told and has to acknowledge. Kept in the controller's state, so that no
-//! restart and no change of leader forgets it (INV-7), and published in the routing table, so that
-//! every node shows it. Pure.
+//! Alarms: events that an operator must acknowledge. They are part of the controller's state, so they survive restarts
+//! and leader changes (INV-7), and are published in the routing table, so every node shows them. Pure.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,14 +14,14 @@ use crate::types::{Generation, ShardId};
 // One for each kind and shard: no alarm is ever pushed out by another.
 const _: () = assert!(AlarmKind::ALL.len() * SHARDS_MAX as usize <= ALARMS_MAX);
 
-/// Far above what a cluster ever counts to, and far below what overflows.
+/// Far above any real count, and far below overflow.
 const ALARM_ID_MAX: u64 = 1 << 62;
 
 /// What happened. Append only: tables and snapshots carry the position, commands the tag.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AlarmKind {
-    /// A shard lost the logs of a majority of its replicas, and began again empty or waits for an operator.
+    /// A shard lost the logs of a majority of its replicas, and restarted empty or waits for an operator.
     MajorityLost,
     /// A replica lost a part of the log that it had acknowledged, or all of it.
     ReplicaLost,
@@ -31,11 +30,10 @@ pub enum AlarmKind {
 }
 
 impl AlarmKind {
-    /// All of them.
     pub const ALL: [AlarmKind; 3] =
         [AlarmKind::MajorityLost, AlarmKind::ReplicaLost, AlarmKind::DigestDiffers];
 
-    /// Its number in commands.
+    /// The tag in commands.
     pub fn tag(self) -> u8 {
         match self {
             AlarmKind::MajorityLost => 1,
@@ -44,12 +42,11 @@ impl AlarmKind {
         }
     }
 
-    /// The kind of a number.
     pub fn of_tag(tag: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.tag() == tag)
     }
 
-    /// Its name in pages, metrics and logs.
+    /// The name in pages, metrics and logs.
     pub fn name(self) -> &'static str {
         match self {
             AlarmKind::MajorityLost => "majority_lost",
@@ -62,25 +59,23 @@ impl AlarmKind {
 /// An alarm that nobody has acknowledged yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alarm {
-    /// Counted up by the controller. An alarm that is told again gets a new one: who acknowledges
-    /// the old one has not seen the news.
+    /// Assigned by the controller in increasing order. An alarm that is raised again gets a new id, so that
+    /// acknowledging the old id does not hide the new event.
     pub id: u64,
-    /// What happened.
     pub kind: AlarmKind,
-    /// To which shard.
     pub shard: ShardId,
-    /// Generation of its group before it was told first.
+    /// Generation of the shard's group before the first event.
     pub generation_before: Generation,
-    /// Generation of its group after it was told last.
+    /// Generation of the shard's group after the last event.
     pub generation: Generation,
-    /// Replicas it happened to, in order of their ids, where it did not happen to the whole group.
-    /// Invariant: at most `SHARD_REPLICAS_MAX`, the newest.
+    /// The affected replicas, ordered by id; empty if the whole group is affected. Invariant: at most
+    /// `SHARD_REPLICAS_MAX`, the newest.
     pub replicas: Vec<ReplicaPlacement>,
-    /// Wall time of the controller's leader when it was told first, milliseconds since 1970.
+    /// Wall time of the controller's leader at the first event, milliseconds since 1970.
     pub first_unix_ms: u64,
-    /// The same when it was told last.
+    /// The same at the last event.
     pub last_unix_ms: u64,
-    /// How often it was told.
+    /// Number of events.
     pub count: u32,
 }
 
@@ -118,23 +113,21 @@ impl fmt::Display for Alarm {
     }
 }
 
-/// A node tells of a replica. That a shard lost its majority is known to the controller alone.
+/// A node raises an alarm about a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RaiseAlarm {
-    /// What happened; not `MajorityLost`.
+    /// Never `MajorityLost`, which only the controller can detect.
     pub kind: AlarmKind,
-    /// To which shard.
     pub shard: ShardId,
-    /// To which of its replicas.
     pub replica: ReplicaPlacement,
 }
 
-/// An operator has seen alarms.
+/// An operator acknowledges alarms.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AckAlarms {
     /// All that are active when this is applied.
     All,
-    /// These. What is not active any more is passed over.
+    /// The alarms with these ids; those no longer active are ignored.
     Ids(Vec<u64>),
 }
 
@@ -147,7 +140,7 @@ pub struct Alarms {
     active: Vec<Alarm>,
 }
 
-/// One more time that something happened.
+/// One occurrence of an alarm's cause.
 struct News {
     kind: AlarmKind,
     shard: ShardId,
@@ -158,7 +151,7 @@ struct News {
 }
 
 impl Alarms {
-    /// Those that are active, in order of their ids.
+    /// The active alarms, ordered by id.
     pub fn active(&self) -> &[Alarm] {
         &self.active
     }
@@ -168,7 +161,7 @@ impl Alarms {
         self.active.iter().filter(|alarm| alarm.kind == kind).count()
     }
 
-    /// What the machine keeps so, asked of alarms that came from the network or the disk.
+    /// Checks the invariants of alarms that came from the network or the disk.
     pub fn is_consistent(&self) -> bool {
         let subjects: BTreeSet<_> = self.active.iter().map(|a| (a.kind, a.shard)).collect();
         let sound = |alarm: &Alarm| {
@@ -184,7 +177,7 @@ impl Alarms {
             && self.last_id <= ALARM_ID_MAX
     }
 
-    /// A group has no majority any more, and began again empty in another generation; or it waits in the same one.
+    /// Records that a group lost its majority. It restarted empty in a new generation, or waits in the same one.
     pub(super) fn majority_lost(
         &mut self,
         shard: ShardId,
@@ -248,7 +241,7 @@ impl Alarms {
 }
 
 impl Alarm {
-    /// True if it was told before. A replica older than all of a full list was.
+    /// True if the event is already recorded. A replica older than every one in a full list counts as recorded.
     fn includes(&self, news: &News) -> bool {
         let Some(new) = news.replica else { return self.generation >= news.generation };
         let full = self.replicas.len() >= usize::from(SHARD_REPLICAS_MAX);
@@ -258,7 +251,7 @@ impl Alarm {
 }
 
 impl ClusterMachine {
-    /// Keeps what a node tells, until it is acknowledged.
+    /// Records a node's alarm until it is acknowledged.
     pub(super) fn raise(&mut self, raise: RaiseAlarm) -> Option<ClusterReply> {
         let RaiseAlarm { kind, shard, replica } = raise;
         if kind == AlarmKind::MajorityLost {
@@ -279,14 +272,13 @@ impl ClusterMachine {
             replica: Some(replica),
             unix_ms: self.state.unix_ms,
         });
-        // Its log is whole, so it is given up only where the others can do without it.
+        // The replica's log is intact, so it is marked lost only if the others have a majority without it.
         if kind == AlarmKind::DigestDiffers && table.can_spare(shard, replica.replica) {
             self.lose(&[replica.replica]);
         }
         None
     }
 
-    /// Ends alarms.
     pub(super) fn acknowledge(&mut self, which: AckAlarms) -> Option<ClusterReply> {
         let unknown = self.state.table.alarms.acknowledge(which).err()?;
         Some(ClusterReply::Invalid { problem: format!("ids: there was no alarm {unknown}") })

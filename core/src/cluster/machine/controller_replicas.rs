@@ -1,7 +1,7 @@
-//! The controller's own replicas: one that is lost is replaced, and one on a node that is drained or gone moves, in the
-//! same way as those of shards (`replacements`).
+//! Replacement of the controller's own replicas: a lost replica is replaced, and a replica on a drained or gone node
+//! moves, in the same way as those of shards (`replacements`).
 //!
-//! Whether a majority of them is left is no question here: without one no command is applied.
+//! No check for a majority is needed here: without one the controller applies no command.
 
 use super::ClusterMachine;
 use super::moves::others;
@@ -10,7 +10,7 @@ use crate::cluster::table::{Replacing, ReplicaPlacement, RoutingTable};
 use crate::types::{NodeId, ReplicaId};
 
 impl ClusterMachine {
-    /// Begins the next replacement, or takes back the one whose node takes no replicas any more.
+    /// Starts the next replacement, or rolls back the current one if it is blocked.
     pub(super) fn move_controller(&mut self) {
         let table = &mut self.state.table;
         let hindered = table.is_controller_move_hindered();
@@ -34,7 +34,7 @@ impl RoutingTable {
         };
         let mut lost = self.controller.iter().filter(|placed| self.lost.contains(&placed.replica));
         if lost.clone().next().is_some() {
-            // One whose node stays away holds up no other.
+            // A replica whose node stays away does not block the others.
             return lost.find_map(|lost| {
                 let own = Some(lost.node).filter(|node| self.answers(*node));
                 let other = || self.free_for_controller(*lost);
@@ -43,15 +43,15 @@ impl RoutingTable {
             });
         }
         let leaves = find(&|placed| self.gone.contains(&placed.node)).or_else(|| {
-            // While one voter becomes another, one that is missing counts twice.
+            // In a joint configuration, a missing replica counts against both majorities.
             let whole = find(&|placed| self.is_unsure(placed)).is_none();
             find(&|placed| whole && self.draining.contains(&placed.node))
         })?;
         Some((leaves.replica, self.free_for_controller(leaves)?))
     }
 
-    /// Whether the replica that joins cannot or should not: its node is not there, or drained while another one is
-    /// free, or the one that leaves is well and another one is missing, which comes first.
+    /// Whether the current replacement must be rolled back: the new replica's node is unreachable, or is drained while
+    /// another node is free; or the old replica is healthy and another one is missing, which takes priority.
     fn is_controller_move_hindered(&self) -> bool {
         let Some(replacing) = &self.controller_replacing else { return false };
         let node = replacing.joins.node;

@@ -1,4 +1,5 @@
-//! Who should lead a shard: the first of its replicas in the routing table. The node that leads it hands over.
+//! Preferred leaders. A shard's preferred leader is its first replica in the routing table; the current leader
+//! transfers leadership to it.
 
 use super::{ClusterMachine, ClusterReply};
 use crate::types::{NodeId, ShardId};
@@ -6,14 +7,13 @@ use crate::types::{NodeId, ShardId};
 /// An operator wants this node to lead this shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransferLeader {
-    /// The shard.
     pub shard: ShardId,
     /// A node that holds a replica of it.
     pub node: NodeId,
 }
 
 impl ClusterMachine {
-    /// Until leaderships are spread anew: by an order, or because replicas moved.
+    /// The preference lasts until leaders are spread again, by an order or because replicas moved.
     pub(super) fn transfer_leader(&mut self, transfer: TransferLeader) -> Option<ClusterReply> {
         let TransferLeader { shard, node } = transfer;
         let table = &self.state.table;

@@ -1,4 +1,4 @@
-//! Replicas whose logs are gone: what the cluster makes of it.
+//! How the controller handles replicas whose logs are gone.
 
 use std::collections::BTreeSet;
 
@@ -10,16 +10,16 @@ use crate::testing::probe::{Probe, reached};
 use crate::types::limits::LOST_REPORTED_MAX;
 use crate::types::{Generation, NodeId, ReplicaId, ShardId};
 
-/// A node tells that replicas are gone: its own, whose logs it does not find, or another node's,
-/// which answered its leader with a log shorter than what it had acknowledged.
+/// A node reports lost replicas: its own, whose logs it cannot find, or another node's, which showed its leader a log
+/// shorter than it had acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReportLost {
-    /// Who tells. It must be registered.
+    /// The reporting node. It must be registered.
     pub node: NodeId,
-    /// Its restart count: a late report of an earlier life is refused, the next life tells itself.
+    /// The node's restart count. A late report from an earlier incarnation is refused; the next one reports again.
     pub incarnation: u64,
-    /// The replicas, at most `LOST_REPORTED_MAX`. Replica ids are never used twice, so what is said
-    /// of one stays true. One that is lost already, or not placed anywhere any more, changes nothing.
+    /// At most `LOST_REPORTED_MAX`. Replica ids are never reused, so a report never becomes false. A replica that is
+    /// already lost, or no longer placed, is ignored.
     pub replicas: Vec<ReplicaId>,
 }
 
@@ -45,7 +45,7 @@ impl ClusterMachine {
         None
     }
 
-    /// An id that was never given is refused: it would be lost before it is given.
+    /// Refuses an id that was never assigned: a future replica would be lost from the start.
     pub(super) fn check_lost(&self, replicas: &[ReplicaId]) -> Result<(), String> {
         if replicas.len() > LOST_REPORTED_MAX {
             let count = replicas.len();
@@ -63,8 +63,8 @@ impl ClusterMachine {
         all.filter(|replica| replica.node == node).map(|replica| replica.replica).collect()
     }
 
-    /// The logs of these replicas are gone. A shard that keeps a majority goes on without them; one
-    /// that does not starts again empty, in a new generation (INV-7), or waits until an operator has it do so.
+    /// Marks these replicas as lost. A shard that keeps a majority continues without them. Any other shard restarts
+    /// empty in a new generation (INV-7), or waits for an operator to restart it.
     pub(super) fn lose(&mut self, replicas: &[ReplicaId]) {
         for shard in self.without_majority(replicas) {
             match self.state.table.formed.on_majority_loss {
@@ -74,15 +74,14 @@ impl ClusterMachine {
         }
     }
 
-    /// The same, of replicas that an operator gave up: nobody is asked again.
+    /// Like `lose`, for replicas that an operator gave up: no shard waits for a second decision.
     pub(super) fn give_up(&mut self, replicas: &[ReplicaId]) {
         for shard in self.without_majority(replicas) {
             self.begin_anew(shard);
         }
     }
 
-    /// An operator decided what becomes of a shard that waits: it starts again empty, and may get back what a replica
-    /// still has.
+    /// An operator restarts a waiting shard. It starts empty, and may then get back the data of a surviving replica.
     pub(super) fn restart_shard(&mut self, shard: ShardId) -> Option<ClusterReply> {
         let invalid = |what: &str| {
             Some(ClusterReply::Invalid { problem: format!("shard: {what} {}", shard.0) })
@@ -96,8 +95,8 @@ impl ClusterMachine {
         None
     }
 
-    /// Notes that the logs of these replicas are gone. Shards that have no majority then; of those that wait already
-    /// only the ones that had such a replica.
+    /// Marks these replicas as lost, and returns the shards that have no majority. A shard that already waits is
+    /// returned only if it had one of these replicas.
     fn without_majority(&mut self, replicas: &[ReplicaId]) -> Vec<ShardId> {
         let gone: BTreeSet<ReplicaId> = replicas.iter().copied().collect();
         let table = &mut self.state.table;
@@ -129,7 +128,7 @@ impl ClusterMachine {
         table.alarms.majority_lost(shard, (generation, generation), self.state.unix_ms);
     }
 
-    /// The shard starts again empty: under new ids, and where a node is not there on another one.
+    /// Restarts the shard empty, with new replica ids. Replicas of unreachable nodes are placed on other nodes.
     fn begin_anew(&mut self, shard: ShardId) {
         reached(Probe::NewGeneration);
         self.abort_all_of(shard);

@@ -1,8 +1,8 @@
-//! Shards that come and go, and the slots that they give to each other.
+//! Adding and removing shards, and migrating slots between them.
 //!
-//! The table says where each slot is to be in the end (`target`). The leader of a shard that has slots to give takes some
-//! of them over, a migration at a time, and this machine's log decides each: it is committed, or aborted, once and for
-//! ever (docs/adr/0014-slot-migration.md).
+//! `RoutingTable::target` has the desired owner of each slot. The leader of a shard with slots to give migrates them,
+//! one migration at a time. The controller's log commits or aborts each migration, and that decision is final
+//! (docs/adr/0014-slot-migration.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,56 +15,50 @@ use crate::testing::probe::{Probe, reached};
 use crate::types::limits::{MIGRATIONS_MAX, SHARDS_MAX};
 use crate::types::{Generation, MigrationId, NodeId, ShardId, Slot, SlotSet};
 
-/// The leader of a shard begins to give slots to another one. Said again, it changes nothing, and tells whether the
-/// migration still stands.
+/// The leader of a shard starts to migrate slots to another shard. A repeat changes nothing, and its reply says whether
+/// the migration is still running.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StartMigration {
-    /// Who has the slots.
     pub from: ShardId,
-    /// Who gets them.
     pub to: ShardId,
-    /// What moves.
     pub slots: SlotSet,
-    /// Random: by it the leader knows its migration in the table. Another one does not go on with it.
+    /// A random number by which the leader finds its migration in the table. Another leader does not resume it.
     pub driver: u64,
 }
 
-/// What becomes of a migration. The first such command counts.
+/// Commits or aborts a migration. The first decision is final.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DecideMigration {
-    /// Which one.
     pub migration: MigrationId,
-    /// The target has all there is, and the slots are its own from now on; else nothing changes hands.
+    /// True if the target has all data and owns the slots from now on; false leaves them with the source.
     pub commit: bool,
 }
 
 /// A group has nothing left to do for a migration that is decided.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EndMigration {
-    /// Which one.
     pub migration: MigrationId,
     /// The shard of the group: the source or the target.
     pub shard: ShardId,
 }
 
-/// What an operator wants of the shards.
+/// An operator's change to the set of shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeShards {
-    /// New ones until there are so many. Each takes its share of the slots from all.
+    /// Add shards up to this total. Each new shard takes its share of slots from all others.
     Add {
         /// Shards in all.
         shards: u16,
     },
-    /// This one gives its slots back to all and ends.
+    /// Migrate this shard's slots to all others, then delete the shard.
     Remove(ShardId),
-    /// A new one takes half of the slots of this one.
+    /// Add a shard that takes half of this shard's slots.
     Split {
-        /// Which one.
         shard: ShardId,
-        /// Shards in all, with the new one: if there are so many, it was done.
+        /// The total including the new shard. If it is already reached, the command is a repeat.
         shards: u16,
     },
-    /// Slots stay where they are now, and a shard that was to end stays as well.
+    /// Leave all slots where they are now, and cancel pending removals of shards.
     Stop,
 }
 
@@ -85,7 +79,7 @@ impl ClusterMachine {
                 self.state.table.target.clear();
                 let table = &mut self.state.table;
                 table.shards.values_mut().for_each(|placement| placement.leaves = false);
-                // What may have been committed is not given up before its target was asked.
+                // A migration that may have been committed is not aborted before its target has been asked.
                 let doubtful = |id: &MigrationId| table.migrations[id].doubtful;
                 let running: Vec<MigrationId> =
                     table.running().filter(|id| !doubtful(id)).collect();
@@ -116,7 +110,7 @@ impl ClusterMachine {
         if shards > SHARDS_MAX {
             return Err(format!("shards: {shards} is more than {SHARDS_MAX}"));
         }
-        // Numbers are never given twice.
+        // Shard ids are never reused.
         if last - self.state.table.shards.len() > usize::from(u16::MAX) {
             return Err("shards: there are no numbers left".to_owned());
         }
@@ -196,7 +190,7 @@ impl ClusterMachine {
         None
     }
 
-    /// Where slots are to be with the shards there are, and those that are to go.
+    /// Recomputes the target owner of each slot, for the shards that stay.
     fn aim(&mut self) {
         let table = &mut self.state.table;
         let stays =
@@ -206,9 +200,9 @@ impl ClusterMachine {
         table.target = ring::rebalance(now, &shards);
     }
 
-    /// What the groups do about it is said to each of them: see `service::backups`.
+    /// Only records the epoch; `service::backups` sends `RaiseVersions` to each group.
     pub(super) fn raise_versions(&mut self, epoch: u32) -> Option<ClusterReply> {
-        // The others are left for generations that begin anew.
+        // The upper half is reserved for groups that restart empty.
         let epoch_max = VERSION_EPOCH_MAX / 2;
         if epoch > epoch_max {
             return invalid(format!("versions: epoch {epoch}, at most {epoch_max}"));
@@ -246,7 +240,7 @@ impl ClusterMachine {
         table.last_migration.0 += 1;
         let migration = Migration::new(from, to, slots, driver);
         table.migrations.insert(table.last_migration, migration);
-        // Whatever version a key has that comes, a later generation of the target gives higher ones.
+        // A later generation of the target must assign higher versions than any migrated key has.
         let epoch = table.shards[&from].version_epoch;
         if let Some(target) = table.shards.get_mut(&to) {
             target.version_epoch = target.version_epoch.max(epoch);
@@ -254,7 +248,7 @@ impl ClusterMachine {
         None
     }
 
-    /// Of a migration that is decided it changes nothing.
+    /// Changes nothing if the migration is already decided.
     pub(super) fn decide_migration(&mut self, decide: DecideMigration) -> Option<ClusterReply> {
         let DecideMigration { migration, commit } = decide;
         let table = &mut self.state.table;
@@ -274,7 +268,7 @@ impl ClusterMachine {
         for slot in running.slots.iter() {
             table.slots[usize::from(slot.0)] = to;
         }
-        // Again: what came to the source since it began may have had higher ones.
+        // Repeated here: the source may have received higher versions since the migration started.
         let epoch = table.shards.get(&from).map_or(0, |placement| placement.version_epoch);
         if let Some(target) = table.shards.get_mut(&to) {
             target.version_epoch = target.version_epoch.max(epoch);
@@ -290,7 +284,7 @@ impl ClusterMachine {
         }
     }
 
-    /// A group has lost what it had: what it was about to give or to get stays where it is.
+    /// Aborts the running migrations from and to a shard that has lost its data.
     pub(super) fn abort_all_of(&mut self, shard: ShardId) {
         let of = |known: &Migration| known.from == shard || known.to == shard;
         let migrations = self.state.table.migrations.iter();
@@ -314,7 +308,7 @@ impl ClusterMachine {
         None
     }
 
-    /// Ends shards that gave all they had, and forgets where slots were to go once they are there.
+    /// Deletes leaving shards that own no slots, and clears `target` once it is reached.
     pub(super) fn settle_shards(&mut self) {
         let table = &mut self.state.table;
         if !table.migrations.is_empty() || table.slots.is_empty() {
@@ -332,7 +326,7 @@ impl ClusterMachine {
             let Some(placement) = table.shards.remove(&shard) else { continue };
             for placed in placement.all() {
                 table.lost.remove(&placed.replica);
-                // Nobody needs what it holds: every key of it was given to others.
+                // The replica's data is not needed: all of its keys have migrated.
                 table.note_moved(placed.replica);
             }
         }
@@ -357,8 +351,8 @@ impl RoutingTable {
         running.map(|(id, _)| *id)
     }
 
-    /// Slots that a shard is to give next, and to which one. Not to one that waits for an operator, or has not yet
-    /// forgotten what it was to get.
+    /// The slots that a shard should migrate next, and their target. Skips a target that waits for an operator, or has
+    /// not yet discarded an aborted migration.
     pub fn next_slots(&self, from: ShardId) -> Option<(ShardId, SlotSet)> {
         let moving = |slot| self.migrations.values().any(|known| known.slots.contains(slot));
         let clears = |to: ShardId| {
@@ -381,8 +375,8 @@ impl RoutingTable {
         next
     }
 
-    /// How many migrations may begin beside those that run: there is one for two nodes at a time, so that few keys wait for
-    /// one at any moment, and clients have most of the processors.
+    /// How many more migrations may start. The limit is one per two nodes, so that few keys are blocked at any moment
+    /// and clients keep most of the CPU.
     fn free_migrations(&self) -> usize {
         (self.nodes.len() / 2).max(1).saturating_sub(self.running().count())
     }
@@ -392,8 +386,8 @@ impl RoutingTable {
         self.free_migrations() > 0
     }
 
-    /// How many other shards should begin a migration before this one does; `None` if it has no slots to give. They take
-    /// turns: the controller would refuse most of those that ask at once.
+    /// How many other shards should start a migration before this one; `None` if it has no slots to give. Shards take
+    /// turns, because the controller would refuse most simultaneous requests.
     pub fn turns_before(&self, shard: ShardId) -> Option<usize> {
         let all = self.slots.iter().zip(&self.target).filter(|(owner, to)| owner != to);
         let owners: Vec<ShardId> = all.map(|(owner, _)| *owner).collect();

@@ -1,7 +1,7 @@
-//! Nodes that come, go and fall silent: replicas that are there move to other nodes, a few at a time.
+//! Moving replicas, a few at a time, when nodes join, leave or stop answering.
 //!
-//! A move is a replacement (`replacements`) whose old replica is alive. What the table wants is said by
-//! `core::placement`, so whoever stops a move halfway changes nothing of where it all ends.
+//! A move is a replacement (`replacements`) whose old replica is alive. `cluster::placement` defines the desired state,
+//! so interrupting a move does not change the final placement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,47 +12,44 @@ use crate::types::ids::names;
 use crate::types::limits::{MOVED_MAX, MOVES_MAX};
 use crate::types::{GroupId, NodeId, ReplicaId, ShardId};
 
-/// An operator wants this of a node.
+/// An operator changes a node's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangeNode {
-    /// The node.
     pub node: NodeId,
-    /// What is to become of it.
     pub change: NodeChange,
 }
 
-/// What is to become of a node.
+/// A change of a node's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NodeChange {
-    /// Its replicas go to other nodes, and it gets none.
+    /// Move the node's replicas to other nodes, and give it no new ones.
     Drain,
-    /// It takes replicas, as every node does that nobody drained or works on.
+    /// Return the node to the normal state, in which it accepts replicas.
     Join,
-    /// An operator works on it: it hands its leaderships over and keeps its replicas, also while it is away.
+    /// Maintenance: the node transfers its leaderships and keeps its replicas, even while it is down.
     Maintain,
-    /// The cluster forgets it. It must hold nothing.
+    /// Remove the node from the cluster. It must hold no replica.
     Remove,
-    /// Its data directory is gone for good: its replicas are replaced, and it may come back with another one.
+    /// The node's data directory is permanently lost: its replicas are replaced, and it may return with a new one.
     Replace {
-        /// The directory that is meant. If the node has another one by now it is done. An operator leaves `NO_STORE`,
-        /// and the node that takes the order fills in what it knows.
+        /// The lost directory. If the node already has another one, nothing changes. An operator passes `NO_STORE`, and
+        /// the node that receives the order fills in the id that it knows.
         store_id: u128,
-        /// Also where a shard has no majority then and starts again empty.
+        /// Proceed even if a shard loses its majority and restarts empty.
         accept_data_loss: bool,
     },
 }
 
-/// The leader of a group tells that a replica has not answered for long.
+/// The leader of a group reports that a replica has not answered for a long time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReportSilent {
-    /// The group.
     pub group: GroupId,
-    /// The replica: one that votes, or the one that is to join.
+    /// A voter, or the joining replica.
     pub replica: ReplicaId,
 }
 
 impl ClusterMachine {
-    /// A second time it changes nothing; what is not there any more is removed.
+    /// Idempotent; removing an unknown node succeeds.
     pub(super) fn change_node(&mut self, change: ChangeNode) -> Option<ClusterReply> {
         let ChangeNode { node, change } = change;
         if self.state.table.cluster_id == 0 {
@@ -108,15 +105,15 @@ impl ClusterMachine {
         None
     }
 
-    /// Of a replica that is placed nowhere any more it changes nothing. Where others take over, the one that was
-    /// reported moves first: perhaps it alone is silent, and its node lives.
+    /// Ignores a replica that is no longer placed. If other nodes can take over, the reported replica moves first: it
+    /// may be the only silent one on a live node.
     pub(super) fn report_silent(&mut self, report: ReportSilent) -> Option<ClusterReply> {
         let ReportSilent { group, replica } = report;
         let table = &mut self.state.table;
         let members = table.group(group)?;
         let node = members.find(replica)?.node;
         let is_placed = members.placed.iter().any(|placed| placed.replica == replica);
-        // It keeps what it has, but one that is to join there has nothing to lose yet.
+        // A node in maintenance keeps its replicas; a joining replica has no data to keep yet.
         if is_placed && table.maintenance.contains(&node) {
             return None;
         }
@@ -138,10 +135,10 @@ impl ClusterMachine {
         placement.replacing = Some(Replacing { moves: true, ..Replacing::new(joins, leaves) });
     }
 
-    /// Takes back what cannot be done or must wait, and begins what is to move next.
+    /// Rolls back blocked replacements, and starts the next moves.
     pub(super) fn move_replicas(&mut self) {
         self.state.table.take_back();
-        // A shard without a majority waits for nodes to come back, and holds up no other.
+        // A shard without a majority waits for nodes to return, and does not block other shards.
         let is_moving = |table: &RoutingTable, placement: &ShardPlacement| {
             let moves = placement.replacing.as_ref().is_some_and(|replacing| replacing.moves);
             moves && table.can_change(placement)
@@ -156,13 +153,13 @@ impl ClusterMachine {
 }
 
 impl RoutingTable {
-    /// It is there again.
+    /// Marks a node as reachable again.
     pub(super) fn heard_of(&mut self, node: NodeId) {
         self.silent.remove(&node);
         self.gone.remove(&node);
     }
 
-    /// A replica is no member of its group, and its group has committed that.
+    /// Records that a replica's removal from its group is committed.
     pub(super) fn note_moved(&mut self, replica: ReplicaId) {
         self.moved.insert(replica);
         let oldest = self.moved.iter().copied().find(|id| *id != replica);
@@ -224,8 +221,8 @@ impl RoutingTable {
         Ok(())
     }
 
-    /// The node that should hold what takes the place of a lost replica: its own, if that takes replicas; `None` if
-    /// no node can.
+    /// The node for the successor of a lost replica: the same node if it may keep replicas; `None` if no node can take
+    /// it.
     pub(super) fn heals_on(
         &self,
         placement: &ShardPlacement,
@@ -243,7 +240,7 @@ impl RoutingTable {
         takers.map(|(node, info)| (*node, info.site())).collect()
     }
 
-    /// Replicas that each node will hold once all that moves has moved.
+    /// Replicas per node once all running moves have finished.
     pub(super) fn held(&self) -> BTreeMap<NodeId, usize> {
         let mut held = BTreeMap::new();
         for placement in self.shards.values() {
@@ -262,12 +259,12 @@ impl RoutingTable {
         !self.answers(placed.node) || self.lost.contains(&placed.replica)
     }
 
-    /// One that is missing, or may be any moment because somebody works on its node.
+    /// A replica that is missing, or whose node is in maintenance and may stop at any moment.
     pub(super) fn is_unsure(&self, placed: &ReplicaPlacement) -> bool {
         self.is_missing(placed) || self.maintenance.contains(&placed.node)
     }
 
-    /// Whether a majority of the shard can decide that its voters change, and one of the new voters as well.
+    /// Whether the shard's voters can change: both the old and the new voters have a reachable majority.
     fn can_change(&self, placement: &ShardPlacement) -> bool {
         let there = || placement.replicas.iter().filter(|placed| !self.is_missing(placed));
         let new = placement.replacing.as_ref().map_or(there().count(), |replacing| {
@@ -295,8 +292,8 @@ impl RoutingTable {
         next_of(&self.sites(), &self.held(), &others(&placement.replicas, replica), None)
     }
 
-    /// The replica that has to move most urgently, and where to. Where one is missing only that one moves: to change
-    /// the others needs majorities that the shard may not have.
+    /// The most urgent move: shard, replica and target node. In a shard with a missing replica only that replica moves:
+    /// replacing another one needs majorities that the shard may not have.
     fn next_move(&self) -> Option<(ShardId, ReplicaId, NodeId)> {
         for (shard, placement) in self.shards.iter().filter(|_| !self.gone.is_empty()) {
             let gone = placement.replicas.iter().find(|placed| self.gone.contains(&placed.node));
@@ -308,7 +305,8 @@ impl RoutingTable {
         let (sites, held) = (self.sites(), self.held());
         let nodes = |placement: &ShardPlacement| {
             let may_move = |placed: &ReplicaPlacement| {
-                // While one voter becomes another the shard needs both: too dear for a little evenness.
+                // While a single voter is replaced, the shard needs both replicas: too risky for a slightly better
+                // balance.
                 !self.is_unsure(placed)
                     && (placement.replicas.len() > 1 || !self.takes_replicas(placed.node))
             };
@@ -321,8 +319,8 @@ impl RoutingTable {
         Some((*shard, placement.replicas.get(next.replica)?.replica, next.to))
     }
 
-    /// A replica does not join after all where its node takes none any more and another one could; and one that can
-    /// stay where it is does not move while another of its shard is missing.
+    /// Rolls back a replacement whose target node no longer accepts replicas while another node could. Also rolls back
+    /// the move of a healthy replica while another replica of its shard is missing.
     fn take_back(&mut self) {
         let hindered = |placement: &ShardPlacement| {
             let replacing =
@@ -347,7 +345,7 @@ impl RoutingTable {
         }
     }
 
-    /// Spreads the first places, which say who should lead, over the nodes that hold replicas now.
+    /// Spreads the preferred leaders evenly over the nodes that hold replicas now.
     pub(super) fn level_leaders(&mut self) {
         let nodes =
             |placement: &ShardPlacement| placement.replicas.iter().map(|r| r.node).collect();

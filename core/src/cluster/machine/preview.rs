@@ -1,4 +1,5 @@
-//! What would move. The machine itself is asked, on a copy of the routing table, which every node has.
+//! Dry runs of an operator's orders. They run the real state machine on a copy of the routing table, which every node
+//! has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,46 +12,42 @@ use super::{
 use crate::cluster::table::{NO_STORE, Replacing, RoutingTable, ShardPlacement};
 use crate::types::{GroupId, NodeId, ShardId};
 
-/// Longest list of moves: after them it ends.
+/// A plan is cut off after this many moves.
 const MOVES_SHOWN_MAX: usize = 4096;
 
-/// A replica that goes from one node to another, or gets a successor where it is.
+/// A replica that moves to another node, or is replaced on the same node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Move {
-    /// Its group.
     pub group: GroupId,
-    /// Who holds it.
     pub from: NodeId,
-    /// Who will.
     pub to: NodeId,
 }
 
 /// A shard that another node is to lead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NewLeader {
-    /// The shard.
     pub shard: ShardId,
-    /// Who should lead it now.
+    /// The preferred leader now.
     pub from: NodeId,
-    /// Who will.
+    /// The preferred leader afterwards.
     pub to: NodeId,
 }
 
-/// What would happen.
+/// The predicted effect of an order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
     /// Replicas that move, in order.
     pub moves: Vec<Move>,
     /// Shards that the order gives other leaders.
     pub leaders: Vec<NewLeader>,
-    /// Shards that the order costs their data.
+    /// Shards that lose their data because of the order.
     pub emptied: BTreeSet<ShardId>,
 }
 
-/// What happens from now on if nobody does anything else but `order`.
+/// Predicts the effect of `order`, assuming that nothing else changes.
 ///
 /// # Errors
-/// Why the order cannot be, with the field.
+/// Why the order is invalid, with the name of the field.
 pub fn plan(table: &RoutingTable, order: Option<Order>) -> Result<Plan, String> {
     let (mut machine, mut index) = (ClusterMachine::on_copy(table), 0);
     let mut apply = |machine: &mut ClusterMachine, command| {
@@ -107,7 +104,7 @@ pub fn nodes_of_new_shards(table: &RoutingTable, count: u16) -> Vec<Vec<NodeId>>
 }
 
 impl ClusterMachine {
-    /// One that has nothing but what a table says. It changes nobody's cluster.
+    /// A throwaway state machine that is built from a routing table alone.
     fn on_copy(table: &RoutingTable) -> Self {
         let mut table = table.clone();
         // Who owns which slot does not matter here, and is most of the table.
@@ -124,7 +121,7 @@ impl ClusterMachine {
 }
 
 impl RoutingTable {
-    /// A replacement that goes on, its group, and the node of the replica that leaves.
+    /// A running replacement, with its group and the node of the leaving replica.
     fn replaced_next(&self) -> Option<(GroupId, NodeId, Replacing)> {
         let shards = self.shards.keys().map(|shard| GroupId::of_shard(*shard));
         shards.chain([GroupId::CONTROLLER]).find_map(|id| {

@@ -1,10 +1,10 @@
-//! The memory of the nodes, shared by the shards on them.
+//! Quotas: how the shards on a node share its memory.
 //!
-//! All shards begin with the same quota (`Formed::bytes_max`), and a node has as much for each replica on it. A shard that
-//! is almost full gets more where others do with less. What counts is the limit in the log of its group, which its leader
-//! changes (`types::SetLimit`); this machine says what it shall be. A smaller one counts only when the leader has confirmed
-//! it, so the quotas on a node never exceed its memory, except while replicas move. `core::quota_policy` has the leader's
-//! side (docs/adr/0016-quotas.md).
+//! All shards start with the same quota (`Formed::bytes_max`), and a node's budget is that much for each of its
+//! replicas. A nearly full shard gets more if others can spare it. The controller sets the desired quota; the limit in
+//! force is the one in the group's log, which its leader changes (`types::SetLimit`). A reduction frees memory only
+//! once the leader has confirmed it, so the quotas on a node never exceed its budget, except while replicas move.
+//! `cluster::quota_policy` has the leader's side (docs/adr/0016-quotas.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,18 +13,17 @@ use crate::cluster::table::{RoutingTable, ShardPlacement};
 use crate::types::limits::QUOTA_TIMES_MAX;
 use crate::types::{Generation, NodeId, ShardId};
 
-/// The leader of a shard tells what limit its log has, and what its group needs.
+/// The leader of a shard reports the limit in its log and the group's demand.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReportQuota {
-    /// The shard.
     pub shard: ShardId,
     /// Generation of its group.
     pub generation: Generation,
     /// Limit in force, logical bytes.
     pub bytes_max: u64,
-    /// It is almost full.
+    /// The shard is nearly full.
     pub wants: bool,
-    /// Logical bytes that it can do without.
+    /// Logical bytes that the shard can spare.
     pub spare: u64,
 }
 
@@ -32,7 +31,7 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// Memory of each node that none of its shards has, logical bytes; below 0 they have more than there is.
+/// Unassigned memory of each node, logical bytes; negative if the quotas exceed the node's budget.
 #[derive(Clone)]
 struct Free(BTreeMap<NodeId, i64>);
 
@@ -49,7 +48,7 @@ impl Free {
 }
 
 impl ClusterMachine {
-    /// Of another generation it changes nothing.
+    /// Ignores a report from another generation.
     pub(super) fn report_quota(&mut self, report: ReportQuota) -> Option<ClusterReply> {
         let placement = self.state.table.shards.get_mut(&report.shard)?;
         if placement.generation != report.generation {
@@ -63,8 +62,8 @@ impl ClusterMachine {
         None
     }
 
-    /// Gives a step to each shard that wants one and whose nodes have it, or asks other shards for it. Who has least comes
-    /// first.
+    /// Grants a step to each shard that wants one and whose nodes have it free, or reclaims it from other shards. The
+    /// smallest quota goes first.
     pub(super) fn share_memory(&mut self) {
         let table = &mut self.state.table;
         table.reduce_quotas();
@@ -79,13 +78,13 @@ impl ClusterMachine {
             return;
         }
         let mut free = table.free(|shard| shard.quota.held);
-        // Once the leaders that were asked have told that they have less.
+        // The free memory once the leaders have confirmed all pending reductions.
         let soon = |shard: &ShardPlacement| match shard.waits {
             true => shard.quota.held,
             false => shard.quota.bytes_max,
         };
         let mut soon = table.free(soon);
-        // Somebody with less waits for memory of these.
+        // Nodes whose memory a shard with a smaller quota is waiting for.
         let mut reserved: BTreeSet<NodeId> = BTreeSet::new();
         for (_, shard) in want {
             let nodes = table.shards[&shard].nodes();
@@ -104,7 +103,7 @@ impl ClusterMachine {
 }
 
 impl RoutingTable {
-    /// What a quota changes by, logical bytes.
+    /// The unit in which quotas change, logical bytes.
     pub fn quota_step(&self) -> u64 {
         (self.formed.bytes_max / 16).max(1)
     }
@@ -127,8 +126,8 @@ impl RoutingTable {
         free
     }
 
-    /// Where replicas went to a node that has no room for their quotas. Not before all have moved: a node that is still
-    /// filling up has little of its own.
+    /// Reduces the quotas on nodes that moves have taken over budget. Waits until all moves have finished: a node that
+    /// is still receiving replicas has a small budget.
     fn reduce_quotas(&mut self) {
         let begin = self.formed.bytes_max;
         let moves = self.shards.values().any(|placement| placement.replacing.is_some());
@@ -137,7 +136,7 @@ impl RoutingTable {
         }
         let mut free = self.free(|shard| shard.quota.bytes_max);
         while let Some(node) = free.0.iter().find(|(_, free)| **free < 0).map(|(node, _)| *node) {
-            // There is one: all others have no more than the node has for them.
+            // A donor exists: a node over budget has a shard above the initial quota.
             let Some(shard) = self.first_to_give(node, begin, |_, _| true) else { return };
             self.give_up(shard, &mut free);
         }
@@ -148,12 +147,12 @@ impl RoutingTable {
         if let Some(placement) = self.shards.get_mut(&shard) {
             let quota = &mut placement.quota;
             quota.bytes_max += step;
-            // It tells again if that is not enough.
+            // The shard reports again if this is not enough.
             (quota.held, quota.wants) = (quota.bytes_max, false);
         }
     }
 
-    /// Takes a step from a shard; it is free when its leader has told that the smaller limit is in force.
+    /// Takes a step from a shard. The memory is free once its leader has confirmed the smaller limit.
     fn give_up(&mut self, shard: ShardId, soon: &mut Free) {
         let step = self.quota_step();
         if let Some(placement) = self.shards.get_mut(&shard) {
@@ -164,7 +163,7 @@ impl RoutingTable {
         }
     }
 
-    /// Asks other shards for what a shard needs on each of its nodes. False if some node has nobody who gives.
+    /// Reclaims a step for `shard` on each of its nodes that lacks one. False if some node has no donor.
     fn ask_for(&mut self, shard: ShardId, of: &BTreeSet<NodeId>, soon: &mut Free) -> bool {
         let step = self.quota_step();
         let (mut donors, mut then) = (BTreeSet::new(), soon.clone());
@@ -180,7 +179,7 @@ impl RoutingTable {
         true
     }
 
-    /// Who gives memory of a node to a shard. One that would have to evict keeps more than that shard gets.
+    /// The shard that gives memory on `node` to `to`. A donor that must evict keeps at least as much as `to` gets.
     fn donor(&self, to: ShardId, node: NodeId, but: &BTreeSet<ShardId>) -> Option<ShardId> {
         let keeps = self.shards[&to].quota.bytes_max + self.quota_step();
         self.first_to_give(node, keeps, |shard, placement| {
@@ -189,8 +188,8 @@ impl RoutingTable {
         })
     }
 
-    /// The shard on a node that can best do with a step less: the one that can spare most, or else the one with most, if
-    /// it keeps so much.
+    /// The best donor on a node: the shard with the most to spare, or else the one with the largest quota, provided
+    /// that it retains `keeps` bytes.
     fn first_to_give(
         &self,
         node: NodeId,

@@ -1,8 +1,9 @@
-//! A controller that lost its majority for good begins again, on one node, from the newest routing table that is left.
+//! Forcing a new controller after the old one has permanently lost its majority. It starts on one node, from the newest
+//! surviving routing table.
 //!
-//! What the lost one may have decided and told nobody who is left must not come back under the same numbers: replica
-//! ids, epochs and generations go on far above. So whoever still follows the old one learns better as soon as it sees
-//! the new table.
+//! The lost controller may have made decisions that no survivor has seen. Their numbers must not be reused, so replica
+//! ids, epochs and generations continue far above them. A node that still follows the old controller therefore accepts
+//! the new table as soon as it sees it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,38 +12,38 @@ use crate::cluster::placement::{Sites, next_of};
 use crate::cluster::table::{ReplicaPlacement, RoutingTable};
 use crate::types::{MigrationId, NodeId, ReplicaId, RoutingEpoch};
 
-/// Epochs and replica ids count on from 2^48 for the first controller that was begun anew, from twice that for the next.
-/// Far above them all are those of a cluster that never lost its controller.
+/// Epochs and replica ids start at n * 2^48 for the n-th forced controller, far above those of any earlier one.
 const LINEAGE_BITS: u32 = 48;
-/// Two that are begun anew at the same time, by mistake, give no number twice: each begins at a multiple of 2^24.
+/// Each attempt starts at a random multiple of 2^24, so that two controllers forced at once by mistake do not assign
+/// the same numbers.
 const ATTEMPT_BITS: u32 = 24;
 const _: () = assert!(NODE_ID_MAX < 1 << LINEAGE_BITS);
-/// Generations that the lost controller may have begun and told nobody who is left. Few: fencing tokens grow by 2^40
-/// with each, and are exact in JSON up to 2^53.
+/// Generations that the lost controller may have started unseen by any survivor. Kept small: fencing tokens grow by
+/// 2^40 with each, and are exact in JSON only up to 2^53.
 const GENERATIONS_UNSEEN_MAX: u32 = 3;
-/// Shards that it may have made.
+/// Shards that the lost controller may have created unseen.
 const SHARDS_UNSEEN_MAX: u16 = 1024;
 /// Replicas that the new controller is to have.
 const REPLICAS: usize = 3;
 
-/// How often the controller had been begun anew when it gave this id.
+/// How many times a new controller had been forced when this id was assigned.
 pub fn lineage_of(replica: ReplicaId) -> u64 {
     replica.0 >> LINEAGE_BITS
 }
 
-/// First command of a controller that takes the place of one which lost its majority.
+/// First command of a forced new controller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recover {
-    /// The newest table that is left, as `RoutingTable::recovered` made it.
+    /// The newest surviving table, as `RoutingTable::recovered` returned it.
     pub table: RoutingTable,
-    /// Hash seeds of groups that begin anew are drawn from it.
+    /// Source of the hash seeds of groups that restart empty.
     pub seed: u64,
     /// Nodes whose data directories are gone for good. Shards without a majority on the others start again empty.
     pub gone: BTreeSet<NodeId>,
 }
 
 impl ClusterMachine {
-    /// Only of a machine that has seen nothing. A second time it changes nothing.
+    /// Applies only to a state machine that has not formed. A repeat changes nothing.
     pub(super) fn recover(&mut self, recover: Recover) -> Option<ClusterReply> {
         let Recover { table, seed, gone } = recover;
         let known = self.state.table.cluster_id;
@@ -61,14 +62,14 @@ impl ClusterMachine {
             next_replica: table.highest_replica().0 + 1,
             next_shard: last_shard.saturating_add(SHARDS_UNSEEN_MAX),
             generations_from: generations.max().unwrap_or(0) + GENERATIONS_UNSEEN_MAX,
-            // Each may say by itself how often it was started.
+            // Each node reports its own incarnation when it registers.
             incarnations: table.nodes.keys().map(|node| (*node, 0)).collect(),
             settings: Settings { founders: Vec::new(), seed },
             unix_ms: self.state.unix_ms,
             table,
             ..State::default()
         };
-        // All at once: a shard that loses one after the other would begin to heal in between.
+        // In one command: otherwise a shard would start to replace replicas between the losses.
         let known = |node: &NodeId| Some((*node, self.state.table.nodes.get(node)?.store_id));
         let stores: Vec<(NodeId, u128)> = gone.iter().filter_map(known).collect();
         for (node, store_id) in stores {
@@ -79,7 +80,7 @@ impl ClusterMachine {
 }
 
 impl RoutingTable {
-    /// How often the controller of this cluster was begun anew.
+    /// How many times a new controller has been forced in this cluster.
     pub fn lineage(&self) -> u64 {
         self.epoch.0 >> LINEAGE_BITS
     }
@@ -101,8 +102,8 @@ impl RoutingTable {
         is_well(&self.controller) && self.shards.values().all(|shard| is_well(&shard.replicas))
     }
 
-    /// The table with which a new controller begins on `node`, under its first replica. Where there are enough nodes it
-    /// has two more places, whose replicas count as lost: it fills them like any others. `attempt` is random.
+    /// The table with which a new controller starts on `node`, as its first replica. With enough nodes the controller
+    /// gets two more replicas that are marked lost, so that the usual replacement fills them. `attempt` is random.
     pub fn recovered(&self, node: NodeId, attempt: u64) -> RoutingTable {
         let attempt = (attempt % (1 << (LINEAGE_BITS - ATTEMPT_BITS))) << ATTEMPT_BITS;
         let first = ((self.lineage() + 1) << LINEAGE_BITS) + attempt;
@@ -126,7 +127,7 @@ impl RoutingTable {
         migrations.values_mut().for_each(|migration| migration.doubtful = true);
         RoutingTable {
             epoch: RoutingEpoch(first),
-            // Those that the lost controller began and told nobody who is left are older.
+            // Migrations that the lost controller started unseen have lower ids.
             last_migration: MigrationId(first),
             migrations,
             lost: lost.chain(controller.iter().skip(1).map(|placed| placed.replica)).collect(),

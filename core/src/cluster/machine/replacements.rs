@@ -1,10 +1,9 @@
-//! Lost replicas are replaced under new ids, while a majority of their group is there. Replicas that move
-//! (`moves`) take the same way.
+//! Replacement of a lost replica by one with a new id, while its group has a majority. Moves (`moves`) use the same
+//! steps.
 //!
-//! The machine writes down who joins and who leaves. The group's leader changes the voters, step by step
-//! (`core::membership`), and says so when the change is settled: Raft's membership is the truth, the table
-//! follows. Between the two the group's log may hold the old voters, the new ones, or both, which counts when
-//! more replicas are lost (`majority`).
+//! The controller records which replica joins and which leaves. The group's leader changes the voters step by step
+//! (`cluster::membership`) and reports the end: Raft's membership is the truth, and the table follows it. Meanwhile the
+//! group's log may hold the old voters, the new ones, or both, which matters if more replicas are lost (`majority`).
 
 use std::collections::BTreeSet;
 
@@ -15,46 +14,43 @@ use crate::types::{GroupId, ReplicaId, ShardId};
 /// Voters that one report may name: both sets of them, one larger for a moment.
 const VOTERS_REPORTED_MAX: usize = 2 * (SHARD_REPLICAS_MAX as usize + 1);
 
-/// The leader of a group is about to begin a replacement, and asks whether it stands: the routing table that it knows
-/// may be old. Changes nothing.
+/// Before it starts a replacement, a leader asks whether it is still wanted: the leader's routing table may be stale.
+/// Changes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BeginReplacement {
-    /// The group.
     pub group: GroupId,
     /// The replica that is to join, which names the replacement.
     pub joins: ReplicaId,
 }
 
-/// A replacement is settled in its group's log. Said by the leader, perhaps several times.
+/// A replacement has ended in its group's log. The leader may report this several times.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EndReplacement {
-    /// The group.
     pub group: GroupId,
     /// The replica that was to join, which names the replacement.
     pub joins: ReplicaId,
-    /// It votes now, and the other one left. Otherwise the voters are those of before.
+    /// True if the new replica votes and the old one has left; false if the replacement was rolled back.
     pub joined: bool,
 }
 
-/// What a replica found in its log while it was in doubt whether its group has a majority.
+/// The voters in a replica's log, reported while it is unclear whether its group has a majority.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReportVoters {
-    /// The shard.
     pub shard: ShardId,
-    /// The replacement that makes it doubtful.
+    /// The joining replica of the replacement that makes it unclear.
     pub joins: ReplicaId,
-    /// Who tells of its own log.
+    /// The reporting replica.
     pub replica: ReplicaId,
-    /// The sets of voters of the newest configuration there; none if the log is empty.
+    /// The voter sets of the newest configuration in its log; empty if the log is empty.
     pub voters: Vec<BTreeSet<ReplicaId>>,
 }
 
 /// Whether a group can still elect a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Majority {
-    /// Whatever configuration its log holds, a majority of it is there.
+    /// Every configuration that the log may hold has a majority.
     Held,
-    /// It depends on the configuration, which its replicas have to say.
+    /// It depends on the configuration, which the replicas must report.
     Doubtful,
     /// No configuration that its log may hold has a majority any more.
     Lost,
@@ -67,13 +63,13 @@ pub(super) fn has_majority(voters: &BTreeSet<ReplicaId>, lost: &BTreeSet<Replica
 impl ShardPlacement {
     /// Whether the group of this shard has a majority, if the logs of these replicas are gone.
     ///
-    /// While a replica is replaced, the answer may depend on how far the group's log is. Then it counts as
-    /// lost only once every replica that is left has told its configuration, and none of these has the
-    /// majorities that it takes to elect a leader. One that leads while both sets of voters are committed does
-    /// not tell: it needs no election, and may go on to the new ones by itself.
+    /// During a replacement the answer may depend on how far the group's log has got. The majority then counts as lost
+    /// only once every surviving replica has reported its configuration, and none of these can elect a leader. A leader
+    /// whose joint configuration is committed does not report: it needs no election, and may move to the new voters by
+    /// itself.
     ///
-    /// Where the new replica has no log while the old voters have no majority, nobody else is asked: it becomes
-    /// a voter only after it caught up, and from now on no entry is committed that would let it.
+    /// If the new replica has no log and the old voters have no majority, no other report is needed: the new replica
+    /// votes only after it has caught up, and no entry that promotes it can be committed any more.
     pub fn majority(&self, lost: &BTreeSet<ReplicaId>) -> Majority {
         let old: BTreeSet<ReplicaId> = self.replicas.iter().map(|r| r.replica).collect();
         let Some(replacing) = &self.replacing else {
@@ -92,8 +88,8 @@ impl ShardPlacement {
         if never_learned && !has_majority(&old, lost) {
             return Majority::Lost;
         }
-        // Both sets of voters decide only once a majority of the old ones has them in its log. The one that
-        // leaves was lost before, unless it moves; the others that are there may say that they have not.
+        // The joint configuration commits only once a majority of the old voters has it. The leaving replica was
+        // already lost, unless it moves; the surviving ones may report that they do not have it.
         let without = |replica: &ReplicaId| {
             let found = replacing.found.get(replica).filter(|_| !lost.contains(replica));
             let joins = &replacing.joins.replica;
@@ -129,7 +125,7 @@ impl ClusterMachine {
             let replicas = placement.replicas.iter().filter(|_| stands);
             let lost: Vec<ReplicaPlacement> =
                 replicas.filter(|placed| table.lost.contains(&placed.replica)).copied().collect();
-            // One whose node stays away holds up no other.
+            // A replica whose node stays away does not block the others.
             let can_heal = |old: &&ReplicaPlacement| table.heals_on(placement, **old).is_some();
             lost.iter().find(can_heal).or(lost.first()).copied()
         };
@@ -144,7 +140,7 @@ impl ClusterMachine {
         }
     }
 
-    /// `Invalid` if it is over, or taken back.
+    /// `Invalid` if the replacement has ended or is being rolled back.
     pub(super) fn begin_replacement(&self, begin: &BeginReplacement) -> Option<ClusterReply> {
         let replacing = self.state.table.group(begin.group).and_then(|members| members.replacing);
         let stands = replacing
@@ -154,7 +150,7 @@ impl ClusterMachine {
         (!stands).then(|| ClusterReply::Invalid { problem: problem() })
     }
 
-    /// A second time, or of a replacement that is over, it changes nothing.
+    /// Changes nothing if the replacement has already ended.
     pub(super) fn end_replacement(&mut self, end: &EndReplacement) -> Option<ClusterReply> {
         let table = &mut self.state.table;
         let (placed, replacing, initialized) = match end.group.shard() {
@@ -175,7 +171,8 @@ impl ClusterMachine {
                 *initialized = true;
             }
             table.lost.remove(&replacing.leaves);
-            // What is left of a shard may be all that there is of some keys; the controller has a majority.
+            // A shard's lost replica may hold the only copy of some keys, so its data stays; the controller has a
+            // majority.
             if replacing.moves || is_controller {
                 table.note_moved(replacing.leaves);
             }
@@ -183,7 +180,7 @@ impl ClusterMachine {
                 table.level_leaders();
             }
         } else {
-            // It joins nobody any more; the one that leaves gets another.
+            // The new replica will never join; the leaving one gets another successor.
             table.lost.remove(&end.joins);
             table.note_moved(end.joins);
         }

@@ -1,9 +1,10 @@
-//! Which data directory stands behind a node id, and what becomes of the cluster when it is gone.
+//! Which data directory (store) belongs to a node id, and what happens when it is lost.
 //!
-//! Another directory under a known id has none of the logs of the replicas there. It takes the place of the old one by
-//! itself if no group loses its majority by that. Then it is safe even if the old node lives: its replicas are replaced
-//! like any others, by the logs of their groups. Who uses the address of the old node, or comes when that has been
-//! silent for long, is taken for the same node. Two nodes that were given one id must not take turns.
+//! A new directory under a known node id has none of the logs of that node's replicas. It replaces the old one
+//! automatically if no group loses its majority by that. This is safe even if the old node is alive: its replicas are
+//! replaced like any others, through their groups' logs. A process counts as the same node if it has the old node's
+//! address, or if the old node has been silent for a long time. Two nodes that were given the same id must not keep
+//! replacing each other.
 
 use std::collections::BTreeSet;
 
@@ -17,19 +18,19 @@ use crate::types::{GroupId, NodeId, ReplicaId};
 /// Shards that a message names.
 const NAMED_MAX: usize = 32;
 
-/// What is lost if the logs of all replicas on a node are.
+/// What is lost if all replicas on a node lose their logs.
 enum Loss {
-    /// The controller could decide nothing any more.
+    /// The controller's majority.
     Controller,
     /// All data of these shards.
     Shards(String),
 }
 
 impl ClusterMachine {
-    /// The store that the one in `info` takes the place of, if another one stood behind the node.
+    /// The store that `info.store_id` replaces, if the node had another one.
     ///
     /// # Errors
-    /// The reply, if it may not.
+    /// The reply to send if the replacement is not allowed.
     pub(super) fn replaced_store(
         &self,
         node: NodeId,
@@ -61,8 +62,8 @@ impl ClusterMachine {
         Err(ClusterReply::StoreConflict { known, why })
     }
 
-    /// The store behind a node is gone for good, and with it the logs of the replicas there. What registers next under
-    /// the node's id may have another one. A second time it changes nothing.
+    /// Retires a node's store, and marks its replicas as lost. The node may then register with another store.
+    /// Idempotent.
     pub(super) fn give_up_store(&mut self, node: NodeId, store_id: u128) {
         let Some(known) = self.store_of(node).filter(|known| *known == store_id) else { return };
         let state = &mut self.state;
@@ -70,7 +71,7 @@ impl ClusterMachine {
         if state.retired_stores.len() > RETIRED_STORES_MAX {
             state.retired_stores.pop_front();
         }
-        // Known still, so that the registry does not fill up meanwhile.
+        // The node stays registered, so that others cannot fill the registry meanwhile.
         state.incarnations.insert(node, 0);
         if let Some(info) = state.table.nodes.get_mut(&node) {
             info.store_id = NO_STORE;
@@ -96,7 +97,7 @@ impl ClusterMachine {
             Some(_) if store_id == NO_STORE => {
                 return Err(format!("{id} is not known yet to the node that was asked; ask again"));
             }
-            // It was given up before.
+            // The store is already retired.
             None | Some(_) => return Ok(()),
         }
         match table.loss_of(node) {
@@ -112,8 +113,8 @@ impl ClusterMachine {
         }
     }
 
-    /// The store that stands behind a node id, if it is not given up. That of a founder is known before it registers:
-    /// its replica may have voted already.
+    /// The store of a node, unless it is retired. A founder's store is known before it registers: its replica may
+    /// already have voted.
     fn store_of(&self, node: NodeId) -> Option<u128> {
         if let Some(info) = self.state.table.nodes.get(&node) {
             return Some(info.store_id).filter(|store| *store != NO_STORE);
@@ -126,7 +127,7 @@ impl ClusterMachine {
 }
 
 impl RoutingTable {
-    /// Shards that have no majority for sure if the logs of all replicas on these nodes are gone.
+    /// Shards whose majority is lost or doubtful if all replicas on these nodes lose their logs.
     pub fn lost_with(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<GroupId> {
         let mut lost = self.lost.clone();
         lost.extend(nodes.iter().flat_map(|node| self.all_on(*node)));
@@ -147,7 +148,7 @@ impl RoutingTable {
             next.remove(&replacing.leaves);
             next.insert(replacing.joins.replica);
         }
-        // After it was begun anew it lacks a majority until it has found others.
+        // A forced new controller lacks a majority until it has filled its other replicas.
         let counts = self.controller_group().all();
         let mut counts = counts.filter(|placed| !self.lost.contains(&placed.replica));
         if counts.any(|placed| placed.node == node)

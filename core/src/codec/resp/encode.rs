@@ -1,5 +1,5 @@
-//! Replies -> bytes, in either version of the protocol. Long strings are handed on as they are; the
-//! rest is gathered.
+//! Encodes replies as RESP2 or RESP3. Long strings are queued without copying; everything else is gathered in one
+//! buffer.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -10,7 +10,7 @@ use super::value::RespValue;
 
 /// A string of at least so many bytes is not copied.
 const SHARED_BYTES_MIN: usize = 2 * 1024;
-/// Room that is kept for the next answers when all were taken, bytes.
+/// Buffer capacity that is kept once all output is written, bytes.
 const TAIL_BYTES_KEPT: usize = 64 * 1024;
 /// Most pieces of one vectored write.
 pub const SLICES_MAX: usize = 64;
@@ -18,7 +18,7 @@ pub const SLICES_MAX: usize = 64;
 /// Version of the protocol that a client speaks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Protocol {
-    /// What a connection begins with.
+    /// The default of a new connection.
     #[default]
     Resp2,
     /// After `HELLO 3`.
@@ -26,7 +26,6 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Its number.
     pub fn number(self) -> i64 {
         match self {
             Protocol::Resp2 => 2,
@@ -38,42 +37,40 @@ impl Protocol {
 /// Encoded replies that wait to be written.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// In order. None is empty.
+    /// Finished buffers, in order. Invariant: none is empty.
     pieces: VecDeque<Bytes>,
-    /// Behind them.
+    /// The open buffer, which follows `pieces`.
     tail: BytesMut,
     /// Invariant: the bytes of `pieces` and `tail`.
     bytes: usize,
 }
 
 impl Output {
-    /// Bytes that wait.
     pub fn len(&self) -> usize {
         self.bytes
     }
 
-    /// What waits, with the room that is kept behind it, bytes.
+    /// Bytes of memory held: pending output plus the spare capacity of the open buffer.
     pub fn room(&self) -> usize {
         self.bytes + self.tail.capacity() - self.tail.len()
     }
 
-    /// Whether nothing waits.
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    /// Puts a reply behind those that wait.
+    /// Appends a reply.
     pub fn put(&mut self, value: RespValue, protocol: Protocol) {
         let before = self.tail.len();
         let shared_before = self.bytes - before;
         let mut shared = 0;
         self.encode(value, protocol == Protocol::Resp3, &mut shared);
-        // What stood in the tail before, and what `encode` moved from there, is counted once.
+        // The tail's earlier content, and what `encode` moved out of the tail, is counted once.
         let gathered: usize = self.tail.len();
         self.bytes = shared_before + shared + gathered;
     }
 
-    /// Puts what waits in `other` behind what waits here.
+    /// Appends the pending output of `other`.
     pub fn append(&mut self, mut other: Output) {
         self.cut();
         self.pieces.append(&mut other.pieces);
@@ -81,7 +78,7 @@ impl Output {
         self.bytes += other.bytes;
     }
 
-    /// The beginning of what waits, for one vectored write. Returns how many pieces there are.
+    /// Fills `into` with the first pending buffers, for one vectored write. Returns their number.
     pub fn slices<'a>(&'a self, into: &mut [IoSlice<'a>; SLICES_MAX]) -> usize {
         let tail = (!self.tail.is_empty()).then_some(&self.tail[..]);
         let all = self.pieces.iter().map(|piece| &piece[..]).chain(tail);
@@ -106,7 +103,7 @@ impl Output {
         }
         self.tail.advance(written.min(self.tail.len()));
         if self.tail.is_empty() {
-            // A connection that was answered much once does not keep the room for ever.
+            // One large reply must not pin its buffer for the life of the connection.
             if self.tail.capacity() > TAIL_BYTES_KEPT {
                 self.tail = BytesMut::new();
             }
@@ -114,7 +111,7 @@ impl Output {
         }
     }
 
-    /// Makes a piece of the tail; returns its bytes.
+    /// Moves the tail to `pieces`; returns its length.
     fn cut(&mut self) -> usize {
         let piece = self.tail.split().freeze();
         let bytes = piece.len();
@@ -124,7 +121,7 @@ impl Output {
         bytes
     }
 
-    /// `shared` grows by what leaves the tail or never enters it.
+    /// `shared` grows by the bytes that leave the tail or bypass it.
     fn encode(&mut self, value: RespValue, resp3: bool, shared: &mut usize) {
         match value {
             RespValue::Simple(text) => self.line(b'+', text.as_bytes()),
@@ -195,7 +192,6 @@ impl Output {
         let mut rest = number.unsigned_abs();
         loop {
             at -= 1;
-            // One digit.
             digits[at] = b'0' + (rest % 10) as u8;
             rest /= 10;
             if rest == 0 {
@@ -210,7 +206,7 @@ impl Output {
         self.tail.put_slice(b"\r\n");
     }
 
-    /// A text of one line: what would break it becomes a space, as in Redis.
+    /// Writes a single-line string. Line breaks become spaces, as in Redis.
     fn line(&mut self, kind: u8, text: &[u8]) {
         self.tail.put_u8(kind);
         let begin = self.tail.len();
@@ -224,7 +220,7 @@ impl Output {
     }
 }
 
-/// As RESP3 writes a number.
+/// Formats a double as RESP3 does.
 fn double(number: f64) -> String {
     if number.is_nan() {
         return "nan".to_owned();

@@ -1,4 +1,4 @@
-//! A request written as one line, as a person types it: words, with quotes where they have spaces.
+//! Inline commands: one line of arguments, quoted where they contain spaces.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -1,7 +1,6 @@
-//! The protocol of Redis: values <-> bytes, pure.
+//! The Redis protocol (RESP), without IO.
 //!
-//! [`parse`] takes requests out of what was read, [`encode`] writes replies. Why the parser is ours:
-//! docs/adr/0011.
+//! [`parse`] reads requests, [`encode`] writes replies. docs/adr/0011 explains why the parser is not a dependency.
 
 pub mod encode;
 mod line;

@@ -1,13 +1,12 @@
-//! Bytes of a client -> requests, piece by piece, as they arrive.
+//! An incremental parser of RESP requests.
 //!
-//! A request is an array of bulk strings or a line of words
-//! (<https://redis.io/docs/latest/develop/reference/protocol-spec/>, "Sending commands"). It never
-//! nests. Every number of the client is held against its limit before anything follows from it; what
-//! has been read once is not read again when more arrives.
+//! A request is an array of bulk strings or an inline command
+//! (<https://redis.io/docs/latest/develop/reference/protocol-spec/>, "Sending commands"). It never nests. Every count
+//! and length is checked against its limit before it is used, and no byte is scanned twice.
 //!
-//! A request that is past a limit of ours is passed over as it arrives, without being kept, and given as
-//! [`Parsed::Refused`]: what follows it is served. One that Redis does not understand either ends the
-//! connection ([`ProtocolError`]).
+//! A request that exceeds a raftcache limit is skipped as it arrives, without buffering, and returned as
+//! [`Parsed::Refused`]; later requests are served. A request that Redis would reject too closes the connection
+//! ([`ProtocolError`]).
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -15,19 +14,18 @@ use super::line;
 use crate::section;
 use crate::types::units::size;
 
-/// Longest argument that Redis takes (`proto-max-bulk-len`), bytes. One that is announced to be longer ends
-/// the connection.
+/// Longest argument that Redis accepts (`proto-max-bulk-len`), bytes. A longer announced length closes the connection.
 const BULK_BYTES_MAX: usize = 1 << 29;
-/// Most arguments that Redis takes; more end the connection.
+/// Most arguments that Redis accepts; more close the connection.
 const ARGUMENTS_MAX: usize = i32::MAX as usize;
-/// Most of the name of a refused command that is kept, bytes.
+/// Bytes that are kept of the name of a refused command.
 const NAME_BYTES_MAX: usize = 64;
 
 section! {
-    /// What one command of Redis may take: section `resp.command`.
+    /// Limits on one RESP command: section `resp.command`.
     #[derive(Copy)]
     pub struct RequestLimits {
-        /// Arguments, the name of the command among them.
+        /// Arguments, including the command's name.
         arguments_max: usize = 64 * 1024, 1..=1 << 20;
         /// One argument.
         #[serde(with = "size")]
@@ -35,23 +33,23 @@ section! {
         /// All arguments together.
         #[serde(with = "size")]
         request_max: usize = 16 << 20, 1..=1 << 29;
-        /// A command that is written as a line, and the line that says how many arguments follow.
+        /// An inline command, and the line with the argument count.
         #[serde(with = "size")]
         inline_max: usize = 64 << 10, 64..=1 << 20;
     }
 }
 
-/// What a client asked for.
+/// One parsed request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Parsed {
-    /// The words of a command, at least one.
+    /// The arguments of a command, starting with its name; never empty.
     Words(Vec<Bytes>),
-    /// A command that is past a limit of ours; nothing of it was kept.
+    /// A command that exceeds a raftcache limit; its arguments were dropped.
     Refused(OverLimit),
 }
 
 impl Parsed {
-    /// Bytes of its words.
+    /// Bytes of the arguments.
     pub fn bytes(&self) -> usize {
         match self {
             Parsed::Words(words) => words.iter().map(Bytes::len).sum(),
@@ -60,47 +58,45 @@ impl Parsed {
     }
 }
 
-/// The limit that a command is past.
+/// The limit that a command exceeds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OverLimit {
-    /// It has more words than `arguments_max`.
+    /// More arguments than `arguments_max`.
     Words {
-        /// So many.
         count: usize,
     },
-    /// One word is longer than `bulk_max`.
+    /// One argument is longer than `bulk_max`.
     Word {
-        /// The beginning of the command's name; empty if that is the word.
+        /// A prefix of the command's name; empty if the name itself is too long.
         command: Bytes,
-        /// Place of the word; 0 is the name.
+        /// Index of the argument; 0 is the name.
         at: usize,
-        /// Its length.
         bytes: usize,
     },
-    /// Its words take more than `request_max` together.
+    /// The arguments together exceed `request_max`.
     Together,
 }
 
-/// The client does not speak the protocol. Nothing that follows can be told apart, so the connection ends.
-/// The texts are those of Redis 7.0 (`networking.c`).
+/// The client violates the protocol. The parser cannot find the next request, so the connection is closed. The texts
+/// are those of Redis 7.0 (`networking.c`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProtocolError {
-    /// How many arguments follow is no number, or too many.
+    /// The argument count is not a number, or too large.
     #[error("invalid multibulk length")]
     ArgumentCount,
-    /// How long an argument is is no number, or too long.
+    /// An argument's length is not a number, or too large.
     #[error("invalid bulk length")]
     ArgumentLength,
-    /// The line that says how many arguments follow is too long.
+    /// The line with the argument count is too long.
     #[error("too big mbulk count string")]
     CountLine,
-    /// The line that says how long an argument is is too long.
+    /// The line with an argument's length is too long.
     #[error("too big bulk count string")]
     LengthLine,
-    /// An argument begins with another byte.
+    /// An argument starts with a byte other than `$`.
     #[error("expected '$', got '{}'", char::from(*.0))]
     NotBulk(u8),
-    /// A line of words is too long.
+    /// An inline command is too long.
     #[error("too big inline request")]
     LineTooLong,
     /// A quote is not closed.
@@ -115,27 +111,27 @@ impl ProtocolError {
     }
 }
 
-/// Takes requests out of what was read.
+/// The parser state of one connection.
 #[derive(Debug)]
 pub struct Parser {
     limits: RequestLimits,
-    /// Arguments that the request under way still lacks; 0 between requests.
+    /// Arguments that the current request still lacks; 0 between requests.
     missing: usize,
     /// Length of the next argument, once that was read.
     length: Option<usize>,
-    /// Those it has. Invariant: empty if nothing is missing, or the request is refused.
+    /// The arguments read so far. Invariant: empty between requests and while a request is refused.
     arguments: Vec<Bytes>,
-    /// Their bytes and `length`. Invariant: at most `request_max`.
+    /// Bytes of `arguments`, plus `length`. Invariant: at most `request_max`.
     bytes: usize,
-    /// Why the request under way is passed over.
+    /// Why the current request is skipped.
     refused: Option<OverLimit>,
-    /// Bytes of its present argument, and of the line break behind it, that are still to be passed over.
+    /// Bytes still to skip of the current argument and its line break.
     pass_over: usize,
-    /// Bytes at the beginning of the input that have no line break.
+    /// Length of the input's prefix that is known to have no line break.
     searched: usize,
 }
 
-/// What parsing one piece came to.
+/// The result of parsing one element.
 enum Piece<T> {
     Whole(T),
     /// More must be read.
@@ -143,7 +139,6 @@ enum Piece<T> {
 }
 
 impl Parser {
-    /// A parser at the beginning of a connection.
     pub fn new(limits: RequestLimits) -> Self {
         Parser {
             limits,
@@ -157,14 +152,14 @@ impl Parser {
         }
     }
 
-    /// Bytes that the request under way holds beside the input.
+    /// Bytes that the current request holds outside the input buffer.
     pub fn held_bytes(&self) -> usize {
-        // What an argument is announced to take is not held: what was read of it is in the input.
+        // The next argument's announced length is not held yet: its bytes so far are in the input buffer.
         let announced = self.length.unwrap_or(0);
         self.bytes - announced + self.arguments.len() * size_of::<Bytes>()
     }
 
-    /// Whether no array of arguments is under way.
+    /// Whether the parser is between requests, with no array partly read.
     pub fn is_between(&self) -> bool {
         self.missing == 0
     }
@@ -173,7 +168,7 @@ impl Parser {
     /// share the memory of the input.
     ///
     /// # Errors
-    /// If it is none; then nothing more may be asked.
+    /// If the input violates the protocol. The parser must not be used afterwards.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Parsed>, ProtocolError> {
         loop {
             if self.missing > 0 {
@@ -194,7 +189,7 @@ impl Parser {
         }
     }
 
-    /// Reads how many arguments follow. None, or fewer, is an empty request, which Redis skips.
+    /// Reads the argument count. A count of 0 or less is an empty request, which Redis skips.
     fn begin(&mut self, input: &mut BytesMut) -> Result<Piece<()>, ProtocolError> {
         let Some(line) = self.take_number(input, ProtocolError::CountLine)? else {
             return Ok(Piece::Half);
@@ -230,7 +225,7 @@ impl Parser {
                     Piece::Half => return Ok(None),
                 },
             };
-            // The line break behind it is not looked at, as in Redis.
+            // The line break after the argument is not checked, as in Redis.
             if self.refused.is_some() {
                 (self.length, self.pass_over) = (None, length + 2);
                 continue;
@@ -250,7 +245,7 @@ impl Parser {
         }))
     }
 
-    /// Keeps nothing of the request under way.
+    /// Drops the arguments of the current request.
     fn refuse(&mut self, refusal: OverLimit) {
         (self.arguments, self.bytes) = (Vec::new(), 0);
         self.refused = Some(refusal);
@@ -292,8 +287,8 @@ impl Parser {
         Ok(Piece::Whole(length))
     }
 
-    /// Takes a line off the input and reads the number behind its first byte: `None` before the line
-    /// is whole, `Some(None)` if it is no number. A line that is longer than `too_long` allows fails.
+    /// Consumes a line and parses the number after its first byte: `None` if the line is incomplete, `Some(None)` if it
+    /// is not a number. An incomplete line longer than `inline_max` fails with `too_long`.
     fn take_number(
         &mut self,
         input: &mut BytesMut,
@@ -340,7 +335,7 @@ impl Parser {
     }
 }
 
-/// Where `byte` stands in `input`; the first `searched` bytes are known not to be it.
+/// The index of `byte` in `input`; the first `searched` bytes are known not to match.
 fn find(input: &[u8], byte: u8, searched: &mut usize) -> Option<usize> {
     let begin = (*searched).min(input.len());
     let found = input[begin..].iter().position(|b| *b == byte).map(|at| begin + at);
@@ -348,7 +343,7 @@ fn find(input: &[u8], byte: u8, searched: &mut usize) -> Option<usize> {
     found
 }
 
-/// A whole number as Redis reads it (`string2ll`): no plus, no leading zeros, no spaces.
+/// Parses an integer as Redis does (`string2ll`): no plus, no leading zeros, no spaces.
 fn number(digits: &[u8]) -> Option<i64> {
     let unsigned = digits.strip_prefix(b"-").unwrap_or(digits);
     match unsigned {

@@ -1,4 +1,4 @@
-//! What the file of a family says of each of its commands.
+//! The trait that the struct of every command and query implements.
 
 use bytes::{Bytes, BytesMut};
 
@@ -9,18 +9,17 @@ use crate::types::{Error, wire};
 /// two lengths.
 pub(super) const OVERHEAD_BYTES: usize = 1 + 1 + 11 + 11 + 5 + 5;
 
-/// What is to be known of a command, or of a query, wherever it passes: its keys, its size, its limits
-/// and its bytes. What it does stands in `core::machine::commands`.
+/// The keys, size, limits and encoding of a command or query. Its effect on a shard is in `shard::machine::commands`.
 pub(super) trait Body: Sized {
-    /// The key it works on, the first if there are two; `None` if it is not about one key.
+    /// The key, or the first of two; `None` if the command has no key of its own.
     fn key(&self) -> Option<&Bytes>;
 
-    /// The other key it works on, of the same shard.
+    /// The second key, which belongs to the same shard.
     fn target(&self) -> Option<&Bytes> {
         None
     }
 
-    /// Bytes of its value, or of what else beside the keys has a length of its own.
+    /// Bytes of the value and of every other variable-length field except the keys.
     fn value_bytes(&self) -> usize {
         0
     }
@@ -36,20 +35,20 @@ pub(super) trait Body: Sized {
         OVERHEAD_BYTES + self.payload_bytes()
     }
 
-    /// Refuses what a client may not ask for; its keys have been checked.
+    /// Validates a client's arguments. The keys are already checked.
     fn check(&self, _limits: &Limits) -> Result<(), Error> {
         Ok(())
     }
 
-    /// Writes into the command what the log is to know of this node's settings.
+    /// Copies this node's settings into the command before it is proposed, so that every replica applies the same.
     fn stamp(&mut self, _limits: &Limits, _cache: &CacheSettings) {}
 
-    /// Appends its fields. They are a part of the log format: append only.
+    /// Appends the fields. They are part of the log format: append only.
     ///
     /// # Panics
-    /// If one is past its limit in `types::limits`: it could be logged and never read again.
+    /// If a field exceeds its limit in `types::limits`: it could be logged but never decoded.
     fn encode(&self, out: &mut BytesMut);
 
-    /// Reads its fields; keys and values share the input's buffer.
+    /// Reads the fields; keys and values share the input's buffer.
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error>;
 }

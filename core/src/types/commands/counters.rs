@@ -1,4 +1,4 @@
-//! Values that are numbers.
+//! Commands on numeric values.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -8,28 +8,25 @@ use crate::types::Error;
 use crate::types::limits::FLOAT_BYTES_MAX;
 use crate::types::wire::{self, get_u64};
 
-/// Add to a whole number, 0 if the key is absent. The deadline stays.
+/// Add to an integer; an absent key counts as 0. Keeps the deadline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Increment {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// What to add.
     pub delta: i64,
-    /// Time to live of the key if it is made, milliseconds: `cache.default_ttl` of the node that takes the
-    /// request.
+    /// Time to live if the key is created, milliseconds: `cache.default_ttl` of the node that receives the request.
     pub new_ttl_ms: Option<u64>,
 }
 
-/// Add to a decimal number, 0 if the key is absent. The deadline stays. The sum is exact and
-/// rounded to 17 decimals (see `core::machine::commands::decimal`).
+/// Add to a decimal number; an absent key counts as 0. Keeps the deadline. The sum is exact, then rounded to 17
+/// decimals (see `shard::machine::commands::decimal`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IncrementFloat {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// What to add, as text: `-1.5e3`. At most `FLOAT_BYTES_MAX` bytes.
+    /// As text, for example `-1.5e3`. At most `FLOAT_BYTES_MAX` bytes.
     pub delta: Bytes,
-    /// Time to live of the key if it is made, milliseconds: `cache.default_ttl` of the node that takes the
-    /// request.
+    /// Time to live if the key is created, milliseconds: `cache.default_ttl` of the node that receives the request.
     pub new_ttl_ms: Option<u64>,
 }
 

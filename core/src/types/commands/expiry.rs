@@ -1,4 +1,4 @@
-//! When keys end.
+//! Commands that change when a key expires.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -7,32 +7,30 @@ use super::fields::{Expiry, Limits, get_key, put_key};
 use crate::types::Error;
 use crate::types::wire::{self, get_u8};
 
-/// Change when a key ends.
+/// Change when a key expires.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expire {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// When it ends: `Never` makes it persist, `Keep` changes nothing but its recency (and not its
-    /// version). A deadline that has come deletes the key.
+    /// `Never` makes the key persist. `Keep` only updates its recency, not its version. A deadline in the past deletes
+    /// the key.
     pub expiry: Expiry,
-    /// What must hold of the deadline it has.
     pub condition: ExpireCondition,
 }
 
-/// What must hold of a key's deadline for `Expire`; no deadline counts as later than any.
+/// A condition on the key's current deadline. A key without a deadline counts as expiring last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExpireCondition {
-    /// Nothing.
     Always,
-    /// It has none (`NX` of Redis).
+    /// The key has no deadline (`NX` in Redis).
     IfNone,
-    /// It has one (`XX`).
+    /// The key has a deadline (`XX`).
     IfSome,
-    /// The new one is later (`GT`).
+    /// The new deadline is later (`GT`).
     IfLater,
-    /// The new one is earlier (`LT`).
+    /// The new deadline is earlier (`LT`).
     IfEarlier,
-    /// It has one, and the new one is earlier (`XX LT`).
+    /// The key has a deadline, and the new one is earlier (`XX LT`).
     IfSomeAndEarlier,
 }
 
@@ -43,7 +41,7 @@ impl Body for Expire {
 
     fn check(&self, limits: &Limits) -> Result<(), Error> {
         match self.expiry {
-            // A time to live that is over deletes the key, as in Redis.
+            // A time to live of 0 deletes the key, as in Redis.
             Expiry::AfterMs(0) => Ok(()),
             expiry => limits.check_expiry(expiry),
         }

@@ -1,6 +1,5 @@
-//! Fields that commands share: what a client may ask for, and their bytes. Lengths have the bounds of `types::limits` at both
-//! ends: what is past them is refused when it is read, and is a fault of this program when it is
-//! written. Tags are append only.
+//! Fields that commands share, with their limits and encoding. Both directions check lengths against `types::limits`:
+//! decoding returns an error, and encoding panics because the cause is a bug. Tags are append only.
 
 use std::time::Duration;
 
@@ -16,16 +15,14 @@ use crate::types::units::{size, time};
 use crate::types::wire::{self, get_bytes, get_u8, get_varint, put_bytes, put_varint};
 use crate::types::{Error, Reason, Version};
 
-/// A value: bytes and how they were given, so that text is read back as text.
+/// A value and its kind, so that text is read back as text.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Value {
-    /// The bytes.
     pub data: Bytes,
-    /// How they were given.
     pub kind: ValueKind,
 }
 
-/// How a value was given.
+/// Whether the client wrote bytes or text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ValueKind {
     /// Arbitrary bytes.
@@ -37,24 +34,22 @@ pub enum ValueKind {
 /// When a value expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Expiry {
-    /// Never.
     Never,
     /// This many milliseconds after the entry's log time.
     AfterMs(u64),
-    /// At this time of day, milliseconds since the Unix epoch. Refused at apply while the group does not know
-    /// it.
+    /// At this wall time, milliseconds since the Unix epoch. Refused at apply while the group does not know the wall
+    /// time.
     AtMs(u64),
     /// Keep the deadline the key has (none if the key is absent).
     Keep,
-    /// The same, but a key that is made ends so many milliseconds after the entry's log time. Only
-    /// `CacheSettings::stamp` gives it.
+    /// Like `Keep`, but a key that is created expires this many milliseconds after the entry's log time. Only
+    /// `CacheSettings::stamp` produces it.
     KeepOrAfterMs(u64),
 }
 
-/// What must hold at apply; an expired key is absent to every condition.
+/// A precondition, checked at apply. An expired key counts as absent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Condition {
-    /// Nothing.
     Always,
     /// The key is absent.
     IfAbsent,
@@ -62,14 +57,14 @@ pub enum Condition {
     IfPresent,
     /// The key is present with exactly this version.
     IfVersion(Version),
-    /// The key is present with a value of exactly these bytes, however they were given.
+    /// The key is present and its value has exactly these bytes, whatever its kind.
     IfValue(Bytes),
-    /// The key is absent, or has a value of other bytes.
+    /// The key is absent, or its value has other bytes.
     IfNotValue(Bytes),
 }
 
 section! {
-    /// What a client may ask for: section `limits`. The constants of `types::limits` are the ceilings.
+    /// Limits on client requests: section `limits`. The constants in `types::limits` are the ceilings.
     #[derive(Copy)]
     pub struct Limits {
         /// Longest key.
@@ -81,40 +76,39 @@ section! {
         /// Longest time to live: ten years.
         #[serde(with = "time")]
         ttl_max: Duration = time::ms(TTL_MS_MAX), time::ms(1)..=time::ms(TTL_MS_MAX);
-        /// Operations of one request of several.
+        /// Operations in one transaction or multi-operation request.
         transaction_operations_max: usize = TRANSACTION_OPERATIONS_MAX, 1..=TRANSACTION_OPERATIONS_MAX;
-        /// Keys and values of one request of several.
+        /// Total size of the keys and values in such a request.
         #[serde(with = "size")]
         transaction_size_max: usize = TRANSACTION_BYTES_MAX, 1..=TRANSACTION_BYTES_MAX;
-        /// Values that the reads of one request answer before the rest is refused.
+        /// Total size of the values that one request may read; further reads are refused.
         #[serde(with = "size")]
         reads_reply_size_max: usize = READS_REPLY_BYTES_MAX, 1..=1 << 30;
-        /// Keys that one call of a scan looks at in a shard.
+        /// Keys that one scan call examines in a shard.
         scan_keys_max: u32 = SCAN_KEYS_MAX, 1..=SCAN_KEYS_MAX;
-        /// Locks that a shard holds; they are never evicted. The limit of the node that takes a lock
-        /// counts.
+        /// Locks per shard; they are never evicted. The limit of the node that receives the `Lock` request applies.
         locks_max: u32 = LOCKS_MAX, 0..=1 << 20;
     }
 }
 
 section! {
-    /// What a write gets that does not ask for it: section `cache`. The node that takes the request writes
-    /// it into the command, so that every replica applies the same.
+    /// Defaults for writes: section `cache`. The node that receives a request copies them into the command, so that
+    /// every replica applies the same.
     #[derive(Copy)]
     pub struct CacheSettings {
-        /// Time to live of what is written without one. 0 is none: such keys never end.
+        /// Time to live of a key that is written without one. With 0 such keys never expire.
         #[serde(with = "time")]
         default_ttl: Duration = time::ms(0), time::ms(0)..=time::ms(TTL_MS_MAX);
     }
 }
 
 impl CacheSettings {
-    /// Time to live of a key that is made without one, milliseconds.
+    /// `default_ttl` in milliseconds; `None` if it is 0.
     pub(super) fn new_ttl_ms(&self) -> Option<u64> {
         (!self.default_ttl.is_zero()).then(|| time::millis(self.default_ttl))
     }
 
-    /// When a value written with this expiry expires.
+    /// Applies `default_ttl` to an expiry that sets no deadline.
     pub(super) fn stamp(&self, expiry: &mut Expiry) {
         *expiry = match (*expiry, self.new_ttl_ms()) {
             (Expiry::Never, Some(ttl_ms)) => Expiry::AfterMs(ttl_ms),
@@ -133,7 +127,7 @@ impl Limits {
     /// Refuses a key that is empty or too long.
     ///
     /// # Errors
-    /// `InvalidArgument`, as all of these.
+    /// `InvalidArgument`, like every check of `Limits`.
     pub fn check_key(&self, key: &[u8]) -> Result<(), Error> {
         let bytes_max = self.key_max;
         match key.len() {
@@ -159,8 +153,8 @@ impl Limits {
         Ok(())
     }
 
-    /// Refuses a condition whose value is too long, by itself or beside the `payload_bytes` of the whole
-    /// command: one command is never more than a transaction.
+    /// Refuses a condition whose value is too long, alone or as part of the command's `payload_bytes`: one command is
+    /// never larger than a transaction.
     pub(super) fn check_condition(
         &self,
         condition: &Condition,
@@ -193,16 +187,13 @@ impl Limits {
     }
 }
 
-/// A refusal that names the field.
-///
-/// # Errors
-/// Always.
+/// Returns `InvalidArgument` for `field`.
 pub fn invalid(field: &'static str, problem: String) -> Result<(), Error> {
     Err(Reason::InvalidArgument { field, problem }.into())
 }
 
 impl ValueKind {
-    /// Its tag in the log, in snapshots and in the digest.
+    /// The tag in the log, in snapshots and in the digest.
     pub fn tag(self) -> u8 {
         match self {
             ValueKind::Bytes => 0,
@@ -210,7 +201,6 @@ impl ValueKind {
         }
     }
 
-    /// The kind with this tag.
     pub fn of_tag(tag: u8) -> Option<Self> {
         match tag {
             0 => Some(ValueKind::Bytes),
@@ -267,7 +257,6 @@ impl Expiry {
 }
 
 impl Condition {
-    /// Bytes of the value that it carries.
     pub(super) fn value_bytes(&self) -> usize {
         match self {
             Condition::IfValue(value) | Condition::IfNotValue(value) => value.len(),
@@ -329,7 +318,7 @@ pub(super) fn get_bounded(
 /// Appends a key.
 ///
 /// # Panics
-/// If it is longer than any may be.
+/// If the key is longer than `KEY_BYTES_MAX`.
 pub fn put_key(out: &mut BytesMut, key: &[u8]) {
     put_bounded(out, key, KEY_BYTES_MAX);
 }
@@ -337,12 +326,11 @@ pub fn put_key(out: &mut BytesMut, key: &[u8]) {
 /// Reads a key; it shares the input's buffer.
 ///
 /// # Errors
-/// If the bytes are none, or too many.
+/// If the input is truncated, or the key is longer than `KEY_BYTES_MAX`.
 pub fn get_key(input: &mut Bytes) -> Result<Bytes, wire::Error> {
     get_bounded(input, "key", KEY_BYTES_MAX)
 }
 
-/// A number that may be missing.
 pub(super) fn put_option(out: &mut BytesMut, value: Option<u64>) {
     out.put_u8(u8::from(value.is_some()));
     if let Some(value) = value {

@@ -1,5 +1,5 @@
-//! Protection against stampedes: one caller fills a key that is missing, the others wait for it or are
-//! served what was there. See docs/guide/locks.md and docs/adr/0007.
+//! Stampede protection: one caller fills a missing key, while the others wait or get the stale value. See
+//! docs/guide/locks.md and docs/adr/0007.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -13,68 +13,64 @@ use crate::types::reply_record::{get_found, put_found};
 use crate::types::wire::{self, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{Error, Found, Version};
 
-/// What a fill takes beyond any other command: times, token and version.
+/// Encoded bytes of a fill beyond `OVERHEAD_BYTES`: times, token and version.
 const FILL_BYTES: usize = 11 + 10 + 8 + 11;
 
-/// Store what a caller with a token has worked out. Refused at apply if anything happened to the key
-/// since the token was given.
+/// Store the value that the holder of a fill token has computed. Refused at apply if the key has changed since the
+/// token was issued.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fill {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// The value.
     pub value: Value,
-    /// This many milliseconds after the entry's log time the value is stale: one caller is asked to
-    /// fill it again and the others are served it until `expiry`.
+    /// The value becomes stale this many milliseconds after the entry's log time. One caller is then asked to refill
+    /// it, and the others get the stale value until `expiry`.
     pub soft_ms: Option<u64>,
-    /// When it ends: never `Keep`.
+    /// Never `Keep`.
     pub expiry: Expiry,
-    /// How long the value took to work out, milliseconds: what early refreshes go by.
+    /// How long the value took to compute, milliseconds. Early refreshes are based on it.
     pub cost_ms: u64,
-    /// What `GetOrFill` answered.
+    /// The token that `GetOrFill` returned.
     pub token: u64,
-    /// Set by the leader that knows the token as good: nothing has happened to the key since the
-    /// write with this version. `None` is refused.
+    /// Set by the leader if the token is valid: the key has not changed since the write with this version. `None` is
+    /// refused.
     pub since: Option<Version>,
 }
 
-/// Read a key, or get the right to fill it.
+/// Read a key, or get a token to fill it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GetOrFill {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
     /// How long to wait for another caller's fill, milliseconds.
     pub wait_ms: u64,
-    /// A stale value will do where another caller fills the key.
+    /// Accept a stale value while another caller fills the key.
     pub stale_ok: bool,
-    /// How early a value may be asked to be filled again, in thousandths of the time it took to work
-    /// out: 1000 is right, 0 is never (XFetch: Vattani, Chierichetti, Lowenstein, "Optimal
-    /// Probabilistic Cache Stampede Prevention", VLDB 2015).
+    /// How early a refill may start, in thousandths of the value's `cost_ms`: 1000 is recommended, 0 is never (XFetch:
+    /// Vattani, Chierichetti, Lowenstein, "Optimal Probabilistic Cache Stampede Prevention", VLDB 2015).
     pub beta_milli: u32,
 }
 
-/// What `GetOrFill` answers.
+/// The result of `GetOrFill`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FillAnswer {
-    /// The value.
     Hit(Found),
-    /// A value that is to be filled again; another caller does.
+    /// A stale value; another caller is refilling the key.
     Stale {
-        /// The value.
         found: Found,
         /// How long it has been stale, milliseconds.
         age_ms: u64,
     },
-    /// The caller is to fill the key: nobody else is asked to for as long as the token is good.
+    /// The caller must fill the key. No other caller is asked to while the token is valid.
     Fill {
         /// For `Fill`. At least 1, at most 2^53 - 1.
         token: u64,
-        /// How long it is good, milliseconds.
+        /// How long the token is valid, milliseconds.
         token_ms: u64,
-        /// The value that is there still, if any.
+        /// The current value, if any.
         found: Option<Found>,
     },
-    /// Another caller fills the key, and the wait is over.
+    /// The wait timed out while another caller fills the key.
     Busy,
 }
 
@@ -137,14 +133,14 @@ impl Body for Fill {
     }
 }
 
-/// It never enters the log, but travels between nodes as other operations do.
+/// `GetOrFill` never enters the log, but is forwarded between nodes like other operations.
 impl GetOrFill {
     /// Upper bound of the encoded size.
     pub fn encoded_bytes(&self) -> usize {
         5 + self.key.len() + 10 + 1 + 5
     }
 
-    /// Refuses what a client may not ask for.
+    /// Validates a client's arguments.
     ///
     /// # Errors
     /// `InvalidArgument` with the field and its limit.
@@ -160,7 +156,6 @@ impl GetOrFill {
         Ok(())
     }
 
-    /// Appends its fields.
     pub fn encode(&self, out: &mut BytesMut) {
         put_key(out, &self.key);
         put_varint(out, self.wait_ms);
@@ -168,10 +163,6 @@ impl GetOrFill {
         put_varint(out, u64::from(self.beta_milli));
     }
 
-    /// Reads its fields.
-    ///
-    /// # Errors
-    /// If the bytes are none of `encode`.
     pub fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         Ok(GetOrFill {
             key: get_key(input)?,
@@ -184,7 +175,7 @@ impl GetOrFill {
 }
 
 impl FillAnswer {
-    /// Bytes of values in it.
+    /// Bytes of the value, if there is one.
     pub fn payload_bytes(&self) -> usize {
         match self {
             FillAnswer::Hit(found)
@@ -194,7 +185,6 @@ impl FillAnswer {
         }
     }
 
-    /// Appends it.
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
             FillAnswer::Hit(found) => {
@@ -216,10 +206,6 @@ impl FillAnswer {
         }
     }
 
-    /// Reads what `encode` wrote.
-    ///
-    /// # Errors
-    /// If the bytes are none of its.
     pub fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let some = |input: &mut Bytes| -> Result<Found, wire::Error> {
             get_found(input)?.ok_or(wire::Error::Malformed { what: "fill answer" })

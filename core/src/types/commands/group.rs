@@ -1,4 +1,4 @@
-//! What concerns a group as a whole.
+//! Commands on a whole group.
 
 use bytes::{Bytes, BytesMut};
 
@@ -14,7 +14,7 @@ pub struct SetLimit {
     pub bytes_max: u64,
 }
 
-/// Give higher versions from now on: a backup is about to come back whose keys had such.
+/// Raise the group's version counter before a backup with higher versions is restored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RaiseVersions {
     /// The next version is above this one.
@@ -24,12 +24,10 @@ pub struct RaiseVersions {
 /// Remove every key of some slots. Refused as a whole if the group does not own all of them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Flush {
-    /// The slots.
     pub slots: SlotSet,
 }
 
 impl Flush {
-    /// Of every slot there is.
     pub fn all() -> Self {
         Flush { slots: SlotSet::all() }
     }

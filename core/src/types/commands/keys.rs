@@ -1,4 +1,4 @@
-//! Keys, whatever they hold: look at them, delete, copy and rename them.
+//! Commands on keys of any kind: inspect, delete, copy and rename.
 
 use bytes::{Bytes, BytesMut};
 
@@ -6,10 +6,9 @@ use super::body::Body;
 use super::fields::{Condition, Limits, get_key, put_key};
 use crate::types::{Error, wire};
 
-/// Read all but the value: whether the key exists, its length, version and deadline.
+/// Read a key's metadata: whether it exists, its length, version and deadline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Inspect {
-    /// The key.
     pub key: Bytes,
 }
 
@@ -18,19 +17,18 @@ pub struct Inspect {
 pub struct Delete {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// What must hold at apply.
     pub condition: Condition,
 }
 
-/// Copy a key to another one, or rename it. Value and deadline are those of the first; its version is
-/// new. To itself it changes nothing.
+/// Copy or rename a key. The target gets the value and deadline of the source, and a new version. Changes nothing if
+/// both keys are the same.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CopyKey {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
     /// 1..=`limits.key_max` bytes; of the same shard.
     pub to: Bytes,
-    /// What must hold of `to` at apply.
+    /// Applies to `to`.
     pub condition: Condition,
 }
 

@@ -1,4 +1,4 @@
-//! Locks: keys of a kind of their own, with an owner and a fencing token. See docs/guide/locks.md.
+//! Locks: a separate kind of key, with an owner and a fencing token. See docs/guide/locks.md.
 
 use bytes::{Bytes, BytesMut};
 
@@ -8,42 +8,40 @@ use crate::types::limits::{LOCK_OWNER_BYTES_MAX, LOCK_TTL_MS_MAX};
 use crate::types::wire::{self, get_varint, put_varint};
 use crate::types::{Error, Version};
 
-/// Take a lock, or renew it if the owner has it. The token is the key's version: it grows with each
-/// new holder and stays while one holds it.
+/// Acquire a lock, or renew it if this owner holds it. The fencing token is the key's version: it grows with each new
+/// holder and stays the same while the lock is held.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Lock {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// Who asks, chosen by the caller: 1..=`LOCK_OWNER_BYTES_MAX` bytes.
+    /// Chosen by the caller: 1..=`LOCK_OWNER_BYTES_MAX` bytes.
     pub owner: Bytes,
-    /// The lock ends this many milliseconds after the entry's log time.
+    /// The lock expires this many milliseconds after the entry's log time.
     pub ttl_ms: u64,
     /// Locks that the group may hold, this one included. Part of the log, so that replicas whose
     /// nodes are configured differently decide alike.
     pub locks_max: u32,
 }
 
-/// Hold a lock for longer.
+/// Extend a lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Renew {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// Who holds it.
     pub owner: Bytes,
-    /// What `Lock` answered.
+    /// The token that `Lock` returned.
     pub token: Version,
-    /// The lock ends this many milliseconds after the entry's log time.
+    /// The lock expires this many milliseconds after the entry's log time.
     pub ttl_ms: u64,
 }
 
-/// Give a lock back.
+/// Release a lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Unlock {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// Who holds it.
     pub owner: Bytes,
-    /// What `Lock` answered.
+    /// The token that `Lock` returned.
     pub token: Version,
 }
 

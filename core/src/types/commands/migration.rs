@@ -1,5 +1,5 @@
-//! The steps in which slots go from one group to another: each is an entry in the log of the group that it is about
-//! (docs/adr/0014-slot-migration.md). Only nodes put them there.
+//! The steps that migrate slots between groups (docs/adr/0014-slot-migration.md). Each step is a log entry of the
+//! source or the target. Only nodes propose them.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -11,68 +11,66 @@ use crate::types::{MigrationId, RoutingEpoch, SlotSet};
 
 const WHAT: &str = "migration";
 
-/// One step of a migration, at the source or at the target. It acts only on slots that are in the state which it names
-/// or expects of this migration, all of them or none, so that a late or repeated one changes nothing.
+/// One step of a migration, at the source or the target. A step applies to all of its slots or to none, and only if
+/// they are in the state that it expects for this migration. So a late or repeated step changes nothing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Migrate {
-    /// Which migration.
     pub migration: MigrationId,
-    /// What moves.
     pub slots: SlotSet,
-    /// The newest routing epoch that the sender knows: whoever asks for these slots here is told it.
+    /// The newest routing epoch that the sender knows. The group returns it when it refuses a request for these slots.
     pub epoch: RoutingEpoch,
-    /// What is to be done.
     pub step: MigrationStep,
 }
 
-/// What is to be done in a group for a migration.
+/// The steps of a migration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MigrationStep {
-    /// The target takes in what comes. Nobody sees it.
+    /// The target starts to stage data, which clients do not see.
     Begin,
-    /// The target takes a part in.
+    /// The target stages a part.
     Stage(Part),
-    /// The source serves the slots no more, and waits for what becomes of the migration.
+    /// The source stops serving the slots and waits for the controller's decision.
     Fence,
-    /// All parts have come: the target takes no more, and checks that it has what the source had.
+    /// All parts have arrived: the target accepts no more, and checks its data against the source's manifest.
     Seal(Manifest),
-    /// It is committed: the target serves the slots.
+    /// After the commit: the target serves the slots.
     Own,
-    /// It is committed: the source forgets them.
+    /// After the commit: the source deletes the slots.
     Drop,
-    /// It is aborted: the source serves them again.
+    /// After an abort: the source serves the slots again.
     Unfence,
-    /// It is aborted: the target forgets what came.
+    /// After an abort: the target deletes the staged data.
     Discard,
 }
 
-/// What the source holds at some positions (`Scan`), and nothing else at them.
+/// The source's complete data at some key positions (see `Scan`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Part {
-    /// Counts the parts of a migration, from 0. The target takes them in this order.
+    /// Sequence number within the migration, from 0. The target stages parts in this order.
     pub number: u32,
-    /// First and last of the positions, at most `MIGRATION_POSITIONS_MAX` pairs.
+    /// Inclusive ranges of positions, at most `MIGRATION_POSITIONS_MAX`.
     pub positions: Vec<(u32, u32)>,
-    /// Its entries come beside those that are at its positions, and not in their place.
+    /// The entries are added to those already staged at these positions, instead of replacing them.
     pub adds: bool,
-    /// Cache entries, and remembered replies, as a snapshot has them.
+    /// Cache entries and remembered replies, in the snapshot's encoding.
     pub records: Bytes,
 }
 
-/// What the source had when it was fenced.
+/// A summary of the source's data at the time it was fenced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Manifest {
     /// Parts that were sent.
     pub parts: u32,
     /// Cache entries.
     pub keys: u64,
-    /// Order-independent hash of them.
+    /// Order-independent hash of the cache entries.
     pub digest: u64,
     /// Log time of the source, milliseconds: deadlines count from there.
     pub log_time_ms: u64,
-    /// The last version that the source gave.
+    /// The last version that the source assigned.
     pub version: u64,
-    /// Age of the source, milliseconds, and what it had forgotten by then of the requests of nodes and of callers.
+    /// Age of the source, then the ages up to which it has forgotten the requests of nodes and of callers;
+    /// milliseconds.
     pub ages_ms: [u64; 3],
 }
 
@@ -125,7 +123,6 @@ impl Part {
 }
 
 impl Manifest {
-    /// Appends it.
     pub fn encode(&self, out: &mut BytesMut) {
         put_varint(out, self.parts.into());
         for number in [self.keys, self.digest, self.log_time_ms, self.version] {
@@ -134,10 +131,6 @@ impl Manifest {
         self.ages_ms.iter().for_each(|ms| out.put_u64_le(*ms));
     }
 
-    /// Reads what `encode` wrote.
-    ///
-    /// # Errors
-    /// If there are too few bytes.
     pub fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let parts = get_number(input)?;
         let mut next = || get_u64(input, WHAT);

@@ -1,11 +1,11 @@
-//! Every command: what goes through the log ([`Command`]) and what only reads ([`Query`]).
+//! All commands: writes, which go through the log ([`Command`]), and reads ([`Query`]).
 //!
-//! Commands come in families, one file each, and a family has the same name on every layer: here what a
-//! command is, with its keys, size, limits and bytes; in `core::machine::commands` what it does; in
-//! `front::grpc::commands`, `front::resp::commands` and `client` how it is asked for.
+//! Commands come in families, one file each, and a family has the same name in every layer. This module defines a
+//! command's keys, size, limits and encoding; `shard::machine::commands` applies it; `front::grpc::commands`,
+//! `front::resp::commands` and the client crate expose it.
 //!
-//! A new command is a struct in the file of its family and a line in the table below. The compiler then
-//! asks for the rest.
+//! A new command is a struct in its family's file and a row in the tables below. Compiler errors then point to the
+//! remaining places.
 
 mod body;
 mod counters;
@@ -39,17 +39,17 @@ use self::transaction::TAG as TRANSACTION;
 use crate::types::Error;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
 
-/// What a command answers, for those who must know beforehand how much that can be.
+/// What a command returns, so that the size of its reply can be bounded in advance.
 enum Answers {
-    /// The value of its key.
+    /// The value of the command's key.
     Value,
-    /// A few bytes; or values of several keys, bounded by its own rules.
+    /// A few bytes; or values of several keys, which the command bounds itself.
     Outcome,
 }
 
-/// Each line is a command: its name, what it carries, its tag in the log, what it answers; `or` a second tag
-/// under which a time to live for a key that it makes comes first. Tags are append only: what was written
-/// once must be read for ever.
+/// Declares an enum of commands. A row is `Variant(Struct) = tag, Returns;`. With `tag or second_tag`, the second tag
+/// is written when the struct's `new_ttl_ms` is set, and that time to live precedes the fields. Tags are append only:
+/// every log entry ever written must stay readable.
 macro_rules! commands {
     (
         $(#[$enum_doc:meta])*
@@ -68,7 +68,7 @@ macro_rules! commands {
         }
 
         impl $enum {
-            /// Which operation it is, for metrics and spans.
+            /// The kind of operation, for metrics and spans.
             pub fn kind(&self) -> OperationKind {
                 match self {
                     $($enum::$name(_) => OperationKind::$name,)+
@@ -76,12 +76,12 @@ macro_rules! commands {
                 }
             }
 
-            /// Its name in metrics and logs.
+            /// The name in metrics and logs.
             pub fn name(&self) -> &'static str {
                 self.kind().name()
             }
 
-            /// The key it works on, the first if there are two; `None` if it is not about one key.
+            /// The key, or the first of two; `None` if the command has no key of its own.
             pub fn key(&self) -> Option<&Bytes> {
                 match self {
                     $($enum::$name(body) => body.key(),)+
@@ -89,7 +89,7 @@ macro_rules! commands {
                 }
             }
 
-            /// The other key it works on, of the same shard; `None` for what is about one key.
+            /// The second key, which belongs to the same shard.
             pub fn target(&self) -> Option<&Bytes> {
                 match self {
                     $($enum::$name(body) => body.target(),)+
@@ -97,7 +97,7 @@ macro_rules! commands {
                 }
             }
 
-            /// The key whose value it answers, if it does (a transaction's are its steps').
+            /// The key whose value is returned, if any. For a transaction, ask its steps.
             pub fn shown_key(&self) -> Option<&Bytes> {
                 let answers = match self {
                     $($enum::$name(_) => Answers::$answers,)+
@@ -109,7 +109,7 @@ macro_rules! commands {
                 }
             }
 
-            /// Bytes of keys and value, or of what else has a length of its own.
+            /// Bytes of the keys, the value and other variable-length fields.
             pub fn payload_bytes(&self) -> usize {
                 match self {
                     $($enum::$name(body) => body.payload_bytes(),)+
@@ -125,10 +125,10 @@ macro_rules! commands {
                 }
             }
 
-            /// Appends it.
+            /// Appends the tag and the fields.
             ///
             /// # Panics
-            /// If it is past a limit: it could be logged and never read again.
+            /// If a field exceeds its limit: it could be logged but never decoded.
             pub fn encode(&self, out: &mut BytesMut) {
                 match self {
                     $($enum::$name(body) => {
@@ -147,7 +147,7 @@ macro_rules! commands {
             /// Reads what `encode` wrote; keys and values share the input's buffer.
             ///
             /// # Errors
-            /// If the bytes are none of its, or past a limit.
+            /// If the input is malformed, or a field exceeds its limit.
             pub fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
                 Ok(match get_u8(input, $what)? {
                     $($tag => $enum::$name(Body::decode(input)?),)+
@@ -160,7 +160,7 @@ macro_rules! commands {
                 })
             }
 
-            /// Its own limits; those of its keys aside.
+            /// Checks all limits except those of the keys.
             fn check_body(&self, limits: &Limits) -> Result<(), Error> {
                 match self {
                     $($enum::$name(body) => body.check(limits),)+
@@ -168,7 +168,7 @@ macro_rules! commands {
                 }
             }
 
-            /// Writes into it what the log is to know of this node's settings.
+            /// Copies this node's settings into the command before it is proposed.
             pub fn stamp(&mut self, limits: &Limits, cache: &CacheSettings) {
                 match self {
                     $($enum::$name(body) => body.stamp(limits, cache),)+
@@ -180,7 +180,7 @@ macro_rules! commands {
 }
 
 commands! {
-    /// What a write does.
+    /// A write.
     Command, "command" {
         /// Set a key.
         Set(Set) = 1, Outcome;
@@ -188,41 +188,41 @@ commands! {
         Delete(Delete) = 2, Outcome;
         /// Change the byte limit of the group; the only way it ever changes.
         SetLimit(SetLimit) = 4, Outcome;
-        /// Set a key and answer the value it had.
+        /// Set a key and return its old value.
         GetSet(Set) = 5, Value;
-        /// Delete a key and answer the value it had.
+        /// Delete a key and return its old value.
         GetDelete(Delete) = 6, Value;
-        /// Change when a key ends, or with `Expiry::Keep` only make it the most recent one.
+        /// Change when a key expires. With `Expiry::Keep`, only mark it as recently used.
         Expire(Expire) = 7, Outcome;
-        /// The same, and answer the value.
+        /// Like `Expire`, and return the value.
         GetExpire(Expire) = 8, Value;
-        /// Add to a whole number.
+        /// Add to an integer.
         Increment(Increment) = 9 or 26, Outcome;
         /// Add to a decimal number.
         IncrementFloat(IncrementFloat) = 10 or 27, Outcome;
-        /// Put bytes behind a value.
+        /// Append to a value.
         Append(Append) = 11 or 28, Outcome;
-        /// Put bytes over a part of a value.
+        /// Overwrite part of a value.
         SetRange(SetRange) = 12 or 29, Outcome;
-        /// Several operations as one.
+        /// Apply several operations atomically.
         Transaction(Transaction) = TRANSACTION, Outcome;
-        /// Take a lock.
+        /// Acquire a lock.
         Lock(Lock) = 15, Outcome;
-        /// Hold a lock for longer.
+        /// Extend a lock.
         Renew(Renew) = 16, Outcome;
-        /// Give a lock back.
+        /// Release a lock.
         Unlock(Unlock) = 17, Outcome;
-        /// Set a key that its caller was asked to fill.
+        /// Set a key with a fill token.
         Fill(Fill) = 18, Outcome;
         /// Copy a key to another one, with its deadline.
         Copy(CopyKey) = 24, Outcome;
-        /// The same, and the first one is gone.
+        /// Like `Copy`, and delete the source.
         Rename(CopyKey) = 25, Outcome;
         /// Remove every key of some slots.
         Flush(Flush) = 14, Outcome;
         /// A step of a migration of slots.
         Migrate(Migrate) = 30, Outcome;
-        /// Give higher versions from now on.
+        /// Raise the group's version counter.
         RaiseVersions(RaiseVersions) = 31, Outcome;
     }
     alone {
@@ -232,23 +232,23 @@ commands! {
 }
 
 commands! {
-    /// One read of a shard. Reads never enter the log, but for those inside a transaction.
+    /// One read of a shard. Reads enter the log only as steps of a transaction.
     Query, "query" {
         /// The value of a key.
         Get(Get) = 1, Value;
-        /// All but the value: whether the key exists, its length, version and deadline.
+        /// A key's metadata: whether it exists, its length, version and deadline.
         Inspect(Inspect) = 2, Outcome;
         /// A part of the value.
         GetRange(GetRange) = 3, Value;
         /// Some keys of the group, in the order of their positions.
         Scan(Scan) = 4, Outcome;
-        /// How many keys are alive.
+        /// The number of live keys.
         Size(Size) = 5, Outcome;
     }
 }
 
 impl Command {
-    /// Refuses what a client may not ask for.
+    /// Validates a client's command.
     ///
     /// # Errors
     /// `InvalidArgument` with the field and its limit.
@@ -261,7 +261,7 @@ impl Command {
         self.check_body(limits)
     }
 
-    /// Whether a shard may hold more for it afterwards.
+    /// Whether the command may increase the shard's size.
     pub fn may_add(&self) -> bool {
         match self {
             Command::Delete(_)
@@ -293,7 +293,7 @@ impl Command {
         }
     }
 
-    /// How many versions it may give: its share of the positions of a batch, at least 1.
+    /// How many versions the command may assign, at least 1. It takes as many positions in a batch.
     pub fn positions(&self) -> usize {
         match self {
             Command::Transaction(transaction) => transaction.steps.len().max(1),
@@ -303,7 +303,7 @@ impl Command {
 }
 
 impl Query {
-    /// Refuses what a client may not ask for.
+    /// Validates a client's query.
     ///
     /// # Errors
     /// `InvalidArgument` with the field and its limit.
@@ -315,15 +315,14 @@ impl Query {
 
 macro_rules! kinds {
     ($($kind:ident = $name:literal,)+) => {
-        /// Which operation it is, as metrics and spans name it.
+        /// The kind of an operation, as metrics and spans name it.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum OperationKind { $(#[doc = concat!("`", $name, "`.")] $kind),+ }
 
         impl OperationKind {
-            /// Every one, in the order of `as usize`.
+            /// All kinds, in the order of `as usize`.
             pub const ALL: &[OperationKind] = &[$(OperationKind::$kind),+];
 
-            /// Its name.
             pub fn name(self) -> &'static str {
                 match self {
                     $(OperationKind::$kind => $name,)+
@@ -366,7 +365,7 @@ kinds! {
 }
 
 impl OperationKind {
-    /// Whether a client can ask for it; the rest only nodes put into the log.
+    /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_of_clients(self) -> bool {
         use OperationKind::{Migrate, RaiseVersions, SetLimit, Tick};
         !matches!(self, Tick | SetLimit | Migrate | RaiseVersions)

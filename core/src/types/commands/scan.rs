@@ -1,4 +1,4 @@
-//! What is about many keys: walk over them, count them.
+//! Queries on many keys: scan and count.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -8,32 +8,30 @@ use crate::types::limits::PATTERN_BYTES_MAX;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
 use crate::types::{Error, Slot, SlotSet};
 
-/// A stretch of a walk over a group's keys, in the order of their positions. A key's position is its
-/// slot (14 bits) and the highest 18 bits of its seeded hash: the same on every replica of the group,
-/// and in whichever group the key lives.
+/// One page of a scan over a group's keys, in the order of their positions. A key's position is its slot (14 bits)
+/// followed by the highest 18 bits of its seeded hash. It is the same on every replica and in every group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scan {
-    /// Position to begin at.
+    /// First position, inclusive.
     pub first: u32,
-    /// Last position that belongs to the walk.
+    /// Last position, inclusive.
     pub last: u32,
-    /// Slots that belong to it. Not answered unless the group owns all of them.
+    /// The slots to scan. Refused unless the group owns all of them.
     pub slots: SlotSet,
-    /// Keys to look at; more only if several share the last position.
+    /// Keys to examine; exceeded only if several share the last position.
     pub keys_max: u32,
-    /// Glob pattern keys must match (`core::glob`), at most `PATTERN_BYTES_MAX` bytes.
+    /// Glob pattern that keys must match (`shard::glob`), at most `PATTERN_BYTES_MAX` bytes.
     pub pattern: Option<Bytes>,
 }
 
-/// Count the keys that are alive.
+/// Count the live keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Size {
-    /// In these slots. Not answered unless the group owns all of them.
+    /// Refused unless the group owns all of these slots.
     pub slots: SlotSet,
 }
 
 impl Size {
-    /// Of one slot.
     pub fn of_slot(slot: Slot) -> Self {
         Size { slots: [slot].into_iter().collect() }
     }
@@ -106,7 +104,7 @@ impl Body for Size {
         None
     }
 
-    /// A client asks for one slot, or all shards at once (`service::Operation::Size`).
+    /// A client asks for one slot, or for all shards at once (`service::api::Operation::Size`).
     fn check(&self, _limits: &Limits) -> Result<(), Error> {
         match self.slots.len() {
             1 => Ok(()),

@@ -1,4 +1,4 @@
-//! Values as a whole or in part: get, set, append, and ranges of them.
+//! String commands: get, set, append, and ranges of a value.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -10,15 +10,13 @@ use crate::types::wire::{self, get_u64, get_varint, put_varint};
 /// Read the value of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Get {
-    /// The key.
     pub key: Bytes,
 }
 
-/// Read a part of a value. Positions count from 0, or from the end if negative (-1 is the last byte);
-/// both ends belong to it; what lies outside is left out (`GETRANGE` of Redis).
+/// Read part of a value, like `GETRANGE` in Redis. Offsets count from 0, or from the end if negative (-1 is the last
+/// byte). The range is inclusive, and is clipped to the value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GetRange {
-    /// The key.
     pub key: Bytes,
     /// First byte.
     pub start: i64,
@@ -31,38 +29,33 @@ pub struct GetRange {
 pub struct Set {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// The value.
     pub value: Value,
-    /// When it ends.
     pub expiry: Expiry,
-    /// What must hold at apply.
     pub condition: Condition,
 }
 
-/// Put bytes behind a value; an absent key is set to them. The deadline stays.
+/// Append to a value; an absent key is created. Keeps the deadline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// What to append. The value stays text only if both are.
+    /// The result is text only if both the old value and this one are.
     pub value: Value,
-    /// Time to live of the key if it is made, milliseconds: `cache.default_ttl` of the node that takes the
-    /// request.
+    /// Time to live if the key is created, milliseconds: `cache.default_ttl` of the node that receives the request.
     pub new_ttl_ms: Option<u64>,
 }
 
-/// Put bytes over a part of a value, which grows with zero bytes where it is too short; an absent
-/// key is an empty value. Nothing to put changes nothing. The deadline stays.
+/// Overwrite part of a value, padding it with zero bytes if it is too short. An absent key counts as empty. An empty
+/// `value` changes nothing. Keeps the deadline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetRange {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// Where the bytes begin.
+    /// In bytes from the start of the value.
     pub offset: u64,
-    /// What to put there. The value stays text only if both are and the result is UTF-8.
+    /// The result is text only if both the old value and this one are, and it is valid UTF-8.
     pub value: Value,
-    /// Time to live of the key if it is made, milliseconds: `cache.default_ttl` of the node that takes the
-    /// request.
+    /// Time to live if the key is created, milliseconds: `cache.default_ttl` of the node that receives the request.
     pub new_ttl_ms: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Several operations of one shard as one.
+//! Transactions: several operations on one shard, applied atomically.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -12,34 +12,30 @@ use crate::types::{Error, Version};
 /// Tag of a transaction among the commands.
 pub(super) const TAG: u8 = 13;
 
-/// Operations that are applied together, in order, with nothing between them, if every watched key
-/// is as it was. All keys belong to one shard. An operation that is refused or whose condition does
-/// not hold changes nothing and says so in its own reply; the others take effect all the same (as
-/// `EXEC` of Redis has it): what must hold for all stands in `watches`.
+/// Operations that are applied in order and without interleaving, if every watch holds. All keys belong to one shard. A
+/// step that is refused, or whose condition fails, changes nothing and reports that in its own reply. The other steps
+/// still take effect, as with `EXEC` in Redis. Conditions on the whole transaction go in `watches`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Transaction {
-    /// What must hold when it is applied.
+    /// Checked at apply, before the first step.
     pub watches: Vec<Watch>,
-    /// What to do. Invariant: each is about one key (`TransactionStep::key`), at most
-    /// `TRANSACTION_OPERATIONS_MAX`.
+    /// Invariant: at most `TRANSACTION_OPERATIONS_MAX`, and each has a key (`TransactionStep::key`).
     pub steps: Vec<TransactionStep>,
 }
 
-/// A key of which something must hold.
+/// A precondition of a transaction on one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Watch {
-    /// The key.
     pub key: Bytes,
-    /// What must hold. Of a lock only its version and its absence can be asked: with any other condition,
-    /// also with `Always`, its key is of the wrong kind.
+    /// A lock can only be watched for its version or its absence. Any other condition, even `Always`, fails with
+    /// `WrongKind`.
     pub condition: Condition,
-    /// Of a key that must be absent: since the state that has this version (`Freshness::version`).
-    /// `None`: only now.
+    /// With `IfAbsent`: the key must have been absent ever since the state with this version (`Freshness::version`).
+    /// With `None` it must only be absent now.
     pub since: Option<Version>,
 }
 
-/// One operation of a transaction. It has no consistency of its own, and no right to fill is given
-/// within one.
+/// One operation of a transaction. It has no consistency level of its own, and is never given a fill token.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TransactionStep {
     /// A write of one key.
@@ -49,27 +45,26 @@ pub enum TransactionStep {
 }
 
 impl Watch {
-    /// A key of which this must hold.
     pub fn new(key: Bytes, condition: Condition) -> Self {
         Watch { key, condition, since: None }
     }
 
-    /// A key that must have this version, or be absent whatever happened to it before.
+    /// The key must have this version or, with `None`, be absent now.
     pub fn of(key: Bytes, version: Option<Version>) -> Self {
         Watch::new(key, version.map_or(Condition::IfAbsent, Condition::IfVersion))
     }
 
-    /// A key that must have been absent since the state of this version.
+    /// The key must have been absent ever since the state with this version.
     pub fn absent_since(key: Bytes, since: Version) -> Self {
         Watch { key, condition: Condition::IfAbsent, since: Some(since) }
     }
 
-    /// Bytes of the key and of the value it must have.
+    /// Bytes of the key and of the condition's value.
     pub fn payload_bytes(&self) -> usize {
         self.key.len() + self.condition.value_bytes()
     }
 
-    /// Refuses what a client may not ask for.
+    /// Validates a client's watch.
     ///
     /// # Errors
     /// `InvalidArgument` with the field and its limit.
@@ -104,7 +99,7 @@ impl Watch {
             1 => Watch::of(key, Some(Version(get_varint(input, "version")?))),
             2 => Watch::absent_since(key, Version(get_varint(input, "version")?)),
             3 => match Condition::decode(input)? {
-                // They have tags of their own: one watch has one encoding.
+                // These conditions have their own tags: a watch has exactly one encoding.
                 Condition::IfAbsent | Condition::IfVersion(_) => {
                     return Err(wire::Error::Malformed { what: "watch" });
                 }
@@ -116,7 +111,7 @@ impl Watch {
 }
 
 impl TransactionStep {
-    /// The key it works on, the first if there are two; `None` for what may not stand in a transaction.
+    /// The key, or the first of two; `None` for a command that is not allowed in a transaction.
     pub fn key(&self) -> Option<&Bytes> {
         match self {
             TransactionStep::Write(command) => command.key(),
@@ -124,7 +119,7 @@ impl TransactionStep {
         }
     }
 
-    /// The other key it works on, if there are two.
+    /// The second key, if there is one.
     pub fn target(&self) -> Option<&Bytes> {
         match self {
             TransactionStep::Write(command) => command.target(),
@@ -140,12 +135,12 @@ impl TransactionStep {
         }
     }
 
-    /// Whether a shard may hold more for it afterwards.
+    /// Whether the step may increase the shard's size.
     pub fn may_add(&self) -> bool {
         matches!(self, TransactionStep::Write(command) if command.may_add())
     }
 
-    /// The key whose value it answers, if it does.
+    /// The key whose value is returned, if any.
     pub fn shown_key(&self) -> Option<&Bytes> {
         match self {
             TransactionStep::Write(command) => command.shown_key(),
@@ -176,8 +171,8 @@ impl TransactionStep {
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let step = match get_u8(input, "step")? {
-            // Told by its tag, before anything of it is read: bytes from a peer must not decide how deep
-            // the stack becomes.
+            // Refuse a nested transaction by its tag, before decoding it: a peer's input must not control the recursion
+            // depth.
             1 if input.first() == Some(&TAG) => {
                 return Err(wire::Error::Tag { what: "command", tag: u64::from(TAG) });
             }
