@@ -220,9 +220,7 @@ pub enum ClusterReply {
         incarnation: u64,
     },
     /// The cluster was formed with another id.
-    OtherCluster {
-        cluster_id: u128,
-    },
+    OtherCluster { cluster_id: u128 },
     /// The command breaks a limit.
     Invalid {
         /// Field and limit.
@@ -231,13 +229,13 @@ pub enum ClusterReply {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-struct Settings {
+struct FormationSettings {
     founders: Vec<Founder>,
     seed: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-struct State {
+struct ClusterState {
     /// Index of the last command. Invariant: only grows.
     applied: u64,
     table: RoutingTable,
@@ -251,13 +249,13 @@ struct State {
     incarnations: BTreeMap<NodeId, u64>,
     /// Stores that were replaced, oldest first: they never register again.
     retired_stores: VecDeque<u128>,
-    settings: Settings,
+    settings: FormationSettings,
     /// Wall time of the leader that proposed the last command, milliseconds since 1970. For display only: no decision
     /// depends on it.
     unix_ms: u64,
 }
 
-impl State {
+impl ClusterState {
     /// Seed of the key hash. All groups share it, so a key has the same position in every group. It is drawn at random
     /// when the cluster forms, because an attacker can construct xxh3 collisions.
     fn hash_seed(&self) -> u64 {
@@ -276,7 +274,7 @@ impl State {
 /// The controller's state machine.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClusterMachine {
-    state: State,
+    state: ClusterState,
     /// `state.table` as last published. Invariant: equal to it between calls.
     published: Arc<RoutingTable>,
 }
@@ -354,7 +352,7 @@ impl ClusterMachine {
             reads: form.reads,
             on_majority_loss: form.on_majority_loss,
         };
-        self.state.settings = Settings { founders: form.founders, seed: form.seed };
+        self.state.settings = FormationSettings { founders: form.founders, seed: form.seed };
         None
     }
 
@@ -389,15 +387,15 @@ impl ClusterMachine {
             Some(_) | None => {}
         }
         if let Some(replaced) = replaced {
-            self.give_up_store(node, replaced);
+            self.retire_store(node, replaced);
         }
         self.state.incarnations.insert(node, incarnation);
         self.state.table.nodes.insert(node, info);
-        self.state.table.heard_of(node);
+        self.state.table.mark_reachable(node);
         if !lost.is_empty() && taken_out(Safeguard::LostReplicaIds) {
-            self.lose(&self.placed_on(node));
+            self.mark_lost(&self.placed_on(node));
         }
-        self.lose(&lost);
+        self.mark_lost(&lost);
         None
     }
 
@@ -420,7 +418,7 @@ impl ClusterMachine {
             let placement = ShardPlacement::new(Generation(1), formed.bytes_max, seed, replicas);
             let slots = self.state.table.owned_by(shard);
             let genesis = Genesis { slots, ..Genesis::default() };
-            self.state.table.shards.insert(shard, placement.begins(genesis));
+            self.state.table.shards.insert(shard, placement.with_genesis(genesis));
         }
     }
 
@@ -442,7 +440,7 @@ impl ClusterMachine {
         if *format != SNAPSHOT_FORMAT {
             return Err(wire::Error::Tag { what: WHAT, tag: u64::from(*format) });
         }
-        match postcard::take_from_bytes::<State>(state) {
+        match postcard::take_from_bytes::<ClusterState>(state) {
             Ok((state, [])) if state.table.is_consistent() => {
                 Ok(ClusterMachine { published: Arc::new(state.table.clone()), state })
             }

@@ -20,37 +20,37 @@ pub type Sites = BTreeMap<NodeId, Site>;
 
 /// The replicas of a node relative to its weight.
 #[derive(Clone, Copy, Debug)]
-struct Load {
+struct NodeLoad {
     /// `2 * replicas - 1`: what the last replica adds to the sum of squares.
     held: u64,
     weight: u64,
 }
 
-impl Ord for Load {
+impl Ord for NodeLoad {
     fn cmp(&self, other: &Self) -> Ordering {
         (self.held * other.weight).cmp(&(other.held * self.weight))
     }
 }
 
-impl PartialEq for Load {
+impl PartialEq for NodeLoad {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Load {}
+impl Eq for NodeLoad {}
 
-impl PartialOrd for Load {
+impl PartialOrd for NodeLoad {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Load {
+impl NodeLoad {
     /// Of a node that holds `replicas`, the last of which is the one in question.
     fn of(sites: &Sites, node: NodeId, replicas: usize) -> Self {
         let weight = sites.get(&node).map_or(1, |site| site.weight.max(1));
-        Load { held: (2 * replicas as u64).saturating_sub(1), weight: weight.into() }
+        NodeLoad { held: (2 * replicas as u64).saturating_sub(1), weight: weight.into() }
     }
 }
 
@@ -107,12 +107,12 @@ pub fn misplaced<'a>(
     for (shard, nodes) in placed.enumerate().filter_map(|(at, nodes)| nodes.map(|n| (at, n))) {
         for (replica, from) in nodes.iter().enumerate() {
             let others: Vec<NodeId> = nodes.iter().copied().filter(|node| node != from).collect();
-            let Some(to) = next_of(sites, held, &others, Some(*from)) else { continue };
+            let Some(to) = best_node(sites, held, &others, Some(*from)) else { continue };
             let crowded = |node: NodeId| in_zone_of(sites, &others, node);
             let gain = crowded(*from).checked_sub(crowded(to));
             let may_stay = sites.contains_key(from);
-            let load = Load::of(sites, *from, holds(*from));
-            let evens = gain == Some(0) && load > Load::of(sites, to, holds(to) + 1);
+            let load = NodeLoad::of(sites, *from, holds(*from));
+            let evens = gain == Some(0) && load > NodeLoad::of(sites, to, holds(to) + 1);
             if may_stay && !evens && gain.is_none_or(|gain| gain == 0) {
                 continue;
             }
@@ -127,7 +127,7 @@ pub fn misplaced<'a>(
 
 /// The best node for one more replica of a shard that `others` already hold: the least loaded node in the zone with the
 /// fewest of them, excluding `never`.
-pub fn next_of(
+pub fn best_node(
     sites: &Sites,
     held: &BTreeMap<NodeId, usize>,
     others: &[NodeId],
@@ -135,7 +135,7 @@ pub fn next_of(
 ) -> Option<NodeId> {
     let free = sites.keys().filter(|node| !others.contains(node) && never != Some(**node));
     free.copied().min_by_key(|node| {
-        let load = Load::of(sites, *node, held.get(node).copied().unwrap_or(0) + 1);
+        let load = NodeLoad::of(sites, *node, held.get(node).copied().unwrap_or(0) + 1);
         (in_zone_of(sites, others, *node), load, *node)
     })
 }
@@ -151,7 +151,7 @@ fn in_zone_of(sites: &Sites, others: &[NodeId], node: NodeId) -> usize {
 fn choose(sites: &Sites, held: &BTreeMap<NodeId, usize>, factor: usize) -> Vec<NodeId> {
     let mut chosen: Vec<NodeId> = Vec::with_capacity(factor);
     while chosen.len() < factor {
-        match next_of(sites, held, &chosen, None) {
+        match best_node(sites, held, &chosen, None) {
             Some(node) => chosen.push(node),
             None => break,
         }
@@ -173,11 +173,11 @@ fn prefer_leaders(placed: &mut [Vec<NodeId>]) {
             *leads.entry(nodes[0]).or_default() += 1;
         }
     }
-    level_leaders(placed);
+    balance_leaders(placed);
 }
 
 /// Spreads the preferred leaders as evenly as the replicas allow. Changes nothing if they are already even.
-pub fn level_leaders(placed: &mut [Vec<NodeId>]) {
+pub fn balance_leaders(placed: &mut [Vec<NodeId>]) {
     let mut leads: BTreeMap<NodeId, usize> = BTreeMap::new();
     for node in placed.iter().flatten() {
         leads.entry(*node).or_default();
@@ -185,7 +185,7 @@ pub fn level_leaders(placed: &mut [Vec<NodeId>]) {
     for nodes in placed.iter().filter(|nodes| !nodes.is_empty()) {
         *leads.entry(nodes[0]).or_default() += 1;
     }
-    while let Some(path) = relief(placed, &leads) {
+    while let Some(path) = leader_shift(placed, &leads) {
         for (shard, to) in path {
             let from = placed[shard][0];
             let at = placed[shard].iter().position(|node| *node == to);
@@ -198,7 +198,10 @@ pub fn level_leaders(placed: &mut [Vec<NodeId>]) {
 
 /// A chain of leader changes, as (shard, new leader), that shifts one leadership from a node with more to a node with
 /// at least two fewer. Prefers the last shards: new ones serve no clients yet.
-fn relief(placed: &[Vec<NodeId>], leads: &BTreeMap<NodeId, usize>) -> Option<Vec<(usize, NodeId)>> {
+fn leader_shift(
+    placed: &[Vec<NodeId>],
+    leads: &BTreeMap<NodeId, usize>,
+) -> Option<Vec<(usize, NodeId)>> {
     let count = |node: NodeId| leads.get(&node).copied().unwrap_or(0);
     for start in leads.keys().copied() {
         let mut came_from: BTreeMap<NodeId, Option<(NodeId, usize)>> =
@@ -333,7 +336,7 @@ mod tests {
             prop_assert!(changed.clone().all(|(_, to)| *to == new));
             prop_assert_eq!(changed.count(), moved);
             prop_assert!(spread(placed.iter().flatten().copied(), &zones) <= 1);
-            level_leaders(&mut placed);
+            balance_leaders(&mut placed);
             prop_assert!(spread(placed.iter().map(|nodes| nodes[0]), &zones) <= 1);
         }
 

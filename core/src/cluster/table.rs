@@ -269,7 +269,7 @@ impl ShardPlacement {
     }
 
     /// Sets the initial state.
-    pub fn begins(self, genesis: Genesis) -> Self {
+    pub fn with_genesis(self, genesis: Genesis) -> Self {
         let version_epoch = genesis.version_epoch;
         ShardPlacement { genesis, version_epoch, ..self }
     }
@@ -400,11 +400,11 @@ impl RoutingTable {
 
     /// Whether a node may keep its replicas, and get successors for those that it lost.
     pub fn keeps_replicas(&self, node: NodeId) -> bool {
-        self.answers(node) && !self.draining.contains(&node)
+        self.is_reachable(node) && !self.draining.contains(&node)
     }
 
     /// Whether a node has a store and is not known to be silent.
-    pub fn answers(&self, node: NodeId) -> bool {
+    pub fn is_reachable(&self, node: NodeId) -> bool {
         let has_store = self.nodes.get(&node).is_some_and(|info| info.store_id != NO_STORE);
         has_store && !self.silent.contains(&node)
     }

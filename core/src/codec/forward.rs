@@ -48,10 +48,7 @@ pub enum Operations {
     /// Writes, in order.
     Writes(Vec<Write>),
     /// Reads of one consistency.
-    Reads {
-        consistency: Consistency,
-        queries: Vec<Query>,
-    },
+    Reads { consistency: Consistency, queries: Vec<Query> },
     /// May block until another caller's fill ends, so it has a frame to itself.
     Lease(GetOrFill),
 }

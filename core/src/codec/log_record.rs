@@ -25,10 +25,10 @@ const BATCH_FORMAT: u8 = 2;
 /// First byte of encoded writes.
 const WRITES_FORMAT: u8 = 1;
 
-const CLOCK_OFF_UNKNOWN: u8 = 1;
-const CLOCK_OFF: u8 = 2;
+const CLOCK_OFFSET_UNKNOWN: u8 = 1;
+const CLOCK_OFFSET: u8 = 2;
 const CLOCK_COUNTED: u8 = 4;
-const CLOCK: u8 = CLOCK_OFF_UNKNOWN | CLOCK_OFF | CLOCK_COUNTED;
+const CLOCK: u8 = CLOCK_OFFSET_UNKNOWN | CLOCK_OFFSET | CLOCK_COUNTED;
 
 const FLAG_REQUEST_ID: u8 = 1;
 const FLAG_CALLER: u8 = 2;
@@ -88,10 +88,10 @@ pub fn decode_batch(mut bytes: Bytes) -> Result<Batch, Error> {
 }
 
 fn put_clock(out: &mut BytesMut, clock: &ClockUpdate) {
-    let flag = |says: bool, flag: u8| if says { flag } else { 0 };
+    let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
     out.put_u8(
-        flag(clock.wall_offset_unknown, CLOCK_OFF_UNKNOWN)
-            | flag(clock.wall_offset_ms.is_some(), CLOCK_OFF)
+        flag(clock.wall_offset_unknown, CLOCK_OFFSET_UNKNOWN)
+            | flag(clock.wall_offset_ms.is_some(), CLOCK_OFFSET)
             | flag(clock.counted_ms.is_some(), CLOCK_COUNTED),
     );
     if let Some(wall_offset_ms) = clock.wall_offset_ms {
@@ -107,7 +107,7 @@ fn get_clock(input: &mut Bytes) -> Result<ClockUpdate, Error> {
     if flags & !CLOCK != 0 {
         return Err(Error::Tag { what: "clock", tag: flags.into() });
     }
-    let wall_offset_ms = match flags & CLOCK_OFF {
+    let wall_offset_ms = match flags & CLOCK_OFFSET {
         0 => None,
         _ => Some(get_u64(input, "clock offset")?.cast_signed()),
     };
@@ -116,7 +116,7 @@ fn get_clock(input: &mut Bytes) -> Result<ClockUpdate, Error> {
         _ => Some(get_varint(input, "counted log time")?),
     };
     Ok(ClockUpdate {
-        wall_offset_unknown: flags & CLOCK_OFF_UNKNOWN != 0,
+        wall_offset_unknown: flags & CLOCK_OFFSET_UNKNOWN != 0,
         wall_offset_ms,
         counted_ms,
     })
@@ -182,12 +182,12 @@ fn get_writes(input: &mut Bytes) -> Result<Vec<Write>, Error> {
 fn put_write(out: &mut BytesMut, write: &Write) {
     match &write.request_id {
         None => out.put_u8(0),
-        Some(idempotency_key) => put_once(out, idempotency_key),
+        Some(idempotency_key) => put_idempotency_key(out, idempotency_key),
     }
     write.command.encode(out);
 }
 
-fn put_once(out: &mut BytesMut, idempotency_key: &IdempotencyKey) {
+fn put_idempotency_key(out: &mut BytesMut, idempotency_key: &IdempotencyKey) {
     let mut flags = FLAG_REQUEST_ID;
     if idempotency_key.origin == Origin::Caller {
         flags |= FLAG_CALLER;
@@ -215,12 +215,12 @@ fn get_write(input: &mut Bytes) -> Result<Write, Error> {
         flags if flags & FLAG_REQUEST_ID == 0 || flags & !FLAGS != 0 => {
             return Err(Error::Tag { what: "write flags", tag: u64::from(flags) });
         }
-        flags => Some(get_once(flags, input)?),
+        flags => Some(get_idempotency_key(flags, input)?),
     };
     Ok(Write { request_id, command: Command::decode(input)? })
 }
 
-fn get_once(flags: u8, input: &mut Bytes) -> Result<IdempotencyKey, Error> {
+fn get_idempotency_key(flags: u8, input: &mut Bytes) -> Result<IdempotencyKey, Error> {
     if input.remaining() < 16 {
         return Err(Error::Short { what: "session" });
     }

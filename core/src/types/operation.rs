@@ -14,10 +14,7 @@ pub enum ShardOp {
     /// Goes through the log. The service assigns its request id.
     Write(Write),
     /// Changes nothing.
-    Read {
-        query: Query,
-        consistency: Consistency,
-    },
+    Read { query: Query, consistency: Consistency },
     /// Read a key, or get a token to fill it (`Command::Fill`). May block until another caller's fill ends.
     GetOrFill(GetOrFill),
 }

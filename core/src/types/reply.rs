@@ -203,9 +203,7 @@ pub enum Refusal {
     /// The key holds a lock where a value was expected, or the reverse.
     WrongKind,
     /// The group has reached its limit on the number or the bytes of locks.
-    Locks {
-        limit: u64,
-    },
+    Locks { limit: u64 },
     /// The key has changed since the fill token was issued.
     OutdatedToken,
     /// The expiry is a wall time, and the group does not know the wall time.

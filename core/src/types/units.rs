@@ -51,12 +51,12 @@ fn millis_of(unit: &str) -> Option<u64> {
 }
 
 /// A decimal number and the letters after it.
-struct Term<'a> {
+struct Quantity<'a> {
     number: &'a str,
     unit: &'a str,
 }
 
-impl<'a> Term<'a> {
+impl<'a> Quantity<'a> {
     /// The first term of `text`, and the rest. `None` unless `text` starts with a number.
     fn split(text: &'a str) -> Option<(Self, &'a str)> {
         let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -65,16 +65,17 @@ impl<'a> Term<'a> {
         let end = rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len());
         let (unit, rest) = rest.split_at(end);
         let points = number.matches('.').count();
-        (points <= 1 && number.len() > points).then_some((Term { number, unit }, rest.trim_start()))
+        (points <= 1 && number.len() > points)
+            .then_some((Quantity { number, unit }, rest.trim_start()))
     }
 
-    /// The number times `worth`, rounded up, and whether that is exact. No float: `1.1s` is 1,100 ms.
-    fn times(&self, worth: u64) -> Result<(u64, bool), String> {
+    /// The number times `factor`, rounded up, and whether that is exact. No float: `1.1s` is 1,100 ms.
+    fn times(&self, factor: u64) -> Result<(u64, bool), String> {
         let (whole, fraction) = self.number.split_once('.').unwrap_or((self.number, ""));
         let product = || {
             let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
             let scale = 10u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-            let scaled = digits.checked_mul(u128::from(worth))?;
+            let scaled = digits.checked_mul(u128::from(factor))?;
             Some((u64::try_from(scaled.div_ceil(scale)).ok()?, scaled.is_multiple_of(scale)))
         };
         product().ok_or_else(|| TOO_LARGE.to_owned())
@@ -95,17 +96,19 @@ fn trimmed(text: &str) -> Result<&str, String> {
 }
 
 fn parse_bytes(text: &str) -> Result<u64, String> {
-    let Some((term, "")) = Term::split(trimmed(text)?) else { return Err(NO_SIZE.to_owned()) };
-    let number = term.number;
-    if term.unit == "m" {
+    let Some((quantity, "")) = Quantity::split(trimmed(text)?) else {
+        return Err(NO_SIZE.to_owned());
+    };
+    let number = quantity.number;
+    if quantity.unit == "m" {
         return Err(format!(
             "is ambiguous: m is a million bytes in Redis, a mebibyte in Docker and a thousandth in \
              Kubernetes; write \"{number}MiB\" or \"{number}M\""
         ));
     }
-    let worth = bytes_of(term.unit).ok_or(NO_SIZE)?;
-    match term.times(worth)? {
-        (_, false) if worth == 1 => Err("is not a whole number of bytes".to_owned()),
+    let factor = bytes_of(quantity.unit).ok_or(NO_SIZE)?;
+    match quantity.times(factor)? {
+        (_, false) if factor == 1 => Err("is not a whole number of bytes".to_owned()),
         // Kubernetes rounds 1.1Gi up as well.
         (bytes, _) => Ok(bytes),
     }
@@ -116,11 +119,11 @@ fn parse_millis(text: &str, bare_unit: Option<&str>) -> Result<u64, String> {
     let text = trimmed(text)?;
     let (mut rest, mut total, mut previous) = (text, 0u64, u64::MAX);
     loop {
-        let (term, after) = Term::split(rest).ok_or(NO_DURATION)?;
-        let number = term.number;
-        let unit = match term.unit {
+        let (quantity, after) = Quantity::split(rest).ok_or(NO_DURATION)?;
+        let number = quantity.number;
+        let unit = match quantity.unit {
             "" if number != text => return Err(NO_DURATION.to_owned()),
-            "" if term.times(1)?.0 == 0 => return Ok(0),
+            "" if quantity.times(1)?.0 == 0 => return Ok(0),
             "" => bare_unit.ok_or_else(|| format!("needs a unit, for example \"{number}s\""))?,
             "M" => {
                 let advice = format!("write \"{number}m\" for minutes, and months as days");
@@ -129,23 +132,23 @@ fn parse_millis(text: &str, bare_unit: Option<&str>) -> Result<u64, String> {
             unit => unit,
         };
         // Units must get smaller: `1s1s` and `30s1m` are typos.
-        let worth = millis_of(unit).filter(|worth| *worth < previous).ok_or(NO_DURATION)?;
-        let (millis, true) = term.times(worth)? else {
+        let factor = millis_of(unit).filter(|factor| *factor < previous).ok_or(NO_DURATION)?;
+        let (millis, true) = quantity.times(factor)? else {
             return Err("is not a whole number of milliseconds".to_owned());
         };
         total = total.checked_add(millis).ok_or(TOO_LARGE)?;
         if after.is_empty() {
             return Ok(total);
         }
-        (rest, previous) = (after, worth);
+        (rest, previous) = (after, factor);
     }
 }
 
 /// Prints the value in the largest unit that divides it.
 fn print(value: u64, units: &Units) -> String {
-    let whole = |(_, worth): &&(&str, u64)| value >= *worth && value.is_multiple_of(*worth);
-    let (name, worth) = units.iter().rev().find(whole).unwrap_or(&units[0]);
-    format!("{}{name}", value / worth)
+    let whole = |(_, factor): &&(&str, u64)| value >= *factor && value.is_multiple_of(*factor);
+    let (name, factor) = units.iter().rev().find(whole).unwrap_or(&units[0]);
+    format!("{}{name}", value / factor)
 }
 
 /// A serde visitor that parses a string with the given function.

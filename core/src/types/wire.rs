@@ -7,20 +7,13 @@ use bytes::{Buf, BufMut, Bytes};
 pub enum Error {
     /// Fewer bytes than a field needs.
     #[error("{what}: input ends early")]
-    Short {
-        what: &'static str,
-    },
+    Short { what: &'static str },
     /// An unknown tag.
     #[error("{what}: unknown tag {tag}")]
-    Tag {
-        what: &'static str,
-        tag: u64,
-    },
+    Tag { what: &'static str, tag: u64 },
     /// A number out of range, or bytes left over.
     #[error("{what}: malformed")]
-    Malformed {
-        what: &'static str,
-    },
+    Malformed { what: &'static str },
 }
 
 /// Appends `value` as LEB128.

@@ -141,7 +141,7 @@ pub struct Alarms {
 }
 
 /// One occurrence of an alarm's cause.
-struct News {
+struct AlarmEvent {
     kind: AlarmKind,
     shard: ShardId,
     generation_before: Generation,
@@ -184,7 +184,7 @@ impl Alarms {
         (generation_before, generation): (Generation, Generation),
         unix_ms: u64,
     ) {
-        self.tell(News {
+        self.record(AlarmEvent {
             kind: AlarmKind::MajorityLost,
             shard,
             generation_before,
@@ -194,29 +194,29 @@ impl Alarms {
         });
     }
 
-    fn tell(&mut self, news: News) {
+    fn record(&mut self, event: AlarmEvent) {
         let active = self.active.iter();
-        let known = active.clone().position(|a| a.kind == news.kind && a.shard == news.shard);
-        if known.is_some_and(|at| self.active[at].includes(&news)) {
+        let known = active.clone().position(|a| a.kind == event.kind && a.shard == event.shard);
+        if known.is_some_and(|at| self.active[at].includes(&event)) {
             return;
         }
         let mut alarm = known.map(|at| self.active.remove(at)).unwrap_or_else(|| Alarm {
             id: 0,
-            kind: news.kind,
-            shard: news.shard,
-            generation_before: news.generation_before,
-            generation: news.generation,
+            kind: event.kind,
+            shard: event.shard,
+            generation_before: event.generation_before,
+            generation: event.generation,
             replicas: Vec::new(),
-            first_unix_ms: news.unix_ms,
-            last_unix_ms: news.unix_ms,
+            first_unix_ms: event.unix_ms,
+            last_unix_ms: event.unix_ms,
             count: 0,
         });
         self.last_id += 1;
         alarm.id = self.last_id;
-        alarm.generation = news.generation;
-        alarm.last_unix_ms = news.unix_ms;
+        alarm.generation = event.generation;
+        alarm.last_unix_ms = event.unix_ms;
         alarm.count = alarm.count.saturating_add(1);
-        alarm.replicas.extend(news.replica);
+        alarm.replicas.extend(event.replica);
         alarm.replicas.sort_by_key(|replica| replica.replica);
         if alarm.replicas.len() > usize::from(SHARD_REPLICAS_MAX) {
             alarm.replicas.remove(0);
@@ -242,8 +242,8 @@ impl Alarms {
 
 impl Alarm {
     /// True if the event is already recorded. A replica older than every one in a full list counts as recorded.
-    fn includes(&self, news: &News) -> bool {
-        let Some(new) = news.replica else { return self.generation >= news.generation };
+    fn includes(&self, event: &AlarmEvent) -> bool {
+        let Some(new) = event.replica else { return self.generation >= event.generation };
         let full = self.replicas.len() >= usize::from(SHARD_REPLICAS_MAX);
         self.replicas.iter().any(|known| known.replica == new.replica)
             || full && self.replicas.iter().all(|known| known.replica > new.replica)
@@ -264,7 +264,7 @@ impl ClusterMachine {
             let problem = format!("shard: there is no shard {}", shard.0);
             return Some(ClusterReply::Invalid { problem });
         };
-        table.alarms.tell(News {
+        table.alarms.record(AlarmEvent {
             kind,
             shard,
             generation_before: generation,
@@ -274,7 +274,7 @@ impl ClusterMachine {
         });
         // The replica's log is intact, so it is marked lost only if the others have a majority without it.
         if kind == AlarmKind::DigestDiffers && table.can_spare(shard, replica.replica) {
-            self.lose(&[replica.replica]);
+            self.mark_lost(&[replica.replica]);
         }
         None
     }

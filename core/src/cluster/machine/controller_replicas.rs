@@ -5,7 +5,7 @@
 
 use super::ClusterMachine;
 use super::moves::others;
-use crate::cluster::placement::next_of;
+use crate::cluster::placement::best_node;
 use crate::cluster::table::{Replacing, ReplicaPlacement, RoutingTable};
 use crate::types::{NodeId, ReplicaId};
 
@@ -13,9 +13,9 @@ impl ClusterMachine {
     /// Starts the next replacement, or rolls back the current one if it is blocked.
     pub(super) fn move_controller(&mut self) {
         let table = &mut self.state.table;
-        let hindered = table.is_controller_move_hindered();
+        let blocked = table.is_controller_move_blocked();
         if let Some(replacing) = &mut table.controller_replacing {
-            replacing.take_back |= hindered;
+            replacing.take_back |= blocked;
             return;
         }
         let Some((leaves, to)) = table.controller_to_replace() else { return };
@@ -36,7 +36,7 @@ impl RoutingTable {
         if lost.clone().next().is_some() {
             // A replica whose node stays away does not block the others.
             return lost.find_map(|lost| {
-                let own = Some(lost.node).filter(|node| self.answers(*node));
+                let own = Some(lost.node).filter(|node| self.is_reachable(*node));
                 let other = || self.free_for_controller(*lost);
                 let to = if self.keeps_replicas(lost.node) { own } else { other().or(own) };
                 Some((lost.replica, to?))
@@ -44,7 +44,7 @@ impl RoutingTable {
         }
         let leaves = find(&|placed| self.gone.contains(&placed.node)).or_else(|| {
             // In a joint configuration, a missing replica counts against both majorities.
-            let whole = find(&|placed| self.is_unsure(placed)).is_none();
+            let whole = find(&|placed| self.may_be_missing(placed)).is_none();
             find(&|placed| whole && self.draining.contains(&placed.node))
         })?;
         Some((leaves.replica, self.free_for_controller(leaves)?))
@@ -52,7 +52,7 @@ impl RoutingTable {
 
     /// Whether the current replacement must be rolled back: the new replica's node is unreachable, or is drained while
     /// another node is free; or the old replica is healthy and another one is missing, which takes priority.
-    fn is_controller_move_hindered(&self) -> bool {
+    fn is_controller_move_blocked(&self) -> bool {
         let Some(replacing) = &self.controller_replacing else { return false };
         let node = replacing.joins.node;
         let leaves = self.controller.iter().find(|placed| placed.replica == replacing.leaves);
@@ -63,14 +63,15 @@ impl RoutingTable {
         };
         let is_refused = !may_stay && self.free_for_controller(*leaves).is_some();
         let mut others = self.controller.iter().filter(|placed| *placed != leaves);
-        let is_urgent = !self.is_missing(leaves) && others.any(|placed| self.is_unsure(placed));
-        !self.answers(node) || is_refused || is_urgent
+        let is_urgent =
+            !self.is_missing(leaves) && others.any(|placed| self.may_be_missing(placed));
+        !self.is_reachable(node) || is_refused || is_urgent
     }
 
     /// The node that can take over this replica of the controller.
     fn free_for_controller(&self, leaves: ReplicaPlacement) -> Option<NodeId> {
         let others = others(&self.controller, leaves.replica);
-        next_of(&self.sites(), &self.held(), &others, Some(leaves.node))
+        best_node(&self.sites(), &self.held(), &others, Some(leaves.node))
     }
 
     /// Whether the controller's replica on a node can go to another one.

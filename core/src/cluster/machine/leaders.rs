@@ -24,7 +24,7 @@ impl ClusterMachine {
         let Some(at) = placement.replicas.iter().position(|placed| placed.node == node) else {
             return refused(format!("node: {} holds no replica of shard {}", node.0, shard.0));
         };
-        if table.is_unsure(&placement.replicas[at]) {
+        if table.may_be_missing(&placement.replicas[at]) {
             let why = "its replica is lost, it does not answer, or it is in maintenance";
             return refused(format!("node: {} cannot lead shard {}: {why}", node.0, shard.0));
         }
@@ -37,7 +37,7 @@ impl ClusterMachine {
         if self.state.table.cluster_id == 0 {
             return Some(ClusterReply::NotFormed);
         }
-        self.state.table.level_leaders();
+        self.state.table.balance_leaders();
         None
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::replacements::Majority;
 use super::{ClusterMachine, ClusterReply};
-use crate::cluster::placement::next_of;
+use crate::cluster::placement::best_node;
 use crate::cluster::table::{Genesis, OnMajorityLoss, ShardPlacement};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::LOST_REPORTED_MAX;
@@ -41,7 +41,7 @@ impl ClusterMachine {
         if let Err(problem) = self.check_lost(&report.replicas) {
             return Some(ClusterReply::Invalid { problem });
         }
-        self.lose(&report.replicas);
+        self.mark_lost(&report.replicas);
         None
     }
 
@@ -65,19 +65,19 @@ impl ClusterMachine {
 
     /// Marks these replicas as lost. A shard that keeps a majority continues without them. Any other shard restarts
     /// empty in a new generation (INV-7), or waits for an operator to restart it.
-    pub(super) fn lose(&mut self, replicas: &[ReplicaId]) {
+    pub(super) fn mark_lost(&mut self, replicas: &[ReplicaId]) {
         for shard in self.without_majority(replicas) {
             match self.state.table.formed.on_majority_loss {
-                OnMajorityLoss::Empty => self.begin_anew(shard),
+                OnMajorityLoss::Empty => self.restart_empty(shard),
                 OnMajorityLoss::Wait => self.wait(shard),
             }
         }
     }
 
-    /// Like `lose`, for replicas that an operator gave up: no shard waits for a second decision.
-    pub(super) fn give_up(&mut self, replicas: &[ReplicaId]) {
+    /// Like `mark_lost`, for replicas that an operator gave up: no shard waits for a second decision.
+    pub(super) fn abandon_replicas(&mut self, replicas: &[ReplicaId]) {
         for shard in self.without_majority(replicas) {
-            self.begin_anew(shard);
+            self.restart_empty(shard);
         }
     }
 
@@ -91,7 +91,7 @@ impl ClusterMachine {
             Some(placement) if !placement.waits => return invalid("nobody has to decide about"),
             Some(_) => {}
         }
-        self.begin_anew(shard);
+        self.restart_empty(shard);
         None
     }
 
@@ -129,15 +129,15 @@ impl ClusterMachine {
     }
 
     /// Restarts the shard empty, with new replica ids. Replicas of unreachable nodes are placed on other nodes.
-    fn begin_anew(&mut self, shard: ShardId) {
+    fn restart_empty(&mut self, shard: ShardId) {
         reached(Probe::NewGeneration);
         self.abort_all_of(shard);
         let table = &self.state.table;
         let placement = &table.shards[&shard];
         let mut nodes: Vec<NodeId> = placement.replicas.iter().map(|placed| placed.node).collect();
         for at in 0..nodes.len() {
-            if !table.answers(nodes[at])
-                && let Some(other) = next_of(&table.sites(), &table.held(), &nodes, None)
+            if !table.is_reachable(nodes[at])
+                && let Some(other) = best_node(&table.sites(), &table.held(), &nodes, None)
             {
                 nodes[at] = other;
             }
@@ -157,7 +157,9 @@ impl ClusterMachine {
         table.lost.retain(|replica| !old.contains(replica));
         table.alarms.majority_lost(shard, (before, generation), self.state.unix_ms);
         let placement = ShardPlacement::new(generation, bytes_max, hash_seed, replicas);
-        table.shards.insert(shard, ShardPlacement { leaves, quota, ..placement.begins(genesis) });
+        table
+            .shards
+            .insert(shard, ShardPlacement { leaves, quota, ..placement.with_genesis(genesis) });
     }
 }
 

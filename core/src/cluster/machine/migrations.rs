@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterMachine, ClusterReply};
-use crate::cluster::placement::next_of;
+use crate::cluster::placement::best_node;
 use crate::cluster::ring;
 use crate::cluster::table::{Migration, Phase, RoutingTable, ShardPlacement, owners_of_runs};
 use crate::shard::machine::VERSION_EPOCH_MAX;
@@ -94,18 +94,18 @@ impl ClusterMachine {
         if usize::from(shards) <= known {
             return None;
         }
-        if let Err(problem) = self.may_add(shards) {
+        if let Err(problem) = self.check_shard_count(shards) {
             return invalid(problem);
         }
         for _ in known..usize::from(shards) {
             self.new_shard();
         }
-        self.aim();
+        self.update_target();
         None
     }
 
     /// Whether there may be so many shards.
-    fn may_add(&self, shards: u16) -> Result<(), String> {
+    fn check_shard_count(&self, shards: u16) -> Result<(), String> {
         let last = usize::from(self.state.next_shard) + usize::from(shards);
         if shards > SHARDS_MAX {
             return Err(format!("shards: {shards} is more than {SHARDS_MAX}"));
@@ -133,7 +133,7 @@ impl ClusterMachine {
         let (sites, held, formed) = (table.sites(), table.held(), table.formed);
         let mut nodes: Vec<NodeId> = Vec::new();
         while nodes.len() < usize::from(formed.replicas)
-            && let Some(node) = next_of(&sites, &held, &nodes, None)
+            && let Some(node) = best_node(&sites, &held, &nodes, None)
         {
             nodes.push(node);
         }
@@ -142,7 +142,7 @@ impl ClusterMachine {
         let placement = ShardPlacement::new(generation, formed.bytes_max, seed, replicas);
         let table = &mut self.state.table;
         table.shards.insert(shard, placement);
-        table.level_leaders();
+        table.balance_leaders();
         shard
     }
 
@@ -163,7 +163,7 @@ impl ClusterMachine {
             return invalid(format!("shard: {} is the last one", shard.0));
         }
         placement.leaves = true;
-        self.aim();
+        self.update_target();
         None
     }
 
@@ -175,7 +175,7 @@ impl ClusterMachine {
         if table.shards.len() >= usize::from(shards) {
             return None;
         }
-        if let Err(problem) = self.may_add(shards) {
+        if let Err(problem) = self.check_shard_count(shards) {
             return invalid(problem);
         }
         let new = self.new_shard();
@@ -191,7 +191,7 @@ impl ClusterMachine {
     }
 
     /// Recomputes the target owner of each slot, for the shards that stay.
-    fn aim(&mut self) {
+    fn update_target(&mut self) {
         let table = &mut self.state.table;
         let stays =
             |(shard, placement): (&ShardId, &ShardPlacement)| (!placement.leaves).then_some(*shard);
@@ -327,7 +327,7 @@ impl ClusterMachine {
             for placed in placement.all() {
                 table.lost.remove(&placed.replica);
                 // The replica's data is not needed: all of its keys have migrated.
-                table.note_moved(placed.replica);
+                table.record_moved(placed.replica);
             }
         }
     }

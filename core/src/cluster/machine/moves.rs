@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterMachine, ClusterReply};
-use crate::cluster::placement::{Sites, level_leaders, misplaced, next_of};
+use crate::cluster::placement::{Sites, balance_leaders, best_node, misplaced};
 use crate::cluster::table::{Replacing, ReplicaPlacement, RoutingTable, ShardPlacement};
 use crate::types::ids::names;
 use crate::types::limits::{MOVED_MAX, MOVES_MAX};
@@ -87,20 +87,20 @@ impl ClusterMachine {
             NodeChange::Join => {
                 state.table.draining.remove(&node);
                 state.table.maintenance.remove(&node);
-                state.table.heard_of(node);
+                state.table.mark_reachable(node);
             }
             NodeChange::Maintain => {
                 state.table.maintenance.insert(node);
-                state.table.heard_of(node);
+                state.table.mark_reachable(node);
             }
             NodeChange::Remove => {
                 state.table.nodes.remove(&node);
                 state.table.draining.remove(&node);
                 state.table.maintenance.remove(&node);
-                state.table.heard_of(node);
+                state.table.mark_reachable(node);
                 state.incarnations.remove(&node);
             }
-            NodeChange::Replace { store_id, .. } => self.give_up_store(node, store_id),
+            NodeChange::Replace { store_id, .. } => self.retire_store(node, store_id),
         }
         None
     }
@@ -121,7 +121,7 @@ impl ClusterMachine {
         if is_placed {
             table.gone.insert(node);
             if let Some(shard) = group.shard()
-                && let Some(to) = table.takes_over(&table.shards[&shard], replica)
+                && let Some(to) = table.takeover_node(&table.shards[&shard], replica)
             {
                 self.begin_move(shard, replica, to);
             }
@@ -137,7 +137,7 @@ impl ClusterMachine {
 
     /// Rolls back blocked replacements, and starts the next moves.
     pub(super) fn move_replicas(&mut self) {
-        self.state.table.take_back();
+        self.state.table.roll_back_blocked();
         // A shard without a majority waits for nodes to return, and does not block other shards.
         let is_moving = |table: &RoutingTable, placement: &ShardPlacement| {
             let moves = placement.replacing.as_ref().is_some_and(|replacing| replacing.moves);
@@ -154,13 +154,13 @@ impl ClusterMachine {
 
 impl RoutingTable {
     /// Marks a node as reachable again.
-    pub(super) fn heard_of(&mut self, node: NodeId) {
+    pub(super) fn mark_reachable(&mut self, node: NodeId) {
         self.silent.remove(&node);
         self.gone.remove(&node);
     }
 
     /// Records that a replica's removal from its group is committed.
-    pub(super) fn note_moved(&mut self, replica: ReplicaId) {
+    pub(super) fn record_moved(&mut self, replica: ReplicaId) {
         self.moved.insert(replica);
         let oldest = self.moved.iter().copied().find(|id| *id != replica);
         if let Some(oldest) = oldest.filter(|_| self.moved.len() > MOVED_MAX) {
@@ -190,7 +190,8 @@ impl RoutingTable {
         if self.draining.contains(&node) {
             return Err(format!("{} is drained; join it first", node.0));
         }
-        let there = |placed: &&ReplicaPlacement| placed.node != node && !self.is_unsure(placed);
+        let there =
+            |placed: &&ReplicaPlacement| placed.node != node && !self.may_be_missing(placed);
         let needs = |group: &GroupId| {
             let placed = self.group(*group).map_or(&[][..], |group| group.placed);
             placed.iter().any(|placed| placed.node == node)
@@ -223,7 +224,7 @@ impl RoutingTable {
 
     /// The node for the successor of a lost replica: the same node if it may keep replicas; `None` if no node can take
     /// it.
-    pub(super) fn heals_on(
+    pub(super) fn successor_node(
         &self,
         placement: &ShardPlacement,
         old: ReplicaPlacement,
@@ -231,7 +232,7 @@ impl RoutingTable {
         if self.keeps_replicas(old.node) {
             return Some(old.node);
         }
-        next_of(&self.sites(), &self.held(), &others(&placement.replicas, old.replica), None)
+        best_node(&self.sites(), &self.held(), &others(&placement.replicas, old.replica), None)
     }
 
     /// Nodes that take replicas.
@@ -256,11 +257,11 @@ impl RoutingTable {
 
     /// A replica that does not answer, or whose log is gone.
     pub(super) fn is_missing(&self, placed: &ReplicaPlacement) -> bool {
-        !self.answers(placed.node) || self.lost.contains(&placed.replica)
+        !self.is_reachable(placed.node) || self.lost.contains(&placed.replica)
     }
 
     /// A replica that is missing, or whose node is in maintenance and may stop at any moment.
-    pub(super) fn is_unsure(&self, placed: &ReplicaPlacement) -> bool {
+    pub(super) fn may_be_missing(&self, placed: &ReplicaPlacement) -> bool {
         self.is_missing(placed) || self.maintenance.contains(&placed.node)
     }
 
@@ -285,11 +286,11 @@ impl RoutingTable {
     }
 
     /// The node that can take over from a replica that is gone.
-    fn takes_over(&self, placement: &ShardPlacement, replica: ReplicaId) -> Option<NodeId> {
+    fn takeover_node(&self, placement: &ShardPlacement, replica: ReplicaId) -> Option<NodeId> {
         if placement.replacing.is_some() || !self.can_change(placement) {
             return None;
         }
-        next_of(&self.sites(), &self.held(), &others(&placement.replicas, replica), None)
+        best_node(&self.sites(), &self.held(), &others(&placement.replicas, replica), None)
     }
 
     /// The most urgent move: shard, replica and target node. In a shard with a missing replica only that replica moves:
@@ -298,7 +299,7 @@ impl RoutingTable {
         for (shard, placement) in self.shards.iter().filter(|_| !self.gone.is_empty()) {
             let gone = placement.replicas.iter().find(|placed| self.gone.contains(&placed.node));
             let Some(gone) = gone else { continue };
-            if let Some(to) = self.takes_over(placement, gone.replica) {
+            if let Some(to) = self.takeover_node(placement, gone.replica) {
                 return Some((*shard, gone.replica, to));
             }
         }
@@ -307,7 +308,7 @@ impl RoutingTable {
             let may_move = |placed: &ReplicaPlacement| {
                 // While a single voter is replaced, the shard needs both replicas: too risky for a slightly better
                 // balance.
-                !self.is_unsure(placed)
+                !self.may_be_missing(placed)
                     && (placement.replicas.len() > 1 || !self.takes_replicas(placed.node))
             };
             let is_whole = placement.replacing.is_none() && placement.replicas.iter().all(may_move);
@@ -321,8 +322,8 @@ impl RoutingTable {
 
     /// Rolls back a replacement whose target node no longer accepts replicas while another node could. Also rolls back
     /// the move of a healthy replica while another replica of its shard is missing.
-    fn take_back(&mut self) {
-        let hindered = |placement: &ShardPlacement| {
+    fn roll_back_blocked(&mut self) {
+        let blocked = |placement: &ShardPlacement| {
             let replacing =
                 placement.replacing.as_ref().filter(|replacing| !replacing.take_back)?;
             let old =
@@ -330,15 +331,17 @@ impl RoutingTable {
             let mut others =
                 placement.replicas.iter().filter(|placed| placed.replica != old.replica);
             let waits = replacing.moves && !self.is_missing(old);
-            let heals = waits && others.any(|placed| self.is_unsure(placed));
+            let heals = waits && others.any(|placed| self.may_be_missing(placed));
             let joins = replacing.joins.node;
             let refused = match replacing.moves {
                 true => !self.takes_replicas(joins),
-                false => !self.keeps_replicas(joins) && self.heals_on(placement, *old).is_some(),
+                false => {
+                    !self.keeps_replicas(joins) && self.successor_node(placement, *old).is_some()
+                }
             };
             Some(heals || refused)
         };
-        let back = self.shards.iter().filter(|(_, placement)| hindered(placement) == Some(true));
+        let back = self.shards.iter().filter(|(_, placement)| blocked(placement) == Some(true));
         for shard in back.map(|(shard, _)| *shard).collect::<Vec<_>>() {
             let replacing = self.shards.get_mut(&shard).and_then(|shard| shard.replacing.as_mut());
             replacing.expect("it was found there").take_back = true;
@@ -346,11 +349,11 @@ impl RoutingTable {
     }
 
     /// Spreads the preferred leaders evenly over the nodes that hold replicas now.
-    pub(super) fn level_leaders(&mut self) {
+    pub(super) fn balance_leaders(&mut self) {
         let nodes =
             |placement: &ShardPlacement| placement.replicas.iter().map(|r| r.node).collect();
         let mut placed: Vec<Vec<NodeId>> = self.shards.values().map(nodes).collect();
-        level_leaders(&mut placed);
+        balance_leaders(&mut placed);
         for (placement, nodes) in self.shards.values_mut().zip(placed) {
             placement.replicas.sort_by_key(|replica| nodes.iter().position(|n| *n == replica.node));
         }

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ChangeNode, ClusterCommand, ClusterMachine, ClusterReply, EndReplacement, NodeChange, Order,
-    State,
+    ChangeNode, ClusterCommand, ClusterMachine, ClusterReply, ClusterState, EndReplacement,
+    NodeChange, Order,
 };
 use crate::cluster::table::{NO_STORE, Replacing, RoutingTable, ShardPlacement};
 use crate::types::{GroupId, NodeId, ShardId};
@@ -114,7 +114,7 @@ impl ClusterMachine {
         let incarnations: BTreeMap<NodeId, u64> = table.nodes.keys().map(|id| (*id, 0)).collect();
         let next_replica = table.highest_replica().0 + 1;
         ClusterMachine {
-            state: State { table, next_replica, incarnations, ..State::default() },
+            state: ClusterState { table, next_replica, incarnations, ..ClusterState::default() },
             ..ClusterMachine::default()
         }
     }

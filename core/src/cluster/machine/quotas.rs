@@ -33,9 +33,9 @@ fn signed(bytes: u64) -> i64 {
 
 /// Unassigned memory of each node, logical bytes; negative if the quotas exceed the node's budget.
 #[derive(Clone)]
-struct Free(BTreeMap<NodeId, i64>);
+struct FreeMemory(BTreeMap<NodeId, i64>);
 
-impl Free {
+impl FreeMemory {
     fn has(&self, node: NodeId, bytes: u64) -> bool {
         self.0.get(&node).is_none_or(|free| *free >= signed(bytes))
     }
@@ -95,7 +95,7 @@ impl ClusterMachine {
                 table.grant(shard);
                 free.add(&nodes, -signed(step));
                 soon.add(&nodes, -signed(step));
-            } else if table.ask_for(shard, &nodes, &mut soon) {
+            } else if table.reclaim_for(shard, &nodes, &mut soon) {
                 reserved.extend(nodes);
             }
         }
@@ -118,8 +118,8 @@ impl RoutingTable {
         self.shards.values().any(|placement| placement.quota.wants)
     }
 
-    fn free(&self, bytes: impl Fn(&ShardPlacement) -> u64) -> Free {
-        let mut free = Free(BTreeMap::new());
+    fn free(&self, bytes: impl Fn(&ShardPlacement) -> u64) -> FreeMemory {
+        let mut free = FreeMemory(BTreeMap::new());
         for placement in self.shards.values() {
             free.add(&placement.nodes(), signed(self.formed.bytes_max) - signed(bytes(placement)));
         }
@@ -137,8 +137,8 @@ impl RoutingTable {
         let mut free = self.free(|shard| shard.quota.bytes_max);
         while let Some(node) = free.0.iter().find(|(_, free)| **free < 0).map(|(node, _)| *node) {
             // A donor exists: a node over budget has a shard above the initial quota.
-            let Some(shard) = self.first_to_give(node, begin, |_, _| true) else { return };
-            self.give_up(shard, &mut free);
+            let Some(shard) = self.best_donor(node, begin, |_, _| true) else { return };
+            self.reclaim_step(shard, &mut free);
         }
     }
 
@@ -153,7 +153,7 @@ impl RoutingTable {
     }
 
     /// Takes a step from a shard. The memory is free once its leader has confirmed the smaller limit.
-    fn give_up(&mut self, shard: ShardId, soon: &mut Free) {
+    fn reclaim_step(&mut self, shard: ShardId, soon: &mut FreeMemory) {
         let step = self.quota_step();
         if let Some(placement) = self.shards.get_mut(&shard) {
             let quota = &mut placement.quota;
@@ -164,7 +164,12 @@ impl RoutingTable {
     }
 
     /// Reclaims a step for `shard` on each of its nodes that lacks one. False if some node has no donor.
-    fn ask_for(&mut self, shard: ShardId, of: &BTreeSet<NodeId>, soon: &mut Free) -> bool {
+    fn reclaim_for(
+        &mut self,
+        shard: ShardId,
+        of: &BTreeSet<NodeId>,
+        soon: &mut FreeMemory,
+    ) -> bool {
         let step = self.quota_step();
         let (mut donors, mut then) = (BTreeSet::new(), soon.clone());
         for node in of {
@@ -175,14 +180,14 @@ impl RoutingTable {
             then.add(&self.shards[&donor].nodes(), signed(step));
             donors.insert(donor);
         }
-        donors.into_iter().for_each(|donor| self.give_up(donor, soon));
+        donors.into_iter().for_each(|donor| self.reclaim_step(donor, soon));
         true
     }
 
     /// The shard that gives memory on `node` to `to`. A donor that must evict keeps at least as much as `to` gets.
     fn donor(&self, to: ShardId, node: NodeId, but: &BTreeSet<ShardId>) -> Option<ShardId> {
         let keeps = self.shards[&to].quota.bytes_max + self.quota_step();
-        self.first_to_give(node, keeps, |shard, placement| {
+        self.best_donor(node, keeps, |shard, placement| {
             let is_other = shard != to && !but.contains(&shard);
             is_other && !placement.waits && placement.quota.is_in_force()
         })
@@ -190,7 +195,7 @@ impl RoutingTable {
 
     /// The best donor on a node: the shard with the most to spare, or else the one with the largest quota, provided
     /// that it retains `keeps` bytes.
-    fn first_to_give(
+    fn best_donor(
         &self,
         node: NodeId,
         keeps: u64,

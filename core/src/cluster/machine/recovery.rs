@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ClusterMachine, ClusterReply, NODE_ID_MAX, Settings, State};
-use crate::cluster::placement::{Sites, next_of};
+use super::{ClusterMachine, ClusterReply, ClusterState, FormationSettings, NODE_ID_MAX};
+use crate::cluster::placement::{Sites, best_node};
 use crate::cluster::table::{ReplicaPlacement, RoutingTable};
 use crate::types::{MigrationId, NodeId, ReplicaId, RoutingEpoch};
 
@@ -51,29 +51,29 @@ impl ClusterMachine {
             let other = known != table.cluster_id || self.state.table.epoch < table.epoch;
             return other.then_some(ClusterReply::OtherCluster { cluster_id: known });
         }
-        if table.cluster_id == 0 || !table.is_consistent() || !table.is_placed_well() {
+        if table.cluster_id == 0 || !table.is_consistent() || !table.has_valid_placement() {
             let problem = "table: it is of no cluster".to_owned();
             return Some(ClusterReply::Invalid { problem });
         }
         let generations = table.shards.values().map(|placement| placement.generation.0);
         let last_shard = table.shards.keys().last().map_or(0, |shard| shard.0);
-        self.state = State {
+        self.state = ClusterState {
             applied: self.state.applied,
             next_replica: table.highest_replica().0 + 1,
             next_shard: last_shard.saturating_add(SHARDS_UNSEEN_MAX),
             generations_from: generations.max().unwrap_or(0) + GENERATIONS_UNSEEN_MAX,
             // Each node reports its own incarnation when it registers.
             incarnations: table.nodes.keys().map(|node| (*node, 0)).collect(),
-            settings: Settings { founders: Vec::new(), seed },
+            settings: FormationSettings { founders: Vec::new(), seed },
             unix_ms: self.state.unix_ms,
             table,
-            ..State::default()
+            ..ClusterState::default()
         };
         // In one command: otherwise a shard would start to replace replicas between the losses.
         let known = |node: &NodeId| Some((*node, self.state.table.nodes.get(node)?.store_id));
         let stores: Vec<(NodeId, u128)> = gone.iter().filter_map(known).collect();
         for (node, store_id) in stores {
-            self.give_up_store(node, store_id);
+            self.retire_store(node, store_id);
         }
         None
     }
@@ -94,7 +94,7 @@ impl RoutingTable {
     }
 
     /// Every group has replicas, each on a node of its own.
-    fn is_placed_well(&self) -> bool {
+    fn has_valid_placement(&self) -> bool {
         let is_well = |placed: &[ReplicaPlacement]| {
             let nodes: BTreeSet<NodeId> = placed.iter().map(|replica| replica.node).collect();
             !placed.is_empty() && nodes.len() == placed.len()
@@ -113,7 +113,7 @@ impl RoutingTable {
             all.iter().filter(|(id, _)| there(id)).map(|(id, site)| (*id, site.clone())).collect();
         let mut nodes = vec![node];
         while all.len() >= REPLICAS && nodes.len() < REPLICAS {
-            let next = |sites: &Sites| next_of(sites, &BTreeMap::new(), &nodes, None);
+            let next = |sites: &Sites| best_node(sites, &BTreeMap::new(), &nodes, None);
             let Some(next) = next(&likely).or_else(|| next(&all)) else { break };
             nodes.push(next);
         }

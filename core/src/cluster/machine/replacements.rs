@@ -126,14 +126,15 @@ impl ClusterMachine {
             let lost: Vec<ReplicaPlacement> =
                 replicas.filter(|placed| table.lost.contains(&placed.replica)).copied().collect();
             // A replica whose node stays away does not block the others.
-            let can_heal = |old: &&ReplicaPlacement| table.heals_on(placement, **old).is_some();
+            let can_heal =
+                |old: &&ReplicaPlacement| table.successor_node(placement, **old).is_some();
             lost.iter().find(can_heal).or(lost.first()).copied()
         };
         let lost: Vec<(ShardId, ReplicaPlacement)> =
             table.shards.iter().filter_map(|(id, shard)| Some((*id, unhealed(shard)?))).collect();
         for (shard, old) in lost {
             let table = &self.state.table;
-            let node = table.heals_on(&table.shards[&shard], old).unwrap_or(old.node);
+            let node = table.successor_node(&table.shards[&shard], old).unwrap_or(old.node);
             let joins = self.state.replica_on(node);
             let placement = self.state.table.shards.get_mut(&shard).expect("it was found there");
             placement.replacing = Some(Replacing::new(joins, old.replica));
@@ -174,15 +175,15 @@ impl ClusterMachine {
             // A shard's lost replica may hold the only copy of some keys, so its data stays; the controller has a
             // majority.
             if replacing.moves || is_controller {
-                table.note_moved(replacing.leaves);
+                table.record_moved(replacing.leaves);
             }
             if moved && table.shards.values().all(|placement| placement.replacing.is_none()) {
-                table.level_leaders();
+                table.balance_leaders();
             }
         } else {
             // The new replica will never join; the leaving one gets another successor.
             table.lost.remove(&end.joins);
-            table.note_moved(end.joins);
+            table.record_moved(end.joins);
         }
         None
     }
@@ -198,7 +199,7 @@ impl ClusterMachine {
         let replacing = placement.replacing.as_mut();
         let replacing = replacing.filter(|now| now.joins.replica == joins && is_there)?;
         replacing.found.insert(replica, voters);
-        self.lose(&[]);
+        self.mark_lost(&[]);
         None
     }
 }

@@ -64,7 +64,7 @@ impl ClusterMachine {
 
     /// Retires a node's store, and marks its replicas as lost. The node may then register with another store.
     /// Idempotent.
-    pub(super) fn give_up_store(&mut self, node: NodeId, store_id: u128) {
+    pub(super) fn retire_store(&mut self, node: NodeId, store_id: u128) {
         let Some(known) = self.store_of(node).filter(|known| *known == store_id) else { return };
         let state = &mut self.state;
         state.retired_stores.push_back(known);
@@ -78,7 +78,7 @@ impl ClusterMachine {
             state.table.silent.insert(node);
         }
         let lost = state.table.all_on(node);
-        self.give_up(&lost);
+        self.abandon_replicas(&lost);
     }
 
     /// Whether an operator may give up this store of a node.

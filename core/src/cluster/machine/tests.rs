@@ -387,7 +387,7 @@ fn the_bytes_of_a_snapshot_are_golden() {
         alarms: alarms::Alarms::default(),
     };
     let founders = vec![Founder { node: NodeId(1), store_id: 8 }];
-    let state = State {
+    let state = ClusterState {
         applied: 15,
         table,
         next_replica: 16,
@@ -395,7 +395,7 @@ fn the_bytes_of_a_snapshot_are_golden() {
         generations_from: 29,
         incarnations: BTreeMap::from([(NodeId(1), 17)]),
         retired_stores: VecDeque::from([27]),
-        settings: Settings { founders, seed: 14 },
+        settings: FormationSettings { founders, seed: 14 },
         unix_ms: 18,
     };
     let machine = ClusterMachine { state, ..ClusterMachine::default() };

@@ -62,9 +62,7 @@ impl Parsed {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OverLimit {
     /// More arguments than `arguments_max`.
-    Words {
-        count: usize,
-    },
+    Words { count: usize },
     /// One argument is longer than `bulk_max`.
     Word {
         /// A prefix of the command's name; empty if the name itself is too long.
@@ -126,16 +124,16 @@ pub struct Parser {
     /// Why the current request is skipped.
     refused: Option<OverLimit>,
     /// Bytes still to skip of the current argument and its line break.
-    pass_over: usize,
+    skip_bytes: usize,
     /// Length of the input's prefix that is known to have no line break.
     searched: usize,
 }
 
 /// The result of parsing one element.
-enum Piece<T> {
-    Whole(T),
+enum Progress<T> {
+    Complete(T),
     /// More must be read.
-    Half,
+    Incomplete,
 }
 
 impl Parser {
@@ -147,7 +145,7 @@ impl Parser {
             arguments: Vec::new(),
             bytes: 0,
             refused: None,
-            pass_over: 0,
+            skip_bytes: 0,
             searched: 0,
         }
     }
@@ -177,22 +175,22 @@ impl Parser {
             match input.first() {
                 None => return Ok(None),
                 Some(b'*') => match self.begin(input)? {
-                    Piece::Whole(()) => {}
-                    Piece::Half => return Ok(None),
+                    Progress::Complete(()) => {}
+                    Progress::Incomplete => return Ok(None),
                 },
                 Some(_) => match self.next_line(input)? {
-                    Piece::Whole(words) if words.is_empty() => {}
-                    Piece::Whole(words) => return Ok(Some(self.of_line(words))),
-                    Piece::Half => return Ok(None),
+                    Progress::Complete(words) if words.is_empty() => {}
+                    Progress::Complete(words) => return Ok(Some(self.inline_request(words))),
+                    Progress::Incomplete => return Ok(None),
                 },
             }
         }
     }
 
     /// Reads the argument count. A count of 0 or less is an empty request, which Redis skips.
-    fn begin(&mut self, input: &mut BytesMut) -> Result<Piece<()>, ProtocolError> {
+    fn begin(&mut self, input: &mut BytesMut) -> Result<Progress<()>, ProtocolError> {
         let Some(line) = self.take_number(input, ProtocolError::CountLine)? else {
-            return Ok(Piece::Half);
+            return Ok(Progress::Incomplete);
         };
         let count = line.ok_or(ProtocolError::ArgumentCount)?;
         if count > 0 {
@@ -203,16 +201,16 @@ impl Parser {
             }
             self.missing = count;
         }
-        Ok(Piece::Whole(()))
+        Ok(Progress::Complete(()))
     }
 
     fn next_arguments(&mut self, input: &mut BytesMut) -> Result<Option<Parsed>, ProtocolError> {
         while self.missing > 0 {
-            if self.pass_over > 0 {
-                let passed = self.pass_over.min(input.len());
-                input.advance(passed);
-                self.pass_over -= passed;
-                if self.pass_over > 0 {
+            if self.skip_bytes > 0 {
+                let skipped = self.skip_bytes.min(input.len());
+                input.advance(skipped);
+                self.skip_bytes -= skipped;
+                if self.skip_bytes > 0 {
                     return Ok(None);
                 }
                 self.missing -= 1;
@@ -221,13 +219,13 @@ impl Parser {
             let length = match self.length {
                 Some(length) => length,
                 None => match self.next_length(input)? {
-                    Piece::Whole(length) => length,
-                    Piece::Half => return Ok(None),
+                    Progress::Complete(length) => length,
+                    Progress::Incomplete => return Ok(None),
                 },
             };
             // The line break after the argument is not checked, as in Redis.
             if self.refused.is_some() {
-                (self.length, self.pass_over) = (None, length + 2);
+                (self.length, self.skip_bytes) = (None, length + 2);
                 continue;
             }
             if input.len() < length + 2 {
@@ -252,27 +250,27 @@ impl Parser {
     }
 
     /// Reads how long the next argument is.
-    fn next_length(&mut self, input: &mut BytesMut) -> Result<Piece<usize>, ProtocolError> {
+    fn next_length(&mut self, input: &mut BytesMut) -> Result<Progress<usize>, ProtocolError> {
         match input.first() {
-            None => return Ok(Piece::Half),
+            None => return Ok(Progress::Incomplete),
             Some(b'$') => {}
             Some(other) => {
                 // Redis reads the whole line before it looks at its first byte.
                 return match find(input, b'\r', &mut self.searched) {
                     Some(_) => Err(ProtocolError::NotBulk(*other)),
                     None if input.len() > self.limits.inline_max => Err(ProtocolError::LengthLine),
-                    None => Ok(Piece::Half),
+                    None => Ok(Progress::Incomplete),
                 };
             }
         }
         let Some(line) = self.take_number(input, ProtocolError::LengthLine)? else {
-            return Ok(Piece::Half);
+            return Ok(Progress::Incomplete);
         };
         let length = line.and_then(|length| usize::try_from(length).ok());
         let length = length.filter(|length| *length <= BULK_BYTES_MAX);
         let length = length.ok_or(ProtocolError::ArgumentLength)?;
         if self.refused.is_some() {
-            return Ok(Piece::Whole(length));
+            return Ok(Progress::Complete(length));
         }
         self.bytes = self.bytes.saturating_add(length);
         if length > self.limits.bulk_max {
@@ -284,7 +282,7 @@ impl Parser {
         } else {
             self.length = Some(length);
         }
-        Ok(Piece::Whole(length))
+        Ok(Progress::Complete(length))
     }
 
     /// Consumes a line and parses the number after its first byte: `None` if the line is incomplete, `Some(None)` if it
@@ -308,11 +306,11 @@ impl Parser {
         Ok(Some(number))
     }
 
-    fn next_line(&mut self, input: &mut BytesMut) -> Result<Piece<Vec<Bytes>>, ProtocolError> {
+    fn next_line(&mut self, input: &mut BytesMut) -> Result<Progress<Vec<Bytes>>, ProtocolError> {
         let Some(end) = find(input, b'\n', &mut self.searched) else {
             return match input.len() > self.limits.inline_max {
                 true => Err(ProtocolError::LineTooLong),
-                false => Ok(Piece::Half),
+                false => Ok(Progress::Incomplete),
             };
         };
         if end > self.limits.inline_max {
@@ -322,10 +320,10 @@ impl Parser {
         input.advance(1);
         self.searched = 0;
         let line = line.strip_suffix(b"\r").unwrap_or(&line);
-        line::split(line).map(Piece::Whole).ok_or(ProtocolError::Quotes)
+        line::split(line).map(Progress::Complete).ok_or(ProtocolError::Quotes)
     }
 
-    fn of_line(&self, words: Vec<Bytes>) -> Parsed {
+    fn inline_request(&self, words: Vec<Bytes>) -> Parsed {
         match words.len() {
             count if count > self.limits.arguments_max => {
                 Parsed::Refused(OverLimit::Words { count })

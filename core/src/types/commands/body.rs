@@ -10,7 +10,7 @@ use crate::types::{Error, wire};
 pub(super) const OVERHEAD_BYTES: usize = 1 + 1 + 11 + 11 + 5 + 5;
 
 /// The keys, size, limits and encoding of a command or query. Its effect on a shard is in `shard::machine::commands`.
-pub(super) trait Body: Sized {
+pub(super) trait CommandBody: Sized {
     /// The key, or the first of two; `None` if the command has no key of its own.
     fn key(&self) -> Option<&Bytes>;
 

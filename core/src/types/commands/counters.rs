@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::Body;
+use super::body::CommandBody;
 use super::fields::{CacheSettings, Limits, get_bounded, get_key, invalid, put_bounded, put_key};
 use crate::types::Error;
 use crate::types::limits::FLOAT_BYTES_MAX;
@@ -30,7 +30,7 @@ pub struct IncrementFloat {
     pub new_ttl_ms: Option<u64>,
 }
 
-impl Body for Increment {
+impl CommandBody for Increment {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }
@@ -50,7 +50,7 @@ impl Body for Increment {
     }
 }
 
-impl Body for IncrementFloat {
+impl CommandBody for IncrementFloat {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }

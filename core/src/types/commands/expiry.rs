@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::Body;
+use super::body::CommandBody;
 use super::fields::{Expiry, Limits, get_key, put_key};
 use crate::types::Error;
 use crate::types::wire::{self, get_u8};
@@ -34,7 +34,7 @@ pub enum ExpireCondition {
     IfSomeAndEarlier,
 }
 
-impl Body for Expire {
+impl CommandBody for Expire {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }

@@ -3,7 +3,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::{Body, OVERHEAD_BYTES};
+use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{
     CacheSettings, Expiry, Limits, Value, get_bool, get_key, get_option, invalid, put_key,
     put_option,
@@ -74,7 +74,7 @@ pub enum FillAnswer {
     Busy,
 }
 
-impl Body for Fill {
+impl CommandBody for Fill {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::body::{Body, OVERHEAD_BYTES};
+use super::body::{CommandBody, OVERHEAD_BYTES};
 use crate::types::limits::VERSION_TAKEN_MAX;
 use crate::types::wire::{self, get_varint, put_varint};
 use crate::types::{SlotSet, Version};
@@ -33,7 +33,7 @@ impl Flush {
     }
 }
 
-impl Body for SetLimit {
+impl CommandBody for SetLimit {
     fn key(&self) -> Option<&Bytes> {
         None
     }
@@ -47,7 +47,7 @@ impl Body for SetLimit {
     }
 }
 
-impl Body for RaiseVersions {
+impl CommandBody for RaiseVersions {
     fn key(&self) -> Option<&Bytes> {
         None
     }
@@ -65,7 +65,7 @@ impl Body for RaiseVersions {
     }
 }
 
-impl Body for Flush {
+impl CommandBody for Flush {
     fn key(&self) -> Option<&Bytes> {
         None
     }

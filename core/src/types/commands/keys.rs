@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::body::Body;
+use super::body::CommandBody;
 use super::fields::{Condition, Limits, get_key, put_key};
 use crate::types::{Error, wire};
 
@@ -32,7 +32,7 @@ pub struct CopyKey {
     pub condition: Condition,
 }
 
-impl Body for Inspect {
+impl CommandBody for Inspect {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }
@@ -46,7 +46,7 @@ impl Body for Inspect {
     }
 }
 
-impl Body for Delete {
+impl CommandBody for Delete {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }
@@ -69,7 +69,7 @@ impl Body for Delete {
     }
 }
 
-impl Body for CopyKey {
+impl CommandBody for CopyKey {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }

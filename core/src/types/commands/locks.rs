@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::body::Body;
+use super::body::CommandBody;
 use super::fields::{CacheSettings, Limits, get_bounded, get_key, invalid, put_bounded, put_key};
 use crate::types::limits::{LOCK_OWNER_BYTES_MAX, LOCK_TTL_MS_MAX};
 use crate::types::wire::{self, get_varint, put_varint};
@@ -74,7 +74,7 @@ fn check_token(token: Version) -> Result<(), Error> {
     }
 }
 
-impl Body for Lock {
+impl CommandBody for Lock {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }
@@ -108,7 +108,7 @@ impl Body for Lock {
     }
 }
 
-impl Body for Renew {
+impl CommandBody for Renew {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }
@@ -140,7 +140,7 @@ impl Body for Renew {
     }
 }
 
-impl Body for Unlock {
+impl CommandBody for Unlock {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }

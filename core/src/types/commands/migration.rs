@@ -3,7 +3,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::{Body, OVERHEAD_BYTES};
+use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{get_bounded, put_bounded};
 use crate::types::limits::{MIGRATION_POSITIONS_MAX, TRANSACTION_BYTES_MAX, VERSION_TAKEN_MAX};
 use crate::types::wire::{self, get_u8, get_u64, get_varint, put_varint};
@@ -151,7 +151,7 @@ fn get_number(input: &mut Bytes) -> Result<u32, wire::Error> {
     u32::try_from(get_varint(input, WHAT)?).map_err(|_| wire::Error::Malformed { what: WHAT })
 }
 
-impl Body for Migrate {
+impl CommandBody for Migrate {
     fn key(&self) -> Option<&Bytes> {
         None
     }

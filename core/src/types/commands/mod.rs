@@ -33,14 +33,14 @@ pub use scan::{Scan, Size, check_scan};
 pub use strings::{Append, Get, GetRange, Set, SetRange};
 pub use transaction::{Transaction, TransactionStep, Watch};
 
-use self::body::{Body, OVERHEAD_BYTES};
+use self::body::{CommandBody, OVERHEAD_BYTES};
 use self::fields::{CacheSettings, Limits, invalid};
 use self::transaction::TAG as TRANSACTION;
 use crate::types::Error;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
 
 /// What a command returns, so that the size of its reply can be bounded in advance.
-enum Answers {
+enum Returns {
     /// The value of the command's key.
     Value,
     /// A few bytes; or values of several keys, which the command bounds itself.
@@ -54,17 +54,17 @@ macro_rules! commands {
     (
         $(#[$enum_doc:meta])*
         $enum:ident, $what:literal {
-            $($(#[$doc:meta])* $name:ident($body:ident) = $tag:tt $(or $new_tag:tt)?, $answers:ident;)+
+            $($(#[$doc:meta])* $name:ident($body:ident) = $tag:tt $(or $new_tag:tt)?, $returns:ident;)+
         }
-        $(alone {
-            $($(#[$alone_doc:meta])* $alone:ident = $alone_tag:tt;)+
+        $(unit {
+            $($(#[$unit_doc:meta])* $unit:ident = $unit_tag:tt;)+
         })?
     ) => {
         $(#[$enum_doc])*
         #[derive(Clone, PartialEq, Eq, Debug)]
         pub enum $enum {
             $($(#[$doc])* $name($body),)+
-            $($($(#[$alone_doc])* $alone,)+)?
+            $($($(#[$unit_doc])* $unit,)+)?
         }
 
         impl $enum {
@@ -72,7 +72,7 @@ macro_rules! commands {
             pub fn kind(&self) -> OperationKind {
                 match self {
                     $($enum::$name(_) => OperationKind::$name,)+
-                    $($($enum::$alone => OperationKind::$alone,)+)?
+                    $($($enum::$unit => OperationKind::$unit,)+)?
                 }
             }
 
@@ -85,7 +85,7 @@ macro_rules! commands {
             pub fn key(&self) -> Option<&Bytes> {
                 match self {
                     $($enum::$name(body) => body.key(),)+
-                    $($($enum::$alone => None,)+)?
+                    $($($enum::$unit => None,)+)?
                 }
             }
 
@@ -93,19 +93,19 @@ macro_rules! commands {
             pub fn target(&self) -> Option<&Bytes> {
                 match self {
                     $($enum::$name(body) => body.target(),)+
-                    $($($enum::$alone => None,)+)?
+                    $($($enum::$unit => None,)+)?
                 }
             }
 
             /// The key whose value is returned, if any. For a transaction, ask its steps.
             pub fn shown_key(&self) -> Option<&Bytes> {
-                let answers = match self {
-                    $($enum::$name(_) => Answers::$answers,)+
-                    $($($enum::$alone => Answers::Outcome,)+)?
+                let returns = match self {
+                    $($enum::$name(_) => Returns::$returns,)+
+                    $($($enum::$unit => Returns::Outcome,)+)?
                 };
-                match answers {
-                    Answers::Value => self.key(),
-                    Answers::Outcome => None,
+                match returns {
+                    Returns::Value => self.key(),
+                    Returns::Outcome => None,
                 }
             }
 
@@ -113,7 +113,7 @@ macro_rules! commands {
             pub fn payload_bytes(&self) -> usize {
                 match self {
                     $($enum::$name(body) => body.payload_bytes(),)+
-                    $($($enum::$alone => 0,)+)?
+                    $($($enum::$unit => 0,)+)?
                 }
             }
 
@@ -121,7 +121,7 @@ macro_rules! commands {
             pub fn encoded_bytes(&self) -> usize {
                 match self {
                     $($enum::$name(body) => body.encoded_bytes(),)+
-                    $($($enum::$alone => OVERHEAD_BYTES,)+)?
+                    $($($enum::$unit => OVERHEAD_BYTES,)+)?
                 }
             }
 
@@ -140,7 +140,7 @@ macro_rules! commands {
                         }
                         body.encode(out);
                     })+
-                    $($($enum::$alone => out.put_u8($alone_tag),)+)?
+                    $($($enum::$unit => out.put_u8($unit_tag),)+)?
                 }
             }
 
@@ -150,12 +150,12 @@ macro_rules! commands {
             /// If the input is malformed, or a field exceeds its limit.
             pub fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
                 Ok(match get_u8(input, $what)? {
-                    $($tag => $enum::$name(Body::decode(input)?),)+
+                    $($tag => $enum::$name(CommandBody::decode(input)?),)+
                     $($($new_tag => {
                         let new_ttl_ms = Some(get_varint(input, "time to live")?);
-                        $enum::$name($body { new_ttl_ms, ..Body::decode(input)? })
+                        $enum::$name($body { new_ttl_ms, ..CommandBody::decode(input)? })
                     })?)+
-                    $($($alone_tag => $enum::$alone,)+)?
+                    $($($unit_tag => $enum::$unit,)+)?
                     tag => return Err(wire::Error::Tag { what: $what, tag: u64::from(tag) }),
                 })
             }
@@ -164,7 +164,7 @@ macro_rules! commands {
             fn check_body(&self, limits: &Limits) -> Result<(), Error> {
                 match self {
                     $($enum::$name(body) => body.check(limits),)+
-                    $($($enum::$alone => Ok(()),)+)?
+                    $($($enum::$unit => Ok(()),)+)?
                 }
             }
 
@@ -172,7 +172,7 @@ macro_rules! commands {
             pub fn stamp(&mut self, limits: &Limits, cache: &CacheSettings) {
                 match self {
                     $($enum::$name(body) => body.stamp(limits, cache),)+
-                    $($($enum::$alone => {})+)?
+                    $($($enum::$unit => {})+)?
                 }
             }
         }
@@ -225,7 +225,7 @@ commands! {
         /// Raise the group's version counter.
         RaiseVersions(RaiseVersions) = 31, Outcome;
     }
-    alone {
+    unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
         Tick = 3;
     }

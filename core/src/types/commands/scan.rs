@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::{Body, OVERHEAD_BYTES};
+use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{Limits, get_bounded, invalid, put_bounded};
 use crate::types::limits::PATTERN_BYTES_MAX;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
@@ -52,7 +52,7 @@ pub fn check_scan(limits: &Limits, count: u32, pattern: Option<&Bytes>) -> Resul
     Ok(())
 }
 
-impl Body for Scan {
+impl CommandBody for Scan {
     fn key(&self) -> Option<&Bytes> {
         None
     }
@@ -99,7 +99,7 @@ impl Body for Scan {
     }
 }
 
-impl Body for Size {
+impl CommandBody for Size {
     fn key(&self) -> Option<&Bytes> {
         None
     }

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::Body;
+use super::body::CommandBody;
 use super::fields::{CacheSettings, Condition, Expiry, Limits, Value, get_key, put_key};
 use crate::types::Error;
 use crate::types::wire::{self, get_u64, get_varint, put_varint};
@@ -59,7 +59,7 @@ pub struct SetRange {
     pub new_ttl_ms: Option<u64>,
 }
 
-impl Body for Get {
+impl CommandBody for Get {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }
@@ -73,7 +73,7 @@ impl Body for Get {
     }
 }
 
-impl Body for GetRange {
+impl CommandBody for GetRange {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }
@@ -93,7 +93,7 @@ impl Body for GetRange {
     }
 }
 
-impl Body for Set {
+impl CommandBody for Set {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }
@@ -129,7 +129,7 @@ impl Body for Set {
     }
 }
 
-impl Body for Append {
+impl CommandBody for Append {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }
@@ -156,7 +156,7 @@ impl Body for Append {
     }
 }
 
-impl Body for SetRange {
+impl CommandBody for SetRange {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)
     }

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::{Body, OVERHEAD_BYTES};
+use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{Condition, Limits, get_key, put_key};
 use super::{Command, Query};
 use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
@@ -187,7 +187,7 @@ impl TransactionStep {
     }
 }
 
-impl Body for Transaction {
+impl CommandBody for Transaction {
     fn key(&self) -> Option<&Bytes> {
         None
     }
