@@ -9,10 +9,11 @@ use std::time::Duration;
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
 
-use super::builds::Builds;
+use super::applied_machine::SharedMachine;
 use super::machine::StateMachine;
 use super::network::NetworkContext;
-use super::state_store::{SharedMachine, StateStore};
+use super::snapshot_build::Builds;
+use super::state_store::StateStore;
 use super::types::TypeConfig;
 
 /// A snapshot that takes longer is not waited for; the next growth of the log looks again.

@@ -19,8 +19,8 @@ use super::frame_codec::{
     AnswerExtras, AppendExtras, LifeClock, Told, decode, decode_append, decode_append_response,
     encode, encode_append, encode_append_response,
 };
+use super::snapshot_meta::{StoredMeta, encode_meta};
 use super::snapshot_send::{SnapshotFrame, decode_frame, encode_frame};
-use super::state_store::{StoredMeta, encode_meta};
 use super::types::{
     Entry, Payload, ReplicaNode, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id,
 };

@@ -2,9 +2,9 @@
 
 mod acknowledged;
 mod append_pipeline;
+mod applied_machine;
 mod barrier;
 mod batcher;
-mod builds;
 mod cache_machine;
 pub mod cluster_machine;
 mod compactor;
@@ -31,7 +31,10 @@ pub mod runtime;
 pub mod send_rate;
 pub mod settings;
 pub mod shard_group;
-mod snapshot_checks;
+mod snapshot_build;
+mod snapshot_data;
+mod snapshot_install;
+mod snapshot_meta;
 mod snapshot_receive;
 mod snapshot_send;
 mod state_store;

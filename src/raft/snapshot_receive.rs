@@ -10,15 +10,16 @@ use raftcache_core::testing::mutant::{Safeguard, taken_out};
 use raftcache_core::types::LogKey;
 use tokio::sync::Mutex;
 
+use super::applied_machine::SharedMachine;
 use super::deferred_drop::drop_elsewhere;
 use super::frame_codec::encode;
 use super::log_store::LogStore;
 use super::machine::{Restorer, StateMachine};
-use super::snapshot_checks::{follows, log_time_grows};
+use super::snapshot_data::{SnapshotData, SnapshotOf};
+use super::snapshot_install::{follows, log_time_grows};
+use super::snapshot_meta::{StoredMeta, encode_meta};
 use super::snapshot_send::{SnapshotFrame, decode_frame};
-use super::state_store::{
-    SharedMachine, SnapshotData, SnapshotOf, StateStore, StoredMeta, encode_meta,
-};
+use super::state_store::StateStore;
 use super::types::{SnapshotMeta, TypeConfig, Vote, term_of};
 use crate::storage::health::Reporter;
 use crate::storage::snapshot_files::{self, Life, SnapshotFiles, SnapshotWriter};

@@ -14,7 +14,7 @@ use raftcache_core::types::{NodeId, ReplicaId, wire};
 use super::frame_codec::{addressed, decode};
 use super::network::NetworkContext;
 use super::runtime::random_u64;
-use super::state_store::encode_meta;
+use super::snapshot_meta::encode_meta;
 use super::types::{SnapshotMeta, TypeConfig, Vote};
 use crate::runtime::clock::now;
 use crate::storage::snapshot_files::{SnapshotFile, SnapshotFiles};

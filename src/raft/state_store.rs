@@ -1,106 +1,34 @@
-//! openraft's state machine: a `StateMachine` behind a lock, with snapshots in files.
+//! openraft's state machine: applies committed entries, and starts snapshot builds and installs between them.
 
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
+use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::RwLock;
 use prometheus::Histogram;
 use raftcache_core::testing::mutant::{Safeguard, taken_out};
 use raftcache_core::testing::probe::{Probe, reached};
-use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
-use raftcache_core::types::{LogKey, wire};
-use serde::{Deserialize, Serialize};
+use raftcache_core::types::LogKey;
 
-use super::builds::Builds;
+use super::applied_machine::{AppliedMachine, SharedMachine, damaged};
 use super::deferred_drop::drop_elsewhere;
 use super::digests::Digests;
-use super::machine::{Applied, Removed, Restorer, StateMachine};
-use super::snapshot_checks::check_install;
+use super::machine::{Applied, Removed, StateMachine};
+use super::snapshot_build::{Builds, SnapshotBuilder};
+use super::snapshot_data::{SnapshotData, SnapshotOf, Walk, current_snapshot};
+use super::snapshot_install::{check_install, restore_file};
+use super::snapshot_meta::encode_meta;
 use super::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::metrics::Metrics;
 use crate::runtime::{task, watch};
 use crate::storage::health::Reporter;
-use crate::storage::snapshot_files::{Life, SnapshotFile, SnapshotFiles, SnapshotWriter};
+use crate::storage::snapshot_files::{Life, SnapshotFiles};
 
 /// Entries that are applied before other tasks get the thread. At a start openraft replays the whole log without
 /// waiting for anything: the node would answer nobody meanwhile, and its watchdog would end it.
 const APPLIED_IN_A_ROW_MAX: usize = 16;
-
-/// The machine and how far it is applied, always changed together.
-#[derive(Debug)]
-pub struct AppliedMachine<M> {
-    /// The machine.
-    pub machine: M,
-    /// Last applied log id.
-    pub applied: Option<LogId>,
-    /// Last applied membership.
-    pub membership: StoredMembership,
-    /// Snapshots installed since this process began: a builder whose machine was replaced must not
-    /// commit what it has.
-    pub installs: u64,
-    /// The replica has stopped, and the rest of its log was applied past openraft (`Replica::leave_snapshot`).
-    pub ended: bool,
-}
-
-/// Shared between openraft's apply task and our readers. A parking_lot lock: held for one entry or
-/// one look, never across an await.
-pub type SharedMachine<M> = Arc<RwLock<AppliedMachine<M>>>;
-
-/// Snapshot metadata as stored in the file.
-#[derive(Serialize, Deserialize)]
-pub struct StoredMeta(pub SnapshotMeta);
-
-/// A snapshot on its way in or out. All is boxed: every command within openraft is as large as this, and is copied
-/// several times for each entry.
-pub enum SnapshotData<M: StateMachine> {
-    /// On disk, to be sent or restored from.
-    File(Box<SnapshotFile>),
-    /// A build that was given up, or one that is only begun when somebody needs it: there is no file.
-    Nothing,
-    /// On its way to the disk since it was asked for.
-    Begun(Box<Walk>),
-    /// Received and checked, to be installed.
-    Received {
-        /// Sealed, not yet published file.
-        writer: Box<SnapshotWriter>,
-        /// The machine it holds.
-        machine: Box<M>,
-    },
-}
-
-/// A walk that was begun for a follower. Clones follow the same one.
-#[derive(Clone, Debug)]
-pub struct Walk {
-    meta: SnapshotMeta,
-    /// Whether the file is there, once that is known.
-    written: watch::Receiver<Option<bool>>,
-}
-
-impl Walk {
-    /// Waits until the walk has ended.
-    ///
-    /// # Errors
-    /// If no file was written.
-    pub async fn written(mut self) -> Result<(), io::Error> {
-        match self.written.wait_for(Option::is_some).await.map(|written| *written) {
-            Ok(Some(true)) => Ok(()),
-            Ok(_) | Err(_) => Err(io::Error::other("no snapshot could be written")),
-        }
-    }
-
-    /// Whether it serves another follower: it is under way, or its file joins a log that was shortened up to
-    /// `promised`. One that cannot be reached asks again and again.
-    fn serves(&self, promised: Option<LogId>) -> bool {
-        match *self.written.borrow() {
-            None => true,
-            Some(written) => written && self.meta.last_log_id >= promised,
-        }
-    }
-}
 
 /// openraft's view of the machine.
 pub struct StateStore<M: StateMachine> {
@@ -307,12 +235,6 @@ impl<M: StateMachine> StateStore<M> {
     }
 }
 
-/// An entry that cannot be applied.
-pub(super) fn damaged(key: LogKey, index: u64, error: &wire::Error) -> io::Error {
-    let message = format!("replica {key}: entry {index} cannot be decoded: {error}");
-    io::Error::new(io::ErrorKind::InvalidData, message)
-}
-
 impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
     type SnapshotData = SnapshotData<M>;
     type SnapshotBuilder = SnapshotBuilder<M>;
@@ -391,202 +313,14 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
     }
 }
 
-/// openraft's snapshot of such a machine.
-pub type SnapshotOf<M> = openraft::alias::SnapshotOf<TypeConfig, SnapshotData<M>>;
-
-/// The current snapshot file with the metadata stored in it.
-pub async fn current_snapshot<M: StateMachine>(
-    files: &Arc<SnapshotFiles>,
-    key: LogKey,
-) -> Result<Option<SnapshotOf<M>>, io::Error> {
-    let look = Arc::clone(files);
-    let Some(file) = files.offload(move || look.current(key)).await? else {
-        return Ok(None);
-    };
-    let meta = stored_meta(key, &file)?;
-    Ok(Some(Snapshot { meta, snapshot: SnapshotData::File(Box::new(file)) }))
-}
-
-/// The file of a snapshot, and of which state it is. One that was only begun is waited for; another may have been written
-/// since.
-pub(super) async fn stored<M: StateMachine>(
-    files: &Arc<SnapshotFiles>,
-    key: LogKey,
-    snapshot: SnapshotOf<M>,
-) -> Result<(SnapshotMeta, SnapshotFile), io::Error> {
-    let walk = match snapshot.snapshot {
-        SnapshotData::File(file) => return Ok((snapshot.meta, *file)),
-        SnapshotData::Begun(walk) => walk,
-        SnapshotData::Received { .. } | SnapshotData::Nothing => {
-            return Err(io::Error::other("only stored snapshots are sent"));
-        }
-    };
-    walk.written().await?;
-    let current = current_snapshot::<M>(files, key).await?;
-    match current.map(|current| (current.meta, current.snapshot)) {
-        Some((meta, SnapshotData::File(file))) => Ok((meta, *file)),
-        _ => Err(io::Error::other("the snapshot is gone")),
-    }
-}
-
-/// The metadata in a snapshot file.
-pub(super) fn stored_meta(key: LogKey, file: &SnapshotFile) -> Result<SnapshotMeta, io::Error> {
-    let meta = postcard::from_bytes(&file.meta);
-    let StoredMeta(meta) = meta
-        .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, format!("replica {key}: {e}")))?;
-    Ok(meta)
-}
-
-/// Log id of the snapshot on the disk.
-pub async fn snapshot_on_disk<M: StateMachine>(
-    files: &Arc<SnapshotFiles>,
-    key: LogKey,
-) -> Result<Option<LogId>, io::Error> {
-    let current = current_snapshot::<M>(files, key).await?;
-    Ok(current.and_then(|snapshot| snapshot.meta.last_log_id))
-}
-
-/// Metadata as stored in the file and sent ahead of the chunks.
-pub fn encode_meta(meta: &SnapshotMeta) -> Bytes {
-    postcard::to_stdvec(&StoredMeta(meta.clone())).expect("metadata is plain data").into()
-}
-
-/// Restores from a stored file, and keeps a copy of it unless it is the current snapshot already
-/// (as it is when openraft recovers).
-fn restore_file<M: StateMachine>(
-    files: &SnapshotFiles,
-    (key, life): (LogKey, Life),
-    meta: Bytes,
-    mut file: SnapshotFile,
-) -> Result<M, io::Error> {
-    let is_current = files.current(key)?.is_some_and(|current| current.meta == meta);
-    let mut copy = if is_current { None } else { Some(files.begin(key, life, "copied")?) };
-    let machine = read_chunks(key, &mut file, |chunk| match &mut copy {
-        Some(copy) => Ok(copy.append_chunk(chunk.clone())?),
-        None => Ok(()),
-    })?;
-    if let Some(copy) = copy {
-        copy.commit(meta)?;
-    }
-    Ok(machine)
-}
-
-/// Restores a machine from a file, and shows `each` chunk.
-pub(super) fn read_chunks<M: StateMachine>(
-    key: LogKey,
-    file: &mut SnapshotFile,
-    mut each: impl FnMut(&Bytes) -> Result<(), io::Error>,
-) -> Result<M, io::Error> {
-    let mut restorer = M::Restorer::default();
-    let invalid =
-        |e: wire::Error| io::Error::new(io::ErrorKind::InvalidData, format!("replica {key}: {e}"));
-    while let Some(chunk) = file.next_chunk()? {
-        each(&chunk)?;
-        restorer.push(chunk).map_err(invalid)?;
-    }
-    restorer.finish().map_err(invalid)
-}
-
-/// Walks the machine in chunks, between applies, into a file.
-pub struct SnapshotBuilder<M: StateMachine> {
-    key: LogKey,
-    life: Life,
-    builds: Arc<Builds>,
-    storage: Reporter,
-    shared: SharedMachine<M>,
-    files: Arc<SnapshotFiles>,
-    meta: SnapshotMeta,
-    /// Of the machine that is walked.
-    installs: u64,
-    installing: Arc<tokio::sync::Mutex<()>>,
-    /// Else it only promises.
-    walks: bool,
-    /// Seconds for which a step keeps the machine from its group.
-    steps: Option<Histogram>,
-}
-
-impl<M: StateMachine> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
-    type SnapshotData = SnapshotData<M>;
-
-    /// Never fails: openraft would stop the replica for good, and all that is lost is one snapshot.
-    /// The log stays, the compactor tries again.
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<M>, io::Error> {
-        if !self.walks {
-            return Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotData::Nothing });
-        }
-        // openraft takes what is not newer than its last for nothing new.
-        let none = || Snapshot { meta: SnapshotMeta::default(), snapshot: SnapshotData::Nothing };
-        let built = self.build_or_report().await;
-        self.builds.ended(built.is_none());
-        Ok(built.unwrap_or_else(none))
-    }
-}
-
-impl<M: StateMachine> SnapshotBuilder<M> {
-    async fn build_or_report(&self) -> Option<SnapshotOf<M>> {
-        let built = self.build().await;
-        let report = |error: &io::Error| {
-            self.storage.hiccup("snapshot", &format!("snapshot of {}: {error}", self.key));
-        };
-        built.inspect_err(report).ok()
-    }
-
-    async fn build(&self) -> Result<SnapshotOf<M>, io::Error> {
-        let result = self.walk().await;
-        let dropped = {
-            let mut state = self.shared.write();
-            if state.installs == self.installs {
-                let _timed = self.steps.as_ref().map(Histogram::start_timer);
-                state.machine.snapshot_end();
-            }
-            state.machine.take_dropped()
-        };
-        drop_elsewhere(&self.files, dropped);
-        result?;
-        // The one just built, or the one that was installed meanwhile.
-        let current = current_snapshot(&self.files, self.key).await?;
-        current.ok_or_else(|| io::Error::other("the snapshot just written is gone"))
-    }
-
-    /// Writes and commits the file, unless a snapshot of the leader replaces the machine first:
-    /// then that one is the newer, and what was walked is no state of the new machine.
-    async fn walk(&self) -> Result<(), io::Error> {
-        let (files, key, life) = (Arc::clone(&self.files), self.key, self.life);
-        let mut writer = self.files.offload(move || files.begin(key, life, "built")).await?;
-        loop {
-            let chunk = {
-                let mut state = self.shared.write();
-                if state.installs != self.installs {
-                    return Ok(());
-                }
-                let _timed = self.steps.as_ref().map(Histogram::start_timer);
-                state.machine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES)
-            };
-            let Some(chunk) = chunk else { break };
-            writer =
-                self.files.offload(move || writer.append_chunk(chunk).map(|()| writer)).await?;
-            // The group goes on between two chunks.
-            tokio::task::yield_now().await;
-        }
-        let _not_installing = self.installing.lock().await;
-        if self.shared.read().installs == self.installs {
-            let meta = encode_meta(&self.meta);
-            self.files.offload(move || writer.commit(meta)).await?;
-        }
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
-
-    use openraft::Membership;
-    use raftcache_core::types::{GroupId, NodeId, ReplicaId};
+    use openraft::storage::RaftSnapshotBuilder;
+    use raftcache_core::types::{GroupId, ReplicaId};
 
     use super::*;
     use crate::raft::cluster_machine::ClusterStateMachine;
-    use crate::raft::types::{ReplicaNode, log_id};
+    use crate::raft::types::log_id;
     use crate::storage::sim_files::SimFiles;
 
     fn store() -> StateStore<ClusterStateMachine> {
@@ -655,20 +389,5 @@ mod tests {
         }
         assert_eq!(given, [1, 1, 1, 4, 4, 4]);
         assert_eq!(files.keys().unwrap(), [key]);
-    }
-
-    /// openraft's own types in postcard. A change needs a new format of data directories
-    /// (`storage::identity`) and a new peer protocol.
-    #[test]
-    fn the_bytes_of_metadata_are_golden() {
-        let nodes = BTreeMap::from([(ReplicaId(5), ReplicaNode { node: NodeId(6) })]);
-        let voters = vec![BTreeSet::from([ReplicaId(5)])];
-        let membership = Membership::new(voters, nodes).expect("valid membership");
-        let meta = SnapshotMeta {
-            last_log_id: Some(log_id(3, 300)),
-            last_membership: StoredMembership::new(Some(log_id(1, 2)), membership),
-        };
-        let golden = "0103ac02 010102 010105 010506 00".replace(' ', "");
-        assert_eq!(wire::hex(&encode_meta(&meta)), golden);
     }
 }

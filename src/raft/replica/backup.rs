@@ -8,7 +8,7 @@ use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, once, t
 use raftcache_core::types::Error;
 
 use super::{Replica, StateMachine, internal};
-use crate::raft::state_store::stored;
+use crate::raft::snapshot_data::stored;
 use crate::runtime::clock::{Instant, now};
 use crate::storage::snapshot_files::SnapshotFile;
 

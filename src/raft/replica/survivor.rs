@@ -8,8 +8,10 @@ use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 
 use super::{Replica, StateMachine};
+use crate::raft::applied_machine::damaged;
 use crate::raft::log_state;
-use crate::raft::state_store::{damaged, encode_meta, read_chunks, stored_meta};
+use crate::raft::snapshot_install::read_chunks;
+use crate::raft::snapshot_meta::{encode_meta, stored_meta};
 use crate::raft::types::{Entry, SnapshotMeta};
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::storage::wal::Wal;

@@ -10,8 +10,8 @@ use raftcache_core::types::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
 use raftcache_core::types::{Expiry, FillAnswer, GetOrFill, NodeId, ReplicaId};
 
 use crate::raft::frame_codec::addressed;
+use crate::raft::snapshot_meta::{StoredMeta, encode_meta};
 use crate::raft::snapshot_send::{SnapshotFrame, decode_frame, encode_frame};
-use crate::raft::state_store::{StoredMeta, encode_meta};
 use crate::raft::tests::kit::{Cluster, Options, Tapped, put, set, soon};
 use crate::raft::types::log_id;
 use crate::runtime::clock::now;

@@ -1,8 +1,15 @@
-//! What a snapshot must meet before it takes the place of a machine: log id and log time only grow.
+//! Installs a snapshot: the checks before it replaces a state machine (log id and log time only grow), and the restore
+//! of a machine from a file.
 
-use super::machine::StateMachine;
-use super::state_store::AppliedMachine;
+use std::io;
+
+use bytes::Bytes;
+use raftcache_core::types::{LogKey, wire};
+
+use super::applied_machine::AppliedMachine;
+use super::machine::{Restorer, StateMachine};
 use super::types::LogId;
+use crate::storage::snapshot_files::{Life, SnapshotFile, SnapshotFiles};
 
 /// A snapshot that is newer than `known` must also reach further: else both name committed entries
 /// of one index.
@@ -35,6 +42,42 @@ pub fn check_install<M: StateMachine>(
     }
     last.map_or(Ok(()), |last| follows(present.applied, last))?;
     next.map_or(Ok(()), |next| log_time_grows(&present.machine, next))
+}
+
+/// Restores from a stored file, and keeps a copy of it unless it is the current snapshot already
+/// (as it is when openraft recovers).
+pub(super) fn restore_file<M: StateMachine>(
+    files: &SnapshotFiles,
+    (key, life): (LogKey, Life),
+    meta: Bytes,
+    mut file: SnapshotFile,
+) -> Result<M, io::Error> {
+    let is_current = files.current(key)?.is_some_and(|current| current.meta == meta);
+    let mut copy = if is_current { None } else { Some(files.begin(key, life, "copied")?) };
+    let machine = read_chunks(key, &mut file, |chunk| match &mut copy {
+        Some(copy) => Ok(copy.append_chunk(chunk.clone())?),
+        None => Ok(()),
+    })?;
+    if let Some(copy) = copy {
+        copy.commit(meta)?;
+    }
+    Ok(machine)
+}
+
+/// Restores a machine from a file, and shows `each` chunk.
+pub(super) fn read_chunks<M: StateMachine>(
+    key: LogKey,
+    file: &mut SnapshotFile,
+    mut each: impl FnMut(&Bytes) -> Result<(), io::Error>,
+) -> Result<M, io::Error> {
+    let mut restorer = M::Restorer::default();
+    let invalid =
+        |e: wire::Error| io::Error::new(io::ErrorKind::InvalidData, format!("replica {key}: {e}"));
+    while let Some(chunk) = file.next_chunk()? {
+        each(&chunk)?;
+        restorer.push(chunk).map_err(invalid)?;
+    }
+    restorer.finish().map_err(invalid)
 }
 
 #[cfg(test)]

@@ -1,0 +1,136 @@
+//! Builds a snapshot: walks the state machine in chunks, between applies, into a file.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use openraft::storage::{RaftSnapshotBuilder, Snapshot};
+use prometheus::Histogram;
+use raftcache_core::types::LogKey;
+use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
+
+use super::applied_machine::SharedMachine;
+use super::deferred_drop::drop_elsewhere;
+use super::machine::StateMachine;
+use super::snapshot_data::{SnapshotData, SnapshotOf, current_snapshot};
+use super::snapshot_meta::encode_meta;
+use super::types::{SnapshotMeta, TypeConfig};
+use crate::storage::health::Reporter;
+use crate::storage::snapshot_files::{Life, SnapshotFiles};
+
+/// Walks the machine in chunks, between applies, into a file.
+pub struct SnapshotBuilder<M: StateMachine> {
+    pub(super) key: LogKey,
+    pub(super) life: Life,
+    pub(super) builds: Arc<Builds>,
+    pub(super) storage: Reporter,
+    pub(super) shared: SharedMachine<M>,
+    pub(super) files: Arc<SnapshotFiles>,
+    pub(super) meta: SnapshotMeta,
+    /// Of the machine that is walked.
+    pub(super) installs: u64,
+    pub(super) installing: Arc<tokio::sync::Mutex<()>>,
+    /// Else it only promises.
+    pub(super) walks: bool,
+    /// Seconds for which a step keeps the machine from its group.
+    pub(super) steps: Option<Histogram>,
+}
+
+impl<M: StateMachine> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
+    type SnapshotData = SnapshotData<M>;
+
+    /// Never fails: openraft would stop the replica for good, and all that is lost is one snapshot.
+    /// The log stays, the compactor tries again.
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<M>, io::Error> {
+        if !self.walks {
+            return Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotData::Nothing });
+        }
+        // openraft takes what is not newer than its last for nothing new.
+        let none = || Snapshot { meta: SnapshotMeta::default(), snapshot: SnapshotData::Nothing };
+        let built = self.build_or_report().await;
+        self.builds.ended(built.is_none());
+        Ok(built.unwrap_or_else(none))
+    }
+}
+
+impl<M: StateMachine> SnapshotBuilder<M> {
+    pub(super) async fn build_or_report(&self) -> Option<SnapshotOf<M>> {
+        let built = self.build().await;
+        let report = |error: &io::Error| {
+            self.storage.hiccup("snapshot", &format!("snapshot of {}: {error}", self.key));
+        };
+        built.inspect_err(report).ok()
+    }
+
+    async fn build(&self) -> Result<SnapshotOf<M>, io::Error> {
+        let result = self.walk().await;
+        let dropped = {
+            let mut state = self.shared.write();
+            if state.installs == self.installs {
+                let _timed = self.steps.as_ref().map(Histogram::start_timer);
+                state.machine.snapshot_end();
+            }
+            state.machine.take_dropped()
+        };
+        drop_elsewhere(&self.files, dropped);
+        result?;
+        // The one just built, or the one that was installed meanwhile.
+        let current = current_snapshot(&self.files, self.key).await?;
+        current.ok_or_else(|| io::Error::other("the snapshot just written is gone"))
+    }
+
+    /// Writes and commits the file, unless a snapshot of the leader replaces the machine first:
+    /// then that one is the newer, and what was walked is no state of the new machine.
+    async fn walk(&self) -> Result<(), io::Error> {
+        let (files, key, life) = (Arc::clone(&self.files), self.key, self.life);
+        let mut writer = self.files.offload(move || files.begin(key, life, "built")).await?;
+        loop {
+            let chunk = {
+                let mut state = self.shared.write();
+                if state.installs != self.installs {
+                    return Ok(());
+                }
+                let _timed = self.steps.as_ref().map(Histogram::start_timer);
+                state.machine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES)
+            };
+            let Some(chunk) = chunk else { break };
+            writer =
+                self.files.offload(move || writer.append_chunk(chunk).map(|()| writer)).await?;
+            // The group goes on between two chunks.
+            tokio::task::yield_now().await;
+        }
+        let _not_installing = self.installing.lock().await;
+        if self.shared.read().installs == self.installs {
+            let meta = encode_meta(&self.meta);
+            self.files.offload(move || writer.commit(meta)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// What became of the snapshots that a replica builds.
+#[derive(Debug, Default)]
+pub struct Builds {
+    failing: AtomicBool,
+    gave_up: tokio::sync::Notify,
+}
+
+impl Builds {
+    /// True if the last build was given up.
+    pub fn failing(&self) -> bool {
+        self.failing.load(Ordering::Acquire)
+    }
+
+    /// Waits until a build is given up after this call, or was since the last such wait. For one
+    /// waiter.
+    pub async fn gave_up(&self) {
+        self.gave_up.notified().await;
+    }
+
+    fn ended(&self, failing: bool) {
+        self.failing.store(failing, Ordering::Release);
+        if failing {
+            self.gave_up.notify_one();
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The snapshot handle that openraft passes around, and the look-up of the file behind it.
+
+use std::io;
+use std::sync::Arc;
+
+use openraft::storage::Snapshot;
+use raftcache_core::types::LogKey;
+
+use super::machine::StateMachine;
+use super::snapshot_meta::stored_meta;
+use super::types::{LogId, SnapshotMeta, TypeConfig};
+use crate::runtime::watch;
+use crate::storage::snapshot_files::{SnapshotFile, SnapshotFiles, SnapshotWriter};
+
+/// openraft's snapshot of such a machine.
+pub type SnapshotOf<M> = openraft::alias::SnapshotOf<TypeConfig, SnapshotData<M>>;
+
+/// A snapshot on its way in or out. All is boxed: every command within openraft is as large as this, and is copied
+/// several times for each entry.
+pub enum SnapshotData<M: StateMachine> {
+    /// On disk, to be sent or restored from.
+    File(Box<SnapshotFile>),
+    /// A build that was given up, or one that is only begun when somebody needs it: there is no file.
+    Nothing,
+    /// On its way to the disk since it was asked for.
+    Begun(Box<Walk>),
+    /// Received and checked, to be installed.
+    Received {
+        /// Sealed, not yet published file.
+        writer: Box<SnapshotWriter>,
+        /// The machine it holds.
+        machine: Box<M>,
+    },
+}
+
+/// A walk that was begun for a follower. Clones follow the same one.
+#[derive(Clone, Debug)]
+pub struct Walk {
+    pub(super) meta: SnapshotMeta,
+    /// Whether the file is there, once that is known.
+    pub(super) written: watch::Receiver<Option<bool>>,
+}
+
+impl Walk {
+    /// Waits until the walk has ended.
+    ///
+    /// # Errors
+    /// If no file was written.
+    pub async fn written(mut self) -> Result<(), io::Error> {
+        match self.written.wait_for(Option::is_some).await.map(|written| *written) {
+            Ok(Some(true)) => Ok(()),
+            Ok(_) | Err(_) => Err(io::Error::other("no snapshot could be written")),
+        }
+    }
+
+    /// Whether it serves another follower: it is under way, or its file joins a log that was shortened up to
+    /// `promised`. One that cannot be reached asks again and again.
+    pub(super) fn serves(&self, promised: Option<LogId>) -> bool {
+        match *self.written.borrow() {
+            None => true,
+            Some(written) => written && self.meta.last_log_id >= promised,
+        }
+    }
+}
+
+/// The current snapshot file with the metadata stored in it.
+pub async fn current_snapshot<M: StateMachine>(
+    files: &Arc<SnapshotFiles>,
+    key: LogKey,
+) -> Result<Option<SnapshotOf<M>>, io::Error> {
+    let look = Arc::clone(files);
+    let Some(file) = files.offload(move || look.current(key)).await? else {
+        return Ok(None);
+    };
+    let meta = stored_meta(key, &file)?;
+    Ok(Some(Snapshot { meta, snapshot: SnapshotData::File(Box::new(file)) }))
+}
+
+/// The file of a snapshot, and of which state it is. One that was only begun is waited for; another may have been written
+/// since.
+pub(super) async fn stored<M: StateMachine>(
+    files: &Arc<SnapshotFiles>,
+    key: LogKey,
+    snapshot: SnapshotOf<M>,
+) -> Result<(SnapshotMeta, SnapshotFile), io::Error> {
+    let walk = match snapshot.snapshot {
+        SnapshotData::File(file) => return Ok((snapshot.meta, *file)),
+        SnapshotData::Begun(walk) => walk,
+        SnapshotData::Received { .. } | SnapshotData::Nothing => {
+            return Err(io::Error::other("only stored snapshots are sent"));
+        }
+    };
+    walk.written().await?;
+    let current = current_snapshot::<M>(files, key).await?;
+    match current.map(|current| (current.meta, current.snapshot)) {
+        Some((meta, SnapshotData::File(file))) => Ok((meta, *file)),
+        _ => Err(io::Error::other("the snapshot is gone")),
+    }
+}
+
+/// Log id of the snapshot on the disk.
+pub async fn snapshot_on_disk<M: StateMachine>(
+    files: &Arc<SnapshotFiles>,
+    key: LogKey,
+) -> Result<Option<LogId>, io::Error> {
+    let current = current_snapshot::<M>(files, key).await?;
+    Ok(current.and_then(|snapshot| snapshot.meta.last_log_id))
+}

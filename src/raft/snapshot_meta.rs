@@ -1,0 +1,53 @@
+//! The format of a snapshot's metadata, on disk and on the wire.
+
+use std::io;
+
+use bytes::Bytes;
+use raftcache_core::types::LogKey;
+use serde::{Deserialize, Serialize};
+
+use super::types::SnapshotMeta;
+use crate::storage::snapshot_files::SnapshotFile;
+
+/// Snapshot metadata as stored in the file.
+#[derive(Serialize, Deserialize)]
+pub struct StoredMeta(pub SnapshotMeta);
+
+/// Metadata as stored in the file and sent ahead of the chunks.
+pub fn encode_meta(meta: &SnapshotMeta) -> Bytes {
+    postcard::to_stdvec(&StoredMeta(meta.clone())).expect("metadata is plain data").into()
+}
+
+/// The metadata in a snapshot file.
+pub(super) fn stored_meta(key: LogKey, file: &SnapshotFile) -> Result<SnapshotMeta, io::Error> {
+    let meta = postcard::from_bytes(&file.meta);
+    let StoredMeta(meta) = meta
+        .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, format!("replica {key}: {e}")))?;
+    Ok(meta)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use openraft::Membership;
+    use raftcache_core::types::{NodeId, ReplicaId, wire};
+
+    use super::*;
+    use crate::raft::types::{ReplicaNode, StoredMembership, log_id};
+
+    /// openraft's own types in postcard. A change needs a new format of data directories
+    /// (`storage::identity`) and a new peer protocol.
+    #[test]
+    fn the_bytes_of_metadata_are_golden() {
+        let nodes = BTreeMap::from([(ReplicaId(5), ReplicaNode { node: NodeId(6) })]);
+        let voters = vec![BTreeSet::from([ReplicaId(5)])];
+        let membership = Membership::new(voters, nodes).expect("valid membership");
+        let meta = SnapshotMeta {
+            last_log_id: Some(log_id(3, 300)),
+            last_membership: StoredMembership::new(Some(log_id(1, 2)), membership),
+        };
+        let golden = "0103ac02 010102 010105 010506 00".replace(' ', "");
+        assert_eq!(wire::hex(&encode_meta(&meta)), golden);
+    }
+}
