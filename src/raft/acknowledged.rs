@@ -1,10 +1,9 @@
-//! What a follower acknowledged, as the leader remembers it: its log must never be shorter.
+//! The leader's record of the entries that a follower acknowledged. The follower's log must never be shorter.
 //!
-//! A data directory that was restored from an old copy, or a disk that lost flushed bytes, brings a
-//! replica back whose log is shorter than what it acknowledged. openraft only debug-asserts on that:
-//! it keeps counting the follower for entries that it does not hold, and waits for it for ever. So
-//! the leader tells with each append what the follower must hold, and the follower looks
-//! (`replica/shortened.rs`).
+//! A data directory that was restored from an old copy, or a disk that lost flushed bytes, brings a replica back whose
+//! log is shorter than what it acknowledged. openraft only debug-asserts on that: it keeps counting the follower for
+//! entries that it does not hold, and waits for it for ever. So each append names the entry that the follower must
+//! hold, and the follower checks its log (`replica/shortened.rs`).
 
 use super::types::{LogId, term_of};
 
@@ -38,10 +37,9 @@ impl Acknowledged {
         self.newest.map_or(0, |id| id.index)
     }
 
-    /// What the follower must hold when the leader of `term`, whose machine is applied up to
-    /// `applied`, sends it an append.
+    /// The entry that the follower must hold when the leader of `term`, applied up to `applied`, sends it an append.
     pub(super) fn must_hold(&mut self, term: u64, applied: Option<LogId>) -> Option<LogId> {
-        // What is applied is committed, and both stand in the log of this leadership.
+        // Applied entries are committed, and both ids are in this leader's log.
         if applied.is_some_and(|id| term_of(&id) <= self.term) {
             self.committed = self.committed.max(self.newest.min(applied));
         }

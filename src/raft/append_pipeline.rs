@@ -29,8 +29,8 @@ const SPARE_WAIT: Duration = Duration::from_millis(5);
 const SPARE_BYTES_MAX: u64 = 32 * 1024;
 const SPARE_ENTRIES_MAX: usize = 64;
 
-struct Sent {
-    /// It carried entries, but few.
+struct AppendOutcome {
+    /// The append carried entries, within `SPARE_ENTRIES_MAX` and `SPARE_BYTES_MAX`.
     is_small: bool,
     prev: Option<LogId>,
     last: Option<LogId>,
@@ -41,12 +41,12 @@ struct Sent {
 pub(super) struct AppendPipeline<'s, S, M> {
     network: &'s mut PeerNetwork<M>,
     input: Option<S>,
-    in_flight: FuturesOrdered<BoxFuture<'static, Sent>>,
+    in_flight: FuturesOrdered<BoxFuture<'static, AppendOutcome>>,
     soft_ttl: Duration,
     /// Newest log id that the follower confirmed on this stream.
     matched: Option<LogId>,
-    /// Last index sent whose successors are waited for before openraft is asked for more.
-    lull: Option<u64>,
+    /// Last index sent. The stream waits for later entries before it polls openraft again (`COMMIT_WAIT`).
+    idle_after: Option<u64>,
     /// See `SPARE_WAIT`.
     spare_until: Option<Instant>,
 }
@@ -64,12 +64,12 @@ where
             in_flight: FuturesOrdered::new(),
             soft_ttl,
             matched: None,
-            lull: None,
+            idle_after: None,
             spare_until: None,
         }
     }
 
-    /// The answers, as openraft takes them; the stream ends with what is no whole success.
+    /// The responses in openraft's form. The stream ends after the first one that is not a complete success.
     pub(super) fn answers(self) -> BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>> {
         let stream = futures_util::stream::unfold(Some(self), |state| async move {
             let mut pipeline = state?;
@@ -77,18 +77,18 @@ where
             let is_spare = sent.is_small && sent.last <= pipeline.network.context.log.committed();
             pipeline.spare_until =
                 is_spare.then(|| pipeline.spare_until.unwrap_or_else(|| now() + SPARE_WAIT));
-            let judged = pipeline.judge(&sent);
-            let response = match judged.and(sent.response) {
+            let checked = pipeline.check_response(&sent);
+            let response = match checked.and(sent.response) {
                 Ok(response) => response,
                 Err(error) => return Some((Err(error), None)),
             };
-            let whole = match &response {
+            let is_complete = match &response {
                 AppendEntriesResponse::Success => true,
                 AppendEntriesResponse::PartialSuccess(last) => *last == sent.last,
                 AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => false,
             };
             let result = response.into_stream_result(sent.prev, sent.last);
-            Some((Ok(result), whole.then_some(pipeline)))
+            Some((Ok(result), is_complete.then_some(pipeline)))
         });
         stream.boxed()
     }
@@ -97,19 +97,18 @@ where
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|e| e.log_id).or(prev);
         // Heartbeats, and commit indices that waited, need no wait after them.
-        self.lull = request.entries.last().map(|entry| entry.log_id.index);
+        self.idle_after = request.entries.last().map(|entry| entry.log_id.index);
         let is_small = (1..=SPARE_ENTRIES_MAX).contains(&request.entries.len())
             && request.entries.iter().map(entry_bytes).sum::<u64>() <= SPARE_BYTES_MAX;
         let response = self.network.send_append(&request, self.soft_ttl);
         self.in_flight.push_back(Box::pin(async move {
-            Sent { is_small, prev, last, response: response.await }
+            AppendOutcome { is_small, prev, last, response: response.await }
         }));
     }
 
-    /// The answer as openraft may see it. A request that overtook the one before it on the network
-    /// meets a gap and is answered `Conflict`, although the follower has confirmed its `prev` since:
-    /// openraft would take that for a log that shrank.
-    fn judge(&mut self, sent: &Sent) -> Rpc<()> {
+    /// Hides false conflicts from openraft. A request that overtook its predecessor on the network meets a gap and gets
+    /// `Conflict`, although the follower has since confirmed its `prev`. openraft would conclude that the log shrank.
+    fn check_response(&mut self, sent: &AppendOutcome) -> Rpc<()> {
         match &sent.response {
             Ok(AppendEntriesResponse::Success) => self.matched = self.matched.max(sent.last),
             Ok(AppendEntriesResponse::PartialSuccess(last)) => {
@@ -125,7 +124,7 @@ where
     }
 
     /// Waits until there are entries after `sent`, at most `COMMIT_WAIT`; an answer comes first.
-    async fn wait_for_entries(&mut self, sent: u64) -> Option<Sent> {
+    async fn wait_for_entries(&mut self, sent: u64) -> Option<AppendOutcome> {
         let log = &self.network.context.log;
         let entries = pin!(log.reaches_past(sent));
         let more = pin!(tokio::time::timeout(COMMIT_WAIT, entries));
@@ -141,7 +140,7 @@ where
     }
 
     /// Next answer; `None` when the input has ended and everything is answered.
-    async fn next(&mut self) -> Option<Sent> {
+    async fn next(&mut self) -> Option<AppendOutcome> {
         if let Some(until) = self.spare_until {
             if let Ok(Some(sent)) = tokio::time::timeout_at(until, self.in_flight.next()).await {
                 return Some(sent);
@@ -150,14 +149,14 @@ where
             self.spare_until = None;
         }
         loop {
-            let room = self.in_flight.len() < self.network.context.appends_in_flight.max(1);
-            if let Some(sent) = self.lull.filter(|_| room && self.input.is_some()) {
+            let has_capacity = self.in_flight.len() < self.network.context.appends_in_flight.max(1);
+            if let Some(sent) = self.idle_after.filter(|_| has_capacity && self.input.is_some()) {
                 match self.wait_for_entries(sent).await {
                     Some(sent) => return Some(sent),
-                    None => self.lull = None,
+                    None => self.idle_after = None,
                 }
             }
-            let Some(input) = self.input.as_mut().filter(|_| room) else {
+            let Some(input) = self.input.as_mut().filter(|_| has_capacity) else {
                 return self.in_flight.next().await;
             };
             // Nothing fails before the first request was taken from the input: an early error

@@ -11,25 +11,22 @@ use super::types::{LogId, StoredMembership};
 /// The machine and how far it is applied, always changed together.
 #[derive(Debug)]
 pub struct AppliedMachine<M> {
-    /// The machine.
     pub machine: M,
-    /// Last applied log id.
     pub applied: Option<LogId>,
-    /// Last applied membership.
     pub membership: StoredMembership,
     /// Snapshots installed since this process began: a builder whose machine was replaced must not
     /// commit what it has.
     pub installs: u64,
     /// The replica has stopped, and the rest of its log was applied past openraft (`Replica::leave_snapshot`).
-    pub ended: bool,
+    pub stopped: bool,
 }
 
-/// Shared between openraft's apply task and our readers. A parking_lot lock: held for one entry or
-/// one look, never across an await.
+/// Shared between openraft's apply task and our readers. A parking_lot lock: held for one entry or one read, never
+/// across an await.
 pub type SharedMachine<M> = Arc<RwLock<AppliedMachine<M>>>;
 
-/// An entry that cannot be applied.
-pub(super) fn damaged(key: LogKey, index: u64, error: &wire::Error) -> io::Error {
+/// The error for a log entry that cannot be decoded.
+pub(super) fn undecodable_entry(key: LogKey, index: u64, error: &wire::Error) -> io::Error {
     let message = format!("replica {key}: entry {index} cannot be decoded: {error}");
     io::Error::new(io::ErrorKind::InvalidData, message)
 }

@@ -1,8 +1,8 @@
 //! The read barrier of a group: one read index for every read that was queued before it began.
 //!
-//! A barrier takes all that wait, so this queue empties with each and cannot stand: a read waits for
-//! at most one barrier that has begun and its own, however many others do. Refusing some would make
-//! the rest no faster (`core::queue_delay`), so only their number is limited.
+//! Each barrier serves all queued reads, so no standing queue can form: a read waits for at most the barrier in
+//! progress and its own. Refusing reads by delay (`raftcache_core::time::queue_delay`) would make the others no faster,
+//! so only their number is limited.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::settings::RaftSettings;
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, now};
 
-struct Waiter {
+struct QueuedRead {
     queued_at: Instant,
     answer: oneshot::Sender<Result<(), Error>>,
 }
@@ -25,7 +25,7 @@ struct Waiter {
 /// Queue of reads that wait for a barrier.
 pub struct Barrier {
     /// Held for moments.
-    waiting: Mutex<Vec<Waiter>>,
+    waiting: Mutex<Vec<QueuedRead>>,
     queued: Notify,
     limit: usize,
     waited_seconds: Histogram,
@@ -40,7 +40,6 @@ impl std::fmt::Debug for Barrier {
 }
 
 impl Barrier {
-    /// Nobody waits.
     pub fn new(settings: &RaftSettings, metrics: &Metrics) -> Self {
         let waited_seconds = metrics.queue_delay.with_label_values(&["shard_reads"]);
         Barrier {
@@ -61,7 +60,7 @@ impl Barrier {
             if waiting.len() >= self.limit {
                 return Err(Error::exhausted("reads queued at the shard", self.limit));
             }
-            waiting.push(Waiter { queued_at: now(), answer });
+            waiting.push(QueuedRead { queued_at: now(), answer });
         }
         self.queued.notify_one();
         match tokio::time::timeout_at(deadline, rx).await {
@@ -71,8 +70,7 @@ impl Barrier {
         }
     }
 
-    /// Takes all that wait.
-    fn take(&self) -> Vec<Waiter> {
+    fn take(&self) -> Vec<QueuedRead> {
         let waiting = std::mem::take(&mut *self.waiting.lock());
         // The first has waited longest; one sample a barrier is enough.
         if let Some(first) = waiting.first() {
@@ -85,11 +83,11 @@ impl Barrier {
     pub async fn run<M: StateMachine>(self: Arc<Self>, replica: Replica<M>, metrics: Arc<Metrics>) {
         // Longer than openraft lets a read wait for its quorum (one lease).
         let timeout = replica.settings().election_max * 2;
-        // What was queued when an earlier run of this task panicked.
+        // Serves the reads that were queued when an earlier run of this task panicked.
         self.queued.notify_one();
         loop {
             self.queued.notified().await;
-            // Whoever else is about to read is in time for this one, and the questions of all groups leave together.
+            // Lets ready tasks join this barrier, and sends the confirmations of all groups together.
             tokio::task::yield_now().await;
             let waiting = self.take();
             if waiting.is_empty() {

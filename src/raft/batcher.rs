@@ -1,12 +1,10 @@
-//! The batcher of a group: takes all that is queued, makes one Raft entry of it, and hands each
-//! reply back.
+//! The batcher of a group: makes one Raft entry of all queued writes and hands each reply back.
 //!
-//! What comes while an entry is in flight waits for its end and leaves together: an entry costs the
-//! same whether it carries one operation or hundreds. Only what does not fit one entry keeps
-//! several in flight. What waited too long in a queue that stands is refused instead of proposed
-//! (`core::queue_delay`).
+//! Writes that arrive while an entry is in flight wait for it and share the next one: an entry costs the same whether
+//! it carries one operation or hundreds. Several entries are in flight only if the backlog does not fit one. Writes
+//! that waited too long in a standing queue are refused (`raftcache_core::time::queue_delay`).
 //!
-//! A panic while serving costs the entries in flight their answers (`Lost`), not the group its life.
+//! After a panic the callers of the entries in flight get `Lost`, and the batcher goes on.
 
 pub(super) mod limit;
 mod retry_horizon;
@@ -45,44 +43,43 @@ use crate::runtime::task;
 
 /// Turns of the scheduler an entry waits at most for operations that are about to be queued.
 const GATHER_TURNS_MAX: usize = 4;
-/// What the delay of this queue is called in refusals.
+/// Name of this queue's delay limit in refusals.
 const DELAY: &str = "milliseconds of queueing at the shard";
 
 /// Most touches in an entry that carries nothing else.
 const TOUCHES_ALONE_MAX: usize = 256;
-/// Above this share of the limit hints are worth an entry of their own, percent.
+/// Above this percentage of the memory limit, touches get an entry of their own.
 const NEARLY_FULL_PERCENT: u64 = 85;
-/// While something has a deadline and nothing is written, log time goes on this often: so much may be
-/// forgotten of it when all replicas restart.
+/// Interval of ticks while a deadline exists and nothing is written. Bounds the log time that is lost when all replicas
+/// restart.
 const IDLE_TICK: Duration = Duration::from_secs(10);
 
-type Replies = Result<Vec<Reply>, Error>;
+type UnitResult = Result<Vec<Reply>, Error>;
 
-struct Pending {
+struct QueuedUnit {
     writes: Vec<Write>,
-    /// Versions they may give: what batch and queue count.
+    /// Most versions that the writes may assign. The limits of batch and queue count these.
     positions: usize,
     bytes: usize,
-    /// Logical bytes that they add to the shard at most, once `LimitGate` has looked at them.
+    /// Logical bytes that the writes add to the shard at most, once `LimitGate` has looked at them.
     growth: u64,
     queued_at: Instant,
-    /// Sent when it is proposed.
+    /// Marked as sent when the unit is proposed.
     claim: Claim,
-    reply: oneshot::Sender<Replies>,
+    reply: oneshot::Sender<UnitResult>,
 }
 
 /// Queue in front of a batcher. Cheap to share.
 #[derive(Debug)]
 pub struct BatchQueue {
-    tx: mpsc::Sender<Pending>,
+    tx: mpsc::Sender<QueuedUnit>,
     queued: Arc<AtomicUsize>,
-    /// Bytes of what is queued.
     queued_bytes: Arc<AtomicUsize>,
-    /// Operations that are let in while the queue stands; `usize::MAX` otherwise.
-    room: Arc<AtomicUsize>,
-    /// Somebody was not let in for want of room.
-    turned_away: Arc<AtomicBool>,
-    /// A reader wants log time to go on, and does not wait for it.
+    /// Operations admitted while there is a standing queue; `usize::MAX` otherwise.
+    capacity: Arc<AtomicUsize>,
+    /// A caller was refused because of `capacity`.
+    refused_at_capacity: Arc<AtomicBool>,
+    /// A reader asks to advance log time, without waiting for it.
     tick: Arc<Notify>,
     limit: usize,
     bytes_limit: usize,
@@ -93,7 +90,7 @@ pub struct BatchQueue {
 
 impl BatchQueue {
     /// Queues writes as one unit and waits for their replies.
-    pub async fn write(&self, writes: Vec<Write>, deadline: Instant) -> Replies {
+    pub async fn write(&self, writes: Vec<Write>, deadline: Instant) -> UnitResult {
         if now() >= deadline {
             return Err(Reason::DeadlineBeforePropose.into());
         }
@@ -103,14 +100,14 @@ impl BatchQueue {
             return Ok(Vec::new());
         }
         let bytes: usize = writes.iter().map(write_bytes).sum();
-        // What decides reads, and is at most one entry at a time, waits for its turn in any case.
+        // Ticks skip the limits: reads depend on them, and at most one is queued at a time.
         if !is_tick(&writes) {
-            self.check_room(count)?;
+            self.check_capacity(count)?;
         }
         let claim = Claim::default();
         let (reply, answer) = oneshot::channel();
         let (queued_at, claimed) = (now(), claim.clone());
-        let pending = Pending {
+        let unit = QueuedUnit {
             writes,
             positions: count,
             bytes,
@@ -121,7 +118,7 @@ impl BatchQueue {
         };
         self.queued.fetch_add(count, Ordering::Relaxed);
         self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if let Err(error) = self.tx.try_send(pending) {
+        if let Err(error) = self.tx.try_send(unit) {
             self.queued.fetch_sub(count, Ordering::Relaxed);
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err(match error {
@@ -145,14 +142,14 @@ impl BatchQueue {
 }
 
 impl BatchQueue {
-    /// Refuses at once what would exceed a limit, or only wait too long.
-    fn check_room(&self, count: usize) -> Result<(), Error> {
+    /// Refuses a unit that would exceed a limit or wait too long.
+    fn check_capacity(&self, count: usize) -> Result<(), Error> {
         let queued = self.queued.load(Ordering::Relaxed);
         if queued + count > self.limit {
             return Err(self.full());
         }
-        if queued >= self.room.load(Ordering::Relaxed) {
-            self.turned_away.store(true, Ordering::Relaxed);
+        if queued >= self.capacity.load(Ordering::Relaxed) {
+            self.refused_at_capacity.store(true, Ordering::Relaxed);
             return Err(refusal(DELAY, self.delay));
         }
         if self.queued_bytes.load(Ordering::Relaxed) > self.bytes_limit {
@@ -161,7 +158,7 @@ impl BatchQueue {
         Ok(())
     }
 
-    /// Has the batcher propose a tick soon, for nobody in particular.
+    /// Asks the batcher to propose a tick soon. No caller waits for it.
     pub(super) fn want_tick(&self) {
         self.tick.notify_one();
     }
@@ -177,37 +174,35 @@ impl BatchQueue {
     }
 }
 
-/// Whether a unit is a tick: refused for the length of a queue, it would make every read wait that
-/// met a deadline.
+/// Ticks are never refused for the length of the queue: that would block every read that meets a deadline.
 fn is_tick(writes: &[Write]) -> bool {
     matches!(writes, [Write { command: Command::Tick, .. }])
 }
 
 /// Callers of one entry and how many replies each gets.
-type Shares = Vec<(usize, oneshot::Sender<Replies>)>;
+type Callers = Vec<(usize, oneshot::Sender<UnitResult>)>;
 
 /// The task behind a `BatchQueue`.
 pub struct Batcher {
     replica: Replica<Machine>,
     touches: Arc<Touches>,
     metrics: Arc<Metrics>,
-    rx: mpsc::Receiver<Pending>,
+    rx: mpsc::Receiver<QueuedUnit>,
     queued: Arc<AtomicUsize>,
     queued_bytes: Arc<AtomicUsize>,
-    room: Arc<AtomicUsize>,
-    turned_away: Arc<AtomicBool>,
+    capacity: Arc<AtomicUsize>,
+    refused_at_capacity: Arc<AtomicBool>,
     tick: Arc<Notify>,
-    /// Term of which an entry that says what nobody counted is applied, and of which one is in flight.
+    /// Terms whose opening entry (`Stamp::opens`) is applied, and is in flight.
     opened: u64,
     opening: Option<u64>,
-    /// Term in which was looked whether there is something to say first.
-    began: u64,
-    /// When an entry was proposed last.
+    /// Last term for which `begin_term` checked whether an opening entry is needed.
+    checked_term: u64,
     proposed_at: Instant,
     delay: DelayWatch,
     gate: LimitGate,
-    backlog: VecDeque<Pending>,
-    in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Shares)>>,
+    backlog: VecDeque<QueuedUnit>,
+    in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Callers)>>,
     /// A panic dropped entries from `in_flight`, and no later one is applied yet.
     has_untracked_entries: bool,
     #[cfg(test)]
@@ -215,7 +210,6 @@ pub struct Batcher {
 }
 
 impl Batcher {
-    /// A batcher and its queue.
     pub fn new(
         replica: Replica<Machine>,
         touches: Arc<Touches>,
@@ -226,8 +220,8 @@ impl Batcher {
         let (tx, rx) = mpsc::channel(settings.queue_operations_max);
         let queued = Arc::new(AtomicUsize::new(0));
         let queued_bytes = Arc::new(AtomicUsize::new(0));
-        let room = Arc::new(AtomicUsize::new(usize::MAX));
-        let turned_away = Arc::new(AtomicBool::new(false));
+        let capacity = Arc::new(AtomicUsize::new(usize::MAX));
+        let refused_at_capacity = Arc::new(AtomicBool::new(false));
         let tick = Arc::new(Notify::new());
         let seconds = metrics.queue_delay.with_label_values(&["shard_writes"]);
         let delay = DelayWatch::new(settings.delay(), DELAY, seconds);
@@ -236,8 +230,8 @@ impl Batcher {
             tx,
             queued: Arc::clone(&queued),
             queued_bytes: Arc::clone(&queued_bytes),
-            room: Arc::clone(&room),
-            turned_away: Arc::clone(&turned_away),
+            capacity: Arc::clone(&capacity),
+            refused_at_capacity: Arc::clone(&refused_at_capacity),
             tick: Arc::clone(&tick),
             limit: settings.queue_operations_max,
             bytes_limit: settings.queue_size_max,
@@ -254,12 +248,12 @@ impl Batcher {
             rx,
             queued,
             queued_bytes,
-            room,
-            turned_away,
+            capacity,
+            refused_at_capacity,
             tick,
             opened: 0,
             opening: None,
-            began: 0,
+            checked_term: 0,
             proposed_at: now(),
             delay,
             gate,
@@ -272,8 +266,8 @@ impl Batcher {
         (queue, batcher)
     }
 
-    /// Runs until the queue is closed or the future is dropped. After a panic it goes on with what
-    /// is queued; callers of the entries in flight hear `Lost`, which is the truth.
+    /// Runs until the queue is closed or the future is dropped. After a panic it goes on with the queued writes;
+    /// callers of the entries in flight get `Lost`.
     pub async fn run(mut self) {
         while task::guarded("batcher", self.serve()).await.is_none() {
             self.has_untracked_entries |= !self.in_flight.is_empty();
@@ -288,26 +282,26 @@ impl Batcher {
         let mut buffer = Vec::new();
         let mut idle = tokio::time::interval(Duration::from_secs(1));
         idle.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut known = self.replica.watch_known();
+        let mut leader_view = self.replica.watch_leader_view();
         loop {
-            let log_full = !self.replica.log_has_room();
+            let log_full = !self.replica.log_has_capacity();
             let in_flight_max = self.replica.settings().batches_in_flight;
-            let room = self.in_flight.len() < in_flight_max && !log_full;
-            if room && self.in_flight.is_empty() && !self.backlog.is_empty() {
+            let can_propose = self.in_flight.len() < in_flight_max && !log_full;
+            if can_propose && self.in_flight.is_empty() && !self.backlog.is_empty() {
                 self.gather().await;
             }
-            let decision = if room { self.decide() } else { Decision::Wait };
-            let mut timeless = matches!(decision, Decision::Propose(_) | Decision::Resize(_));
-            if timeless && self.propose_next(decision).await {
+            let decision = if can_propose { self.decide() } else { Decision::Wait };
+            let mut needs_stamp = matches!(decision, Decision::Propose(_) | Decision::Resize(_));
+            if needs_stamp && self.propose_next(decision).await {
                 continue;
             }
-            timeless |= self.begin_term().await;
+            needs_stamp |= self.begin_term().await;
             let clock = Arc::clone(self.replica.clock());
             let gather = !log_full && self.in_flight.is_empty();
             tokio::select! {
                 biased;
-                Some((result, shares)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
-                    self.answer(result, shares);
+                Some((result, callers)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                    self.answer(result, callers);
                 }
                 taken = self.rx.recv_many(&mut buffer, BATCH_WRITES_MAX), if gather => {
                     if taken == 0 {
@@ -317,21 +311,21 @@ impl Batcher {
                 }
                 () = self.replica.log_shrunk(), if log_full => {}
                 // Until then nothing can be stamped.
-                () = clock.changed(), if timeless => {}
+                () = clock.changed(), if needs_stamp => {}
                 // It stays at its last value once the replica has stopped.
-                Ok(()) = known.changed() => self.refuse_without_quorum(),
+                Ok(()) = leader_view.changed() => self.refuse_without_quorum(),
                 _ = idle.tick() => {
                     self.refuse_without_quorum();
-                    self.touch_alone().await;
+                    self.propose_touches().await;
                     self.tick_if_due().await;
                 }
-                () = self.tick.notified() => self.tick_alone().await,
-                () = self.gate.changed(decision, &self.replica), if room => {}
+                () = self.tick.notified() => self.propose_tick().await,
+                () = self.gate.changed(decision, &self.replica), if can_propose => {}
             }
         }
     }
 
-    /// What may be proposed now. A replica that does not lead refuses its backlog in `propose_next`.
+    /// Decides the next proposal. A replica that does not lead refuses its backlog in `propose_next`.
     fn decide(&mut self) -> Decision {
         let Some(term) = self.replica.leader_term() else {
             self.gate.stand_by();
@@ -368,8 +362,8 @@ impl Batcher {
         assert!(asked.is_err(), "injected");
     }
 
-    /// What the next entry is stamped with. `None` while it must wait: until a majority has told its clock
-    /// in this term, or until the entry is applied that says what nobody counted.
+    /// The stamp of the next entry. `None` until a majority has reported its clock in this term, and while the term's
+    /// opening entry is not applied.
     ///
     /// # Errors
     /// `NotLeader`.
@@ -399,11 +393,11 @@ impl Batcher {
                 self.propose(stamp, vec![limit], Vec::new(), Vec::new()).await;
             }
             Decision::Propose(units) => {
-                let (mut writes, bytes, shares) = self.take_batch(units);
+                let (mut writes, bytes, callers) = self.take_batch(units);
                 if !writes.is_empty() {
                     self.limit_retry_ages(stamp.term, &mut writes);
                     let touches = self.touches.take_for(writes.len(), bytes);
-                    self.propose(stamp, writes, touches, shares).await;
+                    self.propose(stamp, writes, touches, callers).await;
                 }
             }
             Decision::Wait | Decision::WaitUntil(_) | Decision::WaitForApply(_) => {}
@@ -411,27 +405,27 @@ impl Batcher {
         true
     }
 
-    /// Once a term: says at once what nobody counted, if there is any. Until then followers are not told log
-    /// time, and the next election would take longer. True if the clock must be asked again.
+    /// Once a term, proposes the opening entry if one is needed. Until it is applied followers get no log time, and the
+    /// next election would take longer. True if there is no stamp yet.
     async fn begin_term(&mut self) -> bool {
         let term = self.replica.leader().map_or(0, |leader| leader.term);
-        if self.began == term {
+        if self.checked_term == term {
             return false;
         }
         match self.stamp() {
             Ok(None) => return true,
-            Ok(Some(stamp)) if stamp.opens => self.tick_alone().await,
+            Ok(Some(stamp)) if stamp.opens => self.propose_tick().await,
             Ok(Some(_)) | Err(_) => {}
         }
-        self.began = term;
+        self.checked_term = term;
         false
     }
 
     /// Proposes a tick that nobody waits for, unless an entry is on its way anyhow.
-    async fn tick_alone(&mut self) {
+    async fn propose_tick(&mut self) {
         if self.in_flight.is_empty()
             && self.backlog.is_empty()
-            && self.replica.log_has_room()
+            && self.replica.log_has_capacity()
             && let Ok(Some(stamp)) = self.stamp()
         {
             let tick = Write { request_id: None, command: Command::Tick };
@@ -439,18 +433,18 @@ impl Batcher {
         }
     }
 
-    /// Called once a second: what is due does not stay for want of writes, and log time goes on at times
-    /// while there is anything that ends. A group without deadlines proposes nothing.
+    /// Called once a second. Expires due keys without writes, and advances log time while any deadline exists. A group
+    /// without deadlines proposes nothing.
     async fn tick_if_due(&mut self) {
         let Some(next_ms) = self.replica.with_machine(Machine::next_deadline_ms) else { return };
         let Ok(Some(stamp)) = self.stamp() else { return };
-        let has_news = stamp.news != ClockUpdate::default();
-        if next_ms <= stamp.at_ms || has_news || self.proposed_at.elapsed() >= IDLE_TICK {
-            self.tick_alone().await;
+        let has_clock_update = stamp.clock_update != ClockUpdate::default();
+        if next_ms <= stamp.at_ms || has_clock_update || self.proposed_at.elapsed() >= IDLE_TICK {
+            self.propose_tick().await;
         }
     }
 
-    async fn touch_alone(&mut self) {
+    async fn propose_touches(&mut self) {
         if !self.replica.is_leader() || self.touches.is_empty() {
             return;
         }
@@ -467,7 +461,7 @@ impl Batcher {
         stamp: Stamp,
         writes: Vec<Write>,
         touches: Vec<u32>,
-        shares: Shares,
+        callers: Callers,
     ) {
         #[cfg(test)]
         self.panic_if_asked(1);
@@ -480,7 +474,7 @@ impl Batcher {
         };
         self.proposed_at = now();
         self.opening = stamp.opens.then_some(stamp.term);
-        let batch = Batch { stamp_ms: stamp.at_ms, clock: stamp.news, touches, writes };
+        let batch = Batch { stamp_ms: stamp.at_ms, clock: stamp.clock_update, touches, writes };
         let payload = encode_batch(&batch);
         self.metrics.batch_writes.observe(batch.writes.len() as f64);
         self.metrics.touches.inc_by(batch.touches.len() as u64);
@@ -489,16 +483,16 @@ impl Batcher {
         match self.replica.submit(payload).await {
             Ok(answer) => {
                 self.gate.on_proposed(&batch.writes);
-                self.in_flight.push_back(Box::pin(async move { (answer.await, shares) }));
+                self.in_flight.push_back(Box::pin(async move { (answer.await, callers) }));
             }
             Err(error) => {
                 self.opening = None;
-                fail(shares, &error);
+                fail(callers, &error);
             }
         }
     }
 
-    fn answer(&mut self, result: Option<WriteResult>, shares: Shares) {
+    fn answer(&mut self, result: Option<WriteResult>, callers: Callers) {
         #[cfg(test)]
         self.panic_if_asked(2);
         self.gate.on_answered();
@@ -513,22 +507,22 @@ impl Batcher {
         match concluded {
             Ok((_, Applied::Replies(replies))) => {
                 let mut replies = replies.into_iter();
-                for (count, caller) in shares {
+                for (count, caller) in callers {
                     // A caller whose deadline passed is gone.
                     let _ = caller.send(Ok(replies.by_ref().take(count).collect()));
                 }
             }
             Ok((index, other)) => {
                 let detail = format!("entry {index} of a shard answered {other:?}");
-                fail(shares, &Reason::Internal { detail }.into());
+                fail(callers, &Reason::Internal { detail }.into());
             }
-            Err(error) => fail(shares, &error),
+            Err(error) => fail(callers, &error),
         }
     }
 }
 
-fn fail(shares: Shares, error: &Error) {
-    for (_, caller) in shares {
+fn fail(callers: Callers, error: &Error) {
+    for (_, caller) in callers {
         // A caller whose deadline passed is gone.
         let _ = caller.send(Err(error.clone()));
     }

@@ -17,7 +17,7 @@ pub struct ClusterStateMachine {
     machine: ClusterMachine,
     /// Snapshot under way: encoded when it began, taken by the first chunk.
     walk: Option<Bytes>,
-    /// Kept until the next entry: it takes encoding the whole state, and every health check asks for it.
+    /// Kept until the next entry: it requires encoding the whole state, and every health check asks for it.
     digest: OnceLock<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Keeps the log bounded: snapshot when it takes too many bytes, then purge what the snapshot holds.
+//! Keeps the log bounded: builds a snapshot when the log is too large, then purges the entries that it covers.
 //!
 //! openraft counts entries; ours carry anything from one small operation to a quarter of a
 //! megabyte, so bytes decide.
@@ -12,7 +12,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use super::applied_machine::SharedMachine;
 use super::machine::StateMachine;
 use super::network::NetworkContext;
-use super::snapshot_build::Builds;
+use super::snapshot_build::BuildStatus;
 use super::state_store::StateStore;
 use super::types::TypeConfig;
 
@@ -20,11 +20,11 @@ use super::types::TypeConfig;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause after a snapshot that could not be written: the disk must change first.
-const GIVEN_UP_PAUSE: Duration = Duration::from_secs(2);
+const FAILED_BUILD_PAUSE: Duration = Duration::from_secs(2);
 
 /// See `kept`.
 const PURGE_STEP_BYTES: u64 = 256 * 1024;
-/// Longest until the log is looked at again although nothing was appended.
+/// Longest time between two checks of the log's size.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bytes of log that start a snapshot, of a machine that holds `live` bytes.
@@ -38,7 +38,7 @@ pub fn leader_max(snapshot_log_bytes: u64, live: u64) -> u64 {
     2 * budget(snapshot_log_bytes, live)
 }
 
-/// Bytes of log up to which a leader keeps what followers need that a snapshot brings up to date. Less than
+/// Bytes of log up to which a leader retains entries for followers that catch up from a snapshot. Less than
 /// `leader_max`, so that writes never wait for a follower.
 fn kept_max(snapshot_log_bytes: u64, live: u64) -> u64 {
     leader_max(snapshot_log_bytes, live) / 8 * 7
@@ -63,20 +63,19 @@ pub async fn run<M: StateMachine>(
     context: NetworkContext,
     machine: SharedMachine<M>,
     log_bytes: u64,
-    builds: Arc<Builds>,
+    builds: Arc<BuildStatus>,
 ) {
     let log = context.log.clone();
     let trigger = raft.trigger();
-    let purge =
-        |index: u64| trigger.purge_log(index.min(context.unneeded_index().unwrap_or(index)));
-    // Bytes of log at which it is looked at again while all of it is needed.
-    let mut next_look = 0;
+    let purge = |index: u64| trigger.purge_log(index.min(context.purge_limit().unwrap_or(index)));
+    // Log size of the next check, while followers need the whole log.
+    let mut next_check = 0;
     loop {
         let live = machine.read().machine.live_bytes();
-        // A log that is full grows no more, and what fills it may be applied only later.
+        // Polls too: a full log grows no more, and its entries may be applied only later.
         tokio::select! {
             biased;
-            () = log.grown_over(budget(log_bytes, live).max(next_look)) => {}
+            () = log.grown_over(budget(log_bytes, live).max(next_check)) => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
         let (live, applied) = {
@@ -84,20 +83,20 @@ pub async fn run<M: StateMachine>(
             (state.machine.live_bytes(), state.applied.map(|id| id.index))
         };
         let (threshold, bytes) = (budget(log_bytes, live), log.bytes());
-        next_look = 0;
+        next_check = 0;
         if bytes <= threshold {
             continue;
         }
         if bytes > kept_max(log_bytes, live) {
             context.cut_off_followers();
         }
-        if context.unneeded_index().is_some_and(|index| index <= log.purged_index()) {
-            next_look = bytes + threshold / 8;
+        if context.purge_limit().is_some_and(|index| index <= log.purged_index()) {
+            next_check = bytes + threshold / 8;
             continue;
         }
         let kept = kept(threshold, log.is_durable());
-        // What the last snapshot covers goes without another one, if that frees half as much. It
-        // never covers quite all: entries were appended while it was written.
+        // Purges up to the last snapshot without building another, if that frees half as much. It never covers the
+        // whole log: entries were appended while it was written.
         let last = raft.data_metrics().borrow_watched().snapshot.map(|id| id.index);
         if let Some(last) = last
             && log.purge_candidate(kept.midpoint(threshold)).is_some_and(|index| index <= last)
@@ -124,7 +123,7 @@ pub async fn run<M: StateMachine>(
 async fn snapshot_past<M: StateMachine>(
     raft: &Raft<TypeConfig, StateStore<M>>,
     applied: Option<u64>,
-    builds: &Builds,
+    builds: &BuildStatus,
 ) -> Option<u64> {
     let wait = raft.wait(Some(SNAPSHOT_TIMEOUT));
     let covered =
@@ -132,8 +131,8 @@ async fn snapshot_past<M: StateMachine>(
     let covered = tokio::select! {
         biased;
         covered = covered => covered,
-        () = builds.gave_up() => {
-            tokio::time::sleep(GIVEN_UP_PAUSE).await;
+        () = builds.failed() => {
+            tokio::time::sleep(FAILED_BUILD_PAUSE).await;
             return None;
         }
     };

@@ -1,11 +1,11 @@
-//! What takes long to drop is dropped where nobody waits.
+//! Drops large values off the async runtime.
 
 use std::sync::Arc;
 
 use crate::runtime::task;
 use crate::storage::snapshot_files::SnapshotFiles;
 
-/// Drops it on a thread that may block.
+/// Drops the value on a thread that may block.
 pub(super) fn drop_elsewhere(files: &Arc<SnapshotFiles>, dropped: Option<Box<dyn Send>>) {
     let Some(dropped) = dropped else { return };
     let files = Arc::clone(files);

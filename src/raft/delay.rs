@@ -1,4 +1,4 @@
-//! Time for `core::queue_delay`, which has none of its own, and the metric of what was waited.
+//! Connects `raftcache_core::time::queue_delay` to the monotonic clock and to the metric of waits.
 
 use std::time::Duration;
 
@@ -8,8 +8,7 @@ use raftcache_core::types::Error;
 
 use crate::runtime::clock::{Instant, now};
 
-/// What delay a queue may have: the longest wait that is nobody's concern, and how long the waits must
-/// have been longer before anyone is refused.
+/// Limits of a queue's delay: the acceptable wait, and how long waits must exceed it before callers are refused.
 pub fn limits(target: Duration, interval: Duration) -> DelayLimits {
     DelayLimits { target_us: micros(target), interval_us: micros(interval) }
 }
@@ -19,7 +18,7 @@ pub fn limits(target: Duration, interval: Duration) -> DelayLimits {
 pub struct DelayWatch {
     pure: QueueDelay,
     epoch: Instant,
-    /// What the queue is called in a refusal.
+    /// Name of the limit in refusals.
     what: &'static str,
     waited_seconds: Histogram,
 }
@@ -37,7 +36,7 @@ impl DelayWatch {
     /// `operations` that were queued at `queued` have been taken now.
     ///
     /// # Errors
-    /// `ResourceExhausted` if they waited too long in a queue that stands: not to be served.
+    /// `ResourceExhausted` if they waited too long in a standing queue. They must not be served.
     pub fn take(&mut self, queued: Instant, operations: usize) -> Result<(), Error> {
         let at = now();
         let waited = at.saturating_duration_since(queued);
@@ -53,17 +52,17 @@ impl DelayWatch {
         micros(at.saturating_duration_since(self.epoch))
     }
 
-    /// Somebody was not let in for want of room.
+    /// Records that a caller was refused at the queue's capacity.
     pub fn refused(&mut self) {
         self.pure.refused(self.at_us(now()));
     }
 
-    /// Nothing is left in the queue.
+    /// Records that the queue is empty.
     pub fn emptied(&mut self) {
         self.pure.emptied(self.at_us(now()));
     }
 
-    /// So little is asked for that whatever waits does not wait for others.
+    /// Records that the load is too low for any wait to be caused by queueing.
     pub fn idle(&mut self) {
         self.pure.idle();
     }
@@ -73,7 +72,7 @@ impl DelayWatch {
         self.pure.room()
     }
 
-    /// What a caller that is not let in gets.
+    /// The error for a caller that is not admitted.
     pub fn refusal(&self) -> Error {
         refusal(self.what, self.pure.limits())
     }

@@ -14,11 +14,11 @@ const REMEMBERED_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub struct Digests {
     /// Held for moments; a plain lock.
-    state: Mutex<State>,
+    state: Mutex<Checkpoints>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Checkpoints {
     /// Invariant: indices grow.
     own: VecDeque<(u64, u64)>,
     /// A leader's checkpoint that this replica has not reached yet.
@@ -29,11 +29,8 @@ struct State {
 /// Two replicas differ at one applied index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mismatch {
-    /// The index.
     pub index: u64,
-    /// Digest here.
     pub own: u64,
-    /// Digest at the leader.
     pub leader: u64,
 }
 
@@ -83,7 +80,7 @@ impl Digests {
     }
 }
 
-impl State {
+impl Checkpoints {
     fn compare(&mut self, index: u64, leader: u64) {
         let found = self.own.iter().find(|(i, _)| *i == index);
         if let Some((_, own)) = found

@@ -1,4 +1,4 @@
-//! Log entries as bytes: what the write-ahead log stores and what append frames carry.
+//! Encoding of log entries, for the write-ahead log and for append frames.
 //!
 //! Tags are append only; `tests::golden` fixes the bytes.
 
@@ -50,7 +50,7 @@ pub fn decode_entry(id: LogId, mut bytes: Bytes) -> Result<Entry, Error> {
     decode_parts(id, tag, bytes)
 }
 
-/// The entry of what `payload_parts` gave, and its log id.
+/// The inverse of `payload_parts`.
 pub fn decode_parts(id: LogId, tag: u8, bytes: Bytes) -> Result<Entry, Error> {
     let payload = match tag {
         BLANK => {
@@ -66,18 +66,15 @@ pub fn decode_parts(id: LogId, tag: u8, bytes: Bytes) -> Result<Entry, Error> {
     Ok(Entry { log_id: id, payload })
 }
 
-/// Appends a log id.
 pub fn put_log_id(out: &mut BytesMut, id: &LogId) {
     wire::put_varint(out, term_of(id));
     wire::put_varint(out, id.index);
 }
 
-/// Reads a log id.
 pub fn get_log_id(input: &mut Bytes) -> Result<LogId, Error> {
     Ok(log_id(wire::get_varint(input, "log id term")?, wire::get_varint(input, "log id index")?))
 }
 
-/// Appends a log id that may be missing.
 pub fn put_log_id_option(out: &mut BytesMut, id: Option<&LogId>) {
     match id {
         None => out.put_u8(0),
@@ -88,7 +85,6 @@ pub fn put_log_id_option(out: &mut BytesMut, id: Option<&LogId>) {
     }
 }
 
-/// Reads a log id that may be missing.
 pub fn get_log_id_option(input: &mut Bytes) -> Result<Option<LogId>, Error> {
     match get_u8(input, "log id present")? {
         0 => Ok(None),
@@ -97,14 +93,12 @@ pub fn get_log_id_option(input: &mut Bytes) -> Result<Option<LogId>, Error> {
     }
 }
 
-/// Appends a vote.
 pub fn put_vote(out: &mut BytesMut, vote: &Vote) {
     wire::put_varint(out, vote.leader_id.term);
     wire::put_varint(out, vote.leader_id.voted_for.0);
     out.put_u8(u8::from(vote.committed));
 }
 
-/// Reads a vote.
 pub fn get_vote(input: &mut Bytes) -> Result<Vote, Error> {
     let term = wire::get_varint(input, "vote term")?;
     let replica = ReplicaId(wire::get_varint(input, "vote replica")?);
@@ -122,7 +116,6 @@ pub fn encode_vote(vote: &Vote) -> Bytes {
     out.freeze()
 }
 
-/// Reads a vote alone.
 pub fn decode_vote(mut bytes: Bytes) -> Result<Vote, Error> {
     let vote = get_vote(&mut bytes)?;
     wire::finish(&bytes, "vote")?;
@@ -136,7 +129,6 @@ pub fn encode_log_id(id: &LogId) -> Bytes {
     out.freeze()
 }
 
-/// Reads a log id alone.
 pub fn decode_log_id(mut bytes: Bytes) -> Result<LogId, Error> {
     let id = get_log_id(&mut bytes)?;
     wire::finish(&bytes, "log id")?;

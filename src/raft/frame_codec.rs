@@ -15,8 +15,8 @@ use super::entry_codec::{
 use super::types::{Entry, LogId, TypeConfig, term_of};
 use crate::transport::Pieces;
 
-/// A replica's own clock, with the life of the replica that it counts in: a clock of an earlier life
-/// says nothing of what the replica holds now.
+/// A replica's own clock, with the life (one run, from start to stop) that it counts in. The clock of an earlier life
+/// says nothing about the replica's present state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LifeClock {
     /// Drawn at each start of the replica; 0 in an echo says that nothing was heard yet.
@@ -25,16 +25,16 @@ pub struct LifeClock {
     pub ms: u64,
 }
 
-/// What a leader tells of log time (`core::log_time`), microseconds.
+/// Log time as a leader sends it (`raftcache_core::time::log_time`), microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Told {
+pub struct LeaderLogTime {
     /// Log time at the leader, whose clock a majority of the voters checks.
     pub majority_us: u64,
     /// How far ahead of it the follower's estimate may be. Odd if the leader sends its own clock.
     pub band_us: u64,
 }
 
-/// What travels with an append beside the Raft fields.
+/// Fields of an append beyond Raft's own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AppendExtras {
     /// The follower's own clock, as it stood when it answered an earlier append. Gives the follower
@@ -47,22 +47,22 @@ pub struct AppendExtras {
     pub complete_index: u64,
     /// The leader's boot clock, microseconds: what the follower measures the rate of its own against.
     pub elapsed_us: u64,
-    /// Log time, if the leader may say it.
-    pub told: Option<Told>,
+    /// `None` while the leader may not publish log time.
+    pub log_time: Option<LeaderLogTime>,
     /// Newest entry that the follower acknowledged to this leader: its log must still hold it.
     pub acknowledged: Option<LogId>,
     /// Digest of the leader's machine at an applied index (INV-3), if it has one to compare.
     pub checkpoint: Option<(u64, u64)>,
 }
 
-/// What travels with the answer to an append beside the answer itself.
+/// Fields of an append response beyond Raft's own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AnswerExtras {
     /// The follower's own clock as it answers.
     pub clock: LifeClock,
-    /// What it takes log time to be, microseconds, if it knows.
+    /// The follower's estimate of log time, microseconds, if it has one.
     pub estimate_us: Option<u64>,
-    /// How long it votes for nobody else now, milliseconds.
+    /// How long the follower now grants no vote to another candidate, milliseconds.
     pub promise_ms: u32,
     /// The follower would rather not lead.
     pub reluctant: bool,
@@ -123,9 +123,9 @@ pub fn encode_append(
     out.put_u64_le(extras.quorum_age_ms);
     out.put_u64_le(extras.complete_index);
     out.put_u64_le(extras.elapsed_us);
-    put_us(&mut out, extras.told.map(|told| told.majority_us));
-    if let Some(told) = extras.told {
-        out.put_u64_le(told.band_us);
+    put_us(&mut out, extras.log_time.map(|log_time| log_time.majority_us));
+    if let Some(log_time) = extras.log_time {
+        out.put_u64_le(log_time.band_us);
     }
     put_log_id_option(&mut out, extras.acknowledged.as_ref());
     match extras.checkpoint {
@@ -169,11 +169,12 @@ pub fn decode_append(
     let quorum_age_ms = wire::get_u64(&mut input, "quorum age")?;
     let complete_index = wire::get_u64(&mut input, "complete index")?;
     let elapsed_us = wire::get_u64(&mut input, "leader clock")?;
-    let told = match get_us(&mut input, "log time")? {
+    let log_time = match get_us(&mut input, "log time")? {
         None => None,
-        Some(majority_us) => {
-            Some(Told { majority_us, band_us: wire::get_u64(&mut input, "band of log time")? })
-        }
+        Some(majority_us) => Some(LeaderLogTime {
+            majority_us,
+            band_us: wire::get_u64(&mut input, "band of log time")?,
+        }),
     };
     let acknowledged = get_log_id_option(&mut input)?;
     let checkpoint = match wire::get_u8(&mut input, "checkpoint")? {
@@ -207,7 +208,7 @@ pub fn decode_append(
         quorum_age_ms,
         complete_index,
         elapsed_us,
-        told,
+        log_time,
         acknowledged,
         checkpoint,
     };
@@ -223,7 +224,6 @@ const HIGHER_VOTE: u8 = 3;
 const RELUCTANT: u8 = 1;
 const SHORTENED: u8 = 2;
 
-/// Encodes the answer to an append.
 pub fn encode_append_response(
     response: &AppendEntriesResponse<TypeConfig>,
     extras: AnswerExtras,
@@ -250,7 +250,6 @@ pub fn encode_append_response(
     out.freeze()
 }
 
-/// Decodes the answer to an append.
 pub fn decode_append_response(
     mut input: Bytes,
 ) -> Result<(AppendEntriesResponse<TypeConfig>, AnswerExtras), Error> {
@@ -273,12 +272,12 @@ pub fn decode_append_response(
     Ok((response, AnswerExtras { clock, estimate_us, promise_ms, reluctant, shortened }))
 }
 
-/// Encodes a rare message.
+/// Encodes any Raft message other than an append, with postcard.
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
     postcard::to_stdvec(message).expect("Raft messages are plain data").into()
 }
 
-/// Decodes a rare message.
+/// The inverse of `encode`; `what` names the message in errors.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, Error> {
     postcard::from_bytes(bytes).map_err(|_| Error::Malformed { what })
 }
@@ -318,7 +317,7 @@ mod tests {
             quorum_age_ms: 9,
             complete_index: 8,
             elapsed_us: 6,
-            told: Some(Told { majority_us: 7, band_us: 8 }),
+            log_time: Some(LeaderLogTime { majority_us: 7, band_us: 8 }),
             acknowledged: Some(log_id(3, 9)),
             checkpoint: Some((64, 77)),
         };
@@ -369,7 +368,7 @@ mod tests {
             quorum_age_ms: 0x33,
             complete_index: 0x44,
             elapsed_us: 0x55,
-            told: Some(Told { majority_us: 0x66, band_us: 0x77 }),
+            log_time: Some(LeaderLogTime { majority_us: 0x66, band_us: 0x77 }),
             acknowledged: Some(log_id(3, 8)),
             checkpoint: None,
         };

@@ -1,19 +1,17 @@
-//! How old what a follower shows can be, without synchronised clocks.
+//! Bounds the staleness of a follower's state, without synchronised clocks.
 //!
-//! A follower answers every append with its own clock `e`. The leader sends the newest `e` it has
-//! seen back with the next append, together with the age `q` of its last quorum acknowledgement and
-//! the index it has itself applied after it looked at `e`. When the follower has applied that index
-//! too, what it shows holds every write acknowledged before real time `e - q`: this leader applies
-//! before it acknowledges, its own term's first entry comes after all that its predecessors
-//! acknowledged, and no later leader can have acknowledged a write before the quorum round of age `q`
+//! A follower answers every append with its own clock `e`. The leader sends the newest `e` it has seen back with the
+//! next append, together with the age `q` of its last quorum acknowledgement and the index it has itself applied after
+//! it read `e`. When the follower has applied that index too, its state holds every write acknowledged before real time
+//! `e - q`: this leader applies before it acknowledges, its own term's first entry comes after all that its
+//! predecessors acknowledged, and no later leader can have acknowledged a write before the quorum round of age `q`
 //! began.
 //!
-//! A replica that restarted begins another life: its clock begins again, and what it held when it
-//! answered in the life before says nothing of what it holds now. So an echo names the life it is
-//! of, and counts in that life alone.
+//! A replica that restarted begins another life: its clock begins again, and its answers from the life before say
+//! nothing about its present state. So an echo names its life, and counts in that life alone.
 //!
-//! The age is counted by the follower's own clock. It is stretched by the rate of that clock against
-//! the leader's, as measured on the appends, and by the drift that is allowed (`core::clock_rate`).
+//! The age is counted by the follower's own clock. It is stretched by the rate of that clock against the leader's, as
+//! measured on the appends, and by the drift that is allowed (`raftcache_core::time::clock_rate`).
 
 use std::sync::Arc;
 
@@ -28,14 +26,14 @@ use crate::transport::cluster_clock::ClusterClock;
 
 /// When an append arrived, by the follower's own clock, microseconds since its start.
 #[derive(Clone, Copy, Debug)]
-pub struct Arrived(u64);
+pub struct ArrivalTime(u64);
 
-/// What a follower knows of its age. Times are those of its own clock since its start.
+/// A follower's evidence of its freshness. Times are by its own clock, since its start.
 #[derive(Debug, Default)]
-struct Known {
+struct FreshnessState {
     /// When the applied state was complete for the last time; milliseconds.
     fresh_as_of_ms: Option<u64>,
-    /// Commit index to reach, and what the state is worth then, milliseconds.
+    /// An index not yet applied, and the time as of which the state is complete once it is, milliseconds.
     pending: Option<(u64, u64)>,
     /// Rate of the leader's clock against the own one.
     rate: RateMeter,
@@ -43,7 +41,7 @@ struct Known {
     term: u64,
 }
 
-impl Known {
+impl FreshnessState {
     /// A later term has another leader, and so another clock.
     fn enter(&mut self, term: u64) {
         if term > self.term {
@@ -52,34 +50,34 @@ impl Known {
         }
     }
 
-    fn heard(
+    fn on_append(
         &mut self,
         term: u64,
-        arrived: Arrived,
+        arrived: ArrivalTime,
         elapsed_us: u64,
-        worth: Option<(u64, u64)>,
+        complete: Option<(u64, u64)>,
         applied_index: u64,
     ) {
         if term < self.term {
-            // It came before the others and was handled after them.
+            // The append arrived before those of the later term and was handled after them.
             return;
         }
         self.enter(term);
         self.rate.see(arrived.0, elapsed_us);
-        let Some((complete_index, worth_ms)) = worth else { return };
+        let Some((complete_index, as_of_ms)) = complete else { return };
         if applied_index >= complete_index {
-            self.fresh_as_of_ms = self.fresh_as_of_ms.max(Some(worth_ms));
+            self.fresh_as_of_ms = self.fresh_as_of_ms.max(Some(as_of_ms));
             return;
         }
         // Keep the older one while it is unreached, or a busy follower would never be fresh.
         self.settle(applied_index);
-        self.pending.get_or_insert((complete_index, worth_ms));
+        self.pending.get_or_insert((complete_index, as_of_ms));
     }
 
-    /// What waited for an index that is applied by now counts.
+    /// Makes `pending` count once its index is applied.
     fn settle(&mut self, applied_index: u64) {
-        if let Some((_, worth_ms)) = self.pending.take_if(|(index, _)| applied_index >= *index) {
-            self.fresh_as_of_ms = self.fresh_as_of_ms.max(Some(worth_ms));
+        if let Some((_, as_of_ms)) = self.pending.take_if(|(index, _)| applied_index >= *index) {
+            self.fresh_as_of_ms = self.fresh_as_of_ms.max(Some(as_of_ms));
         }
     }
 
@@ -97,18 +95,18 @@ impl Known {
 pub struct FreshnessTracker {
     /// Never 0.
     life: u64,
-    /// Its boot clock: what a suspended machine shows grows old as well.
+    /// Supplies the boot clock: the state of a suspended machine ages as well.
     clock: Arc<ClusterClock>,
     start_us: u64,
     /// Held for moments.
-    known: Mutex<Known>,
+    state: Mutex<FreshnessState>,
 }
 
 impl FreshnessTracker {
-    /// A life begins.
+    /// Starts a new life.
     pub fn new(clock: Arc<ClusterClock>) -> Self {
         let (life, start_us) = (random_u64().max(1), clock.boot_us());
-        FreshnessTracker { life, clock, start_us, known: Mutex::default() }
+        FreshnessTracker { life, clock, start_us, state: Mutex::default() }
     }
 
     fn own_us(&self) -> u64 {
@@ -117,9 +115,9 @@ impl FreshnessTracker {
 
     /// The node's boot clock, microseconds, when this replica answered with `clock`; `None` if that was in
     /// another life.
-    pub fn said_us(&self, clock: LifeClock) -> Option<u64> {
-        let said_us = self.start_us.saturating_add(clock.ms.saturating_mul(1_000));
-        (clock.life == self.life).then_some(said_us)
+    pub fn echoed_us(&self, clock: LifeClock) -> Option<u64> {
+        let echoed_us = self.start_us.saturating_add(clock.ms.saturating_mul(1_000));
+        (clock.life == self.life).then_some(echoed_us)
     }
 
     /// Milliseconds since this replica started, by its own clock.
@@ -133,39 +131,44 @@ impl FreshnessTracker {
     }
 
     /// To be called when an append arrives, before it is handled: its handling takes time.
-    pub fn arrived(&self) -> Arrived {
-        Arrived(self.own_us())
+    pub fn arrived(&self) -> ArrivalTime {
+        ArrivalTime(self.own_us())
     }
 
     /// An append of the leader of `term` was taken: with an echo of our clock, the leader's
     /// quorum age and the index whose state is complete.
-    pub fn heard(&self, term: u64, arrived: Arrived, extras: &AppendExtras, applied_index: u64) {
-        // What this replica said in an earlier life is no news of this one.
+    pub fn on_append(
+        &self,
+        term: u64,
+        arrived: ArrivalTime,
+        extras: &AppendExtras,
+        applied_index: u64,
+    ) {
+        // An echo from an earlier life says nothing about this one.
         let own = extras.echo.life == self.life || taken_out(Safeguard::EchoOfThisLife);
         if !own {
             reached(Probe::StaleEchoDropped);
         }
         let counts = own && extras.quorum_age_ms != u64::MAX;
-        let worth_ms = extras.echo.ms.checked_sub(extras.quorum_age_ms).filter(|_| counts);
-        let worth = worth_ms.map(|worth_ms| (extras.complete_index, worth_ms));
-        self.known.lock().heard(term, arrived, extras.elapsed_us, worth, applied_index);
+        let as_of_ms = extras.echo.ms.checked_sub(extras.quorum_age_ms).filter(|_| counts);
+        let complete = as_of_ms.map(|as_of_ms| (extras.complete_index, as_of_ms));
+        self.state.lock().on_append(term, arrived, extras.elapsed_us, complete, applied_index);
     }
 
     /// This replica leads in `term`. A leader measures no rate, so the last one is not current from here on.
     pub fn leads(&self, term: u64) {
-        self.known.lock().enter(term);
+        self.state.lock().enter(term);
     }
 
-    /// Upper bound of the age in milliseconds of what is shown at `applied_index`; `None` if this
-    /// replica did not hear enough to tell.
+    /// Upper bound of the age of the state at `applied_index`, milliseconds; `None` without enough appends to tell.
     pub fn age_ms(&self, applied_index: u64) -> Option<u64> {
         // The lock comes first: a clock read before it could be older than what it is compared with.
-        let mut known = self.known.lock();
+        let mut state = self.state.lock();
         // A leader whose clock went wrong hands over, and its last rate is from before it led.
-        if self.clock.deviates() && !known.rate.is_current() && !taken_out(Safeguard::CurrentRate) {
+        if self.clock.deviates() && !state.rate.is_current() && !taken_out(Safeguard::CurrentRate) {
             return None;
         }
-        known.age_ms(self.own_us(), applied_index)
+        state.age_ms(self.own_us(), applied_index)
     }
 }
 
@@ -188,14 +191,14 @@ mod tests {
     async fn measured(tracker: &FreshnessTracker) {
         for n in 0..20u64 {
             let extras = AppendExtras { elapsed_us: n * 100_000, ..AppendExtras::default() };
-            tracker.heard(TERM, tracker.arrived(), &extras, 0);
+            tracker.on_append(TERM, tracker.arrived(), &extras, 0);
             tokio::time::advance(std::time::Duration::from_millis(100)).await;
         }
     }
 
     fn hear(tracker: &FreshnessTracker, extras: AppendExtras, applied_index: u64) {
         let arrived = tracker.arrived();
-        tracker.heard(
+        tracker.on_append(
             TERM,
             arrived,
             &AppendExtras { elapsed_us: arrived.0, ..extras },
@@ -263,27 +266,27 @@ mod tests {
     async fn a_rate_from_before_it_led_is_not_current() {
         let tracker = tracker();
         measured(&tracker).await;
-        assert!(tracker.known.lock().rate.is_current());
+        assert!(tracker.state.lock().rate.is_current());
         tracker.leads(TERM + 1);
-        assert!(!tracker.known.lock().rate.is_current());
+        assert!(!tracker.state.lock().rate.is_current());
     }
 
     /// A follower whose clock counts `own_ppm` millionths of what the leader's does hears it for 5 s
     /// and then no more. Returns how old, in true milliseconds, what it serves as at most 1 s old is.
     fn oldest_served_as_a_second_old(own_ppm: u64) -> u64 {
         let own_us = |true_ms: u64| true_ms * own_ppm / 1_000;
-        let mut known = Known::default();
+        let mut state = FreshnessState::default();
         let mut echo_ms = None;
         let mut true_ms = 0;
         while true_ms <= 5_000 {
-            let worth = echo_ms.map(|ms| (1, ms));
-            known.heard(TERM, Arrived(own_us(true_ms)), true_ms * 1_000, worth, 1);
+            let complete = echo_ms.map(|ms| (1, ms));
+            state.on_append(TERM, ArrivalTime(own_us(true_ms)), true_ms * 1_000, complete, 1);
             echo_ms = Some(own_us(true_ms) / 1_000);
             true_ms += 100;
         }
         // The last echo was of the append before the last.
         let fresh_ms = true_ms - 200;
-        while known.age_ms(own_us(true_ms), 1).expect("measured") <= 1_000 {
+        while state.age_ms(own_us(true_ms), 1).expect("measured") <= 1_000 {
             true_ms += 1;
         }
         true_ms - 1 - fresh_ms

@@ -1,5 +1,5 @@
-//! The parsers of what other replicas send, for `tests/fuzz`: appends and their answers, votes, frames
-//! of snapshots, and the ids and entries that logs keep.
+//! Entry points for `tests/fuzz`: the parsers of appends and their responses, votes, snapshot frames, and stored log
+//! ids and entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,8 @@ use super::entry_codec::{
     decode_entry, decode_log_id, decode_vote, encode_log_id, encode_vote, put_payload,
 };
 use super::frame_codec::{
-    AnswerExtras, AppendExtras, LifeClock, Told, decode, decode_append, decode_append_response,
-    encode, encode_append, encode_append_response,
+    AnswerExtras, AppendExtras, LeaderLogTime, LifeClock, decode, decode_append,
+    decode_append_response, encode, encode_append, encode_append_response,
 };
 use super::snapshot_meta::{StoredMeta, encode_meta};
 use super::snapshot_send::{SnapshotFrame, decode_frame, encode_frame};
@@ -55,7 +55,7 @@ fn answers() -> [AppendEntriesResponse<TypeConfig>; 4] {
     ]
 }
 
-/// Sound inputs of each kind: a byte that names the kind, and its body.
+/// Valid inputs of each kind: a byte that names the kind, and its body.
 pub fn sound() -> Vec<Vec<u8>> {
     let vote = Vote::new_committed(4, ReplicaId(2));
     let (prev_log_id, leader_commit) = (Some(log_id(3, 299)), Some(log_id(3, 298)));
@@ -66,7 +66,7 @@ pub fn sound() -> Vec<Vec<u8>> {
         quorum_age_ms: 2,
         complete_index: 3,
         elapsed_us: 6,
-        told: Some(Told { majority_us: 7, band_us: 8 }),
+        log_time: Some(LeaderLogTime { majority_us: 7, band_us: 8 }),
         acknowledged: prev_log_id,
         checkpoint: Some((4, 5)),
     };
@@ -101,8 +101,8 @@ fn payload(entry: &Entry) -> Bytes {
     out.freeze()
 }
 
-/// What is understood is understood the same way again: its second encoding is the first.
-fn settles<T>(
+/// Asserts that a decoded value survives another round trip. False if nothing was decoded.
+fn round_trips<T>(
     decoded: Option<T>,
     put: impl Fn(&T) -> Bytes,
     get: impl Fn(Bytes) -> Option<T>,
@@ -116,7 +116,7 @@ fn settles<T>(
 
 fn rare<T: Serialize + DeserializeOwned>(body: &Bytes) -> bool {
     let get = |bytes: Bytes| decode::<T>(&bytes, "a rare message").ok();
-    settles(get(body.clone()), |message| encode(message), get)
+    round_trips(get(body.clone()), |message| encode(message), get)
 }
 
 fn append(body: Bytes) -> bool {
@@ -124,14 +124,14 @@ fn append(body: Bytes) -> bool {
     let put = |(request, extras): &(AppendEntriesRequest<TypeConfig>, AppendExtras)| {
         encode_append(ReplicaId(9), request, *extras).joined().slice(ADDRESS_BYTES..)
     };
-    settles(get(body), put, get)
+    round_trips(get(body), put, get)
 }
 
-/// Feeds an input to the parser that its first byte names; true if it was understood.
+/// Feeds an input to the parser that its first byte names; true if it was decoded.
 ///
 /// # Panics
 ///
-/// If what was understood is not the same once it is encoded and decoded again.
+/// If the decoded value changes in another round trip.
 pub fn take(input: &[u8]) -> bool {
     let Some((kind, body)) = input.split_first() else { return false };
     let body = Bytes::copy_from_slice(body);
@@ -139,26 +139,26 @@ pub fn take(input: &[u8]) -> bool {
         0 => append(body),
         1 => {
             let get = |bytes| decode_append_response(bytes).ok();
-            settles(get(body), |(answer, extras)| encode_append_response(answer, *extras), get)
+            round_trips(get(body), |(answer, extras)| encode_append_response(answer, *extras), get)
         }
         2 => rare::<VoteRequest<TypeConfig>>(&body),
         3 => rare::<VoteResponse<TypeConfig>>(&body),
         4 => rare::<TransferLeaderRequest<TypeConfig>>(&body),
         5 => {
             let get = |bytes| decode_frame(bytes).ok();
-            settles(get(body), |(id, sequence, frame)| encode_frame(*id, *sequence, frame), get)
+            round_trips(get(body), |(id, sequence, frame)| encode_frame(*id, *sequence, frame), get)
         }
         6 => {
             let get = |bytes| decode_entry(log_id(4, 300), bytes).ok();
-            settles(get(body), payload, get)
+            round_trips(get(body), payload, get)
         }
         7 => {
             let get = |bytes| decode_vote(bytes).ok();
-            settles(get(body), encode_vote, get)
+            round_trips(get(body), encode_vote, get)
         }
         8 => {
             let get = |bytes| decode_log_id(bytes).ok();
-            settles(get(body), encode_log_id, get)
+            round_trips(get(body), encode_log_id, get)
         }
         _ => rare::<StoredMeta>(&body),
     }

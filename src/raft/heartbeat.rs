@@ -10,9 +10,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::runtime::task;
 
-/// Something that beats while it leads, and may campaign while nobody leads.
+/// A replica, as the heartbeat timer sees it.
 pub trait Beat: Send + Sync {
-    /// True while it leads.
     fn leads(&self) -> bool;
     /// Starts or stops the timer of its elections; called at every beat, whether it leads or not.
     fn time_elections(&self);
@@ -38,7 +37,7 @@ impl Heartbeats {
     pub fn start(interval: Duration, cancel: CancellationToken) -> Self {
         let beats = Heartbeats::default();
         let this = beats.clone();
-        // Beats that meet are fine late, never in a burst.
+        // A missed beat is sent late, never in a burst.
         task::spawn("heartbeats", async move {
             let beat = || this.run(interval, &cancel);
             task::restarted("heartbeats", beat).await;

@@ -1,5 +1,5 @@
-//! The clock of one replica of a group: the rules of `core::log_time` with what stands around them, which
-//! are the node's clocks, the members, and what is applied.
+//! A replica's log time: feeds `raftcache_core::time::log_time` with the node's clocks, the membership and the applied
+//! state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -14,21 +14,21 @@ use raftcache_core::time::log_time::{
 use raftcache_core::types::{ClockUpdate, ReplicaId};
 use tokio::sync::Notify;
 
-use super::frame_codec::{AnswerExtras, Told};
+use super::frame_codec::{AnswerExtras, LeaderLogTime};
 use super::types::TypeConfig;
 use crate::transport::cluster_clock::ClusterClock;
 
 /// Microseconds of a millisecond.
 const MS: u64 = 1_000;
-/// A reading goes on by the boot clock for so long before the majority is looked at again.
+/// A reading is extrapolated by the boot clock for this long before the majority's clock is computed again.
 const READING_US: u64 = MS;
-/// How long who waits for a stamp waits for an answer.
+/// Longest wait for a follower's response before a stamp is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 type ServerMetrics =
     openraft::alias::WatchReceiverOf<TypeConfig, openraft::metrics::RaftServerMetrics<TypeConfig>>;
 
-/// What the replica's machine has applied.
+/// The term and time of the replica's applied state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AppliedTime {
     /// Term of the last entry.
@@ -39,37 +39,35 @@ pub struct AppliedTime {
     pub wall_offset_ms: Option<i64>,
 }
 
-/// What an entry is stamped with.
+/// The time fields of a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
-    /// Of the leadership.
     pub term: u64,
     /// Log time, milliseconds.
     pub at_ms: u64,
-    /// What else it says of time.
-    pub news: ClockUpdate,
-    /// The first entry of a term says what nobody counted: no other may be proposed before it is applied.
+    pub clock_update: ClockUpdate,
+    /// The entry opens its term: it records time that no replica counted. No other may be proposed before it is
+    /// applied.
     pub opens: bool,
 }
 
-/// The last reading.
 #[derive(Clone, Copy, Debug)]
-struct Last {
+struct LastReading {
     term: u64,
     at_us: u64,
     reading: Reading,
-    /// The `off` to log, milliseconds, if it is another one than what is applied.
+    /// The wall offset to log, milliseconds, if it differs from the applied one.
     new_wall_offset_ms: Option<i64>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ClockState {
     group: GroupClock,
     round_trips: BTreeMap<ReplicaId, RoundTrips>,
-    last: Option<Last>,
+    last: Option<LastReading>,
 }
 
-impl State {
+impl ClockState {
     /// How old the answers of a follower are, or of the nearest majority of `voters`.
     fn pace(&self, beat_us: u64, follower: Option<ReplicaId>, voters: usize) -> Pace {
         let nearest = || {
@@ -93,7 +91,7 @@ pub struct LogClock {
     /// Set once openraft runs.
     members: OnceLock<ServerMetrics>,
     /// Held for moments.
-    state: Mutex<State>,
+    state: Mutex<ClockState>,
     /// A follower answered: perhaps the leader may stamp now.
     answered: Notify,
 }
@@ -123,7 +121,7 @@ impl LogClock {
         }
     }
 
-    /// Lets it see who votes.
+    /// Connects the clock to openraft's membership.
     pub fn set_members(&self, members: ServerMetrics) {
         // Set once, by the replica that owns this clock.
         let _ = self.members.set(members);
@@ -140,13 +138,13 @@ impl LogClock {
     }
 
     /// Shows the voters of the effective membership: two sets while it changes, none before openraft runs.
-    pub fn with_voters<T>(&self, look: impl FnOnce(&[BTreeSet<ReplicaId>]) -> T) -> T {
-        let Some(members) = self.members.get() else { return look(&[]) };
-        look(members.borrow_watched().membership_config.membership().get_joint_config())
+    pub fn with_voters<T>(&self, read: impl FnOnce(&[BTreeSet<ReplicaId>]) -> T) -> T {
+        let Some(members) = self.members.get() else { return read(&[]) };
+        read(members.borrow_watched().membership_config.membership().get_joint_config())
     }
 
-    /// Looks at the clock as the leader of `term`, with all that stands around it now.
-    fn look(&self, term: u64) -> Option<Last> {
+    /// Takes a new reading as the leader of `term`.
+    fn take_reading(&self, term: u64) -> Option<LastReading> {
         let (applied, wall_us) = ((self.applied)(), self.cluster.wall_us());
         let halves = self.with_voters(<[_]>::to_vec);
         if applied.term != term {
@@ -156,11 +154,11 @@ impl LogClock {
         let mut state = self.state.lock();
         // Under the lock, so that it does not go back for the estimate.
         let boot_us = self.cluster.boot_us();
-        // Ids are never used twice: what is gone stays gone.
+        // Replica ids are never reused, so a removed voter does not come back.
         let votes = |id: &ReplicaId| halves.iter().any(|half| half.contains(id));
         state.round_trips.retain(|id, _| votes(id));
         let voters = halves.iter().map(BTreeSet::len).max().unwrap_or(0);
-        let around = Leading {
+        let leading = Leading {
             boot_us,
             own: self.own,
             halves: &halves,
@@ -169,10 +167,10 @@ impl LogClock {
             wall_us,
             pace: state.pace(self.beat_us, None, voters),
         };
-        let reading = state.group.read(term, &around)?;
-        // Asked for at each heartbeat: a wall that has gone elsewhere is believed after two seconds.
-        let new_wall_offset = state.group.new_wall_offset(term, &around, &reading);
-        let mut last = Last {
+        let reading = state.group.read(term, &leading)?;
+        // Called at each heartbeat: a jump of the wall clock is accepted after two seconds.
+        let new_wall_offset = state.group.new_wall_offset(term, &leading, &reading);
+        let mut last = LastReading {
             term,
             at_us: boot_us,
             reading,
@@ -181,7 +179,7 @@ impl LogClock {
         if let Some(wall_offset_ms) =
             applied.wall_offset_ms.filter(|_| taken_out(Safeguard::MajorityClock))
         {
-            // Only where a test wants to see what comes of the leader's own wall.
+            // A mutant for tests: stamps by the leader's own wall clock.
             let wall_ms = i64::try_from(self.cluster.own_wall_ms()).unwrap_or(i64::MAX);
             let own_ms = u64::try_from(wall_ms.saturating_sub(wall_offset_ms)).unwrap_or(0);
             last.reading.now_us = own_ms.saturating_mul(MS).max(reading.now_us);
@@ -193,12 +191,13 @@ impl LogClock {
 
     /// Log time as the leader of `term` reads it; `None` if it must not stamp: too few voters answered in
     /// this term, or for too long.
-    fn read(&self, term: u64) -> Option<Last> {
+    fn read(&self, term: u64) -> Option<LastReading> {
         let last = self.state.lock().last;
         let boot_us = self.cluster.boot_us();
-        let stands =
-            |last: &Last| last.term == term && boot_us.saturating_sub(last.at_us) < READING_US;
-        let Some(mut last) = last.filter(stands) else { return self.look(term) };
+        let is_current = |last: &LastReading| {
+            last.term == term && boot_us.saturating_sub(last.at_us) < READING_US
+        };
+        let Some(mut last) = last.filter(is_current) else { return self.take_reading(term) };
         // A stamp from before a request arrived would begin its time to live early.
         last.reading.now_us += boot_us.saturating_sub(last.at_us);
         Some(last)
@@ -209,24 +208,24 @@ impl LogClock {
         self.read(term).map(|last| last.reading.now_us / MS)
     }
 
-    /// What the leader of `term` stamps an entry with; `opened` says that one of this term is applied.
-    /// `None` while it must not: too few voters answered in this term, or for too long; or a group begins, and
-    /// its first entries would say that nobody knows the time of day, a moment before somebody does.
+    /// The stamp for an entry of the leader of `term`; `opened` says that an entry of this term is applied. `None` if
+    /// too few voters answered in this term, or recently enough. Also `None` in a new group whose first entries would
+    /// log an unknown wall time just before the cluster learns it.
     pub fn stamp(&self, term: u64, opened: bool) -> Option<Stamp> {
         if self.cluster.may_know_soon() && (self.applied)().wall_offset_ms.is_none() {
             return None;
         }
-        let Last { reading, new_wall_offset_ms, .. } = self.read(term)?;
+        let LastReading { reading, new_wall_offset_ms, .. } = self.read(term)?;
         let Opening { wall_offset_unknown, counted_us } =
             if opened { Opening::default() } else { reading.opening };
         let counted_ms = counted_us.map(|us| us / MS);
-        let news =
+        let clock_update =
             ClockUpdate { wall_offset_unknown, wall_offset_ms: new_wall_offset_ms, counted_ms };
         let opens = wall_offset_unknown || counted_us.is_some();
-        Some(Stamp { term, at_ms: reading.now_us / MS, news, opens })
+        Some(Stamp { term, at_ms: reading.now_us / MS, clock_update, opens })
     }
 
-    /// An entry of `term` is applied that says what nobody counted.
+    /// Records that the opening entry of `term` is applied.
     pub fn opened(&self, term: u64) {
         let mut state = self.state.lock();
         state.group.opened(term, self.cluster.boot_us());
@@ -234,26 +233,32 @@ impl LogClock {
 
     /// Waits until it makes sense to ask for a stamp again.
     pub async fn changed(&self) {
-        // Nobody tells when the first entry of a term is applied, and a group of one hears no answers.
+        // With a time-out: nothing signals the apply of a term's first entry, and a group of one gets no responses.
         let _ = tokio::time::timeout(RETRY_INTERVAL, self.answered.notified()).await;
     }
 
-    /// What an append of the leader of `term` tells a follower, if it may tell anything.
-    pub fn tell(&self, term: u64, follower: ReplicaId) -> Option<Told> {
+    /// The log time for an append of the leader of `term`, if it may publish any.
+    pub fn leader_log_time(&self, term: u64, follower: ReplicaId) -> Option<LeaderLogTime> {
         let reading = self.read(term)?.reading;
         let band_us = self.state.lock().pace(self.beat_us, Some(follower), 0).band_to_send_us();
-        reading.may_tell.then_some(Told { majority_us: reading.now_us, band_us })
+        reading.may_tell.then_some(LeaderLogTime { majority_us: reading.now_us, band_us })
     }
 
-    /// An append of the leader of `term` told this, and arrived at `arrived_us` of the boot clock. `said_us` is when
-    /// this replica gave the answer that the append echoes; `None` if that is not known.
-    pub fn hear(&self, term: u64, told: Told, arrived_us: u64, said_us: Option<u64>) {
+    /// Takes the log time of an append of `term` that arrived at `arrived_us` of the boot clock. `echoed_us` is when
+    /// this replica sent the response that the append echoes, if known.
+    pub fn on_leader_log_time(
+        &self,
+        term: u64,
+        log_time: LeaderLogTime,
+        arrived_us: u64,
+        echoed_us: Option<u64>,
+    ) {
         let mut state = self.state.lock();
         let boot_us = self.cluster.boot_us();
         // It may have waited for the disk since.
-        let time_us = told.majority_us.saturating_add(boot_us.saturating_sub(arrived_us));
-        let age_us = said_us.map_or(u64::MAX, |said_us| arrived_us.saturating_sub(said_us));
-        state.group.hear(boot_us, LeaderTime { term, time_us, band_us: told.band_us, age_us });
+        let time_us = log_time.majority_us.saturating_add(boot_us.saturating_sub(arrived_us));
+        let age_us = echoed_us.map_or(u64::MAX, |echoed_us| arrived_us.saturating_sub(echoed_us));
+        state.group.hear(boot_us, LeaderTime { term, time_us, band_us: log_time.band_us, age_us });
     }
 
     /// This replica's estimate of log time, microseconds, for the answer to an append.
@@ -263,7 +268,13 @@ impl LogClock {
     }
 
     /// A follower answered an append that this replica sent at `asked_us` as the leader of `term`.
-    pub fn answered(&self, term: u64, follower: ReplicaId, answer: &AnswerExtras, asked_us: u64) {
+    pub fn on_append_response(
+        &self,
+        term: u64,
+        follower: ReplicaId,
+        answer: &AnswerExtras,
+        asked_us: u64,
+    ) {
         let mut state = self.state.lock();
         let boot_us = self.cluster.boot_us();
         let round_trip_us = boot_us.saturating_sub(asked_us);
@@ -277,7 +288,7 @@ impl LogClock {
         };
         state.group.answered(term, follower, sample);
         drop(state);
-        // All who wait, and the one who is about to.
+        // Wakes the present waiters, and one that is about to wait.
         self.answered.notify_waiters();
         self.answered.notify_one();
     }

@@ -1,4 +1,4 @@
-//! A replica's log in memory, and how it is made of what the write-ahead log recovered.
+//! A replica's log in memory, and its recovery from the write-ahead log.
 
 use std::collections::VecDeque;
 
@@ -8,9 +8,8 @@ use super::entry_codec::{decode_log_id, decode_parts, decode_vote, entry_bytes};
 use super::types::{Entry, LogId, Vote, log_id};
 use crate::storage::wal::{self, Recovered};
 
-/// One log as it stands in memory.
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct MemoryLog {
     pub(super) purged: Option<LogId>,
     /// Invariant: contiguous indices, the first follows `purged`.
     pub(super) entries: VecDeque<Entry>,
@@ -19,7 +18,7 @@ pub(super) struct State {
     pub(super) committed: Option<LogId>,
 }
 
-impl State {
+impl MemoryLog {
     /// Index of the first entry, or where it would go. openraft's storage suite starts a log
     /// anywhere; a recovered log must start at 0 or after its purge marker (see `restore`).
     pub(super) fn first_index(&self) -> u64 {
@@ -39,18 +38,18 @@ impl State {
     }
 }
 
-/// The log that the device gave back.
-pub(super) fn restore(key: LogKey, recovered: Recovered) -> Result<State, wal::Error> {
+/// Rebuilds a log from the records that the write-ahead log recovered.
+pub(super) fn restore(key: LogKey, recovered: Recovered) -> Result<MemoryLog, wal::Error> {
     let damaged = |detail: String| wal::Error::Damaged { log: key, detail };
     let broken = |what: &str, e| damaged(format!("{what}: {e}"));
-    let mut state = State {
+    let mut state = MemoryLog {
         vote: recovered.vote.map(decode_vote).transpose().map_err(|e| broken("vote", e))?,
         committed: recovered
             .committed
             .map(decode_log_id)
             .transpose()
             .map_err(|e| broken("committed", e))?,
-        ..State::default()
+        ..MemoryLog::default()
     };
     if let Some((index, marker)) = recovered.purged {
         let id = decode_log_id(marker).map_err(|e| broken("purge marker", e))?;

@@ -18,26 +18,26 @@ use raftcache_core::types::limits::APPEND_BYTES_MAX;
 use tokio::sync::Notify;
 
 use super::entry_codec::{encode_log_id, encode_vote, entry_bytes, payload_parts};
-use super::log_state::{State, restore};
+use super::log_state::{MemoryLog, restore};
 use super::types::{Entry, LogId, TypeConfig, Vote, term_of, vote_for_nobody};
 use crate::storage::wal::{self, LogRecord, Recovered, Wal, WalOp};
 
 /// The log of one replica. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LogStore {
-    shared: Arc<Shared>,
+    shared: Arc<LogShared>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct LogShared {
     key: LogKey,
     /// A std-style lock: held for moments, never across an await.
-    state: Mutex<State>,
+    state: Mutex<MemoryLog>,
     /// `None` in `memory` durability.
     wal: Option<Arc<dyn Wal>>,
     /// Waited for by the compactor alone.
     grew: Notify,
-    /// Bytes of entries above which `grew` is told.
+    /// Bytes of entries above which `grew` is notified.
     grown_bytes: AtomicU64,
     /// Wakes the replication streams, which `grew` with its one waiter does not.
     appended: Notify,
@@ -45,14 +45,14 @@ struct Shared {
 }
 
 impl LogStore {
-    /// A log over what the write-ahead log recovered (nothing in `memory` durability).
+    /// Opens a log from the recovered records (none in `memory` durability).
     pub fn open(
         key: LogKey,
         wal: Option<Arc<dyn Wal>>,
         recovered: Recovered,
     ) -> Result<Self, wal::Error> {
         let state = restore(key, recovered)?;
-        let shared = Shared {
+        let shared = LogShared {
             key,
             state: Mutex::new(state),
             wal,
@@ -145,8 +145,7 @@ impl LogStore {
         entry.is_some_and(|entry| entry.log_id == id)
     }
 
-    /// True if this replica promised more than `vote`: what the leader of that vote says of its log
-    /// is out of date.
+    /// True if this replica promised more than `vote`: that leader's record of this log is out of date.
     pub fn votes_above(&self, vote: &Vote) -> bool {
         self.shared.state.lock().vote.is_some_and(|own| own > *vote)
     }
@@ -218,7 +217,7 @@ impl LogStore {
             op,
             Box::new(move |result| {
                 if let Err(error) = result {
-                    // The storage has told of it, once for all logs (`storage::health`).
+                    // The storage has reported it, once for all logs (`storage::health`).
                     tracing::debug!(log = %key, %error, "write-ahead log change failed");
                 }
             }),
@@ -295,8 +294,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        // Persist, then reply: a vote that could be forgotten elects two leaders in one term.
-        // That for nobody promises nothing, and after a crash it would contradict the one that `initialize` makes up.
+        // Persist, then reply: a vote that could be forgotten elects two leaders in one term. The vote for nobody
+        // promises nothing, and after a crash it would contradict the one that `initialize` makes up.
         if *vote != vote_for_nobody() {
             self.submit_awaited(WalOp::Vote(encode_vote(vote))).await.map_err(io_error)?;
         }
@@ -391,7 +390,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
         }
         self.shared.shrank.notify_one();
-        // Not awaited: what a crash brings back is covered by the snapshot, which is on the disk.
+        // Not awaited: entries that a crash brings back are covered by the snapshot, which is on the disk.
         self.submit_unawaited(purge_to(id));
         Ok(())
     }

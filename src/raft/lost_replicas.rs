@@ -1,5 +1,5 @@
-//! Replicas whose log is shorter than what they acknowledged, as this node found out: its own, and
-//! those of its peers that it leads. The node acts on what is listed here.
+//! Replicas whose log is shorter than what they acknowledged, as this node found out: its own, and those of its peers
+//! that it leads. The node acts on this list.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +15,10 @@ const LISTED_MAX: usize = 4_096;
 pub const WHAT_SHORTENED: &str = "its log is shorter than what it acknowledged: its data \
      directory was restored from an old copy, or its disk lost writes";
 
-/// One of them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LostReplica {
-    /// Node it lives on.
     pub node: NodeId,
-    /// What was found, for people.
+    /// The cause, for operators.
     pub why: String,
 }
 

@@ -1,10 +1,10 @@
-//! What the Raft layer asks of a state machine: apply, snapshot in chunks, restore.
+//! The interface of a state machine to the Raft layer: apply, snapshot in chunks, restore.
 
 use bytes::Bytes;
 use raftcache_core::types::{Reply, wire};
 use serde::{Deserialize, Serialize};
 
-/// What applying one entry answers; openraft hands it back to the proposer.
+/// The result of applying one entry; openraft hands it back to the proposer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub enum Applied {
     /// Blank and membership entries.
@@ -16,12 +16,10 @@ pub enum Applied {
     Opaque(Bytes),
 }
 
-/// Entries that went without being asked to.
+/// Counts of cache entries removed by eviction and by expiry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Removed {
-    /// For want of room.
     pub evicted: u64,
-    /// Because their time was over.
     pub expired: u64,
 }
 
@@ -61,8 +59,8 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
         None
     }
 
-    /// What the last changes left to drop and takes long; it is dropped where nobody waits. Asked
-    /// after each apply and at the end of each walk.
+    /// Removed values that are slow to drop, for the caller to drop on another thread. Called after each apply and at
+    /// the end of each walk.
     fn take_dropped(&mut self) -> Option<Box<dyn Send>> {
         None
     }
@@ -80,10 +78,8 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
 
 /// Collects the chunks of a snapshot, in order.
 pub trait Restorer: Default + Send + 'static {
-    /// What it restores.
     type Machine;
 
-    /// Adds a chunk.
     fn push(&mut self, chunk: Bytes) -> Result<(), wire::Error>;
 
     /// Checks completeness and gives the machine.

@@ -1,4 +1,4 @@
-//! L4: every openraft type lives here.
+//! The Raft layer (L4): replicas, their logs and snapshots, and a shard's group. Every openraft type stays in here.
 
 mod acknowledged;
 mod append_pipeline;

@@ -35,11 +35,11 @@ use super::log_clock::LogClock;
 use super::log_store::LogStore;
 use super::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
 use super::machine::StateMachine;
-use super::quorum::{QuorumTracker, since};
+use super::quorum::{QuorumTracker, majority_time};
 use super::replica::members::BEHIND_MAX;
 use super::send_rate::SendRate;
 use super::settings::RaftSettings;
-use super::snapshot_data::{SnapshotData, SnapshotOf, stored};
+use super::snapshot_data::{SnapshotData, SnapshotOf, stored_file};
 use super::snapshot_send::send_snapshot;
 use super::types::{LogId, ReplicaNode, TypeConfig, Vote, first_log_id, term_of};
 use crate::runtime::clock::{Instant, now};
@@ -48,7 +48,7 @@ use crate::transport::{self, FrameKind, SharedTransport};
 
 pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
-/// What all connections of one replica share.
+/// State shared by all connections of one replica.
 #[derive(Clone)]
 pub struct NetworkContext {
     own: ReplicaId,
@@ -65,35 +65,35 @@ pub struct NetworkContext {
     pub(super) log: LogStore,
     /// Longest wait for the answer to an append that carries entries.
     pub(super) append_timeout: Duration,
-    /// How long a leader that hears nobody goes on renewing promises. The time-outs of the others begin only then.
-    deaf_after: Duration,
+    /// How long a leader without responses goes on renewing promises. The followers' time-outs begin only then.
+    check_quorum_after: Duration,
     /// Log time, the node's boot clock, and who votes.
     pub(super) clock: Arc<LogClock>,
-    /// Told of followers whose log is shorter than what they acknowledged.
+    /// Lists followers whose log is shorter than what they acknowledged.
     lost: LostReplicas,
-    /// Who was heard of, and when.
     pub(super) quorum: Arc<QuorumTracker>,
-    /// What each follower said last. Held for moments.
-    heard: Arc<Mutex<BTreeMap<ReplicaId, Arc<Heard>>>>,
-    /// Shortest promise of any follower that answered, and the own, milliseconds. Only gets shorter: who promises
-    /// more after a restart is believed after the next one of this node.
+    /// Held for moments.
+    followers: Arc<Mutex<BTreeMap<ReplicaId, Arc<FollowerLock>>>>,
+    /// Shortest promise of this replica and of any follower that answered, milliseconds. Never grows: a follower's
+    /// longer promise after its restart counts only once this node has restarted too.
     promise_ms: Arc<AtomicU64>,
 }
 
-/// What a follower said of itself in its answers. Held for moments.
-type Heard = Mutex<Said>;
+/// Held for moments.
+type FollowerLock = Mutex<FollowerState>;
 
+/// The leader's record of one follower, from its responses.
 #[derive(Debug, Default)]
-struct Said {
+struct FollowerState {
     /// Newest clock it answered with, in the life that it answered in last.
     clock: LifeClock,
-    /// It does not want to lead.
+    /// The follower would rather not lead.
     reluctant: bool,
     /// It did not answer the last heartbeat in time. As a leader it might hear nobody in time either.
     missed_heartbeat: bool,
     /// Its log is shorter than what it acknowledged. Stays: its id is lost.
     shortened: bool,
-    /// What it acknowledged, in all of its lives.
+    /// Kept across the follower's restarts.
     acknowledged: Acknowledged,
     /// Of the newest append that it acknowledged: the term, and when it was sent, in microseconds of the boot clock.
     /// That clock counts through a suspend, as the promises of the others do.
@@ -102,21 +102,21 @@ struct Said {
     unanswered: Option<(u64, Instant)>,
     /// The same since its last answer that can count for a majority: no refusal, and not of a shortened log.
     uncounted: Option<(u64, Instant)>,
-    /// Index of the snapshot that it is sent, or was sent and is still behind since: it needs the log from there.
+    /// Index of the snapshot from which the follower is catching up. It needs the log from there.
     catches_up_from: Option<u64>,
 }
 
-/// A snapshot on its way. Dropped before it has arrived, the follower needs nothing of the log: it will be sent
-/// another one.
-struct Sending<'a> {
-    heard: &'a Heard,
+/// Retains the log for a follower while a snapshot is sent. A drop before `arrived` releases the log: the follower will
+/// get another snapshot.
+struct SnapshotGuard<'a> {
+    follower: &'a FollowerLock,
     arrived: bool,
 }
 
-impl<'a> Sending<'a> {
-    fn new(heard: &'a Heard, last: Option<LogId>) -> Self {
-        heard.lock().catches_up_from = last.map(|id| id.index);
-        Sending { heard, arrived: false }
+impl<'a> SnapshotGuard<'a> {
+    fn new(follower: &'a FollowerLock, last: Option<LogId>) -> Self {
+        follower.lock().catches_up_from = last.map(|id| id.index);
+        SnapshotGuard { follower, arrived: false }
     }
 
     fn arrived(mut self) {
@@ -124,15 +124,15 @@ impl<'a> Sending<'a> {
     }
 }
 
-impl Drop for Sending<'_> {
+impl Drop for SnapshotGuard<'_> {
     fn drop(&mut self) {
         if !self.arrived {
-            self.heard.lock().catches_up_from = None;
+            self.follower.lock().catches_up_from = None;
         }
     }
 }
 
-impl Said {
+impl FollowerState {
     /// Takes an answer that counts, to an append up to `last` that was sent at `asked_us` of the boot clock.
     fn count(
         &mut self,
@@ -152,8 +152,8 @@ impl Said {
         }
     }
 
-    /// What it said of its clock in an earlier life is dropped: the clock began again.
-    fn heard_clock(&mut self, clock: LifeClock) {
+    /// Keeps the newest clock. One of another life replaces it, as a restart resets the clock.
+    fn update_clock(&mut self, clock: LifeClock) {
         let began_again = clock.life != self.clock.life && !taken_out(Safeguard::EchoOfThisLife);
         if began_again || clock.ms > self.clock.ms {
             self.clock = clock;
@@ -182,70 +182,71 @@ impl NetworkContext {
             log,
             appends_in_flight: settings.appends_in_flight,
             append_timeout: settings.election_min,
-            deaf_after: settings.deaf_after(),
+            check_quorum_after: settings.check_quorum_after(),
             clock,
             lost,
             quorum: Arc::default(),
-            heard: Arc::default(),
+            followers: Arc::default(),
             promise_ms: Arc::new(AtomicU64::new(millis(settings.promise()))),
         }
     }
 
-    /// Index of the last entry that no follower needs which is being brought up to date by a snapshot: were more
-    /// purged, it would need another one, and then another. `None` if there is no such follower.
-    pub(super) fn unneeded_index(&self) -> Option<u64> {
+    /// Highest index that may be purged while followers catch up from snapshots: beyond it they would need one snapshot
+    /// after another. `None` if there is no such follower.
+    pub(super) fn purge_limit(&self) -> Option<u64> {
         let last = self.log.last_index();
-        let heard = self.heard.lock();
-        let needs = heard.values().filter_map(|said| {
-            let mut said = said.lock();
-            let at = said.catches_up_from?.max(said.acknowledged.index());
-            if last.saturating_sub(said.acknowledged.index()) <= BEHIND_MAX {
-                said.catches_up_from = None;
+        let followers = self.followers.lock();
+        let needs = followers.values().filter_map(|state| {
+            let mut state = state.lock();
+            let at = state.catches_up_from?.max(state.acknowledged.index());
+            if last.saturating_sub(state.acknowledged.index()) <= BEHIND_MAX {
+                state.catches_up_from = None;
             }
-            said.catches_up_from.map(|_| at)
+            state.catches_up_from.map(|_| at)
         });
         needs.min()
     }
 
     /// The log is kept for no follower any more: those that still need it get another snapshot.
     pub(super) fn cut_off_followers(&self) {
-        self.heard.lock().values().for_each(|said| said.lock().catches_up_from = None);
+        self.followers.lock().values().for_each(|state| state.lock().catches_up_from = None);
     }
 
-    /// Since the newest append was sent that a majority has acknowledged to this replica as the leader of `term`,
-    /// going by the answers. openraft's `last_quorum_acked` may be of a later one that nobody got: it takes an
-    /// answer for one to every append behind it that holds nothing more.
+    /// Age of the newest append that a majority acknowledged to this replica as the leader of `term`, from its send
+    /// time. openraft's `last_quorum_acked` may name a later append that no follower received: it credits a response to
+    /// all empty appends queued behind it.
     pub(super) fn quorum_age(&self, term: u64) -> Option<Duration> {
         let at = self.clock.boot_us();
-        let followers = self.heard.lock();
+        let followers = self.followers.lock();
         let acked = |id: &ReplicaId| match followers.get(id) {
             _ if *id == self.own => Some(at),
             Some(follower) => follower.lock().acked.filter(|of| of.0 == term).map(|of| of.1),
             None => None,
         };
-        let newest = self.clock.with_voters(|halves| since(halves, acked))?;
+        let newest = self.clock.with_voters(|halves| majority_time(halves, acked))?;
         Some(Duration::from_micros(at.saturating_sub(newest)))
     }
 
-    /// The same in milliseconds; rounded up, as what is bounded by it is old.
+    /// The same in milliseconds, rounded up because it is an upper bound.
     pub(super) fn quorum_age_ms(&self, term: u64) -> Option<u64> {
         u64::try_from(self.quorum_age(term)?.as_micros().div_ceil(1_000)).ok()
     }
 
     /// True if `follower` answers the leader of `term`, but too few others do for a majority. Appends would renew a
-    /// promise that keeps it from electing with those. The silent ones are asked on, so this ends when they answer.
+    /// promise that keeps it from electing with those. The silent followers still get appends, so this ends when they
+    /// answer.
     ///
     /// False while it lacks entries: the voters in its log may have to show that the group has lost its majority.
     fn holds_back_an_election(&self, term: u64, follower: ReplicaId) -> bool {
         let (at, last) = (now(), self.log.last_index());
-        let followers = self.heard.lock();
-        if followers.get(&follower).is_none_or(|said| said.lock().acknowledged.index() < last)
+        let followers = self.followers.lock();
+        if followers.get(&follower).is_none_or(|state| state.lock().acknowledged.index() < last)
             || taken_out(Safeguard::CheckQuorum)
         {
             return false;
         }
         let answers = |id: &ReplicaId| {
-            let uncounted = followers.get(id).and_then(|said| said.lock().uncounted);
+            let uncounted = followers.get(id).and_then(|state| state.lock().uncounted);
             uncounted.is_none_or(|(of, sent)| of != term || at - sent < self.append_timeout)
         };
         let is_silent = |half: &BTreeSet<ReplicaId>| {
@@ -259,21 +260,21 @@ impl NetworkContext {
         Duration::from_millis(self.promise_ms.load(Ordering::Acquire))
     }
 
-    fn heard_of(&self, target: ReplicaId) -> Arc<Heard> {
-        Arc::clone(self.heard.lock().entry(target).or_default())
+    fn follower(&self, target: ReplicaId) -> Arc<FollowerLock> {
+        Arc::clone(self.followers.lock().entry(target).or_default())
     }
 
     /// True if the follower did not answer the last heartbeat in time.
     pub(super) fn missed_heartbeat(&self, target: ReplicaId) -> bool {
-        self.heard.lock().get(&target).is_some_and(|said| said.lock().missed_heartbeat)
+        self.followers.lock().get(&target).is_some_and(|state| state.lock().missed_heartbeat)
     }
 
     /// True if the follower said last that it does not want to lead, or must not any more.
     pub(super) fn is_reluctant(&self, target: ReplicaId) -> bool {
-        let heard = self.heard.lock().get(&target).cloned();
-        heard.is_some_and(|heard| {
-            let said = heard.lock();
-            said.reluctant || said.shortened
+        let follower = self.followers.lock().get(&target).cloned();
+        follower.is_some_and(|follower| {
+            let state = follower.lock();
+            state.reluctant || state.shortened
         })
     }
 }
@@ -289,7 +290,7 @@ impl<M: StateMachine> RaftNetworkFactory<TypeConfig> for NetworkFactory<M> {
 
     async fn new_client(&mut self, target: ReplicaId, node: &ReplicaNode) -> Self::Network {
         PeerNetwork {
-            heard: self.context.heard_of(target),
+            follower: self.context.follower(target),
             context: self.context.clone(),
             node: node.node,
             target,
@@ -303,7 +304,7 @@ pub struct PeerNetwork<M> {
     pub(super) context: NetworkContext,
     node: NodeId,
     target: ReplicaId,
-    heard: Arc<Heard>,
+    follower: Arc<FollowerLock>,
     machine: PhantomData<fn() -> M>,
 }
 
@@ -340,12 +341,12 @@ impl<M: StateMachine> PeerNetwork<M> {
             .map_err(|e| unreachable_peer(&e))
     }
 
-    /// What travels with an append of the leader of `term`, and what its follower must hold.
+    /// The extra fields of an append of the leader of `term`.
     fn extras(&self, term: u64) -> AppendExtras {
         // In this order: what this leader has applied by now holds every write it acknowledged
         // before the follower's clock showed the echo. A leader that has applied nothing of its
         // own term may not know yet what its predecessor acknowledged.
-        let echo = self.heard.lock().clock;
+        let echo = self.follower.lock().clock;
         let quorum_age_ms = self.context.quorum_age_ms(term);
         let applied = (self.context.applied)();
         let (applied_term, complete_index) = applied.map_or((0, 0), |id| (term_of(&id), id.index));
@@ -355,8 +356,8 @@ impl<M: StateMachine> PeerNetwork<M> {
             quorum_age_ms: quorum_age_ms.filter(|_| leads).unwrap_or(u64::MAX),
             complete_index,
             elapsed_us: self.context.clock.boot_us(),
-            told: self.context.clock.tell(term, self.target),
-            acknowledged: self.heard.lock().acknowledged.must_hold(term, applied),
+            log_time: self.context.clock.leader_log_time(term, self.target),
+            acknowledged: self.follower.lock().acknowledged.must_hold(term, applied),
             checkpoint: self.context.digests.newest(),
         }
     }
@@ -375,12 +376,12 @@ impl<M: StateMachine> PeerNetwork<M> {
         let (context, term, at) = (&self.context, vote.leader_id.term, now());
         let (node, group) = (self.node, context.group);
         let late = taken_out(Safeguard::DeafSoon);
-        let limit = if late { context.append_timeout } else { context.deaf_after };
+        let limit = if late { context.append_timeout } else { context.check_quorum_after };
         let silent = {
-            let mut said = self.heard.lock();
-            said.uncounted = said.uncounted.filter(|(of, _)| *of == term).or(Some((term, at)));
-            said.unanswered.take_if(|(of, _)| *of != term);
-            at - said.unanswered.get_or_insert((term, at)).1
+            let mut state = self.follower.lock();
+            state.uncounted = state.uncounted.filter(|(of, _)| *of == term).or(Some((term, at)));
+            state.unanswered.take_if(|(of, _)| *of != term);
+            at - state.unanswered.get_or_insert((term, at)).1
         };
         if silent < limit || context.quorum_age(term).is_some_and(|age| age < limit) {
             return context.transport.call_vectored(
@@ -391,12 +392,12 @@ impl<M: StateMachine> PeerNetwork<M> {
                 at + timeout,
             );
         }
-        let (transport, heard) = (Arc::clone(&context.transport), Arc::clone(&self.heard));
+        let (transport, follower) = (Arc::clone(&context.transport), Arc::clone(&self.follower));
         let question = addressed(self.target, &encode_vote(vote));
         let asked = transport.call(node, group, FrameKind::Confirm, question, at + timeout);
         Box::pin(async move {
             match asked.await {
-                Ok(_) | Err(transport::Error::Refused { .. }) => heard.lock().unanswered = None,
+                Ok(_) | Err(transport::Error::Refused { .. }) => follower.lock().unanswered = None,
                 Err(error) => return Err(error),
             }
             transport.call_vectored(node, group, FrameKind::Append, frame, now() + timeout).await
@@ -424,14 +425,14 @@ impl<M: StateMachine> PeerNetwork<M> {
         }
         let frame = encode_append(self.target, request, extras);
         let call = self.call_append(&request.vote, frame, timeout);
-        let (heard, lost) = (Arc::clone(&self.heard), self.context.lost.clone());
+        let (follower, lost) = (Arc::clone(&self.follower), self.context.lost.clone());
         let (key, node) = (LogKey { group: self.context.group, replica: self.target }, self.node);
         let (clock, asked_us) = (Arc::clone(&self.context.clock), extras.elapsed_us);
         let shortest = Arc::clone(&self.context.promise_ms);
         Box::pin(async move {
             let answered = call.await;
             if last == prev {
-                heard.lock().missed_heartbeat = answered.is_err();
+                follower.lock().missed_heartbeat = answered.is_err();
             }
             let bytes = answered.map_err(|e| unreachable_peer(&e))?;
             let (response, answer) = decode_append_response(bytes).map_err(|e| malformed(&e))?;
@@ -439,26 +440,25 @@ impl<M: StateMachine> PeerNetwork<M> {
             let conflict = matches!(response, AppendEntriesResponse::Conflict);
             let lacks = conflict && prev.is_some() && prev <= extras.acknowledged;
             let shortened = {
-                let mut said = heard.lock();
-                said.unanswered = None;
-                said.heard_clock(answer.clock);
-                said.reluctant = answer.reluctant;
-                said.shortened |= answer.shortened || lacks;
-                if !said.shortened {
+                let mut state = follower.lock();
+                state.unanswered = None;
+                state.update_clock(answer.clock);
+                state.reluctant = answer.reluctant;
+                state.shortened |= answer.shortened || lacks;
+                if !state.shortened {
                     // Before the acknowledgement counts.
                     shortest.fetch_min(answer.promise_ms.into(), Ordering::AcqRel);
-                    said.count(&response, term, last, asked_us);
+                    state.count(&response, term, last, asked_us);
                 }
-                said.shortened
+                state.shortened
             };
             if shortened && !taken_out(Safeguard::ShortenedLog) {
-                // Nothing it says may be counted: openraft hears that it cannot be reached, and
-                // tries again with back-off.
+                // None of its responses may count: openraft sees it as unreachable and retries with back-off.
                 lost.tell(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
                 return Err(unreachable_because(WHAT_SHORTENED));
             }
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                clock.answered(term, key.replica, &answer, asked_us);
+                clock.on_append_response(term, key.replica, &answer, asked_us);
             }
             if conflict && prev.is_none() {
                 // openraft would panic: every log agrees with an empty one.
@@ -507,7 +507,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
             _ => encode(&request),
         };
         let bytes = self.call(FrameKind::Vote, frame, option.soft_ttl()).await?;
-        self.context.quorum.voter(self.target);
+        self.context.quorum.on_voter_contact(self.target);
         decode(&bytes, "vote response").map_err(|e| malformed(&e))
     }
 
@@ -521,7 +521,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         }
         // An unreachable peer is an error, never a grant.
         let bytes = self.call(FrameKind::PreVote, encode(&request), option.soft_ttl()).await?;
-        self.context.quorum.voter(self.target);
+        self.context.quorum.on_voter_contact(self.target);
         decode(&bytes, "pre-vote response").map_err(|e| malformed(&e))
     }
 
@@ -532,17 +532,17 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        // With back-off: what failed once here fails again at once.
+        // `Unreachable` backs off: an immediate retry would fail again.
         let failed = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
         let (context, peer) = (self.context.clone(), (self.node, self.target));
         let own = LogKey { group: context.group, replica: context.own };
         let (meta, ttl) = (snapshot.meta.clone(), option.soft_ttl());
         let send = async move {
-            let stored = stored(&context.files, own, snapshot).await;
+            let stored = stored_file(&context.files, own, snapshot).await;
             let (meta, file) = stored.map_err(failed)?;
             send_snapshot(context, peer, vote, &meta, file, ttl).await
         };
-        let sending = Sending::new(&self.heard, meta.last_log_id);
+        let sending = SnapshotGuard::new(&self.follower, meta.last_log_id);
         let sent = match select(std::pin::pin!(cancel), std::pin::pin!(send)).await {
             Either::Left((closed, _)) => return Err(StreamingError::Closed(closed)),
             Either::Right((sent, _)) => sent?,
@@ -550,7 +550,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         sending.arrived();
         if sent.vote == vote {
             let term = vote.leader_id.term;
-            self.heard.lock().acknowledged.answered(term, meta.last_log_id);
+            self.follower.lock().acknowledged.answered(term, meta.last_log_id);
         }
         Ok(sent)
     }

@@ -1,4 +1,4 @@
-//! openraft's watches, by ours: they wake in an order that a seed repeats.
+//! openraft's watch channels on top of `runtime::watch`, whose order of wake-ups is deterministic.
 
 use openraft::{OptionalSend, OptionalSync};
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};

@@ -1,17 +1,16 @@
 //! Whether a replica has a quorum. The one notion behind every report: who leads, readiness, health,
 //! metrics, and the refusal of requests that cannot be served.
 //!
-//! No quorum means that no majority of the voters was heard for `raft.election_max` and 500 ms
-//! (`settings.rs`, `no_quorum_after`). What counts as heard:
+//! No quorum means that no majority of the voters was heard for `raft.election_max` and 500 ms (`settings.rs`,
+//! `no_quorum_after`). These count as contact:
 //! - at a leader, the last append that a majority acknowledged, by the time it was sent;
 //! - at a follower, an append of a leader that says how long ago a majority acknowledged one of its
 //!   own, or the first one of a new leader, whom a majority elected just now;
 //! - at a follower, also the votes and pre-votes that it exchanges with other voters. So an election is
 //!   no lost quorum, however long it takes: the leader is missing, not the majority.
 //!
-//! openraft keeps a leader in office that nobody acknowledges, and tells a follower of the old leader
-//! until there is another: neither is shown as it stands. It still beats, so that it goes on when its
-//! followers are back.
+//! openraft keeps a leader in office that nobody acknowledges, and its followers name the old leader until there is
+//! another. Reports show neither. Such a leader still sends heartbeats, so that it goes on when its followers are back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,31 +24,29 @@ use crate::runtime::clock::{Instant, now};
 
 /// Voters remembered, above those of any group (5, and 5 more while they are replaced).
 const VOTERS_MAX: usize = 32;
-/// How soon is looked again while there is no quorum, or no leader.
+/// Interval of checks while there is no quorum, or no leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Whether there is a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum QuorumState {
-    /// The replica has not heard of a majority yet, and has not been there for long.
+    /// The replica started recently and has had no contact with a majority yet.
     #[default]
     Starting,
-    /// A majority was heard of lately.
+    /// The last contact with a majority is within the limit.
     Held,
-    /// No majority was heard of for too long.
+    /// The last contact with a majority is older than the limit.
     Lost,
 }
 
-/// What a replica knows of its quorum.
+/// A replica's view of its quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Quorum {
-    /// Whether there is one.
     pub state: QuorumState,
-    /// Since a majority was heard of; `None` if it never was.
+    /// Time since the last contact with a majority; `None` if there was none.
     pub age: Option<Duration>,
-    /// Since a leader with a majority was heard of, or was this replica; `None` if never.
+    /// Time since the last contact with a leader that had a majority, possibly this replica; `None` if there was none.
     pub led_age: Option<Duration>,
-    /// As long as this is younger than that, all is well.
+    /// Age from which a contact no longer counts.
     pub limit: Duration,
 }
 
@@ -59,8 +56,8 @@ impl Quorum {
         self.led_age.is_some_and(|age| age < self.limit)
     }
 
-    /// When it has to be looked at again.
-    pub(super) fn look_again(&self) -> Duration {
+    /// Time until the state must be evaluated again.
+    pub(super) fn recheck_after(&self) -> Duration {
         let left = |age: Option<Duration>| age.and_then(|age| self.limit.checked_sub(age));
         let left = |age| left(age).filter(|left| !left.is_zero());
         match (left(self.led_age), self.state) {
@@ -73,123 +70,126 @@ impl Quorum {
 
 /// A replica's role in its group, as far as a quorum is concerned.
 #[derive(Clone, Debug)]
-pub(super) struct Role {
-    /// The replica.
+pub(super) struct QuorumRole {
     pub(super) own: ReplicaId,
     /// Sets of voters of the effective membership: two while it changes. Empty before the group has
     /// members.
     pub(super) voters: Vec<BTreeSet<ReplicaId>>,
-    /// It leads, as openraft has it.
+    /// The replica leads, according to openraft.
     pub(super) leads: bool,
     /// When the newest append was sent that a majority acknowledged.
     pub(super) acked: Option<Instant>,
 }
 
-/// Remembers when a replica heard of whom.
+/// Tracks a replica's last contacts with leaders and voters.
 #[derive(Debug)]
 pub struct QuorumTracker {
     /// Held for moments.
-    heard: Mutex<Heard>,
-    /// A new leader was heard of.
-    news: Notify,
+    contacts: Mutex<Contacts>,
+    /// Notified at the first contact with the leader of a new term.
+    new_leader: Notify,
 }
 
 #[derive(Debug)]
-struct Heard {
-    /// Patience counts from then.
+struct Contacts {
+    /// The limit counts from this time at the earliest.
     began: Instant,
     /// Newest term whose leader was heard of.
     term: u64,
     /// When a leader with a majority was heard of last.
-    led: Option<Instant>,
+    leader_at: Option<Instant>,
     /// When each voter was heard of last in an election.
     voters: BTreeMap<ReplicaId, Instant>,
 }
 
 impl Default for QuorumTracker {
     fn default() -> Self {
-        let heard = Heard { began: now(), term: 0, led: None, voters: BTreeMap::new() };
-        QuorumTracker { heard: Mutex::new(heard), news: Notify::new() }
+        let contacts = Contacts { began: now(), term: 0, leader_at: None, voters: BTreeMap::new() };
+        QuorumTracker { contacts: Mutex::new(contacts), new_leader: Notify::new() }
     }
 }
 
 impl QuorumTracker {
-    /// The replica keeps still until then: only from then on it can miss anything.
-    pub(super) fn begins(&self, at: Instant) {
-        self.heard.lock().began = at;
+    /// Counts silence only from `at`, the end of the restart guard.
+    pub(super) fn start_at(&self, at: Instant) {
+        self.contacts.lock().began = at;
     }
 
-    /// The leader of `term` was heard of, or became one here. `acked_ago`: how long before that a
-    /// majority acknowledged it; `None` if it does not know.
-    pub(super) fn led(&self, term: u64, acked_ago: Option<Duration>) {
-        let mut heard = self.heard.lock();
-        let new = term > heard.term;
-        heard.term = term.max(heard.term);
+    /// Records a contact with the leader of `term`, which may be this replica. `acked_ago` is the age of its last
+    /// acknowledgement by a majority, if known.
+    pub(super) fn on_leader_contact(&self, term: u64, acked_ago: Option<Duration>) {
+        let mut contacts = self.contacts.lock();
+        let new = term > contacts.term;
+        contacts.term = term.max(contacts.term);
         // A majority elected it just now.
         let ago = if new { Some(Duration::ZERO) } else { acked_ago };
         let at = ago.and_then(|ago| now().checked_sub(ago));
-        heard.led = heard.led.max(at);
-        drop(heard);
+        contacts.leader_at = contacts.leader_at.max(at);
+        drop(contacts);
         if new {
-            self.news.notify_one();
+            self.new_leader.notify_one();
         }
     }
 
     /// A voter asked for this replica's vote, or answered when asked for its own.
-    pub(super) fn voter(&self, voter: ReplicaId) {
+    pub(super) fn on_voter_contact(&self, voter: ReplicaId) {
         if taken_out(Safeguard::VotersHeard) {
             return;
         }
-        let mut heard = self.heard.lock();
-        if heard.voters.len() < VOTERS_MAX || heard.voters.contains_key(&voter) {
-            heard.voters.insert(voter, now());
+        let mut contacts = self.contacts.lock();
+        if contacts.voters.len() < VOTERS_MAX || contacts.voters.contains_key(&voter) {
+            contacts.voters.insert(voter, now());
         }
     }
 
     /// Waits for a leader that was not heard of before. For one waiter.
-    pub(super) async fn news(&self) {
-        self.news.notified().await;
+    pub(super) async fn new_leader(&self) {
+        self.new_leader.notified().await;
     }
 
-    /// What is known now. Without a majority for `limit` there is no quorum.
-    pub(super) fn look(&self, role: &Role, limit: Duration) -> Quorum {
+    /// The quorum now. It is lost after `limit` without a majority.
+    pub(super) fn evaluate(&self, role: &QuorumRole, limit: Duration) -> Quorum {
         let at = now();
-        let mut heard = self.heard.lock();
+        let mut contacts = self.contacts.lock();
         let voters = &role.voters;
-        heard.voters.retain(|id, _| voters.iter().any(|half| half.contains(id)));
+        contacts.voters.retain(|id, _| voters.iter().any(|half| half.contains(id)));
         let alone = !voters.is_empty() && voters.iter().all(|half| half.iter().eq([&role.own]));
         if role.leads {
-            heard.led = heard.led.max(if alone { Some(at) } else { role.acked });
+            contacts.leader_at = contacts.leader_at.max(if alone { Some(at) } else { role.acked });
         }
-        let votes = if role.leads { None } else { majority(&heard.voters, role, at) };
-        let newest = heard.led.max(votes);
-        let age = |heard: Instant| at.saturating_duration_since(heard);
-        let waited = age(newest.map_or(heard.began, |newest| newest.max(heard.began)));
+        let votes = if role.leads { None } else { majority(&contacts.voters, role, at) };
+        let newest = contacts.leader_at.max(votes);
+        let age = |contact: Instant| at.saturating_duration_since(contact);
+        let waited = age(newest.map_or(contacts.began, |newest| newest.max(contacts.began)));
         let state = match newest {
-            // One that does not vote has no part in a quorum, and none to lose.
+            // A learner has no quorum to lose.
             _ if waited >= limit && voters.iter().any(|half| half.contains(&role.own)) => {
                 QuorumState::Lost
             }
             Some(newest) if age(newest) < limit => QuorumState::Held,
             _ => QuorumState::Starting,
         };
-        Quorum { state, age: newest.map(age), led_age: heard.led.map(age), limit }
+        Quorum { state, age: newest.map(age), led_age: contacts.leader_at.map(age), limit }
     }
 }
 
-/// Since when a majority of each half was heard of, this replica included.
-fn majority(heard: &BTreeMap<ReplicaId, Instant>, role: &Role, at: Instant) -> Option<Instant> {
-    let seen = |id: &ReplicaId| if *id == role.own { Some(at) } else { heard.get(id).copied() };
-    since(&role.voters, seen)
+/// `majority_time` of the contacts in elections, counting this replica as present at `at`.
+fn majority(
+    contacts: &BTreeMap<ReplicaId, Instant>,
+    role: &QuorumRole,
+    at: Instant,
+) -> Option<Instant> {
+    let seen = |id: &ReplicaId| if *id == role.own { Some(at) } else { contacts.get(id).copied() };
+    majority_time(&role.voters, seen)
 }
 
-/// Since when a majority of each half was heard of, by when each voter was.
-pub(super) fn since<T: Ord + Copy>(
+/// The latest time that a majority of each voter set has reached, given each voter's time.
+pub(super) fn majority_time<T: Ord + Copy>(
     halves: &[BTreeSet<ReplicaId>],
-    heard: impl Fn(&ReplicaId) -> Option<T>,
+    time_of: impl Fn(&ReplicaId) -> Option<T>,
 ) -> Option<T> {
     let of_half = |half: &BTreeSet<ReplicaId>| {
-        let mut times: Vec<Option<T>> = half.iter().map(&heard).collect();
+        let mut times: Vec<Option<T>> = half.iter().map(&time_of).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         times.get(half.len() / 2).copied().flatten()
     };
@@ -202,9 +202,9 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_millis(2_000);
 
-    fn role(voters: &[&[u64]]) -> Role {
+    fn role(voters: &[&[u64]]) -> QuorumRole {
         let half = |ids: &&[u64]| ids.iter().map(|id| ReplicaId(*id)).collect();
-        Role {
+        QuorumRole {
             own: ReplicaId(1),
             voters: voters.iter().map(half).collect(),
             leads: false,
@@ -220,95 +220,95 @@ mod tests {
     async fn one_that_heard_of_nobody_yet_has_patience_from_where_it_may_vote() {
         let tracker = QuorumTracker::default();
         let three = role(&[&[1, 2, 3]]);
-        tracker.begins(now() + Duration::from_millis(1_500));
+        tracker.start_at(now() + Duration::from_millis(1_500));
         pass(3_499).await;
-        assert_eq!(tracker.look(&three, LIMIT).state, QuorumState::Starting);
-        assert!(!tracker.look(&three, LIMIT).is_led());
+        assert_eq!(tracker.evaluate(&three, LIMIT).state, QuorumState::Starting);
+        assert!(!tracker.evaluate(&three, LIMIT).is_led());
         pass(1).await;
-        let lost = tracker.look(&three, LIMIT);
+        let lost = tracker.evaluate(&three, LIMIT);
         assert_eq!((lost.state, lost.age), (QuorumState::Lost, None));
         // Before the group has members, and as a learner, there is nothing to lose.
-        assert_eq!(tracker.look(&role(&[]), LIMIT).state, QuorumState::Starting);
-        assert_eq!(tracker.look(&role(&[&[2, 3, 4]]), LIMIT).state, QuorumState::Starting);
+        assert_eq!(tracker.evaluate(&role(&[]), LIMIT).state, QuorumState::Starting);
+        assert_eq!(tracker.evaluate(&role(&[&[2, 3, 4]]), LIMIT).state, QuorumState::Starting);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_counts_from_the_last_append_that_a_majority_acknowledged() {
         let tracker = QuorumTracker::default();
         let three = role(&[&[1, 2, 3]]);
-        tracker.led(5, None);
-        let elected = Role { leads: true, ..three.clone() };
-        assert_eq!(tracker.look(&elected, LIMIT).state, QuorumState::Held, "elected just now");
+        tracker.on_leader_contact(5, None);
+        let elected = QuorumRole { leads: true, ..three.clone() };
+        assert_eq!(tracker.evaluate(&elected, LIMIT).state, QuorumState::Held, "elected just now");
         pass(100).await;
-        let acked = Role { acked: Some(now()), ..elected };
+        let acked = QuorumRole { acked: Some(now()), ..elected };
         // Voters who ask for votes do not acknowledge it.
         for _ in 0..199 {
             pass(10).await;
-            tracker.voter(ReplicaId(2));
-            tracker.voter(ReplicaId(3));
-            let quorum = tracker.look(&acked, LIMIT);
+            tracker.on_voter_contact(ReplicaId(2));
+            tracker.on_voter_contact(ReplicaId(3));
+            let quorum = tracker.evaluate(&acked, LIMIT);
             assert!(quorum.state == QuorumState::Held && quorum.is_led(), "{quorum:?}");
         }
-        assert_eq!(tracker.look(&acked, LIMIT).look_again(), Duration::from_millis(10));
+        assert_eq!(tracker.evaluate(&acked, LIMIT).recheck_after(), Duration::from_millis(10));
         pass(10).await;
-        let quorum = tracker.look(&acked, LIMIT);
+        let quorum = tracker.evaluate(&acked, LIMIT);
         assert!(quorum.state == QuorumState::Lost && !quorum.is_led(), "{quorum:?}");
         assert_eq!((quorum.age, quorum.led_age), (Some(LIMIT), Some(LIMIT)));
-        assert_eq!(quorum.look_again(), POLL_INTERVAL);
-        let acked = Role { acked: Some(now()), ..acked };
-        assert_eq!(tracker.look(&acked, LIMIT).state, QuorumState::Held, "it is back");
+        assert_eq!(quorum.recheck_after(), POLL_INTERVAL);
+        let acked = QuorumRole { acked: Some(now()), ..acked };
+        assert_eq!(tracker.evaluate(&acked, LIMIT).state, QuorumState::Held, "it is back");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_follower_of_a_leader_without_a_majority_has_none_either() {
         let tracker = QuorumTracker::default();
         let five = role(&[&[1, 2, 3, 4, 5]]);
-        tracker.led(5, Some(Duration::from_millis(100)));
+        tracker.on_leader_contact(5, Some(Duration::from_millis(100)));
         for ago in (0..2_000).step_by(100) {
-            tracker.led(5, Some(Duration::from_millis(ago)));
-            assert!(tracker.look(&five, LIMIT).is_led());
+            tracker.on_leader_contact(5, Some(Duration::from_millis(ago)));
+            assert!(tracker.evaluate(&five, LIMIT).is_led());
             pass(100).await;
         }
-        tracker.led(5, Some(LIMIT));
-        assert_eq!(tracker.look(&five, LIMIT).state, QuorumState::Lost);
-        tracker.led(5, None);
-        assert_eq!(tracker.look(&five, LIMIT).state, QuorumState::Lost, "it does not know");
-        tracker.led(6, None);
-        assert!(tracker.look(&five, LIMIT).is_led(), "a majority elected another");
+        tracker.on_leader_contact(5, Some(LIMIT));
+        assert_eq!(tracker.evaluate(&five, LIMIT).state, QuorumState::Lost);
+        tracker.on_leader_contact(5, None);
+        assert_eq!(tracker.evaluate(&five, LIMIT).state, QuorumState::Lost, "it does not know");
+        tracker.on_leader_contact(6, None);
+        assert!(tracker.evaluate(&five, LIMIT).is_led(), "a majority elected another");
     }
 
     #[tokio::test(start_paused = true)]
     async fn voters_that_are_heard_of_keep_a_quorum_without_a_leader() {
         let tracker = QuorumTracker::default();
         let three = role(&[&[1, 2, 3]]);
-        tracker.led(5, Some(Duration::ZERO));
+        tracker.on_leader_contact(5, Some(Duration::ZERO));
         for _ in 0..4 {
             pass(1_000).await;
-            tracker.voter(ReplicaId(2));
+            tracker.on_voter_contact(ReplicaId(2));
         }
-        let quorum = tracker.look(&three, LIMIT);
+        let quorum = tracker.evaluate(&three, LIMIT);
         assert!(quorum.state == QuorumState::Held && !quorum.is_led(), "{quorum:?}");
         assert_eq!(quorum.led_age, Some(Duration::from_millis(4_000)));
         // Of five it would be two, and of a change from {1,2,3} to {1,4,5} a majority of one half.
-        assert_eq!(tracker.look(&role(&[&[1, 2, 3, 4, 5]]), LIMIT).state, QuorumState::Lost);
-        tracker.voter(ReplicaId(2));
+        assert_eq!(tracker.evaluate(&role(&[&[1, 2, 3, 4, 5]]), LIMIT).state, QuorumState::Lost);
+        tracker.on_voter_contact(ReplicaId(2));
         let joint = role(&[&[1, 2, 3], &[1, 4, 5]]);
-        assert_eq!(tracker.look(&joint, LIMIT).state, QuorumState::Lost);
-        tracker.voter(ReplicaId(2));
-        tracker.voter(ReplicaId(5));
-        assert_eq!(tracker.look(&joint, LIMIT).state, QuorumState::Held);
+        assert_eq!(tracker.evaluate(&joint, LIMIT).state, QuorumState::Lost);
+        tracker.on_voter_contact(ReplicaId(2));
+        tracker.on_voter_contact(ReplicaId(5));
+        assert_eq!(tracker.evaluate(&joint, LIMIT).state, QuorumState::Held);
     }
 
     #[tokio::test(start_paused = true)]
     async fn one_alone_is_its_own_majority_and_strangers_take_no_room() {
         let tracker = QuorumTracker::default();
-        let alone = Role { leads: true, ..role(&[&[1]]) };
+        let alone = QuorumRole { leads: true, ..role(&[&[1]]) };
         pass(60_000).await;
-        let quorum = tracker.look(&alone, LIMIT);
+        let quorum = tracker.evaluate(&alone, LIMIT);
         assert!(quorum.is_led() && quorum.state == QuorumState::Held, "{quorum:?}");
-        (10..10_000).for_each(|id| tracker.voter(ReplicaId(id)));
-        assert_eq!(tracker.heard.lock().voters.len(), VOTERS_MAX);
-        tracker.look(&alone, LIMIT);
-        assert!(tracker.heard.lock().voters.is_empty());
+        (10..10_000).for_each(|id| tracker.on_voter_contact(ReplicaId(id)));
+        assert_eq!(tracker.contacts.lock().voters.len(), VOTERS_MAX);
+        tracker.evaluate(&alone, LIMIT);
+        assert!(tracker.contacts.lock().voters.is_empty());
     }
 }

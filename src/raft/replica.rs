@@ -5,8 +5,8 @@ mod confirm;
 mod disk_pressure;
 mod election_timer;
 mod first_vote;
-mod known;
 mod lead;
+mod leader_view;
 mod lease;
 pub mod members;
 mod observe;
@@ -31,9 +31,9 @@ use tokio_util::task::TaskTracker;
 pub use self::backup::Chunks;
 use self::disk_pressure::DiskPressure;
 use self::election_timer::ElectionTimer;
-pub(super) use self::known::Known;
-use self::known::watch_known;
 pub(super) use self::lead::WriteResult;
+pub(super) use self::leader_view::LeaderView;
+use self::leader_view::publish_leader_view;
 pub use self::observe::{Leader, Progress};
 use super::applied_machine::SharedMachine;
 use super::compactor;
@@ -47,7 +47,7 @@ use super::machine::StateMachine;
 use super::network::{NetworkContext, NetworkFactory};
 use super::send_rate::SendRate;
 use super::settings::RaftSettings;
-use super::snapshot_build::Builds;
+use super::snapshot_build::BuildStatus;
 use super::snapshot_data::snapshot_on_disk;
 use super::snapshot_receive::SnapshotReceiver;
 use super::state_store::StateStore;
@@ -61,32 +61,26 @@ use crate::storage::wal::{self, Wal};
 use crate::transport::SharedTransport;
 use crate::transport::cluster_clock::ClusterClock;
 
-/// How long a snapshot is waited for until another one is asked for: openraft builds one at a time, and forgets who asks
-/// meanwhile.
-const SNAPSHOT_ASKED_EVERY: Duration = Duration::from_millis(500);
+/// Wait before a snapshot is triggered again: openraft builds one at a time, and drops triggers meanwhile.
+const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a replica needs of its node.
+/// The node's services that a replica uses.
 #[derive(Clone, Debug)]
 pub struct ReplicaDeps {
-    /// Calls peers.
     pub transport: SharedTransport,
     /// The node's write-ahead log; `None` in `memory` durability.
     pub wal: Option<Arc<dyn Wal>>,
-    /// Snapshot files.
     pub files: Arc<SnapshotFiles>,
-    /// Hears of failures of the disk.
+    /// Takes reports of disk failures.
     pub storage: Reporter,
-    /// Hears of replicas whose log is shorter than what they acknowledged.
+    /// Lists replicas whose log is shorter than what they acknowledged.
     pub lost: LostReplicas,
     /// The clocks of the node and of its cluster.
     pub clock: Arc<ClusterClock>,
     /// How fast the node sends snapshots.
     pub send_rate: SendRate,
-    /// The node's heartbeat timer.
     pub heartbeats: Heartbeats,
-    /// Timing and sizes.
     pub settings: RaftSettings,
-    /// The node's metrics.
     pub metrics: Arc<Metrics>,
 }
 
@@ -141,16 +135,15 @@ struct Inner<M: StateMachine> {
     context: NetworkContext,
     settings: RaftSettings,
     /// The leader and the quorum, as every report shows them.
-    known: watch::Receiver<Known>,
+    leader_view: watch::Receiver<LeaderView>,
     /// Term of openraft's own leadership, 0 if it has none: with a quorum or without.
     leads_term: AtomicU64,
     /// Term up to which there is no lease: the leadership was handed over.
     handed_over: AtomicU64,
-    /// Whom to ask first whether this replica leads. Held for moments.
+    /// The voters that `confirm` asks first. Held for moments.
     fastest: parking_lot::Mutex<confirm::Fastest>,
-    /// What became of the snapshots built here.
-    builds: Arc<Builds>,
-    /// What a disk with little space asks of this replica.
+    builds: Arc<BuildStatus>,
+    /// Reasons for this replica not to lead.
     pressure: DiskPressure,
     /// Whether openraft's timer runs.
     elections: ElectionTimer,
@@ -165,9 +158,9 @@ struct Inner<M: StateMachine> {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Recovers the replica's state and starts it. A replica that has a log keeps still first, for longer than any
-    /// lease (`RaftSettings::restart_guard`): openraft restores a vote without its promise, so a restarted voter could
-    /// elect a new leader inside the old leader's lease and make lease reads stale.
+    /// Recovers the replica's state and starts it. A replica that has a log neither votes nor campaigns at first, for
+    /// longer than any lease (`RaftSettings::restart_guard`): openraft restores a vote without its promise, so a
+    /// restarted voter could elect a new leader inside the old leader's lease and make lease reads stale.
     ///
     /// `ran_before` says that this replica id has been in use; then its log must be there. When this
     /// returns, a durable log holds at least a mark, so the caller may remember that it ran.
@@ -203,9 +196,9 @@ impl<M: StateMachine> Replica<M> {
         };
         clock.set_members(raft.server_metrics());
         if let Some(until) = guard_until {
-            context.quorum.begins(until);
+            context.quorum.start_at(until);
         }
-        let (known_tx, known) = watch::channel(Known::default());
+        let (leader_view_tx, leader_view) = watch::channel(LeaderView::default());
         let files = Arc::clone(&deps.files);
         let receiver =
             SnapshotReceiver::new((key, life), files, Arc::clone(&machine), log.clone(), storage);
@@ -220,7 +213,7 @@ impl<M: StateMachine> Replica<M> {
             receiver,
             context,
             settings: deps.settings,
-            known,
+            leader_view,
             leads_term: AtomicU64::new(0),
             handed_over: AtomicU64::new(0),
             fastest: parking_lot::Mutex::default(),
@@ -237,28 +230,29 @@ impl<M: StateMachine> Replica<M> {
         let beat: Arc<dyn Beat> = inner.clone();
         deps.heartbeats.join(Arc::downgrade(&beat));
         let replica = Replica { inner };
-        replica.spawn_tasks(known_tx);
+        replica.spawn_tasks(leader_view_tx);
         Ok(replica)
     }
 
-    fn spawn_tasks(&self, known: watch::Sender<Known>) {
+    fn spawn_tasks(&self, leader_view: watch::Sender<LeaderView>) {
         let inner = &self.inner;
         let (this, cancel) = (Arc::downgrade(inner), inner.cancel.clone());
         inner.tasks.spawn(task::inherited("leader watch", async move {
-            let watch = task::restarted("leader watch", || watch_known(&this, &known));
+            let watch =
+                task::restarted("leader watch", || publish_leader_view(&this, &leader_view));
             cancel.run_until_cancelled(watch).await;
         }));
         let (this, guard) = (Arc::downgrade(inner), inner.guard_until);
         let cancel = inner.cancel.clone();
-        let keep_still = task::guarded("restart guard", async move {
+        let restart_guard = task::guarded("restart guard", async move {
             if let Some(until) = guard {
                 cancel.run_until_cancelled(tokio::time::sleep_until(until)).await;
             }
             if let Some(inner) = this.upgrade() {
-                Replica { inner }.let_campaign();
+                Replica { inner }.update_campaigning();
             }
         });
-        inner.tasks.spawn(task::inherited("restart guard", keep_still));
+        inner.tasks.spawn(task::inherited("restart guard", restart_guard));
         let cancel = inner.cancel.clone();
         let (raft, context, machine) =
             (inner.raft.clone(), inner.context.clone(), Arc::clone(&inner.machine));
@@ -273,7 +267,6 @@ impl<M: StateMachine> Replica<M> {
         }));
     }
 
-    /// Whose log this is.
     pub fn key(&self) -> LogKey {
         self.inner.key
     }
@@ -283,7 +276,6 @@ impl<M: StateMachine> Replica<M> {
         &self.inner.context.clock
     }
 
-    /// Timing and sizes.
     pub fn settings(&self) -> &RaftSettings {
         &self.inner.settings
     }
@@ -310,7 +302,7 @@ impl<M: StateMachine> Replica<M> {
         loop {
             raft.trigger().snapshot().await.map_err(internal)?;
             let left = deadline.saturating_duration_since(now());
-            let waits = raft.wait(Some(left.min(SNAPSHOT_ASKED_EVERY)));
+            let waits = raft.wait(Some(left.min(SNAPSHOT_RETRY_INTERVAL)));
             let covers = |id: Option<LogId>| id.is_some_and(|id| id.index >= applied);
             if waits.metrics(|m| covers(m.snapshot), "snapshot").await.is_ok() {
                 return Ok(());
@@ -339,7 +331,7 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-/// Says what a machine has applied.
+/// A function that returns the machine's applied log id.
 fn applied_of<M: StateMachine>(
     machine: &SharedMachine<M>,
 ) -> Arc<dyn Fn() -> Option<LogId> + Send + Sync> {
@@ -353,7 +345,7 @@ fn guard_until(log: &LogStore, settings: &RaftSettings) -> Option<Instant> {
     ran.then(|| now() + settings.restart_guard())
 }
 
-/// The clock of a replica, which sees what its machine has applied.
+/// The log clock of a replica, which reads its machine's applied state.
 fn log_clock<M: StateMachine>(
     own: ReplicaId,
     machine: &SharedMachine<M>,
@@ -372,8 +364,7 @@ fn log_clock<M: StateMachine>(
     Arc::new(LogClock::new(own, millis(deps.settings.heartbeat), cluster, Box::new(applied)))
 }
 
-/// The log of a replica as the device has it; it holds at least a mark when this returns. It follows the snapshot that
-/// is there.
+/// Opens a replica's log and aligns it with the snapshot on the disk. A durable log holds at least a mark afterwards.
 async fn open_log<M: StateMachine>(
     key: LogKey,
     ran_before: bool,

@@ -28,8 +28,7 @@ pub fn seed_thread(seed: u64) {
     SEED.with(|cell| cell.set(Some(seed)));
 }
 
-/// A number that nobody else draws: of a transfer, of a replica's life. A simulation's follow from
-/// its seed.
+/// A random id for a transfer or a replica's life. In a simulation it follows from the seed.
 pub(super) fn random_u64() -> u64 {
     use rand::RngExt;
     SeededRuntime::thread_rng().random()

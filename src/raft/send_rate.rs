@@ -1,5 +1,4 @@
-//! How fast a node sends snapshots and slots to others: all its groups together, so that what is on its way leaves room
-//! for clients.
+//! Limits the rate at which a node sends snapshots and slots, over all its groups, to leave bandwidth for clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,21 +11,19 @@ use crate::runtime::clock::{Instant, now};
 /// Shared by all replicas of a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct SendRate {
-    /// Bytes a second.
-    most: u64,
+    bytes_per_second: u64,
     /// When the next bytes may go. Held for moments.
     next: Arc<Mutex<Instant>>,
 }
 
 impl SendRate {
-    /// At most so many bytes a second.
-    pub fn new(most: u64) -> Self {
-        SendRate { most: most.max(1), next: Arc::new(Mutex::new(now())) }
+    pub fn new(bytes_per_second: u64) -> Self {
+        SendRate { bytes_per_second: bytes_per_second.max(1), next: Arc::new(Mutex::new(now())) }
     }
 
     /// Waits until so many bytes may go.
     pub(super) async fn pass(&self, bytes: usize) {
-        let takes = Duration::from_secs_f64(bytes as f64 / self.most as f64);
+        let takes = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         let turn = {
             let mut next = self.next.lock();
             let turn = (*next).max(now());

@@ -12,7 +12,7 @@ use raftcache_core::types::units::{size, time};
 use super::delay;
 use super::fill_tokens::FillLimits;
 
-/// Beyond the longest election time-out: how long nobody may be heard of before there is no quorum.
+/// Added to the longest election time-out to give `no_quorum_after`.
 const NO_QUORUM_MARGIN: Duration = Duration::from_millis(500);
 /// When it makes sense to try again without a quorum: a node that restarts takes longer.
 pub(super) const NO_QUORUM_RETRY_AFTER: Duration = Duration::from_millis(1_000);
@@ -35,8 +35,8 @@ section! {
         /// Shortest election time-out: at least 3 heartbeats.
         #[serde(with = "time")]
         election_min: Duration = time::ms(750), time::ms(30)..=time::secs(60);
-        /// Longest election time-out; half of it is how long a follower keeps its vote for the leader. Above the shortest: a random spread keeps
-        /// votes from splitting.
+        /// Longest election time-out; half of it is how long a follower keeps its vote for the leader. Above the
+        /// shortest: a random spread keeps votes from splitting.
         #[serde(with = "time")]
         election_max: Duration = time::ms(1_200), time::ms(30)..=time::secs(60);
         /// Ask before an election whether it could be won (Ongaro 2014, section 9.6).
@@ -45,8 +45,8 @@ section! {
         /// holds, whichever is larger.
         #[serde(with = "size")]
         snapshot_log_size: u64 = 8 << 20, 1 << 20..=1 << 40;
-        /// Bytes a second at which a node sends snapshots to others, all its replicas together: to those that join,
-        /// and to those that were away for long. More is sooner, and slows clients down.
+        /// Bytes a second at which a node sends snapshots to others, all its replicas together: to those that join, and
+        /// to those that were away for long. A higher rate finishes sooner and slows clients down.
         #[serde(with = "size")]
         snapshot_rate_max: u64 = 64 << 20, 1 << 20..=1 << 40;
         /// Appends in flight to one follower.
@@ -55,24 +55,23 @@ section! {
         batches_in_flight: usize = limits::BATCHES_IN_FLIGHT_MAX, 1..=64;
         /// Operations in one Raft entry, and in one forwarded frame.
         batch_operations_max: usize = limits::BATCH_WRITES_MAX, 1..=limits::BATCH_WRITES_MAX;
-        /// Their bytes, not counting the one that crosses the line.
+        /// Bytes in one Raft entry or forwarded frame, not counting the operation that crosses the limit.
         #[serde(with = "size")]
         batch_size_max: usize = limits::BATCH_BYTES_MAX, 1..=limits::BATCH_BYTES_MAX;
         /// Operations queued at one group: at least what one forwarded frame may hold, and peers may be
         /// configured otherwise.
         queue_operations_max: usize = 16 * 1024, limits::BATCH_WRITES_MAX..=1 << 20;
-        /// Their bytes, not counting the unit that crosses the line.
+        /// Bytes queued at one group, not counting the unit that crosses the limit.
         #[serde(with = "size")]
         queue_size_max: usize = 32 << 20, 1..=1 << 30;
-        /// Wait in a group's queue, or on the way to another node, that is nobody's concern; see
-        /// `core::queue_delay`.
+        /// Acceptable wait in a group's queue, or on the way to another node; see `raftcache_core::time::queue_delay`.
         #[serde(with = "time")]
         queue_delay_target: Duration = time::ms(50), time::ms(1)..=time::secs(60);
         /// How long waits must have been longer than their target before anyone is refused, here and at
         /// the front ends.
         #[serde(with = "time")]
         queue_delay_interval: Duration = time::ms(100), time::ms(1)..=time::secs(60);
-        /// Who fills missing keys, and who waits for it.
+        /// Limits on fill tokens and their waiters.
         fills: FillLimits = FillLimits::default();
     }
 }
@@ -89,8 +88,8 @@ impl RaftSettings {
         self.election_max.max(PROMISE_MAX)
     }
 
-    /// No majority heard of for so long is no quorum: an election would be over by then, or have made
-    /// the voters hear of each other.
+    /// Time without contact to a majority after which the quorum is lost. By then an election would be over, or the
+    /// voters would have exchanged votes.
     pub fn no_quorum_after(&self) -> Duration {
         self.election_max + NO_QUORUM_MARGIN
     }
@@ -98,7 +97,7 @@ impl RaftSettings {
     /// A leader that has heard of no majority for so long asks before it renews a promise. It adds to the failover
     /// behind a one-way partition. Two heartbeats, as one may be lost. If answers are only late, an append waits one
     /// round trip more, and no heartbeat leaves before a question is answered in time.
-    pub(super) fn deaf_after(&self) -> Duration {
+    pub(super) fn check_quorum_after(&self) -> Duration {
         2 * self.heartbeat
     }
 
@@ -182,7 +181,7 @@ mod tests {
     #[test]
     fn followers_of_a_leader_that_hears_nobody_campaign_before_they_say_no_quorum() {
         let settings = RaftSettings::default();
-        let last_beat = settings.deaf_after() + settings.heartbeat;
+        let last_beat = settings.check_quorum_after() + settings.heartbeat;
         let tick = settings.heartbeat / 5;
         assert!(last_beat + settings.election_max + tick < settings.no_quorum_after());
     }

@@ -1,4 +1,4 @@
-//! A shard's group on this node: batcher, read barrier, touches, fill_tokens and log time around a replica.
+//! A shard's group on this node: batcher, read barrier, touches, fill tokens and log time around a replica.
 
 mod fills;
 mod leaving;
@@ -28,8 +28,8 @@ use super::touches::{ReadReports, Touches};
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::task;
 
-/// A remaining time that is shown by a log time so far behind, milliseconds, asks for a tick; beyond
-/// `SHOWN_BEHIND_MS_MAX` the read waits for it.
+/// A read of a time to live asks for a tick if log time lags by more than this, milliseconds. Beyond
+/// `SHOWN_BEHIND_MS_MAX` the read waits for the tick.
 const TIME_SHOWN_BEHIND_MS: u64 = SHOWN_BEHIND_MS_MAX / 2;
 /// At most one tick entry in this time, however many reads meet a due key.
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
@@ -37,7 +37,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(50);
 /// Where a task of a group is to panic.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Fault {
+pub(super) enum PanicPoint {
     Propose,
     Answer,
     Barrier,
@@ -59,7 +59,7 @@ struct Inner {
     touches: Arc<Touches>,
     read_reports: Arc<ReadReports>,
     fill_tokens: Arc<FillTokens>,
-    /// Answers of `get_or_fill`, by what they are.
+    /// Counts the answers of `get_or_fill` by kind.
     fill_answers: IntCounterVec,
     /// When the last tick was proposed. A tokio lock: held while the tick is applied, so that all
     /// reads that need one share it.
@@ -131,11 +131,11 @@ impl ShardGroup {
 
     /// Panics of its tasks on request.
     #[cfg(test)]
-    pub(super) fn inject_panic(&self, at: Fault) {
+    pub(super) fn inject_panic(&self, at: PanicPoint) {
         match at {
-            Fault::Propose => self.inner.queue.inject_panic(1),
-            Fault::Answer => self.inner.queue.inject_panic(2),
-            Fault::Barrier => {
+            PanicPoint::Propose => self.inner.queue.inject_panic(1),
+            PanicPoint::Answer => self.inner.queue.inject_panic(2),
+            PanicPoint::Barrier => {
                 self.inner.barrier.panic_next.store(true, std::sync::atomic::Ordering::SeqCst);
             }
         }
@@ -148,12 +148,11 @@ impl ShardGroup {
         self.inner.replica.tamper(|machine| machine.damage(key))
     }
 
-    /// The replica underneath.
     pub fn replica(&self) -> &Replica<Machine> {
         &self.inner.replica
     }
 
-    /// How its batcher learns the shard's quota, and tells what it needs.
+    /// Gives the batcher the shard's quota, and reports the shard's demand.
     pub fn quota(&self) -> &QuotaLink {
         &self.inner.quota
     }
@@ -171,7 +170,7 @@ impl ShardGroup {
         }
         let term = self.check_leader()?;
         self.inner.replica.check_disk_pressure()?;
-        self.vouch(&mut writes, term);
+        self.validate_fills(&mut writes, term);
         let count = writes.len();
         let replies = self.inner.queue.write(writes, deadline).await?;
         assert_eq!(replies.len(), count, "one reply for each write");
@@ -223,7 +222,7 @@ impl ShardGroup {
                 self.read_here(&queries, age_ms)
             }
         };
-        // Afterwards: one that has ended may hold what was never committed (`Replica::leave_snapshot`).
+        // Checked after the read: a stopped replica may hold uncommitted entries (`Replica::leave_snapshot`).
         inner.replica.check_runs()?;
         Ok(found)
     }
@@ -232,7 +231,8 @@ impl ShardGroup {
     /// may take long.
     ///
     /// # Errors
-    /// If this replica does not lead, or no majority confirms that it does by `deadline`; each chunk, if the disk fails.
+    /// If this replica does not lead, or no majority confirms that it does by `deadline`; each chunk, if the disk
+    /// fails.
     pub async fn snapshot(&self, deadline: Instant) -> Result<Chunks, Error> {
         self.check_leader()?;
         self.inner.barrier.pass(deadline).await?;
@@ -244,8 +244,8 @@ impl ShardGroup {
         let replica = &self.inner.replica;
         let term = replica.leader_term()?;
         let began_ms = replica.clock().now_ms(term)?;
-        let (answers, freshness) = self.look(queries, began_ms).ok()?;
-        // Looked at afterwards: the machine may have been paused since it was read, or before.
+        let (answers, freshness) = self.read_machine(queries, began_ms).ok()?;
+        // The lease is checked after the read: the machine may have been paused before or since.
         let leased = replica.leased_term() == Some(term) && freshness.term == term;
         (leased || taken_out(Safeguard::LeaseAfterRead)).then(|| {
             reached(Probe::LeaseRead);
@@ -263,9 +263,9 @@ impl ShardGroup {
         self.read_applied(queries, deadline).await
     }
 
-    /// Reads after a barrier. A key that is due by the leader's clock but not yet by log time is
-    /// decided by a tick, so that no later leader can show it again (INV-4). Due is what the clock
-    /// had passed when the read began: one tick is enough however many deadlines follow.
+    /// Reads after a barrier. A key that is due by the leader's clock but not yet by log time is decided by a tick, so
+    /// that no later leader can show it again (INV-4). A key is due if the clock had passed its deadline when the read
+    /// began: one tick is enough however many deadlines follow.
     async fn read_applied(
         &self,
         queries: &[Query],
@@ -273,7 +273,7 @@ impl ShardGroup {
     ) -> Result<(Vec<Answer>, Freshness), Error> {
         let began_ms = self.log_time_ms(deadline).await?;
         loop {
-            match self.look(queries, began_ms) {
+            match self.read_machine(queries, began_ms) {
                 Ok(found) => return Ok(found),
                 // Boxed: every read would carry its size.
                 Err(Due(due_ms)) => Box::pin(self.tick(due_ms, deadline)).await?,
@@ -281,8 +281,12 @@ impl ShardGroup {
         }
     }
 
-    /// Reads what is applied.
-    fn look(&self, queries: &[Query], began_ms: u64) -> Result<(Vec<Answer>, Freshness), Due> {
+    /// Reads the applied state; `Due` if a tick must decide a key first.
+    fn read_machine(
+        &self,
+        queries: &[Query],
+        began_ms: u64,
+    ) -> Result<(Vec<Answer>, Freshness), Due> {
         let inner = &self.inner;
         inner.replica.with_applied(|machine, term, index| {
             let (answers, shows_time) = answer(machine, queries, began_ms, &inner.touches)?;
@@ -294,8 +298,8 @@ impl ShardGroup {
         })
     }
 
-    /// Log time by the leader's clock now, milliseconds. Just after an election it waits until a majority
-    /// has told theirs.
+    /// Log time by the leader's clock now, milliseconds. Just after an election it waits until a majority has reported
+    /// its clocks.
     async fn log_time_ms(&self, deadline: Instant) -> Result<u64, Error> {
         let replica = &self.inner.replica;
         loop {
@@ -339,8 +343,8 @@ impl ShardGroup {
         }
     }
 
-    /// `age_ms` was taken before: what is read afterwards can only be fresher. Taken again, it could be over the bound
-    /// that it was held to.
+    /// The caller took `age_ms` before the read, so the state can only be fresher. A second sample could exceed the
+    /// bound that the caller checked.
     fn read_here(&self, queries: &[Query], age_ms: u64) -> (Vec<Answer>, Freshness) {
         let (inner, leads) = (&self.inner, self.inner.replica.is_leader());
         inner.replica.with_applied(|machine, term, index| {
@@ -372,7 +376,7 @@ impl ShardGroup {
         self.inner.replica.leader().map(|leader| leader.node)
     }
 
-    /// What callers are told if no majority was heard of for so long that they should not wait for one.
+    /// The error for callers if the quorum is lost.
     pub fn lost_quorum(&self) -> Option<Error> {
         let replica = &self.inner.replica;
         replica.has_lost_quorum().then(|| replica.no_quorum())
@@ -393,7 +397,7 @@ fn late() -> Error {
     Reason::ReadFailed { detail: "deadline passed".to_owned() }.into()
 }
 
-/// The key that a read found, and its hash, if eviction wants to know of it.
+/// The key that a read found, and its hash, if the read should be logged as a touch.
 fn wanted_touch<'q>(
     machine: &Machine,
     query: &'q Query,

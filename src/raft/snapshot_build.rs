@@ -22,17 +22,17 @@ use crate::storage::snapshot_files::{Life, SnapshotFiles};
 pub struct SnapshotBuilder<M: StateMachine> {
     pub(super) key: LogKey,
     pub(super) life: Life,
-    pub(super) builds: Arc<Builds>,
+    pub(super) builds: Arc<BuildStatus>,
     pub(super) storage: Reporter,
     pub(super) shared: SharedMachine<M>,
     pub(super) files: Arc<SnapshotFiles>,
     pub(super) meta: SnapshotMeta,
-    /// Of the machine that is walked.
+    /// `AppliedMachine::installs` when the build began.
     pub(super) installs: u64,
     pub(super) installing: Arc<tokio::sync::Mutex<()>>,
-    /// Else it only promises.
+    /// False for an on-demand store: the build writes no file and only lets openraft purge the log.
     pub(super) walks: bool,
-    /// Seconds for which a step keeps the machine from its group.
+    /// Seconds for which each step holds the machine's lock.
     pub(super) steps: Option<Histogram>,
 }
 
@@ -45,10 +45,10 @@ impl<M: StateMachine> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
         if !self.walks {
             return Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotData::Nothing });
         }
-        // openraft takes what is not newer than its last for nothing new.
+        // openraft ignores a snapshot that is not newer than its last.
         let none = || Snapshot { meta: SnapshotMeta::default(), snapshot: SnapshotData::Nothing };
         let built = self.build_or_report().await;
-        self.builds.ended(built.is_none());
+        self.builds.record(built.is_none());
         Ok(built.unwrap_or_else(none))
     }
 }
@@ -79,8 +79,8 @@ impl<M: StateMachine> SnapshotBuilder<M> {
         current.ok_or_else(|| io::Error::other("the snapshot just written is gone"))
     }
 
-    /// Writes and commits the file, unless a snapshot of the leader replaces the machine first:
-    /// then that one is the newer, and what was walked is no state of the new machine.
+    /// Writes and commits the file, unless a snapshot of the leader replaces the machine first: then that one is the
+    /// newer, and the chunks are no state of the new machine.
     async fn walk(&self) -> Result<(), io::Error> {
         let (files, key, life) = (Arc::clone(&self.files), self.key, self.life);
         let mut writer = self.files.offload(move || files.begin(key, life, "built")).await?;
@@ -108,29 +108,28 @@ impl<M: StateMachine> SnapshotBuilder<M> {
     }
 }
 
-/// What became of the snapshots that a replica builds.
+/// Whether a replica's snapshot builds fail. openraft never sees a failure.
 #[derive(Debug, Default)]
-pub struct Builds {
+pub struct BuildStatus {
     failing: AtomicBool,
-    gave_up: tokio::sync::Notify,
+    failed: tokio::sync::Notify,
 }
 
-impl Builds {
-    /// True if the last build was given up.
+impl BuildStatus {
+    /// True if the last build failed.
     pub fn failing(&self) -> bool {
         self.failing.load(Ordering::Acquire)
     }
 
-    /// Waits until a build is given up after this call, or was since the last such wait. For one
-    /// waiter.
-    pub async fn gave_up(&self) {
-        self.gave_up.notified().await;
+    /// Waits until a build fails after this call, or has failed since the last such wait. For one waiter.
+    pub async fn failed(&self) {
+        self.failed.notified().await;
     }
 
-    fn ended(&self, failing: bool) {
+    fn record(&self, failing: bool) {
         self.failing.store(failing, Ordering::Release);
         if failing {
-            self.gave_up.notify_one();
+            self.failed.notify_one();
         }
     }
 }

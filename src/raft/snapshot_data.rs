@@ -20,29 +20,29 @@ pub type SnapshotOf<M> = openraft::alias::SnapshotOf<TypeConfig, SnapshotData<M>
 pub enum SnapshotData<M: StateMachine> {
     /// On disk, to be sent or restored from.
     File(Box<SnapshotFile>),
-    /// A build that was given up, or one that is only begun when somebody needs it: there is no file.
+    /// No file: the build failed, or is deferred until a follower needs it.
     Nothing,
-    /// On its way to the disk since it was asked for.
-    Begun(Box<Walk>),
+    /// Being written on demand.
+    Building(Box<OnDemandBuild>),
     /// Received and checked, to be installed.
     Received {
         /// Sealed, not yet published file.
         writer: Box<SnapshotWriter>,
-        /// The machine it holds.
+        /// The machine restored from the file.
         machine: Box<M>,
     },
 }
 
-/// A walk that was begun for a follower. Clones follow the same one.
+/// A snapshot build that was started for a follower. Clones wait for the same build.
 #[derive(Clone, Debug)]
-pub struct Walk {
+pub struct OnDemandBuild {
     pub(super) meta: SnapshotMeta,
     /// Whether the file is there, once that is known.
     pub(super) written: watch::Receiver<Option<bool>>,
 }
 
-impl Walk {
-    /// Waits until the walk has ended.
+impl OnDemandBuild {
+    /// Waits until the build has ended.
     ///
     /// # Errors
     /// If no file was written.
@@ -53,8 +53,8 @@ impl Walk {
         }
     }
 
-    /// Whether it serves another follower: it is under way, or its file joins a log that was shortened up to
-    /// `promised`. One that cannot be reached asks again and again.
+    /// Whether another request can reuse this build: it is under way, or its file covers the log purged up to
+    /// `promised`. An unreachable follower causes one request after another.
     pub(super) fn serves(&self, promised: Option<LogId>) -> bool {
         match *self.written.borrow() {
             None => true,
@@ -76,21 +76,20 @@ pub async fn current_snapshot<M: StateMachine>(
     Ok(Some(Snapshot { meta, snapshot: SnapshotData::File(Box::new(file)) }))
 }
 
-/// The file of a snapshot, and of which state it is. One that was only begun is waited for; another may have been written
-/// since.
-pub(super) async fn stored<M: StateMachine>(
+/// The metadata and file of a snapshot. Waits for an on-demand build, and may then return a newer snapshot.
+pub(super) async fn stored_file<M: StateMachine>(
     files: &Arc<SnapshotFiles>,
     key: LogKey,
     snapshot: SnapshotOf<M>,
 ) -> Result<(SnapshotMeta, SnapshotFile), io::Error> {
-    let walk = match snapshot.snapshot {
+    let build = match snapshot.snapshot {
         SnapshotData::File(file) => return Ok((snapshot.meta, *file)),
-        SnapshotData::Begun(walk) => walk,
+        SnapshotData::Building(build) => build,
         SnapshotData::Received { .. } | SnapshotData::Nothing => {
             return Err(io::Error::other("only stored snapshots are sent"));
         }
     };
-    walk.written().await?;
+    build.written().await?;
     let current = current_snapshot::<M>(files, key).await?;
     match current.map(|current| (current.meta, current.snapshot)) {
         Some((meta, SnapshotData::File(file))) => Ok((meta, *file)),

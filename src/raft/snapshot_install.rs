@@ -31,7 +31,7 @@ pub fn log_time_grows<M: StateMachine>(present: &M, next: &M) -> Result<(), Stri
     Ok(())
 }
 
-/// What openraft installs: not older than the machine that is there, and as above.
+/// Checks that a snapshot is not older than the present machine, and `follows` and `log_time_grows`.
 pub fn check_install<M: StateMachine>(
     present: &AppliedMachine<M>,
     last: Option<LogId>,
@@ -64,7 +64,7 @@ pub(super) fn restore_file<M: StateMachine>(
     Ok(machine)
 }
 
-/// Restores a machine from a file, and shows `each` chunk.
+/// Restores a machine from a file, and calls `each` with every chunk.
 pub(super) fn read_chunks<M: StateMachine>(
     key: LogKey,
     file: &mut SnapshotFile,

@@ -79,7 +79,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         drop_elsewhere(&self.files, outvoted.map(|transfer| Box::new(transfer) as Box<dyn Send>));
     }
 
-    /// A chunk that cannot be kept: the leader begins again later.
+    /// Reports a failed write and refuses the frame; the leader starts again later.
     fn not_written(&self, error: &snapshot_files::Error) -> PeerRefusal {
         self.storage.hiccup("snapshot", &format!("snapshot received for {}: {error}", self.key));
         refuse(error)
@@ -138,8 +138,8 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         Ok(transfer)
     }
 
-    /// Refuses what openraft would panic at, and what no leader of this group sends: a snapshot from
-    /// beyond its leader's term, or one that contradicts what is committed here.
+    /// Refuses snapshots that would make openraft panic and that no leader of this group sends: one from beyond its
+    /// leader's term, or one that contradicts the entries committed here.
     fn check_grows(
         &self,
         meta: &SnapshotMeta,
@@ -170,8 +170,8 @@ impl<M: StateMachine> SnapshotReceiver<M> {
             machine.take_over(&self.machine.read().machine);
         }
         self.check_grows(&transfer.meta.0, &transfer.vote, machine.as_ref())?;
-        // What needs room is written before openraft hears of it, which stops the replica for good
-        // if an install fails.
+        // All writes that need disk space come before the call to openraft, which stops the replica for good if an
+        // install fails.
         let (mut writer, meta) = (transfer.writer, encode_meta(&transfer.meta.0));
         let sealed = self.files.offload(move || writer.seal(meta).map(|()| writer)).await;
         let writer = sealed.map_err(|error| self.not_written(&error))?;

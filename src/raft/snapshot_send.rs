@@ -38,7 +38,6 @@ pub enum SnapshotFrame {
         /// Encoded metadata.
         meta: Bytes,
     },
-    /// The next chunk.
     Chunk(Bytes),
     /// All chunks were sent: install.
     End,

@@ -12,12 +12,12 @@ use raftcache_core::testing::mutant::{Safeguard, taken_out};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::LogKey;
 
-use super::applied_machine::{AppliedMachine, SharedMachine, damaged};
+use super::applied_machine::{AppliedMachine, SharedMachine, undecodable_entry};
 use super::deferred_drop::drop_elsewhere;
 use super::digests::Digests;
 use super::machine::{Applied, Removed, StateMachine};
-use super::snapshot_build::{Builds, SnapshotBuilder};
-use super::snapshot_data::{SnapshotData, SnapshotOf, Walk, current_snapshot};
+use super::snapshot_build::{BuildStatus, SnapshotBuilder};
+use super::snapshot_data::{OnDemandBuild, SnapshotData, SnapshotOf, current_snapshot};
 use super::snapshot_install::{check_install, restore_file};
 use super::snapshot_meta::encode_meta;
 use super::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
@@ -27,15 +27,15 @@ use crate::storage::health::Reporter;
 use crate::storage::snapshot_files::{Life, SnapshotFiles};
 
 /// Entries that are applied before other tasks get the thread. At a start openraft replays the whole log without
-/// waiting for anything: the node would answer nobody meanwhile, and its watchdog would end it.
+/// waiting for anything: the node would not respond meanwhile, and its watchdog would kill it.
 const APPLIED_IN_A_ROW_MAX: usize = 16;
 
 /// openraft's view of the machine.
 pub struct StateStore<M: StateMachine> {
     key: LogKey,
-    /// Of the replica, among the snapshot files.
+    /// Identifies this run of the replica to `SnapshotFiles`.
     life: Life,
-    builds: Arc<Builds>,
+    builds: Arc<BuildStatus>,
     storage: Reporter,
     shared: SharedMachine<M>,
     files: Arc<SnapshotFiles>,
@@ -43,15 +43,15 @@ pub struct StateStore<M: StateMachine> {
     /// Held while the current snapshot file and the machine change together. A tokio lock: held
     /// across file work.
     installing: Arc<tokio::sync::Mutex<()>>,
-    /// Counts what the entries of this node remove, if anything does.
+    /// If set, counts the evictions and expirations caused by entries that this node proposed.
     counted: Option<Arc<Metrics>>,
-    /// The log is in memory, and nobody ever starts from a snapshot of this replica: it is only written for a
-    /// follower that needs one. Until then a snapshot is a promise, by which openraft shortens the log.
+    /// The log is in memory, so the replica never restarts from a snapshot. A file is written only when a follower
+    /// needs one. Until then openraft gets a promise: metadata without a file, which lets it purge the log.
     on_demand: bool,
-    /// Up to where the last promise lets openraft shorten the log.
+    /// Log id of the last promise: openraft may purge up to it.
     promised: Option<LogId>,
-    /// The last one that was begun for a follower.
-    walk: Option<Walk>,
+    /// The last build that was started for a follower.
+    on_demand_build: Option<OnDemandBuild>,
 }
 
 impl<M: StateMachine> StateStore<M> {
@@ -67,7 +67,7 @@ impl<M: StateMachine> StateStore<M> {
         let (life, builds) = (files.enter(key), Arc::default());
         let membership = StoredMembership::default();
         let fresh =
-            AppliedMachine { machine, applied: None, membership, installs: 0, ended: false };
+            AppliedMachine { machine, applied: None, membership, installs: 0, stopped: false };
         let installing = Arc::default();
         let shared = Arc::new(RwLock::new(fresh));
         StateStore {
@@ -82,7 +82,7 @@ impl<M: StateMachine> StateStore<M> {
             counted: None,
             on_demand: false,
             promised: None,
-            walk: None,
+            on_demand_build: None,
         }
     }
 
@@ -91,18 +91,17 @@ impl<M: StateMachine> StateStore<M> {
         StateStore { on_demand, ..self }
     }
 
-    /// Counts in `metrics` what goes from the machine by entries that this node proposed: summed over the nodes,
-    /// every entry that went is there once, although each replica removes it.
+    /// Counts the evictions and expirations caused by entries that this node proposed. Every replica removes a cache
+    /// entry, but the sum over the nodes counts it once.
     pub fn counting(self, metrics: &Arc<Metrics>) -> Self {
         StateStore { counted: Some(Arc::clone(metrics)), ..self }
     }
 
-    /// What becomes of the snapshots built here.
-    pub fn builds(&self) -> Arc<Builds> {
+    pub fn builds(&self) -> Arc<BuildStatus> {
         Arc::clone(&self.builds)
     }
 
-    /// Of the replica, among the snapshot files.
+    /// Identifies this run of the replica to `SnapshotFiles`.
     pub fn life(&self) -> Life {
         self.life
     }
@@ -112,7 +111,7 @@ impl<M: StateMachine> StateStore<M> {
         Arc::clone(&self.shared)
     }
 
-    /// The machine in a snapshot, whose file is the current one when this returns.
+    /// Restores the machine of a snapshot and makes its file the current one.
     async fn restore(
         &self,
         meta: &SnapshotMeta,
@@ -123,7 +122,7 @@ impl<M: StateMachine> StateStore<M> {
                 self.files.offload(move || writer.publish()).await?;
                 Ok(*machine)
             }
-            SnapshotData::Nothing | SnapshotData::Begun(_) => {
+            SnapshotData::Nothing | SnapshotData::Building(_) => {
                 Err(io::Error::other("no snapshot was built"))
             }
             SnapshotData::File(file) => {
@@ -134,7 +133,7 @@ impl<M: StateMachine> StateStore<M> {
         }
     }
 
-    /// To be called between applies: what it walks is the state exactly at `applied`.
+    /// Call between applies: the builder walks the state exactly at `applied`.
     fn builder(&self, walks: bool) -> SnapshotBuilder<M> {
         let mut state = self.shared.write();
         let steps = self.counted.as_ref().map(|metrics| metrics.snapshot_step_seconds.clone());
@@ -159,30 +158,33 @@ impl<M: StateMachine> StateStore<M> {
         }
     }
 
-    /// The snapshot that a follower needs, from now on on its way to the disk. Those that ask while it is share it.
-    fn begin_walk(&mut self) -> Option<SnapshotOf<M>> {
+    /// Starts to write a snapshot for a follower. Requests during the build share it.
+    fn begin_on_demand(&mut self) -> Option<SnapshotOf<M>> {
         self.shared.read().applied?;
         let promised = self.promised;
-        let walk = match self.walk.take().filter(|walk| walk.serves(promised)) {
-            Some(walk) => walk,
+        let build = match self.on_demand_build.take().filter(|build| build.serves(promised)) {
+            Some(build) => build,
             None => {
                 let builder = self.builder(true);
                 let (done, written) = watch::channel(None);
-                let walk = Walk { meta: builder.meta.clone(), written };
-                // Not the follower's task: the machine must hear that the walk has ended.
+                let build = OnDemandBuild { meta: builder.meta.clone(), written };
+                // Not in the follower's task, which may be dropped: `snapshot_end` must be called.
                 drop(task::spawn("snapshot", async move {
                     let built = task::guarded("snapshot", builder.build_or_report()).await;
                     done.send_replace(Some(built.is_some_and(|built| built.is_some())));
                 }));
-                walk
+                build
             }
         };
-        self.walk = Some(walk.clone());
-        Some(Snapshot { meta: walk.meta.clone(), snapshot: SnapshotData::Begun(Box::new(walk)) })
+        self.on_demand_build = Some(build.clone());
+        Some(Snapshot {
+            meta: build.meta.clone(),
+            snapshot: SnapshotData::Building(Box::new(build)),
+        })
     }
 
-    /// openraft ends the replica for good after such an error; if it is the disk's and not the
-    /// file's, the storage begins another life, and the replica in it.
+    /// openraft stops the replica for good after such an error. If the disk failed, and not just this file, the storage
+    /// restarts and the replica with it.
     fn fatal(&self, error: io::Error) -> io::Error {
         // A damaged file, or a replica that was stopped meanwhile.
         let own = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Interrupted);
@@ -206,7 +208,7 @@ impl<M: StateMachine> StateStore<M> {
     ) -> Result<(Applied, Option<Box<dyn Send>>), io::Error> {
         let mut state = self.shared.write();
         // openraft's shutdown does not wait for its worker, which may still have entries to apply.
-        if state.ended {
+        if state.stopped {
             return Err(io::Error::other(format!("replica {} has stopped", self.key)));
         }
         let before = state.machine.removed();
@@ -214,9 +216,10 @@ impl<M: StateMachine> StateStore<M> {
         assert!(state.applied.is_none_or(|id| id.index < index), "entries apply once, in order");
         let applied = match entry.payload {
             EntryPayload::Blank => Applied::Nothing,
-            EntryPayload::Normal(payload) => {
-                state.machine.apply(index, payload.0).map_err(|e| damaged(self.key, index, &e))?
-            }
+            EntryPayload::Normal(payload) => state
+                .machine
+                .apply(index, payload.0)
+                .map_err(|e| undecodable_entry(self.key, index, &e))?,
             EntryPayload::Membership(membership) => {
                 state.membership = StoredMembership::new(Some(entry.log_id), membership);
                 Applied::Nothing
@@ -251,7 +254,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         let mut count = 0;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            // Only who proposed an entry waits for what comes of it.
+            // Only an entry that this node proposed has a responder.
             let applied = self.apply_one(entry, responder.is_some())?;
             // Every responder is answered, or the proposer would wait for ever.
             if let Some(responder) = responder
@@ -281,10 +284,10 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         let _installing = self.installing.lock().await;
         let next = match &snapshot {
             SnapshotData::Received { machine, .. } => Some(machine.as_ref()),
-            SnapshotData::File(_) | SnapshotData::Nothing | SnapshotData::Begun(_) => None,
+            SnapshotData::File(_) | SnapshotData::Nothing | SnapshotData::Building(_) => None,
         };
-        // Invariant: log id and log time of the machine only grow. What would take them back ends
-        // this replica, not the node.
+        // Invariant: log id and log time of the machine only grow. A snapshot that would take them back stops this
+        // replica, not the node.
         check_install(&self.shared.read(), meta.last_log_id, next).map_err(|detail| {
             io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", self.key))
         })?;
@@ -297,17 +300,17 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
             applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
             installs: state.installs + 1,
-            ended: state.ended,
+            stopped: state.stopped,
         };
         drop(state);
-        self.walk = None;
+        self.on_demand_build = None;
         reached(Probe::SnapshotInstalled);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<M>>, io::Error> {
         if self.on_demand {
-            return Ok(self.begin_walk());
+            return Ok(self.begin_on_demand());
         }
         current_snapshot(&self.files, self.key).await.map_err(|error| self.fatal(error))
     }
@@ -343,7 +346,7 @@ mod tests {
         let shared = store.shared();
         let leave = async {
             let mut state = shared.write();
-            (state.applied, state.ended) = (Some(log_id(1, 70)), true);
+            (state.applied, state.stopped) = (Some(log_id(1, 70)), true);
         };
         let (applied, ()) = tokio::join!(biased; apply_64(&mut store), leave);
         assert!(applied.unwrap_err().to_string().ends_with("has stopped"));
@@ -383,8 +386,8 @@ mod tests {
                 assert_eq!(promise.meta.last_log_id, Some(log_id(1, 4)));
             }
             let Snapshot { meta, snapshot } = store.get_current_snapshot().await.unwrap().unwrap();
-            let SnapshotData::Begun(walk) = snapshot else { panic!("it is begun") };
-            walk.written().await.unwrap();
+            let SnapshotData::Building(build) = snapshot else { panic!("it is begun") };
+            build.written().await.unwrap();
             given.push(meta.last_log_id.unwrap().index);
         }
         assert_eq!(given, [1, 1, 1, 4, 4, 4]);

@@ -19,15 +19,15 @@ const TOUCH_BYTES: usize = 4;
 #[derive(Debug, Default)]
 pub struct Touches {
     /// Held for moments.
-    pending: Mutex<Pending>,
+    pending: Mutex<TouchQueue>,
 }
 
 /// When full, the oldest hint is dropped. A key read again while its hint waits is no new hint, or
 /// a few hot keys would fill the ring.
 #[derive(Debug, Default)]
-struct Pending {
+struct TouchQueue {
     order: VecDeque<u32>,
-    /// Invariant: what `order` holds, each once. Never iterated.
+    /// Invariant: the hashes in `order`, which has each once. Never iterated.
     members: HashSet<u32>,
 }
 

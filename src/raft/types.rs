@@ -21,7 +21,7 @@ impl fmt::Display for Payload {
     }
 }
 
-/// What a membership says of a replica.
+/// A replica's record in a membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ReplicaNode {
     /// Node the replica lives on; the transport knows its address.
@@ -46,7 +46,6 @@ pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
-/// A log id from its parts.
 pub fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId::new(term, ReplicaId(0)).to_committed(), index)
 }
@@ -61,7 +60,6 @@ pub fn vote_for_nobody() -> Vote {
     Vote::new_committed(0, ReplicaId(0))
 }
 
-/// Term of a log id.
 pub fn term_of(id: &LogId) -> u64 {
     *id.leader_id
 }

@@ -1,8 +1,8 @@
-//! Keeps a shard from evicting while the cluster has room (docs/adr/0016-quotas.md).
+//! Keeps a shard from evicting while the cluster has free memory (docs/adr/0016-quotas.md).
 //!
-//! Only the batcher knows what is in flight, so it is the batcher that moves the limit in the log: to the quota, never
-//! below what the shard holds, and up before the shard owns slots that came. It holds back writes that would evict while
-//! more quota is on its way.
+//! Only the batcher knows the entries in flight, so it proposes changes of the memory limit: to the quota, never below
+//! the shard's size, and upwards before the shard owns incoming slots. It holds back writes that would evict while more
+//! quota is expected.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use raftcache_core::types::{Command, MigrationStep, Write};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
-use super::Pending;
+use super::QueuedUnit;
 use crate::raft::replica::Replica;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
@@ -27,12 +27,12 @@ pub(in crate::raft) const HOLD_MAX: Duration = Duration::from_secs(3);
 /// Pause before a limit is proposed again that was not applied.
 const RESIZE_AGAIN: Duration = Duration::from_millis(50);
 
-/// What the routing table says about the memory of a shard.
+/// The memory quota of a shard, from the routing table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LimitPlan {
     /// The limit that the shard shall have, logical bytes.
     pub bytes_max: u64,
-    /// What a quota changes by, logical bytes; not 0.
+    /// Granularity of quotas, logical bytes; not 0.
     pub step: u64,
     /// The quota can be expected to grow if the leader asks.
     pub may_grow: bool,
@@ -63,7 +63,7 @@ impl QuotaLink {
     }
 }
 
-/// What the batcher may do now.
+/// The batcher's next action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Decision {
     /// Propose at most so many units of the backlog.
@@ -78,7 +78,7 @@ pub(super) enum Decision {
     WaitForApply(u64),
 }
 
-/// A hold, or one that ran out, with the planned limit that it began at.
+/// A hold on writes, possibly expired, with the planned limit at its start.
 #[derive(Clone, Copy, Debug)]
 struct Hold {
     until: Instant,
@@ -91,9 +91,10 @@ pub(super) struct LimitGate {
     plan: watch::Receiver<Option<LimitPlan>>,
     /// Most that each entry in flight adds, logical bytes.
     in_flight: VecDeque<u64>,
-    /// The same of the entry that is being put together.
+    /// The same for the entry that is being built.
     taken: u64,
-    /// An entry is in flight that changes the limit or brings slots: the machine does not show what the next one meets.
+    /// An entry in flight changes the limit or adds slots, so the machine does not show the state that the next entry
+    /// meets.
     exclusive: bool,
     /// The limit that was proposed last, and when.
     resized: Option<(u64, Instant)>,
@@ -102,12 +103,12 @@ pub(super) struct LimitGate {
     waits_since: Option<Instant>,
     /// When it last stopped waiting. That wait was no overload.
     released_at: Instant,
-    /// Half steps that the shard held, and its limit, when the link was last told.
-    told: (u64, u64),
+    /// The shard's size in half steps, and its limit, when `demand_changed` was last notified.
+    reported_level: (u64, u64),
     waited_seconds: Histogram,
 }
 
-/// Whether a unit makes the shard own slots that came.
+/// Whether a unit makes the shard the owner of incoming slots.
 fn owns_slots(writes: &[Write]) -> bool {
     let owns = |command: &Command| matches!(command, Command::Migrate(step) if matches!(step.step, MigrationStep::Own));
     writes.iter().any(|write| owns(&write.command))
@@ -129,7 +130,7 @@ impl LimitGate {
             hold: None,
             waits_since: None,
             released_at: now(),
-            told: (0, 0),
+            reported_level: (0, 0),
             waited_seconds,
         }
     }
@@ -139,7 +140,7 @@ impl LimitGate {
         &mut self,
         machine: &Machine,
         replays: Option<u64>,
-        backlog: &mut VecDeque<Pending>,
+        backlog: &mut VecDeque<QueuedUnit>,
     ) -> Decision {
         let plan = *self.plan.borrow_and_update();
         let decision = match (plan, replays) {
@@ -163,11 +164,11 @@ impl LimitGate {
         &mut self,
         plan: LimitPlan,
         machine: &Machine,
-        backlog: &mut VecDeque<Pending>,
+        backlog: &mut VecDeque<QueuedUnit>,
     ) -> Decision {
         let (bytes, limit) = (machine.bytes(), machine.bytes_max());
         let level = (2 * bytes / plan.step, limit);
-        if std::mem::replace(&mut self.told, level) != level {
+        if std::mem::replace(&mut self.reported_level, level) != level {
             self.link.demand_changed.notify_one();
         }
         let wanted = wanted_limit(plan, machine, backlog.front());
@@ -204,11 +205,12 @@ impl LimitGate {
         }
     }
 
-    /// Works out what each unit adds. Ends before one that must go alone and, with `holds`, before one that would evict.
+    /// Computes each unit's growth. Stops before a unit that needs its own entry and, with `holds`, before one that
+    /// would evict.
     fn units_that_fit(
         &self,
         machine: &Machine,
-        backlog: &mut VecDeque<Pending>,
+        backlog: &mut VecDeque<QueuedUnit>,
         holds: bool,
     ) -> usize {
         let mut bytes = machine.bytes() + self.in_flight.iter().sum::<u64>();
@@ -224,11 +226,11 @@ impl LimitGate {
         backlog.len()
     }
 
-    /// The first unit would evict. Ticks and steps of migrations pass it: reads, or the quota itself, may wait for them.
+    /// The first unit would evict. Ticks and migration steps pass it: reads, or the quota itself, may wait for them.
     fn hold_back(
         &mut self,
         machine: &Machine,
-        backlog: &mut VecDeque<Pending>,
+        backlog: &mut VecDeque<QueuedUnit>,
         quota: u64,
     ) -> Decision {
         let demand = machine.bytes() + backlog[0].growth;
@@ -236,8 +238,9 @@ impl LimitGate {
             self.link.demand_changed.notify_one();
         }
         let hold = *self.hold.get_or_insert_with(|| Hold { until: now() + HOLD_MAX, quota });
-        let of_node =
-            |unit: &Pending| !unit.writes.iter().any(|write| write.command.kind().is_of_clients());
+        let of_node = |unit: &QueuedUnit| {
+            !unit.writes.iter().any(|write| write.command.kind().is_of_clients())
+        };
         match backlog.iter().position(of_node).and_then(|at| backlog.remove(at)) {
             Some(unit) => {
                 backlog.push_front(unit);
@@ -297,7 +300,7 @@ impl LimitGate {
         self.exclusive = false;
     }
 
-    /// Waits until the plan has changed, or what `decision` waits for has come.
+    /// Waits until the plan changes or the wait of `decision` is over.
     pub(super) async fn changed(&mut self, decision: Decision, replica: &Replica<Machine>) {
         let waited = async {
             match decision {
@@ -315,15 +318,15 @@ impl LimitGate {
 }
 
 /// The limit that the shard should have before `next` is proposed.
-fn wanted_limit(plan: LimitPlan, machine: &Machine, next: Option<&Pending>) -> u64 {
+fn wanted_limit(plan: LimitPlan, machine: &Machine, next: Option<&QueuedUnit>) -> u64 {
     let limit = machine.bytes_max();
-    // Apply does not lower the limit while slots come.
+    // Apply does not lower the limit while slots migrate in.
     let keeps = match machine.is_staging() {
         true => limit,
         false => limit.min(machine.bytes().next_multiple_of(plan.step)),
     };
     let owned = next.filter(|unit| machine.is_staging() && owns_slots(&unit.writes));
     let after =
-        |unit: &Pending| machine.bytes() + machine.staged_bytes() + machine.growth(&unit.writes);
+        |unit: &QueuedUnit| machine.bytes() + machine.staged_bytes() + machine.growth(&unit.writes);
     plan.bytes_max.max(keeps).max(owned.map_or(0, after))
 }

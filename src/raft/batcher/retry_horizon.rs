@@ -1,5 +1,5 @@
-//! When the ages of requests may be lowered (`Machine::limit_retry_ages`): only while the machine shows exactly what
-//! the next entry meets (INV-6).
+//! When the ages of requests may be lowered (`Machine::limit_retry_ages`): only while the machine shows exactly the
+//! state that the next entry meets (INV-6).
 
 use std::collections::VecDeque;
 
@@ -7,14 +7,14 @@ use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::Write;
 
 use super::limit::Decision;
-use super::{Batcher, Pending};
+use super::{Batcher, QueuedUnit};
 
 /// Holds back writes whose age may have to be lowered until every entry before them is applied. `replays` is the
 /// applied index while entries of earlier terms are still to be applied.
 pub(super) fn wait_if_needed(
     decision: Decision,
     machine: &Machine,
-    backlog: &VecDeque<Pending>,
+    backlog: &VecDeque<QueuedUnit>,
     in_flight: usize,
     replays: Option<u64>,
 ) -> Decision {

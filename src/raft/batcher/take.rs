@@ -1,17 +1,17 @@
-//! What goes into one entry.
+//! Takes units off the backlog: into one entry, or to refuse them.
 
 use std::sync::atomic::Ordering;
 
 use raftcache_core::types::limits::BATCH_WORK_BYTES_MAX;
 use raftcache_core::types::{Error, Write};
 
-use super::{Batcher, Pending, Shares, is_tick};
+use super::{Batcher, Callers, QueuedUnit, is_tick};
 
 impl Batcher {
     /// Takes at most so many units off the backlog, until the entry is full, skipping those whose caller left and
     /// refusing those that waited too long.
-    pub(super) fn take_batch(&mut self, mut allowed: usize) -> (Vec<Write>, usize, Shares) {
-        let (mut writes, mut taken, mut bytes, mut shares) = (Vec::new(), 0, 0, Vec::new());
+    pub(super) fn take_batch(&mut self, mut allowed: usize) -> (Vec<Write>, usize, Callers) {
+        let (mut writes, mut taken, mut bytes, mut callers) = (Vec::new(), 0, 0, Vec::new());
         let max = self.replica.settings();
         let mut units_left = self.units_within_work();
         while let Some(next) = self.backlog.front().filter(|_| allowed > 0) {
@@ -30,7 +30,7 @@ impl Batcher {
             };
             match verdict {
                 Ok(()) if next.claim.send() => {
-                    shares.push((next.writes.len(), next.reply));
+                    callers.push((next.writes.len(), next.reply));
                     taken += next.positions;
                     writes.extend(next.writes);
                     bytes += next.bytes;
@@ -41,18 +41,18 @@ impl Batcher {
                 Err(error) => refuse(next, error),
             }
         }
-        if self.turned_away.swap(false, Ordering::Relaxed) {
+        if self.refused_at_capacity.swap(false, Ordering::Relaxed) {
             self.delay.refused();
         }
         if self.backlog.is_empty() && self.rx.is_empty() {
             self.delay.emptied();
         }
-        self.room.store(self.delay.room(), Ordering::Relaxed);
-        (writes, bytes, shares)
+        self.capacity.store(self.delay.room(), Ordering::Relaxed);
+        (writes, bytes, callers)
     }
 
-    /// Refuses all that is queued while there is no quorum: what is in flight may stay there for
-    /// ever, and what waits behind it was not proposed.
+    /// Refuses all queued units while there is no quorum. Entries in flight may never complete, and the units behind
+    /// them were not proposed.
     pub(super) fn refuse_without_quorum(&mut self) {
         if !self.replica.has_lost_quorum() {
             return;
@@ -64,7 +64,7 @@ impl Batcher {
         self.refuse_all(&error);
     }
 
-    /// Refuses what was taken off the queue: it was not proposed, and will not be.
+    /// Refuses the backlog, none of which was proposed.
     pub(super) fn refuse_all(&mut self, error: &Error) {
         for next in self.backlog.drain(..) {
             self.queued.fetch_sub(next.positions, Ordering::Relaxed);
@@ -72,20 +72,20 @@ impl Batcher {
             refuse(next, error.clone());
         }
         self.delay.emptied();
-        self.room.store(self.delay.room(), Ordering::Relaxed);
+        self.capacity.store(self.delay.room(), Ordering::Relaxed);
     }
 
     /// How many units of the backlog may share an entry, by the work of applying it.
     fn units_within_work(&self) -> usize {
-        let units = self.backlog.iter().map(|pending| &pending.writes[..]);
+        let units = self.backlog.iter().map(|unit| &unit.writes[..]);
         self.replica.with_machine(|machine| machine.units_within(units, BATCH_WORK_BYTES_MAX))
     }
 }
 
-/// Answers what was not proposed and never will be (`Rejected`), unless its caller gave it up.
-fn refuse(pending: Pending, error: Error) {
-    if pending.claim.give_up() {
+/// Rejects a unit that was not proposed, unless its caller gave it up.
+fn refuse(unit: QueuedUnit, error: Error) {
+    if unit.claim.give_up() {
         // The caller may be gone.
-        drop(pending.reply.send(Err(error)));
+        drop(unit.reply.send(Err(error)));
     }
 }

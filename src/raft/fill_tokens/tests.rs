@@ -16,9 +16,9 @@ fn limits() -> FillLimits {
 }
 
 fn token(fill_tokens: &FillTokens, key: &Bytes, term: u64, random: u64) -> Option<u64> {
-    match fill_tokens.enter((1, key), term, || random).expect("there is room") {
-        Entered::Token(token) => Some(token),
-        Entered::Taken(_) => None,
+    match fill_tokens.acquire((1, key), term, || random).expect("there is room") {
+        Acquired::Token(token) => Some(token),
+        Acquired::Taken(_) => None,
     }
 }
 
@@ -30,12 +30,12 @@ async fn one_token_a_key_until_it_changes() {
     // Another key of the same hash has its own, and is told of the other's changes.
     let other = Bytes::from_static(b"other");
     assert_eq!(token(&fill_tokens, &other, 1, 9), Some(9));
-    assert!(fill_tokens.is_good((1, b"k"), 1, 7));
-    assert!(!fill_tokens.is_good((1, b"k"), 1, 9), "the token of another key");
+    assert!(fill_tokens.is_valid((1, b"k"), 1, 7));
+    assert!(!fill_tokens.is_valid((1, b"k"), 1, 9), "the token of another key");
     fill_tokens.changed(2);
-    assert!(fill_tokens.is_good((1, b"k"), 1, 7), "a key of another hash");
+    assert!(fill_tokens.is_valid((1, b"k"), 1, 7), "a key of another hash");
     fill_tokens.changed(1);
-    assert!(!fill_tokens.is_good((1, b"k"), 1, 7) && !fill_tokens.is_good((1, b"other"), 1, 9));
+    assert!(!fill_tokens.is_valid((1, b"k"), 1, 7) && !fill_tokens.is_valid((1, b"other"), 1, 9));
     assert_eq!(token(&fill_tokens, &KEY, 1, 10), Some(10));
 }
 
@@ -44,14 +44,14 @@ async fn a_token_ends_with_its_time_and_its_term() {
     let fill_tokens = FillTokens::new(limits());
     assert_eq!(token(&fill_tokens, &KEY, 1, 7), Some(7));
     tokio::time::advance(Duration::from_millis(9_999)).await;
-    assert!(fill_tokens.is_good((1, b"k"), 1, 7));
+    assert!(fill_tokens.is_valid((1, b"k"), 1, 7));
     tokio::time::advance(Duration::from_millis(1)).await;
-    assert!(!fill_tokens.is_good((1, b"k"), 1, 7));
+    assert!(!fill_tokens.is_valid((1, b"k"), 1, 7));
     assert_eq!(token(&fill_tokens, &KEY, 1, 8), Some(8));
-    assert!(!fill_tokens.is_good((1, b"k"), 2, 8), "another term knows no token");
+    assert!(!fill_tokens.is_valid((1, b"k"), 2, 8), "another term knows no token");
     assert_eq!(token(&fill_tokens, &KEY, 2, 9), Some(9));
     fill_tokens.all_changed();
-    assert!(!fill_tokens.is_good((1, b"k"), 2, 9));
+    assert!(!fill_tokens.is_valid((1, b"k"), 2, 9));
 }
 
 #[tokio::test(start_paused = true)]
@@ -86,7 +86,7 @@ async fn tokens_and_waiters_are_bounded_and_given_back() {
         Reason::ResourceExhausted { what, .. } => what,
         other => panic!("{other}"),
     };
-    let full = fill_tokens.enter((1, &keys[3]), 1, || 9).expect_err("three are out");
+    let full = fill_tokens.acquire((1, &keys[3]), 1, || 9).expect_err("three are out");
     assert_eq!(what(full), WHAT_FILL_TOKENS);
     let first = [fill_tokens.wait(1, &keys[0]), fill_tokens.wait(1, &keys[0])].map(Result::unwrap);
     let full = fill_tokens.wait(1, &keys[0]).expect_err("two wait for the key");
@@ -98,8 +98,8 @@ async fn tokens_and_waiters_are_bounded_and_given_back() {
     drop((first, second));
     assert_eq!(fill_tokens.waiting(), 0);
     fill_tokens.changed(1);
-    assert_eq!(fill_tokens.held.load(Ordering::SeqCst), 0, "nothing is kept");
-    assert!(fill_tokens.state.lock().ends.is_empty());
+    assert_eq!(fill_tokens.key_count.load(Ordering::SeqCst), 0, "nothing is kept");
+    assert!(fill_tokens.state.lock().expirations.is_empty());
     assert_eq!(token(&fill_tokens, &keys[3], 1, 9), Some(9));
 }
 
@@ -108,7 +108,7 @@ async fn keys_are_bounded_by_their_bytes() {
     let fill_tokens = FillTokens::new(limits());
     let long = Bytes::from(vec![b'x'; 64]);
     assert_eq!(token(&fill_tokens, &long, 1, 7), Some(7));
-    let refused = fill_tokens.enter((2, &KEY), 1, || 8).unwrap_err();
+    let refused = fill_tokens.acquire((2, &KEY), 1, || 8).unwrap_err();
     let Reason::ResourceExhausted { what, limit } = refused.reason else { panic!("{refused:?}") };
     assert_eq!((what, limit), (WHAT_FILL_KEYS_BYTES, 64));
     fill_tokens.changed(1);

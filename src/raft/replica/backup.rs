@@ -1,4 +1,4 @@
-//! A snapshot for somebody outside of the group: it shows at least what was applied before it was asked for.
+//! Snapshots for backups. Each contains at least the entries that were applied before the request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,23 +8,23 @@ use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, once, t
 use raftcache_core::types::Error;
 
 use super::{Replica, StateMachine, internal};
-use crate::raft::snapshot_data::stored;
+use crate::raft::snapshot_data::stored_file;
 use crate::runtime::clock::{Instant, now};
 use crate::storage::snapshot_files::SnapshotFile;
 
 /// Longest that a snapshot may take to be written.
-const WRITTEN: Duration = Duration::from_secs(1_800);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// A snapshot, chunk by chunk. An error is the last.
 pub type Chunks = BoxStream<'static, Result<Bytes, Error>>;
 
 impl<M: StateMachine> Replica<M> {
-    /// The chunks of a snapshot that shows everything which is applied now, no faster than the node sends any. The first
-    /// one comes when the snapshot is written. The file takes room on the disk until they are dropped.
+    /// The chunks of a snapshot of all entries applied so far, at the node's send rate. The first comes once the
+    /// snapshot is written. The file occupies the disk until the stream is dropped.
     pub(in crate::raft) fn snapshot_chunks(&self) -> Chunks {
         let replica = self.clone();
         let chunks = async move {
-            let file = replica.snapshot_of_now(now() + WRITTEN).await?;
+            let file = replica.snapshot_of_now(now() + SNAPSHOT_TIMEOUT).await?;
             Ok::<_, Error>(replica.chunks_of(file))
         };
         once(chunks).try_flatten().boxed()
@@ -51,9 +51,9 @@ impl<M: StateMachine> Replica<M> {
             self.snapshot_now(deadline).await?;
             let snapshot = inner.raft.get_snapshot().await.map_err(internal)?;
             let snapshot = snapshot.ok_or_else(|| internal("there is no snapshot"))?;
-            let stored = stored(&inner.context.files, inner.key, snapshot).await;
+            let stored = stored_file(&inner.context.files, inner.key, snapshot).await;
             let (meta, file) = stored.map_err(internal)?;
-            // One that was on its way to a follower before shows less.
+            // A build that began earlier, for a follower, may be too old.
             if meta.last_log_id.map_or(0, |id| id.index) >= applied {
                 return Ok(file);
             }

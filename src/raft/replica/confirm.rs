@@ -1,14 +1,14 @@
-//! Whether a replica still leads, asked of a majority: what a linearizable read rests on.
+//! Confirms leadership with a majority: the basis of linearizable reads.
 //!
 //! openraft answers the same question with a heartbeat (Ongaro 2014, section 6.4). That waits in the queue of each
-//! replica behind appends and flushes, and has both report to all who watch them. Here a voter looks at the vote in its
-//! log, as it stands there, and nobody else is woken.
+//! replica behind appends and flushes, and has both report to all who watch them. Here a voter only reads the vote in
+//! its log, and no other task is woken.
 //!
-//! It is sound because a later leader needs the votes of a majority, and each of them is in its voter's log before it is
-//! given. One of those voters is among the majority that is asked here, and said that its vote is still the old one
+//! It is sound because a later leader needs the votes of a majority, and each of them is in its voter's log before it
+//! is given. One of those voters is among the majority that is asked here, and said that its vote is still the old one
 //! after the read had begun: so the later leader was elected after that, and has acknowledged nothing the read lacks.
-//! What the old leader itself acknowledged it has applied, in this life (`leads_term`), and what its predecessors did
-//! is applied with the first entry of its own term.
+//! The old leader has applied the writes that it acknowledged, in this life (`leads_term`), and those of its
+//! predecessors with the first entry of its own term.
 //!
 //! openraft's own check is never enough. It credits the answer to one append to the empty appends queued behind it
 //! (`InflightAppendQueue::drain_acked`), so an answer from before the read can pass for one from after it.
@@ -30,7 +30,7 @@ use tokio::time::timeout_at;
 use super::{Replica, StateMachine};
 use crate::raft::entry_codec::encode_vote;
 use crate::raft::frame_codec::addressed;
-use crate::raft::quorum::since;
+use crate::raft::quorum::majority_time;
 use crate::raft::types::Vote;
 use crate::runtime::clock::{Instant, now};
 use crate::transport::FrameKind;
@@ -50,7 +50,7 @@ pub(super) struct Fastest {
     voters: BTreeSet<ReplicaId>,
 }
 
-/// Who votes: the halves of a change of members, or one set.
+/// The voter sets: two in a joint configuration, otherwise one.
 struct Voters {
     halves: Vec<BTreeSet<ReplicaId>>,
     /// All but the leader.
@@ -67,7 +67,7 @@ impl<M: StateMachine> Replica<M> {
         let settings = &self.inner.settings;
         let mut patience = 2 * settings.heartbeat;
         while !self.is_confirmed(deadline.min(now() + patience)).await {
-            // It has just been elected, or was cut off or followed by another: openraft waits, or says which.
+            // The replica is newly elected, cut off or deposed: openraft waits, or returns the reason.
             self.barrier(deadline).await?;
             // A majority seems to answer, perhaps slowly.
             patience = settings.election_min;
@@ -101,7 +101,8 @@ impl<M: StateMachine> Replica<M> {
         };
         let mut answers: FuturesUnordered<_> = first.into_iter().map(ask).collect();
         let mut confirmed = BTreeSet::from([inner.key.replica]);
-        while since(&voters.halves, |id| confirmed.contains(id).then_some(asked)).is_none() {
+        while majority_time(&voters.halves, |id| confirmed.contains(id).then_some(asked)).is_none()
+        {
             let answer = match spared.is_empty() {
                 true => answers.next().await,
                 false => timeout_at(asked + HEDGE_AFTER, answers.next()).await.ok().flatten(),
@@ -127,8 +128,8 @@ impl<M: StateMachine> Replica<M> {
         (knows && inner.log.holds_vote(&vote)).then_some(vote)
     }
 
-    /// By the effective membership. What is published of it is at most one change behind, and majorities before and
-    /// after one change share a voter.
+    /// The voters of the effective membership. The published one is at most one change behind, and majorities before
+    /// and after one change share a voter.
     fn voters(&self) -> Voters {
         let metrics = self.inner.raft.server_metrics();
         let seen = metrics.borrow_watched();

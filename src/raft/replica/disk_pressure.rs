@@ -1,9 +1,8 @@
-//! What a replica does while its node's disk has little space, its clock is wrong, or the node stops: it would
-//! rather not lead.
+//! A replica is reluctant to lead while its node's disk has little space, its clock is wrong, or the node stops.
 //!
-//! It says so in its answers to appends, refuses to take over, and does not campaign unless nobody
-//! else does, or can win. If it leads, it hands the leadership to a voter that wants it; where there is none it
-//! stays leader, so that reads go on; for want of space it then refuses writes by name of the limit.
+//! A reluctant replica flags its append responses, refuses leadership transfers, and campaigns only if no other does or
+//! can win. As leader it transfers the leadership to a willing voter. Without one it stays leader, so that reads go on;
+//! under disk pressure it then refuses writes with the name of the limit.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,27 +22,27 @@ use crate::transport::PeerRefusal;
 
 /// Election time-outs without a leader after which even a reluctant replica campaigns: a leader that
 /// only reads is better than none.
-const TIMEOUT: u64 = 3;
+const LEADERLESS_TIMEOUTS: u64 = 3;
 /// When a refused writer should try again: space is looked at once a second.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// What a disk with little space asks of a replica.
+/// The reasons for a replica not to lead, and the inputs of its decision to campaign.
 #[derive(Debug, Default)]
 pub(super) struct DiskPressure {
-    /// The reserve that is not there, bytes; 0 while there is space.
+    /// The configured reserve while the disk has less free space, bytes; 0 otherwise.
     reserve_bytes: AtomicU64,
     /// The node's clock is wrong.
     wrong_clock: AtomicBool,
     /// The node stops.
     leaves: AtomicBool,
-    /// It leads, and nobody wants to take over.
+    /// The replica leads under disk pressure and has no successor, so it refuses writes.
     refuses: AtomicBool,
-    /// Since a leader was heard of last, a candidate asked whose log is shorter than this one.
+    /// Since the last contact with a leader, a candidate with an older log asked for a vote.
     needed: AtomicBool,
     /// Held for a moment while it is decided whether to campaign: an older decision must not overwrite a newer one.
     deciding: parking_lot::Mutex<()>,
     /// When a leader was heard of last, by the replica's own clock, milliseconds.
-    heard_ms: AtomicU64,
+    leader_contact_ms: AtomicU64,
 }
 
 impl<M: StateMachine> Replica<M> {
@@ -63,7 +62,7 @@ impl<M: StateMachine> Replica<M> {
         let shed = shed && reserve_bytes.is_some();
         let stays = shed && self.is_leader() && !self.shed(deadline).await;
         pressure.refuses.store(stays, Ordering::Release);
-        self.let_campaign();
+        self.update_campaigning();
     }
 
     /// Tells the replica whether the node's clock is wrong; to be called again about once a second. A leader
@@ -76,11 +75,11 @@ impl<M: StateMachine> Replica<M> {
         if is_wrong && self.is_leader() {
             self.shed(deadline).await;
         }
-        self.let_campaign();
+        self.update_campaigning();
     }
 
-    /// The node stops: from now on the replica would rather not lead, and it hands over. To be called again before
-    /// the end: who had not heard of it may have given a leadership back.
+    /// The node stops: from now on the replica would rather not lead, and it hands over. To be called again before the
+    /// end: a peer that did not know yet may have given a leadership back.
     ///
     /// # Errors
     /// As `hand_over`.
@@ -89,7 +88,7 @@ impl<M: StateMachine> Replica<M> {
         self.hand_over(deadline).await
     }
 
-    /// Hands the leadership over if somebody wants it; true if it is gone.
+    /// Transfers the leadership if a voter is willing; true if this replica no longer leads.
     async fn shed(&self, deadline: Instant) -> bool {
         if self.successor(None).is_none() {
             return false;
@@ -111,26 +110,30 @@ impl<M: StateMachine> Replica<M> {
             || pressure.leaves.load(Ordering::Acquire)
     }
 
-    /// Lets openraft campaign, or keeps it from it.
-    pub(super) fn let_campaign(&self) {
+    /// Enables or disables openraft's elections.
+    pub(super) fn update_campaigning(&self) {
         let _deciding = self.inner.pressure.deciding.lock();
         let silent_ms = self
             .inner
             .freshness
             .now_ms()
-            .saturating_sub(self.inner.pressure.heard_ms.load(Ordering::Acquire));
-        let nobody = silent_ms >= TIMEOUT * millis(self.inner.settings.election_max);
-        let whole = !self.is_shortened();
+            .saturating_sub(self.inner.pressure.leader_contact_ms.load(Ordering::Acquire));
+        let is_leaderless =
+            silent_ms >= LEADERLESS_TIMEOUTS * millis(self.inner.settings.election_max);
+        let is_intact = !self.is_shortened();
         let needed = self.inner.pressure.needed.load(Ordering::Acquire);
-        let may = whole && !self.keeps_still() && (!self.is_reluctant() || nobody || needed);
+        let may =
+            is_intact && !self.keeps_still() && (!self.is_reluctant() || is_leaderless || needed);
         self.inner.raft.runtime_config().elect(may);
     }
 
-    /// A leader was heard of.
-    pub(super) fn heard(&self) {
-        self.inner.pressure.heard_ms.store(self.inner.freshness.now_ms(), Ordering::Release);
+    pub(super) fn on_leader_contact(&self) {
+        self.inner
+            .pressure
+            .leader_contact_ms
+            .store(self.inner.freshness.now_ms(), Ordering::Release);
         if self.inner.pressure.needed.swap(false, Ordering::AcqRel) {
-            self.let_campaign();
+            self.update_campaigning();
         }
     }
 
@@ -139,16 +142,16 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn answered_candidate(&self, theirs: Option<LogId>, own: Option<LogId>) {
         if theirs < own {
             self.inner.pressure.needed.store(true, Ordering::Release);
-            self.let_campaign();
+            self.update_campaigning();
         }
     }
 
     /// Refuses to take over while it would rather not lead.
-    pub(super) fn check_willing(&self, payload: &Bytes) -> Result<(), PeerRefusal> {
+    pub(super) fn check_transfer(&self, payload: &Bytes) -> Result<(), PeerRefusal> {
         let request: TransferLeaderRequest<TypeConfig> =
             decode(payload, "transfer").map_err(|error| PeerRefusal(error.to_string()))?;
-        // The frame goes to every voter: to the others it says that the old leader's lease is over.
-        // A refusal costs an election. One that leaves still has the time to hand over once more.
+        // The frame goes to every voter: to the others it says that the old leader's lease is over. A refusal costs an
+        // election. A node that stops still has the time to hand over once more.
         let refuses = self.is_reluctant() && !self.inner.pressure.leaves.load(Ordering::Acquire);
         if refuses && *request.to_node_id() == self.inner.key.replica {
             return Err(PeerRefusal(
@@ -166,7 +169,7 @@ impl<M: StateMachine> Replica<M> {
             let limit = pressure.reserve_bytes.load(Ordering::Acquire);
             return Err(exhausted(WHAT_DISK_SPACE, limit));
         }
-        if self.inner.builds.failing() && !self.log_has_room() {
+        if self.inner.builds.failing() && !self.log_has_capacity() {
             let base = self.inner.settings.snapshot_log_size;
             let limit = compactor::leader_max(base, self.live_bytes());
             return Err(exhausted(WHAT_LOG_WITHOUT_SNAPSHOT, limit));

@@ -6,43 +6,43 @@ use std::time::Duration;
 
 use crate::runtime::clock::{Instant, now};
 
-/// When a replica heard of its leader, and whether openraft's timer runs.
+/// A replica's last contact with its leader, and whether openraft's timer runs.
 #[derive(Debug)]
 pub(super) struct ElectionTimer {
     start: Instant,
     /// Milliseconds from the start to the last sign of life of a leader; `u64::MAX`: there was none.
-    heard_ms: AtomicU64,
+    leader_contact_ms: AtomicU64,
     runs: AtomicBool,
 }
 
 impl ElectionTimer {
-    /// It runs, as openraft's does at first.
+    /// The timer starts out running, as openraft's does.
     pub(super) fn new() -> Self {
-        let (heard_ms, runs) = (AtomicU64::new(u64::MAX), AtomicBool::new(true));
-        ElectionTimer { start: now(), heard_ms, runs }
+        let (leader_contact_ms, runs) = (AtomicU64::new(u64::MAX), AtomicBool::new(true));
+        ElectionTimer { start: now(), leader_contact_ms, runs }
     }
 
-    /// A leader was heard of, and openraft counts from `at` or later.
-    pub(super) fn heard(&self, at: Instant) {
+    /// Records a contact with a leader; openraft's time-out counts from `at` or later.
+    pub(super) fn on_leader_contact(&self, at: Instant) {
         let ms = at.saturating_duration_since(self.start).as_millis();
-        self.heard_ms.store(u64::try_from(ms).unwrap_or(u64::MAX), Ordering::Release);
+        self.leader_contact_ms.store(u64::try_from(ms).unwrap_or(u64::MAX), Ordering::Release);
     }
 
-    /// Says that the timer must run, or stop, from now on; `None` if it does what it must. To be asked at least
-    /// once in each `interval`: then it runs before the shortest election time-out, `shortest`, is over.
+    /// Whether the timer must run from now on; `None` if nothing changes. Call it at least once in each `interval`:
+    /// then the timer runs before the shortest election time-out, `shortest`, is over.
     pub(super) fn switch(
         &self,
         leads: bool,
         interval: Duration,
         shortest: Duration,
     ) -> Option<bool> {
-        let heard_ms = self.heard_ms.load(Ordering::Acquire);
+        let leader_contact_ms = self.leader_contact_ms.load(Ordering::Acquire);
         let is_quiet = || {
-            let heard = self.start.checked_add(Duration::from_millis(heard_ms));
+            let contact = self.start.checked_add(Duration::from_millis(leader_contact_ms));
             // It is asked again after one interval, and openraft takes up to a fifth of one to wake.
-            heard.is_none_or(|heard| now() + 2 * interval >= heard + shortest)
+            contact.is_none_or(|contact| now() + 2 * interval >= contact + shortest)
         };
-        let must_run = !leads && (heard_ms == u64::MAX || is_quiet());
+        let must_run = !leads && (leader_contact_ms == u64::MAX || is_quiet());
         (self.runs.swap(must_run, Ordering::AcqRel) != must_run).then_some(must_run)
     }
 }
@@ -59,7 +59,7 @@ mod tests {
         let timer = ElectionTimer::new();
         let switch = || timer.switch(false, INTERVAL, SHORTEST);
         assert_eq!(switch(), None, "nobody was heard of: it goes on running");
-        timer.heard(now());
+        timer.on_leader_contact(now());
         assert_eq!(switch(), Some(false));
         let mut intervals = 0;
         while switch().is_none() {
@@ -68,7 +68,7 @@ mod tests {
         }
         assert!(intervals * INTERVAL < SHORTEST, "it runs after {intervals} intervals");
         assert_eq!(switch(), None, "it goes on running");
-        timer.heard(now());
+        timer.on_leader_contact(now());
         assert_eq!(switch(), Some(false));
     }
 

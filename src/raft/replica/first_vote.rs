@@ -13,7 +13,7 @@ use crate::raft::types::{Entry, TypeConfig, first_log_id, vote_for_nobody};
 use crate::transport::PeerRefusal;
 
 impl<M: StateMachine> Replica<M> {
-    /// Stores the entry that follows the request of a candidate who has no other, and gives the request to vote on.
+    /// Stores entry 0, which follows the vote request of a candidate that has no other entry. Returns the request.
     pub(super) async fn learn_members(
         &self,
         payload: &[u8],

@@ -1,4 +1,4 @@
-//! What only a leader does for its callers: propose, answer barriers, hand leadership over.
+//! A leader's operations: propose, read index, leadership transfer.
 
 use bytes::Bytes;
 use openraft::ReadPolicy;
@@ -33,8 +33,8 @@ impl<M: StateMachine> Replica<M> {
         Ok(async move { receiver.await.ok() })
     }
 
-    /// What a proposal came to. `None` stands for a responder dropped by a stopping replica: the
-    /// entry may be in a log, so it is `Unknown`.
+    /// The outcome of a proposal. `None` stands for a responder dropped by a stopping replica: the entry may be in a
+    /// log, so it is `Unknown`.
     pub(in crate::raft) fn conclude(
         &self,
         result: Option<WriteResult>,
@@ -132,7 +132,7 @@ impl<M: StateMachine> Replica<M> {
             .filter(|(id, _)| **id != self.inner.key.replica && voters.contains(id))
             .filter(|(id, _)| !self.inner.context.is_reluctant(**id))
             .filter(|(id, _)| !self.inner.context.missed_heartbeat(**id))
-            // One that was not heard of is no candidate, however short the log.
+            // A voter that never answered is no candidate, however short the log.
             .filter_map(|(id, matched)| Some((*id, last.saturating_sub((*matched)?.index))))
             .collect()
     }

@@ -1,14 +1,14 @@
 //! The leader's lease: whether a replica surely leads, by the clocks alone.
 //!
 //! A voter that heard of its leader votes for nobody else for a while: its promise. So a leader that a majority
-//! acknowledged a moment ago is the only one, for three quarters of the shortest promise that any follower told it:
-//! the rest is for clocks that run at unequal rates (Ongaro 2014, section 6.4.1). What ends a promise early ends the
-//! lease: a leader that hands over has none before it asks the other to take over, and none again in that term; one that
-//! does not vote any more has none, because openraft hands over by itself then. A voter that restarted has forgotten its
-//! promise and keeps still for longer than any lease (`RaftSettings::restart_guard`).
+//! acknowledged a moment ago is the only one, for three quarters of the shortest promise that any follower reported:
+//! the rest is for clocks that run at unequal rates (Ongaro 2014, section 6.4.1). Anything that ends a promise early
+//! ends the lease: a leader that hands over has none before it asks the other to take over, and none again in that
+//! term; one that does not vote any more has none, because openraft hands over by itself then. A voter that restarted
+//! has forgotten its promise and does not vote for longer than any lease (`RaftSettings::restart_guard`).
 //!
-//! Nobody can tell from within that a machine was paused with all its clocks. So the lease is looked at after the read:
-//! what was read before a pause was right when it was read.
+//! A process cannot detect that its machine was paused with all its clocks. So the lease is checked after the read: a
+//! value read before a pause was current when it was read.
 
 use std::sync::atomic::Ordering;
 
@@ -21,8 +21,8 @@ use crate::raft::settings;
 const ALL_TERMS: u64 = u64::MAX;
 
 impl<M: StateMachine> Replica<M> {
-    /// The term in which this replica leads, if nobody else can have been elected until now. What was read of a
-    /// machine whose last entry is of this term, before the call, shows every write acknowledged before the read.
+    /// The term in which this replica leads, if nobody else can have been elected until now. A read before the call, of
+    /// a machine whose last entry is of this term, shows every write acknowledged before the read.
     pub fn leased_term(&self) -> Option<u64> {
         let inner = &self.inner;
         if self.clock().deviates() {
@@ -42,7 +42,7 @@ impl<M: StateMachine> Replica<M> {
         self.inner.handed_over.store(ALL_TERMS, Ordering::Release);
     }
 
-    /// It was handed over, or nobody took it: the next one has a lease again. If this is not reached, none has.
+    /// The transfer succeeded or timed out: later terms have a lease again. If this is never called, no term has one.
     pub(super) fn lease_ended(&self) {
         let term = self.inner.log.vote_term();
         self.inner.handed_over.store(term, Ordering::Release);

@@ -1,4 +1,4 @@
-//! The replicas of a group as its leader's log has them, and the change of them.
+//! A group's membership in its leader's log, and membership changes.
 //!
 //! A change is one entry (`append_membership`), so its outcome is plain: refused before anything was
 //! written, done, or unknown. After `Unknown` the next leader's configuration says what became of it.
@@ -21,21 +21,20 @@ use super::{Replica, StateMachine};
 use crate::raft::types::{LogId, ReplicaNode, StoredMembership, TypeConfig, term_of};
 use crate::runtime::clock::{Instant, now};
 
-/// Entries that a replica may lack when it becomes a voter: what is written while it answers.
+/// Entries that a replica may lack when it becomes a voter: those written during its round trip.
 pub(in crate::raft) const BEHIND_MAX: u64 = 256;
 
-/// What became of a change of members that was not acknowledged.
+/// Why a membership change was not acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Error {
-    /// This replica does not lead.
     #[error("this replica does not lead its group")]
     NotLeader,
     /// Nothing was written: the members, or their leader, are not those that were seen, or the last
     /// change is not committed.
     #[error("not changed: {0}")]
     Refused(String),
-    /// It may come into force yet. The configuration of the next leader that has committed an entry of
-    /// its own term says.
+    /// The change may still take effect. The configuration of the next leader that commits an entry of its own term
+    /// decides.
     #[error("perhaps changed: {0}")]
     Unknown(String),
 }
@@ -53,13 +52,12 @@ impl Error {
 /// The members of a group as its leader saw them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Configuration {
-    /// The entry that says so.
+    /// Position of the membership entry.
     pub at: LogPosition,
-    /// Who they are.
     pub members: Members,
     /// That entry is committed, and one of the leader's own term: nothing older can come back.
     pub settled: bool,
-    /// Of the entry, and of the leader, as openraft compares them.
+    /// The ids of the entry and of the leader, as openraft compares them.
     entry: LogId,
     leader: CommittedLeaderIdOf<TypeConfig>,
 }
@@ -115,9 +113,9 @@ impl<M: StateMachine> Replica<M> {
         sets.iter().any(|half| half.contains(&self.inner.key.replica))
     }
 
-    /// Whether `replica` may become a voter: it has the log but for what is being written, it answered
-    /// within the time of a promise, and nothing was found missing on its disk. A voter that does
-    /// not answer would void the lease and hold up the very entry that makes the change final.
+    /// Whether `replica` may become a voter: it lacks at most `BEHIND_MAX` entries, it answered within the time of a
+    /// promise, and nothing was found missing on its disk. A voter that does not answer would void the lease and hold
+    /// up the very entry that makes the change final.
     pub fn has_caught_up(&self, replica: ReplicaId) -> bool {
         let key = LogKey { replica, ..self.inner.key };
         if self.inner.lost.subscribe().borrow().contains_key(&key) {
@@ -136,8 +134,8 @@ impl<M: StateMachine> Replica<M> {
         heard.is_some_and(lately) && matched.is_some_and(|id| id.index + BEHIND_MAX >= last)
     }
 
-    /// Members, voting or learning, that have not answered for as long as it takes to say that a majority is gone.
-    /// Empty unless this replica leads and a majority answers.
+    /// Voters and learners that have not answered for `no_quorum_after`. Empty unless this replica leads and a majority
+    /// answers.
     pub fn unheard(&self) -> Vec<ReplicaId> {
         let after = self.inner.settings.no_quorum_after();
         if self.configuration().is_err() || self.quorum().age.is_none_or(|age| age >= after) {
@@ -194,8 +192,8 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
-    /// Does the next step of a replacement, if this replica leads. What it answers is what it did, or
-    /// why it waits; after any error the next call looks anew. Safe to call from several places at once.
+    /// Does the next step of a replacement, if this replica leads. Returns the step taken, or the reason to wait. After
+    /// any error the next call starts from the current membership. Safe to call from several places at once.
     ///
     /// # Errors
     /// See `Error`.

@@ -1,4 +1,4 @@
-//! What a replica tells of itself: its machine, its leader, its progress, its age.
+//! Read access to a replica: its machine, its leader, its progress, its staleness.
 
 use std::sync::atomic::Ordering;
 
@@ -15,26 +15,21 @@ use crate::runtime::clock::now;
 /// Who leads a group, as this replica believes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leader {
-    /// Term of the leadership.
     pub term: u64,
-    /// Replica that leads.
     pub replica: ReplicaId,
-    /// Node it lives on.
     pub node: NodeId,
 }
 
-/// Where a replica stands.
+/// A replica's role and log positions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Progress {
     /// "leader", "follower", "candidate", "learner" or "stopped".
     pub role: &'static str,
-    /// Raft term.
     pub term: u64,
     /// Last log index; 0 if the log is empty.
     pub last_index: u64,
     /// Committed index as known here.
     pub committed_index: u64,
-    /// Applied index.
     pub applied_index: u64,
     /// Index of the last snapshot.
     pub snapshot_index: u64,
@@ -43,13 +38,13 @@ pub struct Progress {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Looks at the machine as applied now. Keep it short: applies wait.
+    /// Reads the machine as applied now. Keep it short: applies wait.
     pub fn with_machine<T>(&self, look: impl FnOnce(&M) -> T) -> T {
         look(&self.inner.machine.read().machine)
     }
 
-    /// `Stopping` once the replica was stopped, or is about to be: what a replica that differs from
-    /// its leader holds is shown to nobody.
+    /// `Stopping` once the replica was stopped, or is about to be: a replica that differs from its leader must serve no
+    /// reads.
     pub fn check_runs(&self) -> Result<(), Error> {
         if self.inner.cancel.is_cancelled() || self.is_shortened() {
             return Err(Reason::Stopping.into());
@@ -57,30 +52,30 @@ impl<M: StateMachine> Replica<M> {
         Ok(())
     }
 
-    /// How fast this node sends what replicas hold.
+    /// The node's rate limit for snapshots and migrating slots.
     pub(in crate::raft) fn send_rate(&self) -> &SendRate {
         &self.inner.context.send_rate
     }
 
-    /// Changes what the machine has beside its replicated state. Keep it short: applies wait.
+    /// Changes the machine's unreplicated state. Keep it short: applies wait.
     pub(in crate::raft) fn with_machine_mut<T>(&self, change: impl FnOnce(&mut M) -> T) -> T {
         change(&mut self.inner.machine.write().machine)
     }
 
-    /// Changes the machine behind the log's back.
+    /// Changes the replicated state without a log entry.
     #[cfg(feature = "testing")]
     pub(in crate::raft) fn tamper<T>(&self, change: impl FnOnce(&mut M) -> T) -> T {
         change(&mut self.inner.machine.write().machine)
     }
 
-    /// Looks at the machine together with the term and index it is applied up to.
+    /// Reads the machine together with the term and index it is applied up to.
     pub fn with_applied<T>(&self, look: impl FnOnce(&M, u64, u64) -> T) -> T {
         let state = self.inner.machine.read();
         let (term, index) = state.applied.map_or((0, 0), |id| (term_of(&id), id.index));
         look(&state.machine, term, index)
     }
 
-    /// Upper bound of the age in milliseconds of what the machine shows, `None` if unknown.
+    /// Upper bound of the age in milliseconds of the machine's state, `None` if unknown.
     pub fn age_ms(&self) -> Option<u64> {
         let term = self.inner.leads_term.load(Ordering::Acquire);
         if term > 0 {
@@ -94,11 +89,10 @@ impl<M: StateMachine> Replica<M> {
 
     /// Leader as believed now; none that has no quorum, as far as this replica can tell.
     pub fn leader(&self) -> Option<Leader> {
-        self.inner.known.borrow().leader
+        self.inner.leader_view.borrow().leader
     }
 
-    /// True if this replica leads, with a quorum, as believed now. Never enough for a read: see
-    /// `barrier`.
+    /// True if this replica leads, with a quorum, as believed now. Never enough for a read: see `confirm`.
     pub fn is_leader(&self) -> bool {
         self.leader_term().is_some()
     }
@@ -110,9 +104,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Waits until the leader, as believed here, is not `seen` any more.
     pub async fn leader_changed(&self, seen: Option<Leader>) -> Option<Leader> {
-        let mut watch = self.inner.known.clone();
+        let mut watch = self.inner.leader_view.clone();
         // The borrow ends before the next await, or the future could not move between threads.
-        let changed = watch.wait_for(|known| known.leader != seen).await.map(|known| known.leader);
+        let changed = watch.wait_for(|view| view.leader != seen).await.map(|view| view.leader);
         match changed {
             Ok(leader) => leader,
             // The replica stopped: nothing will change any more.
@@ -120,13 +114,13 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// True while this replica keeps still after a restart: it neither votes nor takes over.
+    /// True during the restart guard: the replica neither votes nor takes over.
     pub fn keeps_still(&self) -> bool {
         self.inner.guard_until.is_some_and(|until| now() < until)
     }
 
     /// True while this replica may propose: its log is within the leader's bound (INV-8).
-    pub(in crate::raft) fn log_has_room(&self) -> bool {
+    pub(in crate::raft) fn log_has_capacity(&self) -> bool {
         self.inner.log.bytes()
             < compactor::leader_max(self.inner.settings.snapshot_log_size, self.live_bytes())
     }
@@ -154,7 +148,6 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Where this replica stands.
     pub fn progress(&self) -> Progress {
         let applied_index = self.with_applied(|_, _, index| index);
         let leads = self.is_leader();
@@ -171,7 +164,7 @@ impl<M: StateMachine> Replica<M> {
         Progress {
             role,
             term: seen.current_term,
-            // Not openraft's, which follows behind what is applied.
+            // Not openraft's, which can lag behind the applied index.
             last_index: self.inner.log.last_index(),
             committed_index: seen.cluster_committed.map_or(0, |id| id.index),
             applied_index,

@@ -33,7 +33,7 @@ impl<M: StateMachine> Replica<M> {
         if kind == FrameKind::Append {
             return self.handle_append(payload).await;
         }
-        self.check_whole()?;
+        self.check_not_shortened()?;
         match kind {
             FrameKind::Vote | FrameKind::PreVote => {
                 self.check_guard()?;
@@ -53,7 +53,7 @@ impl<M: StateMachine> Replica<M> {
             }
             FrameKind::TransferLeader => {
                 self.check_guard()?;
-                self.check_willing(&payload)?;
+                self.check_transfer(&payload)?;
                 let request = decode(&payload, "transfer").map_err(refuse)?;
                 let answer = raft.handle_transfer_leader(request).await;
                 answer.map(|answer| encode(&answer)).map_err(refuse)
@@ -73,7 +73,7 @@ impl<M: StateMachine> Replica<M> {
         what: &'static str,
     ) -> Result<VoteRequest<TypeConfig>, PeerRefusal> {
         let request: VoteRequest<TypeConfig> = decode(payload, what).map_err(refuse)?;
-        self.inner.context.quorum.voter(request.vote.leader_id.voted_for);
+        self.inner.context.quorum.on_voter_contact(request.vote.leader_id.voted_for);
         Ok(request)
     }
 
@@ -91,7 +91,7 @@ impl<M: StateMachine> Replica<M> {
     /// does not campaign. Its leader tries again, and sends a snapshot when it has purged (INV-8).
     ///
     /// A log of which nothing is committed takes entries all the same: no snapshot shortens it, and only an entry of a
-    /// new leader commits or replaces what is in it (Ongaro 2014, section 3.6.2). The leaders' own bound holds for it.
+    /// new leader commits or replaces its entries (Ongaro 2014, section 3.6.2). The leaders' own bound holds for it.
     fn check_log_bound(&self) -> Result<(), PeerRefusal> {
         let (log, settings) = (&self.inner.log, &self.inner.settings);
         let held = log.bytes();
@@ -125,24 +125,32 @@ impl<M: StateMachine> Replica<M> {
         let (term, committed) = (leader.term, request.leader_commit.map_or(0, |id| id.index));
         let response = inner.raft.append_entries(request).await.map_err(refuse)?;
         let is_led = !matches!(response, AppendEntriesResponse::HigherVote(_));
-        if is_led && let Some(told) = extras.told {
-            inner.context.clock.hear(term, told, arrived_us, inner.freshness.said_us(extras.echo));
+        if is_led && let Some(log_time) = extras.log_time {
+            inner.context.clock.on_leader_log_time(
+                term,
+                log_time,
+                arrived_us,
+                inner.freshness.echoed_us(extras.echo),
+            );
         }
         if response.is_success() {
-            self.heard();
-            inner.elections.heard(began);
+            self.on_leader_contact();
+            inner.elections.on_leader_contact(began);
             let acked_ago = Some(extras.quorum_age_ms).filter(|age_ms| *age_ms != u64::MAX);
-            inner.context.quorum.led(leader.term, acked_ago.map(Duration::from_millis));
-            inner.context.quorum.voter(leader.voted_for);
+            inner
+                .context
+                .quorum
+                .on_leader_contact(leader.term, acked_ago.map(Duration::from_millis));
+            inner.context.quorum.on_voter_contact(leader.voted_for);
             let applied = self.with_applied(|_, _, index| index);
-            inner.freshness.heard(term, arrived, &extras, applied);
+            inner.freshness.on_append(term, arrived, &extras, applied);
             if let Some((index, digest)) = extras.checkpoint
                 && let Some(mismatch) = inner.digests.check(index, digest)
             {
                 return Err(self.diverged(mismatch));
             }
         }
-        // One that keeps still after its restart would refuse a transfer as well.
+        // A replica in its restart guard would refuse a transfer as well.
         let reluctant =
             self.is_reluctant() || self.check_guard().is_err() || self.replays(committed);
         let clock = inner.freshness.clock();
@@ -159,7 +167,7 @@ impl<M: StateMachine> Replica<M> {
         committed.min(self.inner.log.last_index()).saturating_sub(applied) > BEHIND_MAX
     }
 
-    /// INV-3 is broken: stop this replica rather than serve what differs from the leader.
+    /// INV-3 is broken: stop this replica rather than serve state that differs from the leader's.
     fn diverged(&self, mismatch: Mismatch) -> PeerRefusal {
         let key = self.inner.key;
         if !self.inner.cancel.is_cancelled() {

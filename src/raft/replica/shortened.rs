@@ -1,11 +1,10 @@
-//! A replica whose log is shorter than what it acknowledged: its data directory was restored from an
-//! old copy, or its disk lost what had been flushed.
+//! A replica whose log is shorter than what it acknowledged: its data directory was restored from an old copy, or its
+//! disk lost flushed writes.
 //!
-//! A write that it acknowledged may stand in one other log only. If it voted, it could help to elect
-//! a leader that never heard of that write; if it led, it would be that leader. So from the moment
-//! it finds out, by the first append of a leader that remembers, it takes part in nothing any more:
-//! it refuses votes, transfers and snapshots, does not campaign, and answers appends with a flag
-//! that says so. Its node stops it and remembers that (`node/host_lost.rs`).
+//! A write that it acknowledged may exist in one other log only. If it voted, it could help to elect a leader that
+//! never heard of that write; if it led, it would be that leader. So from the moment it finds out, by the first append
+//! of a leader that remembers, it takes part in nothing any more: it refuses votes, transfers and snapshots, does not
+//! campaign, and answers appends with a flag that says so. Its node stops it and remembers that (`node/host_lost.rs`).
 
 use std::sync::atomic::Ordering;
 
@@ -23,16 +22,16 @@ impl<M: StateMachine> Replica<M> {
         self.inner.shortened.load(Ordering::Acquire)
     }
 
-    /// Refuses what only a replica with a whole log may do.
-    pub(super) fn check_whole(&self) -> Result<(), PeerRefusal> {
+    /// Refuses a frame if this replica's log is shortened.
+    pub(super) fn check_not_shortened(&self) -> Result<(), PeerRefusal> {
         if self.is_shortened() {
             return Err(PeerRefusal(WHAT_SHORTENED.to_owned()));
         }
         Ok(())
     }
 
-    /// Whether this replica's log lacks what it acknowledged, by the word of the leader with this
-    /// vote. Looked at before the append is handled.
+    /// Whether this replica's log lacks the entry that it acknowledged, according to the leader with this vote. Checked
+    /// before the append is handled.
     pub(super) fn lacks(&self, vote: &Vote, acknowledged: Option<LogId>) -> bool {
         let inner = &self.inner;
         if taken_out(Safeguard::ShortenedLog) {
@@ -42,8 +41,8 @@ impl<M: StateMachine> Replica<M> {
             return true;
         }
         let Some(acknowledged) = acknowledged else { return false };
-        // While a snapshot is installed the log is cut before the machine holds what was cut: so
-        // that is asked around the look at the log, and the machine last.
+        // An install truncates the log before the machine holds those entries. So `installs` is checked before and
+        // after the log, and the machine last.
         let excused = inner.receiver.installs()
             || inner.log.holds(acknowledged)
             || inner.log.votes_above(vote)
@@ -54,7 +53,7 @@ impl<M: StateMachine> Replica<M> {
         }
         reached(Probe::ShortLogFound);
         inner.shortened.store(true, Ordering::Release);
-        self.let_campaign();
+        self.update_campaigning();
         let why = format!(
             "{WHAT_SHORTENED} (last entry {}, acknowledged {acknowledged})",
             inner.log.last_index()

@@ -1,4 +1,4 @@
-//! What a replica that runs no more left on the disk.
+//! Recovers the state that a stopped replica left on the disk, and saves that of an in-memory replica.
 
 use std::io;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 
 use super::{Replica, StateMachine};
-use crate::raft::applied_machine::damaged;
+use crate::raft::applied_machine::undecodable_entry;
 use crate::raft::log_state;
 use crate::raft::snapshot_install::read_chunks;
 use crate::raft::snapshot_meta::{encode_meta, stored_meta};
@@ -16,12 +16,11 @@ use crate::raft::types::{Entry, SnapshotMeta};
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::storage::wal::Wal;
 
-/// The machine as the snapshot of the replica has it, `empty` if there is none, with everything that its log holds
-/// behind that. What was never committed is among it: nobody can say any more which of it was acknowledged. Blocks on
-/// the device.
+/// Restores the replica's snapshot, or starts from `empty`, and applies all later entries of its log. That includes
+/// uncommitted entries: it is no longer known which were acknowledged. Blocks on the device.
 ///
 /// # Errors
-/// If the disk fails, or what it holds is damaged.
+/// If the disk fails or the data is damaged.
 pub fn left_by<M: StateMachine>(
     key: LogKey,
     files: &SnapshotFiles,
@@ -57,15 +56,17 @@ fn apply_behind<M: StateMachine>(
         if let EntryPayload::Normal(payload) = entry.payload
             && applied.is_none_or(|applied| index > applied)
         {
-            machine.apply(index, payload.0).map_err(|error| damaged(key, index, &error))?;
+            machine
+                .apply(index, payload.0)
+                .map_err(|error| undecodable_entry(key, index, &error))?;
         }
     }
     Ok(())
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Leaves a snapshot on the disk of what the replica held whose log was in memory, as `left_by` would read it. To be
-    /// called once it has shut down and nobody finds it any more; again, if it fails.
+    /// Writes a snapshot of a replica whose log is in memory, with the state that `left_by` would recover. Call it
+    /// after the replica has shut down and is unreachable; it may be retried.
     ///
     /// # Errors
     /// If the disk fails.
@@ -79,9 +80,9 @@ impl<M: StateMachine> Replica<M> {
                 let applied = state.applied.map(|id| id.index);
                 let last_log_id = entries.last().map(|entry| entry.log_id).max(state.applied);
                 apply_behind(key, &mut state.machine, applied, entries)?;
-                (state.applied, state.ended) = (last_log_id, true);
+                (state.applied, state.stopped) = (last_log_id, true);
                 if state.machine.live_bytes() == 0 {
-                    // Nor may an earlier file stay: it shows what has gone since.
+                    // An earlier file must go too: it holds keys that were removed since.
                     return Ok(files.remove(key)?);
                 }
                 // A walk that was begun for a follower ends.

@@ -1,4 +1,4 @@
-//! Reads that may end in a fill: a hit, a stale value, the key's one token, or a wait for who has it.
+//! Reads that may end in a fill: a hit, a stale value, the key's one token, or a wait for the token's holder.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use raftcache_core::types::{Command, Error, FillAnswer, GetOrFill, Reason, Write
 use tokio::time::sleep_until;
 
 use super::ShardGroup;
-use crate::raft::fill_tokens::{Entered, Waiter};
+use crate::raft::fill_tokens::{Acquired, FillWaiter};
 use crate::raft::runtime::draw;
 use crate::runtime::clock::{Instant, now};
 
@@ -16,16 +16,16 @@ use crate::runtime::clock::{Instant, now};
 /// less.
 const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(20);
 
-/// What a look at the key came to.
-enum Step {
+/// The result of one attempt.
+enum FillStep {
     Answer(FillAnswer),
-    /// Somebody else fills it, until then at most.
-    Wait(Waiter, Instant),
+    /// Another caller holds the token, which expires at this time.
+    Wait(FillWaiter, Instant),
 }
 
-/// What a value asks for.
+/// Whether a value must be filled again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Need {
+enum RefillNeed {
     Nothing,
     /// To be filled again although it is fresh.
     Early,
@@ -33,46 +33,46 @@ enum Need {
     Refill(u64),
 }
 
-/// Whether a value is to be filled again. A fresh one may be, the sooner the longer it took to work
-/// out: XFetch (Vattani, Chierichetti, Lowenstein, VLDB 2015) with its gap of
-/// `cost * beta * -ln(chance)` before the value gets stale. `chance` is above 0 and at most 1.
-fn need(value: &Refilled, beta_milli: u32, chance: f64) -> Need {
+/// Whether a value is to be filled again. A fresh one may be, the sooner the longer it took to compute: XFetch
+/// (Vattani, Chierichetti, Lowenstein, VLDB 2015) with its gap of `cost * beta * -ln(chance)` before the value gets
+/// stale. `chance` is above 0 and at most 1.
+fn need(value: &Refilled, beta_milli: u32, chance: f64) -> RefillNeed {
     if let Some(stale_ms) = value.stale_ms {
-        return Need::Refill(stale_ms);
+        return RefillNeed::Refill(stale_ms);
     }
     let gap_ms = f64::from(value.cost_ms) * f64::from(beta_milli) / 1_000.0 * -chance.ln();
     match value.fresh_ms {
-        Some(fresh_ms) if (fresh_ms as f64) < gap_ms => Need::Early,
-        _ => Need::Nothing,
+        Some(fresh_ms) if (fresh_ms as f64) < gap_ms => RefillNeed::Early,
+        _ => RefillNeed::Nothing,
     }
 }
 
 impl ShardGroup {
-    /// Reads a key, or hands out the right to fill it, or waits for who has it. Only on the leader.
+    /// Reads a key, or hands out the right to fill it, or waits for the token's holder. Only on the leader.
     ///
     /// # Errors
     /// As a linearizable read; `WrongKind` for a lock; `ResourceExhausted` if too many wait.
     pub async fn get_or_fill(
         &self,
-        ask: &GetOrFill,
+        request: &GetOrFill,
         deadline: Instant,
     ) -> Result<FillAnswer, Error> {
         self.check_leader()?;
         self.inner.barrier.pass(deadline).await?;
         let began = now();
         let margin = (deadline.saturating_duration_since(began) / 8).min(ANSWER_MARGIN_MAX);
-        let until = (began + Duration::from_millis(ask.wait_ms)).min(deadline - margin);
-        // 0 is left out: its logarithm is none.
+        let until = (began + Duration::from_millis(request.wait_ms)).min(deadline - margin);
+        // Excludes 0, which has no logarithm.
         let chance = 1.0 - draw::<f64>();
         let fill_answer = loop {
             let now_ms = self.log_time_ms(deadline).await?;
             let term = self.check_leader()?;
-            match self.look_to_fill(ask, term, now_ms, chance, now() < until) {
+            match self.try_get_or_fill(request, term, now_ms, chance, now() < until) {
                 Err(Due(due_ms)) => self.tick(due_ms, deadline).await?,
                 Ok(Err(error)) => return Err(error),
-                Ok(Ok(Step::Answer(fill_answer))) => break fill_answer,
-                Ok(Ok(Step::Wait(mut waiter, token_end))) => {
-                    // If it was lost since the look, nobody here would hear of a fill.
+                Ok(Ok(FillStep::Answer(fill_answer))) => break fill_answer,
+                Ok(Ok(FillStep::Wait(mut waiter, token_end))) => {
+                    // If the leadership was lost since the attempt, no fill would wake this waiter.
                     let leader = self.leader();
                     self.check_leader()?;
                     tokio::select! {
@@ -96,70 +96,72 @@ impl ShardGroup {
         Ok(fill_answer)
     }
 
-    /// One look, under the machine's lock: no change comes between what is seen and the caller's place
-    /// among those who fill or wait. After a barrier each later state may be shown as well: it holds
-    /// what was acknowledged before the call, and nothing that is not committed.
-    fn look_to_fill(
+    /// One attempt, under the machine's lock, so that no change comes between the read and taking the token or waiting.
+    /// After a barrier any later state may be shown too: it holds all writes acknowledged before the call, and only
+    /// committed ones.
+    fn try_get_or_fill(
         &self,
-        ask: &GetOrFill,
+        request: &GetOrFill,
         term: u64,
         now_ms: u64,
         chance: f64,
         may_wait: bool,
-    ) -> Result<Result<Step, Error>, Due> {
+    ) -> Result<Result<FillStep, Error>, Due> {
         let inner = &self.inner;
         inner.replica.with_applied(|machine, _, _| {
-            if let Some(refusal) = machine.refuse_key_read(&ask.key) {
+            if let Some(refusal) = machine.refuse_key_read(&request.key) {
                 return Ok(Err(refusal.into()));
             }
-            let (value, need) = match machine.refillable(&ask.key, now_ms)? {
+            let (value, need) = match machine.refillable(&request.key, now_ms)? {
                 Refillable::WrongKind => return Ok(Err(Reason::WrongKind.into())),
-                Refillable::Absent => (None, Need::Refill(0)),
+                Refillable::Absent => (None, RefillNeed::Refill(0)),
                 Refillable::Value(value) => {
-                    if let Some(hash) = machine.wants_touch(&ask.key) {
+                    if let Some(hash) = machine.wants_touch(&request.key) {
                         inner.touches.push(hash);
                     }
-                    let need = need(&value, ask.beta_milli, chance);
+                    let need = need(&value, request.beta_milli, chance);
                     (Some(value.found), need)
                 }
             };
-            if let (Some(found), Need::Nothing) = (&value, need) {
-                return Ok(Ok(Step::Answer(FillAnswer::Hit(found.clone()))));
+            if let (Some(found), RefillNeed::Nothing) = (&value, need) {
+                return Ok(Ok(FillStep::Answer(FillAnswer::Hit(found.clone()))));
             }
-            let hash = machine.hash_of(&ask.key);
-            let entered = inner.fill_tokens.enter((hash, &ask.key), term, draw);
+            let hash = machine.hash_of(&request.key);
+            let acquired = inner.fill_tokens.acquire((hash, &request.key), term, draw);
             let token_ms = inner.replica.settings().fills.token_ttl.as_millis();
             let token_ms = u64::try_from(token_ms).unwrap_or(u64::MAX);
-            // Who has a value to serve needs no token: too many of them are no concern of his.
-            Ok(match (entered, value, need) {
-                (Ok(Entered::Token(token)), found, _) => {
-                    Ok(Step::Answer(FillAnswer::Fill { token, token_ms, found }))
+            // A caller with a value to serve needs no token, so the limit on tokens does not fail it.
+            Ok(match (acquired, value, need) {
+                (Ok(Acquired::Token(token)), found, _) => {
+                    Ok(FillStep::Answer(FillAnswer::Fill { token, token_ms, found }))
                 }
-                (_, Some(found), Need::Early | Need::Nothing) => {
-                    Ok(Step::Answer(FillAnswer::Hit(found)))
+                (_, Some(found), RefillNeed::Early | RefillNeed::Nothing) => {
+                    Ok(FillStep::Answer(FillAnswer::Hit(found)))
                 }
-                (_, Some(found), Need::Refill(age_ms)) if ask.stale_ok => {
-                    Ok(Step::Answer(FillAnswer::Stale { found, age_ms }))
+                (_, Some(found), RefillNeed::Refill(age_ms)) if request.stale_ok => {
+                    Ok(FillStep::Answer(FillAnswer::Stale { found, age_ms }))
                 }
                 (Err(error), _, _) => Err(error),
-                (Ok(Entered::Taken(_)), _, _) if !may_wait => Ok(Step::Answer(FillAnswer::Busy)),
-                (Ok(Entered::Taken(end)), _, _) => {
-                    inner.fill_tokens.wait(hash, &ask.key).map(|waiter| Step::Wait(waiter, end))
+                (Ok(Acquired::Taken(_)), _, _) if !may_wait => {
+                    Ok(FillStep::Answer(FillAnswer::Busy))
                 }
+                (Ok(Acquired::Taken(expires_at)), _, _) => inner
+                    .fill_tokens
+                    .wait(hash, &request.key)
+                    .map(|waiter| FillStep::Wait(waiter, expires_at)),
             })
         })
     }
 
-    /// Vouches for the fills whose token is good: nothing happened to their key up to what is applied
-    /// here. What happens between that and the fill's own place in the log is seen when it is applied;
-    /// a fill without a word for it is refused there, so that a retry of one that was applied gets its
-    /// first answer and not a refusal.
-    pub(super) fn vouch(&self, writes: &mut [Write], term: u64) {
+    /// Sets `since` on the fills whose token is valid: their key is unchanged up to the version applied here. Apply
+    /// detects later changes. A fill without `since` is refused at apply, not here, so that a retry of an applied fill
+    /// gets its remembered reply.
+    pub(super) fn validate_fills(&self, writes: &mut [Write], term: u64) {
         for write in writes {
             let Command::Fill(fill) = &mut write.command else { continue };
             fill.since = self.inner.replica.with_machine(|machine| {
                 let at = (machine.hash_of(&fill.key), &fill.key[..]);
-                self.inner.fill_tokens.is_good(at, term, fill.token).then(|| machine.version())
+                self.inner.fill_tokens.is_valid(at, term, fill.token).then(|| machine.version())
             });
         }
     }
@@ -179,19 +181,19 @@ mod tests {
 
     #[test]
     fn a_refresh_comes_early_as_often_as_xfetch_says() {
-        assert_eq!(need(&value(Some(3), Some(0)), 0, 1.0), Need::Refill(3));
-        assert_eq!(need(&value(None, None), 1_000, f64::MIN_POSITIVE), Need::Nothing);
-        assert_eq!(need(&value(None, Some(100)), 0, f64::MIN_POSITIVE), Need::Nothing);
+        assert_eq!(need(&value(Some(3), Some(0)), 0, 1.0), RefillNeed::Refill(3));
+        assert_eq!(need(&value(None, None), 1_000, f64::MIN_POSITIVE), RefillNeed::Nothing);
+        assert_eq!(need(&value(None, Some(100)), 0, f64::MIN_POSITIVE), RefillNeed::Nothing);
         // A value that took 100 ms and has 100 ms left is refreshed by one caller of e.
         let early = (1..=1_000u32)
             .filter(|n| {
-                need(&value(None, Some(100)), 1_000, f64::from(*n) / 1_000.0) == Need::Early
+                need(&value(None, Some(100)), 1_000, f64::from(*n) / 1_000.0) == RefillNeed::Early
             })
             .count();
         assert!((360..=370).contains(&early), "{early} of 1000, 1/e is 368");
         let twice = (1..=1_000u32)
             .filter(|n| {
-                need(&value(None, Some(100)), 2_000, f64::from(*n) / 1_000.0) == Need::Early
+                need(&value(None, Some(100)), 2_000, f64::from(*n) / 1_000.0) == RefillNeed::Early
             })
             .count();
         assert!((600..=610).contains(&twice), "{twice} of 1000, 1/sqrt(e) is 607");

@@ -1,4 +1,5 @@
-//! Slots that leave: what the leader reads of them while the group goes on, and how it slows their writers.
+//! The source side of a migration: the leader reads the outgoing slots while the group goes on, and throttles their
+//! writers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,10 +13,10 @@ use super::ShardGroup;
 use crate::runtime::clock::Instant;
 use crate::runtime::watch;
 
-/// Slows the writers of slots that change faster than they are sent (`core::catch_up`).
+/// Slows the writers of slots that change faster than they are sent (`raftcache_core::shard::catch_up`).
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// Whether there is a `bound`: all that a write looks at while there is none.
+    /// Whether there is a `bound`. Without one, a write reads only this flag.
     is_on: AtomicBool,
     bound: watch::Sender<Option<ChangedBound>>,
 }
@@ -39,7 +40,7 @@ impl Throttle {
     }
 }
 
-/// Follows slots that leave, until it is dropped.
+/// Tracks the changes of outgoing slots until it is dropped.
 #[derive(Debug)]
 pub struct Leaving {
     group: ShardGroup,
@@ -50,7 +51,7 @@ pub struct Leaving {
 }
 
 impl ShardGroup {
-    /// Follows slots that leave. One migration at a time.
+    /// Starts to track outgoing slots. One migration at a time.
     pub fn follow(&self, migration: MigrationId, slots: SlotSet) -> Leaving {
         self.inner.replica.with_machine_mut(|machine| machine.follow(migration, slots.clone()));
         Leaving { group: self.clone(), migration, slots, next: 0 }
@@ -89,7 +90,7 @@ impl ShardGroup {
 }
 
 impl Leaving {
-    /// What is to be sent next; `None` if the machine was replaced, and nobody follows the slots any more.
+    /// The next parts to send; `None` if the machine was replaced and no longer tracks the slots.
     pub async fn next_parts(&mut self) -> Option<Vec<Part>> {
         let replica = &self.group.inner.replica;
         let (migration, next) = (self.migration, self.next);
@@ -99,8 +100,8 @@ impl Leaving {
         Some(parts)
     }
 
-    /// From now on writes to the slots wait while more than `bytes` of them have changed and are not sent. Those that wait
-    /// look again with each call.
+    /// From now on writes to the slots wait while more than `bytes` of them have changed and are not sent. Each call
+    /// makes waiting writes check again.
     pub fn throttle(&self, bytes: u64) {
         self.bound(Some(bytes));
     }
@@ -120,7 +121,7 @@ impl Leaving {
         self.group.inner.replica.with_machine(|machine| machine.behind(self.migration))
     }
 
-    /// What was left when the slots were fenced, and the number of the next part; `None` as for `next_parts`.
+    /// The data still unsent when the slots were fenced, and the number of the next part; `None` as for `next_parts`.
     pub fn take_rest(&self) -> Option<(Rest, u32)> {
         let take = |machine: &mut Machine| machine.take_rest(self.migration);
         Some((self.group.inner.replica.with_machine_mut(take)?, self.next))

@@ -16,7 +16,8 @@ use crate::runtime::clock::{Clock as _, Instant, now};
 const HOUR_MS: i64 = 3_600_000;
 const HALF_AN_HOUR_MS: u64 = 1_800_000;
 const LOCK_MS: u64 = 600_000;
-/// How late something may expire, besides 0.2 % of its time; under a leader whose clock has a wrong rate, also how early.
+/// How late something may expire, besides 0.2 % of its time; under a leader whose clock has a wrong rate, also how
+/// early.
 const WITHIN_MS: u64 = 500;
 
 async fn durable() -> Cluster {

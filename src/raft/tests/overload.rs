@@ -10,7 +10,7 @@ use raftcache_core::types::{
 
 use super::kit::{Cluster, get, set, soon};
 use crate::raft::settings::RaftSettings;
-use crate::raft::shard_group::Fault;
+use crate::raft::shard_group::PanicPoint;
 use crate::runtime::clock::now;
 use crate::runtime::task;
 
@@ -162,7 +162,8 @@ async fn a_panic_in_a_task_of_a_group_hangs_no_caller_and_the_group_goes_on() {
     };
     write("before").await.unwrap();
     let panics = task::panics();
-    for (fault, outcome) in [(Fault::Propose, Outcome::Unknown), (Fault::Answer, Outcome::Unknown)]
+    for (fault, outcome) in
+        [(PanicPoint::Propose, Outcome::Unknown), (PanicPoint::Answer, Outcome::Unknown)]
     {
         let began = now();
         leader.inject_panic(fault);
@@ -172,7 +173,7 @@ async fn a_panic_in_a_task_of_a_group_hangs_no_caller_and_the_group_goes_on() {
         assert!(now() - began < Duration::from_secs(1), "{fault:?}: nobody waits for a deadline");
         write("after").await.unwrap();
     }
-    leader.inject_panic(Fault::Barrier);
+    leader.inject_panic(PanicPoint::Barrier);
     let error = get(&leader, "before", Consistency::Linearizable).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Rejected);
     let read = get(&leader, "before", Consistency::Linearizable).await.unwrap();

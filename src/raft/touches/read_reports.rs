@@ -1,6 +1,6 @@
 //! Keys that were read at a follower, on their way to the leader: only the leader logs touches.
 //!
-//! A report is a forwarded stale read that leaves no room for answers. The leader records the touches of any read, and
+//! A report is a forwarded stale read with a reply budget of zero. The leader records the touches of any read, and
 //! counts no hit for an answer that it leaves out. A report that is lost costs a little hit ratio and nothing else.
 
 use std::collections::HashSet;
@@ -43,7 +43,7 @@ struct Report {
 }
 
 impl ReadReports {
-    /// A key with this hash was read, and eviction wants to know.
+    /// Adds a key that was read and should be logged as a touch.
     pub fn push(&self, hash: u32, key: &[u8]) {
         let mut next = self.next.lock();
         if next.queries.len() >= KEYS_MAX || next.bytes >= BYTES_MAX || !next.hashes.insert(hash) {

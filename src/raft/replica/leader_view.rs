@@ -1,4 +1,4 @@
-//! What a replica knows of its leader and its quorum, published to all who ask.
+//! Publishes a replica's view of its leader and its quorum.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -8,36 +8,33 @@ use openraft::async_runtime::{Instant as _, WatchReceiver};
 use raftcache_core::types::{Error, Reason};
 
 use super::{Inner, Leader, Replica, StateMachine};
-use crate::raft::quorum::{Quorum, QuorumState, Role};
+use crate::raft::quorum::{Quorum, QuorumRole, QuorumState};
 use crate::runtime::clock::now;
 use crate::runtime::watch;
 
-/// What a replica knows: the leader only while it has a quorum, so far as this replica can tell.
+/// Names a leader only while it has a quorum, as far as this replica can tell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(in crate::raft) struct Known {
-    /// Who leads.
+pub(in crate::raft) struct LeaderView {
     pub(in crate::raft) leader: Option<Leader>,
-    /// Whether there is a quorum.
     pub(in crate::raft) quorum: QuorumState,
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// What is known of the quorum now.
+    /// The quorum, evaluated now.
     pub fn quorum(&self) -> Quorum {
-        self.inner.look()
+        self.inner.evaluate()
     }
 
     /// True if no majority was heard of for so long that requests are not kept waiting for one.
     pub fn has_lost_quorum(&self) -> bool {
-        self.inner.known.borrow().quorum == QuorumState::Lost
+        self.inner.leader_view.borrow().quorum == QuorumState::Lost
     }
 
-    /// Follows what is known.
-    pub(in crate::raft) fn watch_known(&self) -> watch::Receiver<Known> {
-        self.inner.known.clone()
+    pub(in crate::raft) fn watch_leader_view(&self) -> watch::Receiver<LeaderView> {
+        self.inner.leader_view.clone()
     }
 
-    /// Nothing was proposed, and nothing could be.
+    /// The error for a request that is rejected for lack of a quorum.
     pub(in crate::raft) fn no_quorum(&self) -> Error {
         let silent = self.quorum().age.unwrap_or_else(|| self.inner.settings.no_quorum_after());
         let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
@@ -47,7 +44,7 @@ impl<M: StateMachine> Replica<M> {
 }
 
 impl<M: StateMachine> Inner<M> {
-    fn look(&self) -> Quorum {
+    fn evaluate(&self) -> Quorum {
         let server = self.raft.server_metrics();
         let data = self.raft.data_metrics();
         // openraft's instant is a type of its own: only how long ago it was can be asked of it.
@@ -58,15 +55,15 @@ impl<M: StateMachine> Inner<M> {
             let voters = seen.membership_config.membership().get_joint_config().clone();
             (voters, seen.state == ServerState::Leader)
         };
-        let role = Role { own: self.key.replica, voters, leads, acked };
-        self.context.quorum.look(&role, self.settings.no_quorum_after())
+        let role = QuorumRole { own: self.key.replica, voters, leads, acked };
+        self.context.quorum.evaluate(&role, self.settings.no_quorum_after())
     }
 }
 
-/// Publishes what is known whenever it changes, until the replica stops or is dropped.
-pub(super) async fn watch_known<M: StateMachine>(
+/// Publishes the view whenever it changes, until the replica stops or is dropped.
+pub(super) async fn publish_leader_view<M: StateMachine>(
     this: &Weak<Inner<M>>,
-    known: &watch::Sender<Known>,
+    leader_view: &watch::Sender<LeaderView>,
 ) {
     let Some(mut server) = this.upgrade().map(|inner| inner.raft.server_metrics()) else { return };
     let mut last = None;
@@ -83,17 +80,18 @@ pub(super) async fn watch_known<M: StateMachine>(
         };
         if let Some(leader) = leads {
             // By the votes of a majority.
-            inner.context.quorum.led(leader.term, None);
+            inner.context.quorum.on_leader_contact(leader.term, None);
             inner.freshness.leads(leader.term);
         }
         inner.leads_term.store(leads.map_or(0, |leader| leader.term), Ordering::Release);
-        let quorum = inner.look();
-        let next = Known { leader: believed.filter(|_| quorum.is_led()), quorum: quorum.state };
+        let quorum = inner.evaluate();
+        let next =
+            LeaderView { leader: believed.filter(|_| quorum.is_led()), quorum: quorum.state };
         if next.leader.is_some() && next.leader != last {
             last = next.leader;
             inner.count_leader();
         }
-        known.send_if_modified(|current| {
+        leader_view.send_if_modified(|current| {
             let changed = *current != next;
             *current = next;
             changed
@@ -104,14 +102,14 @@ pub(super) async fn watch_known<M: StateMachine>(
         tokio::select! {
             biased;
             changed = server.changed() => if changed.is_err() { break },
-            () = context.quorum.news() => {}
-            () = tokio::time::sleep(quorum.look_again()) => {}
+            () = context.quorum.new_leader() => {}
+            () = tokio::time::sleep(quorum.recheck_after()) => {}
         }
     }
     if let Some(inner) = this.upgrade() {
         inner.leads_term.store(0, Ordering::Release);
     }
-    known.send_replace(Known::default());
+    leader_view.send_replace(LeaderView::default());
 }
 
 impl<M: StateMachine> Inner<M> {
