@@ -1,11 +1,9 @@
-//! Room for replies: taken before a value is put into one, and given back when its client has taken it
-//! (INV-8).
+//! Reply budgets: memory is reserved before a value enters a reply, and released when the client has read it (INV-8).
 //!
-//! A client decides how much of a reply it takes, and when. What it does not take stays in the node, so
-//! a client that asks and never reads could make a node hold as many replies as it can ask for. Each
-//! request therefore has one [`ReplyBudget`], from the front end that reads the request to the place where
-//! values are read, here or at another node: a value whose length does not fit is not read into the
-//! reply. What a room holds counts for its connection and for the node ([`Replies`]).
+//! Unread replies stay in the node, so a client that sends requests and never reads could exhaust its memory. Each
+//! request therefore carries one [`ReplyBudget`], from the front end to the place where values are read, on this node
+//! or another. A value that does not fit is not read into the reply. Reserved bytes also count against the connection
+//! and the node ([`Replies`]).
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
@@ -17,15 +15,15 @@ use raftcache_core::types::limits::REPLIES_FREE_BYTES;
 
 use super::metrics::Metrics;
 
-/// What a reply takes beside its values, about: names and numbers, and what they are kept in.
+/// Estimated size of a reply without its values: names, numbers and containers.
 const REPLY_OVERHEAD_BYTES: usize = 1024;
-/// What each value in it takes beside its bytes, at most: its version, its time to live, tags and lengths.
+/// Upper bound of the overhead of each value: version, time to live, tags and lengths.
 pub const ANSWER_OVERHEAD_BYTES: usize = 64;
 
 const WHAT_CONNECTION: &str = "bytes of replies not taken on the connection";
 const WHAT_NODE: &str = "bytes of replies not taken";
 
-/// The bytes that the replies of a node hold, over all its front ends.
+/// The bytes held by all replies of a node, over all its front ends.
 #[derive(Debug)]
 pub struct Replies {
     bytes_max: usize,
@@ -37,15 +35,15 @@ pub struct Replies {
     refused_request: IntCounter,
 }
 
-/// What the replies of one connection hold of it.
+/// The bytes held by the replies of one connection.
 #[derive(Debug)]
 pub struct Share {
     replies: Arc<Replies>,
-    /// Invariant: the sum of the living `Held`.
+    /// Invariant: the sum over the live `Held`.
     held: AtomicUsize,
 }
 
-/// Bytes of a connection's share; given back when dropped.
+/// Bytes counted against a connection; released on drop.
 #[derive(Debug)]
 #[must_use]
 pub struct Held {
@@ -53,20 +51,20 @@ pub struct Held {
     bytes: AtomicUsize,
 }
 
-/// Room for the reply to one request. Clones are the same room, which is given back with the last of them.
+/// The budget for the reply to one request. Clones share it, and the last clone releases it.
 #[derive(Clone, Debug)]
 pub struct ReplyBudget {
-    /// `None`: nobody counts.
+    /// `None`: unlimited and not counted.
     held: Option<Arc<Held>>,
     bytes_max: usize,
-    /// How often a value is in memory until the reply is on its way.
+    /// Copies of each value that are in memory until the reply is sent.
     copies: usize,
-    /// Whoever has no room asks again when there is some: no refusal.
+    /// The caller retries when there is capacity, so a failure does not count as a refusal.
     waits: bool,
 }
 
 impl Replies {
-    /// The front ends of a node share one number: that of its metrics.
+    /// All front ends of a node share one counter, which `metrics` holds.
     pub fn new(bytes_max: usize, connection_bytes_max: usize, metrics: &Metrics) -> Arc<Self> {
         let refused = |limit| metrics.refused.with_label_values(&[limit]);
         Arc::new(Replies {
@@ -79,14 +77,14 @@ impl Replies {
         })
     }
 
-    /// The share of a connection.
+    /// Creates the budget of one connection.
     pub fn share(self: &Arc<Self>) -> Arc<Share> {
         Arc::new(Share { replies: Arc::clone(self), held: AtomicUsize::new(0) })
     }
 }
 
 impl Share {
-    /// Whether the connection, and the node, hold no more than they may.
+    /// Whether both the connection and the node are within their limits.
     pub fn has_room(&self) -> bool {
         self.check(0, self.load(), self.replies.used.load(Ordering::Relaxed), 1).is_ok()
     }
@@ -95,19 +93,19 @@ impl Share {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Room for the reply to one request of this connection, of so many bytes at most.
+    /// Creates the budget for one reply of at most `bytes_max` on this connection.
     pub fn room(self: &Arc<Self>, bytes_max: usize) -> ReplyBudget {
         let held = Some(Arc::new(self.hold(REPLY_OVERHEAD_BYTES)));
         ReplyBudget { held, bytes_max, copies: 1, waits: false }
     }
 
-    /// Counts what must be held however much it is.
+    /// Counts bytes without checking the limits.
     pub fn hold(self: &Arc<Self>, bytes: usize) -> Held {
         self.add(bytes);
         Held { share: Arc::clone(self), bytes: AtomicUsize::new(bytes) }
     }
 
-    /// Counts so many bytes; what the connection and the node held before.
+    /// Counts `bytes`; returns the previous totals of the connection and the node.
     fn add(&self, bytes: usize) -> (usize, usize) {
         let held = self.held.fetch_add(bytes, Ordering::Relaxed);
         (held, self.replies.used.fetch_add(bytes, Ordering::Relaxed))
@@ -116,11 +114,11 @@ impl Share {
     fn subtract(&self, bytes: usize) {
         self.replies.used.fetch_sub(bytes, Ordering::Relaxed);
         let before = self.held.fetch_sub(bytes, Ordering::Relaxed);
-        assert!(before >= bytes, "room was given back twice");
+        assert!(before >= bytes, "reply bytes were released twice");
     }
 
-    /// Whether `bytes` more fit where so many are held, `own` of them by who asks. One reply alone always
-    /// does, and a connection that holds little is not refused for what the others hold.
+    /// Checks that `bytes` more fit. The connection holds `held`, the node `used`, and the asking reply `own` of
+    /// these. A single reply always fits, and a connection that holds little is not refused because of others.
     fn check(&self, own: usize, held: usize, used: usize, bytes: usize) -> Result<(), Error> {
         let replies = &*self.replies;
         let past = |before: usize, max: usize| before > own && before.saturating_add(bytes) > max;
@@ -133,7 +131,7 @@ impl Share {
         Ok(())
     }
 
-    /// Counts a refusal for want of room; any other error is none.
+    /// Counts `error` in the metrics if it is a refusal by a reply budget.
     pub fn count(&self, error: &Error) {
         match &error.reason {
             Reason::ResourceExhausted { what: WHAT_CONNECTION, .. } => {
@@ -151,7 +149,7 @@ impl Held {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// It is so many bytes from now on, whatever room there is.
+    /// Sets the held size without checking the limits.
     pub fn settle(&self, bytes: usize) {
         let before = self.bytes.swap(bytes, Ordering::Relaxed);
         match bytes.cmp(&before) {
@@ -171,32 +169,32 @@ impl Drop for Held {
 }
 
 impl Default for ReplyBudget {
-    /// Without an end: of what the node asks itself.
+    /// An unlimited budget, for the node's own requests.
     fn default() -> Self {
         ReplyBudget { held: None, bytes_max: usize::MAX, copies: 1, waits: false }
     }
 }
 
 impl ReplyBudget {
-    /// The same room, for one who asks again when there is more: what does not fit is not counted as refused.
+    /// The same budget, for a caller that retries when there is capacity: failures do not count as refusals.
     pub fn waiting(self) -> ReplyBudget {
         ReplyBudget { waits: true, ..self }
     }
 
-    /// The same room, for a reply that is written out while the values are still there: each counts twice until then.
+    /// The same budget, for a reply that is encoded while its values are still in memory: each value counts twice.
     pub fn written_out(self) -> ReplyBudget {
         ReplyBudget { copies: 2, ..self }
     }
 
-    /// The same room, of which no more than `bytes_max` may be used.
+    /// The same budget, capped at `bytes_max`.
     pub fn within(&self, bytes_max: usize) -> ReplyBudget {
         ReplyBudget { bytes_max: bytes_max.min(self.bytes_max), ..self.clone() }
     }
 
-    /// Whether anything may be begun that answers into it.
+    /// Checks that a request with this budget may start.
     ///
     /// # Errors
-    /// `ResourceExhausted` if its connection, or the node, holds too much that was not taken.
+    /// `ResourceExhausted` if the connection or the node holds too many unread reply bytes.
     pub fn admit(&self) -> Result<(), Error> {
         let Some(held) = self.held.as_ref().filter(|_| !self.waits) else { return Ok(()) };
         let (share, own) = (&held.share, held.load());
@@ -204,16 +202,16 @@ impl ReplyBudget {
         share.check(own, connection, node, 1).inspect_err(|error| share.count(error))
     }
 
-    /// What a value of so many bytes takes.
+    /// The bytes charged for a value of this length.
     fn cost(&self, bytes: usize) -> usize {
         bytes.saturating_add(ANSWER_OVERHEAD_BYTES).saturating_mul(self.copies)
     }
 
-    /// Takes room for a value of so many bytes; for an answer without any there always is.
+    /// Reserves memory for a value of this length. An answer without a value always fits.
     ///
     /// # Errors
-    /// `ReplyTooLarge` if the reply would be larger than it may be, `ResourceExhausted` if its connection, or
-    /// the node, holds too much that was not taken.
+    /// `ReplyTooLarge` if the reply would exceed its own limit; `ResourceExhausted` if the connection or the node
+    /// holds too many unread reply bytes.
     pub fn take(&self, bytes: usize) -> Result<(), Error> {
         let Some(held) = &self.held else { return Ok(()) };
         if bytes == 0 {
@@ -225,10 +223,10 @@ impl ReplyBudget {
         let own = held.bytes.fetch_add(bytes, Ordering::Relaxed);
         let (connection, node) = held.share.add(bytes);
         let others = (own - own.min(REPLY_OVERHEAD_BYTES)) / self.copies;
-        let whole = others.saturating_add(length);
-        let taken = match whole > self.bytes_max.saturating_add(ANSWER_OVERHEAD_BYTES) {
+        let reply_bytes = others.saturating_add(length);
+        let taken = match reply_bytes > self.bytes_max.saturating_add(ANSWER_OVERHEAD_BYTES) {
             true => {
-                let (bytes, bytes_max) = (whole as u64, self.bytes_max as u64);
+                let (bytes, bytes_max) = (reply_bytes as u64, self.bytes_max as u64);
                 Err(Reason::ReplyTooLarge { bytes, bytes_max }.into())
             }
             false => held.share.check(own, connection, node, bytes),
@@ -242,7 +240,7 @@ impl ReplyBudget {
         })
     }
 
-    /// Takes room for a value that must be given whatever it weighs: what it tells has happened.
+    /// Reserves memory without checking the limits, for the result of an operation that has taken effect.
     pub fn hold(&self, bytes: usize) {
         if let Some(held) = &self.held {
             let bytes = self.cost(bytes);
@@ -251,30 +249,30 @@ impl ReplyBudget {
         }
     }
 
-    /// Gives back what was taken or held for a value of so many bytes.
+    /// Releases the reservation for a value of this length.
     pub fn give_back(&self, bytes: usize) {
         if let Some(held) = &self.held {
             let bytes = self.cost(bytes);
             let before = held.bytes.fetch_sub(bytes, Ordering::Relaxed);
-            assert!(before >= bytes, "room for a value was given back twice");
+            assert!(before >= bytes, "reply bytes were released twice");
             held.share.subtract(bytes);
         }
     }
 
-    /// Counts a refusal for want of room that a waiting room did not count.
+    /// Counts a refusal that a `waiting` budget did not count.
     pub fn refused(&self, error: &Error) {
         if let Some(held) = &self.held {
             held.share.count(error);
         }
     }
 
-    /// Bytes that are held for it, none if nobody counts.
+    /// Reserved bytes; 0 for an unlimited budget.
     pub fn bytes(&self) -> usize {
         self.held.as_ref().map_or(0, |held| held.load())
     }
 }
 
-/// Whether something was left out because there was no room for it in the reply: nothing was done.
+/// Whether an operation was refused because its answer did not fit the reply budget. It had no effect.
 pub fn is_left_out(error: &Error) -> bool {
     match &error.reason {
         Reason::ReplyTooLarge { .. } => true,
@@ -358,8 +356,8 @@ mod tests {
         assert!(room.clone().waiting().take(600).is_err());
         assert_eq!(metrics.refused.with_label_values(&["reads_reply"]).get(), 1, "it asks again");
         room.give_back(600);
-        room.take(600).expect("there is room again");
-        room.take(0).expect("a number has room where no value has any");
+        room.take(600).expect("there is capacity again");
+        room.take(0).expect("a number fits where no value does");
         room.hold(5_000);
         assert!(room.bytes() > 5_600, "what must be given is counted too");
         drop(room);

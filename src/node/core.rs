@@ -44,18 +44,18 @@ use crate::storage::snapshot_files::SnapshotFiles;
 use crate::transport::cluster_clock::ClusterClock;
 use crate::transport::{Handler, SharedTransport};
 
-/// Heartbeats after which every leader has heard what this node's replicas say of themselves.
-const HEARD_BEATS: u32 = 2;
+/// Heartbeats after which every leader has received the status of this node's replicas.
+const PROPAGATION_HEARTBEATS: u32 = 2;
 
-/// Readiness of a node that is about to stop, before anything else says so.
-struct Status {
+/// The host's status, extended by the controller's view and the shutdown phase.
+struct NodeStatusSource {
     host: Arc<Host>,
     controller: Controller,
     stops: Arc<Mutex<Stops>>,
     move_alarm: MoveAlarm,
 }
 
-impl StatusSource for Status {
+impl StatusSource for NodeStatusSource {
     fn replicas(&self) -> Vec<ReplicaStatus> {
         self.host.replicas()
     }
@@ -88,7 +88,7 @@ impl StatusSource for Status {
         warnings.extend(self.controller.ignored_settings());
         warnings.extend(self.move_stalled());
         let table = Arc::clone(&self.controller.table().borrow());
-        warnings.extend(above_quota::notes(&table, &self.host.registry));
+        warnings.extend(above_quota::warnings(&table, &self.host.registry));
         warnings
     }
 
@@ -121,13 +121,13 @@ impl StatusSource for Status {
     }
 }
 
-/// The controller as the service reaches it, and what this node set aside.
-struct Control {
+/// The service's access to the controller and to the replicas that this node set aside.
+struct NodeControl {
     controller: Controller,
     host: Arc<Host>,
 }
 
-impl ClusterControl for Control {
+impl ClusterControl for NodeControl {
     fn acknowledge(
         &self,
         which: AckAlarms,
@@ -175,9 +175,9 @@ pub struct Node {
     handler: Arc<dyn Handler>,
     metrics: Arc<Metrics>,
     stops: Arc<Mutex<Stops>>,
-    /// Ends the driver first.
+    /// Cancelled first: stops the driver and the guards.
     driver_cancel: CancellationToken,
-    /// Then everything else.
+    /// Cancelled last: stops everything else.
     cancel: CancellationToken,
     driver: JoinHandle<Option<()>>,
     /// Tasks that watch disk, replicas, quorums and clocks.
@@ -214,13 +214,16 @@ impl Node {
             table: controller.table(),
             epoch_seen: Arc::clone(&epoch_seen),
             metrics: Arc::clone(&metrics),
-            status: Arc::new(Status {
+            status: Arc::new(NodeStatusSource {
                 host: Arc::clone(&host),
                 controller: controller.clone(),
                 stops: Arc::clone(&stops),
                 move_alarm: move_alarm.clone(),
             }),
-            control: Arc::new(Control { controller: controller.clone(), host: Arc::clone(&host) }),
+            control: Arc::new(NodeControl {
+                controller: controller.clone(),
+                host: Arc::clone(&host),
+            }),
             session_seed: environment.session_seed,
         });
         let handler = Arc::new(PeerHandler {
@@ -238,7 +241,7 @@ impl Node {
         let guard = memory_guard::run(service.clone(), counted, memory, driver_cancel.clone());
         guards.push(task::spawn("memory guard", guard));
         guards.extend(balance_shards(&controller, &service, move_alarm, &driver_cancel));
-        let clocks = ask_for_clocks(&host, &controller, environment.transport, &cancel);
+        let clocks = spawn_clock_poller(&host, &controller, environment.transport, &cancel);
         let epochs = watch_epochs(epoch_seen.subscribe(), controller.clone(), cancel.clone());
         task::spawn("epochs", epochs);
         let controller_task = task::spawn("controller", controller.clone().run());
@@ -258,12 +261,11 @@ impl Node {
         })
     }
 
-    /// What the front ends call.
     pub fn service(&self) -> &Service<ShardGroup> {
         &self.service
     }
 
-    /// What peers' frames go to.
+    /// The handler of frames from peers.
     pub fn handler(&self) -> Arc<dyn Handler> {
         Arc::clone(&self.handler)
     }
@@ -273,7 +275,6 @@ impl Node {
         &self.controller
     }
 
-    /// The node's metrics.
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
@@ -284,8 +285,8 @@ impl Node {
         *self.stops.lock() = Stops::Waits;
         tokio::time::sleep(times.unready).await;
         if !self.host.durable() && !times.heal_timeout.is_zero() {
-            let tell = |stops| *self.stops.lock() = stops;
-            last_majority::wait(&self.service, &tell, times.heal_timeout).await;
+            let set_phase = |stops| *self.stops.lock() = stops;
+            last_majority::wait(&self.service, &set_phase, times.heal_timeout).await;
         }
         *self.stops.lock() = Stops::Goes;
         self.driver_cancel.cancel();
@@ -298,14 +299,14 @@ impl Node {
         }
     }
 
-    /// Hands every leadership to another node, and those as well that others give this one because they have not heard
-    /// yet that it stops.
+    /// Transfers every leadership. A second round covers those that peers transfer here before they learn that this
+    /// node is stopping.
     async fn hand_over_all(&self, deadline: Instant) {
         self.hand_over(deadline).await;
-        // Whoever leads has heard of it by then.
-        let heard = now() + HEARD_BEATS * self.host.settings.heartbeat;
-        if heard < deadline {
-            tokio::time::sleep_until(heard).await;
+        // By then every leader knows that this node is stopping.
+        let propagated = now() + PROPAGATION_HEARTBEATS * self.host.settings.heartbeat;
+        if propagated < deadline {
+            tokio::time::sleep_until(propagated).await;
             self.hand_over(deadline).await;
         }
         for (id, group) in self.service.registry().all().iter() {
@@ -376,8 +377,8 @@ fn spawn_guards(
     ]
 }
 
-/// Asks the nodes of the table for their clocks, from now on.
-fn ask_for_clocks(
+/// Spawns the task that polls the clocks of the nodes in the routing table.
+fn spawn_clock_poller(
     host: &Host,
     controller: &Controller,
     transport: SharedTransport,
@@ -389,7 +390,7 @@ fn ask_for_clocks(
     task::spawn("clocks", clocks.run(host.node, transport, nodes, cancel.clone()))
 }
 
-/// Tells the controller of newer epochs seen in answers, so that it fetches the table.
+/// Reports newer epochs seen in replies to the controller, so that it fetches the table.
 async fn watch_epochs(
     mut seen: watch::Receiver<RoutingEpoch>,
     controller: Controller,
@@ -429,14 +430,14 @@ async fn make_host(
         let shards = SnapshotFiles::new(Arc::clone(&disk), dir.join("snapshots"))?;
         let shards = if durable { shards } else { shards.without_sync() };
         let control = SnapshotFiles::new(Arc::clone(&disk), dir.join("controller-snapshots"))?;
-        let noted = ShortenedReplicas::open(Arc::clone(&disk), &dir)?;
+        let shortened_on_disk = ShortenedReplicas::open(Arc::clone(&disk), &dir)?;
         let mut started = ReplicasStarted::open(disk, &dir)?;
         leftovers::take_stock(&stocked, &shards, &mut started)?;
-        anyhow::Ok((shards, control, started, noted))
+        anyhow::Ok((shards, control, started, shortened_on_disk))
     });
-    let (shard_files, control_files, started, noted) = opened.await?;
+    let (shard_files, control_files, started, shortened_on_disk) = opened.await?;
     let shortened = LostReplicas::default();
-    for key in noted.keys() {
+    for key in shortened_on_disk.keys() {
         shortened.tell(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
     }
     Ok(Host {
@@ -461,16 +462,15 @@ async fn make_host(
         recovering: Arc::default(),
         lost: parking_lot::Mutex::default(),
         shortened,
-        noted: Arc::new(parking_lot::Mutex::new(noted)),
+        shortened_on_disk: Arc::new(parking_lot::Mutex::new(shortened_on_disk)),
         damaged: parking_lot::Mutex::default(),
-        away: parking_lot::Mutex::default(),
+        unreachable_since: parking_lot::Mutex::default(),
         table: std::sync::OnceLock::new(),
         standing: std::sync::OnceLock::new(),
     })
 }
 
-/// What a node holds beside others, by the memory that it may take: mebibytes, but so roughly that machines of one kind
-/// are equal.
+/// The node's placement weight: its memory limit in MiB, rounded so that machines of one kind are equal.
 fn weight(memory: u64) -> u32 {
     let mib = (memory >> 20).max(1);
     // The two highest bits, rounded.

@@ -12,21 +12,20 @@ use crate::config::Config;
 use crate::runtime::clock::now;
 use crate::runtime::{task, watchdog};
 
-/// How often the wait for the cluster is shown.
+/// How often readiness is polled while the cluster forms.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The runtimes of the nodes. Those of nodes that have stopped go on until all have: a watchdog looks at
-/// each.
+/// The nodes' runtimes. All live until the last node has stopped, because a watchdog monitors each.
 struct Runtimes(Vec<Runtime>);
 
 impl Drop for Runtimes {
     fn drop(&mut self) {
-        // Waiting for its threads would block the one that drops it.
+        // Waiting for a runtime's threads would block the dropping thread.
         self.0.drain(..).for_each(Runtime::shutdown_background);
     }
 }
 
-/// Does `work` on the threads of a node.
+/// Runs `work` on a node's runtime.
 async fn on<T: Send + 'static>(
     runtime: &Runtime,
     work: impl Future<Output = anyhow::Result<T>> + Send + 'static,

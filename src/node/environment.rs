@@ -1,4 +1,4 @@
-//! What a node stands on: swapped as a whole by simulations.
+//! A node's dependencies on the outside world. Simulations replace them as a whole.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,15 +26,13 @@ use crate::transport::tcp_peer::TcpTransport;
 /// Transport, disks, clock and identity of a node.
 #[derive(Clone, Debug)]
 pub struct Environment {
-    /// Calls peers.
     pub transport: SharedTransport,
-    /// Wall clock.
     pub clock: SharedClock,
-    /// Disk, logs and what is known of them.
+    /// Disk, write-ahead logs and their health.
     pub storage: Arc<NodeStorage>,
-    /// Who founded the cluster.
+    /// Stores the cluster's founding members.
     pub founders: Arc<dyn FoundersStore>,
-    /// Random name of the data directory.
+    /// Random id of the data directory.
     pub store_id: u128,
     /// Starts of this store so far, this one included.
     pub incarnation: u64,
@@ -42,13 +40,12 @@ pub struct Environment {
     pub seed: u64,
     /// Random, new at every start: the node's own request ids (INV-6).
     pub session_seed: u128,
-    /// The node's metrics.
     pub metrics: Arc<Metrics>,
-    /// Tells how many bytes of memory the process takes, if anybody knows.
+    /// Returns the process's memory use in bytes, if known.
     pub memory: fn() -> Option<u64>,
 }
 
-/// What the real environment holds besides: released when the node has stopped.
+/// The open data directory of a real node; released when the node has stopped.
 #[derive(Debug)]
 pub struct DataDir {
     identity: Arc<Identity>,
@@ -81,7 +78,7 @@ impl Environment {
         let lock = DirLock::acquire(dir)?;
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let (node, unflushed) = (NodeId(config.node.id), config.durability == Durability::WalAsync);
-        // Before anything is written: what is refused is left as it is.
+        // Checked before any write, so that a refused directory stays unchanged.
         identity::look_as(disk.as_ref(), dir, node)?;
         if config.durability == Durability::Memory {
             let held = logs_held(&disk, dir)?;
@@ -129,7 +126,7 @@ impl Environment {
             seed: rand::random(),
             session_seed: rand::random(),
             metrics,
-            memory: memory_guard::taken,
+            memory: memory_guard::resident_bytes,
         };
         Ok((environment, DataDir { identity, storage, _lock: lock }))
     }
@@ -138,7 +135,7 @@ impl Environment {
 /// Subdirectory of the shards' log store.
 const SHARD_LOGS: &str = "wal";
 
-/// Number of shards' replicas whose logs or snapshots `dir` holds in a log store.
+/// Number of shard replicas whose logs or snapshots `dir` holds.
 fn logs_held(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<usize> {
     if !dir.join(SHARD_LOGS).try_exists()? {
         return Ok(0);
@@ -148,8 +145,7 @@ fn logs_held(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<usize> {
     Ok(shards.count() + known.set_aside().len())
 }
 
-/// Refuses durability `memory` where it would drop logs, unless the operator allows it. Then they are
-/// kept, and served no more.
+/// Refuses durability `memory` if it would drop logs, unless the operator allows it. The logs are then set aside.
 fn check_discard(config: &Config, held: usize) -> anyhow::Result<()> {
     let dir = &config.node.data_dir;
     if held == 0 {
@@ -173,7 +169,7 @@ fn check_discard(config: &Config, held: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens the log store `name` in `dir`, and keeps how to open it again.
+/// Opens the log store `name` in `dir`, with a closure that reopens it.
 fn open_slot(
     engine: WalEngine,
     name: &'static str,

@@ -1,4 +1,4 @@
-//! Frames of peers, to whom they belong.
+//! Dispatches frames from peers.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -10,7 +10,7 @@ use crate::raft::shard_group::ShardGroup;
 use crate::service::{Execute as _, Registry, Service};
 use crate::transport::{FrameKind, Handler, PeerRefusal};
 
-/// Serves what peers send to this node.
+/// Routes each frame to a replica, the service or the controller.
 pub struct PeerHandler {
     pub(super) registry: Registry<ShardGroup>,
     pub(super) service: Service<ShardGroup>,

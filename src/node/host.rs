@@ -39,43 +39,42 @@ pub struct Host {
     pub(super) send_rate: SendRate,
     pub(super) settings: RaftSettings,
     pub(super) metrics: Arc<Metrics>,
-    /// Logs, which may be closed and opened again.
+    /// Write-ahead logs, which may be closed and reopened.
     pub(super) storage: Arc<NodeStorage>,
     /// Snapshots of the shards' replicas.
     pub(super) shard_files: Arc<SnapshotFiles>,
     /// Snapshots of the controller's replica.
     pub(super) control_files: Arc<SnapshotFiles>,
     pub(super) clock: SharedClock,
-    /// The same, with what the peers' clocks say of them.
+    /// The node's clocks, compared with those of its peers.
     pub(super) cluster_clock: Arc<ClusterClock>,
     pub(super) registry: Registry<ShardGroup>,
     /// Held while a replica is started: blocking file work, so a plain lock on a blocking thread.
     pub(super) started: Arc<Mutex<ReplicasStarted>>,
-    /// The controller's replica, once it runs. Held for moments.
+    /// The controller's replica, once it runs. Held briefly.
     pub(super) controller: Mutex<Option<Replica<ClusterStateMachine>>>,
-    /// Life of the storage in which that replica was opened. Held for moments.
+    /// Health reporter of the storage as it was when that replica was opened. Held briefly.
     pub(super) control_storage: Mutex<Option<Reporter>>,
-    /// Held while a shard's replica starts or stops, so that who stops all of them misses none. A
-    /// tokio lock: held across the start. True once nothing starts any more.
+    /// True once no replica may start any more. Held while a shard replica starts or stops, so that `stop_all` misses
+    /// none. A tokio lock: held across the start.
     pub(super) closed: tokio::sync::Mutex<bool>,
-    /// Shards' replicas that stand still because of the disk.
+    /// Number of replicas stopped by a disk failure.
     pub(super) stalled: std::sync::atomic::AtomicUsize,
-    /// Replicas that ended and were not put away yet: what they held in memory is not lost before. Held for moments.
+    /// Stopped replicas that are not set aside or deleted yet; keeps their in-memory state until then. Held briefly.
     pub(super) leaving: Mutex<BTreeMap<LogKey, ShardGroup>>,
-    /// Held while a replica that was set aside is read: it takes as much memory as it held.
+    /// Held while a set-aside replica is loaded, which takes as much memory as the replica did.
     pub(super) recovering: Arc<tokio::sync::Mutex<()>>,
-    /// Replicas that must not run any more, with the reason. Held for moments.
+    /// Replicas that must not run any more, with the reason. Held briefly.
     pub(super) lost: Mutex<BTreeMap<LogKey, String>>,
     /// Replicas whose log is shorter than what they acknowledged: those here, and those of peers that
     /// this node leads.
     pub(super) shortened: LostReplicas,
-    /// Those of this node, on the disk. As for `started`: a plain lock on a blocking thread.
-    pub(super) noted: Arc<Mutex<ShortenedReplicas>>,
-    /// Replicas here whose memory does not hold what was written to it. Held for moments.
+    /// The durable list of this node's shortened replicas. As for `started`: a plain lock on a blocking thread.
+    pub(super) shortened_on_disk: Arc<Mutex<ShortenedReplicas>>,
+    /// Local replicas that failed the memory check. Held briefly.
     pub(super) damaged: Mutex<BTreeSet<LogKey>>,
-    /// Shards without a replica here of whose nodes no majority is connected, and since when. Held for
-    /// moments.
-    pub(super) away: Mutex<BTreeMap<ShardId, Instant>>,
+    /// Remote shards with no connected majority, and since when. Held briefly.
+    pub(super) unreachable_since: Mutex<BTreeMap<ShardId, Instant>>,
     /// Set once, when the controller exists.
     pub(super) table: OnceLock<watch::Receiver<Arc<RoutingTable>>>,
     pub(super) standing: OnceLock<watch::Receiver<Standing>>,
@@ -90,7 +89,7 @@ impl Host {
         self.standing.get().is_some_and(|standing| standing.borrow().is_registered())
     }
 
-    /// What a replica needs in the storage's present life.
+    /// A replica's dependencies, valid until the storage is reopened.
     pub(super) fn deps(
         &self,
         slot: Option<&WalSlot>,
@@ -134,13 +133,13 @@ impl Host {
         })
     }
 
-    /// Starts a replica. One whose log is lost is remembered, durably.
+    /// Starts a replica. If its log is lost, records that durably.
     pub(super) async fn start(&self, start: &StartReplica) -> Result<(), HostError> {
         let result = self.try_start(start).await;
         if let Err(HostError::LogLost(key)) = result {
             let started = Arc::clone(&self.started);
-            let noted = self.shard_files.offload(move || started.lock().note_lost(&[key])).await;
-            noted.map_err(|error| disk_failed(&error))?;
+            let recorded = self.shard_files.offload(move || started.lock().note_lost(&[key])).await;
+            recorded.map_err(|error| disk_failed(&error))?;
         }
         result
     }
@@ -192,8 +191,8 @@ impl Host {
         let group = ShardGroup::start(key, self.node, machine, ran_before, deps).await;
         let group = group.map_err(|error| self.start_error(key, &error, &storage))?;
         if !ran_before {
-            // A durable log holds a mark by now, so an empty one can be told from a lost one. Nobody
-            // has spoken to the replica yet: frames find it only in the registry.
+            // A durable log holds a mark by now, so an empty one can be told from a lost one. No peer has reached the
+            // replica yet: frames find it only in the registry.
             if let Err(error) = self.remember_started(key, &storage).await {
                 group.shutdown().await;
                 return Err(error.into());
@@ -205,13 +204,13 @@ impl Host {
 
     fn start_error(&self, key: LogKey, error: &StartError, storage: &Reporter) -> HostError {
         match error {
-            // Whatever it was, the disk failed meanwhile: what it holds is seen when it is open again.
+            // The disk failed meanwhile, whatever the error: the log is judged after the disk is reopened.
             other if storage.is_over() => HostError::Failed(disk_failed(other)),
             StartError::LogLost(_) => self.log_lost(key, "its log is gone".to_owned()),
             StartError::Wal(wal) if wal.is_damage() => self.log_lost(key, wal.to_string()),
             StartError::SnapshotDamaged(damage) => self.log_lost(key, damage.to_string()),
-            // Log or snapshot were not readable as written: for this life it is as good as lost. The
-            // cluster is not told: another life may read them.
+            // Log or snapshot were unreadable, so this process treats the replica as lost. The cluster is not told:
+            // they may be readable after a restart.
             StartError::Recovery(why) => {
                 self.lost.lock().insert(key, why.clone());
                 HostError::Unreadable(key)
@@ -235,7 +234,7 @@ impl Host {
         Ok(())
     }
 
-    /// Stops every shard's replica. With `for_good`, none starts any more.
+    /// Stops every shard replica. With `for_good`, none starts again.
     pub(super) async fn stop_all(&self, for_good: bool) -> usize {
         let mut closed = self.closed.lock().await;
         *closed |= for_good;

@@ -1,5 +1,5 @@
-//! Takes replicas out of service whose log is shorter than what they acknowledged: stops them, and
-//! notes it in the data directory, so that they stay out after a restart as well.
+//! Retires replicas whose log is shorter than what they acknowledged: stops them and records them in the data
+//! directory, so that they stay stopped after a restart.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use tokio_util::sync::CancellationToken;
 use super::host::Host;
 use crate::controller::HostError;
 
-/// Between two attempts to stop a replica and to note it.
-const RETRY: Duration = Duration::from_millis(500);
+/// Pause between attempts to retire a replica.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Acts on what the replicas found out. Runs until cancelled.
+/// Retires each local replica that is reported as shortened. Runs until cancelled.
 pub(super) async fn run(host: Arc<Host>, cancel: CancellationToken) {
     let mut list = host.shortened.subscribe();
     let mut done = BTreeSet::new();
@@ -28,9 +28,9 @@ pub(super) async fn run(host: Arc<Host>, cancel: CancellationToken) {
         };
         for key in own {
             let out = async {
-                while let Err(error) = host.take_out(key).await {
+                while let Err(error) = host.retire(key).await {
                     tracing::warn!(replica = %key, %error, "not taken out of service: tried again");
-                    sleep(RETRY).await;
+                    sleep(RETRY_PAUSE).await;
                 }
             };
             if cancel.run_until_cancelled(out).await.is_none() {
@@ -47,14 +47,13 @@ pub(super) async fn run(host: Arc<Host>, cancel: CancellationToken) {
 }
 
 impl Host {
-    /// Stops a replica of this node and notes it. The controller's is stopped by who runs it
-    /// (`ControlHost::over`).
-    async fn take_out(&self, key: LogKey) -> Result<(), HostError> {
+    /// Stops a local replica and records it. The controller stops its own replica (`ControlHost::over`).
+    async fn retire(&self, key: LogKey) -> Result<(), HostError> {
         if key.group != GroupId::CONTROLLER {
             self.stop(key).await?;
         }
-        let noted = Arc::clone(&self.noted);
-        let note = self.shard_files.offload(move || noted.lock().insert(key)).await;
+        let shortened_on_disk = Arc::clone(&self.shortened_on_disk);
+        let note = self.shard_files.offload(move || shortened_on_disk.lock().insert(key)).await;
         note.map_err(|error| HostError::Failed(super::host::disk_failed(&error)))
     }
 
@@ -63,7 +62,7 @@ impl Host {
         self.shortened.subscribe().borrow().contains_key(&key)
     }
 
-    /// Ends when the controller's replica that runs here is found to be one of them.
+    /// Resolves when the local controller replica is found to be shortened.
     pub(super) async fn controller_shortened(&self) {
         let Some(key) = self.controller_replica().map(|replica| replica.key()) else { return };
         let mut list = self.shortened.subscribe();

@@ -1,4 +1,4 @@
-//! What the controller asks of the host: run these replicas, tell who leads.
+//! The host's implementation of the controller's interfaces: run replicas, report leaderships.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -130,7 +130,7 @@ impl ReplicaHost for Host {
     }
 }
 
-/// What a replica knows of its group, if it leads.
+/// A replica's view of its group, if it is the leader.
 fn leadership<M: StateMachine>(replica: &Replica<M>) -> Option<(LogKey, Leadership)> {
     let leader = replica.leader().filter(|_| replica.is_leader())?;
     let behind = replica.voters_behind().into_iter();
@@ -207,7 +207,7 @@ impl Host {
         let is_lost = |error: &StartError| match error {
             StartError::LogLost(_) => true,
             StartError::Wal(error) => error.is_damage() && !storage.is_over(),
-            // Another life of the node might read it; but all that it holds, the others hold as well.
+            // It might be readable after a restart, but the other replicas hold the same state.
             StartError::Recovery(_) | StartError::SnapshotDamaged(_) => !storage.is_over(),
             StartError::Settings(_) => false,
         };

@@ -1,4 +1,4 @@
-//! What the host says of itself: replicas, readiness, the disk.
+//! The host's status: replicas, readiness and warnings.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use raftcache_core::shard::ownership;
 use raftcache_core::types::ids::names;
 use raftcache_core::types::{GroupId, MigrationId, ShardId};
 
-use super::clock_guard::told;
+use super::clock_guard::describe;
 use super::host::Host;
 use crate::controller::Standing;
 use crate::raft::lost_replicas::LostReplica;
@@ -20,12 +20,10 @@ use crate::raft::quorum::{Quorum, QuorumState};
 use crate::raft::replica::Replica;
 use crate::service::{ReplicaStatus, StatusSource};
 
-/// A leader may be missing for so many times as long as a majority may be silent: an election whose votes were
-/// split once is over by then.
+/// A group may lack a leader for this multiple of the no-quorum limit: enough for an election with one split vote.
 const ELECTED_WITHIN: u32 = 2;
 
-/// Why this node cannot serve every shard: a leader that is missing for a moment is no reason, nor is a
-/// node that is away.
+/// Why this node cannot serve every shard. A briefly missing leader or a single unreachable node is no reason.
 fn unserved(quorums: &[(GroupId, Quorum)], out_of_reach: &BTreeSet<GroupId>) -> Vec<String> {
     let shards = || quorums.iter().filter(|(group, _)| group.shard().is_some());
     let named = |wanted: &dyn Fn(&Quorum) -> bool| {
@@ -104,13 +102,13 @@ impl Host {
         self.table.get().map(|table| Arc::clone(&table.borrow()))
     }
 
-    /// False for a shard that has nothing to serve: it is new, or has given all its slots away.
+    /// False for a shard without slots: it is new, or all its slots have migrated.
     fn has_slots(&self, group: GroupId) -> bool {
         let (Some(table), Some(shard)) = (self.current_table(), group.shard()) else { return true };
         table.slots.is_empty() || table.slots.contains(&shard)
     }
 
-    /// As the replica here knows it. A node without one goes by its connections to the nodes that have one.
+    /// Asks the local controller replica. A node without one judges by its connections to the nodes that have one.
     fn controller_lacks_quorum(&self, table: &RoutingTable) -> bool {
         if let Some(replica) = self.controller_replica() {
             return replica.has_lost_quorum();
@@ -133,7 +131,7 @@ impl Host {
         Some(text)
     }
 
-    /// Slots that a replica here holds back for a decision which the controller cannot make.
+    /// Reports slots that a local replica has fenced for a decision that the controller cannot make.
     fn fenced_slots(&self) -> Vec<String> {
         let table = self.current_table().filter(|table| !table.migrations.is_empty());
         let Some(table) = table.filter(|table| self.controller_lacks_quorum(table)) else {
@@ -161,7 +159,8 @@ impl Host {
         fenced.map(reason).collect()
     }
 
-    /// Groups whose replica is on its way here from another node. This one has served without it, and goes on to.
+    /// Groups whose replica is being moved to this node. The node serves without them, so they do not affect
+    /// readiness.
     fn arriving(&self) -> BTreeSet<GroupId> {
         let Some(table) = self.current_table() else { return BTreeSet::new() };
         let moves_here = |placement: &ShardPlacement| {
@@ -223,12 +222,13 @@ impl StatusSource for Host {
             reasons.push(format!("replica {key} is lost: {why}"));
         }
         for (key, replica) in self.shortened.subscribe().borrow().iter() {
-            // The controller's counts once the table has it as lost: without a majority nobody would replace it.
+            // The controller's replica counts only once the table lists it as lost: without a majority nothing would
+            // replace it.
             if replica.node == self.node && key.group != GroupId::CONTROLLER {
                 reasons.push(format!("replica {key} is lost: {}", replica.why));
             }
         }
-        // Whoever restarts nodes one after another waits for this one to be a full voter again.
+        // A rolling restart must wait until this node is a full voter again.
         let still = |group: GroupId| format!("{group} restarted just now and does not vote yet");
         let arriving = self.arriving();
         if self.controller_replica().is_some_and(|replica| replica.keeps_still())
@@ -272,7 +272,7 @@ impl StatusSource for Host {
             warnings.push(format!("replica {key} on {node} is lost: {why}"));
         }
         if let Some(deviation) = self.cluster_clock.deviation() {
-            warnings.push(format!("clock of {}: {}", self.node, told(deviation)));
+            warnings.push(format!("clock of {}: {}", self.node, describe(deviation)));
         }
         warnings.extend(self.controller_warning());
         warnings
@@ -330,9 +330,9 @@ mod tests {
         assert_eq!(unserved(&[controller, well], &none), Vec::<String>::new(), "keys are served");
 
         let lost = [well, shard(1, Some(2_000), Some(2_000)), shard(2, Some(2_034), Some(2_500))];
-        let told = "no quorum for shards 1-2 (2 of 3 shards here): no majority of their replicas is heard \
+        let expected = "no quorum for shards 1-2 (2 of 3 shards here): no majority of their replicas is heard \
                     of for 2034 ms";
-        assert_eq!(unserved(&lost, &none), [told]);
+        assert_eq!(unserved(&lost, &none), [expected]);
         let new = unserved(&[well, shard(1, None, None)], &none);
         assert_eq!(new, ["shard 1: no leader yet, as far as this node knows"]);
         let leaderless = unserved(&[shard(3, Some(20), Some(4_000))], &none);

@@ -1,5 +1,5 @@
-//! A node whose replicas are in memory does not stop while a shard would lose its majority without it. So whoever restarts
-//! one node after the other loses nothing, even if he does not wait in between.
+//! Delays the shutdown of an in-memory node while a shard would lose its majority without it. A rolling restart then
+//! loses no data, even if the operator does not wait between nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,17 +14,16 @@ use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::now;
 use crate::service::{Admin, Execute, NodeStatus, Service, Stops};
 
-/// Between two looks at the others.
-const LOOK: Duration = Duration::from_millis(500);
-/// How long another node may take to answer.
-const ANSWER: Duration = Duration::from_secs(2);
-/// How often the wait is told.
-const TELL_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time-out for a peer's status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the wait is logged.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Shards that would lose what they hold if `node` stopped now, and would not a little later. `others` are the nodes
-/// that answer.
+/// Shards that would lose their data if `node` stopped now, but not a little later. `others` are the nodes that
+/// replied.
 ///
-/// Where all of them stop as well nothing can be kept. Of two that wait for each other the one with the lower id goes
+/// If all of them are stopping too, nothing can be saved. Of two nodes that wait for each other, the lower id goes
 /// first.
 fn waits_for(table: &RoutingTable, node: NodeId, others: &[NodeStatus]) -> BTreeSet<GroupId> {
     if others.iter().all(|other| other.stops != Stops::No) {
@@ -52,46 +51,50 @@ fn waits_for(table: &RoutingTable, node: NodeId, others: &[NodeStatus]) -> BTree
     shards.filter(|(group, placed)| waits(*group, placed)).map(|(group, _)| group).collect()
 }
 
-/// How this node tells the others whether it still waits.
-pub(super) type Tell<'a> = &'a (dyn Fn(Stops) + Sync);
+/// Publishes this node's shutdown phase to its peers.
+pub(super) type SetPhase<'a> = &'a (dyn Fn(Stops) + Sync);
 
-/// Comes back when no shard would lose its majority by the end of this node, or after `longest`.
-pub(super) async fn wait(service: &Service<ShardGroup>, tell: Tell<'_>, longest: Duration) {
-    let (began, mut tell_at) = (now(), now() + TELL_EVERY);
+/// Returns when no shard would lose its majority without this node, or after `longest`.
+pub(super) async fn wait(
+    service: &Service<ShardGroup>,
+    set_phase: SetPhase<'_>,
+    longest: Duration,
+) {
+    let (began, mut log_at) = (now(), now() + LOG_INTERVAL);
     loop {
-        let mut waits = look(service).await;
+        let mut waits = poll_peers(service).await;
         if waits.is_empty() {
-            // Who has begun to stop at the same moment sees it from now on, or is seen by this second look.
-            tell(Stops::Goes);
-            waits = look(service).await;
+            // A node that starts to stop at the same moment either sees this phase, or is seen by the second poll.
+            set_phase(Stops::Goes);
+            waits = poll_peers(service).await;
             if waits.is_empty() {
                 return;
             }
-            tell(Stops::Waits);
+            set_phase(Stops::Waits);
         }
         let of = names(&waits);
         if began.elapsed() >= longest {
             tracing::warn!(of, "the node stops all the same: what these shards hold may be lost");
             return;
         }
-        if now() >= tell_at {
+        if now() >= log_at {
             tracing::warn!(
                 of,
                 "the node stops when these shards have a majority without it; signal again to force it, and they \
                  lose what they hold"
             );
-            tell_at = now() + TELL_EVERY;
+            log_at = now() + LOG_INTERVAL;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Asks all other nodes.
-async fn look(service: &Service<ShardGroup>) -> BTreeSet<GroupId> {
+/// Polls all peers; returns the shards that need this node.
+async fn poll_peers(service: &Service<ShardGroup>) -> BTreeSet<GroupId> {
     let (table, node) = (service.table(), service.status().node);
     let ask = table.nodes.keys().filter(|other| **other != node).map(async |other| {
-        // One that is down answers nothing.
-        service.peer_status(*other, now() + ANSWER).await.ok()
+        // A node that is down does not reply.
+        service.peer_status(*other, now() + STATUS_TIMEOUT).await.ok()
     });
     let others: Vec<NodeStatus> = join_all(ask).await.into_iter().flatten().collect();
     waits_for(&table, node, &others)

@@ -1,5 +1,5 @@
-//! Says in the log who leads the groups of this node: a change at once, and those that follow within a
-//! second together. A node that starts, or one that is gone, is a few lines and not one a shard.
+//! Logs leader changes of this node's groups: the first at once, those within the next second in one line. A node
+//! that starts or fails thus causes a few lines, not one per shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,31 +11,31 @@ use super::host::Host;
 use crate::raft::replica::Leader;
 use crate::runtime::clock::{Instant, now};
 
-const NEXT_LINE: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the log says by now.
+/// The leaders logged so far.
 #[derive(Debug, Default)]
 pub(super) struct LeaderLog {
-    told: BTreeMap<GroupId, Leader>,
+    logged: BTreeMap<GroupId, Leader>,
     last: Option<Instant>,
 }
 
 impl LeaderLog {
-    /// Looks at who leads, and writes a line if one is due.
-    pub(super) fn look(&mut self, leaders: &BTreeMap<GroupId, Leader>) {
-        if let Some(leaders) = self.news(leaders) {
+    /// Logs the changed leaders if a line is due.
+    pub(super) fn observe(&mut self, leaders: &BTreeMap<GroupId, Leader>) {
+        if let Some(leaders) = self.changes(leaders) {
             tracing::info!(leaders, "new leaders");
         }
     }
 
-    fn news(&mut self, leaders: &BTreeMap<GroupId, Leader>) -> Option<String> {
-        if self.last.is_some_and(|last| now() < last + NEXT_LINE) {
+    fn changes(&mut self, leaders: &BTreeMap<GroupId, Leader>) -> Option<String> {
+        if self.last.is_some_and(|last| now() < last + LOG_INTERVAL) {
             return None;
         }
         let mut new: BTreeMap<NodeId, BTreeSet<GroupId>> = BTreeMap::new();
         for (group, leader) in leaders {
             // Also the same node again, in a later term.
-            if self.told.insert(*group, *leader) != Some(*leader) {
+            if self.logged.insert(*group, *leader) != Some(*leader) {
                 new.entry(leader.node).or_default().insert(*group);
             }
         }
@@ -51,7 +51,7 @@ impl LeaderLog {
 }
 
 impl Host {
-    /// Who leads each group that runs on this node, where that is known.
+    /// The leader of each local group, where known.
     pub(super) fn leaders(&self) -> BTreeMap<GroupId, Leader> {
         let controller = self.controller_replica().and_then(|replica| replica.leader());
         let controller = controller.map(|leader| (GroupId::CONTROLLER, leader));
@@ -73,21 +73,21 @@ mod tests {
         let shard = |shard| GroupId::of_shard(ShardId(shard));
         let mut log = LeaderLog::default();
         let mut leaders = BTreeMap::new();
-        assert_eq!(log.news(&leaders), None);
+        assert_eq!(log.changes(&leaders), None);
         leaders.insert(shard(0), leader(1, 1));
-        assert_eq!(log.news(&leaders).as_deref(), Some("node 1 leads shard 0"));
+        assert_eq!(log.changes(&leaders).as_deref(), Some("node 1 leads shard 0"));
         leaders.insert(shard(1), leader(1, 2));
         leaders.insert(GroupId::CONTROLLER, leader(1, 1));
-        assert_eq!(log.news(&leaders), None, "not another line at once");
-        tokio::time::advance(NEXT_LINE).await;
+        assert_eq!(log.changes(&leaders), None, "not another line at once");
+        tokio::time::advance(LOG_INTERVAL).await;
         let both = "node 1 leads the controller; node 2 leads shard 1";
-        assert_eq!(log.news(&leaders).as_deref(), Some(both));
-        tokio::time::advance(NEXT_LINE).await;
-        assert_eq!(log.news(&leaders), None, "nothing new");
+        assert_eq!(log.changes(&leaders).as_deref(), Some(both));
+        tokio::time::advance(LOG_INTERVAL).await;
+        assert_eq!(log.changes(&leaders), None, "nothing new");
         // Nobody leads for a moment, then the same node again.
         leaders.remove(&shard(0));
-        assert_eq!(log.news(&leaders), None);
+        assert_eq!(log.changes(&leaders), None);
         leaders.insert(shard(0), leader(2, 1));
-        assert_eq!(log.news(&leaders).as_deref(), Some("node 1 leads shard 0"));
+        assert_eq!(log.changes(&leaders).as_deref(), Some("node 1 leads shard 0"));
     }
 }

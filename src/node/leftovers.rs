@@ -1,4 +1,4 @@
-//! What replicas leave on the disk when they are served here no more: kept, in a bounded number.
+//! Logs and snapshots of replicas that this node no longer serves. A bounded number of them is kept.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use crate::storage::shortened_replicas::ShortenedReplicas;
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::storage::wal::Wal;
 
-/// Replicas of one group that a report of lost ones names, the newest: one is placed on this node, and
-/// another while it takes its place. Ids grow, so that what is left out is older than these.
-const REPORTED_A_GROUP: usize = 4;
+/// How many lost replicas of one group are reported, the newest first: one is placed on this node, and another while
+/// it replaces that one. Ids grow, so the omitted ones are older.
+const REPORTED_PER_GROUP: usize = 4;
 const _: () = assert!(
-    REPORTED_A_GROUP * SHARDS_MAX as usize <= raftcache_core::types::limits::LOST_REPORTED_MAX
+    REPORTED_PER_GROUP * SHARDS_MAX as usize <= raftcache_core::types::limits::LOST_REPORTED_MAX
 );
 
-/// Everything that replicas of shards leave. Blocks on the device.
+/// The on-disk state of replicas. All methods block on the device.
 struct Leftovers {
     started: Arc<Mutex<ReplicasStarted>>,
     files: Arc<SnapshotFiles>,
@@ -40,7 +40,7 @@ impl Leftovers {
         Ok(self.files.keys().map_err(|error| error.to_string())?.into_iter().collect())
     }
 
-    /// Those of replicas that are not set aside.
+    /// Shard replicas with state on disk that are not set aside.
     fn present(&self) -> Result<BTreeSet<LogKey>, String> {
         let mut present = self.logs()?;
         present.extend(self.snapshots()?);
@@ -52,7 +52,7 @@ impl Leftovers {
     }
 
     fn set_aside(&self, key: LogKey, at_ms: u64) -> Result<(), String> {
-        // What it still writes comes too late.
+        // Invalidates the replica's snapshot writes that are still in flight.
         self.files.enter(key);
         let (log, snapshot) = (self.logs()?.contains(&key), self.snapshots()?.contains(&key));
         let mut started = self.started.lock();
@@ -61,7 +61,7 @@ impl Leftovers {
         }
         started.note_set_aside(key, at_ms).map_err(|error| error.to_string())?;
         tracing::warn!(replica = %key, log, snapshot, "set aside: the replica is served here no more");
-        self.bound(&mut started)
+        self.prune(&mut started)
     }
 
     fn delete(&self, key: LogKey) -> Result<(), String> {
@@ -73,7 +73,7 @@ impl Leftovers {
     }
 
     fn wipe(&self, key: LogKey) -> Result<(), String> {
-        // What it still writes comes too late.
+        // Invalidates the replica's snapshot writes that are still in flight.
         self.files.enter(key);
         if let Some(wal) = &self.wal {
             wal.remove(key).map_err(|error| error.to_string())?;
@@ -81,13 +81,13 @@ impl Leftovers {
         self.files.remove(key).map_err(|error| error.to_string())
     }
 
-    /// Deletes the controller's replicas among `moved`; says which. That of a founder, whose id is that of its node, is
-    /// remembered for ever: as long as it is not known that it ran, it begins anew.
+    /// Deletes the controller replicas among `moved` and returns them. A founder's replica (its id is the node's)
+    /// stays recorded for ever: without the record it would start again as new.
     fn delete_moved(
         &self,
         moved: &BTreeSet<ReplicaId>,
         founder: ReplicaId,
-        noted: &Mutex<ShortenedReplicas>,
+        shortened_on_disk: &Mutex<ShortenedReplicas>,
     ) -> Result<Vec<LogKey>, String> {
         let started = self.started.lock().keys().collect::<Vec<_>>();
         let of_controller = |key: &LogKey| key.group == GroupId::CONTROLLER;
@@ -101,13 +101,13 @@ impl Leftovers {
                 self.started.lock().note_lost(&[*key]).map_err(|error| error.to_string())?;
                 self.wipe(*key)?;
             }
-            noted.lock().remove(*key).map_err(|error| error.to_string())?;
+            shortened_on_disk.lock().remove(*key).map_err(|error| error.to_string())?;
         }
         Ok(keys)
     }
 
-    /// The oldest go first.
-    fn bound(&self, started: &mut ReplicasStarted) -> Result<(), String> {
+    /// Deletes the oldest set-aside replicas beyond `replicas_max`.
+    fn prune(&self, started: &mut ReplicasStarted) -> Result<(), String> {
         while started.set_aside().len() > self.replicas_max
             && let Some(oldest) = started.set_aside().first().map(|aside| aside.key)
         {
@@ -128,9 +128,9 @@ impl Leftovers {
     }
 }
 
-/// Notes which of the replicas that ran here have no log any more: the store was damaged and moved
-/// aside, somebody removed it, it was in memory, or the system went down before it was flushed. They
-/// never run again under their ids. To be called before any replica starts. Blocks on the device.
+/// Marks replicas that ran here and have no log any more as lost: the store was damaged and set aside, removed, in
+/// memory, or not flushed before a system crash. They never run again under their ids. Call before any replica
+/// starts. Blocks on the device.
 pub(super) fn take_stock(
     storage: &NodeStorage,
     files: &SnapshotFiles,
@@ -148,8 +148,8 @@ pub(super) fn take_stock(
     }
     let snapshots: BTreeSet<LogKey> = files.keys()?.into_iter().collect();
     started.retain_set_aside(|key| logs.contains(&key) || snapshots.contains(&key))?;
-    let unnoted = storage.identity.as_ref().filter(|identity| identity.loss_unnoted());
-    let trusted = if unnoted.is_some() { BTreeSet::new() } else { logs };
+    let pending_loss = storage.identity.as_ref().filter(|identity| identity.loss_unnoted());
+    let trusted = if pending_loss.is_some() { BTreeSet::new() } else { logs };
     let missing = started.take_stock(&trusted)?;
     if !missing.is_empty() {
         let names: Vec<String> = missing.iter().map(LogKey::to_string).collect();
@@ -158,8 +158,8 @@ pub(super) fn take_stock(
             None => tracing::warn!(missing = ?names, "replicas that ran here were in memory"),
         }
     }
-    // In this order: a crash in between notes it again, and none has started meanwhile.
-    if let Some(identity) = unnoted {
+    // In this order: after a crash in between the loss is recorded again, and no replica has started meanwhile.
+    if let Some(identity) = pending_loss {
         identity.loss_noted()?;
     }
     Ok(())
@@ -181,13 +181,13 @@ impl Host {
         done.await.map_err(|detail| HostError::Failed(disk_failed(&detail)))
     }
 
-    /// Replicas of shards that ran here and whose logs are gone, as the cluster must be told.
+    /// Shard replicas that ran here and lost their logs, to report to the cluster.
     pub(super) fn lost_before(&self) -> Vec<ReplicaId> {
         let started = self.started.lock();
         let lost = started.lost().filter(|key| key.group != GroupId::CONTROLLER);
         let lost: Vec<LogKey> = lost.collect();
         let groups = lost.chunk_by(|one, next| one.group == next.group);
-        let newest = groups.flat_map(|group| group.iter().rev().take(REPORTED_A_GROUP));
+        let newest = groups.flat_map(|group| group.iter().rev().take(REPORTED_PER_GROUP));
         newest.map(|key| key.replica).collect()
     }
 
@@ -197,20 +197,20 @@ impl Host {
         started.keys().map(|key| key.replica).max().unwrap_or(ReplicaId(0))
     }
 
-    /// The controller's replica to go on with after a start.
+    /// The controller replica to resume after a start.
     pub(super) async fn last_controller(&self, founder: Option<ReplicaId>) -> Option<ReplicaId> {
         let started = Arc::clone(&self.started);
-        let look = move || {
+        let find = move || {
             let started = started.lock();
             let ran = started.keys().filter(|key| key.group == GroupId::CONTROLLER);
             let last = ran.filter(|key| !started.is_lost(*key)).last().map(|key| key.replica);
             let key = |replica| LogKey { group: GroupId::CONTROLLER, replica };
             last.or(founder.filter(|founder| !started.contains(key(*founder))))
         };
-        self.control_files.offload(look).await
+        self.control_files.offload(find).await
     }
 
-    /// Deletes what replicas of the controller left that belong to their group no more.
+    /// Deletes the state of controller replicas that have left their group.
     pub(super) async fn delete_controller(
         &self,
         moved: BTreeSet<ReplicaId>,
@@ -222,8 +222,9 @@ impl Host {
             wal: Some(wal),
             replicas_max: self.storage.set_aside_replicas_max,
         };
-        let (noted, own) = (Arc::clone(&self.noted), ReplicaId(self.node.0));
-        let work = move || leftovers.delete_moved(&moved, own, &noted);
+        let (shortened_on_disk, own) =
+            (Arc::clone(&self.shortened_on_disk), ReplicaId(self.node.0));
+        let work = move || leftovers.delete_moved(&moved, own, &shortened_on_disk);
         let deleted = self.control_files.offload(work).await;
         for key in deleted.map_err(|detail| HostError::Failed(disk_failed(&detail)))? {
             self.shortened.forget(key);
@@ -231,18 +232,18 @@ impl Host {
         Ok(())
     }
 
-    /// Replicas of shards that left a trace on the disk and are not set aside.
+    /// Shard replicas with state on disk that are not set aside.
     pub(super) async fn present(&self) -> Result<BTreeSet<LogKey>, HostError> {
         self.with_leftovers(|leftovers| leftovers.present()).await
     }
 
-    /// Stops the replica, keeps what it holds or deletes it, and never starts it again.
+    /// Stops the replica for good, and sets its state aside or deletes it.
     pub(super) async fn end_replica(&self, key: LogKey, keeps: bool) -> Result<(), HostError> {
         let _alone = self.closed.lock().await;
         if self.registry.get(key.group).is_some_and(|group| group.replica().key() == key)
             && let Some(group) = self.registry.remove(key.group)
         {
-            // From here on nobody finds it.
+            // From here on no request or frame reaches the replica.
             group.shutdown().await;
             self.leaving.lock().insert(key, group);
         }
@@ -260,15 +261,15 @@ impl Host {
             kept.map_err(|error| HostError::Failed(disk_failed(&error)))?;
         }
         let at_ms = self.clock.wall_ms();
-        let noted = Arc::clone(&self.noted);
-        let put_away = move |leftovers: &Leftovers| {
+        let shortened_on_disk = Arc::clone(&self.shortened_on_disk);
+        let dispose = move |leftovers: &Leftovers| {
             match keeps {
                 true => leftovers.set_aside(key, at_ms)?,
                 false => leftovers.delete(key)?,
             }
-            noted.lock().remove(key).map_err(|error| error.to_string())
+            shortened_on_disk.lock().remove(key).map_err(|error| error.to_string())
         };
-        self.with_leftovers(put_away).await?;
+        self.with_leftovers(dispose).await?;
         self.leaving.lock().remove(&key);
         self.lost.lock().remove(&key);
         self.shortened.forget(key);

@@ -1,8 +1,8 @@
-//! Reads what the shards' replicas of a node hold, a little every second, and all of it when an operator asks: memory
-//! that is broken shows no error, and what it returns would be served and copied.
+//! Verifies the memory of local shard replicas: a little every second, and all of it on an operator's request. Faulty
+//! memory reports no error, so corrupt values would be served and replicated.
 //!
-//! A replica that does not hold what was written is replaced like one whose log is gone, if a majority of the others is
-//! there (`core::cluster::alarms`). Until then it stays, and an alarm says so.
+//! A corrupt replica is replaced like one that lost its log, if a majority of the others is available
+//! (`cluster::machine`). Until then it keeps running, and an alarm is active.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,18 +20,17 @@ use crate::controller::Controller;
 use crate::runtime::clock::{Instant, now};
 use crate::service::Verified;
 
-/// How often some of it is read.
-const EVERY: Duration = Duration::from_secs(1);
+const STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes that are read at a time: writes to the shard wait meanwhile, some tens of microseconds.
 const BYTES_MAX: usize = 256 * 1024;
-/// Longest the controller may take to note an alarm.
-const TELL: Duration = Duration::from_secs(5);
-/// How often it is told of a replica that still runs.
-const TELL_EVERY: Duration = Duration::from_secs(30);
+/// Time-out for raising an alarm.
+const ALARM_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the alarm is repeated while the replica still runs.
+const ALARM_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Where the next look begins.
+/// Where the next step of the check starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Place {
+struct CheckCursor {
     group: GroupId,
     entry: EntryId,
 }
@@ -43,18 +42,18 @@ pub(super) async fn run(
     every: Duration,
     cancel: CancellationToken,
 ) {
-    let mut place = Place::default();
-    let mut told: BTreeMap<LogKey, Instant> = BTreeMap::new();
-    while cancel.run_until_cancelled(sleep(EVERY)).await.is_some() {
+    let mut cursor = CheckCursor::default();
+    let mut next_alarm_at: BTreeMap<LogKey, Instant> = BTreeMap::new();
+    while cancel.run_until_cancelled(sleep(STEP_INTERVAL)).await.is_some() {
         // Places rather than entries, so that a pass ends however many were deleted.
         let groups = host.registry.all();
         let places = groups.iter().map(|(_, group)| group.replica().with_machine(|m| m.places()));
         let places: u64 = places.map(u64::from).sum();
         let mut left = places.checked_div(every.as_secs()).map_or(0, |share| share + 1);
         while left > 0 {
-            let Some((read, key)) = look(&host, &mut place) else { break };
+            let Some((read, key)) = verify_next(&host, &mut cursor) else { break };
             left = left.saturating_sub(read.max(1));
-            host.note_damaged(key);
+            host.mark_damaged(key);
             tokio::task::yield_now().await;
         }
         let damaged = {
@@ -62,18 +61,19 @@ pub(super) async fn run(
             damaged.retain(|key| groups.iter().any(|(_, group)| group.replica().key() == *key));
             damaged.clone()
         };
-        told.retain(|key, _| damaged.contains(key));
+        next_alarm_at.retain(|key, _| damaged.contains(key));
         for key in damaged {
-            if told.get(&key).is_none_or(|next| *next <= now()) {
+            if next_alarm_at.get(&key).is_none_or(|next| *next <= now()) {
                 // Cut off only when the node stops.
-                let _told = cancel.run_until_cancelled(tell(&host, &controller, key)).await;
-                told.insert(key, now() + TELL_EVERY);
+                let _raised =
+                    cancel.run_until_cancelled(raise_alarm(&host, &controller, key)).await;
+                next_alarm_at.insert(key, now() + ALARM_INTERVAL);
             }
         }
     }
 }
 
-/// Reads all that the shards' replicas here hold.
+/// Verifies all entries of the local shard replicas.
 pub(super) async fn verify(host: Arc<Host>) -> Vec<Verified> {
     let mut all = Vec::new();
     for (group, running) in host.registry.all() {
@@ -86,7 +86,7 @@ pub(super) async fn verify(host: Arc<Host>) -> Vec<Verified> {
             tokio::task::yield_now().await;
         }
         let key = replica.key();
-        host.note_damaged((!intact).then_some(key));
+        host.mark_damaged((!intact).then_some(key));
         let stats = replica.with_machine(|machine| machine.stats());
         let (keys, bytes) = (stats.keys, stats.bytes);
         all.push(Verified { group, replica: key.replica, keys, bytes, intact });
@@ -96,8 +96,8 @@ pub(super) async fn verify(host: Arc<Host>) -> Vec<Verified> {
 }
 
 impl Host {
-    /// The memory check tells the cluster of it, as long as it runs.
-    fn note_damaged(&self, key: Option<LogKey>) {
+    /// Marks a replica as damaged; `run` raises the alarm for as long as the replica runs.
+    fn mark_damaged(&self, key: Option<LogKey>) {
         let Some(key) = key else { return };
         if self.damaged.lock().insert(key) {
             tracing::error!(replica = %key, "memory does not hold what was written to it");
@@ -105,34 +105,35 @@ impl Host {
     }
 }
 
-/// Reads on at `place`: how much was read, and the replica if it is damaged. `None` at the end of a pass.
-fn look(host: &Host, place: &mut Place) -> Option<(u64, Option<LogKey>)> {
+/// Verifies the next chunk at `cursor`. Returns how many positions it covered, and the replica if it is damaged;
+/// `None` at the end of a pass.
+fn verify_next(host: &Host, cursor: &mut CheckCursor) -> Option<(u64, Option<LogKey>)> {
     let groups = host.registry.all().into_iter();
-    let Some((id, group)) = groups.filter(|(id, _)| *id >= place.group).min_by_key(|(id, _)| *id)
+    let Some((id, group)) = groups.filter(|(id, _)| *id >= cursor.group).min_by_key(|(id, _)| *id)
     else {
-        *place = Place::default();
+        *cursor = CheckCursor::default();
         return None;
     };
-    let first = if id == place.group { place.entry } else { 0 };
+    let first = if id == cursor.group { cursor.entry } else { 0 };
     let replica = group.replica();
-    let next_group = Place { group: GroupId(id.0 + 1), entry: 0 };
+    let next_group = CheckCursor { group: GroupId(id.0 + 1), entry: 0 };
     let (end, verified) = replica.with_machine(|m| (m.places(), m.verify(first, BYTES_MAX)));
     let (next, damaged) = match verified {
-        Ok(Some(entry)) => (Place { group: id, entry }, None),
+        Ok(Some(entry)) => (CheckCursor { group: id, entry }, None),
         Ok(None) => (next_group, None),
         Err(_) => (next_group, Some(replica.key())),
     };
-    *place = next;
+    *cursor = next;
     let to = if next.group == id { next.entry } else { end };
     Some((u64::from(to.saturating_sub(first)), damaged))
 }
 
-/// Tells the cluster, which gives the replica up if others are there. Told again as long as it runs.
-async fn tell(host: &Host, controller: &Controller, key: LogKey) {
+/// Raises the alarm; the controller then replaces the replica if others are available.
+async fn raise_alarm(host: &Host, controller: &Controller, key: LogKey) {
     let Some(shard) = key.group.shard() else { return };
     let replica = ReplicaPlacement { replica: key.replica, node: host.node };
     let alarm = RaiseAlarm { kind: AlarmKind::DigestDiffers, shard, replica };
-    if let Err(error) = controller.raise_alarm(alarm, now() + TELL).await {
+    if let Err(error) = controller.raise_alarm(alarm, now() + ALARM_TIMEOUT).await {
         tracing::debug!(replica = %key, %error, "the alarm is raised again");
     }
 }

@@ -1,7 +1,7 @@
-//! Watches how much memory the process takes: above its limit the node refuses what would take more, before
-//! the kernel kills it.
+//! Watches the process's memory use. Above the limit the node refuses writes that need more, before the kernel kills
+//! it.
 //!
-//! Nothing is evicted for this: what a shard holds is replicated, and its limit changes by the log alone.
+//! The guard evicts nothing: a shard's contents are replicated, and its limit changes only through the log.
 
 use std::fs::read_to_string;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use crate::metrics::Metrics;
 use crate::raft::shard_group::ShardGroup;
 use crate::service::Service;
 
-/// How often is looked: a node that is written to as fast as it can be takes some mebibytes in that time.
-const LOOK: Duration = Duration::from_millis(50);
-/// Share of what a container has that a process may take, percent: the kernel counts its sockets as well.
+/// A node under full write load grows by a few MiB in this time.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Share of a container's memory that the process may use: the kernel counts its sockets as well.
 const CONTAINER_PERCENT: u64 = 85;
-/// Share of what a machine has.
+/// Share of a machine's memory that the process may use.
 const MACHINE_PERCENT: u64 = 80;
 
-/// What the process may take: as it is set, or by what its container or else the machine has. 0: nobody knows.
+/// The process's memory limit: as configured, else a share of its container's or machine's memory. 0 if unknown.
 pub(super) fn limit(process_max: u64) -> u64 {
     if process_max > 0 {
         return process_max;
@@ -38,7 +38,7 @@ pub(super) fn limit(process_max: u64) -> u64 {
         system.refresh_processes_specifics(only, false, nothing);
         system.process(pid)?.cgroup_limits()
     });
-    // What the root of the groups says holds within a container that sees no other.
+    // Inside a container that sees no other cgroup, the root cgroup's limit applies.
     let limits = [container, system.cgroup_limits()];
     let least = limits.into_iter().flatten().map(|limits| limits.total_memory).min();
     share(machine, least)
@@ -51,7 +51,7 @@ fn share(machine: u64, container: Option<u64>) -> u64 {
     }
 }
 
-/// The configuration with budgets that leave most of the process's memory to what the shards hold.
+/// Lowers the buffer budgets so that most of the process's memory is left for the shards.
 pub(super) fn fitted(config: &Config) -> Config {
     let mut config = config.clone();
     let limit = limit(config.memory.process_max);
@@ -73,12 +73,12 @@ pub(super) fn fitted(config: &Config) -> Config {
     config
 }
 
-/// Bytes that the process takes and that the kernel cannot take back: not those of files that are mapped.
-pub(super) fn taken() -> Option<u64> {
-    taken_of(&read_to_string("/proc/self/status").ok()?)
+/// Resident bytes that the kernel cannot reclaim, so without mapped files.
+pub(super) fn resident_bytes() -> Option<u64> {
+    parse_resident_bytes(&read_to_string("/proc/self/status").ok()?)
 }
 
-fn taken_of(status: &str) -> Option<u64> {
+fn parse_resident_bytes(status: &str) -> Option<u64> {
     let field = |name: &str| {
         let value = status.lines().find_map(|line| line.strip_prefix(name))?;
         value.split_whitespace().next()?.parse::<u64>().ok()
@@ -86,7 +86,7 @@ fn taken_of(status: &str) -> Option<u64> {
     Some((field("RssAnon:")? + field("RssShmem:")?) * 1024)
 }
 
-/// Compares what `taken` says with the limit until cancelled.
+/// Compares the memory use with the limit until cancelled.
 pub(super) async fn run(
     service: Service<ShardGroup>,
     metrics: std::sync::Arc<Metrics>,
@@ -102,7 +102,7 @@ pub(super) async fn run(
         );
         if (bytes > limit) != full {
             full = !full;
-            service.admission().memory_full(full.then_some(limit));
+            service.admission().set_memory_exceeded(full.then_some(limit));
             let (taken, limit) = (size::print(bytes >> 20 << 20), size::print(limit >> 20 << 20));
             match full {
                 true => tracing::warn!(
@@ -113,7 +113,7 @@ pub(super) async fn run(
                 false => tracing::info!(taken, limit, "writes are taken again"),
             }
         }
-        if cancel.run_until_cancelled(sleep(LOOK)).await.is_none() {
+        if cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
             return;
         }
     }
@@ -150,8 +150,8 @@ mod tests {
     fn what_is_taken_is_read_from_the_kernel() {
         let status =
             "VmRSS:\t 900 kB\nRssAnon:\t     500 kB\nRssFile:\t 300 kB\nRssShmem:\t 100 kB\n";
-        assert_eq!(taken_of(status), Some(600 * 1024));
-        assert_eq!(taken_of("VmRSS: 1 kB"), None);
-        assert!(taken().is_some_and(|bytes| bytes > 1 << 20));
+        assert_eq!(parse_resident_bytes(status), Some(600 * 1024));
+        assert_eq!(parse_resident_bytes("VmRSS: 1 kB"), None);
+        assert!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20));
     }
 }

@@ -1,7 +1,7 @@
-//! L8: the only place that wires.
+//! L8: wires the layers together; no other module does.
 //!
-//! `core` puts a node together from what it stands on (`environment`): a transport, disks, a clock.
-//! `serve` gives it the real ones and opens the front ends; simulations give it theirs.
+//! `core` builds a node from its `environment`: a transport, disks and a clock. `serve` supplies the real ones and
+//! opens the front ends; simulations supply their own.
 
 mod above_quota;
 mod clock_guard;

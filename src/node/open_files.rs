@@ -7,7 +7,7 @@ use crate::config::Config;
 /// Files a node opens beside connections: logs, snapshots, peers, its listening sockets.
 const OWN_FILES: u64 = 512;
 
-/// Raises the process's limit of open files to what the system allows, and says so.
+/// Raises the process's limit of open files to the hard limit, and logs it.
 pub fn raise() {
     let before = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: before.maximum, maximum: before.maximum };
@@ -22,8 +22,8 @@ pub fn raise() {
     }
 }
 
-/// Says so if the limit does not cover `clients.connections_max`: the node would run out of descriptors
-/// first, and newcomers would wait instead of being refused.
+/// Warns if the limit does not cover `clients.connections_max`: the node would run out of descriptors first, and new
+/// clients would wait instead of being refused.
 pub fn check(config: &Config) {
     let (now, wanted) = (getrlimit(Resource::Nofile).current, wanted(config));
     if now.is_some_and(|now| now < wanted) {

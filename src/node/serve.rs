@@ -54,7 +54,7 @@ pub async fn start(config: &Config) -> anyhow::Result<Served> {
     let ports = || anyhow::Ok((grpc.listen()?, http.listen()?, resp.listen()?));
     let (grpc, http, resp) = match ports() {
         Ok(ports) => ports,
-        // Somebody else listens there since.
+        // Another process has started to listen on the address since the bind.
         Err(error) => {
             node.stop().await;
             return Err(error);
@@ -110,7 +110,7 @@ pub async fn run(config: Config, cancel: CancellationToken) -> anyhow::Result<()
 }
 
 impl Served {
-    /// Waits until it is sure that the node can never join its cluster; gives the reason.
+    /// Resolves with the reason once the node can never join its cluster.
     async fn refused(&self) -> String {
         let mut standing = self.node.controller().standing();
         loop {
@@ -118,7 +118,7 @@ impl Served {
                 return problem.clone();
             }
             if standing.changed().await.is_err() {
-                // It has stopped, which it was asked to.
+                // The controller was stopped on purpose.
                 std::future::pending::<()>().await;
             }
         }
@@ -135,7 +135,7 @@ impl Served {
         &self.node
     }
 
-    /// Leaves together with every other node of its cluster: there is nobody to hand over to.
+    /// Stops together with all other nodes of the cluster, so without transferring leaderships.
     pub async fn stop_with_all(mut self) -> anyhow::Result<()> {
         let none = Duration::ZERO;
         self.times = Shutdown { unready: none, heal_timeout: none, hand_over: none, ..self.times };
@@ -161,8 +161,8 @@ impl Served {
     }
 }
 
-/// An address that is ours. Nobody can connect before it listens, so a client of a node that still reads its logs is
-/// refused and asks another one, instead of waiting.
+/// A bound socket that does not listen yet. While the node reads its logs, clients are refused and try another node
+/// instead of waiting.
 struct Port {
     key: &'static str,
     address: SocketAddr,
@@ -173,7 +173,7 @@ impl Port {
     fn bind(key: &'static str, address: SocketAddr) -> anyhow::Result<Port> {
         let socket = || -> io::Result<TcpSocket> {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-            // Connections of the process before this one may not be forgotten yet.
+            // Connections of the previous process may still be in TIME_WAIT.
             socket.set_reuseaddr(true)?;
             socket.bind(address)?;
             Ok(socket)

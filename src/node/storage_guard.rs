@@ -1,9 +1,8 @@
-//! Watches the node's disk: hands leaderships over while there is little space, stops everything
-//! durable when the disk fails, and starts it again when the disk takes writes.
+//! Watches the node's disk: transfers leaderships while space is low, stops the durable replicas when the disk fails,
+//! and restarts them when it accepts writes again.
 //!
-//! What runs again goes the way of a process that crashed and was started again: the logs are opened
-//! and checked, the replicas recover under their old ids and keep still for one election time-out.
-//! See `docs/adr/0003-crash-only-storage.md`.
+//! That restart takes the crash recovery path: the logs are opened and checked, and the replicas recover under their
+//! old ids and do not vote for one election time-out. See `docs/adr/0003-crash-only-storage.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,40 +18,39 @@ use crate::runtime::clock::{Instant, now};
 use crate::storage::disk::offload;
 use crate::storage::health::LowSpace;
 
-/// How often the space is looked at.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Looks between two measurements of what is used.
+/// Polls between two measurements of disk usage.
 const POLLS_PER_MEASUREMENT: u32 = 10;
-/// Looks with little space before leaderships are handed over: by then the other nodes have said
-/// whether their disks are full as well, and nothing is handed to one of those.
+/// Polls with low space before leaderships are transferred. By then the peers have reported whether their disks are
+/// full too, and those get none.
 const POLLS_BEFORE_SHEDDING: u32 = 2;
-/// Longest all hand-overs of one look may take.
-const HAND_OVER: Duration = Duration::from_secs(2);
+/// Time-out for all leadership transfers of one poll.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between attempts to use a failed disk.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-/// A disk that fails again within this time is not tried as soon as the first time.
-const STEADY: Duration = Duration::from_secs(30);
+/// The backoff is not reset for a disk that fails again within this time.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(30);
 
 /// Runs until cancelled.
 pub(super) async fn run(host: Arc<Host>, cancel: CancellationToken) {
     let mut health = host.storage.health.watch();
-    let (mut looks, mut low_looks) = (0u32, 0u32);
+    let (mut polls, mut low_polls) = (0u32, 0u32);
     let (mut backoff, mut healed): (Backoff, Option<Instant>) = (BACKOFF, None);
     loop {
         if host.storage.health.stall().is_some() {
-            if healed.is_none_or(|at| now() >= at + STEADY) {
+            if healed.is_none_or(|at| now() >= at + BACKOFF_RESET_AFTER) {
                 backoff.reset();
             }
             if cancel.run_until_cancelled(restart(&host, &mut backoff)).await.is_none() {
                 return;
             }
-            (low_looks, healed) = (0, Some(now()));
+            (low_polls, healed) = (0, Some(now()));
         }
-        let measure = looks.is_multiple_of(POLLS_PER_MEASUREMENT);
-        looks = looks.wrapping_add(1);
-        let low = look(&host, measure).await;
-        low_looks = if low.is_some() { low_looks.saturating_add(1) } else { 0 };
-        let shed = tell(&host, low, low_looks > POLLS_BEFORE_SHEDDING);
+        let measure = polls.is_multiple_of(POLLS_PER_MEASUREMENT);
+        polls = polls.wrapping_add(1);
+        let low = check_space(&host, measure).await;
+        low_polls = if low.is_some() { low_polls.saturating_add(1) } else { 0 };
+        let shed = report_pressure(&host, low, low_polls > POLLS_BEFORE_SHEDDING);
         if cancel.run_until_cancelled(shed).await.is_none() {
             return;
         }
@@ -66,10 +64,10 @@ pub(super) async fn run(host: Arc<Host>, cancel: CancellationToken) {
     }
 }
 
-/// Looks at the space.
-async fn look(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
+/// Checks the free space; with `measure`, also updates the usage metrics.
+async fn check_space(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
     let at = Arc::clone(host);
-    let looked = offload(&host.storage.disk, move || {
+    let free_bytes = offload(&host.storage.disk, move || {
         let storage = &at.storage;
         let measured = match measure {
             true => storage.measure(&at.metrics, [&at.shard_files, &at.control_files]),
@@ -80,7 +78,7 @@ async fn look(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
         }
         storage.free_bytes()
     });
-    match looked.await {
+    match free_bytes.await {
         Ok(free) => host.storage.health.see_disk_pressure(free, host.storage.reserve_bytes),
         Err(error) => {
             tracing::warn!(%error, "cannot tell how much space the disk has");
@@ -89,16 +87,16 @@ async fn look(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
     }
 }
 
-/// Tells the durable replicas how it stands. Those in memory outlive the disk.
-async fn tell(host: &Host, low: Option<LowSpace>, shed: bool) {
+/// Reports the disk pressure to the durable replicas. In-memory replicas do not depend on the disk.
+async fn report_pressure(host: &Host, low: Option<LowSpace>, shed: bool) {
     let reserve = low.map(|low| low.reserve_bytes);
-    let deadline = now() + HAND_OVER;
+    let deadline = now() + TRANSFER_TIMEOUT;
     let groups = if host.durable() { host.registry.all() } else { Vec::new() };
     let replicas = groups.iter().map(|(_, group)| group.replica());
-    let tell_one = |replica| {
+    let report_to = |replica| {
         crate::raft::replica::Replica::see_disk_pressure(replica, reserve, shed, deadline)
     };
-    join_all(replicas.map(tell_one)).await;
+    join_all(replicas.map(report_to)).await;
     if let Some(replica) = host.controller_replica() {
         replica.see_disk_pressure(reserve, shed, deadline).await;
     }
@@ -123,7 +121,7 @@ async fn restart(host: &Arc<Host>, backoff: &mut Backoff) {
             Ok(()) => break,
             Err(why) => storage.health.still(why),
         }
-        look(host, false).await;
+        check_space(host, false).await;
     }
     host.stalled.store(0, Ordering::Relaxed);
     storage.health.healed();

@@ -1,5 +1,4 @@
-//! What a data directory holds, for `raftcache store list`: read from its small files, while the node
-//! runs or not. Changes nothing.
+//! Lists a data directory for `raftcache store list`. Only reads its small files, so the node may be running.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -28,16 +27,15 @@ pub struct ReplicaAside {
 /// A whole store that is kept and not read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct StoreAside {
-    /// Its directory.
     pub path: PathBuf,
     /// Bytes on the disk.
     pub bytes: u64,
 }
 
-/// What a data directory says of itself.
+/// The contents of a data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct StoreList {
-    /// Name of the store, hexadecimal.
+    /// The store id, hexadecimal.
     pub store: String,
     /// The node it belongs to.
     pub node: u64,
@@ -45,11 +43,11 @@ pub struct StoreList {
     pub cluster: String,
     /// How often the node was started.
     pub starts: u64,
-    /// It was stopped in order, and does not run.
+    /// The node shut down cleanly and is not running.
     pub clean: bool,
     /// Replicas of shards that ran here and may run again.
     pub replicas: Vec<String>,
-    /// Those that ran here and lost their logs.
+    /// Replicas that ran here and lost their logs.
     pub lost: Vec<String>,
     /// Replicas that are kept and not served, the oldest first.
     pub replicas_set_aside: Vec<ReplicaAside>,
@@ -58,10 +56,10 @@ pub struct StoreList {
 }
 
 impl StoreList {
-    /// Reads it from `dir`.
+    /// Reads the listing of `dir`.
     ///
     /// # Errors
-    /// It is no data directory, or one of its files cannot be read.
+    /// `dir` is not a data directory, or one of its files cannot be read.
     pub fn read(dir: &Path) -> anyhow::Result<Self> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let found = identity::look(disk.as_ref(), dir)?
@@ -95,10 +93,10 @@ impl StoreList {
         })
     }
 
-    /// Writes it for people.
+    /// Prints the listing as text.
     ///
     /// # Errors
-    /// `out` takes no more.
+    /// Writing to `out` fails.
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
         let cluster = if self.cluster.is_empty() { "none yet" } else { &self.cluster };
         let stopped =
@@ -121,7 +119,7 @@ impl StoreList {
     }
 }
 
-/// 0 if there is no such file: it may go while it is looked at.
+/// 0 if the file is missing: a running node may delete it at any time.
 fn file_bytes(path: &Path) -> u64 {
     std::fs::metadata(path).map_or(0, |metadata| metadata.len())
 }

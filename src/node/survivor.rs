@@ -1,4 +1,4 @@
-//! What a replica held that was set aside on this node: for `raftcache shard recover`.
+//! Loads a replica that was set aside on this node, for `raftcache shard recover`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,28 +18,27 @@ use crate::runtime::clock::Instant;
 use crate::service::Survivor;
 use crate::storage::replicas_started::SetAside;
 
-/// How soon it is looked again whether the replica was set aside.
+/// How often to check whether the replica has been set aside.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Host {
-    /// Reads what a replica of the shard held that was set aside, the last one if none is named. Waits for one that is
-    /// still to be set aside.
+    /// Loads a set-aside replica of the shard, by default the latest. Waits for one that is about to be set aside.
     pub(super) async fn survivor(
         &self,
         shard: ShardId,
         replica: Option<ReplicaId>,
         deadline: Instant,
     ) -> Result<Survivor, Error> {
-        let turn = Arc::clone(&self.recovering).try_lock_owned();
-        let turn = turn.map_err(|_| Error::exhausted("recoveries of shards", 1))?;
+        let permit = Arc::clone(&self.recovering).try_lock_owned();
+        let permit = permit.map_err(|_| Error::exhausted("recoveries of shards", 1))?;
         let group = GroupId::of_shard(shard);
-        let looks = async {
-            while self.is_left_soon(group).await? {
+        let wait = async {
+            while self.awaits_set_aside(group).await? {
                 sleep(POLL_INTERVAL).await;
             }
             Ok::<_, Error>(())
         };
-        timeout_at(deadline, looks).await.map_err(|_| Reason::DeadlineBeforePropose)??;
+        timeout_at(deadline, wait).await.map_err(|_| Reason::DeadlineBeforePropose)??;
         let is_meant = |aside: &&SetAside| {
             aside.key.group == group && replica.is_none_or(|replica| aside.key.replica == replica)
         };
@@ -51,9 +50,9 @@ impl Host {
                 self.node.0, shard.0
             ),
         })?;
-        let (machine, turn) = self.read_set_aside(aside.key, turn).await?;
+        let (machine, permit) = self.read_set_aside(aside.key, permit).await?;
         Ok(Survivor {
-            turn,
+            permit,
             replica: aside.key.replica,
             set_aside_unix_ms: aside.at_ms,
             log_time_ms: machine.log_time_at(self.clock.wall_ms(), aside.at_ms),
@@ -61,8 +60,8 @@ impl Host {
         })
     }
 
-    /// A replica of the group is here that the table does not place any more.
-    async fn is_left_soon(&self, group: GroupId) -> Result<bool, Error> {
+    /// Whether a local replica of the group is no longer in the routing table, and so about to be set aside.
+    async fn awaits_set_aside(&self, group: GroupId) -> Result<bool, Error> {
         let Some(table) = self.table.get().map(|table| Arc::clone(&table.borrow())) else {
             return Ok(false);
         };
@@ -76,18 +75,19 @@ impl Host {
         Ok(!abandoned(&table, self.node, store_id, &present).is_empty())
     }
 
-    /// Gives `turn` back, which is held for as long as anything is read.
+    /// Holds `permit` for the whole read, and returns it.
     async fn read_set_aside(
         &self,
         key: LogKey,
-        turn: OwnedMutexGuard<()>,
+        permit: OwnedMutexGuard<()>,
     ) -> Result<(Machine, OwnedMutexGuard<()>), Error> {
         let wal = self.storage.shard_wal.as_ref().map(|slot| slot.get()).transpose();
         let wal = wal.map_err(|error| disk_failed(&error))?;
-        // All groups of a cluster have the same: what came from another one is at the same positions.
+        // All groups of a cluster share one hash seed, so migrated keys keep their positions.
         let seed = |table: Arc<RoutingTable>| table.shards.values().next().map(|of| of.hash_seed);
         let hash_seed = self.table.get().and_then(|table| seed(Arc::clone(&table.borrow())));
-        // Where it had no snapshot yet. Nothing is evicted that it perhaps had not.
+        // Used if the replica had no snapshot yet. No limit, so that replay evicts nothing that the replica may have
+        // kept.
         let config = MachineConfig {
             bytes_max: u64::MAX,
             hash_seed: hash_seed.unwrap_or(0),
@@ -99,7 +99,7 @@ impl Host {
         let read = move || {
             let machine =
                 left_by(key, &files, wal.as_deref(), Machine::new(config).with_guessed_slots());
-            machine.map(|machine| (machine, turn))
+            machine.map(|machine| (machine, permit))
         };
         self.shard_files.offload(read).await.map_err(|error| disk_failed(&error))
     }

@@ -20,8 +20,8 @@ use crate::runtime::clock::Instant;
 ///
 /// The defaults refuse or answer nothing, so that a fake implements only the calls that its test makes.
 pub trait Admin: Execute {
-    /// Ends alarms, by whichever node leads the controller; answers those that are still active.
-    /// Which are active is in `table`.
+    /// Acknowledges alarms at the controller's leader; returns those that are still active. `table` lists the active
+    /// alarms.
     fn acknowledge(
         &self,
         which: AckAlarms,
@@ -31,7 +31,7 @@ pub trait Admin: Execute {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
-    /// Does what an operator wants, by whichever node leads the controller; answers the table that says so.
+    /// Submits an operator's order to the controller's leader; returns the resulting routing table.
     fn order(
         &self,
         order: Order,
@@ -41,7 +41,7 @@ pub trait Admin: Execute {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
-    /// Begins the controller anew on this node, because the disks of those nodes are gone.
+    /// Forces a new controller on this node, because the disks of the nodes in `gone` are lost.
     fn recover(
         &self,
         gone: BTreeSet<NodeId>,
@@ -52,8 +52,8 @@ pub trait Admin: Execute {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
-    /// Writes into a shard what a replica on this node held that was set aside: keys that are not there. A shard that
-    /// waits for an operator begins again empty before.
+    /// Restores a shard's absent keys from a replica that was set aside on this node. A shard that waits for an
+    /// operator first restarts empty.
     fn recover_shard(
         &self,
         recover: RecoverShard,
@@ -63,7 +63,7 @@ pub trait Admin: Execute {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
-    /// All that a shard holds which this node leads, and everything that was acknowledged before.
+    /// Streams a snapshot of a shard that this node leads. It includes every write acknowledged before the call.
     fn back_up(
         &self,
         shard: ShardId,
@@ -73,8 +73,8 @@ pub trait Admin: Execute {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
-    /// Makes every version that is given from now on higher than that one, and than all that keys of a cluster may have
-    /// had which gave that one; answers the one above which they are.
+    /// Makes all future versions higher than `above`, and than any version that its cluster may have issued. Returns
+    /// the new lower bound.
     fn raise_versions(
         &self,
         above: Version,
@@ -94,7 +94,7 @@ pub trait Admin: Execute {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
-    /// What the shards hold, by all nodes that answer within a second.
+    /// The shards' usage, from all nodes that reply within a second.
     fn usage(&self) -> impl Future<Output = ShardUsage> + Send {
         std::future::ready(ShardUsage::default())
     }
@@ -115,7 +115,7 @@ pub trait Admin: Execute {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
-    /// Orders the removal of a shard, unless the other shards have no room for its keys.
+    /// Orders the removal of a shard, unless the other shards lack the capacity for its keys.
     fn remove_shard(
         &self,
         shard: ShardId,
@@ -125,7 +125,7 @@ pub trait Admin: Execute {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
-    /// Reads all memory of the replicas here and compares it with what was written; answers each.
+    /// Verifies the memory of the local replicas; returns one result for each.
     fn verify(&self) -> impl Future<Output = Vec<Verified>> + Send {
         std::future::ready(Vec::new())
     }

@@ -1,8 +1,8 @@
-//! How many requests a node works on at once (INV-8), and the way to none of them (graceful stop).
+//! Admission control: bounds the requests in flight (INV-8), and drains them for a graceful stop.
 //!
-//! Beside number and bytes there is time: when a node has more to do than its processors can, the
-//! requests wait for a turn before anything here sees them. Front ends say when a request came in; what
-//! passed until it is admitted is a queue like any other (`core::queue_delay`).
+//! The limits are count, bytes and delay. On an overloaded node, requests wait for a processor before admission sees
+//! them. Front ends therefore pass the arrival time, and the wait until admission is treated as queue delay
+//! (`time::queue_delay`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -22,7 +22,7 @@ use crate::raft::delay::{self, DelayWatch};
 use crate::runtime::clock::Instant;
 
 section! {
-    /// What a node takes on at once: section `admission`.
+    /// Limits of the requests in flight: section `admission`.
     #[derive(Copy)]
     pub struct AdmissionLimits {
         /// Requests being worked on, those forwarded by peers included.
@@ -30,7 +30,7 @@ section! {
         /// Their keys and values, not counting the request that crosses the line.
         #[serde(with = "size")]
         requests_size_max: usize = 256 << 20, 1..=1 << 40;
-        /// Wait for a turn on a processor that is nobody's concern; see `core::queue_delay`.
+        /// Acceptable wait for a processor; see `time::queue_delay`.
         #[serde(with = "time")]
         delay_target: Duration = time::ms(20), time::ms(1)..=time::secs(60);
     }
@@ -40,14 +40,14 @@ section! {
 #[derive(Debug)]
 pub struct Admission {
     limits: AdmissionLimits,
-    /// Invariant: the sum of the weights of the living permits (and of refusals in the making).
+    /// Invariant: the sum of the weights of the live permits (and of requests being refused).
     in_flight: AtomicUsize,
-    /// Invariant: the same of their bytes.
+    /// Invariant: the sum of their bytes.
     bytes: Arc<AtomicUsize>,
     /// parking_lot: held for a few instructions, never across an await.
     delay: Mutex<DelayWatch>,
     stopping: AtomicBool,
-    /// The limit of the process's memory while it takes more, else 0.
+    /// The process's memory limit while it is exceeded, else 0.
     memory_max: AtomicU64,
     idle: Notify,
     refused: IntCounter,
@@ -57,7 +57,7 @@ pub struct Admission {
     refused_memory: IntCounter,
 }
 
-/// Leave to work on some requests; given back when dropped.
+/// Counts admitted requests as in flight until dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct Permit<'a> {
@@ -67,7 +67,7 @@ pub struct Permit<'a> {
 }
 
 impl Admission {
-    /// Nothing in flight. Requests are refused for their delay once all waited too long for `interval`.
+    /// Requests are refused for their delay once all have waited too long for `interval`.
     pub fn new(limits: AdmissionLimits, interval: Duration, metrics: &Metrics) -> Self {
         assert!(limits.requests_max > 0, "a node that admits nothing serves nobody");
         let refused = |limit| metrics.refused.with_label_values(&[limit]);
@@ -90,7 +90,7 @@ impl Admission {
         }
     }
 
-    /// Leave to work on a client's request that came in at `arrived`; otherwise as `admit`.
+    /// Like `admit`, and also checks the delay since `arrived`.
     pub fn admit_arrived(
         &self,
         weight: usize,
@@ -106,8 +106,7 @@ impl Admission {
         Ok(permit)
     }
 
-    /// Leave to work on `weight` requests of so many bytes, or `ResourceExhausted` or `Stopping` at
-    /// once.
+    /// Admits `weight` requests of `bytes` in total, or fails at once with `ResourceExhausted` or `Stopping`.
     pub fn admit(&self, weight: usize, bytes: usize) -> Result<Permit<'_>, Error> {
         // Count first, look at the flag after: `stop` sets the flag first and counts after, so
         // one of the two sees the other and `drain` misses nobody.
@@ -129,15 +128,15 @@ impl Admission {
         Ok(permit)
     }
 
-    /// The process takes more than so many bytes, its limit, or not any more.
-    pub fn memory_full(&self, limit: Option<u64>) {
+    /// Pass the memory limit while the process exceeds it, else `None`.
+    pub fn set_memory_exceeded(&self, limit: Option<u64>) {
         self.memory_max.store(limit.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Leave to take more memory for good.
+    /// Admits a write that may increase memory use.
     ///
     /// # Errors
-    /// `ResourceExhausted` while the process takes more than it may.
+    /// `ResourceExhausted` while the process exceeds its memory limit.
     pub fn admit_growth(&self) -> Result<(), Error> {
         match self.memory_max.load(Ordering::Relaxed) {
             0 => Ok(()),
@@ -158,7 +157,6 @@ impl Admission {
         self.stopping.load(Ordering::SeqCst)
     }
 
-    /// Requests being worked on.
     pub fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::SeqCst)
     }
@@ -257,12 +255,12 @@ mod tests {
         let metrics = Metrics::new();
         let admission = Admission::new(limits(3), INTERVAL, &metrics);
         admission.admit_growth().unwrap();
-        admission.memory_full(Some(7));
+        admission.set_memory_exceeded(Some(7));
         let error = admission.admit_growth().unwrap_err();
         assert_eq!(error.reason, Reason::ResourceExhausted { what: WHAT_MEMORY, limit: 7 });
         assert_eq!(error.outcome(), raftcache_core::types::Outcome::Rejected);
         let _reads = admission.admit(1, 0).expect("what is read is served");
-        admission.memory_full(None);
+        admission.set_memory_exceeded(None);
         admission.admit_growth().unwrap();
         assert_eq!(metrics.refused.with_label_values(&["memory"]).get(), 1);
     }

@@ -1,4 +1,4 @@
-//! The one request that all front ends build, and what they get back.
+//! The request type that all front ends build, its response, and the node's status.
 
 use std::future::Future;
 
@@ -16,33 +16,28 @@ use crate::runtime::clock::Instant;
 /// One operation of a client.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// What to do.
     pub operation: Operation,
-    /// Identity under which it may be retried; without one the node makes its own for its internal
-    /// retries.
+    /// The id under which the caller may retry. Without one, the node uses its own for internal retries.
     pub request_id: Option<CallerRequestId>,
-    /// When it came in, as far back as the front end can tell: what passed since is waiting.
+    /// The earliest arrival time that the front end knows; the time since counts as queue delay.
     pub arrived: Instant,
     /// When the caller stops waiting.
     pub deadline: Instant,
-    /// Under which id logs follow it on every node it passes; 0 if nobody follows it.
+    /// The trace id that logs carry on every node; 0 if the request is not traced.
     pub trace: u128,
-    /// What its answer takes room of.
+    /// The budget that the response is charged to.
     pub room: ReplyBudget,
 }
 
-/// What a client may ask for: an operation of one shard, or what the service makes several of.
+/// A client's operation: on one shard, or split by the service into several.
 #[derive(Clone, Debug)]
 pub enum Operation {
-    /// About one key, or what is in one slot.
+    /// On one key or one slot.
     Shard(ShardOp),
-    /// Several of them.
     Multi(Multi),
-    /// Some of all keys.
     Scan(ScanRequest),
-    /// How many keys are alive, each shard at its own moment.
+    /// Counts the live keys, each shard at its own moment.
     Size {
-        /// How fresh.
         consistency: Consistency,
     },
     /// Remove every key, each shard at its own moment.
@@ -51,34 +46,31 @@ pub enum Operation {
 
 /// Several operations as one request.
 ///
-/// Not atomic: they are split by shard and the shards work at the same time. What belongs to one
-/// shard is done in order, at one moment if there is a write among it and it does not touch more of large
-/// values than one entry may (`TRANSACTION_WORK_BYTES_MAX`). Each operation has its own result.
+/// Not atomic: the operations are split by shard, and the shards run concurrently. A shard's operations run in order.
+/// They are one log entry if they include a write and stay within `TRANSACTION_WORK_BYTES_MAX`. Each operation has
+/// its own result.
 ///
-/// Atomic: all keys must belong to one shard (`Reason::CrossShard` otherwise); see
-/// `types::Transaction`.
+/// Atomic: all keys must belong to one shard (`Reason::CrossShard` otherwise); see `types::Transaction`.
 #[derive(Clone, Debug, Default)]
 pub struct Multi {
-    /// The operations.
     pub steps: Vec<TransactionStep>,
-    /// One transaction or nothing.
+    /// Run all steps as one transaction.
     pub atomic: bool,
-    /// Keys that must be as they were; only with `atomic`.
+    /// Keys that must be unchanged; only with `atomic`.
     pub watches: Vec<Watch>,
-    /// How fresh reads are of shards that nothing is written to; the others are linearizable.
+    /// Consistency of reads on shards that the request does not write to; the other reads are linearizable.
     pub consistency: Consistency,
 }
 
-/// A stretch of a walk over all keys. See docs/adr/0008.
+/// One page of a scan over all keys. See docs/adr/0008-scan.md.
 #[derive(Clone, Debug)]
 pub struct ScanRequest {
-    /// 0 to begin, then what the last answer said.
+    /// 0 to start, then the cursor of the previous response.
     pub cursor: u64,
     /// Keys to look at in a shard, 1..=`limits.scan_keys_max`: a hint of how many to answer.
     pub count: u32,
     /// Glob pattern that keys must match.
     pub pattern: Option<Bytes>,
-    /// How fresh.
     pub consistency: Consistency,
 }
 
@@ -95,12 +87,11 @@ impl From<Command> for Operation {
 }
 
 impl Operation {
-    /// A read.
     pub fn read(query: Query, consistency: Consistency) -> Self {
         Operation::Shard(ShardOp::Read { query, consistency })
     }
 
-    /// Which one it is, for metrics and spans.
+    /// The label for metrics and spans.
     pub fn kind(&self) -> OperationKind {
         match self {
             Operation::Shard(operation) => operation.kind(),
@@ -112,7 +103,7 @@ impl Operation {
         }
     }
 
-    /// How many operations it counts for at the limits of the node.
+    /// How many operations this counts as in admission.
     pub fn weight(&self) -> usize {
         match self {
             Operation::Multi(multi) => multi.steps.len().max(1),
@@ -120,7 +111,7 @@ impl Operation {
         }
     }
 
-    /// Whether the node may hold more for it afterwards.
+    /// Whether the operation may increase memory use.
     pub fn may_add(&self) -> bool {
         match self {
             Operation::Shard(ShardOp::Write(write)) => write.command.may_add(),
@@ -146,17 +137,16 @@ impl Operation {
     }
 }
 
-/// What a client gets.
+/// The result of an [`Operation`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response {
-    /// Of an operation of one shard, of a flush (`Reply::Done`), and of an atomic request whose watched
-    /// keys have changed (`Reply::Aborted`).
+    /// The result of a single-shard operation, a flush (`Reply::Done`), or an atomic request whose watched keys
+    /// changed (`Reply::Aborted`).
     Shard(ShardAnswer),
-    /// Of several: one for each, in order.
+    /// One result for each step, in order.
     Multi(Vec<Result<ShardAnswer, Error>>),
-    /// Of a scan.
     Scanned {
-        /// What to go on with; 0 at the end.
+        /// The next cursor; 0 at the end.
         cursor: u64,
         /// Keys found. A key may be found again when slots have moved between two calls.
         keys: Vec<Bytes>,
@@ -172,7 +162,7 @@ impl From<Reply> for Response {
 }
 
 impl Response {
-    /// Bytes of values and keys in it, those of several together.
+    /// Total bytes of keys and values.
     pub fn payload_bytes(&self) -> usize {
         match self {
             Response::Shard(answer) => answer.payload_bytes(),
@@ -182,10 +172,10 @@ impl Response {
         }
     }
 
-    /// The answer of one shard.
+    /// Unwraps a single-shard answer.
     ///
     /// # Errors
-    /// `Internal` if another operation was answered.
+    /// `Internal` for any other kind of response.
     pub fn into_shard(self) -> Result<ShardAnswer, Error> {
         match self {
             Response::Shard(answer) => Ok(answer),
@@ -202,10 +192,9 @@ pub trait Execute: Send + Sync + 'static {
     /// Runs one operation to its end or its deadline.
     fn execute(&self, request: Request) -> impl Future<Output = Result<Response, Error>> + Send;
 
-    /// What this node knows of itself and the cluster.
     fn status(&self) -> NodeStatus;
 
-    /// True if the node serves requests for every shard; what `status` says, for less.
+    /// True if the node serves every shard. Cheaper than `status`.
     fn is_ready(&self) -> bool {
         self.status().ready
     }
@@ -219,7 +208,7 @@ pub trait Execute: Send + Sync + 'static {
         None
     }
 
-    /// False if no majority of the shard's replicas was heard of for too long.
+    /// False if the shard has been without a quorum for too long.
     fn has_quorum(&self, shard: ShardId) -> bool {
         let _ = shard;
         true
@@ -232,21 +221,19 @@ pub trait Execute: Send + Sync + 'static {
     }
 }
 
-/// What a node knows; the JSON of `/status` and `raftcache status --json`.
+/// A node's status; the JSON of `/status` and `raftcache status --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// This node.
     pub node: NodeId,
     /// Version of the software.
     pub version: String,
     /// Serves requests for every shard, by its own leader or by forwarding to one that has a quorum.
     pub ready: bool,
-    /// Whether it was told to stop.
     #[serde(default)]
     pub stops: Stops,
-    /// Why it is not ready, empty if it is.
+    /// Why the node is not ready; empty if it is.
     pub not_ready_because: Vec<String>,
-    /// What an operator should see to although the node serves.
+    /// Problems that need an operator, although the node serves.
     #[serde(default)]
     pub warnings: Vec<String>,
     /// The text of the alarm `move_stalled`, while it is active. Each node raises and ends it by itself.
@@ -261,58 +248,54 @@ pub struct NodeStatus {
     /// See `peers`.
     #[serde(default)]
     pub peers_connected: usize,
-    /// Bytes a second at which it sends replicas to other nodes.
+    /// Rate limit of snapshot transfers, bytes per second.
     #[serde(default)]
     pub snapshot_rate_max: u64,
     /// Replicas running here.
     pub replicas: Vec<ReplicaStatus>,
 }
 
-/// Whether a node was told to stop.
+/// How far a node's graceful shutdown has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stops {
-    /// It was not.
+    /// Not shutting down.
     #[default]
     No,
-    /// It was, and serves on until shards have a majority without it.
+    /// Still serving, until the shards have a majority without this node.
     Waits,
-    /// It hands over and ends.
+    /// Transferring leaderships and exiting.
     Goes,
 }
 
 /// One replica of this node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ReplicaStatus {
-    /// Its group. In JSON the shard that it serves, null for the controller.
+    /// In JSON the shard that the group serves, null for the controller.
     #[serde(rename = "shard", with = "shard_of_group")]
     pub group: GroupId,
-    /// Its id.
     pub replica: ReplicaId,
     /// "leader", "follower", "candidate", "learner" or "stopped". One without a quorum is no leader.
     pub role: String,
     /// Node that leads the group, if known. None without a quorum.
     pub leader: Option<NodeId>,
-    /// A majority of the group was heard of lately.
+    /// The replica was recently in contact with a quorum.
     #[serde(default)]
     pub has_quorum: bool,
-    /// Milliseconds since then; none if it never was.
+    /// Time since the last contact with a quorum; `None` if there was none.
     #[serde(default)]
     pub quorum_age_ms: Option<u64>,
-    /// Raft term.
     pub term: u64,
-    /// Last log index.
     pub last_index: u64,
     /// Committed index, if known.
     pub committed_index: u64,
-    /// Applied index.
     pub applied_index: u64,
     /// Cache entries held.
     pub keys: u64,
-    /// Of them, entries that end.
+    /// Cache entries with an expiry.
     #[serde(default)]
     pub keys_with_ttl: u64,
-    /// Their time to live on the average, milliseconds.
+    /// Average time to live of those entries.
     #[serde(default)]
     pub ttl_average_ms: u64,
     /// Logical bytes held.
@@ -333,23 +316,22 @@ pub struct ReplicaStatus {
     pub snapshot_index: u64,
 }
 
-/// A replica of which all memory was read.
+/// The result of verifying one replica's memory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Verified {
-    /// Its group, as in `ReplicaStatus`.
+    /// Serialised as in `ReplicaStatus`.
     #[serde(rename = "shard", with = "shard_of_group")]
     pub group: GroupId,
-    /// Its id.
     pub replica: ReplicaId,
     /// Cache entries.
     pub keys: u64,
     /// Their logical bytes.
     pub bytes: u64,
-    /// They are as they were written.
+    /// No entry is corrupt.
     pub intact: bool,
 }
 
-/// A group as people know it.
+/// Serialises a group as its shard id.
 mod shard_of_group {
     use raftcache_core::types::{GroupId, ShardId};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

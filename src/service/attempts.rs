@@ -1,5 +1,4 @@
-//! What one operation has gone through so far, and what follows from it. Pure: the retry rules of
-//! INV-5 and INV-6 stand here and nowhere else.
+//! The retry state of one operation. Pure: the retry rules of INV-5 and INV-6 are here and nowhere else.
 
 use std::time::Duration;
 
@@ -10,32 +9,32 @@ use crate::runtime::backoff::Backoff;
 /// Hints followed in a row without a pause: two nodes that point at each other must not make a
 /// busy loop.
 const HINTS_IN_A_ROW_MAX: u32 = 2;
-/// Answers in a row that the disk failed, after which it is told: by then every replica was asked.
+/// Consecutive disk failures after which the error is returned: by then every replica was tried.
 const DISKS_IN_A_ROW_MAX: u32 = 6;
-/// Answers in a row that a replica has no quorum, after which it is told. With the pauses between them
-/// half a second: one that is cut off alone, or was late to hear of an election, is not the last word.
+/// Consecutive `NoQuorum` errors after which the error is returned. With the pauses this is half a second, so one
+/// replica that is partitioned, or late to learn of an election, does not decide.
 const NO_QUORUMS_IN_A_ROW_MAX: u32 = 9;
-/// When to try again then: the nodes look at their disks about once a second.
+/// Retry hint after disk failures: nodes poll their disks about once a second.
 const DISK_RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Pauses in which nothing is heard of a change. Nothing of them is drawn: who waits for one leader is
-/// woken by the same change in any case.
+/// Pauses while no change is observed. No jitter: all callers that wait for one leader are woken by the same change
+/// anyway.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(128));
 
-/// Longest pause while a slot goes from one shard to another: the last steps of that are no news of the routing table.
+/// Longest pause while a slot migrates: the last steps of a migration do not change the routing table.
 const MOVED_PAUSE_MAX: Duration = Duration::from_millis(8);
 
 /// What to do after an attempt that failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Next {
-    /// This is the answer.
-    Answer(Error),
+pub(super) enum RetryDecision {
+    /// Return this error.
+    Fail(Error),
     /// Try at this node now.
     Follow(NodeId),
     /// Wait for a change, at most for the pause, then try again.
     Pause,
 }
 
-/// What one operation has gone through so far.
+/// The failed attempts of one operation.
 #[derive(Debug)]
 pub(super) struct Attempts {
     write: bool,
@@ -51,12 +50,10 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    /// Of a write.
     pub(super) fn of_write(has_request_id: bool) -> Self {
         Attempts { write: true, ..Self::new(has_request_id) }
     }
 
-    /// Of a read.
     pub(super) fn of_read() -> Self {
         Self::new(true)
     }
@@ -84,8 +81,8 @@ impl Attempts {
         self.unknown.is_some()
     }
 
-    /// An attempt failed.
-    pub(super) fn failed(&mut self, error: Error) -> Next {
+    /// Records a failed attempt and decides the next step.
+    pub(super) fn failed(&mut self, error: Error) -> RetryDecision {
         if self.write && self.unknown.is_none() && error.outcome() == Outcome::Unknown {
             self.unknown = Some(error.clone());
         }
@@ -95,7 +92,7 @@ impl Attempts {
         };
         self.no_quorums_in_a_row = match error.reason {
             Reason::NoQuorum { .. } => self.no_quorums_in_a_row + 1,
-            // A node that cannot be reached says nothing against it.
+            // An unreachable node does not reset the count.
             Reason::NoLeader { .. } => self.no_quorums_in_a_row,
             _ => 0,
         };
@@ -104,7 +101,7 @@ impl Attempts {
                 if self.hints_in_a_row < HINTS_IN_A_ROW_MAX =>
             {
                 self.hints_in_a_row += 1;
-                Next::Follow(*leader)
+                RetryDecision::Follow(*leader)
             }
             Reason::NotLeader { .. }
             | Reason::NotOwner { .. }
@@ -114,45 +111,44 @@ impl Attempts {
             | Reason::Stopping
             | Reason::ReadFailed { .. }
             // The serving node saw the deadline, by its own clock; ours decides.
-            | Reason::DeadlineBeforePropose => Next::Pause,
-            Reason::Lost { .. } | Reason::DeadlineAfterPropose if self.repeatable => Next::Pause,
+            | Reason::DeadlineBeforePropose => RetryDecision::Pause,
+            Reason::Lost { .. } | Reason::DeadlineAfterPropose if self.repeatable => RetryDecision::Pause,
             // Another replica may do it, and another leader will be elected, unless all fail alike.
-            Reason::StorageFailed { .. } if self.disks_in_a_row < DISKS_IN_A_ROW_MAX => Next::Pause,
+            Reason::StorageFailed { .. } if self.disks_in_a_row < DISKS_IN_A_ROW_MAX => RetryDecision::Pause,
             Reason::StorageFailed { .. } => {
-                Next::Answer(self.sealed(error.clone().retry_after(DISK_RETRY_AFTER)))
+                RetryDecision::Fail(self.final_error(error.clone().retry_after(DISK_RETRY_AFTER)))
             }
-            // Nobody should wait for a majority that is gone, unless an earlier attempt must still be
-            // settled.
-            Reason::NoQuorum { .. } if self.unknown.is_some() => Next::Pause,
+            // Do not wait for a lost majority, unless an earlier attempt's outcome is still unknown.
+            Reason::NoQuorum { .. } if self.unknown.is_some() => RetryDecision::Pause,
             Reason::NoQuorum { .. } if self.no_quorums_in_a_row < NO_QUORUMS_IN_A_ROW_MAX => {
-                Next::Pause
+                RetryDecision::Pause
             }
-            // A limit is told at once (INV-8), unless an earlier attempt must still be settled.
-            Reason::ResourceExhausted { .. } if self.unknown.is_some() => Next::Pause,
+            // A limit's refusal is returned at once (INV-8), unless an earlier attempt's outcome is still unknown.
+            Reason::ResourceExhausted { .. } if self.unknown.is_some() => RetryDecision::Pause,
             // Not retrying is always safe.
-            _ => Next::Answer(self.sealed(error.clone())),
+            _ => RetryDecision::Fail(self.final_error(error.clone())),
         };
         self.last = Some(error);
         next
     }
 
-    /// Another attempt at the same shard makes no sense.
-    pub(super) fn given_up(&mut self, error: Error) -> Next {
-        Next::Answer(self.sealed(error))
+    /// Ends the attempts: a retry at the same shard cannot succeed.
+    pub(super) fn give_up(&mut self, error: Error) -> RetryDecision {
+        RetryDecision::Fail(self.final_error(error))
     }
 
-    /// The replica here has no quorum, and no other one can be asked: this is told at once, unless an
-    /// earlier attempt must still be settled.
-    pub(super) fn cut_off(&mut self, error: Error) -> Next {
+    /// The local replica has no quorum and no other is reachable. Fails at once, unless an earlier attempt's outcome
+    /// is still unknown.
+    pub(super) fn on_isolated(&mut self, error: Error) -> RetryDecision {
         let next = match self.unknown {
-            Some(_) => Next::Pause,
-            None => Next::Answer(error.clone()),
+            Some(_) => RetryDecision::Pause,
+            None => RetryDecision::Fail(error.clone()),
         };
         self.last = Some(error);
         next
     }
 
-    /// Length of the next pause. After a limit was met, as long as it asked for; short while the slot is on its way.
+    /// Length of the next pause: at least a limit's retry hint, and short while the slot migrates.
     pub(super) fn pause(&mut self) -> Duration {
         self.hints_in_a_row = 0;
         if let Some(Error { reason: Reason::NotOwner { .. }, .. }) = &self.last {
@@ -170,7 +166,7 @@ impl Attempts {
         self.backoff.taken()
     }
 
-    /// The deadline passed; `shard` is `None` before the cluster formed.
+    /// The error for a passed deadline; `shard` is `None` before the cluster formed.
     pub(super) fn expired(&self, shard: Option<ShardId>) -> Error {
         if self.unknown.is_some() {
             return Reason::DeadlineAfterPropose.into();
@@ -198,7 +194,7 @@ impl Attempts {
 
     /// Never turns `Unknown` into `Rejected` (INV-5): once an attempt may have been proposed, a
     /// later refusal says nothing about that attempt.
-    fn sealed(&self, error: Error) -> Error {
+    fn final_error(&self, error: Error) -> Error {
         match &self.unknown {
             Some(first) if error.outcome() == Outcome::Rejected => {
                 Reason::Lost { detail: format!("{first}; then {error}") }.into()
@@ -242,7 +238,7 @@ mod tests {
             for pick in picks {
                 let error = Error::from(reasons()[pick].clone());
                 unknown |= write && error.outcome() == Outcome::Unknown;
-                if let Next::Answer(error) = attempts.failed(error) {
+                if let RetryDecision::Fail(error) = attempts.failed(error) {
                     answer = Some(error);
                     break;
                 }
@@ -258,15 +254,17 @@ mod tests {
         let failed = || Error::from(Reason::StorageFailed { detail: "full".to_owned() });
         let mut attempts = Attempts::of_write(true);
         for _ in 1..DISKS_IN_A_ROW_MAX {
-            assert_eq!(attempts.failed(failed()), Next::Pause);
+            assert_eq!(attempts.failed(failed()), RetryDecision::Pause);
         }
         // Somebody who runs knows no leader yet: an election may be under way.
         let election = Reason::NotLeader { group: GroupId::of_shard(ShardId(1)), leader: None };
-        assert_eq!(attempts.failed(election.into()), Next::Pause);
+        assert_eq!(attempts.failed(election.into()), RetryDecision::Pause);
         for _ in 1..DISKS_IN_A_ROW_MAX {
-            assert_eq!(attempts.failed(failed()), Next::Pause);
+            assert_eq!(attempts.failed(failed()), RetryDecision::Pause);
         }
-        let Next::Answer(error) = attempts.failed(failed()) else { panic!("it goes on for ever") };
+        let RetryDecision::Fail(error) = attempts.failed(failed()) else {
+            panic!("it goes on for ever")
+        };
         assert_eq!(error.reason.name(), "storage_failed");
         assert_eq!(error.retry_after, Some(DISK_RETRY_AFTER));
         assert_eq!(error.outcome(), Outcome::Rejected);
@@ -279,30 +277,30 @@ mod tests {
         let mut attempts = Attempts::of_write(true);
         let mut waited_ms = 0;
         for _ in 1..NO_QUORUMS_IN_A_ROW_MAX {
-            assert_eq!(attempts.failed(none()), Next::Pause);
+            assert_eq!(attempts.failed(none()), RetryDecision::Pause);
             waited_ms += attempts.pause().as_millis();
             assert_eq!(
                 attempts.failed(Reason::NoLeader { group }.into()),
-                Next::Pause,
+                RetryDecision::Pause,
                 "it is down"
             );
         }
         assert!((300..=600).contains(&waited_ms), "{waited_ms} ms");
         // An election is under way at one of them: that is waited for.
         let election = Reason::NotLeader { group, leader: None };
-        assert_eq!(attempts.failed(election.into()), Next::Pause);
+        assert_eq!(attempts.failed(election.into()), RetryDecision::Pause);
         for _ in 1..NO_QUORUMS_IN_A_ROW_MAX {
-            assert_eq!(attempts.failed(none()), Next::Pause);
+            assert_eq!(attempts.failed(none()), RetryDecision::Pause);
         }
-        assert_eq!(attempts.failed(none()), Next::Answer(none()));
+        assert_eq!(attempts.failed(none()), RetryDecision::Fail(none()));
         // Nobody else can be asked: at once.
-        assert_eq!(Attempts::of_write(true).cut_off(none()), Next::Answer(none()));
+        assert_eq!(Attempts::of_write(true).on_isolated(none()), RetryDecision::Fail(none()));
         // What may have been proposed is settled later, or `Unknown` at the deadline (INV-5).
         let mut attempts = Attempts::of_write(true);
         attempts.failed(Reason::Lost { detail: "d".to_owned() }.into());
-        assert_eq!(attempts.cut_off(none()), Next::Pause);
+        assert_eq!(attempts.on_isolated(none()), RetryDecision::Pause);
         for _ in 0..20 {
-            assert_eq!(attempts.failed(none()), Next::Pause);
+            assert_eq!(attempts.failed(none()), RetryDecision::Pause);
         }
         assert_eq!(attempts.expired(Some(ShardId(1))).outcome(), Outcome::Unknown);
     }
@@ -314,19 +312,23 @@ mod tests {
             Error::from(reason).retry_after(ms(100))
         };
         let mut attempts = Attempts::of_write(true);
-        assert_eq!(attempts.failed(full()), Next::Answer(full()), "never tried again by the node");
-        assert_eq!(Attempts::of_read().failed(full()), Next::Answer(full()));
+        assert_eq!(
+            attempts.failed(full()),
+            RetryDecision::Fail(full()),
+            "never tried again by the node"
+        );
+        assert_eq!(Attempts::of_read().failed(full()), RetryDecision::Fail(full()));
 
         // An earlier attempt may have been applied: only a later one can tell.
         let mut attempts = Attempts::of_write(true);
         let lost = Error::from(Reason::Lost { detail: "d".to_owned() });
-        assert_eq!(attempts.failed(lost.clone()), Next::Pause);
+        assert_eq!(attempts.failed(lost.clone()), RetryDecision::Pause);
         assert_eq!(attempts.pause(), ms(2));
         for _ in 0..3 {
-            assert_eq!(attempts.failed(full()), Next::Pause);
+            assert_eq!(attempts.failed(full()), RetryDecision::Pause);
             assert_eq!(attempts.pause(), ms(100), "no tight loop");
         }
-        assert_eq!(attempts.failed(lost), Next::Pause);
+        assert_eq!(attempts.failed(lost), RetryDecision::Pause);
         assert_eq!(attempts.pause(), ms(32), "the back-off goes on as it was");
     }
 
@@ -339,11 +341,15 @@ mod tests {
                 leader: Some(NodeId(n)),
             })
         };
-        assert_eq!(attempts.failed(hint(1)), Next::Follow(NodeId(1)));
-        assert_eq!(attempts.failed(hint(2)), Next::Follow(NodeId(2)));
-        assert_eq!(attempts.failed(hint(1)), Next::Pause);
+        assert_eq!(attempts.failed(hint(1)), RetryDecision::Follow(NodeId(1)));
+        assert_eq!(attempts.failed(hint(2)), RetryDecision::Follow(NodeId(2)));
+        assert_eq!(attempts.failed(hint(1)), RetryDecision::Pause);
         let pauses: Vec<Duration> = (0..9).map(|_| attempts.pause()).collect();
         assert_eq!(pauses, [2, 4, 8, 16, 32, 64, 128, 128, 128].map(ms));
-        assert_eq!(attempts.failed(hint(1)), Next::Follow(NodeId(1)), "after a pause again");
+        assert_eq!(
+            attempts.failed(hint(1)),
+            RetryDecision::Follow(NodeId(1)),
+            "after a pause again"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Backups of shards, and what must be before one is written back (docs/adr/0015-backups.md).
+//! Shard backups, and raising versions before a restore (docs/adr/0015-backups.md).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::runtime::clock::Instant;
 impl<G: LocalGroup> Inner<G> {
     /// See `Admin::back_up`.
     pub(super) async fn back_up(&self, shard: ShardId, deadline: Instant) -> Result<Chunks, Error> {
-        let turn = Arc::clone(&self.backing_up).try_lock_owned();
-        let turn = turn.map_err(|_| Error::exhausted("backups", 1))?;
+        let permit = Arc::clone(&self.backing_up).try_lock_owned();
+        let permit = permit.map_err(|_| Error::exhausted("backups", 1))?;
         let router = &self.shards.router;
         let (table, group) = (router.table(), GroupId::of_shard(shard));
         if !table.shards.contains_key(&shard) {
@@ -31,8 +31,8 @@ impl<G: LocalGroup> Inner<G> {
             return Err(Reason::NotLeader { group, leader: router.leader(group) }.into());
         };
         let chunks = local.snapshot(deadline).await?;
-        // Held until the last chunk is read, or nobody waits for it any more.
-        Ok(chunks.inspect(move |_| _ = &turn).boxed())
+        // Held until the stream is dropped.
+        Ok(chunks.inspect(move |_| _ = &permit).boxed())
     }
 
     /// See `Admin::raise_versions`.
@@ -43,11 +43,11 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<Version, Error> {
         let epoch = version_epoch(above) + 1;
         let above = Version(versions_from(epoch));
-        let mut told: BTreeSet<ShardId> = BTreeSet::new();
+        let mut raised: BTreeSet<ShardId> = BTreeSet::new();
         loop {
-            // First in the table, for generations that begin later; then in each group, also in those that came meanwhile.
+            // First in the table, for later generations; then in each group, including those added meanwhile.
             let table = self.control.order(Order::RaiseVersions(epoch), deadline).await?;
-            let new = table.shards.keys().copied().filter(|shard| !told.contains(shard));
+            let new = table.shards.keys().copied().filter(|shard| !raised.contains(shard));
             let new: Vec<ShardId> = new.collect();
             if new.is_empty() {
                 return Ok(above);
@@ -58,12 +58,12 @@ impl<G: LocalGroup> Inner<G> {
                 match answer {
                     Ok(Reply::Done) => {}
                     Ok(_) => return Err(ShardAnswer::mismatch()),
-                    // It has ended, and others have its slots, which are told.
+                    // The shard was removed; the new owners of its slots are raised too.
                     Err(Error { reason: Reason::NotOwner { .. }, .. }) => {}
                     Err(error) => return Err(error),
                 }
             }
-            told.extend(new);
+            raised.extend(new);
         }
     }
 }

@@ -1,5 +1,4 @@
-//! What is refused before anything is done with it. The limits of a single command stand beside it, in
-//! `types::commands`.
+//! Validates and prepares an operation before it runs. Each command's own limits are in `types::commands`.
 
 use raftcache_core::cluster::table::LinearizableReads;
 use raftcache_core::shard::keyspace::slot_of_position;
@@ -9,7 +8,7 @@ use raftcache_core::types::{Command, Consistency, Error, Query, ShardOp, Transac
 
 use super::api::{Multi, Operation};
 
-/// Refuses what is past a limit.
+/// Refuses an operation that exceeds a limit.
 ///
 /// # Errors
 /// `InvalidArgument` with the field and its limit.
@@ -24,7 +23,7 @@ pub(super) fn check(limits: &Limits, operation: &Operation) -> Result<(), Error>
     }
 }
 
-/// Writes into an operation what the log is to know of this node's settings.
+/// Copies into an operation the node's settings that applying it depends on.
 pub(super) fn stamp(limits: &Limits, cache: &CacheSettings, operation: &mut Operation) {
     match operation {
         Operation::Shard(ShardOp::Write(write)) => write.command.stamp(limits, cache),
@@ -42,8 +41,8 @@ pub(super) fn stamp(limits: &Limits, cache: &CacheSettings, operation: &mut Oper
     }
 }
 
-/// Has a linearizable read rest on the lease, if the cluster was formed for that. A group asks its quorum else.
-pub(super) fn settle_reads(reads: LinearizableReads, operation: &mut Operation) {
+/// Turns linearizable reads into lease reads if the cluster was formed with them. Otherwise they use the read index.
+pub(super) fn choose_read_mode(reads: LinearizableReads, operation: &mut Operation) {
     if reads == LinearizableReads::Quorum {
         return;
     }

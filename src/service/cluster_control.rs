@@ -1,5 +1,4 @@
-//! What the service asks of the controller, which stands above it. What the cluster is like stands in the routing
-//! table.
+//! The service's interface to the controller, which is a higher layer. Cluster state is read from the routing table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,32 +13,32 @@ use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, ShardId};
 use super::shard_recovery::Survivor;
 use crate::runtime::clock::Instant;
 
-/// Reaches the controller.
+/// Operator calls that the controller or the node's host carries out.
 pub trait ClusterControl: Send + Sync + 'static {
-    /// Ends alarms; answers those that are still active.
+    /// Acknowledges alarms; returns those that are still active.
     ///
     /// # Errors
-    /// `InvalidArgument` if an alarm never was; what the controller's group answers.
+    /// `InvalidArgument` for an unknown alarm; any error of the controller's group.
     fn acknowledge(
         &self,
         which: AckAlarms,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Vec<Alarm>, Error>>;
 
-    /// Does what an operator wants; answers the table that says so.
+    /// Carries out an operator's order; returns the resulting routing table.
     ///
     /// # Errors
-    /// `InvalidArgument` if that cannot be; what the controller's group answers.
+    /// `InvalidArgument` for an impossible order; any error of the controller's group.
     fn order(
         &self,
         order: Order,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
 
-    /// Begins the controller anew on this node, because the disks of those nodes are gone; answers its table.
+    /// Forces a new controller on this node, because the disks of the nodes in `gone` are lost; returns its table.
     ///
     /// # Errors
-    /// `InvalidArgument` if it is not to be recovered, or not so.
+    /// `InvalidArgument` if the controller needs no recovery, or cannot be recovered this way.
     fn recover(
         &self,
         gone: BTreeSet<NodeId>,
@@ -47,10 +46,10 @@ pub trait ClusterControl: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
 
-    /// What a replica of the shard held that was set aside on this node, the last one if none is named.
+    /// Loads a replica of the shard that was set aside on this node, by default the latest.
     ///
     /// # Errors
-    /// `InvalidArgument` if there is none; `ResourceExhausted` while another one is read.
+    /// `InvalidArgument` if there is none; `ResourceExhausted` while another one is loaded.
     fn survivor(
         &self,
         shard: ShardId,

@@ -1,16 +1,14 @@
-//! The one entry: an operation from its front end to its answer.
+//! The entry point of all front ends: runs an operation to its response.
 //!
-//! What is about one key, or one shard, runs as one unit (`shards`): slot of the key -> routing table ->
-//! the group's leader, here or on another node -> answer. What fails on the way is tried again until
-//! the deadline, by the rules of `attempts`. What is about several is split into units (`multi`,
-//! `fan_out`).
+//! An operation on one key or shard runs as one unit (`shards`): slot of the key -> routing table -> the group's
+//! leader, local or remote -> answer. Failures are retried until the deadline, by the rules of `attempts`. An
+//! operation on several shards is split into units (`multi`, `fan_out`).
 //!
-//! **Request ids.** What may have been proposed is tried again only under a request id, so every
-//! write that leaves this node has one: its caller's, else one of the node's own pool
-//! (`request_ids`). A write that this node's own replica proposes gets one as well unless
-//! `Options::local_ids` is off: it costs about 24 bytes in the log and a remembered reply, and it
-//! is what turns a change of leader in the middle of a proposal from a `Lost` that the client must
-//! deal with into a pause (a rolling restart moves every leadership once).
+//! **Request ids.** A write that may have been proposed is retried only under a request id, so every forwarded write
+//! has one: its caller's, else one from the node's pool (`request_ids`). Locally proposed writes get one too unless
+//! `Options::local_ids` is off. The id costs about 24 bytes in the log and a remembered reply. In return, a leader
+//! change during a proposal is a pause instead of a `Lost` for the client (a rolling restart moves every leadership
+//! once).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,7 +27,7 @@ use raftcache_core::types::{
 use super::admin_api::Admin;
 use super::admission::Admission;
 use super::api::{Execute, NodeStatus, Operation, Request, Response, Verified};
-use super::check::{check, settle_reads, stamp};
+use super::check::{check, choose_read_mode, stamp};
 use super::cluster_control::ClusterControl;
 use super::forward::{Forwarder, Links};
 use super::forwarded::serve_frame;
@@ -50,25 +48,20 @@ use crate::runtime::clock::Instant;
 use crate::runtime::watch;
 use crate::transport::{PeerRefusal, SharedTransport};
 
-/// What a service is made of.
+/// The dependencies of a [`Service`].
 pub struct Parts<G> {
-    /// This node.
     pub node: NodeId,
-    /// What a user may set.
     pub options: Options,
     /// The groups of this node; the caller keeps a clone and adds and removes groups.
     pub registry: Registry<G>,
-    /// Calls peers.
     pub transport: SharedTransport,
     /// The routing table this node holds.
     pub table: watch::Receiver<Arc<RoutingTable>>,
-    /// Gets the largest epoch seen in any answer; who fetches the table watches it.
+    /// Receives the highest epoch seen in any reply; the task that fetches the table watches it.
     pub epoch_seen: Arc<watch::Sender<RoutingEpoch>>,
-    /// Counters.
     pub metrics: Arc<Metrics>,
     /// Replicas and readiness.
     pub status: Arc<dyn StatusSource>,
-    /// Reaches the controller.
     pub control: Arc<dyn ClusterControl>,
     /// Drawn at random at each start of the node: no two starts may share request ids.
     pub session_seed: u128,
@@ -89,12 +82,12 @@ pub(super) struct Inner<G> {
     admission: Admission,
     pub(super) shards: Shards<G>,
     pub(super) control: Arc<dyn ClusterControl>,
-    /// Held for a backup: the file that it is read from takes room on the disk.
+    /// Held during a backup, whose snapshot file takes disk space.
     pub(super) backing_up: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl<G: LocalGroup> Service<G> {
-    /// Puts the parts together. Must be called within a runtime only once something is executed.
+    /// Needs no runtime until the first operation is executed.
     pub fn new(parts: Parts<G>) -> Self {
         let Parts { node, options, registry, transport, table, epoch_seen, metrics, .. } = parts;
         let wire = Arc::clone(&transport);
@@ -138,10 +131,10 @@ impl<G: LocalGroup> Service<G> {
         self.inner.shards.router.registry()
     }
 
-    /// Has the leader of a shard do what only nodes ask for. Not tried again where another shard has the slots.
+    /// Runs an internal command at a shard's leader. Does not follow slots to another shard.
     ///
     /// # Errors
-    /// As any operation.
+    /// As for any operation.
     pub async fn tell(
         &self,
         shard: ShardId,
@@ -151,10 +144,10 @@ impl<G: LocalGroup> Service<G> {
         self.inner.shards.tell(shard, command, deadline).await
     }
 
-    /// Whether a shard serves the slots that a read is about.
+    /// Whether a shard serves the slots of a query.
     ///
     /// # Errors
-    /// If that cannot be found out now.
+    /// The shard cannot be read now.
     pub async fn holds(
         &self,
         shard: ShardId,
@@ -163,23 +156,22 @@ impl<G: LocalGroup> Service<G> {
         deadline: Instant,
     ) -> Result<bool, Error> {
         let operation = ShardOp::Read { query, consistency };
-        match self.inner.shards.ask_shard(shard, operation, Caller::of_node(deadline)).await {
+        match self.inner.shards.ask_shard(shard, operation, Caller::internal(deadline)).await {
             Ok(_) => Ok(true),
             Err(Error { reason: Reason::NotOwner { .. }, .. }) => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    /// Counts requests; `stop` and `drain` are the way to a graceful end.
+    /// Admission control; its `stop` and `drain` implement a graceful stop.
     pub fn admission(&self) -> &Admission {
         &self.inner.admission
     }
 
-    /// Serves a frame of operations that the node `from` forwarded. The frame is one unit: what
-    /// the group fails, fails for all of it.
+    /// Serves a frame of operations forwarded by `from`. A failure of the group fails the whole frame.
     ///
     /// # Errors
-    /// Refuses only what it cannot read, and did nothing then.
+    /// Only if the frame cannot be decoded; nothing was done then.
     pub async fn handle_forward(
         &self,
         from: NodeId,
@@ -321,7 +313,7 @@ impl<G: LocalGroup> Inner<G> {
         let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
         let shards = &self.shards;
         stamp(limits, cache, &mut request.operation);
-        settle_reads(shards.router.reads(), &mut request.operation);
+        choose_read_mode(shards.router.reads(), &mut request.operation);
         check(limits, &request.operation)?;
         if request.operation.may_add() {
             self.admission.admit_growth()?;

@@ -1,4 +1,4 @@
-//! What is about all shards: scan, size, flush.
+//! Operations that fan out to all shards: scan, size, flush.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,19 +15,19 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::api::{Response, ScanRequest};
 use super::local_group::LocalGroup;
-use super::router::{Route, Seen};
+use super::router::{Route, RoutingVersion};
 use super::shards::{Caller, Shards, Unit};
 use crate::reply_budget::is_left_out;
 use crate::runtime::clock::{Instant, now};
 
-/// Longest pause before shards are asked anew whose slots were on their way.
+/// Longest pause before a retry while slots migrate.
 const MOVED_PAUSE: Duration = Duration::from_millis(10);
 
-/// A scan of more keys than this may take a millisecond, and its keys are copied before it is known whether they
-/// have room. A node runs one such at a time: a crowd of them would stand between other requests and their answers.
+/// A longer scan may take a millisecond, and copies its keys before the reply budget is checked. A node runs one long
+/// scan at a time, so that they cannot starve other requests.
 const SHORT_SCAN_KEYS_MAX: u32 = 100;
 
-/// These slots by the shard that owns them.
+/// Groups slots by the shard that owns them.
 fn by_owner(table: &RoutingTable, among: &SlotSet) -> BTreeMap<ShardId, SlotSet> {
     let mut parts: BTreeMap<ShardId, SlotSet> = BTreeMap::new();
     let mut slots = (0..).map(Slot);
@@ -42,13 +42,12 @@ fn by_owner(table: &RoutingTable, among: &SlotSet) -> BTreeMap<ShardId, SlotSet>
     parts
 }
 
-/// The group did not answer, because it does not own all of the slots that it was asked for.
+/// Whether the shard refused because it does not own all requested slots.
 fn has_moved<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error { reason: Reason::NotOwner { .. }, .. }))
 }
 
-/// Which part of a flush this is: another one where other slots belong to the shard, so that a group never takes a
-/// retry for one that it has answered.
+/// The part number of a flush, derived from its slots: a retry for other slots must not get the remembered reply.
 fn part_of(slots: &SlotSet) -> u16 {
     let mut encoded = BytesMut::new();
     slots.encode(&mut encoded);
@@ -56,28 +55,29 @@ fn part_of(slots: &SlotSet) -> u16 {
 }
 
 impl<G: LocalGroup> Shards<G> {
-    /// By position, which is the same in whichever shard a key lives: a cursor stays good when slots move. All shards are
-    /// asked for some keys from there on, and those are answered up to where every shard has looked.
+    /// Scans by position. A key has the same position in every shard, so a cursor survives migrations. Each shard
+    /// returns some keys from the cursor on; the page ends at the lowest position that all shards reached.
     pub(super) async fn scan(
         &self,
         request: ScanRequest,
         caller: Caller,
     ) -> Result<Response, Error> {
-        // Not one of ours: the end.
+        // Not a cursor that a scan returned: treat it as the end.
         let Ok(first) = u32::try_from(request.cursor) else {
             return Ok(Response::Scanned { cursor: 0, keys: Vec::new() });
         };
         let mut count = request.count;
-        // Whoever finds the turn taken gets a short page, and goes on by its cursor.
-        let turn = (count > SHORT_SCAN_KEYS_MAX).then(|| self.long_scan.try_lock().ok()).flatten();
-        if turn.is_none() {
+        // While another long scan runs, this one gets a short page.
+        let permit =
+            (count > SHORT_SCAN_KEYS_MAX).then(|| self.long_scan.try_lock().ok()).flatten();
+        if permit.is_none() {
             count = count.min(SHORT_SCAN_KEYS_MAX);
         }
         loop {
             let (seen, table) = (self.router.seen(), self.placed(caller.deadline).await?);
             let among = (slot_of_position(first).0..).take_while(|slot| *slot < SLOTS).map(Slot);
             let parts = by_owner(&table, &among.collect());
-            // One more: what a shard found behind where another stopped looking is not answered.
+            // One extra: keys beyond the position where another shard stopped are dropped.
             let keys_max = count.div_ceil(parts.len().max(1) as u32) + 1;
             let asks = parts.into_iter().map(|(shard, slots)| {
                 let (last, pattern) = (u32::MAX, request.pattern.clone());
@@ -86,16 +86,16 @@ impl<G: LocalGroup> Shards<G> {
             });
             let results = join_all(asks).await;
             let taken: usize = results.iter().flatten().map(Keys::payload_bytes).sum();
-            let joined = joined(results);
-            let kept = joined.as_ref().map_or(0, Response::payload_bytes);
+            let merged = merge_pages(results);
+            let kept = merged.as_ref().map_or(0, Response::payload_bytes);
             caller.room.give_back(taken - kept);
-            match joined {
+            match merged {
                 Err(Error { reason: Reason::NotOwner { .. }, .. }) => {
-                    self.moved(seen, caller.deadline).await?;
+                    self.wait_for_migration(seen, caller.deadline).await?;
                 }
-                // All shards together found more than there is room for.
+                // The keys of all shards together exceed the reply budget.
                 Err(error) if is_left_out(&error) && count > 1 => count = count.div_ceil(4),
-                joined => return joined,
+                merged => return merged,
             }
         }
     }
@@ -139,14 +139,14 @@ impl<G: LocalGroup> Shards<G> {
                 left.remove_all(slots);
             }
             if !left.is_empty() {
-                self.moved(seen, caller.deadline).await?;
+                self.wait_for_migration(seen, caller.deadline).await?;
             }
         }
         Ok(Response::Size(sum))
     }
 
-    /// All shards, or an error that says how many: `Rejected` only if surely none was flushed. Each slot is flushed once,
-    /// by the shard that owns it then.
+    /// Flushes all shards, or fails with the number flushed: `Rejected` only if surely none was. Each slot is flushed
+    /// once, by the shard that owns it then.
     pub(super) async fn flush(&self, caller: Caller) -> Result<Response, Error> {
         let (mut left, mut flushed, mut errors) = (SlotSet::all(), 0, Vec::new());
         let mut request_id = caller.request_id;
@@ -170,25 +170,29 @@ impl<G: LocalGroup> Shards<G> {
                 }
             }
             if !left.is_empty()
-                && let Err(error) = self.moved(seen, caller.deadline).await
+                && let Err(error) = self.wait_for_migration(seen, caller.deadline).await
             {
                 errors.push(error);
                 break;
             }
-            // A group does one thing under a caller's id.
+            // A group applies only one write under a caller's id.
             request_id = None;
         }
         match errors.first() {
             None => Ok(Reply::Done.into()),
-            Some(first) => Err(partly(first, &errors, flushed)),
+            Some(first) => Err(partial_flush_error(first, &errors, flushed)),
         }
     }
 
-    /// Slots were on their way: waits for another table, or a moment.
+    /// Waits briefly for a new routing table while slots migrate.
     ///
     /// # Errors
-    /// If the caller waits no longer.
-    async fn moved(&self, seen: Seen, deadline: Instant) -> Result<(), Error> {
+    /// `NotOwner` if the deadline has passed.
+    async fn wait_for_migration(
+        &self,
+        seen: RoutingVersion,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         if now() >= deadline {
             return Err(Reason::NotOwner { epoch: self.router.epoch() }.into());
         }
@@ -196,14 +200,14 @@ impl<G: LocalGroup> Shards<G> {
         Ok(())
     }
 
-    /// Has the leader of a shard do what only nodes ask for.
+    /// Runs an internal command at a shard's leader.
     pub(super) async fn tell(
         &self,
         shard: ShardId,
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, Error> {
-        match self.ask_shard(shard, command.into(), Caller::of_node(deadline)).await? {
+        match self.ask_shard(shard, command.into(), Caller::internal(deadline)).await? {
             ShardAnswer::Written(reply) => Ok(reply),
             _ => Err(ShardAnswer::mismatch()),
         }
@@ -219,8 +223,8 @@ impl<G: LocalGroup> Shards<G> {
     }
 }
 
-/// Keys up to where every shard has looked.
-fn joined(results: Vec<Result<Keys, Error>>) -> Result<Response, Error> {
+/// Merges the shards' pages, up to the lowest position that all reached.
+fn merge_pages(results: Vec<Result<Keys, Error>>) -> Result<Response, Error> {
     let found = results.into_iter().collect::<Result<Vec<Keys>, Error>>()?;
     let next = found.iter().filter_map(|keys| keys.next).min();
     let keys = found.into_iter().flat_map(|keys| keys.keys.into_iter().zip(keys.positions));
@@ -229,8 +233,8 @@ fn joined(results: Vec<Result<Keys, Error>>) -> Result<Response, Error> {
     Ok(Response::Scanned { cursor: next.map_or(0, u64::from), keys })
 }
 
-/// What becomes of a whole some parts of which failed (INV-5).
-fn partly(first: &Error, errors: &[Error], flushed: usize) -> Error {
+/// The error of a flush that failed on some shards (INV-5).
+fn partial_flush_error(first: &Error, errors: &[Error], flushed: usize) -> Error {
     let none_applied = errors.iter().all(|error| error.outcome() == Outcome::Rejected);
     if flushed == 0 && none_applied {
         return first.clone();
@@ -252,10 +256,10 @@ mod tests {
         };
         let parts = vec![keys(&[1, 9], Some(12)), keys(&[3, 5], Some(8)), keys(&[4, 20], None)];
         let found = ["1", "3", "5", "4"].map(Bytes::from).to_vec();
-        assert_eq!(joined(parts), Ok(Response::Scanned { cursor: 8, keys: found }));
+        assert_eq!(merge_pages(parts), Ok(Response::Scanned { cursor: 8, keys: found }));
         let last = vec![keys(&[9], None), keys(&[], None)];
         let found = vec![Bytes::from("9")];
-        assert_eq!(joined(last), Ok(Response::Scanned { cursor: 0, keys: found }));
+        assert_eq!(merge_pages(last), Ok(Response::Scanned { cursor: 0, keys: found }));
     }
 
     #[test]
@@ -264,7 +268,7 @@ mod tests {
         let unknown = Error::from(Reason::DeadlineAfterPropose);
         let of = |errors: &[&Error], flushed| {
             let errors: Vec<Error> = errors.iter().map(|error| (*error).clone()).collect();
-            partly(&errors[0], &errors, flushed).outcome()
+            partial_flush_error(&errors[0], &errors, flushed).outcome()
         };
         assert_eq!(of(&[&rejected, &rejected], 0), Outcome::Rejected);
         assert_eq!(of(&[&rejected], 1), Outcome::Unknown);

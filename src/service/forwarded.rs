@@ -1,7 +1,6 @@
-//! The serving side of forwarding: a frame of a peer's operations for a group of this node.
+//! The serving side of forwarding: runs a peer's frame of operations on a local group.
 //!
-//! One hop: what was forwarded here is never forwarded on. If this node does not lead, it says so,
-//! with a hint, and the origin follows it.
+//! One hop only: a node that is not the leader replies with a hint, and the origin follows it.
 
 use std::time::Duration;
 
@@ -22,18 +21,18 @@ use super::values;
 use crate::runtime::clock::{Instant, now};
 use crate::transport::PeerRefusal;
 
-/// Longest time a peer may have us work on a frame.
+/// Upper bound of a forwarded frame's deadline.
 const DEADLINE_MS_MAX: u64 = 60_000;
-/// Bytes of values in one answer, whatever room the origin has: a frame takes more than that, because values
-/// may have grown when their writes are applied.
+/// Bytes of values in one response, whatever the origin's budget. The frame limit is higher, because values may grow
+/// before their writes are applied.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Largest result: a transaction's. The one step that answers no value counts as well.
 const RESULT_BYTES_MAX: usize = TRANSACTION_REPLY_BYTES_MAX + 64 * (TRANSACTION_OPERATIONS_MAX + 1);
 const _: () = assert!(RESULT_BYTES_MAX <= ANSWER_BYTES_MAX);
 const _: () = assert!(ANSWER_BYTES_MAX + RESULT_BYTES_MAX < FRAME_BYTES_MAX);
 
-/// Serves a frame of operations that the node `from` forwarded. The frame is one unit: what the group
-/// fails, fails for all of it. Refuses only what it cannot read, and did nothing then.
+/// Serves a frame of operations forwarded by `from`. A failure of the group fails the whole frame. Refuses only a
+/// frame that cannot be decoded; nothing was done then.
 pub(super) async fn serve_frame<G: LocalGroup>(
     shards: &Shards<G>,
     admission: &Admission,
@@ -54,14 +53,15 @@ pub(super) async fn serve_frame<G: LocalGroup>(
     let deadline = now() + Duration::from_millis(request.deadline_ms.min(DEADLINE_MS_MAX));
     let serving = async {
         let _permit = admission.admit(request.operations.len(), bytes)?;
-        // What frees memory is served, and with it what came in the same frame.
+        // A write that frees memory is served, and so is the rest of its frame.
         if let Operations::Writes(writes) = &request.operations
             && writes.iter().all(|write| write.command.may_add())
         {
             admission.admit_growth()?;
         }
-        let room = usize::try_from(request.room_bytes).unwrap_or(usize::MAX).min(ANSWER_BYTES_MAX);
-        let served = serve(shards, group, request.operations, (deadline, room)).await;
+        let budget_bytes =
+            usize::try_from(request.room_bytes).unwrap_or(usize::MAX).min(ANSWER_BYTES_MAX);
+        let served = serve(shards, group, request.operations, (deadline, budget_bytes)).await;
         tracing::debug!(error = served.as_ref().err().map(tracing::field::display), "served");
         served
     };
@@ -74,7 +74,7 @@ async fn serve<G: LocalGroup>(
     shards: &Shards<G>,
     group: GroupId,
     operations: Operations,
-    (deadline, room): (Instant, usize),
+    (deadline, budget_bytes): (Instant, usize),
 ) -> Result<Results, Error> {
     let Some(local) = shards.router.registry().get(group) else {
         tracing::debug!("no replica of the group runs here");
@@ -87,18 +87,20 @@ async fn serve<G: LocalGroup>(
         return Err(Reason::DeadlineBeforePropose.into());
     }
     match operations {
-        Operations::Writes(writes) => serve_writes(shards, &local, writes, (deadline, room)).await,
+        Operations::Writes(writes) => {
+            serve_writes(shards, &local, writes, (deadline, budget_bytes)).await
+        }
         Operations::Reads { consistency, queries } => {
             let (mut answers, freshness) = local.read(queries, consistency, deadline).await?;
-            let left = Left::not_begun(cut(&mut answers, answer_bytes, room));
+            let left = Left::not_begun(truncate_to_fit(&mut answers, answer_bytes, budget_bytes));
             shards.measures.read(&answers);
             Ok(Results::Reads { answers, freshness, left })
         }
         Operations::Lease(ask) => {
             let fill_answer = local.get_or_fill(&ask, deadline).await?;
-            // Who got the right to fill must hear of it.
+            // A caller that was issued the fill token must receive it.
             if let FillAnswer::Hit(found) | FillAnswer::Stale { found, .. } = &fill_answer
-                && found.value.data.len() > room
+                && found.value.data.len() > budget_bytes
             {
                 return Ok(Results::FillLeft(found.value.data.len() as u64));
             }
@@ -121,20 +123,20 @@ fn absent<G: LocalGroup>(shards: &Shards<G>, group: GroupId) -> Reason {
     }
 }
 
-/// Begins the first writes, as many as have replies for which the origin has room.
+/// Proposes the longest prefix of the writes whose replies fit the origin's budget.
 async fn serve_writes<G: LocalGroup>(
     shards: &Shards<G>,
     local: &G,
     writes: Vec<Write>,
-    (deadline, room): (Instant, usize),
+    (deadline, budget_bytes): (Instant, usize),
 ) -> Result<Results, Error> {
     let lengths = values::lengths(local, &writes, deadline).await;
     let mut asked: Vec<(Write, usize)> = writes.into_iter().zip(lengths).collect();
     let refused = asked.iter().position(|(write, length)| {
-        !values::may_be_done(write) && values::too_long(write, *length).is_some()
+        !values::may_be_applied(write) && values::too_long(write, *length).is_some()
     });
     if refused == Some(0) {
-        // Alone: whoever comes behind it is asked for again.
+        // Refuse only this write; the origin resends those behind it.
         let left = asked.split_off(1).into_iter().map(|(_, length)| length as u64).collect();
         let bytes_max = TRANSACTION_REPLY_BYTES_MAX as u64;
         let refusal = reply::Refusal::ReplyTooLarge { bytes: asked[0].1 as u64, bytes_max };
@@ -144,31 +146,36 @@ async fn serve_writes<G: LocalGroup>(
         });
     }
     let behind = refused.map_or_else(Vec::new, |at| asked.split_off(at));
-    // What is longer than a result may be is refused when it is applied.
-    let mut not_begun = cut(&mut asked, |(_, length)| (*length).min(RESULT_BYTES_MAX), room);
+    // A result above the limit is refused at apply.
+    let mut not_begun =
+        truncate_to_fit(&mut asked, |(_, length)| (*length).min(RESULT_BYTES_MAX), budget_bytes);
     not_begun.extend(behind.into_iter().map(|(_, length)| length as u64));
     if asked.is_empty() {
         return Ok(Results::Writes { replies: Vec::new(), left: Left::not_begun(not_begun) });
     }
     let begun: Vec<Write> = asked.into_iter().map(|(write, _)| write).collect();
-    // Without an id it could not be asked for again.
+    // A write without a request id cannot be resent.
     let repeatable = begun.iter().all(|write| write.request_id.is_some());
     let mut replies = local.write(begun, deadline).await?;
     shards.measures.wrote(&replies);
     let done = match repeatable {
-        true => cut(&mut replies, reply_bytes, ANSWER_BYTES_MAX),
+        true => truncate_to_fit(&mut replies, reply_bytes, ANSWER_BYTES_MAX),
         false => Vec::new(),
     };
     let left = Left { done: done.len() as u64, bytes: [done, not_begun].concat() };
     Ok(Results::Writes { replies, left })
 }
 
-/// Keeps the first of `all`, as many as have room together, and tells the bytes of the others.
-fn cut<T>(all: &mut Vec<T>, bytes_of: impl Fn(&T) -> usize, room: usize) -> Vec<u64> {
+/// Keeps the longest prefix of `all` that fits `budget_bytes`; returns the sizes of the rest.
+fn truncate_to_fit<T>(
+    all: &mut Vec<T>,
+    bytes_of: impl Fn(&T) -> usize,
+    budget_bytes: usize,
+) -> Vec<u64> {
     let mut bytes = 0_usize;
     let fits = |one: &T| {
         bytes = bytes.saturating_add(bytes_of(one));
-        bytes <= room
+        bytes <= budget_bytes
     };
     let fit = all.iter().map(fits).take_while(|fits| *fits).count();
     all.split_off(fit).iter().map(|one| bytes_of(one) as u64).collect()

@@ -1,4 +1,4 @@
-//! What the service asks of a group's replica on this node.
+//! The service's interface to a local replica.
 
 use std::future::Future;
 
@@ -28,26 +28,25 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
         deadline: Instant,
     ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> + Send;
 
-    /// Reads a key, or hands out the right to fill it, or waits for who has it. Ends by `deadline`.
+    /// Reads a key, issues its fill token, or waits for the token's holder. Ends by `deadline`.
     fn get_or_fill(
         &self,
         ask: &GetOrFill,
         deadline: Instant,
     ) -> impl Future<Output = Result<FillAnswer, Error>> + Send;
 
-    /// All that the group holds, and everything that was acknowledged before. Only on the leader. Begins by `deadline`.
+    /// Streams a snapshot that includes every write acknowledged before the call. Leader only. Starts by `deadline`.
     fn snapshot(&self, deadline: Instant) -> impl Future<Output = Result<Chunks, Error>> + Send {
         let _ = deadline;
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
-    /// What callers are told if no majority of the group was heard of here for so long that they
-    /// should not wait for one; nothing was proposed.
+    /// The error for callers if the group has lacked a quorum for too long to wait; nothing was proposed.
     fn lost_quorum(&self) -> Option<Error> {
         None
     }
 
-    /// Node that leads the group, as believed here; none that has no quorum.
+    /// The leader known to this replica; `None` without a quorum.
     fn leader(&self) -> Option<NodeId>;
 
     /// Waits until the leading node, as believed here, is not `seen` any more.

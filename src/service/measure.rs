@@ -1,4 +1,4 @@
-//! What the service counts. Durations are counted by the front ends.
+//! The service's metrics. The front ends measure durations.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use raftcache_core::types::{Answer, Error, FillAnswer, OperationKind, Reason, Re
 use crate::metrics::Metrics;
 use crate::reply_budget::is_left_out;
 
-/// What errors call a limit, and its short word in metrics.
+/// Each limit's name in errors, and its label in metrics.
 const LIMITS: [(&str, &str); 21] = [
     ("requests in flight", "requests"),
     ("bytes in flight", "request_bytes"),
@@ -38,9 +38,9 @@ const LIMITS: [(&str, &str); 21] = [
     (WHAT_LOG_WITHOUT_SNAPSHOT, "log"),
 ];
 
-/// The short word of a limit; one of a peer whose version knows more of them has none here.
-fn short(what: &str) -> &'static str {
-    LIMITS.iter().find(|(name, _)| *name == what).map_or("other", |(_, short)| short)
+/// The metric label of a limit; "other" for one that only a newer peer knows.
+fn label(what: &str) -> &'static str {
+    LIMITS.iter().find(|(name, _)| *name == what).map_or("other", |(_, label)| label)
 }
 
 /// Handles resolved once, so that counting costs no look-up of labels.
@@ -72,13 +72,13 @@ impl Measures {
         }
     }
 
-    /// Counts an error that is a limit's.
+    /// Counts the error if it is a refusal by a limit.
     pub(super) fn refused(&self, error: Error) -> Error {
-        // Who has no room for a reply is counted by the room.
+        // The reply budget counts its own refusals.
         if !is_left_out(&error)
             && let Reason::ResourceExhausted { what, .. } = &error.reason
         {
-            self.refused.with_label_values(&[short(what)]).inc();
+            self.refused.with_label_values(&[label(what)]).inc();
         }
         error
     }
@@ -88,7 +88,7 @@ impl Measures {
         self.refused.with_label_values(&[limit]).inc();
     }
 
-    /// An operation that passed the checks.
+    /// Counts an operation that passed validation.
     pub(super) fn asked(&self, kind: OperationKind) {
         match self.operations.get(&kind) {
             Some(counter) => counter.inc(),
@@ -96,7 +96,7 @@ impl Measures {
         }
     }
 
-    /// What a group of this node answered.
+    /// Counts an answer of a local group.
     pub(super) fn answered(&self, answer: &ShardAnswer) {
         match answer {
             ShardAnswer::Written(reply) => self.wrote(std::slice::from_ref(reply)),
@@ -105,7 +105,7 @@ impl Measures {
         }
     }
 
-    /// Writes that a group of this node answered, as its leader.
+    /// Counts writes that a local leader applied.
     pub(super) fn wrote(&self, replies: &[Reply]) {
         for reply in replies {
             match reply {
@@ -132,7 +132,7 @@ impl Measures {
         }
     }
 
-    /// A read that might have ended in a fill, answered by a group of this node.
+    /// Counts a `GetOrFill` that a local group answered.
     pub(super) fn fill_answer(&self, fill_answer: &FillAnswer) {
         match fill_answer {
             FillAnswer::Hit(_)
@@ -144,7 +144,7 @@ impl Measures {
         }
     }
 
-    /// Reads that a group of this node answered.
+    /// Counts reads that a local group answered.
     pub(super) fn read(&self, answers: &[Answer]) {
         let count = |wanted| answers.iter().filter(|answer| answer.hit() == Some(wanted)).count();
         self.hits.inc_by(count(true) as u64);
@@ -160,10 +160,10 @@ mod tests {
     fn each_limit_has_a_short_word_and_is_documented() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operate/runbook.md");
         let text = std::fs::read_to_string(path).unwrap();
-        for (what, short) in LIMITS {
-            assert!(text.contains(&format!("`{short}`")), "{what}: {short} is not in {path}");
+        for (what, label) in LIMITS {
+            assert!(text.contains(&format!("`{label}`")), "{what}: {label} is not in {path}");
         }
-        assert_eq!(short(WHAT_LOCKS), "locks");
-        assert_eq!(short("a limit of the serving node"), "other");
+        assert_eq!(label(WHAT_LOCKS), "locks");
+        assert_eq!(label("a limit of the serving node"), "other");
     }
 }

@@ -1,5 +1,4 @@
-//! L5: the one entry of all front ends (`execute`), admission, and the way to the shards: router, attempts,
-//! forwarding.
+//! L5: the entry point of all front ends (`execute`), admission, routing, retries and forwarding.
 
 mod admin_api;
 mod admission;

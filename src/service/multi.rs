@@ -17,7 +17,7 @@ use super::router::Route;
 use super::shards::{Caller, Shards, Unit};
 use crate::reply_budget::is_left_out;
 
-type Results = Vec<(usize, Result<ShardAnswer, Error>)>;
+type StepResults = Vec<(usize, Result<ShardAnswer, Error>)>;
 
 impl<G: LocalGroup> Shards<G> {
     pub(super) async fn multi(&self, multi: Multi, caller: Caller) -> Result<Response, Error> {
@@ -78,33 +78,34 @@ impl<G: LocalGroup> Shards<G> {
                 Ok(Response::Multi(replies.into_iter().map(result_of_step).collect()))
             }
             aborted @ ShardAnswer::Written(Reply::Aborted { .. }) => Ok(Response::Shard(aborted)),
-            other => Err(odd(&other)),
+            other => Err(id_reuse_error(&other)),
         }
     }
 
-    /// What belongs to one shard. Reads alone need no entry; with a write among them all go
-    /// through the log as one, in order and under the one request id.
+    /// Runs the steps of one shard. Reads alone need no log entry; with a write among them, all steps form one entry,
+    /// in order and under one request id.
     fn part(
         &self,
         shard: ShardId,
         part: Vec<(usize, TransactionStep)>,
         consistency: Consistency,
         caller: Caller,
-    ) -> BoxFuture<'_, Results> {
+    ) -> BoxFuture<'_, StepResults> {
         if part.iter().all(|(_, step)| matches!(step, TransactionStep::Read(_))) {
             return self.reads(shard, part, consistency, caller).boxed();
         }
         self.writes(part, consistency, caller).boxed()
     }
 
-    /// Together where this node serves them. Else each goes its own way, and they meet again in a frame.
+    /// Reads together if this node serves the shard. Otherwise each read is routed alone, and forwarding batches them
+    /// again.
     async fn reads(
         &self,
         shard: ShardId,
         part: Vec<(usize, TransactionStep)>,
         consistency: Consistency,
         caller: Caller,
-    ) -> Results {
+    ) -> StepResults {
         let queries = part.iter().filter_map(|(_, step)| match step {
             TransactionStep::Read(query) => Some(query.clone()),
             TransactionStep::Write(_) => None,
@@ -119,19 +120,19 @@ impl<G: LocalGroup> Shards<G> {
         join_all(part.into_iter().map(alone)).await
     }
 
-    /// All as one; what touches more of large values than one entry may, or answers more of them than there
-    /// is room for, in two halves, one after the other. Not under a caller's request id: under that, a shard
-    /// does one thing. Nothing is done before an operation that was left out.
+    /// Runs the steps as one transaction. If it exceeds the work limit or the reply budget, runs its two halves in
+    /// order, except under a caller's request id, which allows a shard one write. After a step that is over budget,
+    /// no later step runs.
     async fn writes(
         &self,
         part: Vec<(usize, TransactionStep)>,
         consistency: Consistency,
         caller: Caller,
-    ) -> Results {
-        let (mut results, mut left) = (Results::with_capacity(part.len()), vec![part]);
+    ) -> StepResults {
+        let (mut results, mut left) = (StepResults::with_capacity(part.len()), vec![part]);
         while let Some(mut part) = left.pop() {
             let caller = Caller { part: ordinal(&part), ..caller.clone() };
-            let named = caller.request_id.is_some();
+            let has_caller_id = caller.request_id.is_some();
             let error = if part.len() == 1 {
                 let (at, step) = part.pop().expect("there is one");
                 let result = self.alone(step, consistency, caller).await;
@@ -147,7 +148,7 @@ impl<G: LocalGroup> Shards<G> {
                         None
                     }
                     Err((error, steps))
-                        if (is_too_much_work(&error) || is_left_out(&error)) && !named =>
+                        if (is_too_much_work(&error) || is_left_out(&error)) && !has_caller_id =>
                     {
                         let mut first: Vec<(usize, TransactionStep)> =
                             places.into_iter().zip(steps).collect();
@@ -155,10 +156,10 @@ impl<G: LocalGroup> Shards<G> {
                         left.extend([second, first]);
                         None
                     }
-                    // Slots moved since: each shard does what is left of it.
+                    // Slots have migrated: split the steps by shard again.
                     Err((Error { reason: Reason::CrossShard { .. }, .. }, steps)) => {
                         let part = places.into_iter().zip(steps).collect();
-                        left.extend(self.parted(part, &mut results));
+                        left.extend(self.split_by_shard(part, &mut results));
                         None
                     }
                     Err((error, _)) => {
@@ -176,11 +177,11 @@ impl<G: LocalGroup> Shards<G> {
         results
     }
 
-    /// What belongs to each shard now. A step that is about two of them is refused.
-    fn parted(
+    /// Splits steps by their current shard. A step that spans two shards is refused.
+    fn split_by_shard(
         &self,
         part: Vec<(usize, TransactionStep)>,
-        results: &mut Results,
+        results: &mut StepResults,
     ) -> Vec<Vec<(usize, TransactionStep)>> {
         let table = self.router.table();
         let mut parts: BTreeMap<Option<ShardId>, Vec<(usize, TransactionStep)>> = BTreeMap::new();
@@ -204,12 +205,12 @@ impl<G: LocalGroup> Shards<G> {
             TransactionStep::Read(query) => ShardOp::Read { query, consistency },
         };
         match self.run(&Unit::new(operation, caller)?).await? {
-            other @ ShardAnswer::Written(Reply::Transaction(_)) => Err(odd(&other)),
+            other @ ShardAnswer::Written(Reply::Transaction(_)) => Err(id_reuse_error(&other)),
             answer => Ok(answer),
         }
     }
 
-    /// A failure gives the steps back.
+    /// Runs the steps as one transaction; a failure returns them.
     async fn together(
         &self,
         steps: Vec<TransactionStep>,
@@ -226,7 +227,7 @@ impl<G: LocalGroup> Shards<G> {
             Ok(ShardAnswer::Written(Reply::Transaction(all))) if all.len() == count => {
                 return Ok(all);
             }
-            Ok(other) => odd(&other),
+            Ok(other) => id_reuse_error(&other),
             Err(error) => error,
         };
         match unit.operation {
@@ -237,7 +238,7 @@ impl<G: LocalGroup> Shards<G> {
         }
     }
 
-    /// Counts what was refused for its work.
+    /// Counts a refusal by the work limit.
     fn count_work(&self, error: &Error) {
         if is_too_much_work(error) {
             self.measures.limited("transaction_work");
@@ -245,12 +246,12 @@ impl<G: LocalGroup> Shards<G> {
     }
 }
 
-/// The transaction touches more of large values than one may; nothing of it was done.
+/// Whether a transaction exceeded the work limit; it had no effect.
 fn is_too_much_work(error: &Error) -> bool {
     matches!(&error.reason, Reason::InvalidArgument { field: FIELD_WORK, .. })
 }
 
-/// Which part of its request this is.
+/// The part number: the position of the first step in the request.
 fn ordinal(part: &[(usize, TransactionStep)]) -> u16 {
     let first = part.first().map_or(0, |(at, _)| *at);
     u16::try_from(first).expect("operations of a request are bounded")
@@ -266,9 +267,9 @@ fn result_of_step(reply: Reply) -> Result<ShardAnswer, Error> {
     ShardAnswer::from(reply).into_result()
 }
 
-/// The remembered reply of another operation: the caller used its request id twice, or slots moved
-/// between a call and its retry, which then had other parts. Something was applied.
-fn odd(answer: &ShardAnswer) -> Error {
+/// The error for the remembered reply of another operation: the caller reused its request id, or slots migrated
+/// before a retry, which was then split differently. Something was applied.
+fn id_reuse_error(answer: &ShardAnswer) -> Error {
     let got = match answer {
         ShardAnswer::Written(Reply::Transaction(replies)) => format!("{} replies", replies.len()),
         ShardAnswer::Written(_) => "the reply of one operation".to_owned(),

@@ -7,8 +7,8 @@ use raftcache_core::types::GroupId;
 
 use crate::runtime::watch;
 
-/// The groups that run on this node. Clones share one registry. Readers hold the lock for one
-/// look-up in a map; who waits for a group to appear is woken by a change.
+/// The groups that run on this node. Clones share one registry. Readers hold the lock for one map look-up; every
+/// change wakes the waiters.
 #[derive(Clone, Debug)]
 pub struct Registry<G> {
     groups: Arc<watch::Sender<Groups<G>>>,
@@ -29,7 +29,7 @@ impl<G> Default for Registry<G> {
 }
 
 impl<G: Clone> Registry<G> {
-    /// Adds a group, or puts a new replica in the place of the old one, which is returned.
+    /// Adds a group, or replaces its replica and returns the old one.
     pub fn insert(&self, id: GroupId, group: G) -> Option<G> {
         let mut old = None;
         self.groups.send_modify(|groups| {
@@ -39,7 +39,6 @@ impl<G: Clone> Registry<G> {
         old
     }
 
-    /// Takes a group out.
     pub fn remove(&self, id: GroupId) -> Option<G> {
         let mut old = None;
         self.groups.send_if_modified(|groups| {
@@ -50,13 +49,12 @@ impl<G: Clone> Registry<G> {
         old
     }
 
-    /// Handle to a group.
     pub fn get(&self, id: GroupId) -> Option<G> {
         self.groups.borrow().by_id.get(&id).cloned()
     }
 
     /// Handle to a group, and the number of the last change.
-    pub fn look(&self, id: GroupId) -> (Option<G>, u64) {
+    pub fn get_with_change(&self, id: GroupId) -> (Option<G>, u64) {
         let groups = self.groups.borrow();
         (groups.by_id.get(&id).cloned(), groups.change)
     }

@@ -1,19 +1,16 @@
-//! Request ids that the node itself gives to writes, so that its own retries are applied once
-//! (INV-6).
+//! Request ids that the node assigns to writes, so that its own retries apply once (INV-6).
 //!
-//! A group remembers the last `SESSION_REPLIES_MAX` replies of a session; a sequence number older
-//! than those is refused as `SessionExpired`, even one that was never applied. So the numbers in
-//! use within one session must never lie further apart than that window. The node therefore keeps
-//! a pool of **lanes**, each a session of its own with a sliding window of `WINDOW` numbers: the
-//! next number is given out only while it is less than `WINDOW` past the oldest one in use. A
-//! slow operation stalls its lane, and the pool goes on with another.
+//! A group remembers the last `SESSION_REPLIES_MAX` replies of a session and refuses an older sequence number as
+//! `SessionExpired`, even one that was never applied. The numbers in use in a session must therefore stay within that
+//! range. The node keeps a pool of sessions, each with a sliding window: a number is issued only while it is less
+//! than `WINDOW` past the oldest one in use. A slow operation stalls its session, and the pool continues with
+//! another.
 //!
-//! The lane used last is used next, so that the sessions a group has to remember are as many as
-//! the load asks for, not as many as the pool has ever had.
+//! The most recently used session is used next, so that groups remember only as many sessions as the current load
+//! needs.
 //!
-//! A number is given back when its operation ends, whatever its outcome. A copy of it that arrives
-//! at the group later finds either its remembered reply or `SessionExpired`; it is never applied
-//! a second time.
+//! A number is released when its operation ends, whatever the outcome. A late copy of the write finds its remembered
+//! reply or `SessionExpired`; it is never applied twice.
 
 use parking_lot::Mutex;
 use raftcache_core::types::limits::{SESSION_REPLIES_MAX, SESSIONS_MAX};
@@ -23,10 +20,10 @@ use raftcache_core::types::{Error, RequestId};
 /// was given back just now is still remembered when a late copy of it arrives.
 const WINDOW: u64 = 64;
 /// Most sessions of one node.
-const LANES_MAX: usize = 2048;
+const POOL_SESSIONS_MAX: usize = 2048;
 const _: () = assert!(WINDOW as usize * 2 <= SESSION_REPLIES_MAX);
 const _: () = assert!(WINDOW <= u64::BITS as u64);
-const _: () = assert!(LANES_MAX * 8 <= SESSIONS_MAX);
+const _: () = assert!(POOL_SESSIONS_MAX * 8 <= SESSIONS_MAX);
 
 /// The node's own request ids.
 #[derive(Debug)]
@@ -39,26 +36,26 @@ pub(super) struct RequestIds {
 
 #[derive(Debug, Default)]
 struct Pool {
-    lanes: Vec<Lane>,
-    /// Lanes with room; the last is used next. Invariant: `i` is in it iff `lanes[i]` has room.
-    roomy: Vec<usize>,
+    windows: Vec<SessionWindow>,
+    /// Sessions with free numbers; the last is used next. Invariant: `i` is in it iff `windows[i].has_capacity()`.
+    available: Vec<usize>,
 }
 
 #[derive(Debug, Default)]
-struct Lane {
+struct SessionWindow {
     /// Oldest number in use, or `next`. Invariant: `base <= next <= base + WINDOW`.
     base: u64,
     /// Next number to give out.
     next: u64,
-    /// Bit `i`: number `base + i` was given back. Invariant: bit 0 is clear.
+    /// Bit `i`: number `base + i` was released. Invariant: bit 0 is clear.
     returned: u64,
 }
 
 /// One request id, in use until dropped.
 #[derive(Debug)]
-pub(super) struct Lease<'a> {
+pub(super) struct IssuedId<'a> {
     ids: &'a RequestIds,
-    lane: usize,
+    window: usize,
     sequence: u64,
 }
 
@@ -67,38 +64,38 @@ impl RequestIds {
         RequestIds { seed, pool: Mutex::default() }
     }
 
-    /// An id nobody else uses.
-    pub(super) fn take(&self) -> Result<Lease<'_>, Error> {
+    /// Issues an unused id.
+    pub(super) fn take(&self) -> Result<IssuedId<'_>, Error> {
         let mut pool = self.pool.lock();
-        if pool.roomy.is_empty() {
-            if pool.lanes.len() == LANES_MAX {
-                return Err(Error::exhausted("request id sessions", LANES_MAX));
+        if pool.available.is_empty() {
+            if pool.windows.len() == POOL_SESSIONS_MAX {
+                return Err(Error::exhausted("request id sessions", POOL_SESSIONS_MAX));
             }
-            let lane = pool.lanes.len();
-            pool.lanes.push(Lane::default());
-            pool.roomy.push(lane);
+            let window = pool.windows.len();
+            pool.windows.push(SessionWindow::default());
+            pool.available.push(window);
         }
-        let lane = *pool.roomy.last().expect("a lane was added if there was none");
-        let sequence = pool.lanes[lane].take();
-        if !pool.lanes[lane].has_room() {
-            pool.roomy.pop();
+        let window = *pool.available.last().expect("a session was added if there was none");
+        let sequence = pool.windows[window].take();
+        if !pool.windows[window].has_capacity() {
+            pool.available.pop();
         }
-        Ok(Lease { ids: self, lane, sequence })
+        Ok(IssuedId { ids: self, window, sequence })
     }
 }
 
-impl Lane {
-    fn has_room(&self) -> bool {
+impl SessionWindow {
+    fn has_capacity(&self) -> bool {
         self.next - self.base < WINDOW
     }
 
     fn take(&mut self) -> u64 {
-        assert!(self.has_room(), "a lane without room was taken from");
+        assert!(self.has_capacity(), "a number was taken from a full window");
         self.next += 1;
         self.next - 1
     }
 
-    fn give_back(&mut self, sequence: u64) {
+    fn release(&mut self, sequence: u64) {
         assert!(self.base <= sequence && sequence < self.next, "a number nobody holds");
         self.returned |= 1 << (sequence - self.base);
         let settled = self.returned.trailing_ones();
@@ -107,23 +104,22 @@ impl Lane {
     }
 }
 
-impl Lease<'_> {
-    /// The id.
+impl IssuedId<'_> {
     pub(super) fn id(&self) -> RequestId {
         RequestId {
-            session: self.ids.seed.wrapping_add(self.lane as u128),
+            session: self.ids.seed.wrapping_add(self.window as u128),
             sequence: self.sequence,
         }
     }
 }
 
-impl Drop for Lease<'_> {
+impl Drop for IssuedId<'_> {
     fn drop(&mut self) {
         let mut pool = self.ids.pool.lock();
-        let had_room = pool.lanes[self.lane].has_room();
-        pool.lanes[self.lane].give_back(self.sequence);
-        if !had_room && pool.lanes[self.lane].has_room() {
-            pool.roomy.push(self.lane);
+        let had_capacity = pool.windows[self.window].has_capacity();
+        pool.windows[self.window].release(self.sequence);
+        if !had_capacity && pool.windows[self.window].has_capacity() {
+            pool.available.push(self.window);
         }
     }
 }
@@ -145,21 +141,21 @@ mod tests {
             steps in proptest::collection::vec((any::<bool>(), any::<usize>()), 1..2000),
         ) {
             let ids = RequestIds::new(7);
-            let mut held: Vec<Lease<'_>> = Vec::new();
+            let mut held: Vec<IssuedId<'_>> = Vec::new();
             let mut newest: BTreeMap<u128, u64> = BTreeMap::new();
             let mut seen = BTreeSet::new();
             for (take, pick) in steps {
                 if take || held.is_empty() {
-                    let lease = ids.take().unwrap();
-                    prop_assert!(seen.insert(lease.id()), "an id was given out twice");
-                    newest.insert(lease.id().session, lease.id().sequence);
-                    held.push(lease);
+                    let issued = ids.take().unwrap();
+                    prop_assert!(seen.insert(issued.id()), "an id was given out twice");
+                    newest.insert(issued.id().session, issued.id().sequence);
+                    held.push(issued);
                 } else {
                     let index = pick % held.len();
                     held.swap_remove(index);
                 }
-                for lease in &held {
-                    let apart = newest[&lease.id().session] - lease.id().sequence;
+                for issued in &held {
+                    let apart = newest[&issued.id().session] - issued.id().sequence;
                     prop_assert!(apart < (SESSION_REPLIES_MAX / 2) as u64);
                 }
             }
@@ -176,13 +172,14 @@ mod tests {
         }
         assert_eq!(sessions.len(), 2, "one stalled lane and one that is used again and again");
         drop(stalled);
-        assert_eq!(ids.pool.lock().roomy.len(), 2);
+        assert_eq!(ids.pool.lock().available.len(), 2);
     }
 
     #[test]
     fn the_pool_is_bounded() {
         let ids = RequestIds::new(1);
-        let held: Vec<_> = (0..LANES_MAX * WINDOW as usize).map(|_| ids.take().unwrap()).collect();
+        let held: Vec<_> =
+            (0..POOL_SESSIONS_MAX * WINDOW as usize).map(|_| ids.take().unwrap()).collect();
         let error = ids.take().unwrap_err();
         assert!(matches!(error.reason, Reason::ResourceExhausted { limit, .. } if limit == 2048));
         drop(held);

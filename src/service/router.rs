@@ -17,8 +17,7 @@ use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
 use crate::transport::{FrameKind, SharedTransport};
 
-/// How long the local replica's word that there is no leader is trusted before other replicas are
-/// asked: it may itself be cut off.
+/// How long a leaderless local replica is trusted before other replicas are tried: it may itself be partitioned.
 const LEADERLESS_MS_MAX: u64 = 250;
 
 /// How the shard of an operation is found. The owner of a slot may change while it is under way.
@@ -28,14 +27,14 @@ pub(super) enum Route {
     Shard(ShardId),
 }
 
-/// Where things are, as this node knows.
+/// This node's view of where shards and their leaders are.
 pub(super) struct Router<G> {
     node: NodeId,
     registry: Registry<G>,
     /// Knows which peers are connected.
     transport: SharedTransport,
     table: watch::Receiver<Arc<RoutingTable>>,
-    /// Largest epoch seen in any answer; who fetches the table watches it.
+    /// Highest epoch seen in any reply; the task that fetches the table watches it.
     epoch_seen: Arc<watch::Sender<RoutingEpoch>>,
     /// Leaders of groups without a replica here, learned from answers.
     // parking_lot: a look-up in a map, never across an await.
@@ -48,13 +47,13 @@ pub(super) struct Located<G> {
     pub(super) group: GroupId,
     /// This node's replica, if it has one.
     pub(super) local: Option<G>,
-    /// What a wait for changes begins from.
-    pub(super) seen: Seen,
+    /// The baseline for `Router::changed`.
+    pub(super) seen: RoutingVersion,
 }
 
-/// State of the node's knowledge at a look-up.
+/// The versions of the routing table and the registry at a look-up.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Seen {
+pub(super) struct RoutingVersion {
     epoch: RoutingEpoch,
     registry: u64,
 }
@@ -66,12 +65,12 @@ pub(super) enum Target {
     Local,
     /// The replica of another node.
     Remote(NodeId),
-    /// Nobody is known who could serve it.
+    /// No known replica can serve the operation.
     Nowhere,
 }
 
 impl<G: LocalGroup> Located<G> {
-    /// True if this node's replica heard of no majority for too long.
+    /// True if the local replica has lacked a quorum for too long.
     pub(super) fn has_lost_quorum(&self) -> bool {
         self.local.as_ref().and_then(LocalGroup::lost_quorum).is_some()
     }
@@ -96,7 +95,7 @@ impl<G: LocalGroup> Router<G> {
         Arc::clone(&self.table.borrow())
     }
 
-    /// What linearizable reads of this cluster rest on.
+    /// How this cluster serves linearizable reads.
     pub(super) fn reads(&self) -> LinearizableReads {
         self.table.borrow().formed.reads
     }
@@ -105,9 +104,8 @@ impl<G: LocalGroup> Router<G> {
         self.table.borrow().epoch
     }
 
-    /// The group that serves a slot or a shard. Before the shards are placed, what a wait for them
-    /// begins from.
-    pub(super) fn locate(&self, route: Route) -> Result<Located<G>, Seen> {
+    /// Finds the group that serves a slot or a shard. If there is none yet, returns the baseline for `changed`.
+    pub(super) fn locate(&self, route: Route) -> Result<Located<G>, RoutingVersion> {
         let (owner, epoch) = {
             let table = self.table.borrow();
             let owner = match route {
@@ -117,19 +115,19 @@ impl<G: LocalGroup> Router<G> {
             (owner, table.epoch)
         };
         let Some(shard) = owner else {
-            return Err(Seen { epoch, registry: self.registry.change() });
+            return Err(RoutingVersion { epoch, registry: self.registry.change() });
         };
         let group = GroupId::of_shard(shard);
-        let (local, registry) = self.registry.look(group);
-        Ok(Located { shard, group, local, seen: Seen { epoch, registry } })
+        let (local, registry) = self.registry.get_with_change(group);
+        Ok(Located { shard, group, local, seen: RoutingVersion { epoch, registry } })
     }
 
-    /// What a wait for a change of the table or of this node's groups begins from.
-    pub(super) fn seen(&self) -> Seen {
-        Seen { epoch: self.epoch(), registry: self.registry.change() }
+    /// The current baseline for `changed`.
+    pub(super) fn seen(&self) -> RoutingVersion {
+        RoutingVersion { epoch: self.epoch(), registry: self.registry.change() }
     }
 
-    /// Node that leads the group, as its replica here believes, or as answers told where there is none.
+    /// The group's leader according to the local replica, else as learned from replies.
     pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
         match self.registry.get(group) {
             Some(local) => local.leader(),
@@ -137,9 +135,9 @@ impl<G: LocalGroup> Router<G> {
         }
     }
 
-    /// The replica to ask for what only the leader may serve. `avoid` is a node that just failed
-    /// without a hint; `turn` moves on through the replicas where there is no better knowledge;
-    /// `doubt_local` asks others although the local replica knows no leader.
+    /// Chooses the target of a leader-only operation. `avoid` is a node that just failed without a hint; `turn`
+    /// rotates through the replicas if the leader is unknown; `doubt_local` tries others although the local replica
+    /// knows no leader.
     pub(super) fn to_leader(
         &self,
         at: &Located<G>,
@@ -149,7 +147,7 @@ impl<G: LocalGroup> Router<G> {
     ) -> Target {
         let believed = match &at.local {
             Some(local) => local.leader(),
-            // No replica here hears of the next leader, so one that is cut off is not asked first.
+            // No local replica will learn of the next leader, so skip a cached leader that is disconnected.
             None => {
                 let known = self.leaders.read().get(&at.group).copied();
                 known.filter(|node| self.is_connected(*node))
@@ -202,7 +200,7 @@ impl<G: LocalGroup> Router<G> {
         others.filter(|node| self.transport.is_connected(*node)).count()
     }
 
-    /// The replica to ask for what any replica may serve.
+    /// Chooses the target of an operation that any replica may serve.
     pub(super) fn to_any(&self, at: &Located<G>, avoid: Option<NodeId>, turn: u32) -> Target {
         if at.local.is_some() && avoid != Some(self.node) {
             return Target::Local;
@@ -238,7 +236,7 @@ impl<G: LocalGroup> Router<G> {
         nodes().filter(|node| Some(*node) != avoid).nth(usize::try_from(turn).ok()?)
     }
 
-    /// A node served what only a leader serves.
+    /// Caches a group's leader.
     pub(super) fn learn_leader(&self, group: GroupId, leader: NodeId) {
         // The common case changes nothing and takes no exclusive lock.
         if self.leaders.read().get(&group) != Some(&leader) {
@@ -246,14 +244,14 @@ impl<G: LocalGroup> Router<G> {
         }
     }
 
-    /// A node turned out not to lead.
+    /// Drops the cached leader if it is `node`.
     pub(super) fn forget_leader(&self, group: GroupId, node: NodeId) {
         if self.leaders.read().get(&group) == Some(&node) {
             self.leaders.write().remove(&group);
         }
     }
 
-    /// Some answer carried this epoch.
+    /// Records the epoch of a reply.
     pub(super) fn learn_epoch(&self, epoch: RoutingEpoch) {
         if epoch <= *self.epoch_seen.borrow() {
             return;
@@ -271,7 +269,7 @@ impl<G: LocalGroup> Router<G> {
         &self,
         at: Option<&Located<G>>,
         believed: Option<NodeId>,
-        seen: Seen,
+        seen: RoutingVersion,
         until: Instant,
     ) -> bool {
         let mut tables = self.table.clone();
@@ -296,7 +294,7 @@ impl<G: LocalGroup> Router<G> {
         }
     }
 
-    /// How long to trust the local replica's word that there is no leader.
+    /// Until when to trust a local replica that knows no leader.
     pub(super) fn leaderless_until(&self) -> Instant {
         now() + Duration::from_millis(LEADERLESS_MS_MAX)
     }

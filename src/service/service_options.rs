@@ -1,4 +1,4 @@
-//! What a user may set of the service.
+//! The service's settings.
 
 use raftcache_core::section;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
@@ -11,13 +11,10 @@ use crate::raft::settings::RaftSettings;
 /// The sections of the configuration that the service reads.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// What is taken on at once.
     pub admission: AdmissionLimits,
-    /// What a client may ask for.
     pub limits: Limits,
-    /// What a write gets that does not ask for it.
+    /// Defaults for writes, such as the time to live.
     pub cache: CacheSettings,
-    /// What may be on its way to other nodes.
     pub forward: ForwardLimits,
     /// Forwarded frames are as large as Raft entries, and wait as long.
     pub raft: RaftSettings,

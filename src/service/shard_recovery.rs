@@ -1,7 +1,7 @@
-//! A shard that lost its majority gets back what a replica still has that was set aside.
+//! Restores the keys of a shard that lost its majority from a replica that was set aside.
 //!
-//! The keys are imported (`import`) through the log of the group that serves the shard now. What was written there since
-//! stays.
+//! The keys are imported (`import`) through the log of the group that serves the shard now. Keys written since the
+//! loss are kept.
 
 use std::time::Duration;
 
@@ -21,21 +21,19 @@ use super::local_group::LocalGroup;
 use super::usage::no_room;
 use crate::runtime::clock::{Instant, now};
 
-/// Least time that is left when another portion begins: more than one takes.
+/// A batch starts only if at least this much time is left, which is more than a batch takes.
 const PORTION_TIME: Duration = Duration::from_secs(2);
 /// Entries that are imported together.
 const PORTION: Portion = Portion { writes_max: 1_024, bytes_max: 512 * 1024 };
 
-/// What a replica that runs no more held.
+/// The state of a replica that was set aside.
 #[derive(Debug)]
 pub struct Survivor {
-    /// One is read at a time on a node: it takes the memory of a replica.
-    pub turn: OwnedMutexGuard<()>,
-    /// Its id.
+    /// A node loads one survivor at a time: each takes the memory of a replica.
+    pub permit: OwnedMutexGuard<()>,
     pub replica: ReplicaId,
     /// When it was set aside, milliseconds since 1970.
     pub set_aside_unix_ms: u64,
-    /// What it held.
     pub machine: Machine,
     /// What log time would be now if it had gone on, milliseconds.
     pub log_time_ms: u64,
@@ -44,35 +42,33 @@ pub struct Survivor {
 /// Answer of `Admin::recover_shard`; the JSON of `raftcache shard recover --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShardRecovery {
-    /// The shard.
     pub shard: ShardId,
-    /// Whose data it was.
+    /// The replica that the keys came from.
     pub replica: ReplicaId,
     /// When that was set aside, milliseconds since 1970.
     pub set_aside_unix_ms: u64,
-    /// Keys that are there again.
+    /// Keys restored.
     pub written: u64,
-    /// Keys that were there: written since the loss, or by an earlier recovery.
+    /// Keys that already existed: written since the loss, or by an earlier recovery.
     pub present: u64,
     /// Keys that are too large for the shard.
     pub refused: u64,
     /// Keys that the cluster evicted meanwhile.
     #[serde(default)]
     pub evicted: u64,
-    /// Where to go on; none if that was all.
+    /// The cursor for the next call; `None` when done.
     pub next: Option<u32>,
 }
 
-/// What to give back to a shard.
+/// The request of `Admin::recover_shard`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecoverShard {
-    /// The shard.
     pub shard: ShardId,
-    /// Whose data; of none that is named, the one that was set aside last.
+    /// The replica to restore from; by default the one set aside last.
     pub replica: Option<ReplicaId>,
-    /// Where to go on in it, as the last answer said; 0 to begin.
+    /// The cursor of the previous answer; 0 to start.
     pub next: u32,
-    /// Write the keys also if the cluster has no room for them.
+    /// Restore the keys even if the cluster lacks the capacity.
     pub allow_eviction: bool,
 }
 
@@ -93,15 +89,15 @@ impl<G: LocalGroup> Inner<G> {
         if placement.waits {
             table = self.control.order(Order::RestartShard(shard), deadline).await?;
         } else if placement.generation <= Generation(1) {
-            // What was set aside of it is older than what it has.
+            // Any set-aside replica is older than the shard's current state.
             return Err(refused("a majority was never lost of shard"));
         }
         let survivor = self.control.survivor(shard, replica, deadline).await?;
-        // What it had given away by then lives elsewhere, and may have been deleted there.
+        // Slots that had migrated by then live elsewhere, and their keys may have been deleted there.
         let lost = table.shards.get(&shard).map(|placement| placement.genesis.slots.clone());
         let lost = lost.ok_or_else(|| refused("there is no more shard"))?;
         let recovery = self.write_back(&survivor, (recover, lost), deadline).await;
-        // It takes long to drop. Waited for: until then the next part would be refused.
+        // Dropping is slow. It is awaited, because the next call would be refused until then.
         drop(tokio::task::spawn_blocking(move || drop(survivor)).await);
         recovery.inspect_err(|error| {
             tracing::warn!(%error, shard = shard.0, next, "what a shard lost is not back yet");
@@ -116,7 +112,7 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<ShardRecovery, Error> {
         let read_at = now();
         if next == 0 && !allow_eviction {
-            self.check_room_for(survivor, &lost, deadline).await?;
+            self.check_capacity_for(survivor, &lost, deadline).await?;
         }
         let before = self.usage().await;
         // The last portion needs time to wait for a shard that refuses writes for a while.
@@ -156,18 +152,18 @@ impl<G: LocalGroup> Inner<G> {
     }
 
     /// Refuses a recovery that would evict.
-    async fn check_room_for(
+    async fn check_capacity_for(
         &self,
         survivor: &Survivor,
         lost: &SlotSet,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let comes_back = |entry: &&Entry| {
+        let is_restored = |entry: &&Entry| {
             !entry.is_lock()
                 && entry.is_alive(survivor.log_time_ms)
                 && lost.contains(slot_of(entry.key()))
         };
-        let entries: Vec<&Entry> = survivor.machine.entries().filter(comes_back).collect();
+        let entries: Vec<&Entry> = survivor.machine.entries().filter(is_restored).collect();
         let mut slot_bytes = vec![0; usize::from(SLOTS)];
         for entry in &entries {
             slot_bytes[usize::from(slot_of(entry.key()).0)] += entry.bytes();
@@ -175,7 +171,7 @@ impl<G: LocalGroup> Inner<G> {
         if self.check_import(&slot_bytes).await.shortage.is_none() {
             return Ok(());
         }
-        // Keys that were written since the loss take no more room.
+        // Keys written since the loss need no further capacity.
         for entries in entries.chunks(PORTION.writes_max) {
             let keys: Vec<Bytes> =
                 entries.iter().map(|entry| Bytes::copy_from_slice(entry.key())).collect();

@@ -1,5 +1,5 @@
-//! The shards, wherever their leaders are: one unit from the router to its answer, by attempts until one
-//! succeeds, one is final, or the deadline.
+//! Runs one unit on its shard, local or remote: retries until an attempt succeeds, an error is final, or the deadline
+//! passes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use raftcache_core::types::{
     NodeId, Origin, Query, Reason, Sent, ShardAnswer, ShardId, ShardOp, Slot, Write,
 };
 
-use super::attempts::{Attempts, Next};
+use super::attempts::{Attempts, RetryDecision};
 use super::forward::Forwarder;
 use super::local_group::LocalGroup;
 use super::measure::Measures;
-use super::request_ids::{Lease, RequestIds};
+use super::request_ids::{IssuedId, RequestIds};
 use super::router::{Located, Route, Router, Target};
 use super::service_options::Options;
 use super::status::StatusSource;
@@ -27,8 +27,8 @@ use super::values::{self, Reservation};
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::{Instant, now};
 
-/// What is told of a shard elsewhere, of whose nodes no majority is connected: at least as long as the
-/// connections take to find out.
+/// The `silent_ms` reported for a remote shard without a connected majority: connections take at least this long to
+/// notice.
 const NOT_CONNECTED_MS: u64 = 500;
 
 /// The shards, as this node reaches them.
@@ -44,28 +44,28 @@ pub(super) struct Shards<G> {
     pub(super) long_scan: tokio::sync::Mutex<()>,
 }
 
-/// Whose operation it is.
+/// The caller's context of an operation.
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
     /// The caller's id. The parts of one request that go to different groups share it.
     pub(super) request_id: Option<CallerRequestId>,
-    /// Which part of its request it is: the position of its first operation. Groups remember each part
-    /// by itself.
+    /// The part number: the position of the part's first operation in the request. Groups remember each part
+    /// separately.
     pub(super) part: u16,
     pub(super) deadline: Instant,
     pub(super) trace: u128,
-    /// What the answer takes room of.
+    /// The budget that the answer is charged to.
     pub(super) room: ReplyBudget,
 }
 
 impl Caller {
-    /// A node itself, for which nobody waits.
-    pub(super) fn of_node(deadline: Instant) -> Self {
+    /// The context of the node's own operations.
+    pub(super) fn internal(deadline: Instant) -> Self {
         Caller { request_id: None, part: 0, deadline, trace: 0, room: ReplyBudget::default() }
     }
 }
 
-/// One operation of one shard, on its way.
+/// One operation on one shard, with its route.
 #[derive(Debug)]
 pub(super) struct Unit {
     pub(super) operation: ShardOp,
@@ -74,10 +74,10 @@ pub(super) struct Unit {
 }
 
 impl Unit {
-    /// An operation of one key, or of one slot.
+    /// Routes an operation by its slot.
     ///
     /// # Errors
-    /// `InvalidArgument` if it is about more than that.
+    /// `InvalidArgument` if it spans more than one slot.
     pub(super) fn new(operation: impl Into<ShardOp>, caller: Caller) -> Result<Self, Error> {
         let operation = operation.into();
         let Some(slot) = slot_of_operation(&operation) else {
@@ -104,14 +104,14 @@ fn slot_of_operation(operation: &ShardOp) -> Option<Slot> {
     }
 }
 
-/// One operation under way.
+/// The state of a unit across its attempts.
 struct Run<'a> {
     unit: &'a Unit,
     /// The node's own id, from the first attempt that needs it.
-    lease: Option<Lease<'a>>,
+    issued: Option<IssuedId<'a>>,
     began: Instant,
     attempts: Attempts,
-    /// Where the last answer pointed.
+    /// The leader hint of the last reply.
     hint: Option<NodeId>,
     /// Node that failed last, without a hint.
     avoid: Option<NodeId>,
@@ -125,7 +125,7 @@ impl<G: LocalGroup> Shards<G> {
     /// Runs a unit to its end or its deadline.
     ///
     /// # Errors
-    /// What the last attempt said, or the deadline; what the shard refused.
+    /// The last attempt's error, a passed deadline, or the shard's refusal.
     pub(super) async fn run(&self, unit: &Unit) -> Result<ShardAnswer, Error> {
         let (mut run, deadline) = (Run::new(unit), unit.caller.deadline);
         loop {
@@ -135,12 +135,12 @@ impl<G: LocalGroup> Shards<G> {
             }
             let at = match at {
                 Ok(at) => at,
-                // It was removed: whoever asked finds out where its slots are.
+                // The shard was removed: the caller finds the new owners of its slots.
                 Err(_) if matches!(unit.route, Route::Shard(_)) && self.router.epoch().0 > 0 => {
                     let epoch = self.router.epoch();
-                    match run.attempts.given_up(Reason::NotOwner { epoch }.into()) {
-                        Next::Answer(error) => return Err(error),
-                        Next::Follow(_) | Next::Pause => continue,
+                    match run.attempts.give_up(Reason::NotOwner { epoch }.into()) {
+                        RetryDecision::Fail(error) => return Err(error),
+                        RetryDecision::Follow(_) | RetryDecision::Pause => continue,
                     }
                 }
                 Err(seen) => {
@@ -153,12 +153,12 @@ impl<G: LocalGroup> Shards<G> {
             let error = match self.attempt(&mut run, &at, target).await {
                 Some(Ok(answer)) => return Ok(answer),
                 Some(Err(error)) => error,
-                None => self.nobody(&at),
+                None => self.no_target_error(&at),
             };
-            match self.after(&mut run, &at, target, error) {
-                Next::Answer(error) => return Err(self.measures.refused(error)),
-                Next::Follow(leader) => run.hint = Some(leader),
-                Next::Pause => Box::pin(self.pause(&mut run, &at, target, believed)).await,
+            match self.after_failure(&mut run, &at, target, error) {
+                RetryDecision::Fail(error) => return Err(self.measures.refused(error)),
+                RetryDecision::Follow(leader) => run.hint = Some(leader),
+                RetryDecision::Pause => Box::pin(self.pause(&mut run, &at, target, believed)).await,
             }
             self.measures.retried.inc();
         }
@@ -175,7 +175,7 @@ impl<G: LocalGroup> Shards<G> {
         self.router.to_leader(at, run.avoid, turn, run.doubt_local)
     }
 
-    /// Tries once; `None` if there is nobody to try.
+    /// Makes one attempt; `None` if there is no target.
     async fn attempt<'a>(
         &'a self,
         run: &mut Run<'a>,
@@ -209,7 +209,7 @@ impl<G: LocalGroup> Shards<G> {
         Some(answer.and_then(ShardAnswer::into_result))
     }
 
-    /// Has this node's replica serve one operation, if there is room for what it answers.
+    /// Serves one operation on the local replica, if its answer fits the reply budget.
     async fn serve_here(
         &self,
         local: &G,
@@ -220,10 +220,10 @@ impl<G: LocalGroup> Shards<G> {
         let none = || Error::from(Reason::Internal { detail: "one answer was due".to_owned() });
         let answer = match operation {
             ShardOp::Write(write) => {
-                let ahead = self.ahead(local, &write, caller).await?;
+                let reservation = self.reserve_reply(local, &write, caller).await?;
                 let replies = local.write(vec![write], *deadline).await?;
                 let reply = replies.into_iter().next().ok_or_else(none)?;
-                ahead.answered(reply.payload_bytes());
+                reservation.answered(reply.payload_bytes());
                 ShardAnswer::Written(reply)
             }
             ShardOp::Read { query, consistency } => {
@@ -243,8 +243,8 @@ impl<G: LocalGroup> Shards<G> {
         Ok(answer)
     }
 
-    /// Reads keys of one shard together, if this node's replica serves them: one barrier or look at the lease for all.
-    /// `None` if they must go by `run`, each by itself, which knows what follows a failure. A read may be done twice.
+    /// Reads keys of one shard together if the local replica serves them, with one barrier or lease check for all.
+    /// `None` if each must go through `run`, which handles failures. A read may be done twice.
     pub(super) async fn read_here(
         &self,
         shard: ShardId,
@@ -275,9 +275,14 @@ impl<G: LocalGroup> Shards<G> {
         Some(answers.into_iter().map(result).collect())
     }
 
-    /// Room for what a write will answer, before it is begun.
-    async fn ahead(&self, local: &G, write: &Write, caller: &Caller) -> Result<Reservation, Error> {
-        if !values::shows_any(write) || values::may_be_done(write) {
+    /// Reserves reply budget for a write before it is proposed.
+    async fn reserve_reply(
+        &self,
+        local: &G,
+        write: &Write,
+        caller: &Caller,
+    ) -> Result<Reservation, Error> {
+        if !values::returns_value(write) || values::may_be_applied(write) {
             return Reservation::take(&caller.room, 0);
         }
         let lengths =
@@ -290,24 +295,30 @@ impl<G: LocalGroup> Shards<G> {
     }
 
     /// Learns from a failed attempt and decides what follows.
-    fn after(&self, run: &mut Run<'_>, at: &Located<G>, target: Target, error: Error) -> Next {
+    fn after_failure(
+        &self,
+        run: &mut Run<'_>,
+        at: &Located<G>,
+        target: Target,
+        error: Error,
+    ) -> RetryDecision {
         run.avoid = None;
         if target == Target::Nowhere && matches!(error.reason, Reason::NoQuorum { .. }) {
-            return run.attempts.cut_off(error);
+            return run.attempts.on_isolated(error);
         }
         if let Reason::NotOwner { epoch } = &error.reason {
             self.router.learn_epoch(*epoch);
             match (run.unit.route, self.shards_of(&run.unit.operation)) {
-                // It is the shard that was meant: whoever asked finds out where the slots are.
-                (Route::Shard(_), _) => return run.attempts.given_up(error),
+                // The operation addressed this shard: the caller finds the new owners of the slots.
+                (Route::Shard(_), _) => return run.attempts.give_up(error),
                 (Route::Slot(_), shards @ 2..) => {
-                    return run.attempts.given_up(Reason::CrossShard { shards }.into());
+                    return run.attempts.give_up(Reason::CrossShard { shards }.into());
                 }
                 (Route::Slot(_), _) => {}
             }
         }
         match target {
-            // It leads, and told where the slot is.
+            // The node is the leader; only the slot has moved.
             Target::Remote(_) if matches!(error.reason, Reason::NotOwner { .. }) => {}
             Target::Remote(node) => {
                 self.router.forget_leader(at.group, node);
@@ -321,7 +332,7 @@ impl<G: LocalGroup> Shards<G> {
         }
         if matches!(error.reason, Reason::TooStale { .. }) && run.any_replica() {
             run.leader_only = true;
-            return Next::Pause;
+            return RetryDecision::Pause;
         }
         run.attempts.failed(error)
     }
@@ -344,8 +355,8 @@ impl<G: LocalGroup> Shards<G> {
         run.doubt_local = !changed && (leaderless || run.doubt_local);
     }
 
-    /// Why there is nobody to try.
-    fn nobody(&self, at: &Located<G>) -> Error {
+    /// The error when there is no target.
+    fn no_target_error(&self, at: &Located<G>) -> Error {
         if let Some(error) = at.local.as_ref().and_then(LocalGroup::lost_quorum) {
             return error;
         }
@@ -361,7 +372,7 @@ impl<G: LocalGroup> Shards<G> {
         .into()
     }
 
-    /// Shards that own the slots of a write now; 0 for what is not about slots.
+    /// How many shards own the slots of a write now; 0 for other operations.
     fn shards_of(&self, operation: &ShardOp) -> u64 {
         let ShardOp::Write(write) = operation else { return 0 };
         let (slots, table) = (Slots::of(&write.command), self.router.table());
@@ -369,17 +380,17 @@ impl<G: LocalGroup> Shards<G> {
         owners.collect::<BTreeSet<_>>().len() as u64
     }
 
-    /// What is about several shards may have been done when all its keys belonged to one: a retry gets the first reply,
-    /// from whichever shard has one of the slots now.
+    /// Looks up the remembered reply of a retried cross-shard command, which may have been applied while its keys
+    /// belonged to one shard. Any current owner of its slots may have the reply.
     ///
     /// # Errors
-    /// If it may have been done and the reply is forgotten.
+    /// The command may have been applied, and its reply is forgotten.
     pub(super) async fn first_reply(
         &self,
         command: &Command,
         caller: &Caller,
     ) -> Result<Option<ShardAnswer>, Error> {
-        if caller.request_id.is_none_or(|named| named.sent == Sent::First) {
+        if caller.request_id.is_none_or(|caller_id| caller_id.sent == Sent::First) {
             return Ok(None);
         }
         let (slots, table) = (Slots::of(command), self.router.table());
@@ -395,7 +406,7 @@ impl<G: LocalGroup> Shards<G> {
         Ok(None)
     }
 
-    /// Refuses what is about two keys of several shards. A slot that moves later makes the machine refuse.
+    /// Refuses two keys of different shards. If a slot migrates later, the state machine refuses.
     pub(super) fn one_shard(&self, key: Option<&Bytes>, to: Option<&Bytes>) -> Result<(), Error> {
         let (Some(key), Some(to)) = (key, to) else { return Ok(()) };
         let table = self.router.table();
@@ -428,7 +439,7 @@ impl<'a> Run<'a> {
         };
         Run {
             unit,
-            lease: None,
+            issued: None,
             began: now(),
             attempts,
             hint: None,
@@ -452,7 +463,7 @@ impl<'a> Run<'a> {
                 ShardOp::Write(Write { request_id: self.idempotency_key(ids, with_id)?, command })
             }
             ShardOp::GetOrFill(ask) => {
-                // What was waited at a leader that is none any more counts.
+                // Time spent waiting at a former leader counts.
                 let waited_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
                 let wait_ms = ask.wait_ms.saturating_sub(waited_ms);
                 ShardOp::GetOrFill(GetOrFill { wait_ms, ..ask.clone() })
@@ -461,31 +472,31 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Under which name a write is sent.
+    /// The idempotency key to send a write with.
     fn idempotency_key(
         &mut self,
         ids: &'a RequestIds,
         with_id: bool,
     ) -> Result<Option<IdempotencyKey>, Error> {
         let caller = &self.unit.caller;
-        if with_id && caller.request_id.is_none() && self.lease.is_none() {
-            self.lease = Some(ids.take()?);
+        if with_id && caller.request_id.is_none() && self.issued.is_none() {
+            self.issued = Some(ids.take()?);
             self.attempts.has_request_id();
         }
-        let (id, origin, sent) = match (caller.request_id, &self.lease) {
-            (Some(named), _) => (named.id, Origin::Caller, named.sent),
-            (None, Some(lease)) => (lease.id(), Origin::Node, Sent::First),
+        let (id, origin, sent) = match (caller.request_id, &self.issued) {
+            (Some(caller_id), _) => (caller_id.id, Origin::Caller, caller_id.sent),
+            (None, Some(issued)) => (issued.id(), Origin::Node, Sent::First),
             (None, None) => return Ok(None),
         };
         let age_ms_max = self.sent(sent).age_ms_max();
         Ok(Some(IdempotencyKey { id, part: caller.part, origin, age_ms_max }))
     }
 
-    /// Whether it was sent before: as the caller says, or by this node since.
-    fn sent(&self, said: Sent) -> Sent {
+    /// Whether the write was sent before, by the caller or by this node.
+    fn sent(&self, by_caller: Sent) -> Sent {
         if !self.attempts.may_have_been_proposed() {
-            return said;
+            return by_caller;
         }
-        said.again_after(self.began.elapsed())
+        by_caller.again_after(self.began.elapsed())
     }
 }

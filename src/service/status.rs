@@ -1,4 +1,4 @@
-//! What a node says of itself.
+//! Assembles a node's status and readiness.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -8,7 +8,7 @@ use raftcache_core::types::{GroupId, NodeId};
 use super::api::{NodeStatus, ReplicaStatus, Stops, Verified};
 use super::registry::Registry;
 
-/// What the service cannot know by itself.
+/// The parts of the status that only higher layers know.
 pub trait StatusSource: Send + Sync + 'static {
     /// Replicas running here, the controller's included.
     fn replicas(&self) -> Vec<ReplicaStatus>;
@@ -16,7 +16,7 @@ pub trait StatusSource: Send + Sync + 'static {
     /// Further reasons why the node is not ready (start-up guards, a failed disk), empty if none.
     fn not_ready_because(&self) -> Vec<String>;
 
-    /// Shards without a replica on this node that it does not reach.
+    /// Remote shards that this node cannot reach.
     fn out_of_reach(&self) -> std::collections::BTreeSet<GroupId> {
         std::collections::BTreeSet::new()
     }
@@ -26,7 +26,7 @@ pub trait StatusSource: Send + Sync + 'static {
         (0, 0)
     }
 
-    /// What an operator should see to although the node serves.
+    /// Problems that need an operator, although the node serves.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
@@ -39,12 +39,11 @@ pub trait StatusSource: Send + Sync + 'static {
     /// Durability of the shards, as the configuration names it; empty if that is not known.
     fn durability(&self) -> &'static str;
 
-    /// Whether it was told to stop.
     fn stops(&self) -> Stops {
         Stops::No
     }
 
-    /// Bytes a second at which it sends replicas to other nodes; 0 if that is not known.
+    /// Rate limit of snapshot transfers, bytes per second; 0 if unknown.
     fn snapshot_rate_max(&self) -> u64 {
         0
     }
@@ -54,12 +53,12 @@ pub trait StatusSource: Send + Sync + 'static {
         false
     }
 
-    /// Why replicas that belong here do not run: the disk does not let them.
+    /// The disk failure that keeps local replicas from running, if any.
     fn storage_problem(&self) -> Option<String> {
         None
     }
 
-    /// Reads all memory of the shards' replicas and compares it with what was written.
+    /// Verifies the memory of the local shard replicas.
     fn verify(&self) -> BoxFuture<'static, Vec<Verified>> {
         std::future::ready(Vec::new()).boxed()
     }
@@ -80,8 +79,8 @@ pub(super) fn not_ready_because<G: Clone>(
     if table.slots.is_empty() {
         not_ready_because.push("the cluster has not formed yet".to_owned());
     }
-    // Keys are served without it. But who changes one disk after the other goes on at "ready", and the next one would
-    // take the controller's majority for good.
+    // Keys are served without the controller. But an operator who replaces disks in turn continues at "ready", and
+    // the next disk would destroy the controller's majority.
     if table.controller.iter().any(|here| here.node == node && table.lost.contains(&here.replica)) {
         not_ready_because
             .push("the replica of the controller is lost: another takes its place".to_owned());
@@ -104,7 +103,6 @@ pub(super) fn not_ready_because<G: Clone>(
     not_ready_because
 }
 
-/// Puts a node's status together.
 pub(super) fn assemble(
     node: NodeId,
     not_ready_because: Vec<String>,

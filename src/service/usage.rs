@@ -1,4 +1,4 @@
-//! What the shards hold, and the check for room before an operator's command.
+//! Shard usage, and the capacity check before an operator's command.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,9 +20,8 @@ use super::local_group::LocalGroup;
 use crate::runtime::clock::{Instant, now};
 
 /// Longest wait for the status of another node.
-const ANSWER: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What one replica holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct ReplicaUsage {
     replica: ReplicaId,
@@ -32,7 +31,7 @@ struct ReplicaUsage {
     evictions: u64,
 }
 
-/// What the replicas that answered hold.
+/// The usage of the replicas that replied.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ShardUsage {
     /// The most advanced replica of each shard comes first.
@@ -40,7 +39,7 @@ pub struct ShardUsage {
 }
 
 impl ShardUsage {
-    /// Of the replicas that `table` names.
+    /// Keeps only the replicas that `table` names.
     fn new(table: &RoutingTable, mut replicas: Vec<ReplicaStatus>) -> Self {
         replicas.retain(|of| {
             table.group(of.group).is_some_and(|group| group.find(of.replica).is_some())
@@ -81,7 +80,6 @@ impl ShardUsage {
 pub struct ImportCheck {
     /// The figures, if the keys do not fit.
     pub shortage: Option<String>,
-    /// What the shards hold now.
     pub usage: ShardUsage,
 }
 
@@ -96,7 +94,7 @@ pub fn no_room(shortage: &str) -> Error {
 impl<G: LocalGroup> Inner<G> {
     /// See `Admin::usage`.
     pub(super) async fn usage(&self) -> ShardUsage {
-        let (router, until) = (&self.shards.router, now() + ANSWER);
+        let (router, until) = (&self.shards.router, now() + STATUS_TIMEOUT);
         let table = router.table();
         let others = table
             .nodes

@@ -1,8 +1,8 @@
-//! Room for the values that an operation answers, taken before anything of it is begun.
+//! Charges the values that an operation returns to its reply budget.
 //!
-//! What a read answers is known when it is found, and changes nothing if it is left out. A write that
-//! answers a value is asked for its length first: what was applied must be answered. Where the value
-//! changes between the look and the write, its reply is given and counted as it is.
+//! A read is charged after the look-up: refusing it then changes nothing. A write that returns a value reserves the
+//! value's length first, because an applied write must be answered. If the value changes in between, the reply is
+//! returned and charged at its real size.
 
 use bytes::Bytes;
 use raftcache_core::types::limits::TRANSACTION_REPLY_BYTES_MAX;
@@ -15,18 +15,18 @@ use super::local_group::LocalGroup;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::Instant;
 
-/// Bytes of the values that each write will answer, going by those that are there now.
+/// Estimates the bytes that each write will return, from the current values.
 pub(super) async fn lengths<G: LocalGroup>(
     local: &G,
     writes: &[Write],
     deadline: Instant,
 ) -> Vec<usize> {
     let inspect = |key: &Bytes| Query::Inspect(Inspect { key: key.clone() });
-    let queries: Vec<Query> = writes.iter().flat_map(shown_keys).map(inspect).collect();
+    let queries: Vec<Query> = writes.iter().flat_map(returned_keys).map(inspect).collect();
     if queries.is_empty() {
         return vec![0; writes.len()];
     }
-    // Whoever cannot look cannot write either, and says why.
+    // If this read fails, the write fails too and reports why.
     let found = local.read(queries, Consistency::Stale, deadline).await;
     let found = found.map_or_else(|_| Vec::new(), |(answers, _)| answers);
     let mut lengths = found.into_iter().map(|answer| match answer {
@@ -34,16 +34,16 @@ pub(super) async fn lengths<G: LocalGroup>(
         _ => 0,
     });
     let of_write =
-        |write: &Write| -> usize { lengths.by_ref().take(shown_keys(write).count()).sum() };
+        |write: &Write| -> usize { lengths.by_ref().take(returned_keys(write).count()).sum() };
     writes.iter().map(of_write).collect()
 }
 
-/// Whether a write answers the value of any key.
-pub(super) fn shows_any(write: &Write) -> bool {
-    shown_keys(write).next().is_some()
+/// Whether a write returns the value of any key.
+pub(super) fn returns_value(write: &Write) -> bool {
+    returned_keys(write).next().is_some()
 }
 
-fn shown_keys(write: &Write) -> impl Iterator<Item = &Bytes> {
+fn returned_keys(write: &Write) -> impl Iterator<Item = &Bytes> {
     let steps = match &write.command {
         Command::Transaction(transaction) => &transaction.steps[..],
         _ => &[],
@@ -51,25 +51,26 @@ fn shown_keys(write: &Write) -> impl Iterator<Item = &Bytes> {
     write.command.shown_key().into_iter().chain(steps.iter().filter_map(TransactionStep::shown_key))
 }
 
-/// Whether a write may have been applied before: then it gets its first reply, whatever that weighs.
-pub(super) fn may_be_done(write: &Write) -> bool {
+/// Whether a write may have been applied before. It then gets its remembered reply, whatever the size.
+pub(super) fn may_be_applied(write: &Write) -> bool {
     write.request_id.is_some_and(|idempotency_key| idempotency_key.age_ms_max.is_some())
 }
 
-/// A transaction would answer more than one may. What a caller named is begun all the same, and its steps
-/// are refused one by one when it is applied: under its name it cannot be done in parts.
+/// The error for a transaction whose replies would exceed the limit. One with a caller's request id cannot be split,
+/// so it is proposed anyway, and its steps are refused one by one at apply.
 pub(super) fn too_long(write: &Write, bytes: usize) -> Option<Error> {
     let Command::Transaction(transaction) = &write.command else { return None };
-    let named =
+    let has_caller_id =
         write.request_id.is_some_and(|idempotency_key| idempotency_key.origin == Origin::Caller);
-    let too_long = bytes > TRANSACTION_REPLY_BYTES_MAX && transaction.steps.len() > 1 && !named;
+    let too_long =
+        bytes > TRANSACTION_REPLY_BYTES_MAX && transaction.steps.len() > 1 && !has_caller_id;
     too_long.then(|| {
         let bytes_max = TRANSACTION_REPLY_BYTES_MAX as u64;
         Reason::ReplyTooLarge { bytes: bytes as u64, bytes_max }.into()
     })
 }
 
-/// Room taken for the answer to an operation before it is known; given back when it is, or there is none.
+/// Reply budget reserved for an answer that is not known yet; released on drop.
 #[derive(Debug)]
 pub(super) struct Reservation {
     room: ReplyBudget,
@@ -77,10 +78,10 @@ pub(super) struct Reservation {
 }
 
 impl Reservation {
-    /// For values of so many bytes.
+    /// Reserves `bytes`.
     ///
     /// # Errors
-    /// If there is no room: nothing must be begun.
+    /// The budget is exhausted; the operation must not start.
     pub(super) fn take(room: &ReplyBudget, bytes: usize) -> Result<Self, Error> {
         if bytes > 0 {
             room.take(bytes)?;
@@ -88,7 +89,7 @@ impl Reservation {
         Ok(Reservation { room: room.clone(), bytes })
     }
 
-    /// The same where it must be given.
+    /// Reserves `bytes` without checking the limits.
     pub(super) fn hold(room: &ReplyBudget, bytes: usize) -> Self {
         if bytes > 0 {
             room.hold(bytes);
@@ -96,12 +97,12 @@ impl Reservation {
         Reservation { room: room.clone(), bytes }
     }
 
-    /// Bytes that it is for.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What was asked for has taken effect: its values have so many bytes, and must be given.
+    /// Replaces the reservation by the real size of the answer, without checking the limits: the operation took
+    /// effect.
     pub(super) fn answered(self, bytes: usize) {
         if bytes > 0 {
             self.room.hold(bytes);
@@ -117,11 +118,11 @@ impl Drop for Reservation {
     }
 }
 
-/// Takes room for what a read found. A part of a value is copied: it would keep the whole alive for as long as its
-/// client does not take it.
+/// Charges a read's answer to the budget. A range of a value is copied, or it would keep the whole value alive until
+/// the client reads it.
 ///
 /// # Errors
-/// If there is no room.
+/// The budget is exhausted.
 pub(super) fn read(room: &ReplyBudget, mut answer: Answer, is_part: bool) -> Result<Answer, Error> {
     room.take(answer.payload_bytes())?;
     if is_part {
@@ -130,10 +131,10 @@ pub(super) fn read(room: &ReplyBudget, mut answer: Answer, is_part: bool) -> Res
     Ok(answer)
 }
 
-/// What a reader, or who is to fill a key, was found. One that got the right to fill must hear of it.
+/// Charges the answer of a `GetOrFill`. A caller that was issued the fill token always receives it.
 ///
 /// # Errors
-/// If there is no room for the value: nothing has changed.
+/// The value does not fit the budget; nothing has changed.
 pub(super) fn fill_answer(room: &ReplyBudget, fill_answer: &FillAnswer) -> Result<(), Error> {
     let bytes = fill_answer.payload_bytes();
     match fill_answer {

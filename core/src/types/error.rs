@@ -8,17 +8,16 @@ pub use raftcache_common::outcome::Outcome;
 
 use super::ids::{GroupId, NodeId, RoutingEpoch};
 
-/// When a caller that a limit refused should try again: the queue has moved on by then, and those who
-/// were refused together do not come back within one target of its delay.
+/// Retry hint after a limit refused a request. The queue has moved on by then, and callers refused together do not
+/// return within one delay target.
 pub const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// Why an operation failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{reason}")]
 pub struct Error {
-    /// What happened.
     pub reason: Reason,
-    /// When it makes sense to try again.
+    /// How long the caller should wait before a retry.
     pub retry_after: Option<Duration>,
 }
 
@@ -132,7 +131,6 @@ reasons! {
     /// Bad input, by name of the field and its limit.
     #[error("{field}: {problem}")]
     InvalidArgument {
-        /// Field of the request.
         field: &'static str = "key",
         /// What is wrong, with the limit.
         problem: String = "is empty".to_owned(),
@@ -145,7 +143,6 @@ reasons! {
     /// This replica does not lead the group.
     #[error("not the leader of {group}{}", leader.map(|l| format!("; try {l}")).unwrap_or_default())]
     NotLeader {
-        /// The group.
         group: GroupId = GroupId(4),
         /// Node that leads, if known.
         leader: Option<NodeId> = Some(NodeId(2)),
@@ -158,7 +155,7 @@ reasons! {
     /// This node, or the group, does not serve the slot.
     #[error("slot is not served here under routing epoch {epoch}")]
     NotOwner {
-        /// Epoch the answering side knows.
+        /// The routing epoch of the node that replied.
         epoch: RoutingEpoch = RoutingEpoch(4),
     } => {
         tag: 3, name: "not_owner", outcome: Rejected, retryable: true,
@@ -166,7 +163,7 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// This node is to have a replica of the group, and none runs there.
+    /// The routing table places a replica of the group on this node, but none runs.
     #[error(
         "{node} {}",
         if *lost {
@@ -176,9 +173,8 @@ reasons! {
         }
     )]
     NoReplica {
-        /// The node.
         node: NodeId = NodeId(2),
-        /// Its logs are gone: another disk, or an emptied or damaged one. It does not come back.
+        /// The replica's logs are gone for good: the disk was replaced, emptied or damaged.
         lost: bool = true,
     } => {
         tag: 27, name: "no_replica", outcome: Rejected, retryable: true,
@@ -189,7 +185,6 @@ reasons! {
     /// No leader within the deadline; nothing was proposed.
     #[error("{group} has no leader within the deadline")]
     NoLeader {
-        /// The group.
         group: GroupId = GroupId(4),
     } => {
         tag: 4, name: "no_leader", outcome: Rejected, retryable: true,
@@ -200,9 +195,8 @@ reasons! {
     /// No majority of the group's replicas can be reached; nothing was proposed.
     #[error("no quorum: no majority of the replicas of {group} was heard of for {silent_ms} ms")]
     NoQuorum {
-        /// The group.
         group: GroupId = GroupId(4),
-        /// For how long.
+        /// Time since a quorum was last in contact.
         silent_ms: u64 = 2_000,
     } => {
         tag: 25, name: "no_quorum", outcome: Rejected, retryable: true,
@@ -218,12 +212,11 @@ reasons! {
         redis: Prefix("CLUSTERDOWN"),
     }
 
-    /// A limit of this node was met (INV-8).
+    /// A limit of this node was reached (INV-8).
     #[error("{what} is at its limit of {limit}")]
     ResourceExhausted {
-        /// Which limit.
+        /// The name of the limit.
         what: &'static str = "group queue",
-        /// Its value.
         limit: u64 = 7,
     } => {
         tag: 6, name: "resource_exhausted", outcome: Rejected, retryable: true,
@@ -259,7 +252,6 @@ reasons! {
     /// The leader changed, or the connection broke, after the operation may have been proposed.
     #[error("leadership or connection lost; the operation may have been applied ({detail})")]
     Lost {
-        /// What was seen.
         detail: String = "seen".to_owned(),
     } => {
         tag: 10, name: "lost", outcome: Unknown, retryable: true,
@@ -270,7 +262,6 @@ reasons! {
     /// A read could not be served (reads change nothing, so it is `Rejected`).
     #[error("read not served: {detail}")]
     ReadFailed {
-        /// What was seen.
         detail: String = "seen".to_owned(),
     } => {
         tag: 11, name: "read_failed", outcome: Rejected, retryable: true,
@@ -278,12 +269,11 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// No replica here is fresh enough for the bound asked for.
+    /// No local replica meets the requested staleness bound.
     #[error("the replica is {} old, {staleness_ms_max} ms are allowed", age(*age_ms))]
     TooStale {
-        /// Age of the replica; `u64::MAX` if it has not heard enough of a leader to tell.
+        /// Age of the replica; `u64::MAX` if it had too little contact with a leader to know.
         age_ms: u64 = 9,
-        /// Bound asked for.
         staleness_ms_max: u64 = 5,
     } => {
         tag: 12, name: "too_stale", outcome: Rejected, retryable: true,
@@ -306,7 +296,6 @@ reasons! {
     TooLarge {
         /// Logical bytes of the entry.
         bytes: u64 = 9,
-        /// The limit.
         bytes_max: u64 = 5,
     } => {
         tag: 14, name: "too_large", outcome: Rejected, retryable: false,
@@ -314,10 +303,9 @@ reasons! {
         redis: Prefix("ERR"),
     }
 
-    /// The disk of every replica that was asked refuses to be written; nothing was proposed.
+    /// The disk of every replica that was tried refuses writes; nothing was proposed.
     #[error("disk: {detail}")]
     StorageFailed {
-        /// What the disk said.
         detail: String = "seen".to_owned(),
     } => {
         tag: 16, name: "storage_failed", outcome: Rejected, retryable: true,
@@ -325,7 +313,7 @@ reasons! {
         redis: Prefix("MISCONF"),
     }
 
-    /// The value to add to is not a whole number of 64 bits.
+    /// The value to increment is not a 64-bit integer.
     #[error("value: is not an integer or out of range")]
     NotInteger => {
         tag: 17, name: "not_integer", outcome: Rejected, retryable: false,
@@ -333,7 +321,7 @@ reasons! {
         redis: Exact(NOT_INTEGER),
     }
 
-    /// The sum is no whole number of 64 bits.
+    /// The sum overflows a 64-bit integer.
     #[error("value: increment or decrement would overflow")]
     Overflow => {
         tag: 18, name: "overflow", outcome: Rejected, retryable: false,
@@ -341,7 +329,7 @@ reasons! {
         redis: Exact("ERR increment or decrement would overflow"),
     }
 
-    /// The value to add to, or what to add, is not a decimal number.
+    /// The value or the increment is not a decimal number.
     #[error("value: is not a valid float")]
     NotFloat => {
         tag: 19, name: "not_float", outcome: Rejected, retryable: false,
@@ -357,12 +345,11 @@ reasons! {
         redis: Exact("ERR increment would produce NaN or Infinity"),
     }
 
-    /// With this operation the replies of its transaction would be larger than they may be.
+    /// This operation would take the replies of its transaction over their size limit.
     #[error("the replies of the transaction take {bytes} bytes with this one, at most {bytes_max}")]
     ReplyTooLarge {
-        /// Bytes of values with it.
+        /// Bytes of values, this operation's included.
         bytes: u64 = 9,
-        /// The limit.
         bytes_max: u64 = 5,
     } => {
         tag: 21, name: "reply_too_large", outcome: Rejected, retryable: false,
@@ -370,7 +357,7 @@ reasons! {
         redis: Prefix("ERR"),
     }
 
-    /// The key is a lock where a value was meant, or the other way round.
+    /// The key holds a lock where a value was expected, or the reverse.
     #[error("key: holds the wrong kind: it is a lock, or was expected to be one")]
     WrongKind => {
         tag: 23, name: "wrong_kind", outcome: Rejected, retryable: false,
@@ -378,8 +365,7 @@ reasons! {
         redis: Exact("WRONGTYPE Operation against a key holding the wrong kind of value"),
     }
 
-    /// Something happened to the key since the token of the fill was given: another fill, a set, a
-    /// delete, or its time has passed.
+    /// The key was filled, set or deleted since the fill token was issued, or the token expired.
     #[error("token: is outdated")]
     OutdatedToken => {
         tag: 24, name: "outdated_token", outcome: Rejected, retryable: false,
@@ -387,7 +373,7 @@ reasons! {
         redis: Prefix("ERR"),
     }
 
-    /// An end was given, or asked for, as a time of day, and no majority of the nodes' wall clocks agrees.
+    /// An expiry was set or read as wall time, and no majority of the nodes' wall clocks agrees.
     #[error("expire_at_ms: the time of day is not known: no majority of the nodes' clocks agrees")]
     NoWallTime => {
         tag: 26, name: "no_wall_time", outcome: Rejected, retryable: true,
@@ -400,7 +386,6 @@ reasons! {
         "keys: an atomic request needs keys of one shard, these belong to {shards}; use a {{hash tag}}"
     )]
     CrossShard {
-        /// How many.
         shards: u64 = 2,
     } => {
         tag: 22, name: "cross_shard", outcome: Rejected, retryable: false,
@@ -408,10 +393,9 @@ reasons! {
         redis: Exact("CROSSSLOT Keys in request don't hash to the same slot"),
     }
 
-    /// A fault of this node; the log has it.
+    /// An internal error of this node; its log has the details.
     #[error("internal: {detail}")]
     Internal {
-        /// What was seen.
         detail: String = "seen".to_owned(),
     } => {
         tag: 15, name: "internal", outcome: Unknown, retryable: false,
@@ -430,8 +414,8 @@ impl Reason {
         self.info().outcome
     }
 
-    /// Whether another try, here or at the hinted node, can succeed without the caller changing
-    /// anything. An `Unknown` outcome is retryable only under the same request id.
+    /// Whether a retry, here or at the hinted node, can succeed without the caller changing anything. An `Unknown`
+    /// outcome is retryable only under the same request id.
     pub fn retryable(&self) -> bool {
         self.info().retryable
     }
@@ -449,13 +433,13 @@ impl From<Reason> for Error {
 }
 
 impl Error {
-    /// A limit of this node was met; `what` names it.
+    /// A limit of this node was reached; `what` names it.
     pub fn exhausted(what: &'static str, limit: usize) -> Self {
         let limit = limit as u64;
         Error::from(Reason::ResourceExhausted { what, limit }).retry_after(RETRY_AFTER)
     }
 
-    /// The same error with a hint when to try again.
+    /// Adds a retry hint.
     pub fn retry_after(mut self, after: Duration) -> Self {
         self.retry_after = Some(after);
         self

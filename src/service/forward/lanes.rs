@@ -1,9 +1,9 @@
-//! The task that gathers operations for one node into frames.
+//! The task that batches operations for one peer into frames.
 //!
-//! A **lane** is what may share a frame: one group, and either writes or reads of one freshness.
-//! Each lane has a few frames in flight; what comes meanwhile waits and leaves together. A lane
-//! that is stuck (a group without a quorum) holds up no other. What waited too long in a lane that
-//! stands is refused instead of sent (`core::queue_delay`).
+//! A **lane** queues operations that may share a frame: one group, and either writes or reads of one consistency.
+//! Each lane has a few frames in flight; operations that arrive meanwhile form the next batch. A stuck lane (a group
+//! without a quorum) blocks no other. Operations that waited too long in it are refused instead of sent
+//! (`time::queue_delay`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -33,28 +33,28 @@ use crate::runtime::claim::Claim;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
 use crate::service::service_options::ForwardLimits;
-use crate::service::values::{Reservation, may_be_done};
+use crate::service::values::{Reservation, may_be_applied};
 use crate::transport::{self, FrameKind, SharedTransport};
 
-/// One operation on its way.
+/// One operation to forward.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     pub(super) group: GroupId,
     pub(super) shard: ShardId,
     pub(super) operation: ShardOp,
     pub(super) queued_at: Instant,
-    /// Its bytes, counted until it is answered.
-    pub(super) held: Held,
+    /// Counts the operation's bytes until it is answered.
+    pub(super) held: CounterGuard,
     pub(super) deadline: Instant,
-    /// 0 if nobody follows it.
+    /// 0 if the request is not traced.
     pub(super) trace: u128,
     pub(super) claim: Claim,
-    /// It was served already, and its answer did not fit the frame.
+    /// The peer served the operation, but its answer did not fit the frame.
     pub(super) served: bool,
-    /// What its answer takes room of.
+    /// The budget that the answer is charged to.
     pub(super) room: ReplyBudget,
-    /// Room for a value that did not fit an earlier frame, as long as it was then.
-    pub(super) ahead: Option<Reservation>,
+    /// Reserved for a value that did not fit an earlier frame, at its length then.
+    pub(super) reservation: Option<Reservation>,
     pub(super) reply: oneshot::Sender<Result<ShardAnswer, Error>>,
 }
 
@@ -65,10 +65,10 @@ impl Outgoing {
 
     /// Whether its answer is known to be long.
     fn is_long(&self) -> bool {
-        self.ahead.as_ref().is_some_and(|ahead| ahead.bytes() > SHORT_BYTES_MAX)
+        self.reservation.as_ref().is_some_and(|reservation| reservation.bytes() > SHORT_BYTES_MAX)
     }
 
-    /// Positions it takes of those that a frame has.
+    /// How many of a frame's positions the operation takes.
     pub(super) fn positions(&self) -> usize {
         match &self.operation {
             ShardOp::Write(write) => write.command.positions(),
@@ -76,8 +76,8 @@ impl Outgoing {
         }
     }
 
-    /// It is served and goes again: a write may have been applied.
-    pub(super) fn again(&mut self) {
+    /// Marks the operation as served and to be resent: a write may have been applied.
+    pub(super) fn mark_served(&mut self) {
         self.served = true;
         if let ShardOp::Write(Write { request_id: Some(idempotency_key), .. }) = &mut self.operation
             && idempotency_key.age_ms_max.is_none()
@@ -87,10 +87,9 @@ impl Outgoing {
         }
     }
 
-    /// Hands on what the other node answered, if there is room for it. What has taken effect is answered in any
-    /// case.
+    /// Delivers the peer's answer if it fits the reply budget. An operation that took effect is always answered.
     fn answer_with(mut self, mut answer: ShardAnswer) {
-        drop(self.ahead.take());
+        drop(self.reservation.take());
         let bytes = answer.payload_bytes();
         let taken = match &answer {
             ShardAnswer::Read { .. } => self.room.take(bytes),
@@ -107,23 +106,23 @@ impl Outgoing {
         self.answer(taken.map(|()| answer));
     }
 
-    /// There was no room in the frame for its answer of so many bytes: it goes again once there is room for it
-    /// here. None if there is none, and its caller was told.
-    fn left_out(mut self, bytes: u64, done: bool) -> Option<Self> {
+    /// Prepares to resend an operation whose answer of `bytes` did not fit the frame, by reserving that much. If the
+    /// budget refuses, fails the operation and returns `None`.
+    fn defer(mut self, bytes: u64, done: bool) -> Option<Self> {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        drop(self.ahead.take());
+        drop(self.reservation.take());
         if done {
-            self.again();
+            self.mark_served();
         }
-        // Who may have sent it before must not be told that it was rejected.
-        if matches!(&self.operation, ShardOp::Write(write) if may_be_done(write)) {
-            self.ahead = Some(Reservation::hold(&self.room, bytes));
+        // A write that may have been applied must not be reported as rejected.
+        if matches!(&self.operation, ShardOp::Write(write) if may_be_applied(write)) {
+            self.reservation = Some(Reservation::hold(&self.room, bytes));
             return Some(self);
         }
         match Reservation::take(&self.room, bytes) {
-            Ok(ahead) => self.ahead = Some(ahead),
+            Ok(reservation) => self.reservation = Some(reservation),
             Err(error) => {
-                let error = honest(&self, error);
+                let error = keep_unknown(&self, error);
                 self.answer(Err(error));
                 return None;
             }
@@ -146,21 +145,21 @@ pub(super) fn frame_bytes(operation: &ShardOp) -> usize {
     }
 }
 
-/// Bytes on their way to a node, given back when dropped.
+/// Adds to a shared counter until dropped.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct CounterGuard {
     count: Arc<AtomicUsize>,
     pub(super) bytes: usize,
 }
 
-impl Held {
+impl CounterGuard {
     pub(super) fn new(count: &Arc<AtomicUsize>, bytes: usize) -> Self {
         count.fetch_add(bytes, Ordering::Relaxed);
-        Held { count: Arc::clone(count), bytes }
+        CounterGuard { count: Arc::clone(count), bytes }
     }
 }
 
-impl Drop for Held {
+impl Drop for CounterGuard {
     fn drop(&mut self) {
         self.count.fetch_sub(self.bytes, Ordering::Relaxed);
     }
@@ -188,8 +187,8 @@ impl std::fmt::Debug for Links {
     }
 }
 
-/// The group, `ShardOp::consistency`, and whether it is for reads whose values turned out long: no other read waits
-/// behind those. Each of them holds room for its value, so the budget of replies bounds that lane.
+/// The group, `ShardOp::consistency`, and whether the lane is for reads of long values, which must not block other
+/// reads. Each of those holds a reservation, so the reply budget bounds that lane.
 type LaneId = (GroupId, Option<Consistency>, bool);
 
 #[derive(Debug)]
@@ -197,22 +196,22 @@ struct Lane {
     queued: VecDeque<Outgoing>,
     in_flight: usize,
     delay: DelayWatch,
-    /// Average of the answers of late, bytes: so many more are asked for at once as will likely fit.
+    /// Recent average answer size, to estimate how many answers fit a frame.
     answer_bytes: usize,
 }
 
-/// Bytes of values that a frame may answer before anybody has taken room for them: nobody knows how long
-/// values are before the other node has looked. What is longer goes again, with room.
+/// Bytes of values that a response may carry without a reservation: lengths are unknown until the peer has read them.
+/// An operation with a longer value is resent with a reservation.
 pub(super) const ANSWERS_FREE_BYTES: usize = 256 * 1024;
-/// An answer up to here is short: it waits for no long ones.
+/// Answers up to this size never wait behind long ones.
 const SHORT_BYTES_MAX: usize = 16 * 1024;
 /// Bytes of values that a frame is to answer, not counting the one that crosses the line.
 const ANSWERS_BYTES_MAX: usize = 512 * 1024;
-/// Bytes of long values that are asked of a node at once, beside one frame of each lane: on their way they take
-/// several times their room, in the buffers of the connection and in the frames.
+/// Bytes of long values requested from a peer at once, beyond one frame per lane. In transit they take several times
+/// their size, in connection buffers and frames.
 const LONG_IN_FLIGHT_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// What the delay of a lane is called in refusals.
+/// The name of a lane's delay limit in errors.
 const DELAY: &str = "milliseconds of queueing on the way to another node";
 
 impl Lane {
@@ -222,23 +221,23 @@ impl Lane {
     }
 }
 
-struct Landed {
+struct CompletedFrame {
     lane: LaneId,
-    /// Of the values for which room was taken.
+    /// Bytes reserved for the frame's values.
     long_bytes: usize,
     sent: Vec<Outgoing>,
     answer: Result<Bytes, transport::Error>,
 }
 
-/// The task of one node.
+/// The lanes to one peer.
 pub(super) struct Lanes {
     to: NodeId,
     links: Arc<Links>,
     incoming: mpsc::Receiver<Outgoing>,
     stop: CancellationToken,
     lanes: BTreeMap<LaneId, Lane>,
-    flying: FuturesUnordered<BoxFuture<'static, Landed>>,
-    /// Invariant: the sum of `long_bytes` over `flying`.
+    in_flight: FuturesUnordered<BoxFuture<'static, CompletedFrame>>,
+    /// Invariant: the sum of `long_bytes` over `in_flight`.
     long_bytes: usize,
     /// Lanes that wait until fewer long values are on their way.
     held_back: BTreeSet<LaneId>,
@@ -251,9 +250,9 @@ impl Lanes {
         incoming: mpsc::Receiver<Outgoing>,
         stop: CancellationToken,
     ) -> Self {
-        let (lanes, flying) = (BTreeMap::new(), FuturesUnordered::new());
+        let (lanes, in_flight) = (BTreeMap::new(), FuturesUnordered::new());
         let (long_bytes, held_back) = (0, BTreeSet::new());
-        Lanes { to, links, incoming, stop, lanes, flying, long_bytes, held_back }
+        Lanes { to, links, incoming, stop, lanes, in_flight, long_bytes, held_back }
     }
 
     /// Runs until told to stop.
@@ -263,13 +262,13 @@ impl Lanes {
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,
-                Some(landed) = self.flying.next(), if !self.flying.is_empty() => {
-                    let lane = landed.lane;
-                    self.long_bytes -= landed.long_bytes;
-                    self.land(landed);
-                    self.launch(lane);
+                Some(completed) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                    let lane = completed.lane;
+                    self.long_bytes -= completed.long_bytes;
+                    self.complete(completed);
+                    self.send_frames(lane);
                     for lane in std::mem::take(&mut self.held_back) {
-                        self.launch(lane);
+                        self.send_frames(lane);
                     }
                 }
                 count = self.incoming.recv_many(&mut received, BATCH_WRITES_MAX) => {
@@ -278,7 +277,7 @@ impl Lanes {
                     }
                     let touched: BTreeSet<LaneId> =
                         received.drain(..).map(|outgoing| self.accept(outgoing)).collect();
-                    touched.into_iter().for_each(|lane| self.launch(lane));
+                    touched.into_iter().for_each(|lane| self.send_frames(lane));
                 }
             }
         }
@@ -300,10 +299,10 @@ impl Lanes {
     }
 
     /// Sends frames of a lane while it has something queued and may have more in flight.
-    fn launch(&mut self, id: LaneId) {
+    fn send_frames(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
         while lane.in_flight < self.links.raft.batches_in_flight {
-            let next_is_long = lane.queued.front().is_some_and(|next| next.ahead.is_some());
+            let next_is_long = lane.queued.front().is_some_and(|next| next.reservation.is_some());
             if next_is_long && lane.in_flight > 0 && self.long_bytes >= LONG_IN_FLIGHT_BYTES_MAX {
                 self.held_back.insert(id);
                 break;
@@ -313,40 +312,44 @@ impl Lanes {
                 break;
             }
             lane.in_flight += 1;
-            let long =
-                sent.iter().filter_map(|outgoing| outgoing.ahead.as_ref()).map(Reservation::bytes);
+            let long = sent
+                .iter()
+                .filter_map(|outgoing| outgoing.reservation.as_ref())
+                .map(Reservation::bytes);
             let long_bytes = long.fold(0, usize::saturating_add);
             self.long_bytes += long_bytes;
-            self.flying.push(send(&self.links, self.to, id, (sent, long_bytes)));
+            self.in_flight.push(send(&self.links, self.to, id, (sent, long_bytes)));
         }
         if lane.in_flight == 0 && lane.queued.is_empty() {
             self.lanes.remove(&id);
         }
     }
 
-    /// Hands the answers of a frame back. What was left out goes again: a read is read again, a write
-    /// is begun then, or gets its remembered reply.
-    fn land(&mut self, landed: Landed) {
-        let Landed { lane: id, sent, answer, .. } = landed;
+    /// Delivers the answers of a frame and requeues the deferred operations: a read is repeated; a write then starts,
+    /// or gets its remembered reply.
+    fn complete(&mut self, completed: CompletedFrame) {
+        let CompletedFrame { lane: id, sent, answer, .. } = completed;
         let Some(shard) = sent.first().map(|outgoing| outgoing.shard) else { return };
         let answers = self.answers(id, shard, sent.len(), answer);
-        let lane = self.lanes.get_mut(&id).expect("a lane lives while a frame of it flies");
+        let lane =
+            self.lanes.get_mut(&id).expect("a lane lives while one of its frames is in flight");
         lane.in_flight -= 1;
         let mut sent = sent.into_iter();
         let (answers, left) = match answers {
             Ok(answers) => answers,
             Err(error) => {
                 for outgoing in sent {
-                    let error = honest(&outgoing, error.clone());
+                    let error = keep_unknown(&outgoing, error.clone());
                     outgoing.answer(Err(error));
                 }
                 return;
             }
         };
         let count = answers.len() + left.bytes.len();
-        let shown: usize = answers.iter().map(ShardAnswer::payload_bytes).sum();
-        let shown = left.bytes.iter().fold(shown as u64, |sum, bytes| sum.saturating_add(*bytes));
-        let average = usize::try_from(shown).unwrap_or(usize::MAX) / count.max(1);
+        let total_bytes: usize = answers.iter().map(ShardAnswer::payload_bytes).sum();
+        let total_bytes =
+            left.bytes.iter().fold(total_bytes as u64, |sum, bytes| sum.saturating_add(*bytes));
+        let average = usize::try_from(total_bytes).unwrap_or(usize::MAX) / count.max(1);
         lane.answer_bytes = average.max(lane.answer_bytes - lane.answer_bytes / 8);
         // In this order: a zip asks its first side first, and must not take an operation for which there is
         // no answer.
@@ -355,7 +358,7 @@ impl Lanes {
         }
         let again = sent.zip(left.bytes).enumerate();
         let again: Vec<Outgoing> = again
-            .filter_map(|(at, (outgoing, bytes))| outgoing.left_out(bytes, (at as u64) < left.done))
+            .filter_map(|(at, (outgoing, bytes))| outgoing.defer(bytes, (at as u64) < left.done))
             .collect();
         // Writes keep their order, and a short read that stood behind a long one goes first.
         let (long, first): (Vec<_>, Vec<_>) =
@@ -368,7 +371,7 @@ impl Lanes {
         }
     }
 
-    /// The answers in a frame, one for each operation of a prefix of those asked, and what was left out.
+    /// Decodes a response: the answers to a prefix of the operations, and the deferred rest.
     fn answers(
         &self,
         (_, consistency, _): LaneId,
@@ -399,7 +402,7 @@ impl Lanes {
     }
 }
 
-/// Takes what goes into one frame; what its caller gave up is dropped, what waited too long refused.
+/// Dequeues the operations of one frame. Drops abandoned ones, and refuses those that waited too long.
 fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
     let (mut taken, mut positions, mut bytes) = (Vec::new(), 0, 0);
     let (mut known, mut guessed) = (0_usize, 0_usize);
@@ -418,7 +421,7 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
         if outgoing.reply.is_closed() {
             continue;
         }
-        // What did not fit the last answer has waited for it, not for its turn.
+        // A resent operation waited for a response, not in the queue.
         if !outgoing.claim.is_sent()
             && let Err(error) = lane.delay.take(outgoing.queued_at, 1)
         {
@@ -428,9 +431,9 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
         if outgoing.claim.send() {
             positions += next_positions;
             bytes += outgoing.held.bytes;
-            match &outgoing.ahead {
-                Some(ahead) => known = known.saturating_add(ahead.bytes()),
-                // What is that long is left out in any case: all learn their lengths by one frame.
+            match &outgoing.reservation {
+                Some(reservation) => known = known.saturating_add(reservation.bytes()),
+                // Values this long are deferred anyway, so one frame fetches all their lengths.
                 None if lane.answer_bytes >= ANSWERS_FREE_BYTES && !outgoing.is_write() => {}
                 None => guessed = guessed.saturating_add(lane.answer_bytes),
             }
@@ -443,7 +446,7 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
     taken
 }
 
-/// Answers what will not be sent, unless its caller has given it up.
+/// Fails an operation that will not be sent, unless its caller has abandoned it.
 fn refuse(outgoing: Outgoing, error: Error) {
     if outgoing.claim.give_up() {
         outgoing.answer(Err(error));
@@ -455,7 +458,7 @@ fn send(
     to: NodeId,
     lane: LaneId,
     (sent, long_bytes): (Vec<Outgoing>, usize),
-) -> BoxFuture<'static, Landed> {
+) -> BoxFuture<'static, CompletedFrame> {
     let deadline = sent.iter().map(|outgoing| outgoing.deadline).max().unwrap_or_else(now);
     let batch = links.batches.fetch_add(1, Ordering::Relaxed);
     let request = Request {
@@ -476,7 +479,10 @@ fn send(
         let _entered = span.enter();
         links.transport.call(to, lane.0, FrameKind::Forward, request.encode(), deadline)
     };
-    Box::pin(async move { Landed { lane, long_bytes, sent, answer: call.await } }.instrument(span))
+    Box::pin(
+        async move { CompletedFrame { lane, long_bytes, sent, answer: call.await } }
+            .instrument(span),
+    )
 }
 
 pub(super) fn left_ms(deadline: Instant) -> u64 {
@@ -490,9 +496,9 @@ fn lost(consistency: Option<Consistency>, detail: String) -> Error {
     }
 }
 
-/// What a write that was served before is told when it is refused now: not that it was rejected
-/// (INV-5). It has a request id, so it may be asked for again.
-fn honest(outgoing: &Outgoing, error: Error) -> Error {
+/// Turns the rejection of an already served write into `Unknown` (INV-5). The write has a request id, so it can be
+/// retried.
+fn keep_unknown(outgoing: &Outgoing, error: Error) -> Error {
     if outgoing.served && outgoing.is_write() && error.outcome() == Outcome::Rejected {
         return lost(None, format!("served, and then refused its answer: {error}"));
     }

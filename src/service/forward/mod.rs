@@ -1,4 +1,4 @@
-//! Operations on their way to another node: one task a node gathers what is queued into frames.
+//! Forwards operations to peers: one task per peer batches them into frames.
 
 mod lanes;
 
@@ -18,7 +18,7 @@ use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::lanes::Links;
-use self::lanes::{ANSWERS_FREE_BYTES, Held, Lanes, Outgoing, frame_bytes, left_ms};
+use self::lanes::{ANSWERS_FREE_BYTES, CounterGuard, Lanes, Outgoing, frame_bytes, left_ms};
 use super::shards::Caller;
 use super::values::{self, Reservation};
 use crate::runtime::claim::Claim;
@@ -31,7 +31,7 @@ use crate::transport::{self, FrameKind};
 pub(super) struct Forwarder {
     links: Arc<Links>,
     stop: CancellationToken,
-    /// Callers that wait at other nodes.
+    /// Callers that wait for a fill at other nodes.
     waiting: Arc<AtomicUsize>,
     // parking_lot: a look-up in a map, never across an await. A task is started under it.
     peers: Mutex<BTreeMap<NodeId, Peer>>,
@@ -54,8 +54,8 @@ impl Forwarder {
         }
     }
 
-    /// Has `to` serve an operation. Ends by `deadline`. `NoAnswer` of the transport becomes `Lost`
-    /// for a write and `ReadFailed` for a read; what was surely not delivered, `NoLeader`.
+    /// Forwards an operation to `to`. Returns by `deadline`. The transport's `NoAnswer` becomes `Lost` for a write
+    /// and `ReadFailed` for a read; a frame that was surely not delivered gives `NoLeader`.
     pub(super) async fn call(
         &self,
         to: NodeId,
@@ -85,7 +85,7 @@ impl Forwarder {
             claim: claimed,
             served: false,
             room: caller.room.clone(),
-            ahead: None,
+            reservation: None,
             reply,
         };
         self.queue(to, bytes, outgoing)?;
@@ -105,7 +105,7 @@ impl Forwarder {
         &self,
         to: NodeId,
         bytes: usize,
-        outgoing: impl FnOnce(Held) -> Outgoing,
+        outgoing: impl FnOnce(CounterGuard) -> Outgoing,
     ) -> Result<(), Error> {
         if self.stop.is_cancelled() {
             return Err(Reason::Stopping.into());
@@ -113,7 +113,7 @@ impl Forwarder {
         let limits = &self.links.limits;
         let mut peers = self.peers.lock();
         if peers.get(&to).is_some_and(|peer| peer.queue.is_closed()) {
-            // Its task panicked, which has been logged; its callers know. Begin afresh.
+            // The peer's task panicked, which was logged and reported to its callers. Start a new one.
             peers.remove(&to);
         }
         let peer = peers.entry(to).or_insert_with(|| {
@@ -124,7 +124,7 @@ impl Forwarder {
         if peer.bytes.load(Ordering::Relaxed) > limits.queue_size_max {
             return Err(Error::exhausted("bytes of the forward queue", limits.queue_size_max));
         }
-        let held = Held::new(&peer.bytes, bytes);
+        let held = CounterGuard::new(&peer.bytes, bytes);
         peer.queue.try_send(outgoing(held)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => {
                 Error::exhausted("forward queue", limits.queue_operations_max)
@@ -133,9 +133,8 @@ impl Forwarder {
         })
     }
 
-    /// Has `to` read or lease a key, in a frame of its own: it may be answered late, and would hold up
-    /// those that share its frame. It changes nothing that is replicated, so every failure is one of a
-    /// read. A long value is asked for again once there is room for it.
+    /// Forwards a `GetOrFill` in a frame of its own, because it may wait and would block a shared frame. It changes
+    /// no replicated state, so it fails like a read. A long value is requested again with a reservation.
     async fn call_alone(
         &self,
         to: NodeId,
@@ -143,37 +142,37 @@ impl Forwarder {
         ask: GetOrFill,
         caller: &Caller,
     ) -> Result<ShardAnswer, Error> {
-        let mut ahead = Reservation::take(&caller.room, 0)?;
+        let mut reservation = Reservation::take(&caller.room, 0)?;
         loop {
-            let room = ANSWERS_FREE_BYTES + ahead.bytes();
-            match self.call_within(to, at, ask.clone(), caller, room).await? {
+            let bytes_max = ANSWERS_FREE_BYTES + reservation.bytes();
+            match self.call_within(to, at, ask.clone(), caller, bytes_max).await? {
                 Ok(fill_answer) => {
-                    drop(ahead);
+                    drop(reservation);
                     values::fill_answer(&caller.room, &fill_answer)?;
                     let mut answer = ShardAnswer::Fill(fill_answer);
                     answer.detach();
                     return Ok(answer);
                 }
                 Err(bytes) => {
-                    drop(ahead);
-                    ahead = Reservation::take(&caller.room, bytes)?;
+                    drop(reservation);
+                    reservation = Reservation::take(&caller.room, bytes)?;
                 }
             }
         }
     }
 
-    /// One frame for one key; the bytes of the value if there was no room for it.
+    /// Sends one `GetOrFill`; the inner error is the length of a value that did not fit.
     async fn call_within(
         &self,
         to: NodeId,
         (group, shard): (GroupId, ShardId),
         ask: GetOrFill,
         caller: &Caller,
-        room: usize,
+        bytes_max: usize,
     ) -> Result<Result<Box<FillAnswer>, usize>, Error> {
         let (links, deadline, trace) = (&self.links, caller.deadline, caller.trace);
         let waiting_max = links.limits.waiters_max;
-        let place = Held::new(&self.waiting, 1);
+        let place = CounterGuard::new(&self.waiting, 1);
         if self.waiting.load(Ordering::Relaxed) > waiting_max {
             return Err(Error::exhausted(WHAT_FORWARD_WAITING, waiting_max));
         }
@@ -181,7 +180,7 @@ impl Forwarder {
             epoch: links.table.borrow().epoch,
             batch: links.batches.fetch_add(1, Ordering::Relaxed),
             deadline_ms: left_ms(deadline),
-            room_bytes: room as u64,
+            room_bytes: bytes_max as u64,
             operations: Operations::Lease(ask),
             traces: if trace == 0 { Vec::new() } else { vec![trace] },
         };

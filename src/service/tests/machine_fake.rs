@@ -160,7 +160,7 @@ impl Pair {
         self.ask_named(node, operation, request_id.map(Into::into), &ReplyBudget::default()).await
     }
 
-    /// The same with room for so much.
+    /// The same with a reply budget.
     pub(crate) async fn ask_in(
         &self,
         node: usize,

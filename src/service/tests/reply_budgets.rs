@@ -1,4 +1,4 @@
-//! Values take room in the reply to their request before they are in it, wherever they are read (INV-8).
+//! Values are charged to the reply budget before they enter the reply, wherever they are read (INV-8).
 
 use std::sync::Arc;
 
