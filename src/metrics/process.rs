@@ -1,8 +1,8 @@
-//! What the kernel says of this process, as metrics. They have the names that every program gives them
+//! Process metrics under their standard names
 //! (<https://prometheus.io/docs/instrumenting/writing_clientlibs/#process-metrics>).
 //!
-//! The `process` feature of `prometheus` would do it as well. It brings a second, older `rustix`, and
-//! counts processor time in whole seconds.
+//! The `process` feature of `prometheus` is not used: it brings a second, older `rustix`, and counts CPU time in
+//! whole seconds.
 
 use std::sync::OnceLock;
 
@@ -17,27 +17,25 @@ use crate::runtime::clock::{Clock, SystemClock};
 /// Seconds since 1970.
 static STARTED: OnceLock<f64> = OnceLock::new();
 
-/// Notes that the process starts, if that is not noted yet.
+/// The start time of the process. The first call records it.
 pub fn started() -> f64 {
     *STARTED.get_or_init(|| SystemClock.wall_us() as f64 / 1e6)
 }
 
-/// What this process uses.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Used {
-    /// Memory that is resident, bytes.
+pub struct ResourceUsage {
     pub resident_bytes: u64,
-    /// Time on processors in the program, seconds.
+    /// CPU time in user mode.
     pub user_seconds: f64,
-    /// Time on processors in the kernel, seconds.
+    /// CPU time in kernel mode.
     pub system_seconds: f64,
 }
 
-/// Clock ticks a second in what Linux tells programs (`USER_HZ`).
+/// Clock ticks per second in `/proc` (`USER_HZ`).
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// What this process uses, if this kernel tells.
-pub fn used() -> Option<Used> {
+/// The resource usage of this process; `None` without Linux's `/proc`.
+pub fn used() -> Option<ResourceUsage> {
     // proc_pid_stat(5): the name of the program may hold spaces and ends with the last parenthesis.
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let (_, fields) = stat.rsplit_once(") ")?;
@@ -47,14 +45,14 @@ pub fn used() -> Option<Used> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let resident_kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
-    Some(Used {
+    Some(ResourceUsage {
         resident_bytes: resident_kib * 1024,
         user_seconds: ticks(14)? / TICKS_PER_SECOND,
         system_seconds: ticks(15)? / TICKS_PER_SECOND,
     })
 }
 
-/// What is known now; what this kernel does not tell is left out.
+/// The current values. Metrics that the kernel does not provide are omitted.
 pub fn gather() -> Vec<MetricFamily> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let field = |name: &str| {
@@ -67,9 +65,9 @@ pub fn gather() -> Vec<MetricFamily> {
     let gauges = [
         ("process_open_fds", "Open files and connections", files),
         ("process_max_fds", "Limit of open files", files_max),
-        ("process_resident_memory_bytes", "Memory in use", bytes("VmRSS:")),
-        ("process_virtual_memory_bytes", "Memory mapped", bytes("VmSize:")),
-        ("process_start_time_seconds", "Start, seconds since 1970", Some(started())),
+        ("process_resident_memory_bytes", "Resident memory", bytes("VmRSS:")),
+        ("process_virtual_memory_bytes", "Virtual memory", bytes("VmSize:")),
+        ("process_start_time_seconds", "Start time, seconds since 1970", Some(started())),
         ("process_threads", "Threads", field("Threads:")),
     ];
     let mut families = processor_seconds().collect();
@@ -84,7 +82,7 @@ pub fn gather() -> Vec<MetricFamily> {
 
 fn processor_seconds() -> Counter {
     let used = clock_gettime(ClockId::ProcessCPUTime);
-    let help = "Time on processors, user and system";
+    let help = "CPU time, user and system";
     let counter = Counter::new("process_cpu_seconds_total", help).expect("valid metric");
     counter.inc_by(used.tv_sec as f64 + used.tv_nsec as f64 / 1e9);
     counter

@@ -10,15 +10,16 @@ use raftcache_core::testing::mutant::{Safeguard, taken_out};
 use raftcache_core::types::LogKey;
 use tokio::sync::Mutex;
 
+use super::applied_machine::SharedMachine;
 use super::deferred_drop::drop_elsewhere;
 use super::frame_codec::encode;
 use super::log_store::LogStore;
 use super::machine::{Restorer, StateMachine};
-use super::snapshot_checks::{follows, log_time_grows};
+use super::snapshot_data::{SnapshotData, SnapshotOf};
+use super::snapshot_install::{follows, log_time_grows};
+use super::snapshot_meta::{StoredMeta, encode_meta};
 use super::snapshot_send::{SnapshotFrame, decode_frame};
-use super::state_store::{
-    SharedMachine, SnapshotData, SnapshotOf, StateStore, StoredMeta, encode_meta,
-};
+use super::state_store::StateStore;
 use super::types::{SnapshotMeta, TypeConfig, Vote, term_of};
 use crate::storage::health::Reporter;
 use crate::storage::snapshot_files::{self, Life, SnapshotFiles, SnapshotWriter};
@@ -78,7 +79,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         drop_elsewhere(&self.files, outvoted.map(|transfer| Box::new(transfer) as Box<dyn Send>));
     }
 
-    /// A chunk that cannot be kept: the leader begins again later.
+    /// Reports a failed write and refuses the frame; the leader starts again later.
     fn not_written(&self, error: &snapshot_files::Error) -> PeerRefusal {
         self.storage.hiccup("snapshot", &format!("snapshot received for {}: {error}", self.key));
         refuse(error)
@@ -137,8 +138,8 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         Ok(transfer)
     }
 
-    /// Refuses what openraft would panic at, and what no leader of this group sends: a snapshot from
-    /// beyond its leader's term, or one that contradicts what is committed here.
+    /// Refuses snapshots that would make openraft panic and that no leader of this group sends: one from beyond its
+    /// leader's term, or one that contradicts the entries committed here.
     fn check_grows(
         &self,
         meta: &SnapshotMeta,
@@ -169,8 +170,8 @@ impl<M: StateMachine> SnapshotReceiver<M> {
             machine.take_over(&self.machine.read().machine);
         }
         self.check_grows(&transfer.meta.0, &transfer.vote, machine.as_ref())?;
-        // What needs room is written before openraft hears of it, which stops the replica for good
-        // if an install fails.
+        // All writes that need disk space come before the call to openraft, which stops the replica for good if an
+        // install fails.
         let (mut writer, meta) = (transfer.writer, encode_meta(&transfer.meta.0));
         let sealed = self.files.offload(move || writer.seal(meta).map(|()| writer)).await;
         let writer = sealed.map_err(|error| self.not_written(&error))?;

@@ -1,4 +1,4 @@
-//! When the same thing may be logged again: what repeats every second would bury the rest.
+//! Rate limit for log lines, so that a repeating line does not bury the others.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -8,32 +8,31 @@ use parking_lot::Mutex;
 
 use super::clock::{Instant, now};
 
-/// Subjects remembered at a time; more than these are not told.
+/// Subjects tracked at a time; further subjects are not logged.
 const SUBJECTS_MAX: usize = 256;
 
-/// Lets one line a subject and interval through.
+/// Allows one line per subject and interval.
 #[derive(Debug)]
 pub struct LogLimit<K> {
     every: Duration,
-    /// When each subject was told last. Held for a look, never across an await.
-    told: Mutex<BTreeMap<K, Instant>>,
+    /// When each subject was last logged. Held briefly, never across an await.
+    last_logged: Mutex<BTreeMap<K, Instant>>,
 }
 
 impl<K: Ord + Debug> LogLimit<K> {
-    /// One line of each subject in `every`.
     pub fn new(every: Duration) -> Self {
-        LogLimit { every, told: Mutex::default() }
+        LogLimit { every, last_logged: Mutex::default() }
     }
 
-    /// Whether `subject` is told now; then it is not told again before the interval is over.
+    /// Whether `subject` may be logged now. A true result starts its interval.
     pub fn allows(&self, subject: K) -> bool {
         let at = now();
-        let mut told = self.told.lock();
-        told.retain(|_, last| at < *last + self.every);
-        if told.contains_key(&subject) || told.len() >= SUBJECTS_MAX {
+        let mut last_logged = self.last_logged.lock();
+        last_logged.retain(|_, last| at < *last + self.every);
+        if last_logged.contains_key(&subject) || last_logged.len() >= SUBJECTS_MAX {
             return false;
         }
-        told.insert(subject, at);
+        last_logged.insert(subject, at);
         true
     }
 }
@@ -50,7 +49,7 @@ mod tests {
         assert!(!limit.allows(1));
         tokio::time::advance(Duration::from_secs(1)).await;
         assert!(limit.allows(1) && !limit.allows(1));
-        let told = (0..1_000).filter(|subject| limit.allows(*subject)).count();
-        assert_eq!(told, SUBJECTS_MAX - 1);
+        let last_logged = (0..1_000).filter(|subject| limit.allows(*subject)).count();
+        assert_eq!(last_logged, SUBJECTS_MAX - 1);
     }
 }

@@ -10,16 +10,16 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 
 thread_local! {
-    /// Of the task that is being polled.
+    /// The process of the task that is being polled.
     static CURRENT: RefCell<Option<SimProcess>> = const { RefCell::new(None) };
 }
 
-/// The tasks of one life of a simulated node. Cheap to clone; its lock is held for moments.
+/// The tasks of one incarnation of a simulated node. Cheap to clone; its lock is held briefly.
 #[derive(Clone, Debug, Default)]
-pub struct SimProcess(Arc<Mutex<State>>);
+pub struct SimProcess(Arc<Mutex<ProcessState>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct ProcessState {
     paused: bool,
     starved: Option<&'static str>,
     /// Tasks that were woken and not polled, in that order.
@@ -28,27 +28,26 @@ struct State {
 
 impl SimProcess {
     /// `future` as a task of this process, with all that it spawns.
-    pub fn task<F: Future>(&self, name: &'static str, future: F) -> Task<F> {
-        Task { process: Some(self.clone()), name, future: Box::pin(future) }
+    pub fn task<F: Future>(&self, name: &'static str, future: F) -> SimTask<F> {
+        SimTask { process: Some(self.clone()), name, future: Box::pin(future) }
     }
 
-    /// None of its tasks is polled any more, as after SIGSTOP. Time goes on.
+    /// Stops polling all tasks, like SIGSTOP. Time keeps advancing.
     pub fn pause(&self) {
         self.0.lock().paused = true;
     }
 
-    /// Its tasks of this name are not polled any more, as if their thread did not get a processor.
+    /// Stops polling the tasks of this name, as if their thread got no CPU.
     pub fn starve(&self, name: &'static str) {
         self.0.lock().starved = Some(name);
     }
 
-    /// Whether all of its tasks stand still.
     pub fn is_paused(&self) -> bool {
         self.0.lock().paused
     }
 
-    /// All tasks go on. A scheduler promises no order: with `newest_first` a request that came during the pause
-    /// is served before the timers that ran out.
+    /// Resumes all tasks. A scheduler promises no order: with `newest_first` a request that came during the pause
+    /// is served before the timers that expired.
     pub fn resume(&self, newest_first: bool) {
         let mut due = std::mem::take(&mut *self.0.lock()).due;
         if newest_first {
@@ -59,28 +58,28 @@ impl SimProcess {
 }
 
 /// `future` as a task of the process that calls this, if any does.
-pub fn inherited<F: Future>(name: &'static str, future: F) -> Task<F> {
-    Task { process: CURRENT.with_borrow(Clone::clone), name, future: Box::pin(future) }
+pub fn inherited<F: Future>(name: &'static str, future: F) -> SimTask<F> {
+    SimTask { process: CURRENT.with_borrow(Clone::clone), name, future: Box::pin(future) }
 }
 
 /// A future that is polled only while its process runs.
 #[derive(Debug)]
-pub struct Task<F> {
+pub struct SimTask<F> {
     process: Option<SimProcess>,
     name: &'static str,
     future: Pin<Box<F>>,
 }
 
-/// Makes the process of before the current one again, also after a panic.
-struct Entered(Option<SimProcess>);
+/// Restores the previous current process on drop, also after a panic.
+struct RestoreCurrent(Option<SimProcess>);
 
-impl Drop for Entered {
+impl Drop for RestoreCurrent {
     fn drop(&mut self) {
         CURRENT.set(self.0.take());
     }
 }
 
-impl<F: Future> Future for Task<F> {
+impl<F: Future> Future for SimTask<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
@@ -91,7 +90,7 @@ impl<F: Future> Future for Task<F> {
                 return Poll::Pending;
             }
         }
-        let _entered = Entered(CURRENT.replace(self.process.clone()));
+        let _entered = RestoreCurrent(CURRENT.replace(self.process.clone()));
         self.future.as_mut().poll(context)
     }
 }

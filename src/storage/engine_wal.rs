@@ -1,10 +1,10 @@
 //! The log of `wal` and `wal-async` durability, over a storage engine.
 //!
-//! One engine for all groups, written and flushed by one thread (`flusher`). Each log is a row of
-//! records numbered without a gap (`store_record`). Both engines were seen to come up without what
-//! they had flushed, and to say nothing, after their newest file was damaged; so numbers,
-//! checksums, the order of entries, the manifests of the last batches and the flush mark are
-//! checked at open, and what does not fit is damage, never a shorter log.
+//! One engine serves all groups, written and flushed by one thread (`flusher`). Each log is a sequence of records
+//! numbered without a gap (`store_record`). If the newest file is damaged, both engines open without an error and
+//! without data that they had flushed. So record numbers, checksums, the order of entries, the manifests of the
+//! last batches and the flush mark are checked at open. A mismatch is reported as damage, never accepted as a
+//! shorter log.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,7 +19,7 @@ use raftcache_core::types::limits::WAL_MANIFEST_FULL_EVERY;
 
 use super::engine::Engine;
 use super::flush_mark::FlushMark;
-use super::flusher::{Flusher, Item, Shared};
+use super::flusher::{Flusher, FlusherShared, Submission};
 use super::log_state::{LogState, Replay};
 use super::raft_engine_wal::RaftEngine;
 use super::reclaimer::Reclaimer;
@@ -35,15 +35,15 @@ const ENGINES: [&str; 2] = [Sled::NAME, RaftEngine::NAME];
 /// Write-ahead log of a node on the engine `E`.
 pub struct EngineWal<E: Engine> {
     path: PathBuf,
-    shared: Arc<Shared>,
-    /// What the manifests say of how far each log goes; 0: removed.
+    shared: Arc<FlusherShared>,
+    /// The last record of each log according to the manifests; 0: removed.
     expected: Mutex<BTreeMap<LogKey, u64>>,
-    /// `None` once closed. Held for moments, never across an await.
-    running: Mutex<Option<Running<E>>>,
+    /// `None` once closed. Held briefly, never across an await.
+    running: Mutex<Option<OpenEngine<E>>>,
 }
 
 /// The parts that end with `close`.
-struct Running<E> {
+struct OpenEngine<E> {
     engine: Arc<E>,
     flusher: JoinHandle<()>,
 }
@@ -75,20 +75,19 @@ fn guarded<E: Engine, T: Send>(
     })
 }
 
-/// Makes the directory, and refuses one that another engine wrote.
-fn take_directory<E: Engine>(path: &Path) -> Result<(), Error> {
-    let named = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
-    std::fs::create_dir_all(path).map_err(named)?;
+/// Creates the directory, and refuses one that another engine wrote.
+fn claim_directory<E: Engine>(path: &Path) -> Result<(), Error> {
+    let with_path = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
+    std::fs::create_dir_all(path).map_err(with_path)?;
     for found in ENGINES.into_iter().filter(|name| *name != E::NAME) {
-        if path.join(found).try_exists().map_err(named)? {
+        if path.join(found).try_exists().map_err(with_path)? {
             return Err(Error::OtherEngine { path: path.to_owned(), found, asked: E::NAME });
         }
     }
     Ok(())
 }
 
-/// What the manifests of a store say: how far each log must go (0: removed), and the number of the
-/// next batch.
+/// Reads the manifests. Returns the last record of each log (0: removed) and the number of the next batch.
 fn read_manifests<E: Engine>(
     path: &Path,
     engine: &E,
@@ -118,7 +117,7 @@ fn read_manifests<E: Engine>(
     Ok((expected, next_batch))
 }
 
-/// Reads the flush mark: a store that ends before it lost what was acknowledged.
+/// Reads the flush mark: a store that ends before it has lost acknowledged writes.
 fn open_mark(path: &Path, next_batch: u64) -> Result<FlushMark, Error> {
     let damaged = |detail: String| Error::DamagedStore { path: path.to_owned(), detail };
     let found = next_batch - 1;
@@ -160,7 +159,7 @@ impl<E: Engine> EngineWal<E> {
         mode: FlushMode,
         sizes: &E::Sizes,
     ) -> Result<Arc<Self>, Error> {
-        take_directory::<E>(path)?;
+        claim_directory::<E>(path)?;
         let (engine, expected, next_batch, mark) = guarded::<E, _>(path, || {
             let engine = E::open(path, sizes)?;
             let (expected, next_batch) = read_manifests(path, &engine)?;
@@ -169,7 +168,7 @@ impl<E: Engine> EngineWal<E> {
             sync_names(path)?;
             Ok((Arc::new(engine), expected, next_batch, mark))
         })?;
-        let shared = Arc::new(Shared::new(path.to_owned(), metrics));
+        let shared = Arc::new(FlusherShared::new(path.to_owned(), metrics));
         let flusher = Flusher {
             shared: Arc::clone(&shared),
             engine: Arc::clone(&engine),
@@ -177,7 +176,7 @@ impl<E: Engine> EngineWal<E> {
             mode,
             mark,
             next_batch,
-            reach: expected.clone(),
+            last_seqs: expected.clone(),
             dirty: false,
             flush_by: None,
         };
@@ -187,7 +186,7 @@ impl<E: Engine> EngineWal<E> {
             path: path.to_owned(),
             shared,
             expected: Mutex::new(expected),
-            running: Mutex::new(Some(Running { engine, flusher })),
+            running: Mutex::new(Some(OpenEngine { engine, flusher })),
         }))
     }
 
@@ -234,15 +233,15 @@ impl<E: Engine> Wal for EngineWal<E> {
     }
 
     fn submit(&self, key: LogKey, op: WalOp, done: Done) {
-        self.shared.push(Item::Change { key, op, done });
+        self.shared.push(Submission::Change { key, op, done });
     }
 
     /// Blocks on the device, behind what is queued.
     fn remove(&self, key: LogKey) -> Result<(), Error> {
         let (sender, receiver) = mpsc::sync_channel(1);
-        // The receiver waits below, so the send cannot fail while anyone cares for it.
+        // The receiver waits below, so the send cannot fail while the result is needed.
         let done: Done = Box::new(move |result| drop(sender.send(result)));
-        self.shared.push(Item::Remove { key, done });
+        self.shared.push(Submission::Remove { key, done });
         receiver.recv().map_err(|_| Error::Closed)??;
         self.expected.lock().remove(&key);
         Ok(())
@@ -251,7 +250,7 @@ impl<E: Engine> Wal for EngineWal<E> {
     fn keys(&self) -> Result<Vec<LogKey>, Error> {
         let engine = self.engine()?;
         let mut found = guarded::<E, _>(&self.path, || engine.logs())?;
-        // A log that vanished is still a log: opening it says that it is damaged.
+        // A log that vanished is still listed, so that opening it reports the damage.
         let expected = self.expected.lock();
         found.extend(expected.iter().filter(|(_, seq)| **seq > 0).map(|(key, _)| *key));
         Ok(found.into_iter().collect())

@@ -1,5 +1,5 @@
-//! The parsers of what lies on disks, for `tests/fuzz/guided`: records of the log stores, snapshot files, the
-//! small files of a data directory. Checksums are made right first, as those of a wrong writer would be.
+//! Fuzz targets (`tests/protocols/fuzz.rs`) for the on-disk formats: log records, snapshot files and the small files of a data
+//! directory. Inputs get valid checksums first, as the output of a buggy writer would have.
 
 use std::fmt::Debug;
 
@@ -14,7 +14,7 @@ use super::{identity, replicas_started, shortened_replicas, snapshot_format};
 
 const KEY: LogKey = LogKey { group: GroupId(3), replica: ReplicaId(300) };
 
-/// One sound input of each kind: a byte that names the kind, and its body.
+/// One valid input of each kind: a byte that names the kind, and its body.
 pub fn sound() -> Vec<Vec<u8>> {
     let marker = Bytes::from_static(b"marker");
     let payload = Bytes::from_static(b"payload");
@@ -48,8 +48,8 @@ pub fn sound() -> Vec<Vec<u8>> {
     (0_u8..).zip(kinds).map(|(kind, body)| [&[kind][..], &body].concat()).collect()
 }
 
-/// What is decoded is encoded and decoded again, and is the same.
-fn same<T: PartialEq + Debug, E>(
+/// Asserts that a decoded value survives a round trip. False if decoding failed.
+fn round_trips<T: PartialEq + Debug, E>(
     decoded: Result<T, E>,
     again: impl FnOnce(&T) -> Result<T, E>,
 ) -> bool {
@@ -58,11 +58,11 @@ fn same<T: PartialEq + Debug, E>(
     true
 }
 
-/// Feeds an input to the parser that its first byte names; true if it was understood.
+/// Feeds an input to the parser that its first byte names; true if the input decoded.
 ///
 /// # Panics
 ///
-/// If what was understood is not the same once it is encoded and decoded again.
+/// If a decoded value does not survive a round trip.
 pub fn take(input: &[u8]) -> bool {
     let Some((kind, body)) = input.split_first() else { return false };
     let sealed = |key: &[u8]| {
@@ -74,38 +74,38 @@ pub fn take(input: &[u8]) -> bool {
     match kind % 9 {
         0 => {
             let key = record::record_key(KEY, 1);
-            same(record::decode_record(&key, &sealed(&key)), |ops| {
+            round_trips(record::decode_record(&key, &sealed(&key)), |ops| {
                 record::decode_record(&key, record::encode_record(KEY, 1, ops).sealed())
             })
         }
-        1 => same(record::decode_head(b"k", &sealed(b"k")), |head| {
+        1 => round_trips(record::decode_head(b"k", &sealed(b"k")), |head| {
             record::decode_head(b"k", &record::encode_head(b"k", head))
         }),
         2 => {
             let key = record::manifest_key(1);
-            same(record::decode_manifest(&key, &sealed(&key)), |manifest| {
+            round_trips(record::decode_manifest(&key, &sealed(&key)), |manifest| {
                 record::decode_manifest(&key, record::encode_manifest(1, manifest).sealed())
             })
         }
-        3 => same(Directory::decode(&sealed(directory::KEY)), |directory| {
+        3 => round_trips(Directory::decode(&sealed(directory::KEY)), |directory| {
             Directory::decode(&directory.encode())
         }),
-        4 => same(snapshot_format::decode_header(bytes()), |(key, name)| {
+        4 => round_trips(snapshot_format::decode_header(bytes()), |(key, name)| {
             snapshot_format::decode_header(snapshot_format::encode_header(*key, name))
         }),
         5 => {
             let trailer = body.first_chunk().copied();
             let _ = trailer.map(snapshot_format::decode_trailer);
             let _ = body.first_chunk().copied().map(snapshot_format::read_frame_head);
-            same(snapshot_format::decode_end(bytes()), |end| {
+            round_trips(snapshot_format::decode_end(bytes()), |end| {
                 snapshot_format::decode_end(snapshot_format::encode_end(end))
             })
         }
         6 => identity::decode(small()).is_ok(),
-        7 => same(replicas_started::decode(small()), |sets| {
+        7 => round_trips(replicas_started::decode(small()), |sets| {
             replicas_started::decode(replicas_started::encode(sets))
         }),
-        _ => same(shortened_replicas::decode(small()), |keys| {
+        _ => round_trips(shortened_replicas::decode(small()), |keys| {
             shortened_replicas::decode(shortened_replicas::encode(keys))
         }),
     }

@@ -1,10 +1,10 @@
-//! What is known of one log while it runs: which records an engine has of it, and what they need.
+//! The runtime state of one log: which records the engine holds, and which of them are still needed.
 
 use std::collections::VecDeque;
 
 use raftcache_core::types::LogKey;
 
-use super::engine::{Change, Stored};
+use super::engine::{Change, LogPart};
 use super::log_image::{LogImage, check_append};
 use super::store_record::{self as record, Head};
 use super::wal::{Error, LogRecord, Recovered, WalOp};
@@ -12,7 +12,7 @@ use super::wal::{Error, LogRecord, Recovered, WalOp};
 /// Bytes of entries after which a record is closed and the next begun. Well below sled's segment
 /// of 16 MiB: a larger value becomes a file of its own, with a flush of its own.
 const RECORD_BYTES_MAX: usize = 128 * 1024;
-/// Records that hold no entry any more are deleted by this many, or at a purge.
+/// Records without a live entry are deleted in groups of this size, or at a purge.
 const DELETABLE_MAX: usize = 64;
 
 /// One log of a store.
@@ -84,7 +84,7 @@ fn pack(ops: Vec<WalOp>) -> Vec<Vec<WalOp>> {
 }
 
 impl LogState {
-    /// A log that nobody wrote yet.
+    /// An empty log.
     pub(super) fn fresh(key: LogKey) -> Self {
         let head = Head { first_seq: 1, purged: None, vote: None, committed: None };
         let live = VecDeque::new();
@@ -116,15 +116,15 @@ impl LogState {
         self.poison.clone().map_or(Ok(()), Err)
     }
 
-    /// Adds what `ops` change to `changes`. Fails, changing nothing, if the log is poisoned or the entries do not
-    /// continue it.
+    /// Appends the engine changes for `ops` to `changes`. Fails, changing nothing, if the log is poisoned or the
+    /// entries do not continue it.
     pub(super) fn plan(&mut self, ops: Vec<WalOp>, changes: &mut Vec<Change>) -> Result<(), Error> {
         self.check()?;
         self.check_order(&ops)?;
         let mut purges = false;
         for op in &ops {
             purges |= matches!(op, WalOp::Purge { .. });
-            self.note(op);
+            self.track(op);
         }
         for packed in pack(ops) {
             let (log, seq) = (self.key, self.next_seq);
@@ -145,7 +145,7 @@ impl LogState {
         self.head.purged.as_ref().map(|(index, _)| *index)
     }
 
-    /// Where the log ends after `op`.
+    /// The last index of the log after `op`.
     fn last_after(
         last: Option<u64>,
         floor: Option<u64>,
@@ -180,7 +180,7 @@ impl LogState {
         Ok(())
     }
 
-    fn note(&mut self, op: &WalOp) {
+    fn track(&mut self, op: &WalOp) {
         self.last_index = Self::last_after(self.last_index, self.purge_index(), op)
             .expect("check_order accepted the same changes");
         match op {
@@ -195,8 +195,8 @@ impl LogState {
         }
     }
 
-    /// Deletes the oldest records whose entries are all purged. What else they said stands in the
-    /// head, which is written in the same batch; replaying younger records over it ends the same.
+    /// Deletes the oldest records whose entries are all purged. Their vote, commit index and purge are kept in the
+    /// head, which is written in the same batch. Replaying the later records over the head gives the same state.
     fn delete_old(&mut self, purges: bool, changes: &mut Vec<Change>) {
         let floor = self.purge_index();
         let deletable = self.live.iter().take_while(|record| record.highest_index <= floor).count();
@@ -211,7 +211,7 @@ impl LogState {
     }
 }
 
-/// Rebuilds a log from what an engine shows of it.
+/// Rebuilds a log from the parts that `Engine::read` yields.
 #[derive(Debug)]
 pub(super) struct Replay {
     state: LogState,
@@ -224,13 +224,13 @@ impl Replay {
         Replay { state: LogState::fresh(key), image: LogImage::default(), fresh: true }
     }
 
-    /// Takes the next part; `Damaged` if it is not as it was written or not the next.
-    pub(super) fn visit(&mut self, stored: Stored<'_>) -> Result<(), Error> {
+    /// Applies the next part; `Damaged` if it is corrupt or out of sequence.
+    pub(super) fn visit(&mut self, stored: LogPart<'_>) -> Result<(), Error> {
         self.fresh = false;
         let log = self.state.key;
         let damaged = |detail: String| Error::Damaged { log, detail };
         match stored {
-            Stored::Head(value) => {
+            LogPart::Head(value) => {
                 let head = record::decode_head(&record::log_key(log), value)
                     .map_err(|e| damaged(format!("head: {e}")))?;
                 if head.first_seq == 0 {
@@ -240,7 +240,7 @@ impl Replay {
                 self.image = head.clone().into();
                 self.state.head = head;
             }
-            Stored::Record(seq, value) => {
+            LogPart::Record(seq, value) => {
                 let expected = self.state.next_seq;
                 if seq != expected {
                     return Err(damaged(format!("record {expected} missing, {seq} found")));
@@ -256,7 +256,7 @@ impl Replay {
         Ok(())
     }
 
-    /// The log as the flusher needs it, and as the Raft layer does.
+    /// Returns the flusher's state and the Raft layer's view of the log.
     pub(super) fn finish(self) -> (LogState, Recovered) {
         let Replay { mut state, image, fresh } = self;
         state.head.purged.clone_from(&image.purged);

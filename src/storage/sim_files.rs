@@ -13,11 +13,11 @@ use super::sim_wal::next_random;
 /// A node's simulated file system: outlives the node's crashes.
 #[derive(Debug)]
 pub struct SimFiles {
-    /// Held for moments, never across an await.
-    state: Mutex<State>,
+    /// Held briefly, never across an await.
+    state: Mutex<FilesState>,
 }
 
-/// A copy of what the files of a directory held.
+/// A copy of the files of a directory.
 #[derive(Clone, Debug)]
 pub struct SimFilesBackup {
     dir: PathBuf,
@@ -27,17 +27,17 @@ pub struct SimFilesBackup {
 type Names = BTreeMap<PathBuf, Arc<Mutex<Content>>>;
 
 #[derive(Debug)]
-struct State {
+struct FilesState {
     names: Names,
     /// Names as they will be after a power loss.
     durable: Names,
     dirs: BTreeSet<PathBuf>,
-    /// Counts crashes: writers of an earlier life are dead.
+    /// Counts crashes: writers opened before a crash fail.
     epoch: Arc<Mutex<u64>>,
     random: u64,
-    /// What every change is answered with while it is set.
+    /// While set, every change fails with this error.
     failing: Arc<Mutex<Option<io::ErrorKind>>>,
-    /// Bytes that may still be written, as `free_bytes` says; not counted down.
+    /// The result of `free_bytes`; writes do not reduce it.
     free_bytes: Option<u64>,
 }
 
@@ -48,9 +48,9 @@ struct Content {
 }
 
 impl SimFiles {
-    /// No files; `seed` decides how much of what was not synced a crash leaves.
+    /// An empty file system. `seed` decides how much unsynced data survives a crash.
     pub fn new(seed: u64) -> Arc<Self> {
-        let state = State {
+        let state = FilesState {
             names: Names::new(),
             durable: Names::new(),
             dirs: BTreeSet::new(),
@@ -62,12 +62,12 @@ impl SimFiles {
         Arc::new(SimFiles { state: Mutex::new(state) })
     }
 
-    /// From now on every change is answered with this error, also after a crash; `None` ends it.
+    /// Makes every change fail with this error, also after a crash, until it is set to `None`.
     pub fn set_failing(&self, failing: Option<io::ErrorKind>) {
         *self.state.lock().failing.lock() = failing;
     }
 
-    /// What `free_bytes` says.
+    /// Sets the result of `free_bytes`.
     pub fn set_free_bytes(&self, bytes: Option<u64>) {
         self.state.lock().free_bytes = bytes;
     }
@@ -105,7 +105,7 @@ impl SimFiles {
         state.names = names;
     }
 
-    /// What the files below `dir` hold now, as a backup of them holds it.
+    /// Copies the durably named files below `dir`.
     pub fn backup(&self, dir: &Path) -> SimFilesBackup {
         let state = self.state.lock();
         let inside = state.durable.iter().filter(|(path, _)| path.starts_with(dir));
@@ -114,7 +114,7 @@ impl SimFiles {
         SimFilesBackup { dir: dir.to_owned(), files }
     }
 
-    /// An older copy is put back in place of what is there.
+    /// Replaces the files of the backup's directory with the backup.
     pub fn restore(&self, backup: &SimFilesBackup) {
         let mut state = self.state.lock();
         let mut names = state.durable.clone();
@@ -153,14 +153,14 @@ fn not_found(path: &Path) -> io::Error {
 struct SimWriter {
     content: Arc<Mutex<Content>>,
     epoch: Arc<Mutex<u64>>,
-    born: u64,
+    opened_epoch: u64,
     failing: Arc<Mutex<Option<io::ErrorKind>>>,
 }
 
 impl SimWriter {
     fn alive(&self) -> io::Result<()> {
         check(&self.failing)?;
-        if *self.epoch.lock() == self.born {
+        if *self.epoch.lock() == self.opened_epoch {
             Ok(())
         } else {
             Err(io::Error::other("the node of this file crashed"))
@@ -218,9 +218,9 @@ impl Disk for SimFiles {
         let content: Arc<Mutex<Content>> = Arc::default();
         state.names.insert(path.to_owned(), Arc::clone(&content));
         let epoch = Arc::clone(&state.epoch);
-        let born = *epoch.lock();
+        let opened_epoch = *epoch.lock();
         let failing = Arc::clone(&state.failing);
-        Ok(Box::new(SimWriter { content, epoch, born, failing }))
+        Ok(Box::new(SimWriter { content, epoch, opened_epoch, failing }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn FileReader>> {
@@ -238,7 +238,7 @@ impl Disk for SimFiles {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        // A full disk can be tidied; one that is read-only cannot.
+        // A full disk allows deletion; a read-only one does not.
         match *state.failing.lock() {
             Some(kind) if kind != io::ErrorKind::StorageFull => return Err(kind.into()),
             Some(_) | None => {}
@@ -264,7 +264,7 @@ impl Disk for SimFiles {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         check(&state.failing)?;
-        let State { names, durable, .. } = &mut *state;
+        let FilesState { names, durable, .. } = &mut *state;
         durable.retain(|path, _| path.parent() != Some(dir));
         let inside = names.iter().filter(|(path, _)| path.parent() == Some(dir));
         durable.extend(inside.map(|(path, content)| (path.clone(), Arc::clone(content))));

@@ -14,25 +14,25 @@ use crate::runtime::task::spawn;
 /// One node's disk: outlives the node's crashes.
 #[derive(Debug)]
 pub struct SimDisk {
-    /// Held for moments, never across an await.
-    state: Mutex<State>,
+    /// Held briefly, never across an await.
+    state: Mutex<DiskState>,
 }
 
-struct Pending {
+struct UnflushedOp {
     key: LogKey,
     op: WalOp,
     /// `None` once called.
     done: Option<Done>,
 }
 
-struct State {
+struct DiskState {
     durable: BTreeMap<LogKey, LogImage>,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<UnflushedOp>,
     /// Counts the users of the disk: handles of an earlier one are dead.
     epoch: u64,
     flushing: bool,
     broken: bool,
-    /// What the device answers while it is set; survives crashes.
+    /// While set, the device fails with this error; survives crashes.
     failing: Option<std::io::ErrorKind>,
     skip_fsync: bool,
     keep_unflushed: bool,
@@ -40,7 +40,7 @@ struct State {
     flushes: u64,
 }
 
-impl std::fmt::Debug for State {
+impl std::fmt::Debug for DiskState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("State")
             .field("epoch", &self.epoch)
@@ -58,14 +58,14 @@ pub(super) fn next_random(state: &mut u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// What a disk held at a time.
+/// A copy of a disk's durable contents.
 #[derive(Clone, Debug)]
 pub struct DiskCopy(BTreeMap<LogKey, LogImage>);
 
 impl SimDisk {
     /// An empty disk; `seed` decides what a crash leaves.
     pub fn new(seed: u64) -> Arc<Self> {
-        let state = State {
+        let state = DiskState {
             durable: BTreeMap::new(),
             pending: VecDeque::new(),
             epoch: 0,
@@ -80,9 +80,9 @@ impl SimDisk {
         Arc::new(SimDisk { state: Mutex::new(state) })
     }
 
-    /// The node loses power. What was flushed stays; of what was not, a seeded prefix may stay, as
-    /// on a real disk (see `keep_unflushed`). Its handles are dead: changes not yet acknowledged
-    /// are answered `Closed`, and so is everything later.
+    /// The node loses power. Flushed changes survive, and a seeded prefix of the unflushed ones may, as on a real
+    /// disk (see `keep_unflushed`). Its handles are dead: changes not yet acknowledged fail with `Closed`, as do
+    /// all later calls.
     pub fn crash(&self) {
         let dropped = {
             let mut state = self.state.lock();
@@ -114,18 +114,18 @@ impl SimDisk {
         }
     }
 
-    /// The disk is replaced by an empty one (also `crash`).
+    /// Crashes the disk and erases it.
     pub fn wipe(&self) {
         self.crash();
         self.state.lock().durable.clear();
     }
 
-    /// What the disk holds durably, as an operator copies it while the node is stopped.
+    /// Copies the durable contents, like a backup of a stopped node.
     pub fn copy(&self) -> DiskCopy {
         DiskCopy(self.state.lock().durable.clone())
     }
 
-    /// The node's disk holds this copy and nothing newer (also `crash`).
+    /// Crashes the disk and replaces its contents with `copy`.
     pub fn put_back(&self, copy: DiskCopy) {
         self.crash();
         self.state.lock().durable = copy.0;
@@ -141,13 +141,13 @@ impl SimDisk {
         self.state.lock().keep_unflushed = keep;
     }
 
-    /// From now on the device refuses everything, until the next crash.
+    /// Makes every operation fail until the next crash.
     pub fn set_broken(&self) {
         self.state.lock().broken = true;
     }
 
-    /// From now on the device answers every change with this error, also after a crash; `None` ends
-    /// it. What was refused was not written.
+    /// Makes every change fail with this error, also after a crash, until it is set to `None`. A failed change is
+    /// not written.
     pub fn set_failing(&self, failing: Option<std::io::ErrorKind>) {
         self.state.lock().failing = failing;
     }
@@ -162,8 +162,8 @@ fn refused() -> Error {
     std::io::Error::other("simulated device failure").into()
 }
 
-impl State {
-    /// What the device refuses everything with, if it does.
+impl DiskState {
+    /// The injected error, if any.
     fn refusal(&self) -> Option<Error> {
         match self.failing {
             Some(kind) => Some(std::io::Error::from(kind).into()),
@@ -191,7 +191,7 @@ impl State {
         self.flushes += 1;
         // `remove` may have taken some of them out.
         let count = count.min(self.pending.len());
-        let flushed: Vec<Pending> = self.pending.drain(..count).collect();
+        let flushed: Vec<UnflushedOp> = self.pending.drain(..count).collect();
         let mut due = Vec::new();
         for mut pending in flushed {
             due.extend(pending.done.take());
@@ -226,7 +226,7 @@ impl SimWal {
         Ok(SimWal::new(Arc::clone(disk), flush_delay))
     }
 
-    fn alive(&self, state: &State) -> Result<(), Error> {
+    fn alive(&self, state: &DiskState) -> Result<(), Error> {
         match (state.epoch == self.epoch, state.refusal()) {
             (false, _) => Err(Error::Closed),
             (true, Some(refusal)) => Err(refusal),
@@ -259,7 +259,7 @@ impl SimWal {
                         state.flushing = false;
                         let pending = std::mem::take(&mut state.pending);
                         let due = pending.into_iter().filter_map(|p| p.done).collect();
-                        // Broken for good, as the trait asks: what follows would leave a gap.
+                        // The failure is permanent, as `Wal` requires: later changes would leave a gap.
                         state.broken = true;
                         (due, Err(refusal))
                     } else {
@@ -300,7 +300,7 @@ impl Wal for SimWal {
                 Ok(()) => {
                     let early = state.skip_fsync.then_some(Ok(()));
                     let later = if early.is_some() { None } else { done.take() };
-                    state.pending.push_back(Pending { key, op, done: later });
+                    state.pending.push_back(UnflushedOp { key, op, done: later });
                     (early, !std::mem::replace(&mut state.flushing, true))
                 }
             }
@@ -317,7 +317,7 @@ impl Wal for SimWal {
         let due: Vec<Done> = {
             let mut state = self.disk.state.lock();
             self.alive(&state)?;
-            // What is queued for it goes with it.
+            // The log's queued changes are dropped too.
             let (gone, rest): (VecDeque<_>, _) =
                 std::mem::take(&mut state.pending).into_iter().partition(|p| p.key == key);
             state.pending = rest;

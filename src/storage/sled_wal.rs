@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftcache_core::types::LogKey;
 
-use super::engine::{Change, Engine, Stored, Until, Visit};
+use super::engine::{Change, Engine, LogPart, Visit, WriteLevel};
 use super::engine_wal::EngineWal;
 use super::sled_files::SledFiles;
 use super::store_record as record;
@@ -88,7 +88,7 @@ impl Sled {
             }
             Change::Manifest { batch: number, keep_from, value } => {
                 batch.insert(&record::manifest_key(number)[..], value.sealed());
-                // One is added each time, so one is over.
+                // Each batch adds one manifest, so it deletes one.
                 if let Some(old) = keep_from.checked_sub(1) {
                     batch.remove(&record::manifest_key(old)[..]);
                 }
@@ -124,8 +124,8 @@ impl Engine for Sled {
             let seq =
                 record::seq_of(&key).map_err(|e| Error::Damaged { log, detail: e.to_string() })?;
             visit(match seq {
-                None => Stored::Head(&value),
-                Some(seq) => Stored::Record(seq, &value),
+                None => LogPart::Head(&value),
+                Some(seq) => LogPart::Record(seq, &value),
             })?;
         }
         Ok(())
@@ -142,7 +142,7 @@ impl Engine for Sled {
         Ok(found)
     }
 
-    fn write(&self, changes: Vec<Change>, until: Until) -> Result<(), Error> {
+    fn write(&self, changes: Vec<Change>, until: WriteLevel) -> Result<(), Error> {
         if !changes.is_empty() {
             let mut batch = sled::Batch::default();
             for change in changes {
@@ -150,25 +150,25 @@ impl Engine for Sled {
             }
             self.db.apply_batch(batch).map_err(|e| self.error(e))?;
         }
-        if until != Until::Buffer {
+        if until != WriteLevel::Buffer {
             // Hands its buffers to the kernel, which a killed process does not lose.
             self.db.flush().map_err(|e| self.error(e))?;
         }
-        if until == Until::Device {
+        if until == WriteLevel::Device {
             self.files.lock().sync().map_err(unsynced)?;
         }
         Ok(())
     }
 }
 
-/// A sync that failed, whatever its reason: what was handed to the kernel before, and in `wal-async`
-/// acknowledged, may be gone. A full disk says so here as well where blocks are chosen late, and is
-/// not to be taken for one that refused a write.
+/// Hides the kind of a sync error: after any failed sync, earlier writes may be lost, and `wal-async` has
+/// acknowledged them. With delayed allocation a full disk also fails here, and must not be mistaken for a rejected
+/// write.
 fn unsynced(error: io::Error) -> io::Error {
     io::Error::other(format!("cannot sync: {error}"))
 }
 
-/// What sled's error means for the logs in `path`.
+/// Maps an error of sled to an error of the store in `path`.
 fn sled_error(path: &Path, error: sled::Error) -> Error {
     let text = format!("{}: {error}", path.display());
     match error {

@@ -1,4 +1,4 @@
-//! Keeps the one connection to a peer: makes it, sends what is queued, reads the answers, makes it again with back-off.
+//! The outbound connection to a peer: connects, sends queued frames, reads replies, and reconnects with back-off.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::frame::{Frame, HELLO_BYTES, Hello};
 use super::frame_socket::FrameSocket;
-use super::link::{Link, Queue};
+use super::link::{Link, QueueStatus};
 use super::transport_options::PeerOptions;
 use super::yield_once::YieldOnce;
 use super::{other_cluster, other_protocol};
@@ -23,37 +23,33 @@ use crate::metrics::Metrics;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::now;
 
-/// A peer that is unreachable for so long is told of: it is more than a restart, or a start before the
-/// others'.
-const TOLD_AFTER: Duration = Duration::from_secs(3);
+/// A peer is logged as unreachable only after this time, which exceeds a restart or a staggered start.
+const LOG_UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 
-/// Everything a connection needs to know of our side.
+/// This node's side of all outbound connections.
 #[derive(Clone, Debug)]
 pub struct Dialer {
-    /// Who we are.
     pub self_node: NodeId,
-    /// How to connect.
     pub options: PeerOptions,
-    /// Where sent messages are counted.
     pub metrics: Arc<Metrics>,
     /// The cluster we belong to; 0 while we know none.
     pub cluster: watch::Receiver<u128>,
 }
 
 impl Dialer {
-    /// Connects `link` to `address` and serves it until `cancel`, over and over.
+    /// Connects `link` to `address` and serves it until `cancel`, reconnecting as needed.
     pub async fn run(self, link: Arc<Link>, address: String, cancel: CancellationToken) {
         tokio::select! {
             biased;
             () = cancel.cancelled() => link.down("the transport to it is closed"),
-            () = self.keep(&link, &address) => {}
+            () = self.reconnect_loop(&link, &address) => {}
         }
     }
 
-    async fn keep(&self, link: &Arc<Link>, address: &str) {
+    async fn reconnect_loop(&self, link: &Arc<Link>, address: &str) {
         let mut backoff = Backoff::new(self.options.backoff_min, self.options.backoff_max);
-        // Since when it is unreachable, and whether that was told.
-        let (mut since, mut told) = (now(), false);
+        // Since when the peer is unreachable, and whether that was logged.
+        let (mut since, mut logged) = (now(), false);
         let mut cluster = self.cluster.clone();
         loop {
             let began = now();
@@ -61,34 +57,34 @@ impl Dialer {
             let (was_up, detail) = tokio::select! {
                 biased;
                 () = changed(&mut cluster) => {
-                    link.down("connecting again, as a node of its cluster");
+                    link.down("reconnecting to announce the cluster id");
                     continue;
                 }
-                ended = self.connection(link, address, told) => ended,
+                ended = self.connection(link, address, logged) => ended,
             };
             link.down(&detail);
             if was_up {
-                (since, told) = (now(), false);
-                // A peer that takes connections only to break them is not tried any faster.
+                (since, logged) = (now(), false);
+                // The back-off keeps growing if a peer accepts connections and drops them at once.
                 if began.elapsed() > self.options.backoff_max {
                     backoff.reset();
                 }
             }
-            if !told && since.elapsed() >= TOLD_AFTER {
+            if !logged && since.elapsed() >= LOG_UNREACHABLE_AFTER {
                 tracing::warn!(peer = link.peer().0, address, detail, "peer is unreachable");
-                told = true;
+                logged = true;
             }
             tokio::time::sleep(backoff.spread(rand::random())).await;
         }
     }
 
-    /// One connection from beginning to end; says whether frames could flow, and why it ended. `missed`:
-    /// the log says that the peer was unreachable.
+    /// Runs one connection. Returns whether it came up, and why it ended. `was_logged`: the peer was logged as
+    /// unreachable.
     pub async fn connection(
         &self,
         link: &Arc<Link>,
         address: &str,
-        missed: bool,
+        was_logged: bool,
     ) -> (bool, String) {
         let connected =
             tokio::time::timeout(self.options.connect_timeout, self.connect(link, address)).await;
@@ -99,7 +95,7 @@ impl Dialer {
         };
         link.up();
         let peer = link.peer().0;
-        match missed {
+        match was_logged {
             true => tracing::info!(peer, address, "peer is reachable again"),
             false => tracing::debug!(peer, address, "connected"),
         }
@@ -107,7 +103,7 @@ impl Dialer {
     }
 
     /// Connects and exchanges hellos.
-    async fn connect(&self, link: &Arc<Link>, address: &str) -> Result<Exchange, String> {
+    async fn connect(&self, link: &Arc<Link>, address: &str) -> Result<OutboundConnection, String> {
         let generation = link.connecting();
         let connected = TcpStream::connect(address).await;
         let connected = connected.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
@@ -117,8 +113,10 @@ impl Dialer {
         let PeerOptions { protocol, .. } = self.options;
         let hello = Hello { protocol, node: self.self_node.0, cluster_id: ours };
         let theirs = exchange_hellos(&mut stream, hello).await;
-        let hello = theirs.map_err(|error| format!("{address} does not say who it is: {error}"))?;
-        let hello = hello.ok_or_else(|| format!("{address} is no peer port of a node"))?;
+        let hello =
+            theirs.map_err(|error| format!("{address} did not complete the handshake: {error}"))?;
+        let hello =
+            hello.ok_or_else(|| format!("{address} is not the peer port of a raftcache node"))?;
         if hello.protocol != protocol {
             return Err(other_protocol((self.self_node, protocol), &hello));
         }
@@ -132,7 +130,7 @@ impl Dialer {
                 return Err(other_cluster(&format!("{expected} at {address}"), theirs, ours));
             }
         }
-        Ok(Exchange {
+        Ok(OutboundConnection {
             socket: FrameSocket::new(stream, &self.options),
             link: Arc::clone(link),
             generation,
@@ -143,7 +141,7 @@ impl Dialer {
     }
 }
 
-/// Says who we are, and hears who the other side is; `None` if it speaks otherwise.
+/// Sends our hello and reads the peer's; `None` if its bytes are not a hello.
 async fn exchange_hellos(stream: &mut TcpStream, ours: Hello) -> io::Result<Option<Hello>> {
     stream.write_all(&ours.encode()).await?;
     let mut theirs = [0; HELLO_BYTES];
@@ -151,19 +149,20 @@ async fn exchange_hellos(stream: &mut TcpStream, ours: Hello) -> io::Result<Opti
     Ok(Hello::decode(theirs))
 }
 
-/// One connection at work: what is queued goes out together, and answers come in. Ends when it breaks, with why.
-struct Exchange {
+/// An established connection: writes queued frames in batches and reads replies. Resolves to the reason when it
+/// breaks.
+struct OutboundConnection {
     socket: FrameSocket<TcpStream>,
     link: Arc<Link>,
     generation: u64,
     metrics: Arc<Metrics>,
-    /// Read and not yet handed on; empty between two polls.
+    /// Read and not yet delivered; empty between two polls.
     answers: VecDeque<Frame>,
-    /// Others may queue more frames for the next write.
+    /// Lets other tasks queue more frames for the next write.
     step: YieldOnce,
 }
 
-impl Exchange {
+impl OutboundConnection {
     fn read(&mut self, cx: &mut Context<'_>) -> Result<(), String> {
         while let Poll::Ready(read) = self.socket.poll_read(cx, &mut self.answers) {
             let is_open = read.map_err(lost)?;
@@ -172,18 +171,18 @@ impl Exchange {
                 return Err("the peer closed the connection".to_owned());
             }
         }
-        self.socket.poll_beat(cx, true).map_err(lost)
+        self.socket.poll_keepalive(cx, true).map_err(lost)
     }
 
-    /// Sends until nothing is queued, or the peer takes no more: frames gather in the link meanwhile.
+    /// Sends until the queue is empty or the socket is full. Meanwhile frames accumulate in the link.
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), String> {
         while let Poll::Ready(flushed) = self.socket.poll_flush(cx) {
             flushed.map_err(lost)?;
-            match self.link.look(self.generation, cx.waker()) {
-                Queue::Empty => return Ok(()),
-                Queue::Over => return Err("the connection is over".to_owned()),
-                Queue::Frames if self.step.poll(cx).is_pending() => return Ok(()),
-                Queue::Frames => self.step.again(),
+            match self.link.poll_queue(self.generation, cx.waker()) {
+                QueueStatus::Empty => return Ok(()),
+                QueueStatus::Closed => return Err("the connection was closed".to_owned()),
+                QueueStatus::Frames if self.step.poll(cx).is_pending() => return Ok(()),
+                QueueStatus::Frames => self.step.again(),
             }
             let frames = self.link.take(self.generation);
             self.metrics.peer_messages.inc();
@@ -194,7 +193,7 @@ impl Exchange {
     }
 }
 
-impl Future for Exchange {
+impl Future for OutboundConnection {
     type Output = String;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<String> {
@@ -209,10 +208,10 @@ fn lost(error: io::Error) -> String {
     format!("connection lost: {error}")
 }
 
-/// Waits until another cluster is named.
+/// Waits until the cluster id changes.
 async fn changed(cluster: &mut watch::Receiver<u128>) {
     if cluster.changed().await.is_err() {
-        // The transport is going away, and this task with it.
+        // The transport is being dropped, and this task with it.
         std::future::pending::<()>().await;
     }
 }

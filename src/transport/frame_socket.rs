@@ -1,4 +1,4 @@
-//! Frames over a byte stream: gathered on the way out, whole on the way in, and a keepalive where there are none.
+//! Frames over a byte stream: batched writes, reassembled reads, and keepalives on an idle connection.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -15,41 +15,42 @@ use super::frame::{Frame, HEAD_BYTES, Status};
 use super::transport_options::PeerOptions;
 use crate::runtime::clock::{Instant, now};
 
-/// Room for one read. A frame that fits is copied out of it, so that what keeps a payload keeps no more than that.
+/// Size of the read buffer. A frame that fits is copied out, so that its payload does not pin the buffer.
 const READ_BYTES: usize = 64 * 1024;
-/// Payloads up to here are copied behind their heads; larger ones are written from where they are.
+/// Payloads up to this size are copied behind their headers; larger ones are written without a copy.
 const COPIED_BYTES_MAX: usize = 2 * 1024;
-/// Pieces that one write takes.
+/// Most buffers in one vectored write.
 const PIECES_MAX: usize = 32;
 
 /// A stream of frames each way. One task polls all of it.
 #[derive(Debug)]
 pub struct FrameSocket<S> {
     stream: S,
-    /// Read and not yet parsed. Invariant: never shared, so that its room is used again.
+    /// Read and not yet parsed. Invariant: never shared, so that its capacity is reused.
     input: BytesMut,
-    /// A frame that is larger than `input`, read into a place of its own, and how long it will be.
+    /// A frame larger than `input`, with its own buffer and its full payload length.
     large: Option<(Frame, BytesMut, usize)>,
-    /// On their way out, before `gathered`.
+    /// Queued for writing, ahead of `gathered`.
     pieces: VecDeque<Bytes>,
     gathered: BytesMut,
-    /// Of both.
+    /// Bytes in `pieces` and `gathered`.
     unsent_bytes: usize,
-    beat: Interval,
-    /// Something was queued since the last beat.
+    keepalive_timer: Interval,
+    /// A frame other than a keepalive was queued since the last tick.
     has_sent: bool,
-    heard_at: Instant,
+    peer_active_at: Instant,
     silence_max: Duration,
-    /// The peer did not take what was written last.
+    /// The last write found the socket full.
     is_blocked: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
     /// Frames over `stream`, from which both hellos were read.
     pub fn new(stream: S, options: &PeerOptions) -> Self {
-        // What is said between two beats spares the next one, so that each side speaks once in `keepalive_interval`.
-        let mut beat = interval(options.keepalive_interval / 2);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // A frame between two ticks replaces the next keepalive, so that each side sends at least once per
+        // `keepalive_interval`.
+        let mut keepalive_timer = interval(options.keepalive_interval / 2);
+        keepalive_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         FrameSocket {
             stream,
             input: BytesMut::new(),
@@ -57,18 +58,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
             pieces: VecDeque::new(),
             gathered: BytesMut::new(),
             unsent_bytes: 0,
-            beat,
+            keepalive_timer,
             has_sent: true,
-            heard_at: now(),
+            peer_active_at: now(),
             silence_max: options.keepalive_interval + options.keepalive_timeout,
             is_blocked: false,
         }
     }
 
-    /// Reads once, and appends the frames that are whole by then. False at the end of the stream.
+    /// Reads once, and appends the frames that are complete. False at the end of the stream.
     ///
     /// # Errors
-    /// If the connection broke, or the peer says what no node says.
+    /// If the connection broke, or the peer violated the protocol.
     pub fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -85,7 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
                 ready!(poll_read_buf(stream, cx, &mut self.input))?
             }
         };
-        self.heard_at = now();
+        self.peer_active_at = now();
         while let Some(frame) = self.next_frame()? {
             if frame.status != Status::Keepalive {
                 frames.push_back(frame);
@@ -102,13 +103,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
             return Ok(None);
         }
         let (frame, len) = Frame::get_head(&self.input[..HEAD_BYTES])?;
-        let whole = HEAD_BYTES + len;
-        if whole <= self.input.len() {
-            let payload = Bytes::copy_from_slice(&self.input[HEAD_BYTES..whole]);
-            self.input.advance(whole);
+        let frame_bytes = HEAD_BYTES + len;
+        if frame_bytes <= self.input.len() {
+            let payload = Bytes::copy_from_slice(&self.input[HEAD_BYTES..frame_bytes]);
+            self.input.advance(frame_bytes);
             return Ok(Some(Frame { payload, ..frame }));
         }
-        if whole > READ_BYTES {
+        if frame_bytes > READ_BYTES {
             let mut payload = BytesMut::with_capacity(len);
             payload.put_slice(&self.input[HEAD_BYTES..]);
             self.input.clear();
@@ -117,7 +118,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         Ok(None)
     }
 
-    /// Queues a frame. It leaves with `poll_flush`.
+    /// Queues a frame for `poll_flush`.
     pub fn push(&mut self, frame: Frame) {
         self.unsent_bytes += frame.size_bytes();
         self.has_sent |= frame.status != Status::Keepalive;
@@ -134,7 +135,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         }
     }
 
-    /// Bytes queued that the peer has not taken.
+    /// Bytes queued and not yet written to the socket.
     pub fn unsent_bytes(&self) -> usize {
         self.unsent_bytes
     }
@@ -160,8 +161,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
                 several => stream.poll_write_vectored(cx, several)?,
             };
             if std::mem::replace(&mut self.is_blocked, written.is_pending()) && written.is_ready() {
-                // It reads again.
-                self.heard_at = now();
+                // The peer is reading again, so it is alive.
+                self.peer_active_at = now();
             }
             let mut written = ready!(written);
             if written == 0 {
@@ -179,20 +180,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Queues a keepalive if nothing was sent lately, and looks for those of the peer: what it says if this side
-    /// `listens`, or that it takes what is written. To be called after `poll_read` found nothing more.
+    /// Queues a keepalive if nothing was sent recently, and checks that the peer is alive. Incoming bytes show that
+    /// while this side `listens`; so does progress of a blocked write. Call it after `poll_read` found nothing
+    /// more.
     ///
     /// # Errors
     /// If the peer was silent for too long.
-    pub fn poll_beat(&mut self, cx: &mut Context<'_>, listens: bool) -> io::Result<()> {
-        while self.beat.poll_tick(cx).is_ready() {
+    pub fn poll_keepalive(&mut self, cx: &mut Context<'_>, listens: bool) -> io::Result<()> {
+        while self.keepalive_timer.poll_tick(cx).is_ready() {
             if !self.has_sent && self.unsent_bytes == 0 {
                 self.push(Frame::answer(0, Status::Keepalive, Bytes::new()));
             }
             self.has_sent = false;
-            let silent = self.heard_at.elapsed();
+            let silent = self.peer_active_at.elapsed();
             if !listens && !self.is_blocked {
-                self.heard_at = now();
+                self.peer_active_at = now();
             } else if silent >= self.silence_max {
                 let what = format!("the peer was silent for {} ms", silent.as_millis());
                 return Err(io::Error::new(io::ErrorKind::TimedOut, what));
@@ -201,7 +203,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         Ok(())
     }
 
-    /// Gives the stream back; what is not sent is lost.
+    /// Returns the stream; unsent frames are lost.
     pub fn into_stream(self) -> S {
         self.stream
     }
@@ -276,7 +278,7 @@ mod tests {
         let mut read = VecDeque::new();
         let lives = poll_fn(|cx| {
             assert!(one.poll_read(cx, &mut read).is_pending());
-            if let Err(error) = one.poll_beat(cx, true) {
+            if let Err(error) = one.poll_keepalive(cx, true) {
                 return Poll::Ready(error.to_string());
             }
             assert!(one.poll_flush(cx).is_ready());
@@ -301,7 +303,7 @@ mod tests {
             tokio::pin!(until);
             poll_fn(|cx| {
                 assert!(one.poll_flush(cx).is_pending());
-                if let Err(error) = one.poll_beat(cx, false) {
+                if let Err(error) = one.poll_keepalive(cx, false) {
                     return Poll::Ready(Some(error.to_string()));
                 }
                 until.as_mut().poll(cx).map(|()| None)

@@ -1,4 +1,4 @@
-//! One peer's connection, served: frames handled in order, answers sent together.
+//! An inbound peer connection: requests are handled in order, and replies are sent in batches.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,17 +23,17 @@ use super::yield_once::YieldOnce;
 use super::{FrameKind, Handler, PeerRefusal, other_cluster};
 use crate::metrics::Metrics;
 
-/// Reads before the answers so far are sent.
+/// Reads per turn, before the replies so far are sent.
 const READS_PER_TURN: usize = 16;
-/// Answers of this many bytes are sent at once. While the peer leaves as many untaken, nothing is read.
+/// Replies are sent without waiting once they reach this size. While as many bytes are unsent, nothing is read.
 const GATHERED_BYTES: usize = 64 * 1024;
 
-/// One connection at work. Polling it does all of it: it reads, starts handlers, drives them, and sends what they
-/// answered. Ends when the peer has closed its side, which waits for no answers then, or with why it broke.
-pub struct Connection {
+/// A future that reads requests, starts and drives their handlers, and sends the replies. Resolves when the peer
+/// closes its side, after which it expects no replies, or with the error that broke the connection.
+pub struct InboundConnection {
     from: NodeId,
-    /// The cluster that the peer named when it connected; 0 if it knew none. It connects again when
-    /// it knows.
+    /// The cluster that the peer named when it connected; 0 if it knew none. The peer reconnects when it learns its
+    /// cluster.
     cluster_id: u128,
     socket: FrameSocket<TcpStream>,
     handler: Arc<dyn Handler>,
@@ -42,29 +42,29 @@ pub struct Connection {
     in_flight_bytes_max: usize,
     /// Frames read and not yet handled.
     inbox: VecDeque<Frame>,
-    running: FuturesUnordered<Running>,
-    /// Of the requests in `running`, whether or not their handlers still hold them.
+    running: FuturesUnordered<RunningHandler>,
+    /// Bytes of the requests in `running`, whether or not their handlers still hold them.
     running_bytes: usize,
     /// Answers not yet sent.
     outbox: VecDeque<Frame>,
     outbox_bytes: usize,
     ended: bool,
-    /// Others may finish more answers for the message.
+    /// Lets other tasks finish more replies for the next write.
     step: YieldOnce,
 }
 
-type Answer = std::thread::Result<Result<Bytes, PeerRefusal>>;
+type HandlerResult = std::thread::Result<Result<Bytes, PeerRefusal>>;
 
-/// A handler at work, and whom to answer.
-struct Running {
+/// A running handler and the id of its request.
+struct RunningHandler {
     id: u64,
     size_bytes: usize,
-    future: BoxFuture<'static, Answer>,
+    future: BoxFuture<'static, HandlerResult>,
 }
 
-impl Future for Running {
+impl Future for RunningHandler {
     /// Id and size of the request, and what its handler answered.
-    type Output = (u64, usize, Answer);
+    type Output = (u64, usize, HandlerResult);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let (id, size_bytes) = (self.id, self.size_bytes);
@@ -72,8 +72,8 @@ impl Future for Running {
     }
 }
 
-impl Connection {
-    /// Serves `from`, a node of that cluster, after the hellos.
+impl InboundConnection {
+    /// Serves the peer `from` after the handshake.
     pub fn new(
         (from, cluster_id): (NodeId, u128),
         stream: TcpStream,
@@ -81,7 +81,7 @@ impl Connection {
         metrics: Arc<Metrics>,
         options: &PeerOptions,
     ) -> Self {
-        Connection {
+        InboundConnection {
             from,
             cluster_id,
             socket: FrameSocket::new(stream, options),
@@ -100,13 +100,13 @@ impl Connection {
     }
 
     /// Whether one more handler may be started.
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.running.len() < self.in_flight_max && self.running_bytes < self.in_flight_bytes_max
     }
 
     /// Starts the handlers of the frames read, as far as the limits allow.
     fn start(&mut self) -> io::Result<()> {
-        while self.has_room()
+        while self.has_capacity()
             && self.outbox_bytes < FRAME_BYTES_MAX
             && let Some(frame) = self.inbox.pop_front()
         {
@@ -120,7 +120,7 @@ impl Connection {
                 self.finish(id, Ok(Err(refusal)));
                 continue;
             };
-            if let Some(refusal) = self.foreign(kind) {
+            if let Some(refusal) = self.refuse_foreign(kind) {
                 self.finish(id, Ok(Err(refusal)));
                 continue;
             }
@@ -135,24 +135,24 @@ impl Connection {
                     continue;
                 }
             };
-            // Once before the next frame is handled, whatever tokio's budget says. The waker does
-            // not matter: what is pending is polled again by `running`.
+            // Poll once before the next frame is handled, whatever tokio's budget says. The waker does not matter:
+            // a pending future is polled again by `running`.
             let mut context = Context::from_waker(Waker::noop());
             let polled = tokio::task::unconstrained(&mut future).poll_unpin(&mut context);
             match polled {
                 Poll::Ready(answer) => self.finish(id, answer),
                 Poll::Pending => {
                     self.running_bytes += size_bytes;
-                    self.running.push(Running { id, size_bytes, future });
+                    self.running.push(RunningHandler { id, size_bytes, future });
                 }
             }
         }
         Ok(())
     }
 
-    /// Groups of different clusters have the same numbers: what does not come from this node's own
-    /// cluster is refused, all but the hellos by which nodes find their cluster.
-    fn foreign(&self, kind: FrameKind) -> Option<PeerRefusal> {
+    /// Refuses frames from outside this node's cluster, because group ids repeat across clusters. The hellos by
+    /// which nodes find their cluster are exempt.
+    fn refuse_foreign(&self, kind: FrameKind) -> Option<PeerRefusal> {
         let ours = self.handler.cluster_id();
         if ours == 0 || self.cluster_id == ours || kind == FrameKind::Hello {
             return None;
@@ -166,7 +166,7 @@ impl Connection {
     }
 
     /// Puts a handler's answer into the outbox.
-    fn finish(&mut self, id: u64, answer: Answer) {
+    fn finish(&mut self, id: u64, answer: HandlerResult) {
         let (status, payload) = match answer {
             Ok(Ok(payload)) if payload.len() > FRAME_BYTES_MAX => {
                 let size = payload.len();
@@ -175,7 +175,7 @@ impl Connection {
             }
             Ok(Ok(payload)) => (Status::Answer, payload),
             Ok(Err(PeerRefusal(text))) => (Status::Refused, Bytes::from(text)),
-            // What it did before it panicked is unknown, so it must not read as refused.
+            // The outcome of a panicked handler is unknown, so it must not be reported as refused.
             Err(panic) => {
                 self.metrics.panics.inc();
                 let message = panic
@@ -192,7 +192,7 @@ impl Connection {
         self.outbox.push_back(frame);
     }
 
-    /// Drives running handlers while there is room for their answers.
+    /// Drives running handlers while the outbox is below its limit.
     fn drive(&mut self, cx: &mut Context<'_>) {
         while self.outbox_bytes < FRAME_BYTES_MAX {
             match Pin::new(&mut self.running).poll_next(cx) {
@@ -214,8 +214,8 @@ impl Connection {
                 // Handlers that are ready wait until these answers have left.
                 return Ok(true);
             }
-            if self.ended || !self.inbox.is_empty() || !self.has_room() {
-                return Ok(!self.inbox.is_empty() && self.has_room());
+            if self.ended || !self.inbox.is_empty() || !self.has_capacity() {
+                return Ok(!self.inbox.is_empty() && self.has_capacity());
             }
             match self.socket.poll_read(cx, &mut self.inbox) {
                 Poll::Ready(read) => self.ended = !read?,
@@ -225,7 +225,7 @@ impl Connection {
         Ok(true)
     }
 
-    /// Queues all answers so far; the next ones gather while these leave.
+    /// Moves the outbox to the socket; later replies accumulate while these are written.
     fn send(&mut self) {
         if self.outbox.is_empty() {
             return;
@@ -239,8 +239,8 @@ impl Connection {
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let takes_answers = self.socket.unsent_bytes() < GATHERED_BYTES;
         let more = if takes_answers { self.turn(cx)? } else { false };
-        let listens = takes_answers && self.inbox.is_empty() && self.has_room();
-        self.socket.poll_beat(cx, listens)?;
+        let listens = takes_answers && self.inbox.is_empty() && self.has_capacity();
+        self.socket.poll_keepalive(cx, listens)?;
         if self.ended {
             return Poll::Ready(Ok(()));
         }
@@ -259,25 +259,26 @@ impl Connection {
         Poll::Pending
     }
 
-    /// Sends what was answered, and waits until the peer has read it and closes its side. Handlers at work are dropped.
+    /// Sends the finished replies, and waits until the peer has read them and closes its side. Running handlers are
+    /// dropped.
     pub async fn close(mut self) {
         self.running.clear();
         self.send();
         if std::future::poll_fn(|cx| self.socket.poll_flush(cx)).await.is_ok() {
-            hang_up(self.socket.into_stream()).await;
+            close_gracefully(self.socket.into_stream()).await;
         }
     }
 }
 
-/// Closes this side, and waits until the other one has read all and closes its own. What it still sends is not served.
-pub async fn hang_up(mut stream: TcpStream) {
+/// Closes this side, and waits until the other one has read all and closes its own. Further input is discarded.
+pub async fn close_gracefully(mut stream: TcpStream) {
     let mut rest = vec![0; GATHERED_BYTES];
     if stream.shutdown().await.is_ok() {
         while stream.read(&mut rest).await.is_ok_and(|read| read > 0) {}
     }
 }
 
-impl Future for Connection {
+impl Future for InboundConnection {
     type Output = io::Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {

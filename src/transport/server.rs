@@ -1,4 +1,4 @@
-//! The side that serves peers: accepts their connections and checks their hellos.
+//! The peer listener: accepts connections and checks their hellos.
 
 use std::fmt::Display;
 use std::io;
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::frame::{HELLO_BYTES, Hello};
-use super::peer_connection::{Connection, hang_up};
+use super::peer_connection::{InboundConnection, close_gracefully};
 use super::transport_options::PeerOptions;
 use super::{Handler, other_cluster, other_protocol};
 use crate::metrics::Metrics;
@@ -26,8 +26,8 @@ use crate::runtime::task::{guarded, spawn};
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Wait after a failed accept: out of file descriptors, trying at once would only burn a core.
 const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(100);
-/// How often a node of another cluster that keeps connecting is told of.
-const FOREIGN_TOLD_EVERY: Duration = Duration::from_secs(30);
+/// Minimum interval between log lines about one node of another cluster.
+const FOREIGN_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Serves the peers of a node.
 pub struct PeerService {
@@ -36,7 +36,7 @@ pub struct PeerService {
     metrics: Arc<Metrics>,
     options: PeerOptions,
     cancel: CancellationToken,
-    /// Nodes of other clusters that were told of.
+    /// Limits the log lines about nodes of other clusters.
     foreign: LogLimit<NodeId>,
 }
 
@@ -49,7 +49,7 @@ impl PeerService {
         options: PeerOptions,
         cancel: CancellationToken,
     ) -> Self {
-        let foreign = LogLimit::new(FOREIGN_TOLD_EVERY);
+        let foreign = LogLimit::new(FOREIGN_LOG_INTERVAL);
         PeerService { self_node, handler, metrics, options, cancel, foreign }
     }
 
@@ -57,7 +57,7 @@ impl PeerService {
     /// when the connections are closed, at most a second later.
     pub fn serve(self, listener: TcpListener) -> JoinHandle<Option<()>> {
         let (service, connections) = (Arc::new(self), TaskTracker::new());
-        // Whoever is not gone in time is dropped.
+        // Drops the connections that do not close in time.
         let overdue = CancellationToken::new();
         spawn("peer server", async move {
             let _drops = overdue.clone().drop_guard();
@@ -79,13 +79,13 @@ impl PeerService {
 
     /// One connection from its hello to its end.
     async fn connection(&self, mut stream: TcpStream, address: SocketAddr) {
-        let patience = self.options.connect_timeout;
-        let (from, theirs) = match timeout(patience, self.greet(&mut stream)).await {
+        let handshake_timeout = self.options.connect_timeout;
+        let (from, theirs) = match timeout(handshake_timeout, self.handshake(&mut stream)).await {
             Ok(Ok(who)) => who,
             Ok(Err(error)) => {
-                told(&error, "peer connection refused", &address);
-                // So that it hears who we are, and sees by itself why.
-                drop(timeout(patience, hang_up(stream)).await);
+                log_error(&error, "peer connection refused", &address);
+                // Lets the peer read our hello, from which it can tell why it was refused.
+                drop(timeout(handshake_timeout, close_gracefully(stream)).await);
                 return;
             }
             Err(_) => {
@@ -95,16 +95,16 @@ impl PeerService {
         };
         let (handler, metrics) = (Arc::clone(&self.handler), Arc::clone(&self.metrics));
         let mut connection =
-            Connection::new((from, theirs), stream, handler, metrics, &self.options);
+            InboundConnection::new((from, theirs), stream, handler, metrics, &self.options);
         match self.cancel.run_until_cancelled(&mut connection).await {
             None => connection.close().await,
             Some(Ok(())) => {}
-            Some(Err(error)) => told(&error, "peer connection ends", &from),
+            Some(Err(error)) => log_error(&error, "peer connection ends", &from),
         }
     }
 
-    /// Exchanges hellos and says who speaks, and of which cluster.
-    async fn greet(&self, stream: &mut TcpStream) -> io::Result<(NodeId, u128)> {
+    /// Exchanges hellos; returns the peer's node id and cluster id.
+    async fn handshake(&self, stream: &mut TcpStream) -> io::Result<(NodeId, u128)> {
         let mut hello = [0; HELLO_BYTES];
         stream.read_exact(&mut hello).await?;
         let (own, protocol) = (self.self_node, self.options.protocol);
@@ -112,7 +112,7 @@ impl PeerService {
         stream.write_all(&Hello { protocol, node: own.0, cluster_id: ours }.encode()).await?;
         let refused = |why: String| Err(io::Error::new(io::ErrorKind::InvalidData, why));
         let Some(hello) = Hello::decode(hello) else {
-            return refused("it does not speak as a node does".to_owned());
+            return refused("it does not speak the peer protocol".to_owned());
         };
         let (from, theirs) = (NodeId(hello.node), hello.cluster_id);
         if hello.protocol != protocol {
@@ -129,9 +129,9 @@ impl PeerService {
     }
 }
 
-/// A peer that says what no node says is to be looked into. Connections break whenever a node stops, and the side that
-/// made them tells of it if it lasts.
-fn told(error: &io::Error, what: &str, peer: &dyn Display) {
+/// Logs a protocol violation as a warning. Other errors are routine whenever a node stops, and the dialling side
+/// logs them if they last.
+fn log_error(error: &io::Error, what: &str, peer: &dyn Display) {
     match error.kind() {
         io::ErrorKind::InvalidData => tracing::warn!(%peer, %error, "{what}"),
         _ => tracing::debug!(%peer, %error, "{what}"),

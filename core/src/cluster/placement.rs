@@ -1,5 +1,5 @@
-//! plan: which nodes hold the replicas of each shard, and which of them should lead; and which replica stands
-//! where it should not. Pure.
+//! The placement policy: which nodes hold the replicas of each shard, which of them should lead, and which replica
+//! should move. Pure.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,39 +18,39 @@ pub struct Site {
 /// Nodes that may be given replicas.
 pub type Sites = BTreeMap<NodeId, Site>;
 
-/// How full a node is: what it holds, for its weight.
+/// The replicas of a node relative to its weight.
 #[derive(Clone, Copy, Debug)]
-struct Load {
-    /// Twice the replicas, less one; so that what one more does to the sum of squares can be compared.
+struct NodeLoad {
+    /// `2 * replicas - 1`: what the last replica adds to the sum of squares.
     held: u64,
     weight: u64,
 }
 
-impl Ord for Load {
+impl Ord for NodeLoad {
     fn cmp(&self, other: &Self) -> Ordering {
         (self.held * other.weight).cmp(&(other.held * self.weight))
     }
 }
 
-impl PartialEq for Load {
+impl PartialEq for NodeLoad {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Load {}
+impl Eq for NodeLoad {}
 
-impl PartialOrd for Load {
+impl PartialOrd for NodeLoad {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Load {
+impl NodeLoad {
     /// Of a node that holds `replicas`, the last of which is the one in question.
     fn of(sites: &Sites, node: NodeId, replicas: usize) -> Self {
         let weight = sites.get(&node).map_or(1, |site| site.weight.max(1));
-        Load { held: (2 * replicas as u64).saturating_sub(1), weight: weight.into() }
+        NodeLoad { held: (2 * replicas as u64).saturating_sub(1), weight: weight.into() }
     }
 }
 
@@ -80,12 +80,12 @@ pub fn plan(sites: &Sites, shards: u16, factor: u16) -> Vec<Vec<NodeId>> {
     placed
 }
 
-/// A replica that another node should hold, by the positions of its shard and of its place there.
+/// A replica that should move to another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Misplaced {
-    /// The shard, by its position.
+    /// Index of the shard.
     pub shard: usize,
-    /// The replica, by its position in the shard.
+    /// Index of the replica within the shard.
     pub replica: usize,
     /// The node that should hold it.
     pub to: NodeId,
@@ -95,8 +95,8 @@ pub struct Misplaced {
 /// zone with more replicas of its shard than it has to, then one of the node that holds the most for its weight.
 /// `held` counts what each node holds; a shard that is `None` is left as it is.
 ///
-/// Invariant: each such step lessens, in this order, the replicas on other nodes, the pairs of a shard's replicas
-/// in one zone, and the sum of the squares of `held`, each divided by the node's weight. So they come to an end.
+/// Invariant: each move reduces, in lexicographic order, the replicas outside `sites`, the pairs of a shard's replicas
+/// in one zone, and the sum of the squares of `held`, each divided by the node's weight. So the moves terminate.
 pub fn misplaced<'a>(
     sites: &Sites,
     held: &BTreeMap<NodeId, usize>,
@@ -107,12 +107,12 @@ pub fn misplaced<'a>(
     for (shard, nodes) in placed.enumerate().filter_map(|(at, nodes)| nodes.map(|n| (at, n))) {
         for (replica, from) in nodes.iter().enumerate() {
             let others: Vec<NodeId> = nodes.iter().copied().filter(|node| node != from).collect();
-            let Some(to) = next_of(sites, held, &others, Some(*from)) else { continue };
+            let Some(to) = best_node(sites, held, &others, Some(*from)) else { continue };
             let crowded = |node: NodeId| in_zone_of(sites, &others, node);
             let gain = crowded(*from).checked_sub(crowded(to));
             let may_stay = sites.contains_key(from);
-            let load = Load::of(sites, *from, holds(*from));
-            let evens = gain == Some(0) && load > Load::of(sites, to, holds(to) + 1);
+            let load = NodeLoad::of(sites, *from, holds(*from));
+            let evens = gain == Some(0) && load > NodeLoad::of(sites, to, holds(to) + 1);
             if may_stay && !evens && gain.is_none_or(|gain| gain == 0) {
                 continue;
             }
@@ -125,9 +125,9 @@ pub fn misplaced<'a>(
     worst.map(|(_, misplaced)| misplaced)
 }
 
-/// The node that should take a replica of a shard which `others` hold too: in the zone with the fewest of them,
-/// and there the one that holds the least for its weight; but not `never`.
-pub fn next_of(
+/// The best node for one more replica of a shard that `others` already hold: the least loaded node in the zone with the
+/// fewest of them, excluding `never`.
+pub fn best_node(
     sites: &Sites,
     held: &BTreeMap<NodeId, usize>,
     others: &[NodeId],
@@ -135,7 +135,7 @@ pub fn next_of(
 ) -> Option<NodeId> {
     let free = sites.keys().filter(|node| !others.contains(node) && never != Some(**node));
     free.copied().min_by_key(|node| {
-        let load = Load::of(sites, *node, held.get(node).copied().unwrap_or(0) + 1);
+        let load = NodeLoad::of(sites, *node, held.get(node).copied().unwrap_or(0) + 1);
         (in_zone_of(sites, others, *node), load, *node)
     })
 }
@@ -151,7 +151,7 @@ fn in_zone_of(sites: &Sites, others: &[NodeId], node: NodeId) -> usize {
 fn choose(sites: &Sites, held: &BTreeMap<NodeId, usize>, factor: usize) -> Vec<NodeId> {
     let mut chosen: Vec<NodeId> = Vec::with_capacity(factor);
     while chosen.len() < factor {
-        match next_of(sites, held, &chosen, None) {
+        match best_node(sites, held, &chosen, None) {
             Some(node) => chosen.push(node),
             None => break,
         }
@@ -161,9 +161,8 @@ fn choose(sites: &Sites, held: &BTreeMap<NodeId, usize>, factor: usize) -> Vec<N
 
 /// Orders each shard's nodes so that every node comes first about equally often.
 ///
-/// Begins greedily and then moves first places along shortest paths from a node with more to one
-/// with at least two fewer, until there is no such path: that is an optimal semi-matching (Harvey,
-/// Ladner, Lovasz, Tamir, 2003).
+/// Starts greedily, then shifts leaderships along shortest paths from a node with more to one with at least two fewer,
+/// until no such path exists. The result is an optimal semi-matching (Harvey, Ladner, Lovasz, Tamir, 2003).
 fn prefer_leaders(placed: &mut [Vec<NodeId>]) {
     let mut leads: BTreeMap<NodeId, usize> = BTreeMap::new();
     for nodes in placed.iter_mut() {
@@ -174,11 +173,11 @@ fn prefer_leaders(placed: &mut [Vec<NodeId>]) {
             *leads.entry(nodes[0]).or_default() += 1;
         }
     }
-    level_leaders(placed);
+    balance_leaders(placed);
 }
 
-/// Hands first places on until they are spread as evenly as the replicas allow. Changes nothing where they are.
-pub fn level_leaders(placed: &mut [Vec<NodeId>]) {
+/// Spreads the preferred leaders as evenly as the replicas allow. Changes nothing if they are already even.
+pub fn balance_leaders(placed: &mut [Vec<NodeId>]) {
     let mut leads: BTreeMap<NodeId, usize> = BTreeMap::new();
     for node in placed.iter().flatten() {
         leads.entry(*node).or_default();
@@ -186,7 +185,7 @@ pub fn level_leaders(placed: &mut [Vec<NodeId>]) {
     for nodes in placed.iter().filter(|nodes| !nodes.is_empty()) {
         *leads.entry(nodes[0]).or_default() += 1;
     }
-    while let Some(path) = relief(placed, &leads) {
+    while let Some(path) = leader_shift(placed, &leads) {
         for (shard, to) in path {
             let from = placed[shard][0];
             let at = placed[shard].iter().position(|node| *node == to);
@@ -197,10 +196,12 @@ pub fn level_leaders(placed: &mut [Vec<NodeId>]) {
     }
 }
 
-/// A chain of first places to hand on, as (shard, its new first node), that takes one from a node
-/// with more and gives one to a node with at least two fewer. The last shards go first: those that are new serve nobody
-/// yet.
-fn relief(placed: &[Vec<NodeId>], leads: &BTreeMap<NodeId, usize>) -> Option<Vec<(usize, NodeId)>> {
+/// A chain of leader changes, as (shard, new leader), that shifts one leadership from a node with more to a node with
+/// at least two fewer. Prefers the last shards: new ones serve no clients yet.
+fn leader_shift(
+    placed: &[Vec<NodeId>],
+    leads: &BTreeMap<NodeId, usize>,
+) -> Option<Vec<(usize, NodeId)>> {
     let count = |node: NodeId| leads.get(&node).copied().unwrap_or(0);
     for start in leads.keys().copied() {
         let mut came_from: BTreeMap<NodeId, Option<(NodeId, usize)>> =
@@ -335,7 +336,7 @@ mod tests {
             prop_assert!(changed.clone().all(|(_, to)| *to == new));
             prop_assert_eq!(changed.count(), moved);
             prop_assert!(spread(placed.iter().flatten().copied(), &zones) <= 1);
-            level_leaders(&mut placed);
+            balance_leaders(&mut placed);
             prop_assert!(spread(placed.iter().map(|nodes| nodes[0]), &zones) <= 1);
         }
 

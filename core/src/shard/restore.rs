@@ -1,5 +1,5 @@
-//! Builds a machine from the chunks of a snapshot, and believes none of them: order, checksums,
-//! counts, bytes and at last the digest must be what the header said.
+//! Builds a machine from the chunks of a snapshot and trusts none of them: order, checksums, counts, bytes and
+//! finally the digest must match the header.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::eviction::{Eviction, Lru};
 use super::keyspace::{EntryId, Keyspace, Shape};
-use super::machine::{Machine, MachineConfig, Parts};
+use super::machine::{Machine, MachineConfig, RestoredParts};
 use super::removals::Removals;
 use super::retry_memory::RetryMemory;
 use super::snapshot_record::{Chunk, EntryRecord, Header, Record, get_record};
@@ -20,12 +20,12 @@ use crate::types::{MigrationId, SlotSet};
 #[derive(Debug, Default)]
 pub struct MachineRestorer {
     sequence: u32,
-    state: Option<Partial>,
+    state: Option<PartialMachine>,
     complete: bool,
 }
 
 #[derive(Debug)]
-struct Partial {
+struct PartialMachine {
     header: Header,
     tag: u64,
     keyspace: Keyspace,
@@ -37,7 +37,6 @@ struct Partial {
 }
 
 impl MachineRestorer {
-    /// A collector that has seen nothing.
     pub fn new() -> Self {
         Self::default()
     }
@@ -45,7 +44,7 @@ impl MachineRestorer {
     /// Adds the next chunk.
     ///
     /// # Errors
-    /// If it is damaged, out of place, or of another snapshot. The restorer is of no use then.
+    /// If it is damaged, out of order, or of another snapshot. The restorer cannot be used afterwards.
     pub fn push(&mut self, chunk: Bytes) -> Result<(), Error> {
         let Chunk { tag, sequence, last, mut records } = Chunk::open(chunk)?;
         if self.complete || sequence != self.sequence {
@@ -54,7 +53,7 @@ impl MachineRestorer {
         self.sequence += 1;
         let state = match &mut self.state {
             Some(state) => state,
-            none => none.insert(Partial::new(Header::decode(&mut records)?, tag)),
+            none => none.insert(PartialMachine::new(Header::decode(&mut records)?, tag)),
         };
         if tag != state.tag {
             return Err(Error::Malformed { what: "snapshot tag" });
@@ -66,10 +65,10 @@ impl MachineRestorer {
         Ok(())
     }
 
-    /// Checks completeness and gives the machine.
+    /// Checks completeness and returns the machine.
     ///
     /// # Errors
-    /// If chunks are missing, or what they held is not what the header said.
+    /// If chunks are missing, or their contents do not match the header.
     pub fn finish(self) -> Result<Machine, Error> {
         match self.state {
             Some(state) if self.complete => state.finish(),
@@ -78,9 +77,9 @@ impl MachineRestorer {
     }
 }
 
-impl Partial {
+impl PartialMachine {
     fn new(header: Header, tag: u64) -> Self {
-        Partial {
+        PartialMachine {
             keyspace: Keyspace::new(header.hash_seed),
             retries: RetryMemory::of_ages(header.hash_seed, header.ages),
             removals: Removals::new(),
@@ -125,7 +124,7 @@ impl Partial {
         if parts.key.len() > KEY_BYTES_MAX || self.keyspace.find(hash, parts.key).is_some() {
             return malformed;
         }
-        let entry = self.keyspace.make_recorded(record);
+        let entry = self.keyspace.make_from_record(record);
         if self.keyspace.bytes() + entry.bytes() > self.header.bytes {
             return malformed;
         }
@@ -146,8 +145,8 @@ impl Partial {
             && self.keyspace.bytes() == header.bytes
             && self.retries.len() as u64 == header.sessions
             && self.stagings.len() as u64 == header.stagings;
-        let is_taken = header.version <= VERSION_TAKEN_MAX;
-        if !(distinct && in_range && counted && is_taken) {
+        let version_in_range = header.version <= VERSION_TAKEN_MAX;
+        if !(distinct && in_range && counted && version_in_range) {
             return Err(Error::Malformed { what: "snapshot totals" });
         }
         let mut order = Lru::at_tick(header.tick);
@@ -162,7 +161,7 @@ impl Partial {
             migrations_after: MigrationId(0),
         };
         let (time, digest) = ((header.log_time_ms, header.wall_offset_ms), header.digest);
-        let parts = Parts {
+        let parts = RestoredParts {
             first_bytes_max: header.first_bytes_max,
             keyspace: self.keyspace,
             order,

@@ -1,4 +1,4 @@
-//! One session: the replies that a group remembers of it.
+//! One session and its remembered replies.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,23 +8,21 @@ use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;
 use crate::types::{Command, Refusal, Reply, Slot, TransactionStep};
 
-/// Bytes that a session counts for beside its replies: itself, its place in the order of use and in
-/// the table of sessions.
+/// Logical bytes of a session beside its replies: the struct, and its places in the order of use and in the table
+/// of sessions.
 pub const SESSION_BYTES: usize = 256;
 
-/// Slots that a write is about.
+/// The slots that a write touches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Slots {
     /// All slots of the group.
     All,
-    /// One.
     One(Slot),
-    /// Several. Invariant: ascending, at least two.
+    /// Invariant: ascending, at least two.
     Many(Box<[Slot]>),
 }
 
 impl Slots {
-    /// The slots of a command.
     pub fn of(command: &Command) -> Self {
         match command {
             Command::Transaction(transaction) => {
@@ -41,7 +39,7 @@ impl Slots {
         }
     }
 
-    /// These slots; all if there are none.
+    /// An empty iterator gives `All`.
     pub fn from_slots(slots: impl Iterator<Item = Slot>) -> Self {
         let mut slots: Vec<Slot> = slots.collect();
         slots.sort_unstable();
@@ -53,7 +51,7 @@ impl Slots {
         }
     }
 
-    /// As numbers; none for all slots.
+    /// Empty for `All`.
     pub fn as_slice(&self) -> &[Slot] {
         match self {
             Slots::All => &[],
@@ -62,8 +60,8 @@ impl Slots {
         }
     }
 
-    /// Whether both are about a slot.
-    pub fn meet(&self, other: &Slots) -> bool {
+    /// Whether the two have a slot in common.
+    pub fn intersects(&self, other: &Slots) -> bool {
         match (self, other) {
             (Slots::All, _) | (_, Slots::All) => true,
             (few, many) => {
@@ -73,12 +71,12 @@ impl Slots {
         }
     }
 
-    /// Whether one of them is in the set. What is about a group as a whole stays with the group, whatever its slots.
+    /// Whether one of the slots is in the set. False for `All`: a write to the whole group never migrates.
     pub fn are_in(&self, set: &SlotSet) -> bool {
         self.as_slice().iter().any(|slot| set.contains(*slot))
     }
 
-    /// Bytes beside itself.
+    /// Heap bytes.
     fn boxed_bytes(&self) -> usize {
         match self {
             Slots::Many(slots) => size_of_val(&slots[..]),
@@ -95,25 +93,22 @@ impl Slots {
     }
 }
 
-/// A remembered reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Remembered {
+pub struct RememberedReply {
     /// Number of the request within its session.
     pub sequence: u64,
     /// Which part of the request.
     pub part: u16,
-    /// What it was about.
     pub slots: Slots,
-    /// What it was answered.
     pub reply: Reply,
 }
 
-/// Bytes that a remembered reply counts for beside the values in it.
+/// Logical bytes of a remembered reply beside the values in it.
 pub const REPLY_BYTES: usize = 72;
-const _: () = assert!(size_of::<Remembered>() <= REPLY_BYTES);
+const _: () = assert!(size_of::<RememberedReply>() <= REPLY_BYTES);
 
-impl Remembered {
-    /// Its name within the session: what replies are in order of.
+impl RememberedReply {
+    /// Identifies the reply within its session, and orders the replies.
     pub fn name(&self) -> (u64, u16) {
         (self.sequence, self.part)
     }
@@ -124,18 +119,18 @@ impl Remembered {
     }
 }
 
-/// What is known of a request id.
+/// The result of looking up a request id.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Seen {
-    /// Never applied, as far as the memory reaches.
+pub enum RetryStatus {
+    /// Not applied before.
     New,
     /// Applied before, with this reply.
-    Again(Reply),
+    Duplicate(Reply),
     /// It may have been applied: too old to know.
     Forgotten,
 }
 
-/// One session.
+/// The remembered replies of one session.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Session {
     /// Version of the write that used it last: its place in the order of use.
@@ -144,11 +139,11 @@ pub struct Session {
     pub used_age_ms: u64,
     /// Every sequence below was forgotten if it was ever used.
     pub forgotten_below: u64,
-    /// What had been forgotten when it began (`Sessions::forgotten_ms`): it may be one of those.
+    /// `Sessions::forgotten_ms` when the session began: it may continue a session that was dropped.
     pub forgotten_ms: u64,
     /// Invariant: ascending by sequence and part, at most `SESSION_REPLIES_MAX`, none below
     /// `forgotten_below`.
-    replies: VecDeque<Remembered>,
+    replies: VecDeque<RememberedReply>,
     /// Version of the write behind each reply that carries values: their order of age. Invariant:
     /// exactly the names of the replies whose `weight` is not 0.
     heavy: BTreeMap<(u64, u16), u64>,
@@ -165,31 +160,41 @@ pub fn weight(reply: &Reply) -> usize {
 }
 
 impl Session {
-    /// One that begins when so much was forgotten (`Session::forgotten_ms`).
     pub fn new(forgotten_ms: u64) -> Self {
         Session { forgotten_ms, ..Session::default() }
     }
 
-    /// What is known of a part of a request. `born_ms` is the age of the group before which it was
-    /// surely not sent; none if it is sent for the first time.
+    /// Looks up a part of a request. `born_ms` is the group's age before which the request was surely not sent;
+    /// `None` if it is sent for the first time.
     ///
-    /// Slots move together, but a request that is sent again may be parted in another way. A part that
-    /// meets another one in a slot was applied at least there.
-    pub fn look(&self, sequence: u64, part: u16, slots: &Slots, born_ms: Option<u64>) -> Seen {
+    /// Slots migrate together, but a retried request may be split in another way. A part that shares a slot with a
+    /// remembered part was applied at least in that slot.
+    pub fn lookup(
+        &self,
+        sequence: u64,
+        part: u16,
+        slots: &Slots,
+        born_ms: Option<u64>,
+    ) -> RetryStatus {
         let first = self.place((sequence, 0));
-        let mut met = false;
-        for known in self.replies.range(first..).take_while(|reply| reply.sequence == sequence) {
-            if known.part == part && known.slots == *slots {
-                return Seen::Again(known.reply.clone());
+        let mut overlaps = false;
+        for remembered in self.replies.range(first..).take_while(|reply| reply.sequence == sequence)
+        {
+            if remembered.part == part && remembered.slots == *slots {
+                return RetryStatus::Duplicate(remembered.reply.clone());
             }
-            met |= known.part == part || known.slots.meet(slots);
+            overlaps |= remembered.part == part || remembered.slots.intersects(slots);
         }
         let before = born_ms.is_some_and(|born_ms| born_ms < self.forgotten_ms);
-        if met || before || sequence < self.forgotten_below { Seen::Forgotten } else { Seen::New }
+        if overlaps || before || sequence < self.forgotten_below {
+            RetryStatus::Forgotten
+        } else {
+            RetryStatus::New
+        }
     }
 
     /// The replies, in order.
-    pub fn replies(&self) -> impl ExactSizeIterator<Item = &Remembered> {
+    pub fn replies(&self) -> impl ExactSizeIterator<Item = &RememberedReply> {
         self.replies.iter()
     }
 
@@ -198,39 +203,39 @@ impl Session {
         self.heavy.get(&name).copied()
     }
 
-    /// What is known of requests about some of these slots, for the group that they go to. A reply that would be a burden
-    /// on the way gives way to the refusal that a retry then gets, and many go in several parts.
+    /// The replies for these slots, for the target of a migration. A reply that is too large to send is replaced by
+    /// the refusal that a retry then gets. Many replies are split over several sessions.
     pub fn of_slots(&self, slots: &SlotSet) -> Vec<Session> {
         let new = || Session { forgotten_below: self.forgotten_below, ..Session::default() };
         let (mut parts, mut bytes) = (vec![new()], 0);
-        for known in self.replies.iter().filter(|known| known.slots.are_in(slots)) {
-            let mut known = known.clone();
-            let mut version = self.heavy_version(known.name());
-            if weight(&known.reply) > MIGRATION_REPLY_BYTES_MAX {
-                (known.reply, version) = (Reply::Refused(Refusal::SessionExpired), None);
+        for remembered in self.replies.iter().filter(|remembered| remembered.slots.are_in(slots)) {
+            let mut remembered = remembered.clone();
+            let mut version = self.heavy_version(remembered.name());
+            if weight(&remembered.reply) > MIGRATION_REPLY_BYTES_MAX {
+                (remembered.reply, version) = (Reply::Refused(Refusal::SessionExpired), None);
             }
             if bytes > MIGRATION_REPLY_BYTES_MAX {
                 parts.push(new());
                 bytes = 0;
             }
-            bytes += weight(&known.reply) + known.slots.boxed_bytes();
-            let sound = parts.last_mut().is_some_and(|part| part.import(known, version));
-            debug_assert!(sound, "replies are in their order");
+            bytes += weight(&remembered.reply) + remembered.slots.boxed_bytes();
+            let valid = parts.last_mut().is_some_and(|part| part.import(remembered, version));
+            debug_assert!(valid, "replies are in their order");
         }
         parts
     }
 
-    /// Bytes it counts for: what its buffers take, by the number of replies alone, so that every
-    /// replica counts the same.
+    /// Logical bytes: the size of the buffers, computed from the number of replies alone, so that every replica
+    /// counts the same.
     pub fn bytes(&self) -> usize {
         let places =
             if self.replies.is_empty() { 0 } else { self.replies.len().next_power_of_two() };
         SESSION_BYTES + places * REPLY_BYTES + self.boxed_bytes
     }
 
-    /// Takes out a reply that must go before one of this sequence can be remembered, and its version if
+    /// Evicts a reply that must go before one of this sequence can be remembered. Returns it, with its version if
     /// it carries values.
-    pub fn make_room(&mut self, sequence: u64) -> Option<(Remembered, Option<u64>)> {
+    pub fn evict_for(&mut self, sequence: u64) -> Option<(RememberedReply, Option<u64>)> {
         let lowest = self.replies.front()?.sequence;
         let full = self.replies.len() >= SESSION_REPLIES_MAX && sequence >= lowest;
         // All parts of a request are forgotten together.
@@ -244,8 +249,8 @@ impl Session {
         Some((dropped, version))
     }
 
-    /// Remembers a reply for which there is room; false if it is itself the one to forget.
-    pub fn remember(&mut self, new: Remembered, version: u64) -> bool {
+    /// Remembers a reply, after `evict_for`; false if the reply is itself the one to forget.
+    pub fn remember(&mut self, new: RememberedReply, version: u64) -> bool {
         let full = self.replies.len() >= SESSION_REPLIES_MAX;
         if full || new.sequence < self.forgotten_below {
             self.forgotten_below = self.forgotten_below.max(new.sequence.saturating_add(1));
@@ -253,7 +258,7 @@ impl Session {
         }
         let at = self.place(new.name());
         if self.replies.len() == self.replies.capacity() {
-            // No more than is counted, also after a copy, which has no room to spare.
+            // Allocates no more than `bytes` counts, also after a clone, which has no spare capacity.
             let places = (self.replies.len() + 1).next_power_of_two();
             self.replies.reserve_exact(places - self.replies.len());
         }
@@ -265,39 +270,38 @@ impl Session {
         true
     }
 
-    /// Puts another reply in the place of one that carries values; gives the old one.
-    pub fn replace_heavy(&mut self, name: (u64, u16), reply: Reply) -> Option<Remembered> {
-        let at = self.replies.binary_search_by_key(&name, Remembered::name).ok()?;
+    /// Replaces a reply that carries values; returns the old one.
+    pub fn replace_heavy(&mut self, name: (u64, u16), reply: Reply) -> Option<RememberedReply> {
+        let at = self.replies.binary_search_by_key(&name, RememberedReply::name).ok()?;
         let old = self.replies[at].clone();
         self.replies[at].reply = reply;
         self.heavy.remove(&name);
         Some(old)
     }
 
-    /// The reply of this name.
-    pub fn reply(&self, name: (u64, u16)) -> Option<&Remembered> {
-        self.replies.get(self.place(name)).filter(|known| known.name() == name)
+    pub fn reply(&self, name: (u64, u16)) -> Option<&RememberedReply> {
+        self.replies.get(self.place(name)).filter(|remembered| remembered.name() == name)
     }
 
     /// How many replies come before this name. Nearly always it is the newest, and a search would miss the cache at
     /// every step.
     fn place(&self, name: (u64, u16)) -> usize {
-        match self.replies.back().map(Remembered::name) {
+        match self.replies.back().map(RememberedReply::name) {
             Some(last) if last < name => self.replies.len(),
             Some(last) if last == name => self.replies.len() - 1,
-            _ => self.replies.partition_point(|known| known.name() < name),
+            _ => self.replies.partition_point(|remembered| remembered.name() < name),
         }
     }
 
     /// Adds a reply of a snapshot; false if it is out of order or one too many.
-    pub fn import(&mut self, reply: Remembered, version: Option<u64>) -> bool {
+    pub fn import(&mut self, reply: RememberedReply, version: Option<u64>) -> bool {
         let ascending = self.replies.back().is_none_or(|last| last.name() < reply.name());
         let heavy = (weight(&reply.reply) > 0) == version.is_some();
-        let sound = ascending
+        let valid = ascending
             && heavy
             && reply.sequence >= self.forgotten_below
             && self.replies.len() < SESSION_REPLIES_MAX;
-        sound && self.remember(reply, version.unwrap_or_default())
+        valid && self.remember(reply, version.unwrap_or_default())
     }
 
     /// Digest of all but the replies.
@@ -322,10 +326,10 @@ mod tests {
         Slots::from_slots(of.iter().map(|slot| Slot(*slot)))
     }
 
-    fn reply(sequence: u64, part: u16, of: &[u16]) -> Remembered {
+    fn reply(sequence: u64, part: u16, of: &[u16]) -> RememberedReply {
         let version = Version(sequence * 100 + u64::from(part));
         let reply = Reply::Set { version, created: false };
-        Remembered { sequence, part, slots: slots(of), reply }
+        RememberedReply { sequence, part, slots: slots(of), reply }
     }
 
     #[test]
@@ -346,8 +350,11 @@ mod tests {
         let all = [slot_of(b"a"), slot_of(b"b"), slot_of(b"w")];
         let of = Slots::of(&Command::Transaction(Transaction { watches, steps }));
         assert_eq!(of, Slots::from_slots(all.into_iter()));
-        assert!(slots(&[1, 5]).meet(&slots(&[5, 9])) && !slots(&[1, 5]).meet(&slots(&[2, 9])));
-        assert!(Slots::All.meet(&slots(&[1])) && slots(&[1]).meet(&Slots::All));
+        assert!(
+            slots(&[1, 5]).intersects(&slots(&[5, 9]))
+                && !slots(&[1, 5]).intersects(&slots(&[2, 9]))
+        );
+        assert!(Slots::All.intersects(&slots(&[1])) && slots(&[1]).intersects(&Slots::All));
     }
 
     /// Parts of one request that went to two groups and met in one since: each gets its own reply,
@@ -357,17 +364,31 @@ mod tests {
         let mut session = Session::default();
         let parts: [(u16, &[u16]); 2] = [(0, &[1, 2]), (3, &[7])];
         for (part, of) in parts {
-            assert_eq!(session.look(5, part, &slots(of), None), Seen::New);
+            assert_eq!(session.lookup(5, part, &slots(of), None), RetryStatus::New);
             assert!(session.remember(reply(5, part, of), 0));
         }
-        assert_eq!(session.look(5, 0, &slots(&[1, 2]), None), Seen::Again(reply(5, 0, &[]).reply));
-        assert_eq!(session.look(5, 3, &slots(&[7]), None), Seen::Again(reply(5, 3, &[]).reply));
-        assert_eq!(session.look(5, 4, &slots(&[8]), None), Seen::New, "the part of a third group");
+        assert_eq!(
+            session.lookup(5, 0, &slots(&[1, 2]), None),
+            RetryStatus::Duplicate(reply(5, 0, &[]).reply)
+        );
+        assert_eq!(
+            session.lookup(5, 3, &slots(&[7]), None),
+            RetryStatus::Duplicate(reply(5, 3, &[]).reply)
+        );
+        assert_eq!(
+            session.lookup(5, 4, &slots(&[8]), None),
+            RetryStatus::New,
+            "the part of a third group"
+        );
         let parted_anew: [(u16, &[u16]); 4] = [(1, &[2]), (0, &[1]), (0, &[1, 2, 7]), (2, &[7, 8])];
         for (part, of) in parted_anew {
-            assert_eq!(session.look(5, part, &slots(of), None), Seen::Forgotten, "{part} {of:?}");
+            assert_eq!(
+                session.lookup(5, part, &slots(of), None),
+                RetryStatus::Forgotten,
+                "{part} {of:?}"
+            );
         }
-        assert_eq!(session.look(6, 0, &slots(&[1, 2]), None), Seen::New);
+        assert_eq!(session.lookup(6, 0, &slots(&[1, 2]), None), RetryStatus::New);
     }
 
     #[test]
@@ -377,27 +398,27 @@ mod tests {
         assert!(session.remember(reply(1, 0, &[1]), 0) && session.remember(reply(1, 4, &[2]), 0));
         // From the highest down: the order of arrival does not matter.
         for sequence in (2..=count).rev() {
-            assert!(session.make_room(sequence).is_none());
+            assert!(session.evict_for(sequence).is_none());
             assert!(session.remember(reply(sequence, 0, &[3, 4]), 0));
             let places = (session.bytes() - SESSION_BYTES - session.boxed_bytes) / REPLY_BYTES;
             assert!(session.replies.capacity() <= places);
         }
         assert_eq!(session.replies.len(), SESSION_REPLIES_MAX);
-        assert!(session.make_room(0).is_none(), "it would be the lowest itself");
+        assert!(session.evict_for(0).is_none(), "it would be the lowest itself");
         assert!(!session.remember(reply(0, 0, &[1]), 0));
-        assert_eq!(session.look(0, 0, &slots(&[1]), None), Seen::Forgotten);
+        assert_eq!(session.lookup(0, 0, &slots(&[1]), None), RetryStatus::Forgotten);
         for part in [0, 4] {
-            let (dropped, version) = session.make_room(count + 1).expect("it is full");
+            let (dropped, version) = session.evict_for(count + 1).expect("it is full");
             assert_eq!((dropped.name(), version), ((1, part), None));
         }
-        assert!(session.make_room(count + 1).is_none());
+        assert!(session.evict_for(count + 1).is_none());
         assert!(session.remember(reply(count + 1, 0, &[1]), 0));
-        assert_eq!(session.look(1, 4, &slots(&[2]), None), Seen::Forgotten);
+        assert_eq!(session.lookup(1, 4, &slots(&[2]), None), RetryStatus::Forgotten);
         assert_eq!(session.replies.capacity(), SESSION_REPLIES_MAX);
         // A copy has no room to spare, and gets no more than it needs.
         let mut copy = session.clone();
         for sequence in count + 2..count + 5 {
-            while copy.make_room(sequence).is_some() {}
+            while copy.evict_for(sequence).is_some() {}
             assert!(copy.remember(reply(sequence, 0, &[1]), 0));
         }
         assert_eq!(copy.replies.len(), SESSION_REPLIES_MAX);
@@ -407,8 +428,8 @@ mod tests {
     #[test]
     fn a_session_that_began_anew_does_not_know_what_it_was() {
         let session = Session::new(501);
-        assert_eq!(session.look(1, 0, &slots(&[1]), None), Seen::New, "the first time");
-        assert_eq!(session.look(1, 0, &slots(&[1]), Some(500)), Seen::Forgotten);
-        assert_eq!(session.look(1, 0, &slots(&[1]), Some(501)), Seen::New);
+        assert_eq!(session.lookup(1, 0, &slots(&[1]), None), RetryStatus::New, "the first time");
+        assert_eq!(session.lookup(1, 0, &slots(&[1]), Some(500)), RetryStatus::Forgotten);
+        assert_eq!(session.lookup(1, 0, &slots(&[1]), Some(501)), RetryStatus::New);
     }
 }

@@ -1,5 +1,5 @@
-//! What a group has taken in of slots that come to it. Nobody sees it until the migration is committed: it stands beside
-//! the keyspace, out of reach of reads, eviction and expiry.
+//! The data that a group has received for incoming slots. It is invisible until the migration is committed: it is
+//! kept beside the keyspace, out of reach of reads, eviction and expiry.
 
 use std::collections::BTreeMap;
 
@@ -16,32 +16,29 @@ use crate::types::{Manifest, Origin, Part};
 
 const WHAT: &str = "staging";
 
-/// A cache entry on its way: with the deadline and the mark of its source.
+/// A staged cache entry, with the deadline and the mark that it had at the source.
 #[derive(Clone, Debug)]
-pub struct Staged {
-    /// The entry.
+pub struct StagedEntry {
     pub entry: Entry,
     /// Its place in the eviction order of the source; 0 for a lock.
     pub mark: u64,
 }
 
-/// A session on its way: whose, which, and its replies about the slots.
+/// A staged session: its origin, its id, and its replies for the slots.
 pub type StagedSession = (Origin, u128, Session);
 
-/// All that the source had.
-pub struct Sealed {
-    /// What it said of it.
+/// The complete data of a migration.
+pub struct SealedStaging {
     pub manifest: Manifest,
-    /// Log time here when all of it had come.
+    /// This group's log time at the seal.
     pub sealed_ms: u64,
-    /// Those that were used last are behind the others.
-    pub entries: Vec<Staged>,
-    /// Replies that are remembered.
+    /// Least recently used first.
+    pub entries: Vec<StagedEntry>,
     pub sessions: Vec<StagedSession>,
 }
 
-/// Log time here at which something ends that ends at `then_ms` by the source: as much time is left as when all had come.
-/// What was due at the source is due here.
+/// Converts a deadline from the source's log time to the target's: the time left at the fence counts from the seal.
+/// An entry that had expired at the source is expired at the target.
 pub fn here(then_ms: u64, manifest: &Manifest, sealed_ms: u64) -> u64 {
     match then_ms {
         NEVER => NEVER,
@@ -50,12 +47,12 @@ pub fn here(then_ms: u64, manifest: &Manifest, sealed_ms: u64) -> u64 {
     }
 }
 
-/// See the module's text.
+/// The staged data of one incoming migration.
 #[derive(Clone, Debug, Default)]
 pub struct Staging {
-    /// Parts taken in so far.
+    /// Parts received so far.
     parts: u32,
-    entries: BTreeMap<u32, Vec<Staged>>,
+    entries: BTreeMap<u32, Vec<StagedEntry>>,
     sessions: Vec<StagedSession>,
     /// Invariant: how many entries there are.
     keys: u64,
@@ -65,38 +62,38 @@ pub struct Staging {
     lock_bytes: u64,
     /// Invariant: the wrapping sum of `of_entry` over them.
     digest: u64,
-    /// Hash of all that came, in its order.
+    /// Hash of all parts received, in order.
     stream: u64,
-    /// What the source had, and log time here when all of it had come.
+    /// The source's manifest, and this group's log time at the seal.
     sealed: Option<(Manifest, u64)>,
 }
 
-/// What a part holds.
+/// The entries and sessions of one part.
 #[derive(Debug)]
-pub struct Decoded {
-    entries: Vec<(u32, Staged)>,
+pub struct DecodedPart {
+    entries: Vec<(u32, StagedEntry)>,
     sessions: Vec<StagedSession>,
 }
 
-impl Decoded {
-    /// Reads the records of a part for a group whose keys are hashed so.
+impl DecodedPart {
+    /// Decodes the records of a part, hashing keys with the seed of `keyspace`.
     ///
     /// # Errors
-    /// If they are none, or an entry is not at one of the part's positions.
+    /// If they are malformed, or an entry is not at one of the part's positions.
     pub fn new(keyspace: &Keyspace, part: &Part) -> Result<Self, Error> {
         let malformed = || Error::Malformed { what: WHAT };
-        let mut decoded = Decoded { entries: Vec::new(), sessions: Vec::new() };
+        let mut decoded = DecodedPart { entries: Vec::new(), sessions: Vec::new() };
         let mut records = part.records.clone();
         while !records.is_empty() {
             match get_record(&mut records)? {
                 Record::Entry(record) if record.parts().key.len() <= KEY_BYTES_MAX => {
-                    let entry = keyspace.make_recorded(&record);
+                    let entry = keyspace.make_from_record(&record);
                     let position = position_of(&entry);
                     let mut ranges = part.positions.iter();
                     if !ranges.any(|(first, last)| (*first..=*last).contains(&position)) {
                         return Err(malformed());
                     }
-                    decoded.entries.push((position, Staged { entry, mark: record.mark }));
+                    decoded.entries.push((position, StagedEntry { entry, mark: record.mark }));
                 }
                 Record::Session(origin, id, session) => {
                     decoded.sessions.push((origin, id, session))
@@ -107,7 +104,6 @@ impl Decoded {
         Ok(decoded)
     }
 
-    /// The entries.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().map(|(_, staged)| &staged.entry)
     }
@@ -129,8 +125,8 @@ impl Staging {
         self.lock_bytes
     }
 
-    /// Takes a part in: what was at its positions before gives way, unless it adds to that.
-    pub fn take(&mut self, part: &Part, decoded: Decoded) {
+    /// Applies a part. It replaces the entries at its positions, unless `Part::adds` is set.
+    pub fn apply_part(&mut self, part: &Part, decoded: DecodedPart) {
         for (first, last) in part.positions.iter().filter(|_| !part.adds) {
             let gone: Vec<u32> = self.entries.range(first..=last).map(|(at, _)| *at).collect();
             for staged in gone.iter().filter_map(|at| self.entries.remove(at)).flatten() {
@@ -146,7 +142,7 @@ impl Staging {
         self.parts += 1;
     }
 
-    fn add(&mut self, position: u32, staged: Staged) {
+    fn add(&mut self, position: u32, staged: StagedEntry) {
         self.keys += 1;
         self.bytes += staged.entry.bytes();
         self.lock_bytes += if staged.entry.is_lock() { staged.entry.bytes() } else { 0 };
@@ -154,38 +150,39 @@ impl Staging {
         self.entries.entry(position).or_default().push(staged);
     }
 
-    /// All has come, if it is what the source had; `log_time_ms` is that of this group.
+    /// Seals the staging if it matches the source's manifest; `log_time_ms` is this group's.
     pub fn seal(&mut self, manifest: &Manifest, log_time_ms: u64) -> bool {
-        let whole = (self.parts, self.keys, self.digest);
-        if self.sealed.is_none() && whole == (manifest.parts, manifest.keys, manifest.digest) {
+        let totals = (self.parts, self.keys, self.digest);
+        if self.sealed.is_none() && totals == (manifest.parts, manifest.keys, manifest.digest) {
             self.sealed = Some((*manifest, log_time_ms));
         }
         self.sealed.is_some_and(|(sealed, _)| sealed == *manifest)
     }
 
-    /// Time passed that nobody counted: as in the keyspace, locks that are held then are held for that much longer.
-    pub fn hold_locks_longer(&mut self, before_ms: u64, guessed_ms: u64) {
+    /// Extends the staged locks held at `before_ms` by time that no replica counted, as `Machine::extend_locks`
+    /// does.
+    pub fn extend_locks(&mut self, before_ms: u64, guessed_ms: u64) {
         let Some((manifest, sealed_ms)) = self.sealed else { return };
         for staged in self.entries.values_mut().flatten().filter(|staged| staged.entry.is_lock()) {
             let deadline_ms = staged.entry.deadline_ms;
             if here(deadline_ms, &manifest, sealed_ms) > before_ms {
                 self.digest = self.digest.wrapping_sub(of_entry(&staged.entry));
-                staged.entry = staged.entry.clone().ending(deadline_ms.saturating_add(guessed_ms));
+                staged.entry =
+                    staged.entry.clone().with_deadline(deadline_ms.saturating_add(guessed_ms));
                 self.digest = self.digest.wrapping_add(of_entry(&staged.entry));
             }
         }
     }
 
-    /// All that came. `None` if it is not sealed.
-    pub fn into_sealed(self) -> Option<Sealed> {
-        let mut entries: Vec<Staged> = self.entries.into_values().flatten().collect();
+    /// `None` if it is not sealed.
+    pub fn into_sealed(self) -> Option<SealedStaging> {
+        let mut entries: Vec<StagedEntry> = self.entries.into_values().flatten().collect();
         // Locks have no mark: their versions tell them apart.
         entries.sort_by_key(|staged| (staged.mark, staged.entry.version));
         let (manifest, sealed_ms) = self.sealed?;
-        Some(Sealed { manifest, sealed_ms, entries, sessions: self.sessions })
+        Some(SealedStaging { manifest, sealed_ms, entries, sessions: self.sessions })
     }
 
-    /// Hash of all of it.
     pub fn digest(&self) -> u64 {
         let (manifest, sealed_ms) = self.sealed.unzip();
         let sealed = manifest.map_or(0, |manifest| manifest.digest.wrapping_add(manifest.version));
@@ -193,11 +190,10 @@ impl Staging {
     }
 
     /// The entries from a position on.
-    pub fn from(&self, position: u32) -> impl Iterator<Item = (u32, &Vec<Staged>)> {
+    pub fn entries_from(&self, position: u32) -> impl Iterator<Item = (u32, &Vec<StagedEntry>)> {
         self.entries.range(position..).map(|(position, staged)| (*position, staged))
     }
 
-    /// The sessions.
     pub fn sessions(&self) -> &[StagedSession] {
         &self.sessions
     }
@@ -216,7 +212,7 @@ impl Staging {
     /// Reads what `encode` wrote.
     ///
     /// # Errors
-    /// If the bytes are none of its.
+    /// If the bytes are malformed.
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
         let parts = get_varint(input, WHAT)?;
         let parts = u32::try_from(parts).map_err(|_| Error::Malformed { what: WHAT })?;
@@ -229,15 +225,15 @@ impl Staging {
         Ok(Staging { parts, stream, sealed, ..Staging::default() })
     }
 
-    /// Takes in an entry or a session of a snapshot.
+    /// Adds an entry or a session of a snapshot.
     ///
     /// # Errors
     /// If it is neither.
     pub fn restore(&mut self, keyspace: &Keyspace, record: Record) -> Result<(), Error> {
         match record {
             Record::Entry(record) if record.parts().key.len() <= KEY_BYTES_MAX => {
-                let entry = keyspace.make_recorded(&record);
-                self.add(position_of(&entry), Staged { entry, mark: record.mark });
+                let entry = keyspace.make_from_record(&record);
+                self.add(position_of(&entry), StagedEntry { entry, mark: record.mark });
                 Ok(())
             }
             Record::Session(origin, id, session) => {

@@ -1,8 +1,8 @@
 //! Sizes and durations as people write them: `64MiB`, `512mb`, `1.5Gi`, `150ms`, `1h30m`.
 //!
 //! Sizes have the meanings of `redis.conf` and of Kubernetes; where the two disagree (`512m`) the text is refused.
-//! What is printed is exact: one whole number and one unit. (Of the crates for this, humantime prints ten years in
-//! months of 30.44 days and reads `1M` as one of them; bytesize rounds what it prints and reads `1mb` as a million.)
+//! Printing is exact: one integer and one unit. The usual crates do not fit: humantime prints ten years in months of
+//! 30.44 days and reads `1M` as a month; bytesize rounds when it prints and reads `1mb` as a million.
 //!
 //! An error continues the sentence "... is X, which ...".
 //!
@@ -10,7 +10,7 @@
 
 use serde::de::{Error, Visitor};
 
-/// The units that are printed, and what each is worth; the smallest is first, and worth 1.
+/// The units that are printed, with their factors; the first is the smallest and has factor 1.
 type Units = [(&'static str, u64)];
 
 /// Bytes.
@@ -51,12 +51,12 @@ fn millis_of(unit: &str) -> Option<u64> {
 }
 
 /// A decimal number and the letters after it.
-struct Term<'a> {
+struct Quantity<'a> {
     number: &'a str,
     unit: &'a str,
 }
 
-impl<'a> Term<'a> {
+impl<'a> Quantity<'a> {
     /// The first term of `text`, and the rest. `None` unless `text` starts with a number.
     fn split(text: &'a str) -> Option<(Self, &'a str)> {
         let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -65,23 +65,24 @@ impl<'a> Term<'a> {
         let end = rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len());
         let (unit, rest) = rest.split_at(end);
         let points = number.matches('.').count();
-        (points <= 1 && number.len() > points).then_some((Term { number, unit }, rest.trim_start()))
+        (points <= 1 && number.len() > points)
+            .then_some((Quantity { number, unit }, rest.trim_start()))
     }
 
-    /// The number times `worth`, rounded up, and whether that is exact. No float: `1.1s` is 1,100 ms.
-    fn times(&self, worth: u64) -> Result<(u64, bool), String> {
+    /// The number times `factor`, rounded up, and whether that is exact. No float: `1.1s` is 1,100 ms.
+    fn times(&self, factor: u64) -> Result<(u64, bool), String> {
         let (whole, fraction) = self.number.split_once('.').unwrap_or((self.number, ""));
         let product = || {
             let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
             let scale = 10u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-            let scaled = digits.checked_mul(u128::from(worth))?;
+            let scaled = digits.checked_mul(u128::from(factor))?;
             Some((u64::try_from(scaled.div_ceil(scale)).ok()?, scaled.is_multiple_of(scale)))
         };
         product().ok_or_else(|| TOO_LARGE.to_owned())
     }
 }
 
-/// The text without surrounding space, unless it has a fault that sizes and durations share.
+/// Trims the text, and refuses a minus sign or a comma.
 fn trimmed(text: &str) -> Result<&str, String> {
     let text = text.trim();
     if text.starts_with('-') {
@@ -95,32 +96,34 @@ fn trimmed(text: &str) -> Result<&str, String> {
 }
 
 fn parse_bytes(text: &str) -> Result<u64, String> {
-    let Some((term, "")) = Term::split(trimmed(text)?) else { return Err(NO_SIZE.to_owned()) };
-    let number = term.number;
-    if term.unit == "m" {
+    let Some((quantity, "")) = Quantity::split(trimmed(text)?) else {
+        return Err(NO_SIZE.to_owned());
+    };
+    let number = quantity.number;
+    if quantity.unit == "m" {
         return Err(format!(
             "is ambiguous: m is a million bytes in Redis, a mebibyte in Docker and a thousandth in \
              Kubernetes; write \"{number}MiB\" or \"{number}M\""
         ));
     }
-    let worth = bytes_of(term.unit).ok_or(NO_SIZE)?;
-    match term.times(worth)? {
-        (_, false) if worth == 1 => Err("is not a whole number of bytes".to_owned()),
+    let factor = bytes_of(quantity.unit).ok_or(NO_SIZE)?;
+    match quantity.times(factor)? {
+        (_, false) if factor == 1 => Err("is not a whole number of bytes".to_owned()),
         // Kubernetes rounds 1.1Gi up as well.
         (bytes, _) => Ok(bytes),
     }
 }
 
-/// `bare_unit`: the unit of a number that stands alone. Without one, only 0 may.
+/// `bare_unit` is the unit of a number that has none. With `None`, only 0 may omit its unit.
 fn parse_millis(text: &str, bare_unit: Option<&str>) -> Result<u64, String> {
     let text = trimmed(text)?;
     let (mut rest, mut total, mut previous) = (text, 0u64, u64::MAX);
     loop {
-        let (term, after) = Term::split(rest).ok_or(NO_DURATION)?;
-        let number = term.number;
-        let unit = match term.unit {
+        let (quantity, after) = Quantity::split(rest).ok_or(NO_DURATION)?;
+        let number = quantity.number;
+        let unit = match quantity.unit {
             "" if number != text => return Err(NO_DURATION.to_owned()),
-            "" if term.times(1)?.0 == 0 => return Ok(0),
+            "" if quantity.times(1)?.0 == 0 => return Ok(0),
             "" => bare_unit.ok_or_else(|| format!("needs a unit, for example \"{number}s\""))?,
             "M" => {
                 let advice = format!("write \"{number}m\" for minutes, and months as days");
@@ -128,27 +131,27 @@ fn parse_millis(text: &str, bare_unit: Option<&str>) -> Result<u64, String> {
             }
             unit => unit,
         };
-        // Units must get smaller: `1s1s` and `30s1m` are slips.
-        let worth = millis_of(unit).filter(|worth| *worth < previous).ok_or(NO_DURATION)?;
-        let (millis, true) = term.times(worth)? else {
+        // Units must get smaller: `1s1s` and `30s1m` are typos.
+        let factor = millis_of(unit).filter(|factor| *factor < previous).ok_or(NO_DURATION)?;
+        let (millis, true) = quantity.times(factor)? else {
             return Err("is not a whole number of milliseconds".to_owned());
         };
         total = total.checked_add(millis).ok_or(TOO_LARGE)?;
         if after.is_empty() {
             return Ok(total);
         }
-        (rest, previous) = (after, worth);
+        (rest, previous) = (after, factor);
     }
 }
 
-/// In the largest unit of which it is a whole number.
+/// Prints the value in the largest unit that divides it.
 fn print(value: u64, units: &Units) -> String {
-    let whole = |(_, worth): &&(&str, u64)| value >= *worth && value.is_multiple_of(*worth);
-    let (name, worth) = units.iter().rev().find(whole).unwrap_or(&units[0]);
-    format!("{}{name}", value / worth)
+    let whole = |(_, factor): &&(&str, u64)| value >= *factor && value.is_multiple_of(*factor);
+    let (name, factor) = units.iter().rev().find(whole).unwrap_or(&units[0]);
+    format!("{}{name}", value / factor)
 }
 
-/// Reads text with its parser.
+/// A serde visitor that parses a string with the given function.
 struct WithUnit(fn(&str) -> Result<u64, String>);
 
 impl Visitor<'_> for WithUnit {
@@ -170,20 +173,17 @@ pub mod size {
 
     use super::{SIZES, WithUnit};
 
-    /// Bytes from text.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Parses a size.
     pub fn parse(text: &str) -> Result<u64, String> {
         super::parse_bytes(text)
     }
 
-    /// Text from bytes.
+    /// Prints a size exactly.
     pub fn print(bytes: u64) -> String {
         super::print(bytes, &SIZES)
     }
 
-    /// Short text from bytes: of large ones only whole mebibytes or kibibytes.
+    /// Prints a size, rounding large ones down to whole kibibytes or mebibytes.
     pub fn print_rounded(bytes: u64) -> String {
         let bits = match bytes {
             0..0x4000 => 0,
@@ -193,10 +193,7 @@ pub mod size {
         print(bytes >> bits << bits)
     }
 
-    /// For serde.
-    ///
-    /// # Errors
-    /// Those of the serializer.
+    /// For `#[serde(with = "size")]`.
     pub fn serialize<T, S>(bytes: &T, out: S) -> Result<S::Ok, S::Error>
     where
         T: Copy + TryInto<u64>,
@@ -206,10 +203,7 @@ pub mod size {
         out.serialize_str(&print(bytes))
     }
 
-    /// For serde.
-    ///
-    /// # Errors
-    /// What is wrong with the text, or that it is none.
+    /// For `#[serde(with = "size")]`.
     pub fn deserialize<'de, T, D>(input: D) -> Result<T, D::Error>
     where
         T: TryFrom<u64>,
@@ -220,7 +214,7 @@ pub mod size {
     }
 }
 
-/// Lengths of time in milliseconds: `150ms`, `10s`, `5m`, `1h30m`, `1.5 days`.
+/// Durations in whole milliseconds: `150ms`, `10s`, `5m`, `1h30m`, `1.5 days`.
 pub mod time {
     use std::time::Duration;
 
@@ -228,62 +222,45 @@ pub mod time {
 
     use super::{TIMES, WithUnit};
 
-    /// Milliseconds.
     pub const fn ms(number: u64) -> Duration {
         Duration::from_millis(number)
     }
 
-    /// Seconds.
     pub const fn secs(number: u64) -> Duration {
         Duration::from_secs(number)
     }
 
-    /// A length of time from text.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Parses a duration; a number other than 0 needs a unit.
     pub fn parse(text: &str) -> Result<Duration, String> {
         super::parse_millis(text, None).map(Duration::from_millis)
     }
 
-    /// As [`parse`], but a number alone is seconds.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Like [`parse`], but a bare number is seconds.
     pub fn parse_or_seconds(text: &str) -> Result<Duration, String> {
         super::parse_millis(text, Some("s")).map(Duration::from_millis)
     }
 
-    /// Milliseconds from text, for flags that end in `-ms`: a number alone is milliseconds.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Parses a flag that ends in `-ms`: a bare number is milliseconds.
     pub fn parse_millis(text: &str) -> Result<u64, String> {
         super::parse_millis(text, Some("ms"))
     }
 
-    /// Its whole milliseconds.
+    /// Whole milliseconds, saturating.
     pub fn millis(time: Duration) -> u64 {
         u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Text from a length of time.
+    /// Prints a duration in whole milliseconds or a larger unit.
     pub fn print(time: Duration) -> String {
         super::print(millis(time), &TIMES)
     }
 
-    /// For serde.
-    ///
-    /// # Errors
-    /// Those of the serializer.
+    /// For `#[serde(with = "time")]`.
     pub fn serialize<S: Serializer>(time: &Duration, out: S) -> Result<S::Ok, S::Error> {
         out.serialize_str(&print(*time))
     }
 
-    /// For serde.
-    ///
-    /// # Errors
-    /// What is wrong with the text, or that it is none.
+    /// For `#[serde(with = "time")]`.
     pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
         let text = WithUnit(|text| super::parse_millis(text, None));
         input.deserialize_any(text).map(Duration::from_millis)

@@ -20,7 +20,7 @@ use crate::front::orders::{
 };
 use crate::front::validate::invalid;
 use crate::pb;
-use crate::service::Execute;
+use crate::service::Admin;
 
 /// Serves `cache.AdminService` by `S`.
 #[derive(Debug)]
@@ -29,8 +29,8 @@ pub struct AdminGrpc<S> {
     cancel: CancellationToken,
 }
 
-impl<S: Execute> AdminGrpc<S> {
-    /// A front end; backups end when `cancel` is cancelled.
+impl<S: Admin> AdminGrpc<S> {
+    /// Backups end when `cancel` is cancelled.
     pub fn new(front: Arc<FrontEnd<S>>, cancel: CancellationToken) -> Self {
         AdminGrpc { front, cancel }
     }
@@ -55,7 +55,7 @@ impl<S: Execute> AdminGrpc<S> {
 }
 
 #[tonic::async_trait]
-impl<S: Execute> pb::admin_service_server::AdminService for AdminGrpc<S> {
+impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
     async fn alarm_list(
         &self,
         _request: Request<pb::AlarmListRequest>,
@@ -197,11 +197,11 @@ impl<S: Execute> pb::admin_service_server::AdminService for AdminGrpc<S> {
             Err(error) => Err(error),
         };
         let front = Arc::clone(&self.front);
-        let told = move |error| error_status::status(&error, &front.table());
+        let to_status = move |error| error_status::status(&error, &front.table());
         let chunks = chunks.map_err(|error| self.refused(&error))?;
         let chunks = chunks.map(move |chunk| match chunk {
             Ok(chunk) => Ok(pb::BackupChunk { chunk }),
-            Err(error) => Err(told(error)),
+            Err(error) => Err(to_status(error)),
         });
         // Cut short when the node stops; whoever reads it misses the last chunk.
         Ok(self.answer(chunks.take_until(self.cancel.clone().cancelled_owned()).boxed()))

@@ -1,13 +1,13 @@
-//! `GET /admin/alarms`: what nobody has acknowledged yet. `POST /admin/alarms/ack`: acknowledge it.
+//! `GET /admin/alarms` lists the active alarms. `POST /admin/alarms/ack` acknowledges them.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 
-use super::handler::{Http, Shared, answered};
+use super::handler::{Http, Shared, respond};
 use super::page::AlarmsPage;
 use super::problem::Problem;
 use crate::front::alarm_ack::Ack;
-use crate::service::Execute;
+use crate::service::{Admin, Execute};
 
 pub(super) async fn list<S: Execute>(State(http): Shared<S>) -> Response {
     let alarms = http.front.table().alarms.active().to_vec();
@@ -15,13 +15,13 @@ pub(super) async fn list<S: Execute>(State(http): Shared<S>) -> Response {
     axum::Json(AlarmsPage { alarms, move_stalled }).into_response()
 }
 
-pub(super) async fn ack<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
-    answered(http.ack(request).await)
+pub(super) async fn ack<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
+    respond(http.ack(request).await)
 }
 
-impl<S: Execute> Http<S> {
+impl<S: Admin> Http<S> {
     async fn ack(&self, request: Request) -> Result<Response, Problem> {
-        let (ack, deadline) = self.ordered::<Ack>(request).await?;
+        let (ack, deadline) = self.read_order::<Ack>(request).await?;
         let refused = |error| self.problem(&error);
         let which = ack.checked().map_err(refused)?;
         let acknowledged = self.front.service.acknowledge(which, deadline).await;

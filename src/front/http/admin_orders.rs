@@ -7,29 +7,29 @@ use raftcache_core::types::Error;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::asked::Asked;
 use super::body::{json_or_empty, parsed};
-use super::handler::{Http, Shared, answered};
+use super::handler::{Http, Shared, respond};
 use super::page::CheckPage;
 use super::path::Parameters;
 use super::problem::Problem;
+use super::request_head::RequestHead;
 use crate::front::orders::{
     LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder,
 };
 use crate::runtime::clock::Instant;
-use crate::service::Execute;
+use crate::service::{Admin, Execute};
 
-/// One for each order: what it is called, and the body that it takes.
+/// Defines one handler for each order, from its name and body type.
 macro_rules! orders {
     ($($name:ident: $order:ty;)*) => {$(
-        pub(super) async fn $name<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
-            let answer = match http.ordered::<$order>(request).await {
+        pub(super) async fn $name<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
+            let answer = match http.read_order::<$order>(request).await {
                 Ok((order, deadline)) => {
                     http.done(order.perform(&*http.front.service, deadline).await)
                 }
                 Err(problem) => Err(problem),
             };
-            answered(answer)
+            respond(answer)
         }
     )*};
 }
@@ -43,24 +43,24 @@ orders! {
     change_slots: SlotsOrder;
 }
 
-pub(super) async fn check<S: Execute>(State(http): Shared<S>) -> Response {
+pub(super) async fn check<S: Admin>(State(http): Shared<S>) -> Response {
     axum::Json(CheckPage::of(&*http.front.service).await).into_response()
 }
 
 impl<S: Execute> Http<S> {
-    /// The order in the body, and until when it may take.
-    pub(super) async fn ordered<T: DeserializeOwned>(
+    /// Reads the order in the body, and its deadline.
+    pub(super) async fn read_order<T: DeserializeOwned>(
         &self,
         request: Request,
     ) -> Result<(T, Instant), Problem> {
         let (parts, body) = request.into_parts();
-        let asked = Asked::new(parts);
+        let head = RequestHead::new(parts);
         let refused = |error| self.problem(&error);
-        Parameters::of(asked.uri(), &[]).map_err(refused)?;
+        Parameters::of(head.uri(), &[]).map_err(refused)?;
         let body =
-            self.bodies.read(asked.headers(), body, self.limits().clients.message_max).await?;
-        let order = parsed::<T>(json_or_empty(asked.headers(), &body)?).map_err(refused)?;
-        Ok((order, asked.call(&self.front).map_err(refused)?.deadline))
+            self.bodies.read(head.headers(), body, self.limits().clients.message_max).await?;
+        let order = parsed::<T>(json_or_empty(head.headers(), &body)?).map_err(refused)?;
+        Ok((order, head.call(&self.front).map_err(refused)?.deadline))
     }
 
     fn done(&self, answer: Result<impl Serialize, Error>) -> Result<Response, Problem> {

@@ -29,14 +29,11 @@ pub struct ClusterStatus {
     pub nodes: Vec<NodeReport>,
 }
 
-/// What a node said, or why it did not.
+/// A node's status, or why it is missing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// The node.
     pub node: NodeId,
-    /// What it said.
     pub status: Option<NodeStatus>,
-    /// Why it said nothing.
     pub error: Option<String>,
 }
 
@@ -56,8 +53,8 @@ pub async fn gather_from<F: Future<Output = anyhow::Result<StatusPage>>>(
     first: StatusPage,
     ask: impl Fn(NodeSummary) -> F,
 ) -> ClusterStatus {
-    let asked = first.table.nodes.iter().filter(|node| node.node != first.status.node);
-    let others = join_all(asked.map(|node| {
+    let peers = first.table.nodes.iter().filter(|node| node.node != first.status.node);
+    let others = join_all(peers.map(|node| {
         let (id, page) = (node.node, ask(node.clone()));
         async move { (id, page.await.map_err(|error| format!("{error:#}"))) }
     }))

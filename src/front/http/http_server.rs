@@ -15,14 +15,14 @@ use super::http_options::HttpOptions;
 use super::router;
 use crate::front::FrontLimits;
 use crate::front::socket::listen::Listener;
-use crate::front::socket::visitor::{Visitor, visited};
+use crate::front::socket::tracking::{ConnectionHandle, track_request};
 use crate::front::task::{FrontHandle, grace, quiet_after};
 use crate::metrics::Metrics;
 use crate::runtime::task::spawn;
-use crate::service::Execute;
+use crate::service::{Admin, Execute};
 
 /// [`serve_http_with`] the default options.
-pub fn serve_http<S: Execute>(
+pub fn serve_http<S: Admin>(
     listener: TcpListener,
     service: Arc<S>,
     limits: FrontLimits,
@@ -35,7 +35,7 @@ pub fn serve_http<S: Execute>(
 /// Serves `/cache` and the pages for operators on `listener` until `cancel` is cancelled. Then each connection ends
 /// behind its next answer, which says so, or once it was silent for `shutdown.quiet`: HTTP/1.1 has no other way
 /// to tell a client that what it is just sending will not be served (RFC 9112, section 9.6).
-pub fn serve_http_with<S: Execute>(
+pub fn serve_http_with<S: Admin>(
     options: &HttpOptions,
     listener: TcpListener,
     service: Arc<S>,
@@ -52,8 +52,9 @@ pub fn serve_http_with<S: Execute>(
         cancel: cancel.clone(),
     };
     let gate = middleware::from_fn_with_state(Arc::new(gate), pass_gate::<S>);
-    let router = router(service, limits, metrics).layer(gate).layer(middleware::from_fn(visited));
-    let router = router.into_make_service_with_connect_info::<Visitor>();
+    let router =
+        router(service, limits, metrics).layer(gate).layer(middleware::from_fn(track_request));
+    let router = router.into_make_service_with_connect_info::<ConnectionHandle>();
     spawn("http front end", async move {
         let stopped = quiet.cancelled_owned();
         let serve = axum::serve(listener, router).with_graceful_shutdown(stopped);

@@ -1,14 +1,12 @@
 //! The HTTP front end: `/cache`, for programs and curl, and the pages for operators. See docs/reference/http.md.
 //!
-//! [`browser`] refuses what web pages send.
-//! A call comes in through [`cache`], [`put`], [`batch`] or [`keys`]; [`asked`] reads its head and [`body`] what
-//! it brings; [`value`] and [`precondition`] translate; [`idempotency_key`] makes a request id of its
-//! `Idempotency-Key`. What fails goes back as a [`problem`].
+//! [`browser`] refuses requests from web pages. A call enters through [`cache`], [`put`], [`batch`] or [`keys`].
+//! [`request_head`] and [`body`] read it, [`value`] and [`precondition`] translate it, and [`idempotency`] derives
+//! its request id. Errors are rendered as a [`problem`].
 
 mod admin_alarms;
 mod admin_nodes;
 mod admin_orders;
-mod asked;
 mod batch;
 mod batch_operation;
 mod batch_results;
@@ -29,6 +27,7 @@ mod path;
 mod precondition;
 pub mod problem;
 mod put;
+mod request_head;
 mod scrape;
 mod seconds;
 pub mod value;
@@ -46,14 +45,14 @@ use self::handler::Http;
 use self::problem::{Oddity, Problem};
 use super::FrontLimits;
 use crate::metrics::Metrics;
-use crate::service::Execute;
+use crate::service::Admin;
 
 /// The OpenAPI 3.1 document, as it is served. Written by hand: it is read more often than the front end
 /// changes, and `tests/http` holds it to what is served.
 pub const OPENAPI: &str = include_str!("../../../docs/openapi.json");
 
 /// The front end to `service`, and its pages.
-pub fn router<S: Execute>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metrics>) -> Router {
+pub fn router<S: Admin>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metrics>) -> Router {
     let entry = || -> MethodRouter<Arc<Http<S>>> {
         get(cache::get::<S>).put(put::put::<S>).delete(cache::delete::<S>)
     };

@@ -23,35 +23,7 @@ const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(1);
 
 /// The status of a reason.
 pub fn status_of(reason: &Reason) -> StatusCode {
-    match reason {
-        Reason::InvalidArgument { .. } => StatusCode::BAD_REQUEST,
-        Reason::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-        Reason::CrossShard { .. } | Reason::ReplyTooLarge { .. } => {
-            StatusCode::UNPROCESSABLE_ENTITY
-        }
-        Reason::NotInteger
-        | Reason::Overflow
-        | Reason::NotFloat
-        | Reason::NotFinite
-        | Reason::WrongKind
-        | Reason::OutdatedToken => StatusCode::CONFLICT,
-        Reason::ResourceExhausted { .. } => StatusCode::TOO_MANY_REQUESTS,
-        Reason::NotLeader { .. }
-        | Reason::NotOwner { .. }
-        | Reason::NoReplica { .. }
-        | Reason::NoLeader { .. }
-        | Reason::NoQuorum { .. }
-        | Reason::NotReady
-        | Reason::Stopping
-        | Reason::StorageFailed { .. }
-        | Reason::NoWallTime
-        | Reason::ReadFailed { .. }
-        | Reason::TooStale { .. } => StatusCode::SERVICE_UNAVAILABLE,
-        // No 503: another node could do no better in no time, and a proxy would count it against this.
-        Reason::DeadlineBeforePropose => StatusCode::REQUEST_TIMEOUT,
-        Reason::DeadlineAfterPropose | Reason::Lost { .. } => StatusCode::GATEWAY_TIMEOUT,
-        Reason::SessionExpired | Reason::Internal { .. } => StatusCode::INTERNAL_SERVER_ERROR,
-    }
+    StatusCode::from_u16(reason.info().http).expect("the table of reasons holds valid statuses")
 }
 
 /// The type of a problem, relative to the server: a place in the OpenAPI document that describes it.
@@ -59,46 +31,12 @@ fn kind_of(reason: &str) -> String {
     format!("/openapi.json#/x-problems/{reason}")
 }
 
-/// What a reason is called, the same at every time.
-fn title_of(reason: &Reason) -> &'static str {
-    match reason {
-        Reason::InvalidArgument { .. } => "A part of the request is not as it must be",
-        Reason::NotLeader { .. } => "The node does not lead the shard",
-        Reason::NotOwner { .. } => "The slot has moved",
-        Reason::NoReplica { .. } => "The node has no replica of the shard",
-        Reason::NoLeader { .. } => "The shard has no leader",
-        Reason::NoQuorum { .. } => "No majority of the shard's replicas can be reached",
-        Reason::NotReady => "The cluster has not formed yet",
-        Reason::ResourceExhausted { .. } => "A limit was met",
-        Reason::Stopping => "The node is stopping",
-        Reason::DeadlineBeforePropose => "The time given had passed before anything was done",
-        Reason::DeadlineAfterPropose => "The time given has passed; it may have been applied",
-        Reason::Lost { .. } => "The answer was lost; it may have been applied",
-        Reason::ReadFailed { .. } => "The read was not served",
-        Reason::TooStale { .. } => "No replica here is as fresh as asked",
-        Reason::SessionExpired => "The first answer is forgotten; it may have been applied",
-        Reason::TooLarge { .. } => "The value is larger than the shard can hold",
-        Reason::StorageFailed { .. } => "The disks cannot be written",
-        Reason::NotInteger => "The value is not a whole number",
-        Reason::Overflow => "The sum does not fit 64 bits",
-        Reason::NotFloat => "The value is not a number",
-        Reason::NotFinite => "The sum is not finite",
-        Reason::ReplyTooLarge { .. } => "The answers of the request are too large",
-        Reason::CrossShard { .. } => "The keys belong to several shards",
-        Reason::WrongKind => "The key holds the wrong kind of value",
-        Reason::OutdatedToken => "Something happened to the key since the token was given",
-        Reason::NoWallTime => "The time of day is not known",
-        Reason::Internal { .. } => "A fault of the node; it may have been applied",
-    }
-}
-
-/// What is wrong by the rules of HTTP, or of this front end, before or after the service is asked. Nothing
-/// was applied.
+/// An error that the HTTP front end raises itself, before or after the call to the service. Nothing was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Oddity {
     /// Nothing is served at the path.
     NoSuchPath,
-    /// Something is, but not by this method.
+    /// The path does not take this method.
     MethodNotAllowed,
     /// The key is absent.
     NotFound,
@@ -117,7 +55,6 @@ pub enum Oddity {
 }
 
 impl Oddity {
-    /// All of them.
     pub const ALL: [Oddity; 9] = [
         Oddity::NoSuchPath,
         Oddity::MethodNotAllowed,
@@ -130,8 +67,8 @@ impl Oddity {
         Oddity::Forbidden,
     ];
 
-    /// Its stable name, beside those of `Reason::name`; its status; what it is called.
-    pub fn facts(self) -> (&'static str, StatusCode, &'static str) {
+    /// The stable name (distinct from every `Reason::name`), status and title.
+    pub fn info(self) -> (&'static str, StatusCode, &'static str) {
         match self {
             Oddity::NoSuchPath => ("no_such_path", StatusCode::NOT_FOUND, "No such path"),
             Oddity::MethodNotAllowed => {
@@ -161,9 +98,8 @@ impl Oddity {
         }
     }
 
-    /// The problem that says so.
     pub fn problem(self, detail: impl Into<String>) -> Problem {
-        let (reason, status, title) = self.facts();
+        let (reason, status, title) = self.info();
         Problem {
             kind: kind_of(reason),
             title,
@@ -183,7 +119,6 @@ impl Oddity {
 /// Where the leader of a shard is reached.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Leader {
-    /// The node.
     pub node: NodeId,
     /// Its HTTP address, if it is known.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -198,7 +133,6 @@ pub struct Problem {
     pub kind: String,
     /// The same for every problem of the type.
     pub title: &'static str,
-    /// The status code.
     pub status: u16,
     /// What happened this time.
     pub detail: String,
@@ -238,7 +172,7 @@ impl Problem {
         };
         Problem {
             kind: kind_of(reason.name()),
-            title: title_of(reason),
+            title: reason.info().title,
             status: status_of(reason).as_u16(),
             detail: error.to_string(),
             reason: reason.name(),
@@ -269,8 +203,8 @@ impl Problem {
     /// Whole seconds for `Retry-After`, rounded up.
     fn retry_after_seconds(&self) -> Option<u64> {
         let default = (self.status == 503 && self.retryable).then_some(RETRY_AFTER_DEFAULT);
-        let asked = self.retry_after_ms.map(Duration::from_millis);
-        asked.or(default).map(|after| after.as_millis().div_ceil(1_000).max(1) as u64)
+        let hint = self.retry_after_ms.map(Duration::from_millis);
+        hint.or(default).map(|after| after.as_millis().div_ceil(1_000).max(1) as u64)
     }
 }
 
@@ -287,15 +221,15 @@ impl IntoResponse for Problem {
         if let Some(seconds) = self.retry_after_seconds() {
             headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }
-        if self.reason == Oddity::BodyTooSlow.facts().0 {
+        if self.reason == Oddity::BodyTooSlow.info().0 {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        plain(response)
+        with_nosniff(response)
     }
 }
 
-/// What every answer to a question about a key carries beside its own headers.
-pub(super) fn plain(mut response: Response) -> Response {
+/// Adds the header that every response about a key carries.
+pub(super) fn with_nosniff(mut response: Response) -> Response {
     let nosniff = HeaderValue::from_static("nosniff");
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
     response

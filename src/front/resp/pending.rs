@@ -1,43 +1,43 @@
-//! How the reply to a command comes about, once the steps it came to are done.
+//! A reply that waits for the results of its command's steps.
 
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::{Error, Reason, ShardAnswer};
 
-use super::fault::fault;
+use super::error_reply::error_reply;
 use super::plan::{RenderAll, RenderOne};
 
-/// See the module's text.
-pub(super) enum Pending {
-    /// It is known already.
-    Done(RespValue),
-    /// Of one step.
+pub(super) enum PendingReply {
+    /// Needs no results.
+    Ready(RespValue),
+    /// Rendered from one result.
     One(RenderOne),
-    /// Of so many.
+    /// Rendered from this many results.
     All(RenderAll, usize),
 }
 
-impl Pending {
-    /// How many steps it takes the results of.
+impl PendingReply {
     pub(super) fn steps(&self) -> usize {
         match self {
-            Pending::Done(_) => 0,
-            Pending::One(_) => 1,
-            Pending::All(_, steps) => *steps,
+            PendingReply::Ready(_) => 0,
+            PendingReply::One(_) => 1,
+            PendingReply::All(_, steps) => *steps,
         }
     }
 
-    /// Takes its results, exactly as many as it had steps, and shows them.
-    pub(super) fn show(
+    /// Consumes exactly one result for each step, and renders the reply.
+    pub(super) fn render(
         self,
         results: &mut impl Iterator<Item = Result<ShardAnswer, Error>>,
     ) -> RespValue {
         match self {
-            Pending::Done(value) => value,
-            Pending::One(render) => render(results.next().unwrap_or_else(|| Err(lacking()))),
-            Pending::All(render, steps) => {
+            PendingReply::Ready(value) => value,
+            PendingReply::One(render) => {
+                render(results.next().unwrap_or_else(|| Err(missing_result())))
+            }
+            PendingReply::All(render, steps) => {
                 let mut own = results.by_ref().take(steps);
                 let value = render(&mut own);
-                // Whatever it did not look at is still its own.
+                // Skip the results that the renderer left, which belong to this command.
                 own.for_each(drop);
                 value
             }
@@ -45,15 +45,15 @@ impl Pending {
     }
 }
 
-/// Results are as many as steps; if they were not, nobody could say whose are missing.
-pub(super) fn lacking() -> Error {
+/// The internal error for fewer results than steps.
+pub(super) fn missing_result() -> Error {
     Reason::Internal { detail: "a result is missing".to_owned() }.into()
 }
 
-/// The reply to an operation that was expected to answer something else.
-pub(super) fn odd<A>(result: Result<A, Error>) -> RespValue {
+/// The reply for an error, or for an answer of the wrong type.
+pub(super) fn unexpected_reply<A>(result: Result<A, Error>) -> RespValue {
     match result {
-        Ok(_) => fault(&lacking()),
-        Err(error) => fault(&error),
+        Ok(_) => error_reply(&missing_result()),
+        Err(error) => error_reply(&error),
     }
 }

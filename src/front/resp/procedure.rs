@@ -6,7 +6,7 @@ use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
 use raftcache_core::types::limits::SCAN_KEYS_MAX;
 use raftcache_core::types::{Consistency, Error, OperationKind, SLOTS, ShardAnswer, Slot};
 
-use super::fault::fault;
+use super::error_reply::error_reply;
 use super::shared::Resp;
 use crate::front::front_end::{Call, FrontEnd};
 use crate::front::validate;
@@ -24,43 +24,39 @@ const RANDOM_AMONG: u32 = 16;
 /// Several operations one after the other. Other callers may come in between.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Procedure {
-    /// `KEYS`: every key that matches. Each is there if it is from the first operation to the last.
+    /// `KEYS`: all matching keys. A key that exists from the first operation to the last is included.
     Keys {
         /// Glob pattern; `None` for all.
         pattern: Option<Bytes>,
-        /// How fresh.
         consistency: Consistency,
     },
     /// `RANDOMKEY`: any key, or nothing if there is none.
-    RandomKey {
-        /// How fresh.
-        consistency: Consistency,
-    },
+    RandomKey { consistency: Consistency },
 }
 
 impl Procedure {
-    /// Runs it to its end or to the deadline of the call.
+    /// Runs the procedure until it finishes or the call's deadline passes.
     pub(super) async fn run<S: Execute>(
         self,
         resp: &Resp<S>,
         call: Call<'_>,
-        room: &ReplyBudget,
+        budget: &ReplyBudget,
     ) -> RespValue {
         let done = match self {
             Procedure::Keys { pattern, consistency } => {
-                keys(resp, (call, room), pattern, consistency).await
+                keys(resp, (call, budget), pattern, consistency).await
             }
             Procedure::RandomKey { consistency } => {
-                random_key(&resp.front, (call, room), consistency).await
+                random_key(&resp.front, (call, budget), consistency).await
             }
         };
-        done.inspect_err(|error| room.refused(error)).unwrap_or_else(|error| fault(&error))
+        done.inspect_err(|error| budget.refused(error)).unwrap_or_else(|error| error_reply(&error))
     }
 }
 
 async fn keys<S: Execute>(
     resp: &Resp<S>,
-    (mut call, room): (Call<'_>, &ReplyBudget),
+    (mut call, budget): (Call<'_>, &ReplyBudget),
     pattern: Option<Bytes>,
     consistency: Consistency,
 ) -> Result<RespValue, Error> {
@@ -68,7 +64,7 @@ async fn keys<S: Execute>(
     loop {
         let pattern = pattern.clone();
         let scan = ScanRequest { cursor, count: SCAN_KEYS_MAX, pattern, consistency };
-        let (next, keys) = scanned(&resp.front, (&mut call, room), scan).await?;
+        let (next, keys) = scanned(&resp.front, (&mut call, budget), scan).await?;
         bytes += keys.iter().map(|key| key.len() + KEY_OVERHEAD_BYTES).sum::<usize>();
         let bytes_max = resp.front.limits.resp.keys_size_max;
         if bytes > bytes_max {
@@ -93,7 +89,7 @@ async fn keys<S: Execute>(
 /// Begins at a random position and goes round once, so that it finds a key if there is one.
 async fn random_key<S: Execute>(
     front: &FrontEnd<S>,
-    (mut call, room): (Call<'_>, &ReplyBudget),
+    (mut call, budget): (Call<'_>, &ReplyBudget),
     consistency: Consistency,
 ) -> Result<RespValue, Error> {
     let slot = Slot(rand::random_range(0..SLOTS));
@@ -102,7 +98,7 @@ async fn random_key<S: Execute>(
     let mut rounds = usize::from(cursor == 0);
     while rounds < 2 {
         let scan = ScanRequest { cursor, count: RANDOM_AMONG, pattern: None, consistency };
-        let (next, mut keys) = scanned(front, (&mut call, room), scan).await?;
+        let (next, mut keys) = scanned(front, (&mut call, budget), scan).await?;
         if !keys.is_empty() {
             let key = keys.swap_remove(rand::random_range(0..keys.len()));
             return Ok(RespValue::Bulk(key));
@@ -115,12 +111,12 @@ async fn random_key<S: Execute>(
 
 async fn scanned<S: Execute>(
     front: &FrontEnd<S>,
-    (call, room): (&mut Call<'_>, &ReplyBudget),
+    (call, budget): (&mut Call<'_>, &ReplyBudget),
     scan: ScanRequest,
 ) -> Result<(u64, Vec<Bytes>), Error> {
     let checked = Ok((Operation::Scan(scan), None));
-    let scanned = front.run(OperationKind::Scan, checked, *call, room).await;
-    // What follows has waited for this, not for the node. The deadline stays.
+    let scanned = front.run(OperationKind::Scan, checked, *call, budget).await;
+    // The next scan has waited for this one, not for the node. The deadline stays.
     call.arrived = now();
     match scanned? {
         Response::Scanned { cursor, keys } => Ok((cursor, keys)),

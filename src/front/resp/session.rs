@@ -1,59 +1,56 @@
-//! What a connection has said about itself, and what it is in the middle of.
+//! The state of one Redis connection: its modes, its transaction and its watches.
 //!
-//! It lives as long as the connection. It is no session in the sense of `core::sessions`: the protocol
-//! has no request ids, so a client that comes back on another connection cannot name what it asked for
-//! on the first. What the node itself tries again carries an id of the node's own pool
-//! (`service::request_ids`), exactly as if the connection had a session; one of the connection's would
-//! add nothing but another limit.
+//! This is not a session for request ids. RESP has none, so a client that reconnects cannot name an earlier
+//! request. The node's own retries carry ids from its pool (`service::request_ids`); an id per connection would
+//! only add another limit.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::{Consistency, Watch};
 
-use super::clients::Listed;
+use super::clients::Registration;
 use super::resp_options::Redirect;
 use super::usage::Usage;
 
-/// See the module's text.
 pub(super) struct Session {
-    pub(super) listed: Listed,
+    pub(super) registration: Registration,
     pub(super) protocol: Protocol,
     /// Reads may be answered by any replica, as old as the configuration allows.
     pub(super) readonly: bool,
-    /// As the front end's configuration says, or the client since.
+    /// From `resp.redirect`, or set by `CLIENT REDIRECT`.
     pub(super) redirect: Redirect,
     redirect_default: Redirect,
-    /// It has asked which node serves which slots.
+    /// The client has asked for the cluster's slot map.
     pub(super) asked_slots: bool,
     /// Between `MULTI` and `EXEC`.
-    pub(super) queue: Option<Queue>,
+    pub(super) queue: Option<MultiState>,
     /// Keys that must not change until `EXEC`.
     pub(super) watches: Vec<Watch>,
-    pub(super) replies: Replies,
-    /// It said `QUIT`.
-    pub(super) leaving: bool,
-    /// Commands with a value in their reply that are asked for at once: more as long as all find room.
-    pub(super) together: usize,
-    /// The commands behind the present one are looked at anew: they may have to wait.
+    pub(super) replies: ReplyMode,
+    /// Set by `QUIT`, and by a `CLIENT KILL` of this connection.
+    pub(super) close_after_reply: bool,
+    /// Most value-returning commands in one request. It doubles while their replies fit the budget.
+    pub(super) value_replies_max: usize,
+    /// Ends the batch after this command, because a pause may block the next.
     pub(super) yields: bool,
-    /// The command that was taken up last, as the table names it; empty if it was refused.
+    /// The table name of the command dispatched last; empty if it was refused.
     pub(super) command: &'static str,
-    /// What was called since the list of clients was told.
+    /// Command statistics not yet published to the client registry.
     pub(super) usage: Usage,
 }
 
-/// So many at first: nobody knows how long the values are.
-const TOGETHER_FIRST: usize = 32;
+/// Small, because the sizes of the values are unknown at first.
+const VALUE_REPLIES_INITIAL: usize = 32;
 
 /// Commands that wait for `EXEC`.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct MultiState {
     pub(super) requests: Vec<Vec<Bytes>>,
     /// Bytes that their arguments take.
     pub(super) bytes: usize,
-    /// One of them was refused, so `EXEC` will be.
-    pub(super) spoiled: bool,
+    /// A command was refused, so `EXEC` will abort.
+    pub(super) dirty: bool,
     /// One of them writes.
     pub(super) writes: bool,
 }
@@ -61,14 +58,14 @@ pub(super) struct Queue {
 /// Arguments below this are copied when they are kept, bytes.
 const OWNED_BYTES_MAX: usize = 16 * 1024;
 
-/// An argument that is kept: a short one must not keep the whole buffer it was read into.
-pub(super) fn own(argument: Bytes) -> Bytes {
+/// Copies a short argument that is kept, so that it does not pin the whole read buffer.
+pub(super) fn detach(argument: Bytes) -> Bytes {
     if argument.len() < OWNED_BYTES_MAX { Bytes::copy_from_slice(&argument) } else { argument }
 }
 
 /// Which replies the client wants (`CLIENT REPLY`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Replies {
+pub(super) enum ReplyMode {
     All,
     /// All but that of the next command.
     SkipNext,
@@ -85,9 +82,9 @@ impl Session {
         queued + self.watches.iter().map(watched).sum::<usize>()
     }
 
-    pub(super) fn new(listed: Listed, redirect: Redirect) -> Self {
+    pub(super) fn new(registration: Registration, redirect: Redirect) -> Self {
         Session {
-            listed,
+            registration,
             protocol: Protocol::default(),
             readonly: false,
             redirect,
@@ -95,16 +92,16 @@ impl Session {
             asked_slots: false,
             queue: None,
             watches: Vec::new(),
-            replies: Replies::All,
-            leaving: false,
-            together: TOGETHER_FIRST,
+            replies: ReplyMode::All,
+            close_after_reply: false,
+            value_replies_max: VALUE_REPLIES_INITIAL,
             yields: false,
             command: "",
             usage: Usage::default(),
         }
     }
 
-    /// As it began (`RESET`), but for its place in the list of clients.
+    /// `RESET`. The client stays registered.
     pub(super) fn reset(&mut self) {
         self.protocol = Protocol::default();
         self.readonly = false;
@@ -112,16 +109,16 @@ impl Session {
         self.asked_slots = false;
         self.queue = None;
         self.watches.clear();
-        self.replies = Replies::All;
-        self.listed.client.tell(|told| {
-            told.name.clear();
-            told.protocol = Protocol::default();
-            told.readonly = false;
-            told.queued = None;
+        self.replies = ReplyMode::All;
+        self.registration.client.update(|state| {
+            state.name.clear();
+            state.protocol = Protocol::default();
+            state.readonly = false;
+            state.queued = None;
         });
     }
 
-    /// Whether it is to be sent to the node that leads.
+    /// Whether the client gets `MOVED` for keys that another node leads.
     pub(super) fn is_redirected(&self) -> bool {
         match self.redirect {
             Redirect::Moved => true,
@@ -130,7 +127,6 @@ impl Session {
         }
     }
 
-    /// How fresh its reads are.
     pub(super) fn consistency(&self, readonly_staleness_ms: u64) -> Consistency {
         match self.readonly {
             true => Consistency::Bounded { staleness_ms_max: readonly_staleness_ms },
@@ -138,17 +134,17 @@ impl Session {
         }
     }
 
-    /// A command was refused: a transaction it was meant for must not be applied without it.
-    pub(super) fn spoil(&mut self) {
+    /// Marks the open transaction dirty after a refused command, so that `EXEC` aborts.
+    pub(super) fn mark_dirty(&mut self) {
         if let Some(queue) = &mut self.queue {
-            queue.spoiled = true;
+            queue.dirty = true;
         }
     }
 
-    /// Shows in the list of clients what is queued.
-    pub(super) fn tell_queued(&self) {
+    /// Publishes the length of the `MULTI` queue to `CLIENT LIST`.
+    pub(super) fn publish_queued(&self) {
         let queued = self.queue.as_ref().map(|queue| queue.requests.len());
-        self.listed.client.tell(|told| told.queued = queued);
+        self.registration.client.update(|state| state.queued = queued);
     }
 
     /// `MULTI`.
@@ -156,8 +152,8 @@ impl Session {
         if self.queue.is_some() {
             return RespValue::error("ERR MULTI calls can not be nested");
         }
-        self.queue = Some(Queue::default());
-        self.tell_queued();
+        self.queue = Some(MultiState::default());
+        self.publish_queued();
         RespValue::OK
     }
 
@@ -172,27 +168,27 @@ impl Session {
     /// `UNWATCH`.
     pub(super) fn unwatch(&mut self) -> RespValue {
         self.watches.clear();
-        self.tell_queued();
+        self.publish_queued();
         RespValue::OK
     }
 
-    /// A command begins. True if its reply is not wanted.
+    /// Starts a command. Returns true if its reply is suppressed.
     pub(super) fn begin(&mut self) -> bool {
-        if self.replies == Replies::SkipNext {
-            self.replies = Replies::Skip;
+        if self.replies == ReplyMode::SkipNext {
+            self.replies = ReplyMode::Skip;
         }
         self.is_silent()
     }
 
-    /// Whether the reply to the command under way is not wanted.
+    /// Whether `CLIENT REPLY` suppresses the current command's reply.
     pub(super) fn is_silent(&self) -> bool {
-        self.replies != Replies::All
+        self.replies != ReplyMode::All
     }
 
-    /// The command was taken up; the next one is another.
+    /// Ends the current command.
     pub(super) fn end(&mut self) {
-        if self.replies == Replies::Skip {
-            self.replies = Replies::All;
+        if self.replies == ReplyMode::Skip {
+            self.replies = ReplyMode::All;
         }
     }
 }

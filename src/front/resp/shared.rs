@@ -1,22 +1,21 @@
-//! What all connections of Redis clients share.
+//! The state that all Redis connections share.
 
 use std::sync::Arc;
 
 use raftcache_core::types::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use super::budget::Budget;
+use super::budget::BufferBudget;
 use super::clients::Clients;
 use crate::front::front_end::FrontEnd;
 use crate::metrics::Metrics;
 use crate::runtime::clock::SharedClock;
 
-/// See the module's text.
 pub(super) struct Resp<S> {
     pub(super) front: FrontEnd<S>,
     pub(super) node: NodeId,
     pub(super) clients: Arc<Clients>,
-    pub(super) budget: Arc<Budget>,
+    pub(super) budget: Arc<BufferBudget>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) clock: SharedClock,
     pub(super) port: u16,

@@ -1,4 +1,4 @@
-//! A connection's socket with what was read from it and what is to be written to it.
+//! A connection's socket with its input and output buffers.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -12,28 +12,27 @@ use raftcache_core::codec::resp::value::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio_util::sync::CancellationToken;
 
-use super::outlet::Outlet;
+use super::reply_sink::ReplySink;
 use crate::front::socket::connection::Connection;
 use crate::reply_budget::Held;
 
-/// Room for one read of a connection that says little.
+/// Smallest read buffer, for a connection with little traffic.
 const READ_BYTES_MIN: usize = 4 * 1024;
-/// And of one that fills it.
+/// Largest read buffer.
 const READ_BYTES_MAX: usize = 64 * 1024;
 
 /// How much a connection is read on after the last answer.
 const LINGER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// See the module's text.
 pub(super) struct Wire {
     socket: Connection,
     /// Read and not yet parsed.
     pub(super) input: BytesMut,
     /// Not yet written.
     pub(super) output: Output,
-    /// What it holds of the replies of the node.
+    /// Charges `output` to the node's reply budget.
     held: Held,
-    /// Writing failed while something was worked on: the client is gone.
+    /// A write failed while a command was executing: the client is gone.
     failed: Option<io::Error>,
     /// Something was written since the last flush.
     dirty: bool,
@@ -47,15 +46,15 @@ pub(super) struct Wire {
 pub(super) enum Event {
     /// More was read.
     Read,
-    /// The client will say nothing more.
+    /// End of input.
     End,
-    /// So little waits to be written that the connection may go on.
-    ReplyBudget,
+    /// The output has drained enough for the connection to continue.
+    Drained,
 }
 
 impl Wire {
     pub(super) fn new(socket: Connection) -> Self {
-        let held = socket.visitor().0.replies().hold(0);
+        let held = socket.handle().0.replies().hold(0);
         Wire {
             socket,
             input: BytesMut::new(),
@@ -68,29 +67,29 @@ impl Wire {
         }
     }
 
-    /// Gives the input's memory back when nothing is in it and much has passed through it: an idle
-    /// connection does not keep what its largest request took.
-    pub(super) fn rest(&mut self) {
+    /// Frees an empty input buffer after heavy use, so that an idle connection does not keep the memory of its
+    /// largest request.
+    pub(super) fn shrink_input(&mut self) {
         if self.input.is_empty() && self.read_since > READ_BYTES_MAX {
             self.input = BytesMut::new();
             (self.read_bytes, self.read_since) = (READ_BYTES_MIN, 0);
         }
     }
 
-    /// Waits for more input, and writes what waits meanwhile. With more than `output_bytes_max`
-    /// waiting nothing is read: whoever does not take answers is not asked for requests.
+    /// Waits for input, and writes replies meanwhile. Reads nothing while more than `output_bytes_max` are
+    /// unwritten (backpressure).
     pub(super) async fn next(&mut self, output_bytes_max: usize) -> io::Result<Event> {
         let full = self.output.len() > output_bytes_max;
         let waited = !self.output.is_empty();
         poll_fn(|cx| {
             let wrote = self.poll_write(cx)?;
             if full {
-                let room = wrote.is_ready() || self.output.len() <= output_bytes_max;
-                return if room { Poll::Ready(Ok(Event::ReplyBudget)) } else { Poll::Pending };
+                let drained = wrote.is_ready() || self.output.len() <= output_bytes_max;
+                return if drained { Poll::Ready(Ok(Event::Drained)) } else { Poll::Pending };
             }
             match self.poll_read(cx) {
                 // Everything was taken: the connection is idle from now on.
-                Poll::Pending if waited && wrote.is_ready() => Poll::Ready(Ok(Event::ReplyBudget)),
+                Poll::Pending if waited && wrote.is_ready() => Poll::Ready(Ok(Event::Drained)),
                 read => read,
             }
         })
@@ -99,7 +98,7 @@ impl Wire {
 
     /// Ends when the client has closed its side, or writing fails. Meanwhile what waits is written, and what comes
     /// is read as far as one read takes.
-    pub(super) async fn left(&mut self) {
+    pub(super) async fn closed(&mut self) {
         poll_fn(|cx| {
             if let Err(error) = self.poll_write(cx) {
                 self.failed = Some(error);
@@ -108,7 +107,7 @@ impl Wire {
             while self.input.len() < READ_BYTES_MAX {
                 match ready!(self.poll_read(cx)) {
                     Ok(Event::End) => return Poll::Ready(()),
-                    Ok(Event::Read | Event::ReplyBudget) => {}
+                    Ok(Event::Read | Event::Drained) => {}
                     Err(error) => {
                         self.failed = Some(error);
                         return Poll::Ready(());
@@ -136,9 +135,8 @@ impl Wire {
         poll_fn(|cx| Pin::new(&mut self.socket).poll_shutdown(cx)).await
     }
 
-    /// Reads on after `close` without a look at it, until the client closes as well or for `timeout`: a
-    /// socket that is closed with unread bytes, or sent more, tells its peer so at once, and answers that
-    /// the peer has not read are lost.
+    /// After `close`, discards input until the client closes too, or for `timeout`. A socket that is closed with
+    /// unread bytes resets the connection, and the client loses the replies that it has not read.
     pub(super) async fn linger(&mut self, timeout: Duration) {
         self.input.clear();
         let mut left = LINGER_BYTES_MAX;
@@ -186,26 +184,26 @@ impl Wire {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Event>> {
-        let room = self.input.capacity() - self.input.len();
-        if room < self.read_bytes / 2 {
+        let free = self.input.capacity() - self.input.len();
+        if free < self.read_bytes / 2 {
             // Grows with what was read, never with what a client announces.
             self.input.reserve(self.read_bytes);
         }
-        let room = self.input.capacity() - self.input.len();
+        let free = self.input.capacity() - self.input.len();
         let read = pin!(self.socket.read_buf(&mut self.input)).poll(cx);
         let read = ready!(read)?;
         if read == 0 {
             return Poll::Ready(Ok(Event::End));
         }
         self.read_since = self.read_since.saturating_add(read);
-        if read == room {
+        if read == free {
             self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
         }
         Poll::Ready(Ok(Event::Read))
     }
 }
 
-impl Outlet for Wire {
+impl ReplySink for Wire {
     fn len(&self) -> usize {
         self.output.len()
     }
@@ -215,14 +213,14 @@ impl Outlet for Wire {
         self.held.settle(self.output.len());
     }
 
-    async fn during<F: Future + Send>(&mut self, work: F) -> F::Output
+    async fn write_during<F: Future + Send>(&mut self, work: F) -> F::Output
     where
         F::Output: Send,
     {
         let mut work = pin!(work);
         poll_fn(|cx| {
             if !self.output.is_empty() && self.failed.is_none() {
-                // Pending or not: who is waited for is the work.
+                // A pending write does not matter here: only `work` is awaited.
                 self.failed = self.poll_write(cx).err();
             }
             work.as_mut().poll(cx)
@@ -230,7 +228,7 @@ impl Outlet for Wire {
         .await
     }
 
-    async fn make_way(&mut self, bytes_max: usize, over: &CancellationToken) -> bool {
+    async fn drain_to(&mut self, bytes_max: usize, closing: &CancellationToken) -> bool {
         if self.failed.is_some() {
             return false;
         }
@@ -238,7 +236,7 @@ impl Outlet for Wire {
             let all = self.poll_write(cx)?.is_ready();
             if all || self.output.len() <= bytes_max { Poll::Ready(Ok(())) } else { Poll::Pending }
         });
-        match over.run_until_cancelled(written).await {
+        match closing.run_until_cancelled(written).await {
             Some(written) => self.failed = written.err(),
             None => return false,
         }

@@ -1,11 +1,9 @@
-//! What goes on on one client connection, and when this node has waited long enough for its client.
+//! The activity and time-outs of one client connection.
 //!
-//! The socket ([`super::connection`]) tells what was read, the front ends tell which requests are under
-//! way and whether their answers are taken ([`super::visitor`]). Four things close a connection:
-//! its client did not make itself understood in time (slow or half handshakes), asked for nothing
-//! for a long time, does not end what it began to ask, or does not take the answers to what it asked for.
-//! The first two spare Redis clients by default; their quiet connections are closed only to make room for new ones
-//! ([`super::places`]).
+//! The socket ([`super::connection`]) reports reads. The front ends report requests in flight, and whether the
+//! client reads its replies ([`super::tracking`]). Four time-outs close a connection: a slow handshake, idleness,
+//! an unfinished request, and unread replies. The first two spare Redis clients by default; their idle connections
+//! are closed only to admit new ones ([`super::limiter`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -19,8 +17,8 @@ use crate::front::front_limits::ClientLimits;
 use crate::reply_budget::Share;
 use crate::runtime::clock::{Instant, now};
 
-/// Bytes of an HTTP/2 connection preface (24) and the head of the first frame (9), RFC 9113,
-/// section 3.4: who has sent them speaks HTTP/2, and is asked for signs of life from then on.
+/// Bytes of an HTTP/2 connection preface (24) and the first frame header (9), RFC 9113, section 3.4. A client that
+/// has sent them speaks HTTP/2, and gets keepalive probes from then on.
 pub const HTTP2_GREETING_BYTES: usize = 33;
 
 /// How long a connection may keep this node waiting.
@@ -29,7 +27,7 @@ pub struct ConnTimeouts {
     handshake_us: u64,
     idle_us: u64,
     stall_us: u64,
-    whole_us: u64,
+    request_us: u64,
     /// Bytes that make a greeting; none: a whole request.
     greeting_bytes: Option<usize>,
 }
@@ -41,7 +39,7 @@ impl ConnTimeouts {
             handshake_us: us(limits.handshake_timeout.duration()),
             idle_us: us(limits.idle_timeout.duration()),
             stall_us: us(limits.stall_timeout),
-            whole_us: us(limits.deadline_max),
+            request_us: us(limits.deadline_max),
             greeting_bytes,
         }
     }
@@ -63,30 +61,30 @@ fn us(time: Duration) -> u64 {
 
 /// Why a connection is closed; names in metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Closed {
-    /// Its client did not make itself understood in time.
+pub enum CloseReason {
+    /// The handshake timed out.
     Handshake,
-    /// Its client asked for nothing for too long.
+    /// The client sent no request for too long.
     Idle,
-    /// Its client does not take its answers, or does not end a request.
+    /// The client does not read its replies, or does not finish a request.
     Stalled,
-    /// It was quiet, and a new connection needed its place.
+    /// The connection was idle, and a new one needed its permit.
     Reclaimed,
 }
 
-impl Closed {
+impl CloseReason {
     /// Name in metrics and logs.
     pub fn name(self) -> &'static str {
         match self {
-            Closed::Handshake => "handshake",
-            Closed::Idle => "idle",
-            Closed::Stalled => "stalled",
-            Closed::Reclaimed => "reclaimed",
+            CloseReason::Handshake => "handshake",
+            CloseReason::Idle => "idle",
+            CloseReason::Stalled => "stalled",
+            CloseReason::Reclaimed => "reclaimed",
         }
     }
 }
 
-/// What goes on on one connection. Times are microseconds since it was accepted.
+/// The activity of one connection. Times are microseconds since it was accepted.
 #[derive(Debug)]
 pub struct Activity {
     accepted: Instant,
@@ -96,13 +94,13 @@ pub struct Activity {
     bytes_read: AtomicUsize,
     /// Last time anything was read.
     read_us: AtomicU64,
-    /// Since when half a request is held; 0: none is.
-    half_us: AtomicU64,
+    /// Since when a partial request is buffered; 0 if none is.
+    partial_us: AtomicU64,
     /// Requests whose answers are not wholly handed over.
     requests: AtomicUsize,
     /// Last time a request began or ended.
     used_us: AtomicU64,
-    /// What the replies hold that were not taken.
+    /// The connection's share of the reply budget.
     replies: Arc<Share>,
     /// Operations in flight; more than requests where streams carry many.
     operations: AtomicUsize,
@@ -110,7 +108,7 @@ pub struct Activity {
     offered: AtomicUsize,
     /// Last time one was offered to a client that had taken all, or taken.
     taken_us: AtomicU64,
-    /// Its place went to another connection.
+    /// The connection's permit went to another.
     reclaimed: AtomicBool,
     /// The task that waits to read, and must learn of that.
     reader: AtomicWaker,
@@ -127,7 +125,7 @@ impl Activity {
             greeted: AtomicBool::new(false),
             bytes_read: AtomicUsize::new(0),
             read_us: AtomicU64::new(0),
-            half_us: AtomicU64::new(0),
+            partial_us: AtomicU64::new(0),
             requests: AtomicUsize::new(0),
             replies,
             used_us: AtomicU64::new(0),
@@ -171,14 +169,14 @@ impl Activity {
         self.at(self.read_us.load(Ordering::Relaxed))
     }
 
-    /// Tells whether what was read ends within a request.
-    pub(in crate::front) fn half_read(&self, half: bool) {
+    /// Records whether the input ends inside a request.
+    pub(in crate::front) fn set_partial_request(&self, half: bool) {
         match half {
-            true if self.half_us.load(Ordering::Relaxed) == 0 => {
-                self.half_us.store(self.now_us().max(1), Ordering::Relaxed);
+            true if self.partial_us.load(Ordering::Relaxed) == 0 => {
+                self.partial_us.store(self.now_us().max(1), Ordering::Relaxed);
             }
             true => {}
-            false => self.half_us.store(0, Ordering::Relaxed),
+            false => self.partial_us.store(0, Ordering::Relaxed),
         }
     }
 
@@ -217,7 +215,8 @@ impl Activity {
 
     /// Time since its last request ended, or since it was accepted; zero while a request is under way.
     pub(super) fn quiet_for(&self) -> Duration {
-        if self.requests.load(Ordering::Relaxed) > 0 || self.half_us.load(Ordering::Relaxed) > 0 {
+        if self.requests.load(Ordering::Relaxed) > 0 || self.partial_us.load(Ordering::Relaxed) > 0
+        {
             return Duration::ZERO;
         }
         Duration::from_micros(self.now_us().saturating_sub(self.used_us.load(Ordering::Relaxed)))
@@ -238,15 +237,15 @@ impl Activity {
         self.reader.register(waker);
     }
 
-    /// What its replies hold that were not taken.
+    /// The connection's share of the reply budget.
     pub fn replies(&self) -> &Arc<Share> {
         &self.replies
     }
 
-    /// Leave for one operation, or `ResourceExhausted` at once.
-    pub fn operation(&self) -> Result<OnConnection<'_>, Error> {
+    /// A permit for one operation, or `ResourceExhausted` at once.
+    pub fn operation(&self) -> Result<OperationPermit<'_>, Error> {
         let before = self.operations.fetch_add(1, Ordering::Relaxed);
-        let held = OnConnection { activity: self };
+        let held = OperationPermit { activity: self };
         if before >= self.operations_max {
             let what = "requests in flight on the connection";
             return Err(Error::exhausted(what, self.operations_max));
@@ -254,51 +253,55 @@ impl Activity {
         Ok(held)
     }
 
-    /// Whether the connection is to be closed at `now_us`, else when to look again.
-    /// `blocked_us`: since when the socket has taken nothing.
-    pub fn verdict(&self, now_us: u64, blocked_us: Option<u64>) -> Result<u64, Closed> {
-        let ConnTimeouts { handshake_us, idle_us, stall_us, whole_us, .. } = self.timeouts;
-        let mut look_us = u64::MAX;
-        let mut due = |since_us: u64, timeout_us: u64, why: Closed| {
+    /// Returns why the connection must close at `now_us`, or else the time of the next check. `blocked_us` is since
+    /// when writes have blocked.
+    pub fn verdict(&self, now_us: u64, blocked_us: Option<u64>) -> Result<u64, CloseReason> {
+        let ConnTimeouts { handshake_us, idle_us, stall_us, request_us, .. } = self.timeouts;
+        let mut check_us = u64::MAX;
+        let mut due = |since_us: u64, timeout_us: u64, why: CloseReason| {
             let due_us = since_us.saturating_add(timeout_us);
-            look_us = look_us.min(due_us);
+            check_us = check_us.min(due_us);
             if now_us >= due_us { Err(why) } else { Ok(()) }
         };
         if let Some(since_us) = blocked_us {
-            due(since_us, stall_us, Closed::Stalled)?;
+            due(since_us, stall_us, CloseReason::Stalled)?;
         }
         if self.requests.load(Ordering::Relaxed) == 0 {
             // Without a time-out for the handshake, the one for idleness counts from the start.
             if !self.has_greeted() && handshake_us != u64::MAX {
-                due(0, handshake_us, Closed::Handshake)?;
+                due(0, handshake_us, CloseReason::Handshake)?;
             } else {
-                due(self.used_us.load(Ordering::Relaxed), idle_us, Closed::Idle)?;
+                due(self.used_us.load(Ordering::Relaxed), idle_us, CloseReason::Idle)?;
             }
-            let half_us = self.half_us.load(Ordering::Relaxed);
-            if half_us > 0 {
-                // Neither silence nor one byte after the other holds what others could have.
-                due(self.read_us.load(Ordering::Relaxed).max(half_us), stall_us, Closed::Stalled)?;
-                due(half_us, whole_us, Closed::Stalled)?;
+            let partial_us = self.partial_us.load(Ordering::Relaxed);
+            if partial_us > 0 {
+                // Bound both a silent client and one that trickles bytes: each holds shared memory.
+                due(
+                    self.read_us.load(Ordering::Relaxed).max(partial_us),
+                    stall_us,
+                    CloseReason::Stalled,
+                )?;
+                due(partial_us, request_us, CloseReason::Stalled)?;
             }
         } else {
             if self.offered.load(Ordering::Relaxed) > 0 {
-                due(self.taken_us.load(Ordering::Relaxed), stall_us, Closed::Stalled)?;
+                due(self.taken_us.load(Ordering::Relaxed), stall_us, CloseReason::Stalled)?;
             }
             // What is not offered yet may be at any time.
-            look_us = look_us.min(now_us.saturating_add(stall_us));
+            check_us = check_us.min(now_us.saturating_add(stall_us));
         }
-        Ok(look_us)
+        Ok(check_us)
     }
 }
 
-/// One operation of a connection; given back when dropped.
+/// Counts one operation in flight on a connection, until dropped.
 #[derive(Debug)]
 #[must_use]
-pub struct OnConnection<'a> {
+pub struct OperationPermit<'a> {
     activity: &'a Activity,
 }
 
-impl Drop for OnConnection<'_> {
+impl Drop for OperationPermit<'_> {
     fn drop(&mut self) {
         self.activity.operations.fetch_sub(1, Ordering::Relaxed);
     }
@@ -327,13 +330,13 @@ mod tests {
         assert_eq!(grpc.verdict(0, None), Ok(10 * S));
         // One byte after the other does not help.
         grpc.has_read(32);
-        assert_eq!(grpc.verdict(10 * S, None), Err(Closed::Handshake));
+        assert_eq!(grpc.verdict(10 * S, None), Err(CloseReason::Handshake));
         grpc.has_read(1);
         assert_eq!(grpc.verdict(10 * S, None), Ok(600 * S));
 
         let http = activity(None);
         http.has_read(1_000);
-        assert_eq!(http.verdict(10 * S, None), Err(Closed::Handshake), "half a head");
+        assert_eq!(http.verdict(10 * S, None), Err(CloseReason::Handshake), "half a head");
         http.request_began();
         http.request_ended();
         assert_eq!(http.verdict(10 * S, None), Ok(600 * S));
@@ -348,7 +351,7 @@ mod tests {
         assert_eq!(activity.verdict(activity.now_us(), None), Ok(5_020 * S));
         activity.request_ended();
         assert_eq!(activity.verdict(activity.now_us(), None), Ok(5_600 * S));
-        assert_eq!(activity.verdict(5_600 * S, None), Err(Closed::Idle));
+        assert_eq!(activity.verdict(5_600 * S, None), Err(CloseReason::Idle));
     }
 
     #[tokio::test(start_paused = true)]
@@ -357,21 +360,25 @@ mod tests {
         activity.request_began();
         activity.request_ended();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        activity.half_read(true);
+        activity.set_partial_request(true);
         assert_eq!(activity.verdict(activity.now_us(), None), Ok(21 * S));
         for _ in 0..3 {
             tokio::time::sleep(Duration::from_secs(19)).await;
             activity.has_read(1);
-            activity.half_read(true);
+            activity.set_partial_request(true);
             assert!(activity.verdict(activity.now_us(), None).is_ok(), "it goes on");
         }
         tokio::time::sleep(Duration::from_secs(4)).await;
-        assert_eq!(activity.verdict(activity.now_us(), None), Err(Closed::Stalled), "for too long");
-        activity.half_read(false);
+        assert_eq!(
+            activity.verdict(activity.now_us(), None),
+            Err(CloseReason::Stalled),
+            "for too long"
+        );
+        activity.set_partial_request(false);
         assert!(activity.verdict(activity.now_us(), None).is_ok());
-        activity.half_read(true);
+        activity.set_partial_request(true);
         tokio::time::sleep(Duration::from_secs(20)).await;
-        assert_eq!(activity.verdict(activity.now_us(), None), Err(Closed::Stalled), "silence");
+        assert_eq!(activity.verdict(activity.now_us(), None), Err(CloseReason::Stalled), "silence");
     }
 
     #[tokio::test(start_paused = true)]
@@ -386,12 +393,12 @@ mod tests {
             activity.offered();
         }
         tokio::time::sleep(Duration::from_secs(20)).await;
-        assert_eq!(activity.verdict(activity.now_us(), None), Err(Closed::Stalled));
+        assert_eq!(activity.verdict(activity.now_us(), None), Err(CloseReason::Stalled));
         activity.taken();
         let now_us = activity.now_us();
         assert!(activity.verdict(now_us, None).is_ok());
         // The socket itself is full.
-        assert_eq!(activity.verdict(now_us, Some(now_us - 20 * S)), Err(Closed::Stalled));
+        assert_eq!(activity.verdict(now_us, Some(now_us - 20 * S)), Err(CloseReason::Stalled));
         activity.request_ended();
     }
 

@@ -1,9 +1,8 @@
-//! Connections of clients, whatever protocol they speak: who may connect, how long one may be silent,
-//! and how much of its replies it may leave untaken.
+//! Client connections of every protocol: connection limits, time-outs and the accounting of unsent replies.
 
 pub mod activity;
 pub(super) mod connection;
+mod limiter;
 pub mod listen;
-mod places;
 pub mod timeout;
-pub mod visitor;
+pub mod tracking;

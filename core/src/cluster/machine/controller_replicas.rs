@@ -1,21 +1,21 @@
-//! The controller's own replicas: one that is lost is replaced, and one on a node that is drained or gone moves, in the
-//! same way as those of shards (`replacements`).
+//! Replacement of the controller's own replicas: a lost replica is replaced, and a replica on a drained or gone node
+//! moves, in the same way as those of shards (`replacements`).
 //!
-//! Whether a majority of them is left is no question here: without one no command is applied.
+//! No check for a majority is needed here: without one the controller applies no command.
 
 use super::ClusterMachine;
 use super::moves::others;
-use crate::cluster::placement::next_of;
+use crate::cluster::placement::best_node;
 use crate::cluster::table::{Replacing, ReplicaPlacement, RoutingTable};
 use crate::types::{NodeId, ReplicaId};
 
 impl ClusterMachine {
-    /// Begins the next replacement, or takes back the one whose node takes no replicas any more.
+    /// Starts the next replacement, or rolls back the current one if it is blocked.
     pub(super) fn move_controller(&mut self) {
         let table = &mut self.state.table;
-        let hindered = table.is_controller_move_hindered();
+        let blocked = table.is_controller_move_blocked();
         if let Some(replacing) = &mut table.controller_replacing {
-            replacing.take_back |= hindered;
+            replacing.take_back |= blocked;
             return;
         }
         let Some((leaves, to)) = table.controller_to_replace() else { return };
@@ -34,25 +34,25 @@ impl RoutingTable {
         };
         let mut lost = self.controller.iter().filter(|placed| self.lost.contains(&placed.replica));
         if lost.clone().next().is_some() {
-            // One whose node stays away holds up no other.
+            // A replica whose node stays away does not block the others.
             return lost.find_map(|lost| {
-                let own = Some(lost.node).filter(|node| self.answers(*node));
+                let own = Some(lost.node).filter(|node| self.is_reachable(*node));
                 let other = || self.free_for_controller(*lost);
                 let to = if self.keeps_replicas(lost.node) { own } else { other().or(own) };
                 Some((lost.replica, to?))
             });
         }
         let leaves = find(&|placed| self.gone.contains(&placed.node)).or_else(|| {
-            // While one voter becomes another, one that is missing counts twice.
-            let whole = find(&|placed| self.is_unsure(placed)).is_none();
+            // In a joint configuration, a missing replica counts against both majorities.
+            let whole = find(&|placed| self.may_be_missing(placed)).is_none();
             find(&|placed| whole && self.draining.contains(&placed.node))
         })?;
         Some((leaves.replica, self.free_for_controller(leaves)?))
     }
 
-    /// Whether the replica that joins cannot or should not: its node is not there, or drained while another one is
-    /// free, or the one that leaves is well and another one is missing, which comes first.
-    fn is_controller_move_hindered(&self) -> bool {
+    /// Whether the current replacement must be rolled back: the new replica's node is unreachable, or is drained while
+    /// another node is free; or the old replica is healthy and another one is missing, which takes priority.
+    fn is_controller_move_blocked(&self) -> bool {
         let Some(replacing) = &self.controller_replacing else { return false };
         let node = replacing.joins.node;
         let leaves = self.controller.iter().find(|placed| placed.replica == replacing.leaves);
@@ -63,14 +63,15 @@ impl RoutingTable {
         };
         let is_refused = !may_stay && self.free_for_controller(*leaves).is_some();
         let mut others = self.controller.iter().filter(|placed| *placed != leaves);
-        let is_urgent = !self.is_missing(leaves) && others.any(|placed| self.is_unsure(placed));
-        !self.answers(node) || is_refused || is_urgent
+        let is_urgent =
+            !self.is_missing(leaves) && others.any(|placed| self.may_be_missing(placed));
+        !self.is_reachable(node) || is_refused || is_urgent
     }
 
     /// The node that can take over this replica of the controller.
     fn free_for_controller(&self, leaves: ReplicaPlacement) -> Option<NodeId> {
         let others = others(&self.controller, leaves.replica);
-        next_of(&self.sites(), &self.held(), &others, Some(leaves.node))
+        best_node(&self.sites(), &self.held(), &others, Some(leaves.node))
     }
 
     /// Whether the controller's replica on a node can go to another one.

@@ -1,30 +1,31 @@
-//! What the leader of a group reads of slots that leave it: `core::outgoing`. Nothing here changes what is replicated.
+//! The leader reads the slots of an outgoing migration (see `shard::outgoing`). Nothing here changes replicated
+//! state.
 
 use super::Machine;
 use crate::shard::eviction::Eviction;
 use crate::shard::keyspace::{Entry, EntryId, slot_of_position, slot_position, slot_position_last};
 pub use crate::shard::outgoing::Behind;
-use crate::shard::outgoing::{Outgoing, PartWriter, Rest};
+use crate::shard::outgoing::{OutgoingMigration, PartWriter, Rest};
 use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};
 
 impl Machine {
-    /// Follows slots that leave, from now on. Those of another migration are followed no more.
+    /// Starts tracking changes to the slots of a migration, in place of any other migration.
     pub fn follow(&mut self, migration: MigrationId, slots: SlotSet) {
-        self.outgoing = Some(Box::new(Outgoing::new(migration, slots)));
+        self.outgoing = Some(Box::new(OutgoingMigration::new(migration, slots)));
     }
 
-    /// Follows the slots of a migration no more.
+    /// Stops tracking the slots of a migration.
     pub fn unfollow(&mut self, migration: MigrationId) {
         self.outgoing.take_if(|outgoing| outgoing.migration == migration);
     }
 
-    /// How far the leader is; `None` if it does not follow the migration.
+    /// `None` if the migration is not tracked.
     pub fn behind(&self, migration: MigrationId) -> Option<Behind> {
         self.outgoing.as_ref().filter(|out| out.migration == migration).map(|out| out.behind())
     }
 
-    /// Reads what was not read yet, and after that what has changed: one part, or a few where one position holds more. `None` if the
-    /// migration is not followed.
+    /// Reads the unread positions, and after those the changed ones. Returns one part, or several if one position
+    /// is larger than a part. `None` if the migration is not tracked.
     pub fn next_parts(&mut self, migration: MigrationId, number: u32) -> Option<Vec<Part>> {
         let mut outgoing = self.outgoing.take_if(|out| out.migration == migration)?;
         let mut writer = PartWriter::new(number);
@@ -37,7 +38,7 @@ impl Machine {
                 writer.end(position);
             }
         } else {
-            self.read_on(&mut outgoing, &mut writer);
+            self.read_unread_positions(&mut outgoing, &mut writer);
         }
         self.outgoing = Some(outgoing);
         Some(writer.finish())
@@ -54,7 +55,7 @@ impl Machine {
     }
 
     /// Reads positions that were not read yet, all entries of each.
-    fn read_on(&self, outgoing: &mut Outgoing, writer: &mut PartWriter) {
+    fn read_unread_positions(&self, outgoing: &mut OutgoingMigration, writer: &mut PartWriter) {
         let Some(first) = outgoing.next else { return };
         let slots: Vec<Slot> =
             outgoing.slots.iter().filter(|slot| *slot >= slot_of_position(first)).collect();
@@ -70,12 +71,12 @@ impl Machine {
                 }
                 reached = Some(position);
                 let (entry, mark) = self.marked(id);
-                outgoing.read(entry);
+                outgoing.count(entry);
                 writer.entry(position, entry, mark);
             }
         }
         if writer.adds() {
-            // What follows is said from there on.
+            // The next part starts at the following position.
             outgoing.next = reached.and_then(|position| position.checked_add(1));
             return;
         }
@@ -83,9 +84,9 @@ impl Machine {
         outgoing.next = None;
     }
 
-    /// Slots were fenced. If they are followed, what is left of them is put aside as it is now: what expires or is
-    /// evicted here from now on was there when they were fenced.
-    pub(super) fn keep_rest(&mut self, migration: MigrationId) {
+    /// Called at the fence. Captures the unsent data of tracked slots now, so that later expiry or eviction here
+    /// does not change what the target gets.
+    pub(super) fn capture_final_delta(&mut self, migration: MigrationId) {
         let Some(mut outgoing) = self.outgoing.take_if(|out| out.migration == migration) else {
             return;
         };
@@ -93,7 +94,7 @@ impl Machine {
             let owned = |(entry, mark): (&Entry, u64)| (entry.clone(), mark);
             let changed = std::iter::from_fn(|| outgoing.pop_changed());
             let changed = changed.map(|at| (at, self.at(at).map(owned).collect())).collect();
-            let (keys, digest) = outgoing.whole();
+            let (keys, digest) = outgoing.totals();
             let manifest = Manifest {
                 parts: 0,
                 keys,
@@ -108,20 +109,26 @@ impl Machine {
         self.outgoing = Some(outgoing);
     }
 
-    /// What is left to be sent of slots that were fenced while they were followed.
+    /// Takes the unsent data of slots that were fenced while they were tracked.
     pub fn take_rest(&mut self, migration: MigrationId) -> Option<Rest> {
         let outgoing = self.outgoing.as_mut().filter(|out| out.migration == migration)?;
         outgoing.rest.take()
     }
 
-    /// An entry came, or went.
-    pub(super) fn noted(&mut self, entry: &Entry, comes: bool) {
+    pub(super) fn on_insert(&mut self, entry: &Entry) {
         if let Some(outgoing) = &mut self.outgoing {
-            outgoing.noted(entry, comes);
+            outgoing.on_insert(entry);
         }
     }
 
-    /// Some of these slots that belong together: as many as have about so many keys and logical bytes, one at least.
+    pub(super) fn on_remove(&mut self, entry: &Entry) {
+        if let Some(outgoing) = &mut self.outgoing {
+            outgoing.on_remove(entry);
+        }
+    }
+
+    /// The first slots of `among` that together hold about `keys_max` keys and `bytes_max` logical bytes; at least
+    /// one.
     pub fn portion(&self, among: &SlotSet, keys_max: usize, bytes_max: u64) -> SlotSet {
         let (mut portion, mut keys, mut bytes) = (SlotSet::empty(), 0, 0);
         for slot in among.iter() {
@@ -132,7 +139,7 @@ impl Machine {
                     return portion;
                 }
                 if keys > keys_max || bytes > bytes_max {
-                    // One that is larger than a portion goes alone.
+                    // A slot that exceeds the limits migrates alone.
                     portion.insert(slot);
                     return portion;
                 }

@@ -1,11 +1,11 @@
-//! Snapshots of the machine: see `core::snapshot` for the walk and `core::restore` for the way back.
+//! Snapshots of the machine: `shard::snapshot` has the walk, `shard::restore` the restore.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Machine;
-use crate::shard::snapshot::Walk;
+use crate::shard::snapshot::SnapshotWalk;
 use crate::shard::snapshot_record::Header;
 
 impl Machine {
@@ -30,18 +30,22 @@ impl Machine {
         };
         let stagings = self.stagings.iter().map(|(id, staging)| (*id, Arc::clone(staging)));
         let (sessions, removals) = (self.retries.export(), self.removals.clone());
-        self.walk =
-            Some(Walk::new(header, &self.keyspace, (sessions, removals), stagings.collect()));
+        self.walk = Some(SnapshotWalk::new(
+            header,
+            &self.keyspace,
+            (sessions, removals),
+            stagings.collect(),
+        ));
     }
 
-    /// Next chunk of about `bytes_max` bytes (more by one entry at most); `None` when all has been
-    /// given or no walk is under way.
+    /// Next chunk of about `bytes_max` bytes (more by one entry at most); `None` when the walk is complete or none
+    /// is under way.
     pub fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
         self.walk.as_mut()?.chunk(&self.keyspace, &self.order, bytes_max)
     }
 
     /// Pre-images waiting to be written; 0 if no walk is under way.
     pub fn snapshot_preimages(&self) -> usize {
-        self.walk.as_ref().map_or(0, Walk::preimages)
+        self.walk.as_ref().map_or(0, SnapshotWalk::preimages)
     }
 }

@@ -3,7 +3,7 @@
 //! The estimate is a lower bound. A leader that begins with it continues every time to live of its predecessors
 //! without a step forward, and loses the time that the fastest recent append took on its way.
 
-use super::{DRIFT_PPM, SLEW_PPM, parts};
+use super::{DRIFT_PPM, SLEW_PPM, scale_ppm};
 
 /// How much faster a follower's clock may run than the leader's log time. The estimate runs slower by this much while
 /// appends arrive, and each append raises it again.
@@ -39,18 +39,18 @@ struct Chain {
     time_us: u64,
     at_us: u64,
     /// Boot clock at the last append that carried the leader's own clock. Invariant: not before `at_us`.
-    heard_us: u64,
+    last_append_us: u64,
 }
 
 impl Chain {
     fn at(&self, boot_us: u64) -> u64 {
-        let decay_us = parts(self.heard_us - self.at_us, DECAY_PPM);
-        self.time_us.saturating_add(boot_us.max(self.heard_us) - self.at_us - decay_us)
+        let decay_us = scale_ppm(self.last_append_us - self.at_us, DECAY_PPM);
+        self.time_us.saturating_add(boot_us.max(self.last_append_us) - self.at_us - decay_us)
     }
 }
 
-/// What a replica takes log time to be. In memory only: a replica that starts has none until a leader
-/// tells it, because nobody counted while it was stopped.
+/// A replica's estimate of log time. In memory only: a replica that starts has none until a leader sends its time,
+/// because it did not count while it was stopped.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Estimate {
     chain: Option<Chain>,
@@ -62,13 +62,13 @@ impl Estimate {
         self.chain.map(|chain| chain.at(boot_us))
     }
 
-    /// Log time of `term` is exactly this.
+    /// Sets the estimate to the exact log time of `term`.
     pub fn set(&mut self, term: u64, boot_us: u64, time_us: u64) {
-        self.chain = Some(Chain { term, time_us, at_us: boot_us, heard_us: boot_us });
+        self.chain = Some(Chain { term, time_us, at_us: boot_us, last_append_us: boot_us });
     }
 
-    /// Follows the leader. The estimate is at least the leader's time, and at most the band ahead of it. An append
-    /// that was long on its way holds no estimate back, and begins none.
+    /// Follows the leader. The estimate is at least the leader's time, and at most the band ahead of it. A
+    /// long-delayed append neither holds an estimate back nor begins one.
     pub fn hear(&mut self, boot_us: u64, leader: LeaderTime) {
         let LeaderTime { term, time_us, band_us, age_us } = leader;
         let Some(mut chain) = self.chain else {
@@ -81,13 +81,13 @@ impl Estimate {
             return;
         }
         if leader.is_own_clock() {
-            chain.heard_us = chain.heard_us.max(boot_us);
+            chain.last_append_us = chain.last_append_us.max(boot_us);
         }
         let own_us = chain.at(boot_us);
         let mut next_us = own_us.min(time_us.saturating_add(band_us.max(age_us)));
         if term > chain.term && leader.is_own_clock() {
             // The new leader began behind its predecessor, and times to live count from its stamps. The band limits
-            // what an append costs that was long on its way.
+            // the time that a long-delayed append loses.
             next_us = next_us.saturating_sub(band_us);
         }
         next_us = next_us.max(time_us);

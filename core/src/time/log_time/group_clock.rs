@@ -1,15 +1,15 @@
-//! The clock of one replica of a group: its estimate, and what it counts while it leads.
+//! The clock of one replica of a group: its estimate of log time and, while it leads, log time itself.
 
 use std::collections::BTreeSet;
 
 use super::discipline::{Discipline, Slew, SlewedClock};
 use super::estimate::{Estimate, LeaderTime};
-use super::majority::{ClockSample, Majority, Opening, View};
+use super::majority::{ClockSample, LeaderView, MajorityEstimate, Opening};
 use super::rate_check::RateCheck;
 use super::{MS, Pace};
 use crate::types::ReplicaId;
 
-/// What stands around the clock at one moment.
+/// The inputs of the leader's clock at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct Leading<'a> {
     /// The node's boot clock.
@@ -20,16 +20,16 @@ pub struct Leading<'a> {
     pub halves: &'a [BTreeSet<ReplicaId>],
     /// Log time as applied, milliseconds.
     pub log_time_ms: u64,
-    /// `off` as applied, milliseconds; `None` if unknown.
+    /// The wall offset as applied, milliseconds; `None` if unknown.
     pub wall_offset_ms: Option<i64>,
-    /// The cluster's wall now, microseconds since the Unix epoch; `None` if no majority agrees.
+    /// The cluster's wall clock now, microseconds since the Unix epoch; `None` if no majority agrees.
     pub wall_us: Option<i64>,
-    /// How old what was answered may be.
+    /// Bounds the age of the followers' answers.
     pub pace: Pace,
 }
 
 impl Leading<'_> {
-    /// Log time by the cluster's wall, where that and `off` are known.
+    /// Log time by the cluster's wall clock, if that and the wall offset are known.
     fn by_wall_us(&self) -> Option<u64> {
         let by_wall_us = self.wall_us?.saturating_sub(self.wall_offset_ms?.saturating_mul(1_000));
         Some(u64::try_from(by_wall_us).unwrap_or(0))
@@ -39,40 +39,40 @@ impl Leading<'_> {
 /// Log time at the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Reading {
-    /// What entries are stamped with, and what reads are held against, microseconds.
+    /// The time that stamps entries and that reads compare deadlines with, microseconds.
     pub now_us: u64,
-    /// Appends may carry it. False until what nobody counted is in the log: a chain that began with it would hide
-    /// it from the next leader.
+    /// Whether appends may carry `now_us`. False until the uncounted time is in the log: a chain that began with it
+    /// would hide it from the next leader.
     pub may_tell: bool,
-    /// What entries say besides until one of this term is applied.
+    /// Entries carry this until one of this term is applied.
     pub opening: Opening,
 }
 
-/// Another `off`, to be logged with log time unmoved.
+/// A new wall offset to log; log time does not move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NewOff {
+pub struct NewWallOffset {
     /// Wall time less log time, milliseconds.
     pub wall_offset_ms: i64,
 }
 
 /// Log time of a term that has begun.
 #[derive(Debug)]
-struct Running {
+struct RunningClock {
     clock: SlewedClock,
     check: RateCheck,
     discipline: Discipline,
     opening: Opening,
-    /// Invariant: only grows. What was read last, microseconds.
-    shown_us: u64,
+    /// The last reading, microseconds. Invariant: only grows.
+    last_read_us: u64,
 }
 
 #[derive(Debug)]
-struct Term {
+struct LeaderTerm {
     term: u64,
     /// Collects answers until the term is `running`.
-    majority: Majority,
-    running: Option<Running>,
-    /// What the first entries say is applied.
+    majority: MajorityEstimate,
+    running: Option<RunningClock>,
+    /// An entry that carries the `Opening` has been applied.
     opened: bool,
 }
 
@@ -80,7 +80,7 @@ struct Term {
 #[derive(Debug, Default)]
 pub struct GroupClock {
     estimate: Estimate,
-    leads: Option<Term>,
+    leads: Option<LeaderTerm>,
 }
 
 impl GroupClock {
@@ -89,7 +89,7 @@ impl GroupClock {
         self.estimate.at(boot_us)
     }
 
-    /// An entry of `term` that says what nobody counted is applied.
+    /// Called when an entry of `term` that carries the `Opening` is applied.
     pub fn opened(&mut self, term: u64, boot_us: u64) {
         let Some(led) = self.leads.as_mut().filter(|led| led.term == term) else { return };
         if let Some(running) = &led.running
@@ -99,8 +99,7 @@ impl GroupClock {
         }
     }
 
-    /// An append carried the leader's log time. One of a term before the one that this replica leads by now
-    /// says nothing.
+    /// An append carried the leader's log time. It is ignored if this replica has led that term or a later one.
     pub fn hear(&mut self, boot_us: u64, leader: LeaderTime) {
         if self.leads.as_ref().is_none_or(|led| led.term < leader.term) {
             self.leads = None;
@@ -111,74 +110,81 @@ impl GroupClock {
     /// A follower answered an append that this replica sent as the leader of `term`.
     pub fn answered(&mut self, term: u64, replica: ReplicaId, sample: ClockSample) {
         match self.term(term) {
-            Some(Term { running: Some(running), .. }) => running.check.answered(replica, sample),
+            Some(LeaderTerm { running: Some(running), .. }) => {
+                running.check.answered(replica, sample)
+            }
             Some(led) => led.majority.answered(replica, sample),
             None => {}
         }
     }
 
-    /// Log time now, for the leader of `term`; `None` while it must not stamp: too few voters
-    /// answered in this term, or for too long, so nobody checks its clock.
-    pub fn read(&mut self, term: u64, around: &Leading<'_>) -> Option<Reading> {
-        let (boot_us, own_us) = (around.boot_us, self.estimate.at(around.boot_us));
-        let mut view = View {
+    /// Log time now, for the leader of `term`. `None` while it must not stamp entries: no majority has answered in
+    /// this term, or recently, so nothing checks its clock.
+    pub fn read(&mut self, term: u64, context: &Leading<'_>) -> Option<Reading> {
+        let (boot_us, own_us) = (context.boot_us, self.estimate.at(context.boot_us));
+        let mut view = LeaderView {
             boot_us,
-            own: around.own,
-            halves: around.halves,
-            log_time_us: around.log_time_ms.saturating_mul(MS),
-            by_wall_us: around.by_wall_us(),
-            pace: around.pace,
+            own: context.own,
+            halves: context.halves,
+            log_time_us: context.log_time_ms.saturating_mul(MS),
+            by_wall_us: context.by_wall_us(),
+            pace: context.pace,
         };
         let led = self.term(term)?;
         if led.running.is_none() {
             let (time_us, opening) = led.majority.open(&view, own_us)?;
-            led.running = Some(Running {
+            led.running = Some(RunningClock {
                 clock: SlewedClock::new(boot_us, time_us),
                 check: RateCheck::new(led.majority.samples()),
                 discipline: Discipline::default(),
                 opening,
-                shown_us: time_us,
+                last_read_us: time_us,
             });
         }
         let running = led.running.as_mut()?;
-        // Entries in flight are stamped with what is not applied yet.
-        view.log_time_us = view.log_time_us.max(running.shown_us);
+        // Entries in flight carry stamps that are not applied yet.
+        view.log_time_us = view.log_time_us.max(running.last_read_us);
         let by_us = running.check.check(&view, running.clock.at(boot_us))?;
         running.clock.correct(boot_us, by_us);
         let time_us = running.clock.at(boot_us);
         running.clock.set_slew(boot_us, Slew::towards(view.by_wall_us, time_us));
-        running.shown_us = view.log_time_us.max(time_us);
+        running.last_read_us = view.log_time_us.max(time_us);
         let may_tell = led.opened || running.opening == Opening::default();
-        let reading = Reading { now_us: running.shown_us, may_tell, opening: running.opening };
+        let reading = Reading { now_us: running.last_read_us, may_tell, opening: running.opening };
         if may_tell {
             self.estimate.set(term, boot_us, reading.now_us);
         }
         Some(reading)
     }
 
-    /// The `off` to log, where the cluster's wall is another one. `reading` is what `read` gave.
+    /// The wall offset to log, if the cluster's wall clock disagrees with the logged one. `reading` comes from
+    /// `read`.
     pub fn new_wall_offset(
         &mut self,
         term: u64,
-        around: &Leading<'_>,
+        context: &Leading<'_>,
         reading: &Reading,
-    ) -> Option<NewOff> {
+    ) -> Option<NewWallOffset> {
         let discipline = &mut self.term(term)?.running.as_mut()?.discipline;
-        let (boot_us, wall_us) = (around.boot_us, around.wall_us);
+        let (boot_us, wall_us) = (context.boot_us, context.wall_us);
         let wall_offset_ms = discipline.new_wall_offset_ms(
             boot_us,
             wall_us,
             reading.now_us,
-            around.wall_offset_ms,
+            context.wall_offset_ms,
         )?;
-        Some(NewOff { wall_offset_ms })
+        Some(NewWallOffset { wall_offset_ms })
     }
 
-    /// What is counted in `term`; `None` for a term before the one led.
-    fn term(&mut self, term: u64) -> Option<&mut Term> {
+    /// The leader's state for `term`; `None` for a term before the one led.
+    fn term(&mut self, term: u64) -> Option<&mut LeaderTerm> {
         if self.leads.as_ref().is_none_or(|led| led.term < term) {
-            self.leads =
-                Some(Term { term, majority: Majority::default(), running: None, opened: false });
+            self.leads = Some(LeaderTerm {
+                term,
+                majority: MajorityEstimate::default(),
+                running: None,
+                opened: false,
+            });
         }
         self.leads.as_mut().filter(|led| led.term == term)
     }
@@ -189,7 +195,7 @@ mod tests {
     use super::super::{SECOND, WALL_MARGIN_US};
     use super::*;
 
-    fn around<'a>(halves: &'a [BTreeSet<ReplicaId>], boot_us: u64) -> Leading<'a> {
+    fn context<'a>(halves: &'a [BTreeSet<ReplicaId>], boot_us: u64) -> Leading<'a> {
         Leading {
             boot_us,
             own: ReplicaId(1),
@@ -214,16 +220,16 @@ mod tests {
     fn one_node_alone_counts_by_its_own_clock() {
         let halves = [BTreeSet::from([ReplicaId(1)])];
         let mut clock = GroupClock::default();
-        let first = clock.read(1, &around(&halves, SECOND)).expect("a new group");
+        let first = clock.read(1, &context(&halves, SECOND)).expect("a new group");
         assert_eq!((first.now_us, first.opening.wall_offset_unknown), (0, true));
-        let later = clock.read(1, &around(&halves, 11 * SECOND)).expect("open");
+        let later = clock.read(1, &context(&halves, 11 * SECOND)).expect("open");
         assert_eq!((later.now_us, later.may_tell), (10 * SECOND, false));
         clock.opened(1, 11 * SECOND);
-        let opened = clock.read(1, &around(&halves, 11 * SECOND)).expect("open");
+        let opened = clock.read(1, &context(&halves, 11 * SECOND)).expect("open");
         assert!(opened.may_tell, "the log says that it began");
 
         let mut restarted = GroupClock::default();
-        let found = |boot_us| Leading { log_time_ms: 70_000, ..around(&halves, boot_us) };
+        let found = |boot_us| Leading { log_time_ms: 70_000, ..context(&halves, boot_us) };
         assert_eq!(restarted.read(2, &found(SECOND)), None, "a wall may still be found");
         let first = restarted.read(2, &found(2 * SECOND)).expect("waited");
         assert_eq!((first.now_us, first.opening.wall_offset_unknown), (70 * SECOND, true));
@@ -238,7 +244,7 @@ mod tests {
             log_time_ms: 1_000,
             wall_offset_ms: Some(0),
             wall_us: Some((3_601 * SECOND + WALL_MARGIN_US + boot_us).cast_signed()),
-            ..around(&halves, boot_us)
+            ..context(&halves, boot_us)
         };
         let (mut first, mut second) = (GroupClock::default(), GroupClock::default());
         first.answered(1, ReplicaId(2), sample(None, (0, 0)));
@@ -266,19 +272,19 @@ mod tests {
         let mut clock = GroupClock::default();
         clock.hear(0, told(1, 100 * SECOND));
         clock.answered(2, ReplicaId(2), sample(Some(100 * SECOND), (0, 0)));
-        let begun = clock.read(2, &around(&halves, 0)).expect("two agree");
+        let begun = clock.read(2, &context(&halves, 0)).expect("two agree");
         assert_eq!((begun.now_us, begun.may_tell), (100 * SECOND, true));
-        let late = clock.read(2, &around(&halves, 450 * MS)).expect("open");
+        let late = clock.read(2, &context(&halves, 450 * MS)).expect("open");
         assert_eq!(late.now_us, 100_450 * MS, "it does not stand still while it stamps");
-        assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), None, "nobody answers");
+        assert_eq!(clock.read(2, &context(&halves, 60 * SECOND)), None, "nobody answers");
         assert_eq!(clock.estimate_us(60 * SECOND), Some(160 * SECOND));
         clock.answered(2, ReplicaId(3), sample(Some(101 * SECOND), (0, 60 * SECOND)));
-        assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), None, "a minute on its way");
+        assert_eq!(clock.read(2, &context(&halves, 60 * SECOND)), None, "a minute on its way");
         clock.answered(2, ReplicaId(2), sample(Some(160 * SECOND), (60 * SECOND, 60 * SECOND)));
-        let healed = clock.read(2, &around(&halves, 60 * SECOND)).expect("open");
+        let healed = clock.read(2, &context(&halves, 60 * SECOND)).expect("open");
         assert_eq!(healed.now_us, 160 * SECOND);
-        assert_eq!(clock.read(1, &around(&halves, 60 * SECOND)), None, "an earlier term");
+        assert_eq!(clock.read(1, &context(&halves, 60 * SECOND)), None, "an earlier term");
         clock.hear(60 * SECOND, told(1, 170 * SECOND));
-        assert_eq!(clock.read(2, &around(&halves, 60 * SECOND)), Some(healed), "it leads on");
+        assert_eq!(clock.read(2, &context(&halves, 60 * SECOND)), Some(healed), "it leads on");
     }
 }

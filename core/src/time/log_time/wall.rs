@@ -2,24 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use super::{AGREE_US, DRIFT_PPM, SECOND, majority_of, parts};
+use super::{AGREE_US, DRIFT_PPM, SECOND, majority_of, scale_ppm};
 use crate::types::NodeId;
 
-/// For how long the best measurement of a peer's wall stands.
+/// How long the best measurement of a peer's wall clock is kept.
 const KEPT_US: u64 = 30 * SECOND;
 
 /// One measurement of a peer's wall clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Sample {
+pub struct WallSample {
     /// This node's boot clock when the answer came.
     pub boot_us: u64,
-    /// From the question to the answer.
+    /// From the ping to the answer.
     pub round_trip_us: u64,
-    /// What the peer's wall showed, microseconds since the Unix epoch.
+    /// The peer's wall clock, microseconds since the Unix epoch.
     pub wall_us: i64,
 }
 
-/// A peer's wall less this node's boot clock.
+/// A peer's wall clock less this node's boot clock.
 #[derive(Clone, Copy, Debug)]
 struct Offset {
     us: i64,
@@ -31,27 +31,27 @@ struct Offset {
 impl Offset {
     /// How far the true offset may be from it by now: both clocks may drift.
     fn within_us(&self, boot_us: u64) -> u64 {
-        self.half_us + parts(boot_us.saturating_sub(self.at_us), 2 * DRIFT_PPM)
+        self.half_us + scale_ppm(boot_us.saturating_sub(self.at_us), 2 * DRIFT_PPM)
     }
 }
 
-/// What a node knows of the wall clocks of the cluster.
+/// A node's measurements of the cluster's wall clocks.
 #[derive(Debug)]
 pub struct ClusterWall {
-    /// A wall before this shows that nobody has set it, microseconds since the Unix epoch.
+    /// A wall clock before this was never set, microseconds since the Unix epoch.
     earliest_us: i64,
     peers: BTreeMap<NodeId, Offset>,
 }
 
 impl ClusterWall {
-    /// Nothing is known yet. A wall before `earliest_us` is none.
+    /// A wall clock before `earliest_us` counts as not set.
     pub fn new(earliest_us: i64) -> Self {
         ClusterWall { earliest_us, peers: BTreeMap::new() }
     }
 
-    /// A peer answered. Of those of the last 30 seconds the one of the shortest round trip counts,
+    /// Records a peer's answer. Of the answers of the last 30 seconds, the one with the shortest round trip counts,
     /// unless a later one shows that the clock was set.
-    pub fn measured(&mut self, peer: NodeId, sample: Sample) {
+    pub fn measured(&mut self, peer: NodeId, sample: WallSample) {
         if sample.wall_us < self.earliest_us {
             self.peers.remove(&peer);
             return;
@@ -60,25 +60,25 @@ impl ClusterWall {
         let asked_us = sample.boot_us.saturating_sub(half_us);
         let us = sample.wall_us.saturating_sub(signed(asked_us));
         let new = Offset { us, half_us, at_us: sample.boot_us };
-        let stands = self.peers.get(&peer).is_some_and(|kept| {
+        let is_kept = self.peers.get(&peer).is_some_and(|kept| {
             let age_us = sample.boot_us.saturating_sub(kept.at_us);
             let within_us = kept.within_us(sample.boot_us);
             let agrees = kept.us.abs_diff(us) <= within_us + half_us;
             age_us <= KEPT_US && agrees && within_us <= half_us
         });
-        if !stands {
+        if !is_kept {
             self.peers.insert(peer, new);
         }
     }
 
-    /// Forgets peers that are configured no more.
-    pub fn retain(&mut self, stays: impl Fn(NodeId) -> bool) {
-        self.peers.retain(|peer, _| stays(*peer));
+    /// Forgets peers that are no longer configured.
+    pub fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
+        self.peers.retain(|peer, _| keep(*peer));
     }
 
-    /// The cluster's wall now, microseconds since the Unix epoch: the median of the walls of at least a
-    /// majority of the `nodes` configured nodes, this one included, that are within `AGREE_US` of one
-    /// another. `None` if there is no such majority.
+    /// The cluster's wall clock now, microseconds since the Unix epoch: the median of wall clocks that are within
+    /// `AGREE_US` of one another and are a majority of the `nodes` configured nodes, this one included. `None` if
+    /// there is no such majority.
     pub fn now_us(&self, boot_us: u64, own_wall_us: i64, nodes: usize) -> Option<i64> {
         let own_us = own_wall_us.saturating_sub(signed(boot_us));
         let own = (own_wall_us >= self.earliest_us).then_some(own_us);
@@ -92,7 +92,7 @@ impl ClusterWall {
             let first = offsets[from];
             offsets[from..].partition_point(|us| us.abs_diff(first) <= AGREE_US)
         };
-        // The first of the largest sets: every node that knows the same takes the same.
+        // The first of the largest sets, so that nodes with the same measurements choose the same set.
         let (from, count) = (0..offsets.len())
             .map(|from| (from, agreeing(from)))
             .max_by_key(|(from, count)| (*count, usize::MAX - from))?;
@@ -114,10 +114,10 @@ mod tests {
     const EARLIEST: i64 = 1_793_000_000_000_000;
     const WALL: i64 = 1_800_000_000_000_000;
 
-    fn sample(boot_s: u64, round_trip_ms: u64, ahead_ms: i64) -> Sample {
+    fn sample(boot_s: u64, round_trip_ms: u64, ahead_ms: i64) -> WallSample {
         let (boot_us, round_trip_us) = (boot_s * SECOND, round_trip_ms * MS);
         let wall_us = WALL + signed(boot_us - round_trip_us / 2) + ahead_ms * 1_000;
-        Sample { boot_us, round_trip_us, wall_us }
+        WallSample { boot_us, round_trip_us, wall_us }
     }
 
     fn own(boot_s: u64, ahead_ms: i64) -> i64 {
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn walls_that_nobody_set_or_that_differ_are_none() {
         let mut wall = ClusterWall::new(EARLIEST);
-        let unset = Sample { boot_us: SECOND, round_trip_us: MS, wall_us: 5_000_000 };
+        let unset = WallSample { boot_us: SECOND, round_trip_us: MS, wall_us: 5_000_000 };
         wall.measured(NodeId(2), unset);
         wall.measured(NodeId(3), unset);
         assert_eq!(wall.now_us(SECOND, 5_000_000, 3), None);

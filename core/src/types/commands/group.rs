@@ -1,8 +1,8 @@
-//! What concerns a group as a whole.
+//! Commands on a whole group.
 
 use bytes::{Bytes, BytesMut};
 
-use super::body::{Body, OVERHEAD_BYTES};
+use super::body::{CommandBody, OVERHEAD_BYTES};
 use crate::types::limits::VERSION_TAKEN_MAX;
 use crate::types::wire::{self, get_varint, put_varint};
 use crate::types::{SlotSet, Version};
@@ -14,7 +14,7 @@ pub struct SetLimit {
     pub bytes_max: u64,
 }
 
-/// Give higher versions from now on: a backup is about to come back whose keys had such.
+/// Raise the group's version counter before a backup with higher versions is restored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RaiseVersions {
     /// The next version is above this one.
@@ -24,18 +24,16 @@ pub struct RaiseVersions {
 /// Remove every key of some slots. Refused as a whole if the group does not own all of them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Flush {
-    /// The slots.
     pub slots: SlotSet,
 }
 
 impl Flush {
-    /// Of every slot there is.
     pub fn all() -> Self {
         Flush { slots: SlotSet::all() }
     }
 }
 
-impl Body for SetLimit {
+impl CommandBody for SetLimit {
     fn key(&self) -> Option<&Bytes> {
         None
     }
@@ -49,7 +47,7 @@ impl Body for SetLimit {
     }
 }
 
-impl Body for RaiseVersions {
+impl CommandBody for RaiseVersions {
     fn key(&self) -> Option<&Bytes> {
         None
     }
@@ -67,7 +65,7 @@ impl Body for RaiseVersions {
     }
 }
 
-impl Body for Flush {
+impl CommandBody for Flush {
     fn key(&self) -> Option<&Bytes> {
         None
     }

@@ -1,4 +1,4 @@
-//! The messages that ask for an operation, by family: how each is checked and how it is answered.
+//! The gRPC requests, one file a family: how each is validated and its response rendered.
 
 mod counters;
 mod expiry;
@@ -10,7 +10,7 @@ mod strings;
 pub mod transaction;
 
 pub use pb::pipeline_request::Operation as Asked;
-pub use pb::pipeline_response::Result as Answered;
+pub use pb::pipeline_response::Result as PipelineResult;
 use raftcache_core::types::{CallerRequestId, Error, OperationKind, ShardAnswer, ShardOp};
 
 use crate::front::FrontLimits;
@@ -18,10 +18,9 @@ use crate::pb;
 
 /// A message that asks for one operation of one key.
 pub trait ShardRequest: Sized {
-    /// The message that answers it.
     type Response;
 
-    /// Which operation it is, also where it is refused.
+    /// The kind of operation, also for an invalid request.
     fn kind(&self) -> OperationKind;
 
     /// The operation, and the identity under which it may be retried.
@@ -40,24 +39,23 @@ pub trait ShardRequest: Sized {
 /// An operation that was checked, and the identity under which it may be retried.
 pub type CheckedOne = Result<(ShardOp, Option<CallerRequestId>), Error>;
 
-/// How an operation is answered.
-pub type Answering = fn(ShardAnswer) -> Result<Answered, Error>;
+/// Renders a shard's answer as the result of a pipeline operation.
+pub type Renderer = fn(ShardAnswer) -> Result<PipelineResult, Error>;
 
 macro_rules! read {
     ($limits:ident, $asked:ident: $($name:ident($message:ident) => $answered:ident,)+) => {
         match $asked {
             $(Asked::$name(message) => {
-                let answering: Answering =
-                    |answer| pb::$message::response(answer).map(Answered::$answered);
-                (message.kind(), message.check($limits), answering)
+                let render: Renderer =
+                    |answer| pb::$message::response(answer).map(PipelineResult::$answered);
+                (message.kind(), message.check($limits), render)
             })+
         }
     };
 }
 
-/// Reads what a pipeline or a batch asks for: which operation it is, the operation itself, and how it is
-/// answered.
-pub fn read(limits: &FrontLimits, asked: Asked) -> (OperationKind, CheckedOne, Answering) {
+/// Validates one operation of a pipeline or batch. Returns its kind, the operation and its renderer.
+pub fn read(limits: &FrontLimits, asked: Asked) -> (OperationKind, CheckedOne, Renderer) {
     read! {
         limits, asked:
         Get(GetRequest) => Get,
@@ -88,7 +86,7 @@ macro_rules! same {
     };
 }
 
-/// An operation of a batch as one of a pipeline.
+/// Converts a batch operation to a pipeline operation.
 pub fn of_batch(operation: pb::batch_operation::Operation) -> Option<Asked> {
     use pb::batch_operation::Operation as Wire;
     same!(
@@ -97,11 +95,11 @@ pub fn of_batch(operation: pb::batch_operation::Operation) -> Option<Asked> {
     )
 }
 
-/// The answer to one of a pipeline as one of a batch; `None` for what a batch cannot ask.
-pub fn to_batch(answered: Answered) -> Option<pb::batch_result::Result> {
+/// Converts a pipeline result to a batch result; `None` for operations that a batch does not have.
+pub fn to_batch(answered: PipelineResult) -> Option<pb::batch_result::Result> {
     use pb::batch_result::Result as Wire;
     same!(
-        answered, Answered => Wire: Get, Set, Delete, Expire, Increment, IncrementFloat, Length,
+        answered, PipelineResult => Wire: Get, Set, Delete, Expire, Increment, IncrementFloat, Length,
         Inspect, Lock, Unlock, Failure
     )
 }

@@ -1,14 +1,14 @@
-//! What the arguments of these commands are read with.
+//! Argument parsers of the server commands.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
 
-/// A whole number of the client's.
+/// Parses an integer argument.
 ///
 /// # Errors
 /// Redis's text.
-pub(super) fn integer(word: &Bytes) -> Result<i64, RespValue> {
-    let text = std::str::from_utf8(word).ok();
+pub(super) fn integer(arg: &Bytes) -> Result<i64, RespValue> {
+    let text = std::str::from_utf8(arg).ok();
     // No plus, no leading zeros, as `string2ll` has it.
     let plain = |text: &&str| {
         let digits = text.strip_prefix('-').unwrap_or(text);
@@ -18,9 +18,9 @@ pub(super) fn integer(word: &Bytes) -> Result<i64, RespValue> {
     number.ok_or_else(|| RespValue::error("ERR value is not an integer or out of range"))
 }
 
-/// Whether a word of the client's is this one; the case does not matter.
-pub(super) fn is(word: &Bytes, expected: &str) -> bool {
-    word.eq_ignore_ascii_case(expected.as_bytes())
+/// Whether an argument equals `expected`, ignoring case.
+pub(super) fn is(arg: &Bytes, expected: &str) -> bool {
+    arg.eq_ignore_ascii_case(expected.as_bytes())
 }
 
 /// Redis's text for options that do not fit together.

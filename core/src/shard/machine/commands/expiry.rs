@@ -1,24 +1,23 @@
-//! `Expire` and `GetExpire`: when a key ends, as `EXPIRE`, `EXPIREAT`, `PERSIST`, `TOUCH` and `GETEX`
-//! of Redis have it. A new deadline is a new version (`WATCH` of Redis sees it too); `Keep` is not, nor is none where
-//! there was none.
+//! `Expire` and `GetExpire`: Redis's `EXPIRE`, `EXPIREAT`, `PERSIST`, `TOUCH` and `GETEX`. A new deadline gives the
+//! key a new version (Redis's `WATCH` sees it too). `Keep` does not, nor does persisting a key that has no
+//! deadline.
 
 use crate::shard::keyspace::{EntryId, NEVER};
 use crate::shard::machine::Machine;
 use crate::types::{Deadline, Expire, ExpireCondition, Expiry, Found, Refusal, Reply, Version};
 
-enum Retimed {
-    /// The key lives, here.
-    Lives(EntryId),
-    /// The new deadline has come and the key is gone; this it was.
-    Gone(Found),
+enum ExpireOutcome {
+    Alive(EntryId),
+    /// The new deadline has passed, so the key was deleted. Holds its last value.
+    Deleted(Found),
 }
 
 impl Machine {
     pub(super) fn expire(&mut self, expire: &Expire, version: u64) -> Reply {
-        match self.retime(expire, version) {
+        match self.change_deadline(expire, version) {
             Err(reply) => reply,
-            Ok(Retimed::Gone(found)) => Reply::Deleted { version: found.version },
-            Ok(Retimed::Lives(id)) => {
+            Ok(ExpireOutcome::Deleted(found)) => Reply::Deleted { version: found.version },
+            Ok(ExpireOutcome::Alive(id)) => {
                 let entry = self.keyspace.get(id);
                 let deadline = Deadline::new(entry.deadline_ms, self.wall_offset_ms);
                 Reply::Expires { version: Version(entry.version), deadline }
@@ -27,15 +26,15 @@ impl Machine {
     }
 
     pub(super) fn get_expire(&mut self, expire: &Expire, version: u64) -> Reply {
-        match self.retime(expire, version) {
+        match self.change_deadline(expire, version) {
             Err(reply) => reply,
-            Ok(Retimed::Gone(found)) => Reply::Taken(Box::new(found)),
-            Ok(Retimed::Lives(id)) => Reply::Got(Box::new(self.found(id))),
+            Ok(ExpireOutcome::Deleted(found)) => Reply::Taken(Box::new(found)),
+            Ok(ExpireOutcome::Alive(id)) => Reply::Got(Box::new(self.found(id))),
         }
     }
 
-    fn retime(&mut self, expire: &Expire, version: u64) -> Result<Retimed, Reply> {
-        if let Some(refusal) = self.refuse_key(&expire.key) {
+    fn change_deadline(&mut self, expire: &Expire, version: u64) -> Result<ExpireOutcome, Reply> {
+        if let Some(refusal) = self.check_key(&expire.key) {
             return Err(Reply::Refused(refusal));
         }
         let Some(id) = self.find_alive(&expire.key) else { return Err(Reply::NotFound) };
@@ -52,21 +51,21 @@ impl Machine {
             let found = self.found(id);
             self.remove(id);
             self.note_removal(&expire.key, version);
-            return Ok(Retimed::Gone(found));
+            return Ok(ExpireOutcome::Deleted(found));
         }
         let persists = expire.expiry == Expiry::Never && kept_ms == NEVER;
         if matches!(expire.expiry, Expiry::Keep | Expiry::KeepOrAfterMs(_)) || persists {
             self.before_change(id);
             self.promote(id, old_version);
         } else {
-            let entry = self.keyspace.redated(id, deadline_ms, version);
+            let entry = self.keyspace.clone_with_deadline(id, deadline_ms, version);
             self.replace(id, entry);
         }
-        Ok(Retimed::Lives(id))
+        Ok(ExpireOutcome::Alive(id))
     }
 }
 
-/// Whether a key that ends at `kept_ms` may be made to end at `new_ms`. `NEVER` is later than all.
+/// Whether the deadline may change from `kept_ms` to `new_ms`. `NEVER` is later than any other.
 fn allows(condition: ExpireCondition, kept_ms: u64, new_ms: u64) -> bool {
     match condition {
         ExpireCondition::Always => true,

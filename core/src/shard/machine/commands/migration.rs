@@ -1,27 +1,27 @@
-//! `Migrate`: slots leave this group, or come to it, step by step. See `core::ownership` for their states.
+//! `Migrate`: the steps by which slots leave or join this group. See `shard::ownership` for their states.
 
 use std::sync::Arc;
 
 use crate::shard::keyspace::{
-    Entry, EntryId, Parts, Refill, Shape, slot_position, slot_position_last,
+    Entry, EntryId, EntryParts, Refill, Shape, slot_position, slot_position_last,
 };
 use crate::shard::machine::Machine;
 use crate::shard::ownership::Standing;
-use crate::shard::staging::{Decoded, Sealed, Staged, Staging, here};
+use crate::shard::staging::{DecodedPart, SealedStaging, StagedEntry, Staging, here};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::QUOTA_TIMES_MAX;
 use crate::types::{Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
 
-/// Entries that one step takes out of slots which are served elsewhere.
+/// Entries that one `Drop` step removes from slots that have left.
 const FREE_STEP: usize = 1024;
 
 impl Machine {
-    /// `Done` if the slots are now as the step wants them, also where they were before; `ConditionFailed` if they are
-    /// not, and then nothing has changed.
+    /// Replies `Done` if the slots are in the step's target state, also if they already were. Otherwise replies
+    /// `ConditionFailed` and changes nothing.
     pub(super) fn migrate(&mut self, migrate: &Migrate) -> Reply {
         let Migrate { migration, slots, epoch, step } = migrate;
         let migration = *migration;
-        self.ownership.learn(*epoch);
+        self.ownership.observe_epoch(*epoch);
         let done = match step {
             MigrationStep::Begin => self.begin(migration, slots),
             MigrationStep::Stage(part) => self.stage(migration, part),
@@ -58,7 +58,7 @@ impl Machine {
         begun
     }
 
-    /// Parts are taken in their order, each once, as long as there is room for them.
+    /// Parts are accepted in order, each once, as long as they fit.
     fn stage(&mut self, migration: MigrationId, part: &Part) -> bool {
         if self.ownership.standing(migration) != Some(Standing::Staged) {
             return false;
@@ -68,25 +68,25 @@ impl Machine {
         if part.number != staging.next_part() {
             return part.number < staging.next_part();
         }
-        let Ok(decoded) = Decoded::new(&self.keyspace, part) else { return false };
+        let Ok(decoded) = DecodedPart::new(&self.keyspace, part) else { return false };
         let entry_max = self.largest_entry();
-        let coming: u64 = decoded.entries().map(Entry::bytes).sum();
+        let incoming: u64 = decoded.entries().map(Entry::bytes).sum();
         let too_large = decoded.entries().any(|entry| entry.bytes() > entry_max);
         let locks: u64 = decoded.entries().filter(|e| e.is_lock()).map(Entry::bytes).sum();
-        // As much as a shard may hold: a slot can be all that another one has.
+        // As much as a shard may hold: one slot can hold all of another shard's data.
         let staged_max = self.first_bytes_max.saturating_mul(QUOTA_TIMES_MAX);
-        if too_large || staged + coming > staged_max || self.lacks_room_for_locks(locks) {
+        if too_large || staged + incoming > staged_max || self.exceeds_lock_budget(locks) {
             return false;
         }
         let staging = self.stagings.get_mut(&migration);
-        staging.map(|staging| Arc::make_mut(staging).take(part, decoded)).is_some()
+        staging.map(|staging| Arc::make_mut(staging).apply_part(part, decoded)).is_some()
     }
 
     fn fence(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
         let fenced = self.ownership.fence(migration, slots);
         if fenced {
             reached(Probe::SlotsFenced);
-            self.keep_rest(migration);
+            self.capture_final_delta(migration);
             if let Some(watcher) = &self.watcher {
                 watcher.left(slots);
             }
@@ -94,45 +94,45 @@ impl Machine {
         fenced
     }
 
-    /// Locks are never evicted, so there must be room for all that come beside those that are here.
-    fn lacks_room_for_locks(&self, more: u64) -> bool {
+    /// Locks are never evicted, so the incoming ones must fit beside the local ones.
+    fn exceeds_lock_budget(&self, more: u64) -> bool {
         let staged: u64 = self.stagings.values().map(|staging| staging.lock_bytes()).sum();
         self.keyspace.locks().1 + staged + more > self.bytes_max / 2
     }
 
     fn seal(&mut self, migration: MigrationId, manifest: &Manifest) -> bool {
-        if self.lacks_room_for_locks(0) {
+        if self.exceeds_lock_budget(0) {
             return false;
         }
         let Some(staging) = self.stagings.get_mut(&migration) else { return false };
-        let whole = Arc::make_mut(staging).seal(manifest, self.log_time_ms);
-        let sealed = whole && self.ownership.seal(migration);
+        let complete = Arc::make_mut(staging).seal(manifest, self.log_time_ms);
+        let sealed = complete && self.ownership.seal(migration);
         if sealed {
             reached(Probe::SlotsSealed);
         }
         sealed
     }
 
-    /// What came is served from now on. It takes time in proportion to the keys; their values are not copied.
+    /// Moves the staged entries into the keyspace and serves them. Linear in the keys; values are not copied.
     fn own(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
         if self.ownership.standing(migration) != Some(Standing::Sealed) {
             return self.ownership.own(migration, slots, 0);
         }
         let staging = self.stagings.remove(&migration).map(Arc::unwrap_or_clone);
         let sealed = staging.and_then(Staging::into_sealed);
-        let Sealed { manifest, sealed_ms, entries, sessions } =
+        let SealedStaging { manifest, sealed_ms, entries, sessions } =
             sealed.expect("what is sealed is staged");
         self.version = self.version.max(manifest.version);
         let owned = self.ownership.own(migration, slots, self.version);
         assert!(owned, "sealed slots are owned next");
         reached(Probe::SlotsCame);
         let here = |then_ms| here(then_ms, &manifest, sealed_ms);
-        // How long ago a value became stale is shown.
-        let went_soft = |then_ms: u64| match manifest.log_time_ms.checked_sub(then_ms) {
+        // Callers see how long ago a value became stale, so that age is preserved.
+        let stale_at = |then_ms: u64| match manifest.log_time_ms.checked_sub(then_ms) {
             Some(ago_ms) => sealed_ms.saturating_sub(ago_ms),
             None => here(then_ms),
         };
-        for Staged { entry, .. } in entries {
+        for StagedEntry { entry, .. } in entries {
             let deadline_ms = here(entry.deadline_ms);
             if deadline_ms <= self.log_time_ms {
                 self.expirations += 1;
@@ -140,10 +140,10 @@ impl Machine {
             }
             let entry = match entry.refill() {
                 Some(refill) => {
-                    let refill = Refill { soft_ms: went_soft(refill.soft_ms), ..refill };
-                    self.refilled(&entry, refill, deadline_ms)
+                    let refill = Refill { soft_ms: stale_at(refill.soft_ms), ..refill };
+                    self.with_refill(&entry, refill, deadline_ms)
                 }
-                None => entry.ending(deadline_ms),
+                None => entry.with_deadline(deadline_ms),
             };
             self.insert(entry);
         }
@@ -152,19 +152,19 @@ impl Machine {
             *version += 1;
             *version
         };
-        self.retries.take_in(manifest.ages_ms, &sessions, next_version);
+        self.retries.merge(manifest.ages_ms, &sessions, next_version);
         true
     }
 
-    /// The same entry, filled at another time.
-    fn refilled(&self, entry: &Entry, refill: Refill, deadline_ms: u64) -> Entry {
+    /// Copies a filled entry with other fill metadata and another deadline.
+    fn with_refill(&self, entry: &Entry, refill: Refill, deadline_ms: u64) -> Entry {
         let (kind, version) = (entry.kind, entry.version);
         let value = entry.value_bytes();
-        let parts = Parts { key: entry.key(), value, kind, deadline_ms, version };
-        self.keyspace.make_joined(parts, &[&refill.to_bytes()]).shaped(Shape::Filled)
+        let parts = EntryParts { key: entry.key(), value, kind, deadline_ms, version };
+        self.keyspace.make_joined(parts, &[&refill.to_bytes()]).with_shape(Shape::Filled)
     }
 
-    /// Takes some entries out of slots that are served elsewhere; they are gone when none is left.
+    /// Removes some entries of slots that have left. The slots become absent when no entry remains.
     fn free(&mut self, migration: MigrationId) {
         if self.ownership.standing(migration) != Some(Standing::Dropping) {
             return;
@@ -173,7 +173,7 @@ impl Machine {
         let places = |slot| self.keyspace.places(slot_position(slot), slot_position_last(slot));
         let (mut ids, mut last, mut is_last) = (Vec::new(), None, true);
         for (position, id) in slots.iter().flat_map(places) {
-            // What shares a position is in another order at each replica: it goes together.
+            // The order within a position differs between replicas, so a position is removed as a whole.
             if ids.len() >= FREE_STEP && last != Some(position) {
                 is_last = false;
                 break;

@@ -1,6 +1,6 @@
-//! `Transaction`: several operations of one shard as one.
+//! `Transaction`: several operations on one shard, applied atomically.
 
-use crate::shard::machine::{Due, Machine, holds};
+use crate::shard::machine::{Due, Machine, condition_holds};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::{TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX};
 use crate::types::slot::slot_of;
@@ -9,9 +9,9 @@ use crate::types::{
 };
 
 impl Machine {
-    /// Step `i` gives version `version + i`. Refused as a whole, before anything is changed, if a
-    /// slot is not owned here, a value is too large to be set, or it would hold the shard up for too long; aborted
-    /// if a watched key is not as it was.
+    /// Step `i` gets version `version + i`. Refused as a whole, before anything is changed, if a slot is not owned
+    /// here, a value is too large to be set, or the steps would block the shard for too long. Aborted if a watched
+    /// key has changed.
     pub(super) fn transaction(&mut self, transaction: &Transaction, version: u64) -> Reply {
         let watched = transaction.watches.iter().map(|watch| &watch.key);
         let stepped = transaction.steps.iter().map(|step| {
@@ -31,13 +31,13 @@ impl Machine {
                 return Reply::Refused(Refusal::WrongKind);
             }
             let current = found.map(|id| self.keyspace.get(id));
-            if !holds(&watch.condition, current) || self.came_and_went(watch) {
+            if !condition_holds(&watch.condition, current) || self.changed_since_watch(watch) {
                 reached(Probe::TransactionAborted);
                 let current = current.map(|entry| Version(entry.version));
                 return Reply::Aborted { watch: at, current };
             }
         }
-        // What sets many keys sets all of them or none.
+        // A transaction sets all of its keys or none.
         let too_large = |step: &TransactionStep| match step {
             TransactionStep::Write(Command::Set(set) | Command::GetSet(set)) => {
                 self.too_large(&set.key, set.value.data.len())
@@ -59,22 +59,21 @@ impl Machine {
         )
     }
 
-    /// Whether a key that must be absent may have been there since it was seen to be. Never false where
-    /// it was; other keys that share its bucket of removals make it true at times.
-    fn came_and_went(&self, watch: &Watch) -> bool {
+    /// Whether a key that was watched as absent may have existed since. There are no false negatives; keys that
+    /// share its bucket of removals cause false positives.
+    fn changed_since_watch(&self, watch: &Watch) -> bool {
         let removed = self.removals.last(self.keyspace.hash_of(&watch.key));
-        // What happened to it elsewhere, before its slot came here, is not known.
-        let last = removed.max(self.ownership.came(slot_of(&watch.key)));
+        // The key's history before its slot migrated here is unknown.
+        let last = removed.max(self.ownership.acquired_version(slot_of(&watch.key)));
         watch.since.is_some_and(|since| last > since.0)
     }
 
-    /// Does one step, unless what it answers would make the replies larger than they may be: then
-    /// it is not done.
+    /// Runs one step, or refuses it if its reply would exceed the transaction's reply limit.
     fn step(&mut self, step: &TransactionStep, version: u64, bytes: &mut usize) -> Reply {
-        let shown = self.value_bytes_shown(step);
-        if shown > 0 && *bytes + shown > TRANSACTION_REPLY_BYTES_MAX {
+        let value_bytes = self.reply_value_bytes(step);
+        if value_bytes > 0 && *bytes + value_bytes > TRANSACTION_REPLY_BYTES_MAX {
             return Reply::Refused(Refusal::ReplyTooLarge {
-                bytes: (*bytes + shown) as u64,
+                bytes: (*bytes + value_bytes) as u64,
                 bytes_max: TRANSACTION_REPLY_BYTES_MAX as u64,
             });
         }
@@ -93,8 +92,8 @@ impl Machine {
         reply
     }
 
-    /// Bytes of the value that a step will answer, at most.
-    fn value_bytes_shown(&self, step: &TransactionStep) -> usize {
+    /// Upper bound of the value bytes in a step's reply.
+    fn reply_value_bytes(&self, step: &TransactionStep) -> usize {
         let found =
             step.shown_key().and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
         found.map_or(0, |id| self.keyspace.get(id).value_len())

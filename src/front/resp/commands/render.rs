@@ -1,23 +1,23 @@
-//! How answers are shown.
+//! Renders the results of steps as RESP replies.
 
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::{Answer, Error, Found, Meta, Outcome, Reply, ShardAnswer};
 
-use crate::front::resp::fault::{fault, partly};
+use crate::front::resp::error_reply::{error_reply, partial_error_reply};
 
-/// Shows an answer, or the failure in its place. `show` gives `None` for an answer that does not belong
-/// to the question: a fault of this node.
+/// Renders an answer, or its error. `render` returns `None` for an answer of the wrong type, which is a bug in this
+/// node.
 pub fn answer<A>(
     result: Result<A, Error>,
-    show: impl FnOnce(&A) -> Option<RespValue>,
+    render: impl FnOnce(&A) -> Option<RespValue>,
 ) -> RespValue {
     match result {
-        Ok(answer) => show(&answer).unwrap_or_else(|| fault(&ShardAnswer::mismatch())),
-        Err(error) => fault(&error),
+        Ok(answer) => render(&answer).unwrap_or_else(|| error_reply(&ShardAnswer::mismatch())),
+        Err(error) => error_reply(&error),
     }
 }
 
-/// The value found, or nothing.
+/// The value read, or null.
 pub fn value(result: Result<ShardAnswer, Error>) -> RespValue {
     answer(result, |answer| match answer {
         ShardAnswer::Read { answer: Answer::Value(found), .. } => Some(bulk(found.as_ref())),
@@ -25,18 +25,18 @@ pub fn value(result: Result<ShardAnswer, Error>) -> RespValue {
     })
 }
 
-/// The bytes found, or nothing.
+/// A bulk string, or null.
 pub fn bulk(found: Option<&Found>) -> RespValue {
     found.map_or(RespValue::Null, |found| RespValue::Bulk(found.value.data.clone()))
 }
 
-/// A number made of what is known of the key.
+/// Renders a key's metadata; `render` gets `None` for a missing key.
 pub fn meta(
     result: Result<ShardAnswer, Error>,
-    show: impl FnOnce(Option<&Meta>) -> RespValue,
+    render: impl FnOnce(Option<&Meta>) -> RespValue,
 ) -> RespValue {
     answer(result, |answer| match answer {
-        ShardAnswer::Read { answer: Answer::Meta(meta), .. } => Some(show(meta.as_ref())),
+        ShardAnswer::Read { answer: Answer::Meta(meta), .. } => Some(render(meta.as_ref())),
         _ => None,
     })
 }
@@ -53,11 +53,11 @@ pub fn ok(result: Result<ShardAnswer, Error>) -> RespValue {
 pub fn took_effect(result: Result<ShardAnswer, Error>) -> RespValue {
     match effect(result) {
         Ok(took) => RespValue::Integer(i64::from(took)),
-        Err(error) => fault(&error),
+        Err(error) => error_reply(&error),
     }
 }
 
-/// Bytes of the value after a write; none if there was nothing to write and no key.
+/// The value's length after a write; 0 if the key is missing and nothing was written.
 pub fn length(result: Result<ShardAnswer, Error>) -> RespValue {
     answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Length { value_bytes, .. }) => Some(integer(*value_bytes)),
@@ -66,7 +66,7 @@ pub fn length(result: Result<ShardAnswer, Error>) -> RespValue {
     })
 }
 
-/// A count as the protocol has it.
+/// A count as a RESP integer, saturating.
 pub fn integer(count: u64) -> RespValue {
     RespValue::Integer(i64::try_from(count).unwrap_or(i64::MAX))
 }
@@ -74,7 +74,7 @@ pub fn integer(count: u64) -> RespValue {
 /// Whether a write took effect, or a read found its key.
 ///
 /// # Errors
-/// That of the operation; `Internal` for an answer of another one.
+/// The operation's error; `Internal` for an answer of the wrong type.
 pub fn effect(result: Result<ShardAnswer, Error>) -> Result<bool, Error> {
     match result? {
         ShardAnswer::Written(Reply::Set { .. } | Reply::Deleted { .. } | Reply::Expires { .. }) => {
@@ -86,8 +86,7 @@ pub fn effect(result: Result<ShardAnswer, Error>) -> Result<bool, Error> {
     }
 }
 
-/// How many of `steps` writes took effect. If one failed, what happened to the others is not known to
-/// the caller, and the error says so.
+/// Counts the writes that took effect. After a partial failure the error reports an unknown outcome.
 pub fn count(
     results: &mut dyn Iterator<Item = Result<ShardAnswer, Error>>,
     steps: usize,
@@ -110,14 +109,14 @@ pub fn tally(
     for result in results.take(steps) {
         match effect(result) {
             Ok(effect) => took += usize::from(effect),
-            Err(error) => first = Some(graver(first, error)),
+            Err(error) => first = Some(more_severe(first, error)),
         }
     }
-    first.map_or(Ok(took), |error| Err(partly(&error, took)))
+    first.map_or(Ok(took), |error| Err(partial_error_reply(&error, took)))
 }
 
-/// The error that speaks for several: one of an unknown outcome before any other (INV-5).
-fn graver(first: Option<Error>, error: Error) -> Error {
+/// Picks the error to report for several steps: the first with an unknown outcome, else the first (INV-5).
+fn more_severe(first: Option<Error>, error: Error) -> Error {
     match first {
         Some(first) if first.outcome() == Outcome::Unknown => first,
         Some(first) if error.outcome() == Outcome::Rejected => first,
@@ -134,14 +133,14 @@ pub fn found(
     for result in results.take(steps) {
         match effect(result) {
             Ok(is_there) => found += u64::from(is_there),
-            Err(error) => first = Some(graver(first, error)),
+            Err(error) => first = Some(more_severe(first, error)),
         }
     }
-    first.map_or_else(|| integer(found), |error| fault(&error))
+    first.map_or_else(|| integer(found), |error| error_reply(&error))
 }
 
-/// The value there was, if there was one.
-pub fn was(result: Result<ShardAnswer, Error>) -> RespValue {
+/// The key's value before the write, or null.
+pub fn previous_value(result: Result<ShardAnswer, Error>) -> RespValue {
     answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Taken(found) | Reply::Got(found)) => Some(bulk(Some(found))),
         ShardAnswer::Written(Reply::NotFound) => Some(RespValue::Null),
@@ -160,16 +159,16 @@ mod tests {
         let rejected = || Err(Error::from(Reason::Stopping));
         let unknown = || Err(Error::from(Reason::DeadlineAfterPropose));
         for results in [[rejected(), unknown()], [unknown(), rejected()]] {
-            let told = count(&mut results.into_iter(), 2);
+            let reply = count(&mut results.into_iter(), 2);
             assert!(
-                matches!(&told, RespValue::Error(text) if text.starts_with("UNKNOWN")),
-                "{told:?}"
+                matches!(&reply, RespValue::Error(text) if text.starts_with("UNKNOWN")),
+                "{reply:?}"
             );
         }
-        let told = count(&mut [rejected(), rejected()].into_iter(), 2);
+        let reply = count(&mut [rejected(), rejected()].into_iter(), 2);
         assert!(
-            matches!(&told, RespValue::Error(text) if !text.starts_with("UNKNOWN")),
-            "{told:?}"
+            matches!(&reply, RespValue::Error(text) if !text.starts_with("UNKNOWN")),
+            "{reply:?}"
         );
     }
 }

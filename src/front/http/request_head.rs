@@ -1,4 +1,4 @@
-//! The head of a request: who asks, until when, how fresh, under which trace.
+//! The head of a request: its connection, time-out, read consistency and trace.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use raftcache_core::types::{Consistency, Error};
 use super::path::Parameters;
 use super::seconds;
 use crate::front::front_end::{Call, FrontEnd};
-use crate::front::socket::visitor::Visitor;
+use crate::front::socket::tracking::ConnectionHandle;
 use crate::front::validate::{self, invalid};
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::now;
@@ -19,25 +19,24 @@ use crate::service::Execute;
 /// How long the caller waits: seconds with fractions.
 const REQUEST_TIMEOUT: &str = "request-timeout";
 
-/// Parameters of every question that reads.
+/// A query parameter of every read.
 pub(super) const CONSISTENCY: &str = "consistency";
 /// With `consistency=bounded`.
 pub(super) const MAX_STALENESS: &str = "max_staleness";
 
-/// The head of a request.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct RequestHead {
     parts: Parts,
-    visitor: Option<Visitor>,
-    /// What its answer takes room of.
-    pub(super) room: ReplyBudget,
+    handle: Option<ConnectionHandle>,
+    pub(super) budget: ReplyBudget,
 }
 
-impl Asked {
+impl RequestHead {
     pub(super) fn new(parts: Parts) -> Self {
-        let visitor = parts.extensions.get::<ConnectInfo<Visitor>>().map(|info| info.0.clone());
-        let room = parts.extensions.get::<ReplyBudget>().cloned().unwrap_or_default();
-        Asked { parts, visitor, room }
+        let handle =
+            parts.extensions.get::<ConnectInfo<ConnectionHandle>>().map(|info| info.0.clone());
+        let budget = parts.extensions.get::<ReplyBudget>().cloned().unwrap_or_default();
+        RequestHead { parts, handle, budget }
     }
 
     pub(super) fn headers(&self) -> &HeaderMap {
@@ -57,20 +56,19 @@ impl Asked {
         Ok(self.call_within(front, timeout))
     }
 
-    /// The same, whatever its header says.
+    /// As `call`, with the default time-out.
     pub(super) fn call_by_default<S: Execute>(&self, front: &FrontEnd<S>) -> Call<'_> {
         self.call_within(front, None)
     }
 
     fn call_within<S: Execute>(&self, front: &FrontEnd<S>, timeout: Option<Duration>) -> Call<'_> {
-        // The last byte of it has waited for its turn since it was read; a client's time to send a
-        // body is its own.
-        let arrived = self.visitor.as_ref().map_or_else(now, |visitor| visitor.0.read_at());
+        // Queueing starts when the last byte was read. The time to send the body is the client's own.
+        let arrived = self.handle.as_ref().map_or_else(now, |handle| handle.0.read_at());
         Call {
             arrived,
             deadline: front.deadline(arrived, timeout),
             trace: self.text("traceparent"),
-            activity: self.visitor.as_ref().map(|visitor| visitor.0.as_ref()),
+            activity: self.handle.as_ref().map(|handle| handle.0.as_ref()),
         }
     }
 
@@ -85,7 +83,7 @@ impl Asked {
     }
 }
 
-/// How fresh a read must be.
+/// Parses the consistency of a read.
 ///
 /// # Errors
 /// If it is unknown, or `max_staleness` is missing or out of place.

@@ -1,0 +1,66 @@
+//! Service errors as Redis error replies: a prefix, then the text.
+//!
+//! An error that Redis has keeps Redis's text. Otherwise the prefix says what a client may do. `UNKNOWN` means that
+//! the command may have taken effect; any other prefix means that it has not (INV-5). See
+//! `docs/reference/redis.md`.
+
+use raftcache_core::codec::resp::value::RespValue;
+pub use raftcache_core::types::error::NOT_INTEGER;
+use raftcache_core::types::error::RedisText;
+use raftcache_core::types::{Error, Reason};
+
+/// The error reply for a failed operation.
+pub fn error_reply(error: &Error) -> RespValue {
+    let reason = &error.reason;
+    match reason.info().redis {
+        RedisText::Prefix(code) => RespValue::error(format!("{code} {}", one_line(reason))),
+        RedisText::Exact(text) => RespValue::error(text),
+    }
+}
+
+/// The error reply for a command that failed after `done` of its steps took effect. Its outcome is unknown then,
+/// even if the failed step was rejected (INV-5).
+pub fn partial_error_reply(error: &Error, done: usize) -> RespValue {
+    if done == 0 {
+        return error_reply(error);
+    }
+    RespValue::error(format!(
+        "UNKNOWN {done} of the keys were changed; {}",
+        one_line(&error.reason)
+    ))
+}
+
+fn one_line(reason: &Reason) -> String {
+    reason.to_string().replace(['\r', '\n'], " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::types::Outcome;
+
+    use super::*;
+
+    /// INV-5: the code word is `UNKNOWN` exactly if the outcome is.
+    #[test]
+    fn the_code_word_tells_the_outcome() {
+        let two_lines = Reason::Lost { detail: "a\r\nb".to_owned() };
+        for reason in Reason::examples().into_iter().chain([two_lines]) {
+            let error = Error::from(reason);
+            let RespValue::Error(text) = error_reply(&error) else { panic!("an error") };
+            let unknown = error.outcome() == Outcome::Unknown;
+            assert_eq!(text.starts_with("UNKNOWN "), unknown, "{text}");
+            assert!(!text.contains(['\r', '\n']), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_part_that_took_effect_makes_the_whole_unknown() {
+        let error = Error::from(Reason::Stopping);
+        assert_eq!(
+            partial_error_reply(&error, 0),
+            RespValue::error("TRYAGAIN the node is stopping")
+        );
+        let text = "UNKNOWN 2 of the keys were changed; the node is stopping";
+        assert_eq!(partial_error_reply(&error, 2), RespValue::error(text));
+    }
+}

@@ -1,0 +1,25 @@
+//! The output side of a connection, as the pipeline sees it.
+
+use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::codec::resp::value::RespValue;
+use tokio_util::sync::CancellationToken;
+
+pub(super) trait ReplySink: Send {
+    /// Bytes not yet written.
+    fn len(&self) -> usize;
+
+    /// Appends a reply.
+    fn put(&mut self, value: RespValue, protocol: Protocol);
+
+    /// Awaits `work`, and writes buffered replies meanwhile.
+    fn write_during<F: Future + Send>(&mut self, work: F) -> impl Future<Output = F::Output> + Send
+    where
+        F::Output: Send;
+
+    /// Waits until at most `bytes_max` are unwritten. Returns false if the client is gone or `closing` is cancelled.
+    fn drain_to(
+        &mut self,
+        bytes_max: usize,
+        closing: &CancellationToken,
+    ) -> impl Future<Output = bool> + Send;
+}
