@@ -4,19 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache_core::cluster::machine::{ClusterCommand, NODES_MAX};
+use raftcache_core::cluster::machine::ClusterCommand;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record::decode_command;
 use raftcache_core::types::{Error, NodeId, Outcome, Reason};
 use tokio::time::timeout_at;
 
-use super::founders::Founders;
-use super::handle::{ATTEMPT, Controller};
+use super::handle::Controller;
+use super::hello::check_hello;
 use super::messages::{
     ControlAnswer, ControlRequest, Hello, TableAnswer, TableRequest, decode, encode,
 };
+use super::timing::ATTEMPT;
 use crate::runtime::clock::now;
-use crate::transport::{FrameKind, PeerRefusal, other_cluster};
+use crate::transport::{FrameKind, PeerRefusal};
 
 /// Longest a peer's table request is kept waiting for a newer table.
 const TABLE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -61,68 +62,6 @@ impl Controller {
         Ok(encode(&self.hello()))
     }
 
-    /// The cluster of the sender, if that is another one than this node's.
-    pub(super) fn foreign(&self, hello: &Hello) -> Option<u128> {
-        let theirs = hello.founders.as_ref()?;
-        let formation = self.inner.formation.lock();
-        let other = formation.settled().is_some_and(|ours| ours != theirs);
-        other.then(|| theirs.cluster_id())
-    }
-
-    /// A node of another cluster is told of by name, not more often than it helps.
-    pub(super) fn tell_foreign(&self, hello: &Hello, theirs: u128) {
-        if self.inner.foreign_told.allows(hello.node) {
-            let (address, ours) = (&hello.info.peer_addr, self.cluster_id());
-            let reason = other_cluster(&hello.node.to_string(), theirs, ours);
-            tracing::warn!(address, reason, "a node of another cluster is refused");
-        }
-    }
-
-    /// Takes address and epoch from a hello, unless the cluster knows that node by another store:
-    /// an impostor must not draw its traffic.
-    pub(super) fn learn(&self, hello: &Hello) {
-        if hello.node == self.node() {
-            return;
-        }
-        let table = Arc::clone(&self.inner.table.borrow());
-        let known = table.nodes.get(&hello.node).map(|info| info.store_id).or_else(|| {
-            let formation = self.inner.formation.lock();
-            Some(formation.settled()?.get(hello.node)?.store_id)
-        });
-        if known.is_none_or(|store_id| store_id == hello.info.store_id) {
-            self.inner.transport.set_address(hello.node, &hello.info.peer_addr);
-            let mut heard = self.inner.heard.lock();
-            if heard.len() < NODES_MAX || heard.contains_key(&hello.node) {
-                heard.insert(hello.node, hello.info.peer_addr.clone());
-            }
-        }
-        if table.nodes.is_empty() {
-            let heard = self.inner.heard.lock();
-            let told = hello.peers.iter().filter(|(node, _)| *node != self.node());
-            for (node, address) in told.filter(|(node, _)| !heard.contains_key(node)) {
-                self.inner.transport.set_address(*node, address);
-            }
-        }
-        self.saw_epoch(hello.node, hello.epoch);
-    }
-
-    /// What this node says of itself.
-    pub(super) fn hello(&self) -> Hello {
-        // One after the other: no lock is held while another is taken.
-        let founders = self.inner.formation.lock().settled().cloned();
-        let table = Arc::clone(&self.inner.table.borrow());
-        let (node, info) = (self.node(), self.inner.settings.info.clone());
-        Hello { node, info, founders, epoch: table.epoch, peers: self.peers(&table) }
-    }
-
-    /// Peer addresses of the nodes in the routing table; before there is one, of those that said hello.
-    fn peers(&self, table: &RoutingTable) -> Vec<(NodeId, String)> {
-        if table.nodes.is_empty() {
-            return self.inner.heard.lock().clone().into_iter().collect();
-        }
-        table.nodes.iter().map(|(node, info)| (*node, info.peer_addr.clone())).collect()
-    }
-
     async fn on_control(&self, from: NodeId, request: ControlRequest) -> ControlAnswer {
         let Some(replica) = self.replica() else { return ControlAnswer::NotLeader(None) };
         if !replica.is_leader() {
@@ -159,16 +98,5 @@ impl Controller {
                 TableAnswer { newer: found.ok().and_then(Result::ok) }
             }
         }
-    }
-}
-
-/// Refuses founders that cannot be, and more peers than there are.
-pub(super) fn check_hello(hello: &Hello) -> Result<(), PeerRefusal> {
-    if !hello.founders.as_ref().is_none_or(Founders::is_valid) {
-        return Err(PeerRefusal("hello: founders are malformed".to_owned()));
-    }
-    match hello.peers.len() <= NODES_MAX {
-        true => Ok(()),
-        false => Err(PeerRefusal(format!("hello: more than {NODES_MAX} peers"))),
     }
 }

@@ -15,19 +15,18 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::balance::Balancer;
-use super::handle::{Controller, Standing};
+use super::handle::Controller;
 use super::host::{HostError, ReplicaHost};
-use super::membership::BACKOFF;
 use super::replacements::Replacements;
 use super::silence::Silence;
+use super::standing::Standing;
+use super::timing::{BACKOFF, REPORT};
 use crate::runtime::clock::{Instant, now};
 
 /// How often leaderships are looked at.
 const BALANCE_EVERY: Duration = Duration::from_secs(1);
 /// Longest one hand-over may take.
 const HAND_OVER: Duration = Duration::from_secs(2);
-/// Longest one report to the controller may take before it is made again.
-pub(super) const REPORT: Duration = Duration::from_secs(5);
 
 /// Runs what the routing table places on this node.
 pub struct Driver {

@@ -14,9 +14,9 @@ use raftcache_core::codec::cluster_record::encode_command;
 use raftcache_core::types::{Error, GroupId, NodeId, ShardId};
 use tokio::time::sleep;
 
-use super::driver::REPORT;
-use super::handle::{Controller, decode_reply};
-use super::operator::epoch_of;
+use super::handle::Controller;
+use super::propose::{decode_reply, epoch_of};
+use super::timing::REPORT;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
 use crate::runtime::clock::{Instant, now};

@@ -11,8 +11,8 @@ use tokio::time::{sleep, timeout};
 
 use super::founders::Founders;
 use super::handle::Controller;
-use super::membership::{BACKOFF, HELLO_TIMEOUT, POLL_INTERVAL};
 use super::messages::{TableAnswer, TableRequest, decode, encode};
+use super::timing::{BACKOFF, HELLO_TIMEOUT, POLL_INTERVAL};
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
 use crate::runtime::clock::now;

@@ -4,10 +4,12 @@ use std::fmt::Debug;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raftcache_core::cluster::machine::{Founder, NODE_ID_MAX};
+use raftcache_core::cluster::machine::{ClusterCommand, Founder, NODE_ID_MAX, Recover};
+use raftcache_core::codec::cluster_record;
 use raftcache_core::types::NodeId;
 use raftcache_core::types::limits::CONTROLLER_REPLICAS_MAX;
 use serde::{Deserialize, Serialize};
@@ -78,6 +80,21 @@ pub trait FoundersStore: Send + Sync + Debug + 'static {
 
     /// Saves it, as durably, or removes it.
     fn save_recovery(&self, command: Option<&Bytes>) -> io::Result<()>;
+}
+
+/// The command that was saved and not done.
+///
+/// # Errors
+/// It cannot be read.
+pub(super) fn saved_recovery(store: &dyn FoundersStore) -> io::Result<Option<Arc<Recover>>> {
+    let Some(bytes) = store.load_recovery()? else { return Ok(None) };
+    match cluster_record::decode_command(bytes) {
+        Ok(ClusterCommand::Recover(recover)) => Ok(Some(Arc::new(*recover))),
+        Ok(_) | Err(_) => {
+            let detail = "the command with which the controller begins anew is damaged";
+            Err(io::Error::new(io::ErrorKind::InvalidData, detail))
+        }
+    }
 }
 
 /// Small files in the node's data directory: CRC-32C, then what was encoded.

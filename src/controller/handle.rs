@@ -2,41 +2,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Founder, Recover};
+use raftcache_core::cluster::machine::{Founder, Recover};
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
-use raftcache_core::codec::cluster_record;
-use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, ReplicaId, RoutingEpoch};
-use tokio::sync::Notify;
-use tokio::time::timeout_at;
+use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
+use tokio::sync::{Notify, RwLock};
 use tokio_util::sync::CancellationToken;
 
-use super::formation::Formation;
-use super::founders::{Founders, FoundersStore};
+use super::formation::{Formation, Verdict};
+use super::founders::{Founders, FoundersStore, saved_recovery};
 use super::host::ControllerHost;
-use super::messages::{ControlAnswer, ControlRequest, decode, encode};
-use super::recovery::saved_recovery;
 use super::settings::Cluster;
-use super::shard_orders::ShardOrders;
-pub use super::standing::Standing;
-use super::waiting::TELL_EVERY;
+use super::standing::Standing;
+use super::timing::TELL_EVERY;
 use crate::raft::cluster_machine::ClusterStateMachine;
-use crate::raft::machine::Applied;
 use crate::raft::replica::Replica;
-use crate::runtime::clock::{Instant, SharedClock, now};
+use crate::runtime::clock::{Instant, SharedClock};
 use crate::runtime::log_limit::LogLimit;
 use crate::runtime::watch;
-use crate::transport::{self, FrameKind, SharedTransport};
+use crate::transport::SharedTransport;
 
-/// Longest one attempt to reach the controller's leader may take.
-pub(super) const ATTEMPT: Duration = Duration::from_secs(2);
 /// How often each node that should know the controller's leader is asked before any other.
 const PATIENCE: usize = 3;
-/// Pause before another attempt when nothing says where the leader is.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
 /// Who this node is and how its cluster should be formed.
 #[derive(Clone, Debug)]
@@ -103,13 +91,20 @@ pub(super) struct Inner {
     pub(super) fetch_failure: Mutex<Option<(Instant, String)>>,
 }
 
-/// The reply to a proposal, and how it came about.
-pub(super) struct Proposed {
-    pub(super) reply: ClusterReply,
-    /// The node that applied the command.
-    pub(super) leader: NodeId,
-    /// An earlier attempt may have been applied too.
-    pub(super) repeated: bool,
+/// The shards that a node has read.
+#[derive(Debug)]
+pub(super) struct ShardsRead {
+    pub(super) shards: BTreeSet<ShardId>,
+    pub(super) at: Instant,
+}
+
+/// The locks are tokio's: both are held while a proposal is under way.
+#[derive(Debug, Default)]
+pub(super) struct ShardOrders {
+    /// Held by the order that this node gives: the leader keeps one read for each node.
+    pub(super) giving: tokio::sync::Mutex<()>,
+    /// On the leader. Shared by proposals about migrations, exclusive for those that depend on the set of shards.
+    pub(super) reads: RwLock<BTreeMap<NodeId, ShardsRead>>,
 }
 
 impl Controller {
@@ -158,13 +153,78 @@ impl Controller {
     }
 
     /// From the time on when the founders are saved, peers hear of the cluster and it does not change.
-    pub(super) fn know_cluster(&self) {
+    fn know_cluster(&self) {
         let settled = self.inner.formation.lock().settled().map(Founders::cluster_id);
         if let Some(id) = settled {
             let known = *self.inner.cluster_id.get_or_init(|| id);
             assert_eq!(known, id, "a node belongs to one cluster");
             self.inner.transport.set_cluster(id);
         }
+    }
+
+    /// Saves the founders this node decided on or was told of, if there is something to save.
+    /// Only then it tells them or votes. False if they could not be saved. Without `decide` only
+    /// what it was told counts: a decision is made at the end of a round, on fresh answers.
+    pub(super) fn adopt(&self, decide: bool) -> bool {
+        let _saving = self.inner.saving.lock();
+        let verdict = self.inner.formation.lock().verdict();
+        let founders = match verdict {
+            Verdict::Adopt(founders) => founders,
+            Verdict::Found(founders) if decide => founders,
+            _ => return true,
+        };
+        match self.inner.founders.save(&founders) {
+            Ok(()) => {
+                let nodes: Vec<u64> = founders.members().iter().map(|node| node.node.0).collect();
+                let cluster = format!("{:032x}", founders.cluster_id());
+                tracing::info!(cluster, founders = ?nodes, "the cluster is known");
+                self.inner.formation.lock().settle(founders);
+                self.know_cluster();
+                true
+            }
+            Err(error) => {
+                let waiting_for = format!("the founders to be saved: {error}");
+                tracing::warn!(%error, "cannot save the founders");
+                self.stand(Standing::Forming { waiting_for });
+                false
+            }
+        }
+    }
+
+    pub(super) fn stand(&self, standing: Standing) {
+        self.inner.standing.send_if_modified(|now| {
+            // Nothing that goes on elsewhere makes a failure good.
+            let changed = !now.is_final() && *now != standing;
+            if changed {
+                // What is waited for is told by `keep_telling`.
+                match &standing {
+                    Standing::Registered { epoch } => {
+                        tracing::info!(epoch = epoch.0, "registered with the cluster");
+                    }
+                    Standing::StoreLost { known, why } => {
+                        let known = format!("{known:032x}");
+                        tracing::error!(
+                            known,
+                            why,
+                            "the cluster knows this node with another store"
+                        );
+                    }
+                    standing => tracing::debug!(?standing, "not registered"),
+                }
+                *now = standing;
+            }
+            changed
+        });
+    }
+
+    pub(super) fn fail(&self, problem: String) {
+        tracing::error!(problem, "this node cannot take part in its cluster");
+        self.stand(Standing::Failed { problem });
+    }
+
+    pub(super) fn refuse(&self, problem: String) {
+        tracing::error!(problem, "this node can never join its cluster");
+        self.stand(Standing::Refused { problem });
     }
 
     /// The cluster this node belongs to; 0 while it knows none.
@@ -200,116 +260,6 @@ impl Controller {
         }
     }
 
-    /// Has `command` applied by the controller, here or on its leader's node, trying again until
-    /// `deadline`: commands are idempotent, so an unknown outcome may be repeated.
-    ///
-    /// # Errors
-    /// `DeadlineBeforePropose` if surely nothing was proposed, `DeadlineAfterPropose` if it may
-    /// have been; `Stopping`; what is not retryable.
-    pub async fn propose(
-        &self,
-        command: &ClusterCommand,
-        deadline: Instant,
-    ) -> Result<ClusterReply, Error> {
-        Ok(self.propose_to_leader(command, deadline).await?.reply)
-    }
-
-    /// As `propose`.
-    pub(super) async fn propose_to_leader(
-        &self,
-        command: &ClusterCommand,
-        deadline: Instant,
-    ) -> Result<Proposed, Error> {
-        let payload = cluster_record::encode_command(command);
-        let mut unknown = false;
-        let mut turn = 0;
-        while now() < deadline {
-            if self.inner.cancel.is_cancelled() {
-                break;
-            }
-            let attempt = deadline.min(now() + ATTEMPT);
-            let error = match self.attempt(payload.clone(), turn, attempt).await {
-                Ok((leader, reply)) => {
-                    return Ok(Proposed { reply: decode_reply(reply)?, leader, repeated: unknown });
-                }
-                Err(error) => error,
-            };
-            unknown |= error.outcome() == Outcome::Unknown;
-            if !error.retryable() && error.reason != Reason::DeadlineBeforePropose {
-                return Err(error);
-            }
-            let hint = match error.reason {
-                Reason::NotLeader { leader, .. } => leader.filter(|l| *l != self.node()),
-                _ => None,
-            };
-            self.inner.hint.send_replace(hint);
-            turn += 1;
-            // A hint is followed at once, but a circle of wrong hints must not spin.
-            if hint.is_none() || turn % 3 == 0 {
-                self.wait_for_leader(deadline.min(now() + PAUSE)).await;
-            }
-        }
-        Err(Error::from(if unknown {
-            Reason::DeadlineAfterPropose
-        } else if self.inner.cancel.is_cancelled() {
-            Reason::Stopping
-        } else {
-            Reason::DeadlineBeforePropose
-        }))
-    }
-
-    /// Waits until the local replica learns of another leader, or until `until`.
-    async fn wait_for_leader(&self, until: Instant) {
-        let change = async {
-            match self.replica() {
-                Some(replica) => {
-                    replica.leader_changed(replica.leader()).await;
-                }
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            biased;
-            () = self.inner.cancel.cancelled() => {}
-            _ = timeout_at(until, change) => {}
-        }
-    }
-
-    /// Tries the node that most likely leads. Answers that node, and its reply.
-    async fn attempt(
-        &self,
-        command: Bytes,
-        turn: usize,
-        until: Instant,
-    ) -> Result<(NodeId, Bytes), Error> {
-        let replica = self.replica();
-        let target = if replica.as_ref().is_some_and(Replica::is_leader) {
-            self.node()
-        } else {
-            let here = replica.and_then(|replica| replica.leader()).map(|leader| leader.node);
-            let hint = *self.inner.hint.borrow();
-            let target = hint.or(here.filter(|node| *node != self.node()));
-            target.or(self.some_peer(turn)).ok_or(Reason::NotReady)?
-        };
-        Ok((target, self.propose_at(target, command, until).await?))
-    }
-
-    /// One attempt to have a node apply the command, which it does only if it leads the controller.
-    pub(super) async fn propose_at(
-        &self,
-        node: NodeId,
-        command: Bytes,
-        until: Instant,
-    ) -> Result<Bytes, Error> {
-        if node != self.node() {
-            return self.forward(node, command, until).await;
-        }
-        match self.replica().filter(Replica::is_leader) {
-            Some(replica) => self.propose_from(node, &replica, command, until).await,
-            None => Err(not_leader(None)),
-        }
-    }
-
     /// A node that holds a replica of the controller, another one each turn. Before that is known, any that may: a
     /// founder, or one that said hello.
     pub(super) fn some_peer(&self, turn: usize) -> Option<NodeId> {
@@ -335,47 +285,6 @@ impl Controller {
         nodes.get(turn.checked_rem(nodes.len())?).copied()
     }
 
-    async fn forward(&self, to: NodeId, command: Bytes, until: Instant) -> Result<Bytes, Error> {
-        let left = until.saturating_duration_since(now()).as_millis();
-        let timeout_ms = u64::try_from(left).unwrap_or(u64::MAX);
-        let request = encode(&ControlRequest { timeout_ms, command });
-        let transport = &self.inner.transport;
-        let answer = transport
-            .call(to, GroupId::CONTROLLER, FrameKind::Control, request, until)
-            .await
-            .map_err(|error| match error {
-                transport::Error::Unreachable { .. } | transport::Error::Refused { .. } => {
-                    Error::from(Reason::NotReady)
-                }
-                transport::Error::NoAnswer { .. } => lost(error.to_string()),
-            })?;
-        match decode(&answer, "control answer").map_err(|refusal| lost(refusal.to_string()))? {
-            ControlAnswer::Reply(reply) => Ok(reply),
-            ControlAnswer::NotLeader(leader) => Err(not_leader(leader)),
-            ControlAnswer::Failed { unknown: true, detail } => Err(lost(detail)),
-            ControlAnswer::Failed { unknown: false, .. } => Err(Reason::NotReady.into()),
-        }
-    }
-
-    /// Has the command applied by the local replica, which leads. Undecodable commands are refused
-    /// here: in the log they would stop every replica.
-    pub(super) async fn propose_here(
-        &self,
-        replica: &Replica<ClusterStateMachine>,
-        command: Bytes,
-        until: Instant,
-    ) -> Result<Bytes, Error> {
-        if let Err(error) = cluster_record::decode_command(command.clone()) {
-            let problem = error.to_string();
-            return Err(Reason::InvalidArgument { field: "command", problem }.into());
-        }
-        let entry = cluster_record::encode_entry(self.inner.settings.clock.wall_ms(), command);
-        match replica.propose(entry, until).await? {
-            Applied::Opaque(reply) => Ok(reply),
-            other => Err(internal(format!("the controller answered {other:?}"))),
-        }
-    }
-
     /// Whether the node is this one, or this one has a connection to it.
     pub(super) fn is_connected(&self, node: NodeId) -> bool {
         node == self.node() || self.inner.transport.is_connected(node)
@@ -385,19 +294,6 @@ impl Controller {
     pub fn node(&self) -> NodeId {
         self.inner.settings.node
     }
-}
-
-pub(super) fn decode_reply(reply: Bytes) -> Result<ClusterReply, Error> {
-    cluster_record::decode_reply(reply)
-        .map_err(|error| internal(format!("controller's reply: {error}")))
-}
-
-fn not_leader(leader: Option<NodeId>) -> Error {
-    Reason::NotLeader { group: GroupId::CONTROLLER, leader }.into()
-}
-
-fn lost(detail: String) -> Error {
-    Reason::Lost { detail }.into()
 }
 
 pub(super) fn internal(detail: String) -> Error {

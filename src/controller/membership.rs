@@ -7,16 +7,16 @@ use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Form, Regis
 use raftcache_core::types::ReplicaId;
 use tokio::time::{sleep, timeout};
 
-use super::answer::check_hello;
 use super::formation::{Missing, Verdict};
-use super::handle::{Controller, Standing};
+use super::handle::Controller;
+use super::hello::check_hello;
 use super::messages::{Hello, decode, encode};
+use super::standing::Standing;
+use super::timing::{BACKOFF, HELLO_TIMEOUT, POLL_INTERVAL};
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::now;
 use crate::transport::FrameKind;
 
-/// Longest a seed may take to answer a hello.
-pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest one proposal of this node may take before it is logged and made again.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pauses of a node that counts as silent again and again, before it says that it is there: somebody does not hear it,
@@ -25,11 +25,6 @@ const AGAIN_AFTER_MIN: Duration = Duration::from_secs(60);
 const AGAIN_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// Between questions of a node with a new data directory whether it may take the place of the old one.
 const STORE_AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
-/// Longest a look at something without a signal is put off.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Between attempts of the controller.
-pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 impl Controller {
     /// Does the controller's work on this node until it is cancelled, then stops the replica.
@@ -55,42 +50,6 @@ impl Controller {
         }
     }
 
-    fn stand(&self, standing: Standing) {
-        self.inner.standing.send_if_modified(|now| {
-            // Nothing that goes on elsewhere makes a failure good.
-            let changed = !now.is_final() && *now != standing;
-            if changed {
-                // What is waited for is told by `keep_telling`.
-                match &standing {
-                    Standing::Registered { epoch } => {
-                        tracing::info!(epoch = epoch.0, "registered with the cluster");
-                    }
-                    Standing::StoreLost { known, why } => {
-                        let known = format!("{known:032x}");
-                        tracing::error!(
-                            known,
-                            why,
-                            "the cluster knows this node with another store"
-                        );
-                    }
-                    standing => tracing::debug!(?standing, "not registered"),
-                }
-                *now = standing;
-            }
-            changed
-        });
-    }
-
-    pub(super) fn fail(&self, problem: String) {
-        tracing::error!(problem, "this node cannot take part in its cluster");
-        self.stand(Standing::Failed { problem });
-    }
-
-    fn refuse(&self, problem: String) {
-        tracing::error!(problem, "this node can never join its cluster");
-        self.stand(Standing::Refused { problem });
-    }
-
     /// Forms or finds the cluster, runs the controller's replica if there is one here, and goes on
     /// saying hello until every seed has heard of this life's addresses.
     async fn keep_formation(&self) {
@@ -111,35 +70,6 @@ impl Controller {
         };
         self.stand(joining("the controller".to_owned()));
         tokio::join!(self.keep_replica(founder, initialize), self.greet_seeds());
-    }
-
-    /// Saves the founders this node decided on or was told of, if there is something to save.
-    /// Only then it tells them or votes. False if they could not be saved. Without `decide` only
-    /// what it was told counts: a decision is made at the end of a round, on fresh answers.
-    pub(super) fn adopt(&self, decide: bool) -> bool {
-        let _saving = self.inner.saving.lock();
-        let verdict = self.inner.formation.lock().verdict();
-        let founders = match verdict {
-            Verdict::Adopt(founders) => founders,
-            Verdict::Found(founders) if decide => founders,
-            _ => return true,
-        };
-        match self.inner.founders.save(&founders) {
-            Ok(()) => {
-                let nodes: Vec<u64> = founders.members().iter().map(|node| node.node.0).collect();
-                let cluster = format!("{:032x}", founders.cluster_id());
-                tracing::info!(cluster, founders = ?nodes, "the cluster is known");
-                self.inner.formation.lock().settle(founders);
-                self.know_cluster();
-                true
-            }
-            Err(error) => {
-                let waiting_for = format!("the founders to be saved: {error}");
-                tracing::warn!(%error, "cannot save the founders");
-                self.stand(Standing::Forming { waiting_for });
-                false
-            }
-        }
     }
 
     async fn wait_round(&self, missing: Missing, backoff: &mut Backoff) {

@@ -31,8 +31,8 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::stall::MoveAlarm;
 use self::stall::StallWatch;
-use super::driver::REPORT;
 use super::handle::{Controller, internal};
+use super::timing::REPORT;
 use crate::raft::runtime::draw;
 use crate::raft::shard_group::{Leaving, ShardGroup};
 use crate::runtime::clock::{Instant, now};

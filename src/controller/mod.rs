@@ -9,12 +9,15 @@ mod follow;
 pub mod formation;
 pub mod founders;
 pub mod handle;
+mod hello;
 pub mod host;
+mod leader;
 mod membership;
 pub mod messages;
 pub mod migrations;
 mod operator;
 mod own_replica;
+mod propose;
 pub mod quotas;
 mod recovery;
 mod replacements;
@@ -22,15 +25,17 @@ pub mod settings;
 mod shard_orders;
 mod silence;
 mod standing;
+mod timing;
 mod waiting;
 
 pub use driver::Driver;
 pub use founders::{Founders, FoundersFile, FoundersStore, MemoryFounders};
-pub use handle::{Controller, ControllerSettings, Standing};
+pub use handle::{Controller, ControllerSettings};
 pub use host::{ControllerHost, HostError, ReplicaHost};
 pub use migrations::{Migrations, MoveAlarm};
 pub use quotas::Quotas;
 pub use settings::Cluster;
+pub use standing::Standing;
 
 #[cfg(test)]
 pub(crate) mod tests;

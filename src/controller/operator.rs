@@ -3,21 +3,13 @@
 use std::sync::Arc;
 
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
-use raftcache_core::cluster::machine::{
-    ChangeNode, ClusterCommand, ClusterReply, NodeChange, Order,
-};
+use raftcache_core::cluster::machine::{ChangeNode, ClusterCommand, NodeChange, Order};
 use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
-use raftcache_core::types::{Error, NodeId, Reason, RoutingEpoch};
-use tokio::time::timeout_at;
+use raftcache_core::types::{Error, Reason};
 
-use super::handle::{Controller, internal};
-use super::membership::HELLO_TIMEOUT;
-use super::messages::{Hello, decode, encode};
-use crate::runtime::clock::{Instant, now};
-use crate::transport::FrameKind;
-
-/// Fields that the controller's machine finds fault with.
-const FIELDS: [&str; 4] = ["ids", "node", "shard", "shards"];
+use super::handle::Controller;
+use super::propose::epoch_of;
+use crate::runtime::clock::Instant;
 
 impl Controller {
     /// Ends alarms; answers those that are still active, once this node shows it.
@@ -68,81 +60,5 @@ impl Controller {
             Err(error) if is_doubtful => Err(Reason::Lost { detail: error.to_string() }.into()),
             Err(error) => Err(error),
         }
-    }
-
-    /// Whether the node answers, at the address that is known, and has this store.
-    pub(super) async fn runs_on(&self, node: NodeId, store_id: u128) -> bool {
-        if node == self.node() {
-            return self.inner.settings.info.store_id == store_id;
-        }
-        let address = self.inner.table.borrow().nodes.get(&node).map(|info| info.peer_addr.clone());
-        let Some(address) = address else { return false };
-        let (hello, until) = (encode(&self.hello()), now() + HELLO_TIMEOUT);
-        let answer = self.inner.transport.call_address(&address, FrameKind::Hello, hello, until);
-        let hello = answer.await.ok().and_then(|bytes| decode::<Hello>(&bytes, "hello").ok());
-        hello.is_some_and(|hello| hello.node == node && hello.info.store_id == store_id)
-    }
-
-    pub(super) fn store_known(&self, node: NodeId) -> u128 {
-        let table = Arc::clone(&self.inner.table.borrow());
-        if let Some(info) = table.nodes.get(&node) {
-            return info.store_id;
-        }
-        let formation = self.inner.formation.lock();
-        let founder = formation.settled().and_then(|founders| founders.get(node));
-        founder.map_or(NO_STORE, |founder| founder.store_id)
-    }
-
-    pub(super) async fn shown(
-        &self,
-        command: ClusterCommand,
-        deadline: Instant,
-    ) -> Result<Arc<RoutingTable>, Error> {
-        let epoch = self.changed(command, deadline).await?;
-        self.table_from(epoch, deadline).await
-    }
-
-    /// Waits until this node has the table of `epoch`, or a later one.
-    pub(super) async fn table_from(
-        &self,
-        epoch: RoutingEpoch,
-        deadline: Instant,
-    ) -> Result<Arc<RoutingTable>, Error> {
-        self.saw_epoch(self.node(), epoch);
-        let mut tables = self.table();
-        let shown = timeout_at(deadline, tables.wait_for(|table| table.epoch >= epoch)).await;
-        match shown {
-            Ok(Ok(table)) => Ok(Arc::clone(&table)),
-            // It was done, but how the cluster is now is not known here.
-            Ok(Err(_)) | Err(_) => Err(Reason::DeadlineAfterPropose.into()),
-        }
-    }
-
-    pub(super) async fn changed(
-        &self,
-        command: ClusterCommand,
-        deadline: Instant,
-    ) -> Result<RoutingEpoch, Error> {
-        epoch_of(self.propose(&command, deadline).await?)
-    }
-}
-
-/// The epoch that shows a command.
-///
-/// # Errors
-/// If the controller refused the command.
-pub(super) fn epoch_of(reply: ClusterReply) -> Result<RoutingEpoch, Error> {
-    match reply {
-        ClusterReply::Done { epoch } => Ok(epoch),
-        ClusterReply::Invalid { problem } => {
-            let named = problem.split_once(": ").and_then(|(field, problem)| {
-                let field = FIELDS.into_iter().find(|known| *known == field)?;
-                Some((field, problem.to_owned()))
-            });
-            let (field, problem) = named.unwrap_or(("command", problem));
-            Err(Reason::InvalidArgument { field, problem }.into())
-        }
-        ClusterReply::NotFormed => Err(Reason::NotReady.into()),
-        other => Err(internal(format!("the controller answered {other:?}"))),
     }
 }

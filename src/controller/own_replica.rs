@@ -11,9 +11,10 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 use tokio::time::sleep;
 
-use super::handle::{Controller, Standing};
+use super::handle::Controller;
 use super::host::HostError;
-use super::membership::BACKOFF;
+use super::standing::Standing;
+use super::timing::BACKOFF;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
 

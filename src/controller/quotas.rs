@@ -17,8 +17,8 @@ use raftcache_core::types::{Command, Error, SetLimit, ShardId, Write};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::driver::REPORT;
 use super::handle::Controller;
+use super::timing::REPORT;
 use crate::raft::shard_group::{LimitPlan, ShardGroup};
 use crate::runtime::clock::{Instant, now};
 use crate::service::{Admin as _, Service, ShardUsage};

@@ -4,7 +4,6 @@
 //! and lost the others: it finds new ones by itself (`core::cluster::recovery`).
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,10 +16,8 @@ use raftcache_core::types::ids::names;
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch};
 use tokio::time::{sleep, timeout_at};
 
-use super::driver::REPORT;
-use super::founders::FoundersStore;
 use super::handle::Controller;
-use super::membership::POLL_INTERVAL;
+use super::timing::{POLL_INTERVAL, REPORT};
 use crate::runtime::clock::{Instant, now};
 
 /// How long a leader of the controller is looked for, if there is time: much longer than an election.
@@ -68,21 +65,6 @@ fn check(
         return Err(refused("gone", problem));
     }
     Ok(())
-}
-
-/// The command that was saved and not done.
-///
-/// # Errors
-/// It cannot be read.
-pub(super) fn saved_recovery(store: &dyn FoundersStore) -> io::Result<Option<Arc<Recover>>> {
-    let Some(bytes) = store.load_recovery()? else { return Ok(None) };
-    match cluster_record::decode_command(bytes) {
-        Ok(ClusterCommand::Recover(recover)) => Ok(Some(Arc::new(*recover))),
-        Ok(_) | Err(_) => {
-            let detail = "the command with which the controller begins anew is damaged";
-            Err(io::Error::new(io::ErrorKind::InvalidData, detail))
-        }
-    }
 }
 
 impl Controller {

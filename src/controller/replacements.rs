@@ -14,10 +14,10 @@ use raftcache_core::cluster::table::{GroupReplicas, Replacing, RoutingTable};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 
-use super::driver::REPORT;
-use super::handle::{Controller, Standing};
+use super::handle::Controller;
 use super::host::ReplicaHost;
-use super::membership::BACKOFF;
+use super::standing::Standing;
+use super::timing::{BACKOFF, REPORT};
 use crate::runtime::clock::{Instant, now};
 
 /// Longest one change of a group's voters may take before it is looked at anew.

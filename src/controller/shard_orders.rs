@@ -9,48 +9,26 @@
 //!
 //! A record without the first step is logged as it is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_core::cluster::machine::preview::nodes_of_new_shards;
-use raftcache_core::cluster::machine::{ChangeShards, ClusterCommand, ClusterReply, Order};
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Order};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::codec::cluster_record::{decode_command, encode_command, encode_reply};
+use raftcache_core::codec::cluster_record::encode_command;
 use raftcache_core::types::{Error, NodeId, Outcome, Reason, ShardId};
-use tokio::sync::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::time::{sleep, timeout_at};
 
-use super::handle::{ATTEMPT, Controller, PAUSE, decode_reply};
-use super::operator::epoch_of;
-use crate::raft::cluster_machine::ClusterStateMachine;
-use crate::raft::replica::Replica;
+use super::handle::Controller;
+use super::leader::READ_SHARDS;
+use super::propose::{decode_reply, epoch_of};
+use super::timing::{ATTEMPT, PAUSE};
 use crate::runtime::clock::{Instant, now};
 
-/// Changes nothing. When it is applied, so is every entry that was proposed before it.
-const READ_SHARDS: ClusterCommand = ClusterCommand::ChangeShards(ChangeShards::Add { shards: 0 });
 /// A node sends its record for so long after it began to read the shards.
 const SEND_WITHIN: Duration = Duration::from_secs(10);
-/// The leader keeps a read for so long: well beyond `SEND_WITHIN`.
-const READ_KEPT: Duration = Duration::from_secs(60);
-
-/// The shards that a node has read.
-#[derive(Debug)]
-pub(super) struct ShardsRead {
-    shards: BTreeSet<ShardId>,
-    at: Instant,
-}
-
-/// The locks are tokio's: both are held while a proposal is under way.
-#[derive(Debug, Default)]
-pub(super) struct ShardOrders {
-    /// Held by the order that this node gives: the leader keeps one read for each node.
-    giving: Mutex<()>,
-    /// On the leader. Shared by proposals about migrations, exclusive for those that depend on the set of shards.
-    reads: RwLock<BTreeMap<NodeId, ShardsRead>>,
-}
 
 impl Controller {
     /// Creates the shards of `order`, counted from those that exist when it takes effect.
@@ -174,62 +152,5 @@ impl Controller {
             }
         }
         Ok(())
-    }
-
-    /// On the leader: has the command of node `from` applied, unless it counts shards that have changed since.
-    pub(super) async fn propose_from(
-        &self,
-        from: NodeId,
-        replica: &Replica<ClusterStateMachine>,
-        command: Bytes,
-        until: Instant,
-    ) -> Result<Bytes, Error> {
-        match decode_command(command.clone()) {
-            Ok(READ_SHARDS) => {
-                let (mut reads, table) = self.lock_shards(replica, until).await?;
-                let shards = table.shards.keys().copied().collect();
-                reads.insert(from, ShardsRead { shards, at: now() });
-                Ok(encode_reply(&ClusterReply::Done { epoch: table.epoch }))
-            }
-            Ok(ClusterCommand::ChangeShards(change)) => {
-                let (mut reads, table) = self.lock_shards(replica, until).await?;
-                if matches!(change, ChangeShards::Add { .. } | ChangeShards::Split { .. }) {
-                    let read = reads.get(&from);
-                    if read.is_some_and(|read| !read.shards.iter().eq(table.shards.keys())) {
-                        return Ok(encode_reply(&ClusterReply::Otherwise { epoch: table.epoch }));
-                    }
-                    // A retry of this record is logged as it is, and changes nothing.
-                    reads.remove(&from);
-                }
-                self.propose_here(replica, command, until).await
-            }
-            Ok(ClusterCommand::StartMigration(_) | ClusterCommand::EndMigration(_)) => {
-                let shared = timeout_at(until, self.inner.shard_orders.reads.read()).await;
-                let _shared = shared.map_err(|_| Reason::DeadlineBeforePropose)?;
-                self.propose_here(replica, command, until).await
-            }
-            Ok(_) | Err(_) => self.propose_here(replica, command, until).await,
-        }
-    }
-
-    /// On the leader: the table after all that was proposed so far. While the guard is held no shard is created or
-    /// removed, and no migration starts or ends.
-    ///
-    /// # Errors
-    /// Always `Rejected`: nothing was changed.
-    pub(super) async fn lock_shards(
-        &self,
-        replica: &Replica<ClusterStateMachine>,
-        until: Instant,
-    ) -> Result<(RwLockWriteGuard<'_, BTreeMap<NodeId, ShardsRead>>, Arc<RoutingTable>), Error>
-    {
-        let reads = timeout_at(until, self.inner.shard_orders.reads.write()).await;
-        let mut reads = reads.map_err(|_| Reason::DeadlineBeforePropose)?;
-        reads.retain(|_, read| read.at.elapsed() < READ_KEPT);
-        match self.propose_here(replica, encode_command(&READ_SHARDS), until).await {
-            Ok(_) => Ok((reads, replica.with_machine(ClusterStateMachine::table))),
-            Err(error) if error.outcome() == Outcome::Rejected => Err(error),
-            Err(_) => Err(Reason::DeadlineBeforePropose.into()),
-        }
     }
 }

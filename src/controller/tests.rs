@@ -16,9 +16,10 @@ use raftcache_core::types::{Error, GroupId, LogKey, NodeId, Reason, ReplicaId, S
 use tokio_util::sync::CancellationToken;
 
 use super::founders::MemoryFounders;
-use super::handle::{Controller, ControllerSettings, Standing};
+use super::handle::{Controller, ControllerSettings};
 use super::host::{ControllerHost, HostError};
 use super::settings::Cluster;
+use super::standing::Standing;
 use crate::metrics::Metrics;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::heartbeat::Heartbeats;

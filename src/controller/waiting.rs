@@ -6,14 +6,14 @@ use raftcache_core::cluster::table::{Formed, RoutingTable};
 use raftcache_core::types::Error;
 use raftcache_core::types::units::size;
 
-use super::handle::{Controller, Standing};
+use super::handle::Controller;
 use super::settings::Cluster;
+use super::standing::Standing;
+use super::timing::TELL_EVERY;
 use crate::runtime::clock::{Instant, now};
 
 /// A node that waits for less says nothing: the others start a moment later, or elect a leader.
 const TELL_AFTER: Duration = Duration::from_secs(5);
-/// How often a node says what it waits for, and who of another cluster calls it.
-pub(super) const TELL_EVERY: Duration = Duration::from_secs(30);
 
 /// Which wait it is: each is told by itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

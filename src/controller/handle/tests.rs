@@ -1,17 +1,26 @@
 //! A node that holds no replica of the controller, against scripted peers under virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use raftcache_core::cluster::machine::NODES_MAX;
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, NODES_MAX};
 use raftcache_core::cluster::table::Formed;
+use raftcache_core::codec::cluster_record;
+use raftcache_core::types::{GroupId, Outcome};
 
 use super::*;
 use crate::controller::founders::{Founders, MemoryFounders};
 use crate::controller::host::HostError;
-use crate::controller::messages::{Hello, TableAnswer, TableRequest};
+use crate::controller::messages::{
+    ControlAnswer, ControlRequest, Hello, TableAnswer, TableRequest, decode, encode,
+};
+use crate::controller::timing::ATTEMPT;
+use crate::runtime::clock::now;
 use crate::runtime::task;
+use crate::transport::{self, FrameKind};
 
 /// What a scripted peer does with a frame; `None` keeps silent until the deadline.
 type Script =

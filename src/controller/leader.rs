@@ -1,0 +1,105 @@
+//! Proposals on the controller's leader, and the leader's half of the compare-and-set in `shard_orders`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftcache_core::cluster::machine::{ChangeShards, ClusterCommand, ClusterReply};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::cluster_record::{
+    decode_command, encode_command, encode_entry, encode_reply,
+};
+use raftcache_core::types::{Error, NodeId, Outcome, Reason};
+use tokio::sync::RwLockWriteGuard;
+use tokio::time::timeout_at;
+
+use super::handle::{Controller, ShardsRead, internal};
+use crate::raft::cluster_machine::ClusterStateMachine;
+use crate::raft::machine::Applied;
+use crate::raft::replica::Replica;
+use crate::runtime::clock::{Instant, now};
+
+/// Changes nothing. When it is applied, so is every entry that was proposed before it.
+pub(super) const READ_SHARDS: ClusterCommand =
+    ClusterCommand::ChangeShards(ChangeShards::Add { shards: 0 });
+/// The leader keeps a read for so long: well beyond `SEND_WITHIN`.
+const READ_KEPT: Duration = Duration::from_secs(60);
+
+impl Controller {
+    /// On the leader: has the command of node `from` applied, unless it counts shards that have changed since.
+    pub(super) async fn propose_from(
+        &self,
+        from: NodeId,
+        replica: &Replica<ClusterStateMachine>,
+        command: Bytes,
+        until: Instant,
+    ) -> Result<Bytes, Error> {
+        match decode_command(command.clone()) {
+            Ok(READ_SHARDS) => {
+                let (mut reads, table) = self.lock_shards(replica, until).await?;
+                let shards = table.shards.keys().copied().collect();
+                reads.insert(from, ShardsRead { shards, at: now() });
+                Ok(encode_reply(&ClusterReply::Done { epoch: table.epoch }))
+            }
+            Ok(ClusterCommand::ChangeShards(change)) => {
+                let (mut reads, table) = self.lock_shards(replica, until).await?;
+                if matches!(change, ChangeShards::Add { .. } | ChangeShards::Split { .. }) {
+                    let read = reads.get(&from);
+                    if read.is_some_and(|read| !read.shards.iter().eq(table.shards.keys())) {
+                        return Ok(encode_reply(&ClusterReply::Otherwise { epoch: table.epoch }));
+                    }
+                    // A retry of this record is logged as it is, and changes nothing.
+                    reads.remove(&from);
+                }
+                self.propose_here(replica, command, until).await
+            }
+            Ok(ClusterCommand::StartMigration(_) | ClusterCommand::EndMigration(_)) => {
+                let shared = timeout_at(until, self.inner.shard_orders.reads.read()).await;
+                let _shared = shared.map_err(|_| Reason::DeadlineBeforePropose)?;
+                self.propose_here(replica, command, until).await
+            }
+            Ok(_) | Err(_) => self.propose_here(replica, command, until).await,
+        }
+    }
+
+    /// On the leader: the table after all that was proposed so far. While the guard is held no shard is created or
+    /// removed, and no migration starts or ends.
+    ///
+    /// # Errors
+    /// Always `Rejected`: nothing was changed.
+    pub(super) async fn lock_shards(
+        &self,
+        replica: &Replica<ClusterStateMachine>,
+        until: Instant,
+    ) -> Result<(RwLockWriteGuard<'_, BTreeMap<NodeId, ShardsRead>>, Arc<RoutingTable>), Error>
+    {
+        let reads = timeout_at(until, self.inner.shard_orders.reads.write()).await;
+        let mut reads = reads.map_err(|_| Reason::DeadlineBeforePropose)?;
+        reads.retain(|_, read| read.at.elapsed() < READ_KEPT);
+        match self.propose_here(replica, encode_command(&READ_SHARDS), until).await {
+            Ok(_) => Ok((reads, replica.with_machine(ClusterStateMachine::table))),
+            Err(error) if error.outcome() == Outcome::Rejected => Err(error),
+            Err(_) => Err(Reason::DeadlineBeforePropose.into()),
+        }
+    }
+
+    /// Has the command applied by the local replica, which leads. Undecodable commands are refused
+    /// here: in the log they would stop every replica.
+    pub(super) async fn propose_here(
+        &self,
+        replica: &Replica<ClusterStateMachine>,
+        command: Bytes,
+        until: Instant,
+    ) -> Result<Bytes, Error> {
+        if let Err(error) = decode_command(command.clone()) {
+            let problem = error.to_string();
+            return Err(Reason::InvalidArgument { field: "command", problem }.into());
+        }
+        let entry = encode_entry(self.inner.settings.clock.wall_ms(), command);
+        match replica.propose(entry, until).await? {
+            Applied::Opaque(reply) => Ok(reply),
+            other => Err(internal(format!("the controller answered {other:?}"))),
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Proposes commands from any node: finds the controller's leader, forwards the command and retries.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::cluster_record;
+use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, RoutingEpoch};
+use tokio::time::timeout_at;
+
+use super::handle::{Controller, internal};
+use super::messages::{ControlAnswer, ControlRequest, decode, encode};
+use super::timing::{ATTEMPT, PAUSE};
+use crate::raft::replica::Replica;
+use crate::runtime::clock::{Instant, now};
+use crate::transport::{self, FrameKind};
+
+/// Fields that the controller's machine finds fault with.
+const FIELDS: [&str; 4] = ["ids", "node", "shard", "shards"];
+
+/// The reply to a proposal, and how it came about.
+pub(super) struct Proposed {
+    pub(super) reply: ClusterReply,
+    /// The node that applied the command.
+    pub(super) leader: NodeId,
+    /// An earlier attempt may have been applied too.
+    pub(super) repeated: bool,
+}
+
+impl Controller {
+    /// Has `command` applied by the controller, here or on its leader's node, trying again until
+    /// `deadline`: commands are idempotent, so an unknown outcome may be repeated.
+    ///
+    /// # Errors
+    /// `DeadlineBeforePropose` if surely nothing was proposed, `DeadlineAfterPropose` if it may
+    /// have been; `Stopping`; what is not retryable.
+    pub async fn propose(
+        &self,
+        command: &ClusterCommand,
+        deadline: Instant,
+    ) -> Result<ClusterReply, Error> {
+        Ok(self.propose_to_leader(command, deadline).await?.reply)
+    }
+
+    /// As `propose`.
+    pub(super) async fn propose_to_leader(
+        &self,
+        command: &ClusterCommand,
+        deadline: Instant,
+    ) -> Result<Proposed, Error> {
+        let payload = cluster_record::encode_command(command);
+        let mut unknown = false;
+        let mut turn = 0;
+        while now() < deadline {
+            if self.inner.cancel.is_cancelled() {
+                break;
+            }
+            let attempt = deadline.min(now() + ATTEMPT);
+            let error = match self.attempt(payload.clone(), turn, attempt).await {
+                Ok((leader, reply)) => {
+                    return Ok(Proposed { reply: decode_reply(reply)?, leader, repeated: unknown });
+                }
+                Err(error) => error,
+            };
+            unknown |= error.outcome() == Outcome::Unknown;
+            if !error.retryable() && error.reason != Reason::DeadlineBeforePropose {
+                return Err(error);
+            }
+            let hint = match error.reason {
+                Reason::NotLeader { leader, .. } => leader.filter(|l| *l != self.node()),
+                _ => None,
+            };
+            self.inner.hint.send_replace(hint);
+            turn += 1;
+            // A hint is followed at once, but a circle of wrong hints must not spin.
+            if hint.is_none() || turn % 3 == 0 {
+                self.wait_for_leader(deadline.min(now() + PAUSE)).await;
+            }
+        }
+        Err(Error::from(if unknown {
+            Reason::DeadlineAfterPropose
+        } else if self.inner.cancel.is_cancelled() {
+            Reason::Stopping
+        } else {
+            Reason::DeadlineBeforePropose
+        }))
+    }
+
+    /// Waits until the local replica learns of another leader, or until `until`.
+    async fn wait_for_leader(&self, until: Instant) {
+        let change = async {
+            match self.replica() {
+                Some(replica) => {
+                    replica.leader_changed(replica.leader()).await;
+                }
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.inner.cancel.cancelled() => {}
+            _ = timeout_at(until, change) => {}
+        }
+    }
+
+    /// Tries the node that most likely leads. Answers that node, and its reply.
+    async fn attempt(
+        &self,
+        command: Bytes,
+        turn: usize,
+        until: Instant,
+    ) -> Result<(NodeId, Bytes), Error> {
+        let replica = self.replica();
+        let target = if replica.as_ref().is_some_and(Replica::is_leader) {
+            self.node()
+        } else {
+            let here = replica.and_then(|replica| replica.leader()).map(|leader| leader.node);
+            let hint = *self.inner.hint.borrow();
+            let target = hint.or(here.filter(|node| *node != self.node()));
+            target.or(self.some_peer(turn)).ok_or(Reason::NotReady)?
+        };
+        Ok((target, self.propose_at(target, command, until).await?))
+    }
+
+    /// One attempt to have a node apply the command, which it does only if it leads the controller.
+    pub(super) async fn propose_at(
+        &self,
+        node: NodeId,
+        command: Bytes,
+        until: Instant,
+    ) -> Result<Bytes, Error> {
+        if node != self.node() {
+            return self.forward(node, command, until).await;
+        }
+        match self.replica().filter(Replica::is_leader) {
+            Some(replica) => self.propose_from(node, &replica, command, until).await,
+            None => Err(not_leader(None)),
+        }
+    }
+
+    async fn forward(&self, to: NodeId, command: Bytes, until: Instant) -> Result<Bytes, Error> {
+        let left = until.saturating_duration_since(now()).as_millis();
+        let timeout_ms = u64::try_from(left).unwrap_or(u64::MAX);
+        let request = encode(&ControlRequest { timeout_ms, command });
+        let transport = &self.inner.transport;
+        let answer = transport
+            .call(to, GroupId::CONTROLLER, FrameKind::Control, request, until)
+            .await
+            .map_err(|error| match error {
+                transport::Error::Unreachable { .. } | transport::Error::Refused { .. } => {
+                    Error::from(Reason::NotReady)
+                }
+                transport::Error::NoAnswer { .. } => lost(error.to_string()),
+            })?;
+        match decode(&answer, "control answer").map_err(|refusal| lost(refusal.to_string()))? {
+            ControlAnswer::Reply(reply) => Ok(reply),
+            ControlAnswer::NotLeader(leader) => Err(not_leader(leader)),
+            ControlAnswer::Failed { unknown: true, detail } => Err(lost(detail)),
+            ControlAnswer::Failed { unknown: false, .. } => Err(Reason::NotReady.into()),
+        }
+    }
+
+    pub(super) async fn changed(
+        &self,
+        command: ClusterCommand,
+        deadline: Instant,
+    ) -> Result<RoutingEpoch, Error> {
+        epoch_of(self.propose(&command, deadline).await?)
+    }
+
+    pub(super) async fn shown(
+        &self,
+        command: ClusterCommand,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        let epoch = self.changed(command, deadline).await?;
+        self.table_from(epoch, deadline).await
+    }
+
+    /// Waits until this node has the table of `epoch`, or a later one.
+    pub(super) async fn table_from(
+        &self,
+        epoch: RoutingEpoch,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        self.saw_epoch(self.node(), epoch);
+        let mut tables = self.table();
+        let shown = timeout_at(deadline, tables.wait_for(|table| table.epoch >= epoch)).await;
+        match shown {
+            Ok(Ok(table)) => Ok(Arc::clone(&table)),
+            // It was done, but how the cluster is now is not known here.
+            Ok(Err(_)) | Err(_) => Err(Reason::DeadlineAfterPropose.into()),
+        }
+    }
+}
+
+/// The epoch that shows a command.
+///
+/// # Errors
+/// If the controller refused the command.
+pub(super) fn epoch_of(reply: ClusterReply) -> Result<RoutingEpoch, Error> {
+    match reply {
+        ClusterReply::Done { epoch } => Ok(epoch),
+        ClusterReply::Invalid { problem } => {
+            let named = problem.split_once(": ").and_then(|(field, problem)| {
+                let field = FIELDS.into_iter().find(|known| *known == field)?;
+                Some((field, problem.to_owned()))
+            });
+            let (field, problem) = named.unwrap_or(("command", problem));
+            Err(Reason::InvalidArgument { field, problem }.into())
+        }
+        ClusterReply::NotFormed => Err(Reason::NotReady.into()),
+        other => Err(internal(format!("the controller answered {other:?}"))),
+    }
+}
+
+pub(super) fn decode_reply(reply: Bytes) -> Result<ClusterReply, Error> {
+    cluster_record::decode_reply(reply)
+        .map_err(|error| internal(format!("controller's reply: {error}")))
+}
+
+fn not_leader(leader: Option<NodeId>) -> Error {
+    Reason::NotLeader { group: GroupId::CONTROLLER, leader }.into()
+}
+
+fn lost(detail: String) -> Error {
+    Reason::Lost { detail }.into()
+}
