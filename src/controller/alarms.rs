@@ -1,5 +1,4 @@
-//! Alarms as a node deals with them: shows each once in its log, and tells the controller of one. Which are active
-//! stands in the routing table.
+//! Raises alarms and logs each one once. The routing table lists the active alarms.
 
 use std::sync::Arc;
 
@@ -11,22 +10,21 @@ use super::handle::Controller;
 use crate::runtime::clock::Instant;
 
 impl Controller {
-    /// Has the controller keep an alarm until an operator acknowledges it. Telling it again changes
-    /// nothing.
+    /// Raises an alarm, which stays active until an operator acknowledges it. Idempotent.
     ///
     /// # Errors
-    /// As `propose`; `InvalidArgument` for an alarm that cannot be.
+    /// As `propose`; `InvalidArgument` for an invalid alarm.
     pub async fn raise_alarm(&self, raise: RaiseAlarm, deadline: Instant) -> Result<(), Error> {
-        self.changed(ClusterCommand::RaiseAlarm(raise), deadline).await.map(|_| ())
+        self.propose_for_epoch(ClusterCommand::RaiseAlarm(raise), deadline).await.map(|_| ())
     }
 
-    /// Writes each alarm to the log of this node, once in the life of the process.
-    pub(super) async fn keep_alarms(&self) {
+    /// Logs each alarm once for each process.
+    pub(super) async fn log_alarms(&self) {
         let mut tables = self.table();
-        let mut told = 0;
+        let mut logged = 0;
         loop {
             let table = Arc::clone(&tables.borrow_and_update());
-            told = tell(&table.alarms, told);
+            logged = log_new(&table.alarms, logged);
             if tables.changed().await.is_err() {
                 return;
             }
@@ -34,9 +32,9 @@ impl Controller {
     }
 }
 
-/// Warns of alarms above the id `told`; answers up to which id it is told now.
-fn tell(alarms: &Alarms, told: u64) -> u64 {
-    let news = alarms.active().iter().filter(|alarm| alarm.id > told);
+/// Logs the alarms with an id above `logged`. Returns the highest id logged so far.
+fn log_new(alarms: &Alarms, logged: u64) -> u64 {
+    let news = alarms.active().iter().filter(|alarm| alarm.id > logged);
     for alarm in news {
         tracing::warn!(
             alarm = alarm.id,
@@ -46,5 +44,5 @@ fn tell(alarms: &Alarms, told: u64) -> u64 {
             "alarm: {alarm}; see raftcache alarm list"
         );
     }
-    alarms.active().last().map_or(told, |last| last.id.max(told))
+    alarms.active().last().map_or(logged, |last| last.id.max(logged))
 }

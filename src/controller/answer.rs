@@ -1,4 +1,4 @@
-//! What this node answers its peers: hello, control, table.
+//! Serves the controller's peer requests: hello, control, table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use super::hello::check_hello;
 use super::messages::{
     ControlAnswer, ControlRequest, Hello, TableAnswer, TableRequest, decode, encode,
 };
-use super::timing::ATTEMPT;
+use super::timing::ATTEMPT_TIMEOUT;
 use crate::runtime::clock::now;
 use crate::transport::{FrameKind, PeerRefusal};
 
-/// Longest a peer's table request is kept waiting for a newer table.
+/// Longest time that a peer's table request waits for a newer table.
 const TABLE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl Controller {
@@ -49,15 +49,15 @@ impl Controller {
 
     fn on_hello(&self, hello: &Hello) -> Result<Bytes, PeerRefusal> {
         check_hello(hello)?;
-        if let Some(theirs) = self.foreign(hello) {
-            // It hears whose node this is, and no more is done with it.
-            self.tell_foreign(hello, theirs);
+        if let Some(theirs) = self.foreign_cluster(hello) {
+            // The sender learns this node's cluster id. Its hello is otherwise ignored.
+            self.warn_foreign(hello, theirs);
             return Ok(encode(&self.hello()));
         }
-        self.inner.formation.lock().called(hello);
-        // Persist, then reply: who told us may rely on it that we will not forget.
+        self.inner.formation.lock().on_hello(hello);
+        // Persist, then reply: the sender may rely on this node to remember the founders.
         self.adopt(false);
-        self.inner.called.notify_one();
+        self.inner.hello_received.notify_one();
         self.learn(hello);
         Ok(encode(&self.hello()))
     }
@@ -67,12 +67,12 @@ impl Controller {
         if !replica.is_leader() {
             return ControlAnswer::NotLeader(replica.leader().map(|leader| leader.node));
         }
-        // Only the node itself begins a controller anew: what such a command says of the cluster is believed.
+        // Only the local node may force a new controller: the state in that command is trusted without a check.
         if matches!(decode_command(request.command.clone()), Ok(ClusterCommand::Recover(_))) {
             let detail = "only ordered on the node itself".to_owned();
             return ControlAnswer::Failed { unknown: false, detail };
         }
-        let until = now() + ATTEMPT.min(Duration::from_millis(request.timeout_ms));
+        let until = now() + ATTEMPT_TIMEOUT.min(Duration::from_millis(request.timeout_ms));
         match self.propose_from(from, &replica, request.command, until).await {
             Ok(reply) => ControlAnswer::Reply(reply),
             Err(Error { reason: Reason::NotLeader { leader, .. }, .. }) => {
@@ -85,7 +85,7 @@ impl Controller {
         }
     }
 
-    /// Answers when there is a newer table, or that there is none when the wait is over.
+    /// Long poll: returns a newer table as soon as there is one, or none when the wait ends.
     async fn on_table(&self, request: TableRequest) -> TableAnswer {
         let until = now() + TABLE_WAIT_MAX.min(Duration::from_millis(request.wait_ms));
         let mut tables = self.inner.table.subscribe();

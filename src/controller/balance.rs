@@ -1,5 +1,5 @@
-//! Leader balance: give a leadership to the replica that the table prefers: gently, but at once if an operator wants
-//! it. Pure.
+//! Leader balance: transfers each leadership to the replica that the table prefers. Transfers are paced, except those
+//! that an operator asks for. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,17 +9,16 @@ use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 
 use crate::runtime::clock::Instant;
 
-/// A leadership must have lasted this long before it is given away: no flapping.
+/// A leadership must have lasted this long before it is transferred, to avoid flapping.
 const STABLE: Duration = Duration::from_secs(10);
-/// Pause between two hand-overs of this node.
-const PAUSE: Duration = Duration::from_secs(2);
+/// Pause between two leadership transfers of this node.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(2);
 
 /// A group this node leads.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Leadership {
-    /// Term of the leadership.
     pub term: u64,
-    /// Other voters that answer and lack next to nothing of the log.
+    /// Other voters that answer and whose log is nearly up to date.
     pub caught_up: Vec<ReplicaId>,
     /// Members that do not answer now, while a majority does.
     pub unheard: Vec<ReplicaId>,
@@ -30,48 +29,47 @@ pub struct Leadership {
 pub struct Balancer {
     since: BTreeMap<LogKey, (u64, Instant)>,
     last: Option<Instant>,
-    /// Who should lead, as the table said last.
+    /// The preferred leader of each group in the last table.
     preferred: BTreeMap<LogKey, ReplicaId>,
-    /// Groups of which the table says something else since.
+    /// Groups whose preferred leader has changed.
     changed: BTreeSet<LogKey>,
 }
 
 impl Balancer {
-    /// The one hand-over that is due, as (group's replica here, replica that should lead).
-    /// Whoever gets an answer performs it. The next one is due after a pause, unless this node is in maintenance or the
-    /// table has begun to prefer another replica.
+    /// The next transfer that is due, as (local replica, new leader). The caller performs it. The next one is due after
+    /// a pause, unless this node is in maintenance or the preferred leader has changed.
     pub fn pick(
         &mut self,
         now: Instant,
         table: &RoutingTable,
         leading: &BTreeMap<LogKey, Leadership>,
     ) -> Option<(LogKey, ReplicaId)> {
-        self.look(table, leading);
+        self.update_preferred(table, leading);
         self.since.retain(|key, (term, _)| leading.get(key).is_some_and(|l| l.term == *term));
         for (key, leadership) in leading {
             self.since.entry(*key).or_insert((leadership.term, now));
         }
-        let rests = self.last.is_some_and(|last| now < last + PAUSE);
+        let is_paused = self.last.is_some_and(|last| now < last + TRANSFER_PAUSE);
         let stable = |key: &LogKey| self.since.get(key).is_some_and(|(_, at)| now >= *at + STABLE);
-        let is_asked = |key: &LogKey| {
+        let is_urgent = |key: &LogKey| {
             let here = node_of(table, *key);
             self.changed.contains(key) || here.is_some_and(|node| table.maintenance.contains(&node))
         };
-        let may = |key: &LogKey| is_asked(key) || (!rests && stable(key));
+        let may = |key: &LogKey| is_urgent(key) || (!is_paused && stable(key));
         let due = leading.iter().filter(|(key, _)| may(key)).find_map(|(key, leadership)| {
             let preferred = *self.preferred.get(key)?;
             let wanted = preferred != key.replica && leadership.caught_up.contains(&preferred);
             wanted.then_some((*key, preferred))
         })?;
-        // A hand-over that fails is not due again before it has been stable again.
+        // A failed transfer is retried only after another `STABLE`.
         self.since.remove(&due.0);
         self.changed.remove(&due.0);
         self.last = Some(now);
         Some(due)
     }
 
-    /// Notes whom the table prefers, and where that has changed.
-    fn look(&mut self, table: &RoutingTable, leading: &BTreeMap<LogKey, Leadership>) {
+    /// Records each group's preferred leader, and where it has changed.
+    fn update_preferred(&mut self, table: &RoutingTable, leading: &BTreeMap<LogKey, Leadership>) {
         self.preferred.retain(|key, _| leading.contains_key(key));
         self.changed.retain(|key| leading.contains_key(key));
         for key in leading.keys() {
@@ -83,16 +81,16 @@ impl Balancer {
     }
 }
 
-/// The node of a replica; `None` if it is not of the table.
+/// The node of a replica; `None` if the table does not list it.
 fn node_of(table: &RoutingTable, key: LogKey) -> Option<NodeId> {
     let mut placed = table.group(key.group)?.placed.iter();
     Some(placed.find(|placed| placed.replica == key.replica)?.node)
 }
 
-/// The replica that should lead the group of `key`; `None` if `key` is not of the table.
+/// The replica that should lead the group of `key`; `None` if the table does not list `key`.
 fn preferred(table: &RoutingTable, key: LogKey) -> Option<ReplicaId> {
     let node = node_of(table, key)?;
-    // Of the controller nobody is preferred, but it is not led from a node that may go any moment.
+    // The controller has no preferred leader, but must not be led from a node in maintenance.
     if key.group == GroupId::CONTROLLER && !table.maintenance.contains(&node) {
         return Some(key.replica);
     }
@@ -146,11 +144,11 @@ mod tests {
         let stable = start + STABLE;
         assert_eq!(balancer.pick(stable, &table, &leading), Some((key(0, 2), ReplicaId(1))));
         assert_eq!(balancer.pick(stable, &table, &leading), None, "one at a time");
-        let later = stable + PAUSE;
+        let later = stable + TRANSFER_PAUSE;
         assert_eq!(balancer.pick(later, &table, &leading), Some((key(1, 12), ReplicaId(11))));
         // The first failed: it waits until it has been stable again.
-        assert_eq!(balancer.pick(later + PAUSE, &table, &leading), None);
-        let again = later + STABLE + PAUSE;
+        assert_eq!(balancer.pick(later + TRANSFER_PAUSE, &table, &leading), None);
+        let again = later + STABLE + TRANSFER_PAUSE;
         assert_eq!(balancer.pick(again, &table, &leading), Some((key(0, 2), ReplicaId(1))));
     }
 

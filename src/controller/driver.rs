@@ -1,4 +1,4 @@
-//! The driver of a node: runs what the routing table places here, and nothing else.
+//! The driver of a node: runs exactly the replicas that the routing table places here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,38 +18,37 @@ use super::balance::Balancer;
 use super::handle::Controller;
 use super::host::{HostError, ReplicaHost};
 use super::replacements::Replacements;
-use super::silence::Silence;
+use super::silence::SilenceDetector;
 use super::standing::Standing;
-use super::timing::{BACKOFF, REPORT};
+use super::timing::{BACKOFF, REPORT_TIMEOUT};
 use crate::runtime::clock::{Instant, now};
 
-/// How often leaderships are looked at.
+/// Interval of the driver's pass when there is nothing to retry.
 const BALANCE_EVERY: Duration = Duration::from_secs(1);
-/// Longest one hand-over may take.
-const HAND_OVER: Duration = Duration::from_secs(2);
+/// Timeout of one leadership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs what the routing table places on this node.
+/// Runs the replicas that the routing table places on this node.
 pub struct Driver {
     controller: Controller,
     host: Arc<dyn ReplicaHost>,
     node: NodeId,
     store_id: u128,
-    /// Replicas whose log is lost, or cannot be read: said once, never started again in this life.
+    /// Replicas whose log is lost or unreadable: logged once, and not started again in this incarnation.
     lost: BTreeSet<LogKey>,
-    /// Those of them that the cluster is not told of yet.
+    /// Lost replicas that are not reported to the controller yet.
     unreported: BTreeSet<ReplicaId>,
     /// Groups initialized from here.
     initialized: BTreeSet<LogKey>,
-    /// Since when groups that begin anew could be initialized from here.
+    /// Since when each new group could have been initialized from here.
     due: BTreeMap<LogKey, Instant>,
-    /// Epoch of the table by which the disk was tidied.
-    tidied: RoutingEpoch,
+    /// Epoch of the table for which the disk was last cleaned up.
+    cleaned_epoch: RoutingEpoch,
     balancer: Balancer,
-    silence: Silence,
+    silence: SilenceDetector,
 }
 
 impl Driver {
-    /// A driver for the node of `controller`.
     pub fn new(controller: Controller, host: Arc<dyn ReplicaHost>) -> Self {
         let settings = &controller.inner.settings;
         Driver {
@@ -60,14 +59,14 @@ impl Driver {
             unreported: BTreeSet::new(),
             initialized: BTreeSet::new(),
             due: BTreeMap::new(),
-            tidied: RoutingEpoch(0),
+            cleaned_epoch: RoutingEpoch(0),
             balancer: Balancer::default(),
-            silence: Silence::default(),
+            silence: SilenceDetector::default(),
             controller,
         }
     }
 
-    /// Drives until cancelled. What runs goes on running: the node stops it in its own order.
+    /// Runs until cancelled. Replicas keep running afterwards: the node stops them in its own order.
     pub async fn run(self, cancel: CancellationToken) {
         let replacements = Replacements::new(self.controller.clone(), Arc::clone(&self.host));
         tokio::join!(self.run_placed(&cancel), cancel.run_until_cancelled(replacements.run()));
@@ -98,7 +97,7 @@ impl Driver {
         }
     }
 
-    /// One pass. True if nothing is left to be tried again.
+    /// One pass. Returns true if there is nothing to retry.
     async fn step(
         &mut self,
         table: &RoutingTable,
@@ -107,18 +106,17 @@ impl Driver {
     ) -> bool {
         match standing {
             Standing::Forming { .. } | Standing::Joining { .. } => true,
-            // A table older than the registration may name replicas of an earlier life, whose
-            // logs are gone.
+            // A table older than the registration may name replicas of an earlier incarnation, whose logs are gone.
             Standing::Registered { epoch } if table.epoch < *epoch => true,
             Standing::Registered { .. } => {
-                // Also where another store took the place of this one: then it hears that it can never come back.
+                // Also register again if another store replaced this one: the reply says that this store is retired.
                 let known = table.nodes.get(&self.node).map(|info| info.store_id);
                 let is_other = known.is_some_and(|store_id| store_id != self.store_id);
                 if is_other || (table.silent.contains(&self.node) && self.host.may_start()) {
                     self.controller.inner.register_again.notify_one();
                 }
                 let reconciled = self.reconcile(table, cancel).await;
-                // These change nothing that must be brought to an end.
+                // These steps are safe to cancel.
                 let rest = async {
                     let reported = self.report_lost(table).await;
                     let initialized = self.initialize(table).await;
@@ -127,8 +125,8 @@ impl Driver {
                     reported && initialized
                 };
                 let initialized = cancel.run_until_cancelled(rest).await.unwrap_or(true);
-                let tidy = !reconciled || cancel.is_cancelled() || self.tidy(table).await;
-                reconciled && initialized && tidy
+                let cleaned = !reconciled || cancel.is_cancelled() || self.clean_up(table).await;
+                reconciled && initialized && cleaned
             }
             Standing::StoreLost { .. } | Standing::Failed { .. } | Standing::Refused { .. } => {
                 self.stop_all().await
@@ -136,12 +134,12 @@ impl Driver {
         }
     }
 
-    /// Stops what runs and keeps its logs: an operator may put right what is wrong.
+    /// Stops all replicas and keeps their logs: an operator may still fix the problem.
     async fn stop_all(&mut self) -> bool {
         let mut settled = true;
         for key in self.host.running() {
             if let Err(error) = self.host.stop_replica(key).await {
-                tracing::warn!(replica = %key, %error, "stop: tried again");
+                tracing::warn!(replica = %key, %error, "cannot stop the replica; will retry");
                 settled = false;
             }
         }
@@ -150,11 +148,11 @@ impl Driver {
 
     async fn reconcile(&mut self, table: &RoutingTable, cancel: &CancellationToken) -> bool {
         if !self.host.may_start() {
-            // Looked at again every `BALANCE_EVERY`; what runs is stopped elsewhere.
+            // Checked again every `BALANCE_EVERY`. Running replicas are stopped elsewhere.
             return true;
         }
         let actions = diff(table, self.node, self.store_id, &self.host.running());
-        self.announce(&actions);
+        self.log_starts(&actions);
         let mut settled = true;
         for action in actions {
             if cancel.is_cancelled() {
@@ -163,14 +161,14 @@ impl Driver {
             let result = match action {
                 Action::Start(start) if self.lost.contains(&start.key) => continue,
                 Action::Start(start) => self.host.start_replica(start).await,
-                // One that is placed here and lost keeps its log where it is.
+                // A lost replica that is still placed here keeps its log in place.
                 Action::Stop(key) if self.is_placed(table, key) => {
-                    tracing::warn!(replica = %key, "stop: the cluster counts it as lost");
+                    tracing::warn!(replica = %key, "stopping a replica that the cluster counts as lost");
                     self.host.stop_replica(key).await
                 }
                 Action::Stop(key) => {
-                    tracing::info!(replica = %key, "stop: it is placed here no more");
-                    self.leave(table, key).await
+                    tracing::info!(replica = %key, "stopping a replica that is no longer placed here");
+                    self.remove_replica(table, key).await
                 }
             };
             match result {
@@ -181,11 +179,11 @@ impl Driver {
                     self.unreported.insert(key.replica);
                 }
                 Err(HostError::Unreadable(key)) => {
-                    tracing::error!(replica = %key, "log or snapshot not readable: it does not run");
+                    tracing::error!(replica = %key, "cannot read the log or snapshot; not started");
                     self.lost.insert(key);
                 }
                 Err(HostError::Failed(error)) => {
-                    tracing::warn!(%error, "replica not started or stopped: tried again");
+                    tracing::warn!(%error, "cannot start or stop a replica; will retry");
                     settled = false;
                 }
             }
@@ -193,8 +191,9 @@ impl Driver {
         settled
     }
 
-    /// Ends a replica that is placed here no more. What it left is deleted only if its group is known to do without.
-    async fn leave(&self, table: &RoutingTable, key: LogKey) -> Result<(), HostError> {
+    /// Removes a replica that is no longer placed here. Its data is deleted only if the table lists it as moved, and is
+    /// set aside otherwise.
+    async fn remove_replica(&self, table: &RoutingTable, key: LogKey) -> Result<(), HostError> {
         if !table.moved.contains(&key.replica) {
             return self.host.set_aside(key).await;
         }
@@ -203,8 +202,8 @@ impl Driver {
         Ok(())
     }
 
-    /// One line for all that start: a node has many.
-    fn announce(&self, actions: &[Action]) {
+    /// Logs one line for all starting replicas: a node has many.
+    fn log_starts(&self, actions: &[Action]) {
         let starts = actions.iter().filter_map(|action| match action {
             Action::Start(start) if !self.lost.contains(&start.key) => Some(start.key.group),
             Action::Start(_) | Action::Stop(_) => None,
@@ -219,11 +218,11 @@ impl Driver {
         abandoned(table, self.node, self.store_id, &BTreeSet::from([key])).is_empty()
     }
 
-    /// Tells the cluster which replicas were found lost after the node had registered.
+    /// Reports the replicas that were found lost after the node had registered.
     async fn report_lost(&mut self, table: &RoutingTable) -> bool {
         for key in self.host.found_lost() {
             if table.group(key.group).and_then(|group| group.find(key.replica)).is_none() {
-                // Another took its place.
+                // The replica has been replaced.
                 self.host.forget_lost(key);
             } else if self.lost.insert(key) {
                 self.unreported.insert(key.replica);
@@ -237,25 +236,25 @@ impl Driver {
             incarnation: self.controller.inner.settings.incarnation,
             replicas: self.unreported.iter().copied().take(LOST_REPORTED_MAX).collect(),
         });
-        match self.controller.propose(&report, now() + REPORT).await {
+        match self.controller.propose(&report, now() + REPORT_TIMEOUT).await {
             Ok(ClusterReply::Done { .. }) => {
                 self.unreported.clear();
                 true
             }
             Ok(reply) => {
-                tracing::error!(?reply, "the cluster takes no note of lost replicas");
+                tracing::error!(?reply, "the controller refused the report of lost replicas");
                 self.unreported.clear();
                 true
             }
             Err(error) => {
-                tracing::warn!(%error, "lost replicas: told again");
+                tracing::warn!(%error, "cannot report lost replicas; will retry");
                 false
             }
         }
     }
 
-    /// Makes the members known to their groups, when it is the turn of a replica that runs here. Those whose
-    /// turn comes later mostly find it done.
+    /// Initializes a group's membership when it is the local replica's turn. Replicas with a later turn usually find
+    /// the group initialized.
     async fn initialize(&mut self, table: &RoutingTable) -> bool {
         let running = self.host.running();
         self.initialized.retain(|key| running.contains(key));
@@ -266,11 +265,11 @@ impl Driver {
             if self.initialized.contains(&start.key) {
                 continue;
             }
-            // The leader of the generation before may not have heard that it lost its majority.
+            // The leader of the previous generation may not know yet that it lost its majority.
             let turn = turn + u32::from(start.generation > Generation(1));
             let since = *self.due.entry(start.key).or_insert_with(now);
             if now() - since < self.host.leads_on() * turn {
-                // Looked at again every `BALANCE_EVERY`.
+                // Checked again every `BALANCE_EVERY`.
                 continue;
             }
             let members = start.members.iter().map(|m| (m.replica, m.node)).collect();
@@ -279,7 +278,7 @@ impl Driver {
                     self.initialized.insert(start.key);
                 }
                 Err(error) => {
-                    tracing::warn!(replica = %start.key, %error, "initialize: tried again");
+                    tracing::warn!(replica = %start.key, %error, "cannot initialize; will retry");
                     settled = false;
                 }
             }
@@ -287,48 +286,49 @@ impl Driver {
         settled
     }
 
-    /// Sets aside what replicas left that the table no longer places here, once for each table: those
-    /// that were moved away, or lost, while this node was down.
-    async fn tidy(&mut self, table: &RoutingTable) -> bool {
-        if self.tidied == table.epoch || !self.host.may_start() {
+    /// Once for each table, cleans up the data of replicas that are no longer placed here: those that were moved or
+    /// lost while this node was down.
+    async fn clean_up(&mut self, table: &RoutingTable) -> bool {
+        if self.cleaned_epoch == table.epoch || !self.host.may_start() {
             return true;
         }
         let present = match self.host.present().await {
             Ok(present) => present,
             Err(error) => {
-                tracing::warn!(%error, "the disk is tidied later");
+                tracing::warn!(%error, "cannot list the replicas on disk; will retry");
                 return false;
             }
         };
         for key in abandoned(table, self.node, self.store_id, &present) {
-            if let Err(error) = self.leave(table, key).await {
-                tracing::warn!(replica = %key, %error, "what it left is not put away: tried again");
+            if let Err(error) = self.remove_replica(table, key).await {
+                tracing::warn!(replica = %key, %error, "cannot clean up its data; will retry");
                 return false;
             }
             self.lost.remove(&key);
         }
-        self.tidied = table.epoch;
+        self.cleaned_epoch = table.epoch;
         true
     }
 
-    /// Tells of members that have been silent for long.
+    /// Reports members that have been silent for `cluster.replace_after`.
     async fn report_silent(&mut self, table: &RoutingTable) {
         let after = self.controller.inner.settings.cluster.replace_after;
         for report in self.silence.due(now(), table, &self.host.leading(), after) {
             let command = ClusterCommand::ReportSilent(report);
-            match self.controller.propose(&command, now() + REPORT).await {
+            match self.controller.propose(&command, now() + REPORT_TIMEOUT).await {
                 Ok(ClusterReply::Done { .. }) => {
                     tracing::warn!(
                         of = %report.group,
                         replica = report.replica.0,
-                        "silent for long: other nodes get what its node holds, if there are enough"
+                        "replica is silent: its node's replicas move to other nodes, if there are enough"
                     );
-                    self.silence.told();
+                    self.silence.reset();
                 }
                 Ok(reply) => tracing::error!(?report, ?reply, "the cluster refuses a report"),
                 Err(error) => {
-                    // They are all due again at once, and nothing else waits for the controller meanwhile.
-                    tracing::debug!(?report, %error, "told again");
+                    // All reports are due again in the next pass. Stop here, so that other work does not wait for the
+                    // controller.
+                    tracing::debug!(?report, %error, "report failed; will retry");
                     break;
                 }
             }
@@ -338,10 +338,10 @@ impl Driver {
     async fn balance(&mut self, table: &RoutingTable) {
         let due = self.balancer.pick(now(), table, &self.host.leading());
         let Some((key, to)) = due else { return };
-        match self.host.hand_over(key, to, now() + HAND_OVER).await {
-            // Who leads now is told by the node.
+        match self.host.hand_over(key, to, now() + TRANSFER_TIMEOUT).await {
+            // The node logs the new leader.
             Ok(()) => tracing::debug!(from = %key, to = to.0, "leadership handed over"),
-            // It is due again after a while, and nobody else has to do anything.
+            // The balancer retries later. No operator has to act.
             Err(error) => {
                 tracing::info!(from = %key, to = to.0, %error, "leadership not handed over")
             }

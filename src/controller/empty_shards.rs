@@ -16,31 +16,30 @@ use tokio::time::sleep;
 
 use super::handle::Controller;
 use super::propose::{decode_reply, epoch_of};
-use super::timing::REPORT;
+use super::timing::REPORT_TIMEOUT;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
 use crate::runtime::clock::{Instant, now};
 
 /// How often the controller's leader looks for such shards.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Nodes that the controller's leader is not connected to.
 #[derive(Debug, Default)]
-struct Down {
-    /// Since when.
+struct DownNodes {
     since: BTreeMap<NodeId, Instant>,
-    /// Those of them that have been down for `cluster.replace_after`, or that the table has given up.
-    for_long: BTreeSet<NodeId>,
+    /// The nodes that have been down for `cluster.replace_after`, or that the table lists as gone.
+    timed_out: BTreeSet<NodeId>,
 }
 
 impl Controller {
     /// Runs for ever, and does nothing unless this node leads the controller.
-    pub(super) async fn keep_empty_shards(&self) {
-        let mut down = Down::default();
+    pub(super) async fn repair_empty_shards(&self) {
+        let mut down = DownNodes::default();
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(CHECK_EVERY).await;
             let Some(replica) = self.replica().filter(Replica::is_leader) else {
-                down = Down::default();
+                down = DownNodes::default();
                 continue;
             };
             let table = Arc::clone(&self.inner.table.borrow());
@@ -48,32 +47,32 @@ impl Controller {
             if !self.repairs(&table, &down).is_empty()
                 && let Err(error) = self.repair(&replica, &down).await
             {
-                tracing::debug!(%error, "shards without slots: tried again");
+                tracing::debug!(%error, "cannot repair shards without slots; will retry");
             }
         }
     }
 
-    fn down_now(&self, table: &RoutingTable, before: &Down) -> Down {
+    fn down_now(&self, table: &RoutingTable, before: &DownNodes) -> DownNodes {
         let after = self.inner.settings.cluster.replace_after;
-        let mut down = Down::default();
+        let mut down = DownNodes::default();
         for node in table.nodes.keys().copied().filter(|node| !self.is_connected(*node)) {
             let since = before.since.get(&node).copied().unwrap_or_else(now);
             down.since.insert(node, since);
             let is_due = since.elapsed() >= after || table.gone.contains(&node);
             if is_due && !table.maintenance.contains(&node) {
-                down.for_long.insert(node);
+                down.timed_out.insert(node);
             }
         }
         down
     }
 
-    /// Decides again on the locked table: a shard must not get slots between the look and the records.
+    /// Decides again on the locked table: a shard must not get slots between the check and the proposals.
     async fn repair(
         &self,
         replica: &Replica<ClusterStateMachine>,
-        down: &Down,
+        down: &DownNodes,
     ) -> Result<(), Error> {
-        let until = now() + REPORT;
+        let until = now() + REPORT_TIMEOUT;
         let (_locked, table) = self.lock_shards(replica, until).await?;
         for command in self.repairs(&table, down) {
             let reply = self.propose_here(replica, encode_command(&command), until).await?;
@@ -83,8 +82,8 @@ impl Controller {
         Ok(())
     }
 
-    /// The records that are due, in order.
-    fn repairs(&self, table: &RoutingTable, down: &Down) -> Vec<ClusterCommand> {
+    /// The commands to propose, in order.
+    fn repairs(&self, table: &RoutingTable, down: &DownNodes) -> Vec<ClusterCommand> {
         let stranded = stranded(table, down);
         let ends = ends_of_migrations(table, &stranded);
         if !ends.is_empty() {
@@ -99,7 +98,7 @@ impl Controller {
             if dead.is_empty() {
                 continue;
             }
-            // Silent first: the next generation is placed on nodes that are not.
+            // Report the silence first, so that the next generation is placed on other nodes.
             let group = GroupId::of_shard(shard);
             let silent = dead.iter().map(|dead| ReportSilent { group, replica: dead.replica });
             let lost = ClusterCommand::ReportLost(ReportLost {
@@ -114,12 +113,12 @@ impl Controller {
 }
 
 /// Shards that have no quorum, own no slot, and can get none by a migration that has begun.
-fn stranded(table: &RoutingTable, down: &Down) -> BTreeSet<ShardId> {
+fn stranded(table: &RoutingTable, down: &DownNodes) -> BTreeSet<ShardId> {
     let is_up = |placed: &&ReplicaPlacement| {
         !down.since.contains_key(&placed.node) && !table.lost.contains(&placed.replica)
     };
     let may_get_slots = |shard: ShardId| {
-        table.migrations.values().any(|known| known.to == shard && known.phase == Phase::Running)
+        table.migrations.values().any(|entry| entry.to == shard && entry.phase == Phase::Running)
     };
     let shards = table.shards.iter().filter(|(shard, placement)| {
         placement.replicas.iter().filter(is_up).count() <= placement.replicas.len() / 2
@@ -133,8 +132,8 @@ fn stranded(table: &RoutingTable, down: &Down) -> BTreeSet<ShardId> {
 /// removes the shards, so what they have not cleaned up is never seen.
 fn ends_of_migrations(table: &RoutingTable, stranded: &BTreeSet<ShardId>) -> Vec<EndMigration> {
     let mut ends = Vec::new();
-    for (migration, known) in &table.migrations {
-        for (shard, ended) in [(known.from, known.source_ended), (known.to, known.target_ended)] {
+    for (migration, entry) in &table.migrations {
+        for (shard, ended) in [(entry.from, entry.source_ended), (entry.to, entry.target_ended)] {
             if ended {
                 continue;
             }
@@ -147,12 +146,12 @@ fn ends_of_migrations(table: &RoutingTable, stranded: &BTreeSet<ShardId>) -> Vec
     ends
 }
 
-/// Replicas of a stranded shard to give up. None unless that ends its generation and the next one has a quorum.
-fn replaceable(table: &RoutingTable, shard: ShardId, down: &Down) -> Vec<ReplicaPlacement> {
+/// Replicas of a stranded shard to report as lost. Empty unless that ends its generation and the next one has a quorum.
+fn replaceable(table: &RoutingTable, shard: ShardId, down: &DownNodes) -> Vec<ReplicaPlacement> {
     let placed = &table.shards[&shard].replicas;
     let running = placed.iter().filter(|placed| !table.lost.contains(&placed.replica));
     let (dead, left): (Vec<ReplicaPlacement>, Vec<ReplicaPlacement>) =
-        running.partition(|placed| down.for_long.contains(&placed.node));
+        running.partition(|placed| down.timed_out.contains(&placed.node));
     let can_hold = |node: &&NodeId| {
         let holds = placed.iter().any(|placed| placed.node == **node);
         !down.since.contains_key(*node) && (holds || table.takes_replicas(**node))

@@ -18,32 +18,35 @@ use crate::raft::replica::Replica;
 use crate::runtime::clock::now;
 use crate::transport::FrameKind;
 
-/// Longest a peer keeps a table request waiting.
+/// How long a peer may hold a long poll for the table.
 const TABLE_WAIT: Duration = Duration::from_secs(4);
 /// How often a node checks that no other has a newer table.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
-/// A node that has failed to get the table for so long is not ready.
+/// A node that has failed to fetch the table for this long is not ready.
 const STALE_AFTER: Duration = Duration::from_secs(5);
 
 impl Controller {
     /// Publishes tables: the local replica's as it applies them, else those of peers.
-    pub(super) async fn keep_table(&self) {
+    pub(super) async fn follow_table(&self) {
         tokio::join!(self.receive_tables(), self.check_table());
     }
 
     /// Why this node's table may be older than the cluster's, once that has lasted for a while.
     ///
-    /// A controller without a quorum is no reason: it publishes nothing, and its nodes still answer or are not
-    /// connected at all. So nodes that serve their shards stay ready without it.
+    /// A controller without a quorum does not count: it publishes nothing, and its nodes either still answer or are not
+    /// connected. So nodes that serve their shards stay ready without it.
     pub fn stale_table(&self) -> Option<String> {
         let (since, problem) = self.inner.fetch_failure.lock().clone()?;
-        let (epoch, heard) = (self.epoch(), self.inner.rumour.borrow().0);
+        let (epoch, peer_epoch) = (self.epoch(), self.inner.peer_epoch.borrow().0);
         let is_led = self.replica().is_some_and(|replica| replica.leader().is_some());
-        if since.elapsed() < STALE_AFTER || (is_led && heard <= epoch) {
+        if since.elapsed() < STALE_AFTER || (is_led && peer_epoch <= epoch) {
             return None;
         }
-        let newer =
-            if heard > epoch { format!(", others have {}", heard.0) } else { String::new() };
+        let newer = if peer_epoch > epoch {
+            format!(", others have {}", peer_epoch.0)
+        } else {
+            String::new()
+        };
         Some(format!(
             "cannot get the routing table for {} s (epoch {} here{newer}): {problem}",
             since.elapsed().as_secs(),
@@ -79,12 +82,12 @@ impl Controller {
         }
     }
 
-    /// Waits for tables at a node with a replica of the controller, and stays with it while it sends some. Other nodes
-    /// are tried only after many failures: two that wait for each other would get nothing.
+    /// Long-polls a node with a controller replica, and stays with that node while it sends tables. Other nodes are
+    /// tried only after many failures: two nodes that poll each other would get nothing.
     async fn long_poll(&self, turn: &mut usize) {
         let mut backoff = BACKOFF;
         loop {
-            // Before the call, which may be cancelled.
+            // Advance before the call, which may be cancelled.
             let asked = *turn;
             *turn += 1;
             if let Some(peer) = self.some_peer(asked)
@@ -113,24 +116,25 @@ impl Controller {
         }
     }
 
-    /// Finds tables that `receive_tables` misses: its peer may be cut off, and the local replica may have left its group
-    /// or be far behind. Looks at once when a peer speaks of a newer epoch, and every `CHECK_EVERY` otherwise.
+    /// Fetches tables that `receive_tables` misses: its peer may be partitioned, and the local replica may have left
+    /// its group or lag far behind. Checks at once when a peer reports a newer epoch, and every `CHECK_EVERY`
+    /// otherwise.
     async fn check_table(&self) {
-        let mut rumours = self.inner.rumour.subscribe();
+        let mut peer_epochs = self.inner.peer_epoch.subscribe();
         let mut backoff = BACKOFF;
         for turn in 0.. {
-            let (heard, teller) = *rumours.borrow_and_update();
-            if heard > self.epoch() {
-                // Mostly the table is on its way.
+            let (peer_epoch, source) = *peer_epochs.borrow_and_update();
+            if peer_epoch > self.epoch() {
+                // Usually the table is already on its way.
                 sleep(backoff.pause()).await;
-                if heard > self.epoch() {
-                    self.ask_peers(heard, Some(teller), turn).await;
+                if peer_epoch > self.epoch() {
+                    self.ask_peers(peer_epoch, Some(source), turn).await;
                 }
-                if heard <= self.epoch() {
+                if peer_epoch <= self.epoch() {
                     backoff.reset();
                 }
-            } else if timeout(CHECK_EVERY, rumours.changed()).await.is_err() {
-                // In turn any node: the controller may have moved to nodes that this table does not name for it.
+            } else if timeout(CHECK_EVERY, peer_epochs.changed()).await.is_err() {
+                // Ask every node in turn: the controller may have moved to nodes that this table does not list for it.
                 let peers = self.known_peers();
                 let any = turn.checked_rem(peers.len()).map(|at| peers[at]);
                 self.ask_peers(self.epoch(), any, turn).await;
@@ -138,8 +142,8 @@ impl Controller {
         }
     }
 
-    /// Asks peers one after the other until this node has the table of `wanted`, or has reason to believe that there is
-    /// no later one. Notes if a connected peer that may have a later one does not answer.
+    /// Asks peers one by one until this node has the table of epoch `wanted`, or there is probably no newer one.
+    /// Records a failure if a connected peer that may have a newer table does not answer.
     async fn ask_peers(&self, wanted: RoutingEpoch, first: Option<NodeId>, turn: usize) {
         let mut replicas = self.controller_peers();
         let shift = turn.checked_rem(replicas.len()).unwrap_or(0);
@@ -152,7 +156,8 @@ impl Controller {
         let mut failed = false;
         for peer in peers {
             match self.fetch(peer, Duration::ZERO).await {
-                // That it has nothing newer means little of a node without a replica: it may be as far behind.
+                // "Nothing newer" means little from a node without a controller replica: that node may be just as
+                // stale.
                 Ok(newer) if self.epoch() >= wanted && (newer || replicas.contains(&peer)) => {
                     failed = false;
                     break;
@@ -180,7 +185,7 @@ impl Controller {
     pub(super) fn known_peers(&self) -> Vec<NodeId> {
         let table = Arc::clone(&self.inner.table.borrow());
         let mut peers: BTreeSet<NodeId> = table.nodes.keys().copied().collect();
-        peers.extend(self.inner.heard.lock().keys());
+        peers.extend(self.inner.peer_addresses.lock().keys());
         if table.nodes.is_empty()
             && let Some(founders) = self.inner.formation.lock().settled()
         {
@@ -189,7 +194,7 @@ impl Controller {
         peers.into_iter().filter(|node| *node != self.node()).collect()
     }
 
-    /// Asks a peer for a newer table, for which it may wait. True if it sent one and this node has it now.
+    /// Asks a peer for a newer table, waiting up to `wait`. Returns true if the local table advanced.
     pub(super) async fn fetch(&self, peer: NodeId, wait: Duration) -> Result<bool, String> {
         let epoch = self.epoch();
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
@@ -211,10 +216,10 @@ impl Controller {
     }
 
     fn publish(&self, table: Arc<RoutingTable>) {
-        // One that was given up, and came back.
-        let given_up = table.lineage() < lineage_of(self.inner.settings.last_replica);
+        // Ignore the tables of an abandoned controller that came back.
+        let is_abandoned = table.lineage() < lineage_of(self.inner.settings.last_replica);
         let is_newer = self.inner.table.send_if_modified(|known| {
-            let newer = table.epoch > known.epoch && !given_up;
+            let newer = table.epoch > known.epoch && !is_abandoned;
             if newer {
                 *known = table;
             }
@@ -226,7 +231,7 @@ impl Controller {
     }
 
     /// Gives the transport the registered addresses.
-    pub(super) async fn keep_addresses(&self) {
+    pub(super) async fn update_addresses(&self) {
         let mut tables = self.table();
         loop {
             let table = Arc::clone(&tables.borrow_and_update());

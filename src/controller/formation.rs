@@ -1,9 +1,9 @@
 //! Formation of a cluster from a list of seeds: a pure state machine fed with hellos.
 //!
-//! One node decides, once: when every seed has answered in one round and none belongs to a
-//! cluster, the node with the lowest id founds it. It keeps the founders' list on disk and then
-//! tells it; every other node waits until it is told, and saves it before it answers. A founder's replica is bound to its store,
-//! so a founder that lost its disk is recognised by everyone who was told.
+//! One node decides, once: when every seed has answered in one round and none belongs to a cluster, the node with the
+//! lowest id founds the cluster. It saves the list of founders and then announces it. Every other node waits for that
+//! list, and saves it before it answers. A founder's replica is bound to its store, so every node with the list
+//! recognises a founder that lost its disk.
 //!
 //! All nodes must be given the same seeds; that is what makes "the lowest" the same node for all.
 
@@ -21,19 +21,13 @@ pub enum Error {
     /// Two nodes were given one id.
     #[error("node id {} is used by two nodes: this one, and the one at {address}", node.0)]
     DuplicateNode {
-        /// The id.
         node: NodeId,
-        /// Peer address of the other.
+        /// Peer address of the other node.
         address: String,
     },
     /// The seeds belong to different clusters.
     #[error("seeds belong to different clusters: {one:032x} and {other:032x}")]
-    TwoClusters {
-        /// Name of one.
-        one: u128,
-        /// Name of the other.
-        other: u128,
-    },
+    TwoClusters { one: u128, other: u128 },
     /// The node belongs to one cluster, and its seeds to another.
     #[error(
         "the data directory of {node} belongs to cluster {ours:032x}, but every seed that \
@@ -41,9 +35,7 @@ pub enum Error {
          its cluster, or an empty node.data_dir"
     )]
     OtherCluster {
-        /// This node.
         node: NodeId,
-        /// Its cluster.
         ours: u128,
         /// A node behind a seed.
         peer: NodeId,
@@ -56,39 +48,31 @@ pub enum Error {
 
 /// What a node should do now.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Verdict {
-    /// Ask again; these are missing.
-    Wait(Missing),
+pub enum FormationStep {
+    /// Start another round.
+    Wait(WaitReason),
     /// This node decides: save these founders, then `settle`.
     Found(Founders),
-    /// This node was told: save these founders, then `settle`.
+    /// This node received the founders: save them, then `settle`.
     Adopt(Founders),
     /// This node is a founder: run the controller's replica. The lowest founder initializes it.
-    Run {
-        /// True for the one that initializes.
-        initialize: bool,
-    },
-    /// This node is no founder: follow the controller.
+    Run { initialize: bool },
+    /// This node is not a founder: follow the controller.
     Follow,
     /// An operator has to act.
     Failed(Error),
 }
 
-/// What a node that waits is waiting for.
+/// What formation is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Missing {
+pub enum WaitReason {
     /// Addresses that have not answered in this round.
     Seeds(Vec<String>),
     /// More nodes must show up.
-    Nodes {
-        /// Known now.
-        known: usize,
-        /// Expected.
-        expected: usize,
-    },
-    /// Everyone is here; this node founds the cluster.
+    Nodes { known: usize, expected: usize },
+    /// All nodes are present. The given node has to found the cluster.
     Founder(NodeId),
-    /// Two nodes claim one id; both of them have failed and one must go.
+    /// Two nodes claim one id. Both have failed, and one must be removed.
     Duplicate(NodeId),
 }
 
@@ -100,19 +84,19 @@ pub struct Formation {
     expected_nodes: usize,
     /// Answers of this round, by position of the seed.
     answers: BTreeMap<usize, Founder>,
-    /// Seeds that belong to another cluster than this node, and to which, as last heard.
+    /// Seeds that last reported another cluster, by position: node and cluster id.
     foreign: BTreeMap<usize, (NodeId, u128)>,
-    /// Nodes that called this one and have not founded.
+    /// Nodes that sent a hello to this one, with their store ids.
     callers: BTreeMap<NodeId, u128>,
-    /// Told, not saved yet.
-    told: Option<Founders>,
+    /// Received from a peer, not saved yet.
+    received: Option<Founders>,
     /// Saved. Invariant: set once, never changed.
     settled: Option<Founders>,
     failed: Option<Error>,
 }
 
 impl Formation {
-    /// Begins, or goes on with what was `saved`. `expected_nodes` counts this node.
+    /// Starts formation, or resumes with the `saved` founders. `expected_nodes` includes this node.
     pub fn new(
         me: Founder,
         seeds: Vec<String>,
@@ -126,7 +110,7 @@ impl Formation {
             answers: BTreeMap::new(),
             foreign: BTreeMap::new(),
             callers: BTreeMap::new(),
-            told: None,
+            received: None,
             settled: saved,
             failed: None,
         }
@@ -139,7 +123,7 @@ impl Formation {
         missing.map(|(at, seed)| (at, seed.clone())).collect()
     }
 
-    /// Begins a round: what seeds said in the last one may be over.
+    /// Begins a round: the answers of the last round may be stale.
     pub fn begin_round(&mut self) {
         self.answers.clear();
     }
@@ -149,49 +133,49 @@ impl Formation {
         self.settled.as_ref()
     }
 
-    /// A seed answered that belongs to another cluster. It is asked again: it may be corrected.
-    pub fn foreign(&mut self, seed: usize, peer: NodeId, cluster_id: u128) {
+    /// Records that a seed belongs to another cluster. The seed is asked again: an operator may fix it.
+    pub fn on_foreign_seed(&mut self, seed: usize, peer: NodeId, cluster_id: u128) {
         self.answers.remove(&seed);
         self.foreign.insert(seed, (peer, cluster_id));
     }
 
     /// Seeds of other clusters: address, node and cluster.
-    pub fn foreigners(&self) -> Vec<(String, NodeId, u128)> {
+    pub fn foreign_seeds(&self) -> Vec<(String, NodeId, u128)> {
         let seeds = self.foreign.iter().filter_map(|(at, (peer, cluster_id))| {
             Some((self.seeds.get(*at)?.clone(), *peer, *cluster_id))
         });
         seeds.collect()
     }
 
-    /// Why this node cannot find its cluster by its seeds: all but itself belong to another one. Seeds
-    /// that do not answer leave hope.
-    pub fn astray(&self) -> Option<Error> {
+    /// An error if every seed except this node belongs to another cluster. A seed that does not answer may still be of
+    /// this cluster.
+    pub fn cluster_mismatch(&self) -> Option<Error> {
         let ours = self.settled.as_ref()?.cluster_id();
         let own = |at: usize| self.answers.get(&at).is_some_and(|seed| *seed == self.me);
-        let hopeless = |at: usize| own(at) || self.foreign.contains_key(&at);
-        let (address, peer, theirs) = self.foreigners().into_iter().next()?;
-        let none = (0..self.seeds.len()).all(hopeless);
+        let is_ruled_out = |at: usize| own(at) || self.foreign.contains_key(&at);
+        let (address, peer, theirs) = self.foreign_seeds().into_iter().next()?;
+        let none = (0..self.seeds.len()).all(is_ruled_out);
         none.then_some(Error::OtherCluster { node: self.me.node, ours, peer, address, theirs })
     }
 
-    /// A seed answered.
-    pub fn answered(&mut self, seed: usize, hello: &Hello) {
+    /// Records a seed's answer to this node's hello.
+    pub fn on_seed_answer(&mut self, seed: usize, hello: &Hello) {
         self.answers.insert(seed, founder_of(hello));
         self.foreign.remove(&seed);
-        self.heard(hello);
+        self.observe(hello);
     }
 
-    /// A node called; it is listed nowhere, or it was faster.
-    pub fn called(&mut self, hello: &Hello) {
+    /// Records a hello from a node that is not a seed, or that asked first.
+    pub fn on_hello(&mut self, hello: &Hello) {
         if hello.node != self.me.node {
             self.callers.insert(hello.node, hello.info.store_id);
         }
-        self.heard(hello);
+        self.observe(hello);
     }
 
-    fn heard(&mut self, hello: &Hello) {
+    fn observe(&mut self, hello: &Hello) {
         if self.settled.is_some() {
-            // Settled nodes stand; it is the newcomer that finds out and fails.
+            // A node with saved founders never changes them. The newcomer detects the conflict and fails.
             return;
         }
         if hello.node == self.me.node && hello.info.store_id != self.me.store_id {
@@ -199,71 +183,70 @@ impl Formation {
             self.failed.get_or_insert(Error::DuplicateNode { node: hello.node, address });
         }
         let Some(founders) = &hello.founders else { return };
-        match &self.told {
-            None => self.told = Some(founders.clone()),
-            Some(told) if told == founders => {}
-            Some(told) => {
-                let (one, other) = (told.cluster_id(), founders.cluster_id());
+        match &self.received {
+            None => self.received = Some(founders.clone()),
+            Some(received) if received == founders => {}
+            Some(received) => {
+                let (one, other) = (received.cluster_id(), founders.cluster_id());
                 self.failed.get_or_insert(Error::TwoClusters { one, other });
             }
         }
     }
 
-    /// The founders are saved.
+    /// Records that the founders are saved.
     pub fn settle(&mut self, founders: Founders) {
         assert!(self.settled.is_none(), "a node belongs to one cluster");
         self.settled = Some(founders);
     }
 
-    /// What to do now.
-    pub fn verdict(&self) -> Verdict {
+    pub fn next_step(&self) -> FormationStep {
         if let Some(founders) = &self.settled {
             return self.role(founders);
         }
         if let Some(error) = &self.failed {
-            return Verdict::Failed(error.clone());
+            return FormationStep::Failed(error.clone());
         }
-        if let Some(told) = &self.told {
-            return Verdict::Adopt(told.clone());
+        if let Some(received) = &self.received {
+            return FormationStep::Adopt(received.clone());
         }
         let unanswered = self.unanswered();
         if !unanswered.is_empty() {
             let seeds = unanswered.into_iter().map(|(_, seed)| seed).collect();
-            return Verdict::Wait(Missing::Seeds(seeds));
+            return FormationStep::Wait(WaitReason::Seeds(seeds));
         }
         match self.known() {
-            Err(duplicate) => Verdict::Wait(Missing::Duplicate(duplicate)),
+            Err(duplicate) => FormationStep::Wait(WaitReason::Duplicate(duplicate)),
             Ok(known) => self.decide(known),
         }
     }
 
-    fn decide(&self, known: BTreeMap<NodeId, u128>) -> Verdict {
+    fn decide(&self, known: BTreeMap<NodeId, u128>) -> FormationStep {
         let (count, expected) = (known.len(), self.expected_nodes);
         // Only a seed founds, the lowest one: every node hears the same seeds, but not the same
         // callers, and two founders would make two clusters.
         let seeds = self.answers.values().map(|founder| founder.node).min();
         let lowest = seeds.unwrap_or(self.me.node);
         if count < expected {
-            return Verdict::Wait(Missing::Nodes { known: count, expected });
+            return FormationStep::Wait(WaitReason::Nodes { known: count, expected });
         }
         if lowest != self.me.node {
-            return Verdict::Wait(Missing::Founder(lowest));
+            return FormationStep::Wait(WaitReason::Founder(lowest));
         }
         let nodes = known.into_iter().map(|(node, store_id)| Founder { node, store_id });
         match Founders::of(nodes.collect()) {
-            Some(founders) => Verdict::Found(founders),
-            None => Verdict::Wait(Missing::Nodes { known: 0, expected }),
+            Some(founders) => FormationStep::Found(founders),
+            None => FormationStep::Wait(WaitReason::Nodes { known: 0, expected }),
         }
     }
 
-    fn role(&self, founders: &Founders) -> Verdict {
+    fn role(&self, founders: &Founders) -> FormationStep {
         match founders.get(self.me.node) {
-            None => Verdict::Follow,
-            // Another store has not the log of the founder's replica, which must never run on it.
-            Some(founder) if founder.store_id != self.me.store_id => Verdict::Follow,
+            None => FormationStep::Follow,
+            // A new store lacks the log of the founder's replica, so that replica must never run on it.
+            Some(founder) if founder.store_id != self.me.store_id => FormationStep::Follow,
             Some(_) => {
                 let lowest = founders.members().first().map(|founder| founder.node);
-                Verdict::Run { initialize: lowest == Some(self.me.node) }
+                FormationStep::Run { initialize: lowest == Some(self.me.node) }
             }
         }
     }

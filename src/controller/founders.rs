@@ -15,7 +15,7 @@ use raftcache_core::types::limits::CONTROLLER_REPLICAS_MAX;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-/// The controller's first voters and the name that follows from them.
+/// The controller's first voters and the cluster id derived from them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Founders {
     cluster_id: u128,
@@ -32,7 +32,7 @@ impl Founders {
         founders.is_valid().then_some(founders)
     }
 
-    /// Name of the cluster: store ids are random, so their hash names this cluster alone.
+    /// Store ids are random, so their hash is unique to this cluster.
     pub fn cluster_id(&self) -> u128 {
         self.cluster_id
     }
@@ -47,7 +47,7 @@ impl Founders {
         self.members.iter().find(|founder| founder.node == node)
     }
 
-    /// Whether this can be a founders' list; what came from a peer or the disk is checked with it.
+    /// Validates a list that came from a peer or from the disk.
     pub fn is_valid(&self) -> bool {
         (1..=CONTROLLER_REPLICAS_MAX).contains(&self.members.len())
             && self.members.is_sorted_by(|a, b| a.node < b.node)
@@ -68,36 +68,35 @@ fn cluster_id(members: &[Founder]) -> u128 {
 
 /// Keeps the founders of a node's cluster with its logs.
 pub trait FoundersStore: Send + Sync + Debug + 'static {
-    /// What was saved. An error if there is something that cannot be read: the node must not
-    /// start as if it were new.
+    /// The saved founders. Unreadable data is an error: the node must not start as if it were new.
     fn load(&self) -> io::Result<Option<Founders>>;
 
-    /// Saves durably; when it returns, `load` finds it after any crash.
+    /// Saves durably: after it returns, `load` finds the founders after any crash.
     fn save(&self, founders: &Founders) -> io::Result<()>;
 
-    /// The command with which the controller begins anew here, if that is not done yet.
+    /// The command that forces a new controller on this node, if that recovery is unfinished.
     fn load_recovery(&self) -> io::Result<Option<Bytes>>;
 
-    /// Saves it, as durably, or removes it.
+    /// Durably saves the recovery command, or removes it.
     fn save_recovery(&self, command: Option<&Bytes>) -> io::Result<()>;
 }
 
-/// The command that was saved and not done.
+/// The saved command of an unfinished recovery.
 ///
 /// # Errors
-/// It cannot be read.
+/// The command cannot be read.
 pub(super) fn saved_recovery(store: &dyn FoundersStore) -> io::Result<Option<Arc<Recover>>> {
     let Some(bytes) = store.load_recovery()? else { return Ok(None) };
     match cluster_record::decode_command(bytes) {
         Ok(ClusterCommand::Recover(recover)) => Ok(Some(Arc::new(*recover))),
         Ok(_) | Err(_) => {
-            let detail = "the command with which the controller begins anew is damaged";
+            let detail = "the saved command to recover the controller is damaged";
             Err(io::Error::new(io::ErrorKind::InvalidData, detail))
         }
     }
 }
 
-/// Small files in the node's data directory: CRC-32C, then what was encoded.
+/// Small files in the node's data directory: CRC-32C, then the encoded body.
 #[derive(Debug)]
 pub struct FoundersFile {
     path: PathBuf,
@@ -138,7 +137,7 @@ fn write(path: &Path, body: &[u8]) -> io::Result<()> {
     sync_parent(path)
 }
 
-/// What was renamed or removed is so for good only when its directory is.
+/// A rename or removal is durable only after its directory is synced.
 fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }

@@ -1,4 +1,4 @@
-//! The controller as a node sees it: propose commands, follow the routing table, answer peers.
+//! A node's handle to the controller, and the state that the other files of this module share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -10,12 +10,12 @@ use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch, Shar
 use tokio::sync::{Notify, RwLock};
 use tokio_util::sync::CancellationToken;
 
-use super::formation::{Formation, Verdict};
+use super::formation::{Formation, FormationStep};
 use super::founders::{Founders, FoundersStore, saved_recovery};
 use super::host::ControllerHost;
 use super::settings::Cluster;
 use super::standing::Standing;
-use super::timing::TELL_EVERY;
+use super::timing::WARN_EVERY;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
 use crate::runtime::clock::{Instant, SharedClock};
@@ -23,31 +23,29 @@ use crate::runtime::log_limit::LogLimit;
 use crate::runtime::watch;
 use crate::transport::SharedTransport;
 
-/// How often each node that should know the controller's leader is asked before any other.
-const PATIENCE: usize = 3;
+/// Attempts for each node with a controller replica before other nodes are tried.
+const ATTEMPTS_PER_REPLICA: usize = 3;
 
 /// Who this node is and how its cluster should be formed.
 #[derive(Clone, Debug)]
 pub struct ControllerSettings {
-    /// This node.
     pub node: NodeId,
-    /// Its store, addresses and zone. The store id must change when any of its logs is lost.
+    /// The node's store id, addresses and zone. The store id must change when any of its logs is lost.
     pub info: NodeInfo,
-    /// Its restart count: larger in every life.
+    /// The node's restart count: it grows with every start.
     pub incarnation: u64,
-    /// Replicas of shards that ran here in earlier lives and whose logs are gone.
+    /// Shard replicas that ran here in earlier incarnations and whose logs are gone.
     pub lost: Vec<ReplicaId>,
-    /// How its cluster is formed.
     pub cluster: Cluster,
     /// Random: a new cluster draws its hash seeds from it.
     pub seed: u64,
-    /// Highest id of a replica that ever ran here. Tables of a controller that was given up before are older.
+    /// Highest id of a replica that ever ran here. Tables of an abandoned controller have an older lineage.
     pub last_replica: ReplicaId,
-    /// Tells people when something happened; nothing is decided by it.
+    /// For timestamps shown to operators. No decision depends on it.
     pub clock: SharedClock,
 }
 
-/// The controller as a node sees it. Cheap to clone.
+/// A node's handle to the controller. Cheap to clone.
 #[derive(Clone)]
 pub struct Controller {
     pub(super) inner: Arc<Inner>,
@@ -59,56 +57,55 @@ pub(super) struct Inner {
     pub(super) host: Arc<dyn ControllerHost>,
     pub(super) founders: Arc<dyn FoundersStore>,
     pub(super) cancel: CancellationToken,
-    /// Held for a look, never across an await.
+    /// Held briefly, never across an await.
     pub(super) formation: Mutex<Formation>,
-    /// Held while the founders are saved (one small file, once in a node's life).
+    /// Held while the founders are saved: one small file, written once for each data directory.
     pub(super) saving: Mutex<()>,
-    /// Wakes formation when a peer's hello changed what is known.
-    pub(super) called: Notify,
+    /// Wakes formation when a peer's hello arrives.
+    pub(super) hello_received: Notify,
     pub(super) replica: watch::Sender<Option<Replica<ClusterStateMachine>>>,
     pub(super) table: watch::Sender<Arc<RoutingTable>>,
     pub(super) standing: watch::Sender<Standing>,
-    /// Newest epoch a peer spoke of, and that peer.
-    pub(super) rumour: watch::Sender<(RoutingEpoch, NodeId)>,
-    /// Leader of the controller as last heard of.
-    pub(super) hint: watch::Sender<Option<NodeId>>,
-    /// Name of the cluster, once the founders are saved.
+    /// The newest epoch that a peer reported, and that peer.
+    pub(super) peer_epoch: watch::Sender<(RoutingEpoch, NodeId)>,
+    /// The last known leader of the controller.
+    pub(super) leader_hint: watch::Sender<Option<NodeId>>,
+    /// Set once the founders are saved.
     pub(super) cluster_id: OnceLock<u128>,
-    /// Every seed was asked once who it is, since the cluster is known.
+    /// True once every seed was sent a hello after the founders were saved.
     pub(super) greeted: watch::Sender<bool>,
-    /// The cluster counts this node as silent, and it is not.
+    /// Notified when the cluster counts this running node as silent.
     pub(super) register_again: Notify,
-    /// The command with which the controller begins anew here, while that is under way.
+    /// The command that forces a new controller on this node, while that recovery is in progress.
     pub(super) recovery: watch::Sender<Option<Arc<Recover>>>,
-    /// Peer addresses of nodes that said hello in this life. Held for a look, and taken after `formation` where both
-    /// are.
-    pub(super) heard: Mutex<BTreeMap<NodeId, String>>,
-    /// Nodes of other clusters that were told of.
-    pub(super) foreign_told: LogLimit<NodeId>,
-    /// Keeps orders that create shards apart.
+    /// Peer addresses of the nodes that sent a hello in this incarnation. Held briefly. Lock order: after `formation`.
+    pub(super) peer_addresses: Mutex<BTreeMap<NodeId, String>>,
+    /// Limits the warnings about nodes of other clusters.
+    pub(super) foreign_warnings: LogLimit<NodeId>,
+    /// Serializes the orders that create shards.
     pub(super) shard_orders: ShardOrders,
-    /// Since when this node fails to get the routing table, and why. Held for a look.
+    /// Since when fetching the routing table fails, and why. Held briefly.
     pub(super) fetch_failure: Mutex<Option<(Instant, String)>>,
 }
 
-/// The shards that a node has read.
+/// The set of shards that a node read before it sends an order (see `shard_orders`).
 #[derive(Debug)]
 pub(super) struct ShardsRead {
     pub(super) shards: BTreeSet<ShardId>,
     pub(super) at: Instant,
 }
 
-/// The locks are tokio's: both are held while a proposal is under way.
+/// The locks are tokio's: both are held while a proposal is in flight.
 #[derive(Debug, Default)]
 pub(super) struct ShardOrders {
-    /// Held by the order that this node gives: the leader keeps one read for each node.
-    pub(super) giving: tokio::sync::Mutex<()>,
+    /// Held while this node runs an order: the leader keeps only one read for each node.
+    pub(super) in_progress: tokio::sync::Mutex<()>,
     /// On the leader. Shared by proposals about migrations, exclusive for those that depend on the set of shards.
     pub(super) reads: RwLock<BTreeMap<NodeId, ShardsRead>>,
 }
 
 impl Controller {
-    /// Goes on with what the node had saved. Nothing runs before `Controller::run`.
+    /// Loads the node's saved state. Nothing runs before `Controller::run`.
     ///
     /// # Errors
     /// The saved founders cannot be read.
@@ -131,29 +128,29 @@ impl Controller {
             cancel,
             formation: Mutex::new(formation),
             saving: Mutex::new(()),
-            called: Notify::new(),
+            hello_received: Notify::new(),
             replica: watch::Sender::new(None),
             table: watch::Sender::new(Arc::new(RoutingTable::default())),
             standing: watch::Sender::new(forming),
-            rumour: watch::Sender::new((RoutingEpoch(0), settings.node)),
-            hint: watch::Sender::new(None),
+            peer_epoch: watch::Sender::new((RoutingEpoch(0), settings.node)),
+            leader_hint: watch::Sender::new(None),
             cluster_id: OnceLock::new(),
             greeted: watch::Sender::new(false),
             register_again: Notify::new(),
             recovery: watch::Sender::new(recovery),
-            heard: Mutex::default(),
-            foreign_told: LogLimit::new(TELL_EVERY),
+            peer_addresses: Mutex::default(),
+            foreign_warnings: LogLimit::new(WARN_EVERY),
             shard_orders: ShardOrders::default(),
             fetch_failure: Mutex::default(),
             settings,
         };
         let controller = Controller { inner: Arc::new(inner) };
-        controller.know_cluster();
+        controller.publish_cluster_id();
         Ok(controller)
     }
 
-    /// From the time on when the founders are saved, peers hear of the cluster and it does not change.
-    fn know_cluster(&self) {
+    /// Publishes the cluster id once the founders are saved. The id never changes afterwards.
+    fn publish_cluster_id(&self) {
         let settled = self.inner.formation.lock().settled().map(Founders::cluster_id);
         if let Some(id) = settled {
             let known = *self.inner.cluster_id.get_or_init(|| id);
@@ -162,15 +159,15 @@ impl Controller {
         }
     }
 
-    /// Saves the founders this node decided on or was told of, if there is something to save.
-    /// Only then it tells them or votes. False if they could not be saved. Without `decide` only
-    /// what it was told counts: a decision is made at the end of a round, on fresh answers.
+    /// Saves the founders that this node chose or received, if any. The node announces them or votes only afterwards.
+    /// Returns false if saving failed. Without `decide` only received founders count: the node chooses at the end of a
+    /// round, on fresh answers.
     pub(super) fn adopt(&self, decide: bool) -> bool {
         let _saving = self.inner.saving.lock();
-        let verdict = self.inner.formation.lock().verdict();
-        let founders = match verdict {
-            Verdict::Adopt(founders) => founders,
-            Verdict::Found(founders) if decide => founders,
+        let next_step = self.inner.formation.lock().next_step();
+        let founders = match next_step {
+            FormationStep::Adopt(founders) => founders,
+            FormationStep::Found(founders) if decide => founders,
             _ => return true,
         };
         match self.inner.founders.save(&founders) {
@@ -179,24 +176,24 @@ impl Controller {
                 let cluster = format!("{:032x}", founders.cluster_id());
                 tracing::info!(cluster, founders = ?nodes, "the cluster is known");
                 self.inner.formation.lock().settle(founders);
-                self.know_cluster();
+                self.publish_cluster_id();
                 true
             }
             Err(error) => {
                 let waiting_for = format!("the founders to be saved: {error}");
                 tracing::warn!(%error, "cannot save the founders");
-                self.stand(Standing::Forming { waiting_for });
+                self.set_standing(Standing::Forming { waiting_for });
                 false
             }
         }
     }
 
-    pub(super) fn stand(&self, standing: Standing) {
+    pub(super) fn set_standing(&self, standing: Standing) {
         self.inner.standing.send_if_modified(|now| {
-            // Nothing that goes on elsewhere makes a failure good.
+            // A failure is final.
             let changed = !now.is_final() && *now != standing;
             if changed {
-                // What is waited for is told by `keep_telling`.
+                // `log_waits` logs what the node waits for.
                 match &standing {
                     Standing::Registered { epoch } => {
                         tracing::info!(epoch = epoch.0, "registered with the cluster");
@@ -219,12 +216,12 @@ impl Controller {
 
     pub(super) fn fail(&self, problem: String) {
         tracing::error!(problem, "this node cannot take part in its cluster");
-        self.stand(Standing::Failed { problem });
+        self.set_standing(Standing::Failed { problem });
     }
 
     pub(super) fn refuse(&self, problem: String) {
         tracing::error!(problem, "this node can never join its cluster");
-        self.stand(Standing::Refused { problem });
+        self.set_standing(Standing::Refused { problem });
     }
 
     /// The cluster this node belongs to; 0 while it knows none.
@@ -232,12 +229,12 @@ impl Controller {
         self.inner.cluster_id.get().copied().unwrap_or(0)
     }
 
-    /// The routing table, newest known here.
+    /// The newest routing table that this node has.
     pub fn table(&self) -> watch::Receiver<Arc<RoutingTable>> {
         self.inner.table.subscribe()
     }
 
-    /// Where this node stands with its cluster.
+    /// How far this node has joined its cluster.
     pub fn standing(&self) -> watch::Receiver<Standing> {
         self.inner.standing.subscribe()
     }
@@ -247,21 +244,21 @@ impl Controller {
         self.inner.replica.borrow().clone()
     }
 
-    /// A peer spoke of an epoch; if it is newer than the one here, the table is fetched from it.
+    /// Records an epoch that a peer reported. If it is newer than the local one, the table is fetched from that peer.
     pub fn saw_epoch(&self, from: NodeId, epoch: RoutingEpoch) {
         if epoch > self.inner.table.borrow().epoch {
-            self.inner.rumour.send_if_modified(|rumour| {
-                let newer = epoch > rumour.0;
+            self.inner.peer_epoch.send_if_modified(|peer_epoch| {
+                let newer = epoch > peer_epoch.0;
                 if newer {
-                    *rumour = (epoch, from);
+                    *peer_epoch = (epoch, from);
                 }
                 newer
             });
         }
     }
 
-    /// A node that holds a replica of the controller, another one each turn. Before that is known, any that may: a
-    /// founder, or one that said hello.
+    /// A node with a controller replica, a different one each turn. Without a routing table, any node that may have
+    /// one: a founder, or a node that sent a hello.
     pub(super) fn some_peer(&self, turn: usize) -> Option<NodeId> {
         let mut nodes: Vec<NodeId> =
             self.inner.table.borrow().controller.iter().map(|replica| replica.node).collect();
@@ -269,17 +266,18 @@ impl Controller {
             let formation = self.inner.formation.lock();
             let founders = formation.settled().map(|founders| founders.members());
             let founders = founders.unwrap_or_default().iter().map(|founder| founder.node);
-            let heard = self.inner.heard.lock();
+            let peer_addresses = self.inner.peer_addresses.lock();
             nodes = founders
-                .chain(heard.keys().copied())
+                .chain(peer_addresses.keys().copied())
                 .collect::<BTreeSet<_>>()
                 .into_iter()
                 .collect();
         }
-        if turn >= PATIENCE * nodes.len() {
-            // They may be gone, and the table old.
+        if turn >= ATTEMPTS_PER_REPLICA * nodes.len() {
+            // Those nodes may be gone, and the table may be stale.
             let others = self.inner.table.borrow().nodes.keys().copied().collect::<Vec<_>>();
-            nodes.extend(others.into_iter().chain(self.inner.heard.lock().keys().copied()));
+            nodes
+                .extend(others.into_iter().chain(self.inner.peer_addresses.lock().keys().copied()));
         }
         nodes.retain(|node| *node != self.node());
         nodes.get(turn.checked_rem(nodes.len())?).copied()
@@ -290,7 +288,6 @@ impl Controller {
         node == self.node() || self.inner.transport.is_connected(node)
     }
 
-    /// This node.
     pub fn node(&self) -> NodeId {
         self.inner.settings.node
     }

@@ -14,7 +14,7 @@ use crate::runtime::clock::now;
 use crate::transport::{FrameKind, PeerRefusal, other_cluster};
 
 impl Controller {
-    /// What this node says of itself.
+    /// This node's hello.
     pub(super) fn hello(&self) -> Hello {
         // One after the other: no lock is held while another is taken.
         let founders = self.inner.formation.lock().settled().cloned();
@@ -23,10 +23,10 @@ impl Controller {
         Hello { node, info, founders, epoch: table.epoch, peers: self.peers(&table) }
     }
 
-    /// Peer addresses of the nodes in the routing table; before there is one, of those that said hello.
+    /// Peer addresses of the nodes in the routing table or, without a table, of the nodes that sent a hello.
     fn peers(&self, table: &RoutingTable) -> Vec<(NodeId, String)> {
         if table.nodes.is_empty() {
-            return self.inner.heard.lock().clone().into_iter().collect();
+            return self.inner.peer_addresses.lock().clone().into_iter().collect();
         }
         table.nodes.iter().map(|(node, info)| (*node, info.peer_addr.clone())).collect()
     }
@@ -44,39 +44,39 @@ impl Controller {
         });
         if known.is_none_or(|store_id| store_id == hello.info.store_id) {
             self.inner.transport.set_address(hello.node, &hello.info.peer_addr);
-            let mut heard = self.inner.heard.lock();
-            if heard.len() < NODES_MAX || heard.contains_key(&hello.node) {
-                heard.insert(hello.node, hello.info.peer_addr.clone());
+            let mut peer_addresses = self.inner.peer_addresses.lock();
+            if peer_addresses.len() < NODES_MAX || peer_addresses.contains_key(&hello.node) {
+                peer_addresses.insert(hello.node, hello.info.peer_addr.clone());
             }
         }
         if table.nodes.is_empty() {
-            let heard = self.inner.heard.lock();
-            let told = hello.peers.iter().filter(|(node, _)| *node != self.node());
-            for (node, address) in told.filter(|(node, _)| !heard.contains_key(node)) {
+            let peer_addresses = self.inner.peer_addresses.lock();
+            let others = hello.peers.iter().filter(|(node, _)| *node != self.node());
+            for (node, address) in others.filter(|(node, _)| !peer_addresses.contains_key(node)) {
                 self.inner.transport.set_address(*node, address);
             }
         }
         self.saw_epoch(hello.node, hello.epoch);
     }
 
-    /// The cluster of the sender, if that is another one than this node's.
-    pub(super) fn foreign(&self, hello: &Hello) -> Option<u128> {
+    /// The sender's cluster id, if it differs from this node's.
+    pub(super) fn foreign_cluster(&self, hello: &Hello) -> Option<u128> {
         let theirs = hello.founders.as_ref()?;
         let formation = self.inner.formation.lock();
         let other = formation.settled().is_some_and(|ours| ours != theirs);
         other.then(|| theirs.cluster_id())
     }
 
-    /// A node of another cluster is told of by name, not more often than it helps.
-    pub(super) fn tell_foreign(&self, hello: &Hello, theirs: u128) {
-        if self.inner.foreign_told.allows(hello.node) {
+    /// Logs a rate-limited warning about a node of another cluster.
+    pub(super) fn warn_foreign(&self, hello: &Hello, theirs: u128) {
+        if self.inner.foreign_warnings.allows(hello.node) {
             let (address, ours) = (&hello.info.peer_addr, self.cluster_id());
             let reason = other_cluster(&hello.node.to_string(), theirs, ours);
             tracing::warn!(address, reason, "a node of another cluster is refused");
         }
     }
 
-    /// Whether the node answers, at the address that is known, and has this store.
+    /// Whether the node answers at its registered address and has this store.
     pub(super) async fn runs_on(&self, node: NodeId, store_id: u128) -> bool {
         if node == self.node() {
             return self.inner.settings.info.store_id == store_id;
@@ -89,7 +89,7 @@ impl Controller {
         hello.is_some_and(|hello| hello.node == node && hello.info.store_id == store_id)
     }
 
-    pub(super) fn store_known(&self, node: NodeId) -> u128 {
+    pub(super) fn known_store_id(&self, node: NodeId) -> u128 {
         let table = Arc::clone(&self.inner.table.borrow());
         if let Some(info) = table.nodes.get(&node) {
             return info.store_id;
@@ -100,7 +100,7 @@ impl Controller {
     }
 }
 
-/// Refuses founders that cannot be, and more peers than there are.
+/// Refuses a hello with invalid founders or too many peers.
 pub(super) fn check_hello(hello: &Hello) -> Result<(), PeerRefusal> {
     if !hello.founders.as_ref().is_none_or(Founders::is_valid) {
         return Err(PeerRefusal("hello: founders are malformed".to_owned()));

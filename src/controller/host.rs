@@ -1,4 +1,4 @@
-//! What the controller asks of the node that it runs on.
+//! The interfaces through which the controller runs replicas on its node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,27 +19,27 @@ pub enum HostError {
     /// The replica ran before and its log is gone or damaged: it must not run under this id again.
     #[error("the log of replica {0} is lost")]
     LogLost(LogKey),
-    /// What the replica left cannot be read in this life of the node.
+    /// The replica's log or snapshot cannot be read in this incarnation of the node.
     #[error("the log or the snapshot of replica {0} cannot be read")]
     Unreadable(LogKey),
-    /// Tried again later.
+    /// The caller retries later.
     #[error(transparent)]
     Failed(#[from] Error),
 }
 
-/// What runs replicas on a node. Implemented where the node is wired.
+/// Runs shard replicas on a node. Implemented in `node`.
 pub trait ReplicaHost: Send + Sync + 'static {
-    /// Starts a replica of a shard; done if it runs already.
+    /// Starts a shard replica. Does nothing if it already runs.
     fn start_replica(&self, start: StartReplica) -> BoxFuture<'_, Result<(), HostError>>;
 
-    /// Stops a replica and keeps its log; done if it does not run.
+    /// Stops a replica and keeps its log. Does nothing if it does not run.
     fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>>;
 
-    /// Stops a replica that is placed here no more, keeps what it holds on the disk, and never starts
-    /// it again; done if there is nothing of it.
+    /// Stops a replica that is no longer placed here, keeps its data on disk, and never starts it again. Does nothing
+    /// if the node has no trace of it.
     fn set_aside(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>>;
 
-    /// Stops a replica that has moved to another node, and deletes what it holds.
+    /// Stops a replica that has moved to another node, and deletes its data.
     fn delete(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>> {
         self.set_aside(key)
     }
@@ -47,26 +47,25 @@ pub trait ReplicaHost: Send + Sync + 'static {
     /// Replicas of shards that run now.
     fn running(&self) -> BTreeSet<LogKey>;
 
-    /// False while the disk lets nothing start.
+    /// False while the state of the disk prevents starting replicas.
     fn may_start(&self) -> bool {
         true
     }
 
-    /// Replicas of shards that left something on the disk, running or not, and are not set aside.
+    /// Shard replicas with data on disk, running or not, that are not set aside.
     fn present(&self) -> BoxFuture<'_, Result<BTreeSet<LogKey>, HostError>> {
         Box::pin(std::future::ready(Ok(BTreeSet::new())))
     }
 
-    /// Replicas, here and on nodes that this one leads, whose log was found shorter than
-    /// what they acknowledged.
+    /// Replicas whose log is shorter than they acknowledged: local ones, and followers in groups that this node leads.
     fn found_lost(&self) -> BTreeSet<LogKey> {
         BTreeSet::new()
     }
 
-    /// Such a replica belongs to its group no more.
+    /// Removes a replica from `found_lost` once it has left its group.
     fn forget_lost(&self, _key: LogKey) {}
 
-    /// Makes `members` the first members of the replica's group; done if it has members.
+    /// Makes `members` the first members of the replica's group. Does nothing if the group has members.
     fn initialize(
         &self,
         key: LogKey,
@@ -81,16 +80,16 @@ pub trait ReplicaHost: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Step, members::Error>>;
 
-    /// The sets of voters in the replica's log, unless it may go on to other ones by itself.
+    /// The voter sets in the replica's log. `None` if the replica may still change them by itself.
     fn voters_found(&self, key: LogKey) -> BoxFuture<'_, Option<Vec<BTreeSet<ReplicaId>>>>;
 
-    /// How long a leader may go on to serve that no majority hears any more.
+    /// How long a leader may keep serving after it lost contact with a majority.
     fn leads_on(&self) -> Duration;
 
     /// Groups led from here, the controller's among them.
     fn leading(&self) -> BTreeMap<LogKey, Leadership>;
 
-    /// Hands the leadership of the replica's group to another replica.
+    /// Transfers the leadership of the replica's group to another replica.
     fn hand_over(
         &self,
         key: LogKey,
@@ -99,17 +98,17 @@ pub trait ReplicaHost: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<(), Error>>;
 }
 
-/// Runs the controller's replica on a node. Implemented where the node is wired.
+/// Runs the controller's replica on a node. Implemented in `node`.
 pub trait ControllerHost: Send + Sync + 'static {
-    /// The replica to go on with after a start: the one that ran here last, else the `founder`'s, unless that ran here
-    /// before and moved away.
+    /// The replica to resume after a start: the one that ran here last, else `founder`, unless that one ran here and
+    /// moved away.
     fn last(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>>;
 
-    /// Opens its log, or begins one, and starts it; waits while the disk lets nothing run. Called
-    /// again when the replica opened before has ended.
+    /// Opens or creates the replica's log and starts the replica. Waits while the disk is unusable. Called again after
+    /// the previous replica has ended.
     ///
     /// # Errors
-    /// What is retryable is tried again; the rest stands for a replica that must not run.
+    /// The caller retries a retryable error. Any other error means that the replica must not run.
     fn open(
         &self,
         replica: ReplicaId,
@@ -120,9 +119,9 @@ pub trait ControllerHost: Send + Sync + 'static {
         Box::pin(std::future::pending())
     }
 
-    /// The replica opened last is about to be shut down: no frame finds it any more, and no status shows it.
+    /// Unregisters the replica opened last before its shutdown: frames no longer reach it, and the status omits it.
     fn close(&self) {}
 
-    /// Deletes what the replicas in `moved` left here. None of them runs, and none ever starts again.
+    /// Deletes the local data of the replicas in `moved`. None of them runs, and none ever starts again.
     fn delete(&self, moved: BTreeSet<ReplicaId>) -> BoxFuture<'static, Result<(), HostError>>;
 }

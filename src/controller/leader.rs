@@ -20,14 +20,15 @@ use crate::raft::machine::Applied;
 use crate::raft::replica::Replica;
 use crate::runtime::clock::{Instant, now};
 
-/// Changes nothing. When it is applied, so is every entry that was proposed before it.
+/// A no-op barrier: when it is applied, so is every entry that was proposed before it.
 pub(super) const READ_SHARDS: ClusterCommand =
     ClusterCommand::ChangeShards(ChangeShards::Add { shards: 0 });
-/// The leader keeps a read for so long: well beyond `SEND_WITHIN`.
-const READ_KEPT: Duration = Duration::from_secs(60);
+/// How long the leader keeps a node's read: well beyond `shard_orders::SEND_WITHIN`.
+const READ_RETENTION: Duration = Duration::from_secs(60);
 
 impl Controller {
-    /// On the leader: has the command of node `from` applied, unless it counts shards that have changed since.
+    /// Proposes the command of node `from`, unless it creates shards and the set of shards changed since that node read
+    /// it.
     pub(super) async fn propose_from(
         &self,
         from: NodeId,
@@ -63,8 +64,8 @@ impl Controller {
         }
     }
 
-    /// On the leader: the table after all that was proposed so far. While the guard is held no shard is created or
-    /// removed, and no migration starts or ends.
+    /// Returns the table that reflects all earlier proposals. While the guard is held, no shard is created or removed,
+    /// and no migration starts or ends.
     ///
     /// # Errors
     /// Always `Rejected`: nothing was changed.
@@ -76,7 +77,7 @@ impl Controller {
     {
         let reads = timeout_at(until, self.inner.shard_orders.reads.write()).await;
         let mut reads = reads.map_err(|_| Reason::DeadlineBeforePropose)?;
-        reads.retain(|_, read| read.at.elapsed() < READ_KEPT);
+        reads.retain(|_, read| read.at.elapsed() < READ_RETENTION);
         match self.propose_here(replica, encode_command(&READ_SHARDS), until).await {
             Ok(_) => Ok((reads, replica.with_machine(ClusterStateMachine::table))),
             Err(error) if error.outcome() == Outcome::Rejected => Err(error),
@@ -84,8 +85,8 @@ impl Controller {
         }
     }
 
-    /// Has the command applied by the local replica, which leads. Undecodable commands are refused
-    /// here: in the log they would stop every replica.
+    /// Proposes the command to the local replica, which leads. Undecodable commands are refused here: in the log they
+    /// would stop every replica.
     pub(super) async fn propose_here(
         &self,
         replica: &Replica<ClusterStateMachine>,

@@ -1,4 +1,4 @@
-//! The controller's long-lived work on a node: form or find the cluster, and register.
+//! The controller's long-lived task on a node: forms or finds the cluster, registers, and runs the other loops.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Form, Regis
 use raftcache_core::types::ReplicaId;
 use tokio::time::{sleep, timeout};
 
-use super::formation::{Missing, Verdict};
+use super::formation::{FormationStep, WaitReason};
 use super::handle::Controller;
 use super::hello::check_hello;
 use super::messages::{Hello, decode, encode};
@@ -17,14 +17,14 @@ use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::now;
 use crate::transport::FrameKind;
 
-/// Longest one proposal of this node may take before it is logged and made again.
+/// Timeout of one proposal of this node. The proposal is then logged and retried.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pauses of a node that counts as silent again and again, before it says that it is there: somebody does not hear it,
-/// and replicas that move to it are taken back each time.
-const AGAIN_AFTER_MIN: Duration = Duration::from_secs(60);
-const AGAIN_AFTER_MAX: Duration = Duration::from_secs(3600);
-/// Between questions of a node with a new data directory whether it may take the place of the old one.
-const STORE_AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
+/// Backoff before a node that is repeatedly reported silent registers again. Some peer cannot reach it, and the
+/// replicas that move to it are rolled back each time.
+const REGISTER_PAUSE_MIN: Duration = Duration::from_secs(60);
+const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// Backoff of a node with a new data directory that asks to replace its old store.
+const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 
 impl Controller {
     /// Does the controller's work on this node until it is cancelled, then stops the replica.
@@ -32,16 +32,16 @@ impl Controller {
         // Boxed: every task that runs it would carry its size on its stack.
         let work = Box::pin(async {
             tokio::join!(
-                self.keep_formation(),
-                self.keep_formed(),
-                self.keep_recovered(),
-                self.keep_registered(),
-                self.keep_table(),
-                self.keep_addresses(),
-                self.keep_telling(),
-                self.tell_ignored(),
-                self.keep_alarms(),
-                self.keep_empty_shards(),
+                self.run_formation(),
+                self.ensure_formed(),
+                self.run_recovery(),
+                self.run_registration(),
+                self.follow_table(),
+                self.update_addresses(),
+                self.log_waits(),
+                self.log_ignored_settings(),
+                self.log_alarms(),
+                self.repair_empty_shards(),
             )
         });
         self.inner.cancel.run_until_cancelled(work).await;
@@ -50,42 +50,44 @@ impl Controller {
         }
     }
 
-    /// Forms or finds the cluster, runs the controller's replica if there is one here, and goes on
-    /// saying hello until every seed has heard of this life's addresses.
-    async fn keep_formation(&self) {
+    /// Forms or finds the cluster, runs the controller's replica if there is one here, and sends hellos until every
+    /// seed has this incarnation's addresses.
+    async fn run_formation(&self) {
         let mut backoff = BACKOFF;
         let (founder, initialize) = loop {
-            let verdict = self.inner.formation.lock().verdict();
-            match verdict {
-                Verdict::Found(_) | Verdict::Adopt(_) => {
+            let next_step = self.inner.formation.lock().next_step();
+            match next_step {
+                FormationStep::Found(_) | FormationStep::Adopt(_) => {
                     if !self.adopt(true) {
                         sleep(backoff.pause()).await;
                     }
                 }
-                Verdict::Wait(missing) => self.wait_round(missing, &mut backoff).await,
-                Verdict::Failed(error) => return self.fail(error.to_string()),
-                Verdict::Follow => break (None, false),
-                Verdict::Run { initialize } => break (Some(ReplicaId(self.node().0)), initialize),
+                FormationStep::Wait(missing) => self.wait_round(missing, &mut backoff).await,
+                FormationStep::Failed(error) => return self.fail(error.to_string()),
+                FormationStep::Follow => break (None, false),
+                FormationStep::Run { initialize } => {
+                    break (Some(ReplicaId(self.node().0)), initialize);
+                }
             }
         };
-        self.stand(joining("the controller".to_owned()));
-        tokio::join!(self.keep_replica(founder, initialize), self.greet_seeds());
+        self.set_standing(joining("the controller".to_owned()));
+        tokio::join!(self.run_replicas(founder, initialize), self.greet_seeds());
     }
 
-    async fn wait_round(&self, missing: Missing, backoff: &mut Backoff) {
+    async fn wait_round(&self, missing: WaitReason, backoff: &mut Backoff) {
         let waiting_for = match missing {
-            Missing::Seeds(seeds) => format!("seeds {}", seeds.join(", ")),
-            Missing::Nodes { known, expected } => format!("nodes: {known} of {expected} known"),
-            Missing::Founder(node) => format!("{node} to found the cluster"),
-            Missing::Duplicate(node) => format!("one of two nodes with id {} to go", node.0),
+            WaitReason::Seeds(seeds) => format!("seeds {}", seeds.join(", ")),
+            WaitReason::Nodes { known, expected } => format!("nodes: {known} of {expected} known"),
+            WaitReason::Founder(node) => format!("{node} to found the cluster"),
+            WaitReason::Duplicate(node) => format!("one of two nodes with id {} to go", node.0),
         };
         self.inner.formation.lock().begin_round();
         self.ask_seeds().await;
-        let verdict = self.inner.formation.lock().verdict();
-        if matches!(verdict, Verdict::Wait(_)) {
-            self.stand(Standing::Forming { waiting_for });
+        let next_step = self.inner.formation.lock().next_step();
+        if matches!(next_step, FormationStep::Wait(_)) {
+            self.set_standing(Standing::Forming { waiting_for });
             // A peer's hello may bring the answer sooner.
-            let _ = timeout(backoff.pause(), self.inner.called.notified()).await;
+            let _ = timeout(backoff.pause(), self.inner.hello_received.notified()).await;
         }
     }
 
@@ -107,29 +109,29 @@ impl Controller {
             Ok(hello) => hello,
             Err(error) => return tracing::debug!(seed, error, "no hello"),
         };
-        if let Some(theirs) = self.foreign(&hello) {
-            self.tell_foreign(&hello, theirs);
-            self.inner.formation.lock().foreign(at, hello.node, theirs);
+        if let Some(theirs) = self.foreign_cluster(&hello) {
+            self.warn_foreign(&hello, theirs);
+            self.inner.formation.lock().on_foreign_seed(at, hello.node, theirs);
             return;
         }
-        self.inner.formation.lock().answered(at, &hello);
+        self.inner.formation.lock().on_seed_answer(at, &hello);
         self.learn(&hello);
     }
 
-    /// Tells every seed who is here now: addresses may have changed since the last life, and the others may still be
-    /// waiting to be told the founders. Goes on until this node is registered: what it has to know for that, the
-    /// addresses of those that hold the controller, a seed may hear of later.
+    /// Sends a hello to every seed: addresses may have changed since the last start, and seeds may still wait for the
+    /// founders. Repeats until this node is registered: registering needs the addresses of the controller's nodes,
+    /// which a seed may learn only later.
     async fn greet_seeds(&self) {
         self.inner.formation.lock().begin_round();
         let mut backoff = BACKOFF;
         loop {
             self.ask_seeds().await;
-            if let Some(error) = self.inner.formation.lock().astray()
-                // One that found its cluster while a seed kept silent may stay.
+            if let Some(error) = self.inner.formation.lock().cluster_mismatch()
+                // A node that registered while a seed was silent may stay.
                 && !self.inner.standing.borrow().is_registered()
             {
                 tracing::error!(%error, "this node can never join its cluster");
-                return self.stand(Standing::Refused { problem: error.to_string() });
+                return self.set_standing(Standing::Refused { problem: error.to_string() });
             }
             self.inner.greeted.send_replace(true);
             let is_registered = self.inner.standing.borrow().is_registered();
@@ -144,16 +146,16 @@ impl Controller {
     }
 
     /// While this node leads a controller that has no settings yet, proposes them.
-    async fn keep_formed(&self) {
+    async fn ensure_formed(&self) {
         let mut replicas = self.inner.replica.subscribe();
         let mut tables = self.table();
         while tables.borrow_and_update().cluster_id == 0 {
-            // Another one takes its place when the disk under it failed.
+            // The replica is reopened after a disk failure.
             let replica = match replicas.wait_for(Option::is_some).await {
                 Ok(found) => found.clone().expect("waited for it"),
                 Err(_) => return,
             };
-            // Another one has its state from elsewhere.
+            // Any other replica gets its state from a leader or from a recovery.
             let is_founders = replica.key().replica == ReplicaId(self.node().0);
             if is_founders && replica.is_leader() && !self.propose_form().await {
                 return;
@@ -169,7 +171,7 @@ impl Controller {
         }
     }
 
-    /// False if the settings were refused: trying again cannot help.
+    /// Returns false if the settings were refused: a retry cannot help.
     async fn propose_form(&self) -> bool {
         let Some(form) = self.form() else { return true };
         match self.propose(&ClusterCommand::Form(form), now() + PROPOSE_TIMEOUT).await {
@@ -180,7 +182,7 @@ impl Controller {
                 self.fail(format!("the cluster cannot be formed: {reply:?}"));
                 return false;
             }
-            Err(error) => tracing::warn!(%error, "forming the cluster is tried again"),
+            Err(error) => tracing::warn!(%error, "cannot form the cluster; will retry"),
         }
         true
     }
@@ -202,15 +204,15 @@ impl Controller {
         })
     }
 
-    /// Registers this life of the node, once the cluster is known, and again whenever it counts as silent.
-    async fn keep_registered(&self) {
+    /// Registers this incarnation once the cluster is known, and again whenever the node is reported silent.
+    async fn run_registration(&self) {
         let mut standing = self.standing();
         let known = |standing: &Standing| matches!(standing, Standing::Joining { .. });
         if standing.wait_for(known).await.is_err() {
             return;
         }
-        // Every seed was asked first: a node that was given those of another cluster is refused before
-        // it takes part anywhere.
+        // Wait until every seed was asked: a node with the seeds of another cluster is refused before it takes part
+        // anywhere.
         let mut greeted = self.inner.greeted.subscribe();
         if greeted.wait_for(|greeted| *greeted).await.is_err() {
             return;
@@ -221,26 +223,24 @@ impl Controller {
             incarnation: self.inner.settings.incarnation,
             lost: self.inner.settings.lost.clone(),
         });
-        let (mut backoff, mut store_again, mut pause) = (BACKOFF, STORE_AGAIN, Duration::ZERO);
+        let (mut backoff, mut store_backoff, mut pause) = (BACKOFF, STORE_BACKOFF, Duration::ZERO);
         loop {
             match self.propose(&command, now() + PROPOSE_TIMEOUT).await {
                 Ok(ClusterReply::Done { epoch }) => {
-                    self.stand(Standing::Registered { epoch });
+                    self.set_standing(Standing::Registered { epoch });
                     backoff.reset();
                     let registered = now();
                     self.inner.register_again.notified().await;
-                    if registered.elapsed() > AGAIN_AFTER_MAX {
+                    if registered.elapsed() > REGISTER_PAUSE_MAX {
                         pause = Duration::ZERO;
                     }
                     sleep(pause).await;
-                    pause = (2 * pause).clamp(AGAIN_AFTER_MIN, AGAIN_AFTER_MAX);
-                    tracing::warn!(
-                        "other nodes did not hear this one for long: it registers again"
-                    );
+                    pause = (2 * pause).clamp(REGISTER_PAUSE_MIN, REGISTER_PAUSE_MAX);
+                    tracing::warn!("other nodes reported this node as silent; registering again");
                 }
                 Ok(ClusterReply::StoreConflict { known, why }) => {
-                    self.stand(Standing::StoreLost { known, why });
-                    sleep(store_again.pause()).await;
+                    self.set_standing(Standing::StoreLost { known, why });
+                    sleep(store_backoff.pause()).await;
                 }
                 Ok(ClusterReply::StoreRetired) => {
                     return self.refuse(format!(
@@ -263,10 +263,10 @@ impl Controller {
                 }
                 Ok(reply) => return self.fail(format!("registration refused: {reply:?}")),
                 Err(error) => {
-                    // Told by `keep_telling`, now and then.
-                    tracing::debug!(%error, "registration is tried again");
+                    // `log_waits` logs the wait periodically.
+                    tracing::debug!(%error, "cannot register; will retry");
                     if !self.inner.standing.borrow().is_registered() {
-                        self.stand(joining(self.no_controller(&error)));
+                        self.set_standing(joining(self.no_controller(&error)));
                     }
                     sleep(backoff.pause()).await;
                 }

@@ -1,4 +1,4 @@
-//! What controllers tell each other: hello, control, table. A change needs a new peer protocol.
+//! The controller's peer messages: hello, control, table. A change needs a new peer protocol.
 
 use bytes::Bytes;
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
@@ -9,18 +9,16 @@ use serde::{Deserialize, Serialize};
 use super::founders::Founders;
 use crate::transport::PeerRefusal;
 
-/// Who I am and what I know; both the question and the answer of a hello.
+/// A node's identity and its view of the cluster. Both the request and the response of a hello.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
-    /// The sender.
     pub node: NodeId,
-    /// Its store, addresses and zone.
     pub info: NodeInfo,
-    /// The cluster it belongs to, once it knows.
+    /// The sender's cluster, once it has saved the founders.
     pub founders: Option<Founders>,
-    /// Epoch of its routing table.
+    /// Epoch of the sender's routing table.
     pub epoch: RoutingEpoch,
-    /// Peer addresses of other nodes that it knows of: one that has no table yet may have to reach them.
+    /// Peer addresses that the sender knows. A node without a routing table may need them.
     pub peers: Vec<(NodeId, String)>,
 }
 
@@ -33,18 +31,17 @@ pub struct ControlRequest {
     pub command: Bytes,
 }
 
-/// What became of a command.
+/// The outcome of a `ControlRequest`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ControlAnswer {
     /// Applied; the reply as `codec::cluster_record` encodes it.
     Reply(Bytes),
     /// Not applied: another node leads.
     NotLeader(Option<NodeId>),
-    /// Not answered.
+    /// The proposal failed or timed out.
     Failed {
-        /// True if it may have been applied.
+        /// True if the command may have been applied.
         unknown: bool,
-        /// What was seen.
         detail: String,
     },
 }
@@ -54,23 +51,21 @@ pub enum ControlAnswer {
 pub struct TableRequest {
     /// Epoch the sender has.
     pub epoch: RoutingEpoch,
-    /// How long the answering side may wait for a newer one, milliseconds.
+    /// How long the receiver may wait for a newer table, milliseconds.
     pub wait_ms: u64,
 }
 
-/// The table, if it is newer than asked for.
+/// The receiver's table, if it is newer than the requested epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TableAnswer {
-    /// The table.
     pub newer: Option<RoutingTable>,
 }
 
-/// Encodes a message.
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
     postcard::to_stdvec(message).expect("plain data into a vector cannot fail").into()
 }
 
-/// Decodes a message of a peer.
+/// Decodes a peer's message. Trailing bytes are an error.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, PeerRefusal> {
     match postcard::take_from_bytes(bytes) {
         Ok((message, [])) => Ok(message),

@@ -1,8 +1,8 @@
-//! Moves slots from shard to shard, as the routing table wants them (docs/adr/0014-slot-migration.md).
+//! Migrates slots between shards, towards the routing table's target (docs/adr/0014-slot-migration.md).
 //!
-//! The leader of the source drives each migration. Whoever leads the source next does not go on with it: it is given up,
-//! and begun anew. What is decided is brought to its end by the leaders of both groups, each in its own log. So it does
-//! not matter how many of them are at work, or how old what they know is.
+//! The source's leader drives each migration. A new leader does not resume it: the migration is aborted and started
+//! again. After the decision, the leaders of both groups finish it, each in its own log. So concurrent or stale drivers
+//! do no harm.
 
 mod stall;
 
@@ -32,59 +32,61 @@ use tokio_util::sync::CancellationToken;
 pub use self::stall::MoveAlarm;
 use self::stall::StallWatch;
 use super::handle::{Controller, internal};
-use super::timing::REPORT;
+use super::timing::REPORT_TIMEOUT;
 use crate::raft::runtime::draw;
 use crate::raft::shard_group::{Leaving, ShardGroup};
 use crate::runtime::clock::{Instant, now};
 use crate::service::{Execute as _, Service};
 
-/// Cache entries of one migration, and their logical bytes, but for a slot that has more by itself: the target takes them
-/// over in one go, and for so long it does nothing else.
+/// Limits of one migration, in cache entries and logical bytes, unless a single slot is larger. The target installs
+/// them in one step and does nothing else meanwhile.
 const KEYS_MAX: usize = 4 * 1024;
 const BYTES_MAX: u64 = 8 * 1024 * 1024;
-/// Longest that the target may take to begin: a new shard has to elect its leader first.
-const BEGIN: Duration = Duration::from_secs(10);
-/// Longest that one part may take.
-const PART: Duration = Duration::from_secs(5);
+/// Timeout of the first step on the target: a new shard has to elect its leader first.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of one part.
+const PART_TIMEOUT: Duration = Duration::from_secs(5);
 /// Migrations that fail in a row before the writers of very large slots are paused.
 const FAILED_BEFORE_PAUSE: u32 = 2;
-/// The slots may be fenced for so many times as long as a part took, and for this long in any case. Each time that it was
-/// not enough it is twice as long.
+/// The fence may last `FENCE_ROUNDS` times as long as the slowest part, within these bounds. The lower bound doubles
+/// with each failed migration.
 const FENCE_ROUNDS: u32 = 16;
 const FENCE_MIN: Duration = Duration::from_millis(100);
 const FENCE_MAX: Duration = Duration::from_secs(2);
-/// Pause before what was not taken is sent again, and before another migration is begun where one failed.
-const AGAIN: Duration = Duration::from_millis(5);
-const FAILED: Duration = Duration::from_millis(250);
-/// How often it is looked whether another group is led from here.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Pause before a step is retried, and pause after a failed migration.
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
+const FAILURE_PAUSE: Duration = Duration::from_millis(250);
+/// How often the node checks which groups it leads.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// What a leader has to do: for migrations from its shard, or to it.
+/// The role of a shard in a migration.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Side {
+enum MigrationRole {
     Source,
     Target,
 }
 
 /// Shards that are led from here.
-fn led(service: &Service<ShardGroup>) -> impl Iterator<Item = (ShardId, ShardGroup)> + use<> {
+fn led_shards(
+    service: &Service<ShardGroup>,
+) -> impl Iterator<Item = (ShardId, ShardGroup)> + use<> {
     let groups = service.registry().all().into_iter();
-    let led = groups.filter(|(_, group)| group.replica().is_leader());
-    led.filter_map(|(id, group)| Some((id.shard()?, group)))
+    let led_shards = groups.filter(|(_, group)| group.replica().is_leader());
+    led_shards.filter_map(|(id, group)| Some((id.shard()?, group)))
 }
 
-/// See the module's text.
+/// Drives the migrations of the shards that this node leads.
 pub struct Migrations {
     controller: Controller,
     service: Service<ShardGroup>,
-    /// How often in a row slots could not leave a shard.
+    /// Consecutive failed migrations, by source shard.
     failed: Mutex<BTreeMap<ShardId, u32>>,
-    /// Logical bytes of one migration, of shards whose writers outran one of `BYTES_MAX`. Kept until all slots have moved.
+    /// Reduced migration size in logical bytes, for shards whose writers outran `BYTES_MAX`. Kept until all slots have
+    /// moved.
     portion_bytes: Mutex<BTreeMap<ShardId, u64>>,
 }
 
 impl Migrations {
-    /// Of the groups of a node.
     pub fn new(controller: Controller, service: Service<ShardGroup>) -> Self {
         Migrations {
             controller,
@@ -110,9 +112,9 @@ impl Migrations {
             if table.target.is_empty() {
                 self.portion_bytes.lock().clear();
             }
-            for (shard, side, group) in self.due(&table, since.elapsed()) {
-                if busy.insert((shard, side)) {
-                    work.push(self.perform(Arc::clone(&table), shard, side, group));
+            for (shard, role, group) in self.due(&table, since.elapsed()) {
+                if busy.insert((shard, role)) {
+                    work.push(self.perform(Arc::clone(&table), shard, role, group));
                 }
             }
             tokio::select! {
@@ -120,31 +122,35 @@ impl Migrations {
                 () = cancel.cancelled() => return,
                 Some(done) = work.next(), if !work.is_empty() => drop(busy.remove(&done)),
                 changed = tables.changed() => if changed.is_err() { return },
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(CHECK_EVERY) => {}
             }
         }
     }
 
-    /// What there is to do for the groups that are led from here. For so long a migration may begin and none did: so a shard
-    /// whose turn it is not begins one if those before it do not.
-    fn due(&self, table: &RoutingTable, idle: Duration) -> Vec<(ShardId, Side, ShardGroup)> {
+    /// The pending work of the groups that this node leads. `idle` is how long a migration could have started and none
+    /// did: a shard starts out of turn if the shards before it do not.
+    fn due(
+        &self,
+        table: &RoutingTable,
+        idle: Duration,
+    ) -> Vec<(ShardId, MigrationRole, ShardGroup)> {
         if table.migrations.is_empty() && table.target.is_empty() {
             return Vec::new();
         }
         let mut due = Vec::new();
-        for (shard, group) in led(&self.service) {
+        for (shard, group) in led_shards(&self.service) {
             let mut all = table.migrations.values();
             if all.any(|of| of.to == shard && of.phase != Phase::Running && !of.target_ended) {
-                due.push((shard, Side::Target, group.clone()));
+                due.push((shard, MigrationRole::Target, group.clone()));
             }
             let mut all = table.migrations.values();
             let left = all.any(|of| of.from == shard && !of.source_ended);
             let is_next = || {
                 let turns = table.turns_before(shard).and_then(|turns| u32::try_from(turns).ok());
-                turns.is_some_and(|turns| idle >= LOOK_EVERY * turns)
+                turns.is_some_and(|turns| idle >= CHECK_EVERY * turns)
             };
             if left || (table.may_migrate() && is_next() && table.next_slots(shard).is_some()) {
-                due.push((shard, Side::Source, group));
+                due.push((shard, MigrationRole::Source, group));
             }
         }
         due
@@ -154,39 +160,39 @@ impl Migrations {
         &self,
         table: Arc<RoutingTable>,
         shard: ShardId,
-        side: Side,
+        role: MigrationRole,
         group: ShardGroup,
-    ) -> (ShardId, Side) {
-        let done = match side {
-            Side::Source => self.give(&table, shard, &group).await,
-            Side::Target => self.take(&table, shard, &group).await,
+    ) -> (ShardId, MigrationRole) {
+        let done = match role {
+            MigrationRole::Source => self.run_source(&table, shard, &group).await,
+            MigrationRole::Target => self.run_target(&table, shard, &group).await,
         };
         if let Err(error) = done {
-            tracing::debug!(shard = shard.0, ?side, %error, "slots: tried again");
-            sleep(FAILED).await;
+            tracing::debug!(shard = shard.0, side = ?role, %error, "migration failed; will retry");
+            sleep(FAILURE_PAUSE).await;
         }
-        (shard, side)
+        (shard, role)
     }
 
-    /// Ends what earlier leaders began, or begins the next migration.
-    async fn give(
+    /// Finishes the migrations of earlier leaders, or starts the next one.
+    async fn run_source(
         &self,
         table: &RoutingTable,
         shard: ShardId,
         group: &ShardGroup,
     ) -> Result<(), Error> {
         let of =
-            |(_, known): &(&MigrationId, &Migration)| known.from == shard && !known.source_ended;
+            |(_, entry): &(&MigrationId, &Migration)| entry.from == shard && !entry.source_ended;
         let left: Vec<_> = table.migrations.iter().filter(of).collect();
-        for (migration, known) in &left {
-            let decided = match known.phase {
+        for (migration, entry) in &left {
+            let decided = match entry.phase {
                 Phase::Running => {
-                    let commit = known.doubtful && self.owns(known).await?;
+                    let commit = entry.doubtful && self.owns(entry).await?;
                     self.decide(**migration, commit).await?
                 }
                 phase => (phase, table.epoch),
             };
-            self.end_source(**migration, known, decided, group).await?;
+            self.end_source(**migration, entry, decided, group).await?;
         }
         match table.next_slots(shard).filter(|_| table.may_migrate()) {
             Some(next) if left.is_empty() => self.migrate(shard, next, group).await,
@@ -194,20 +200,21 @@ impl Migrations {
         }
     }
 
-    /// Whether the target serves the slots: only if it was committed.
-    async fn owns(&self, known: &Migration) -> Result<bool, Error> {
-        let query = Query::Size(Size { slots: known.slots.clone() });
-        self.service.holds(known.to, query, Consistency::Linearizable, now() + REPORT).await
+    /// Whether the target serves the slots, which proves that the migration was committed.
+    async fn owns(&self, entry: &Migration) -> Result<bool, Error> {
+        let query = Query::Size(Size { slots: entry.slots.clone() });
+        self.service.holds(entry.to, query, Consistency::Linearizable, now() + REPORT_TIMEOUT).await
     }
 
-    /// Has the controller decide. Answers what stands, and an epoch that shows it.
+    /// Proposes commit or abort. Returns the decision that holds, and an epoch that reflects it.
     async fn decide(
         &self,
         migration: MigrationId,
         commit: bool,
     ) -> Result<(Phase, RoutingEpoch), Error> {
         let decide = ClusterCommand::DecideMigration(DecideMigration { migration, commit });
-        let (commit, epoch) = match self.controller.propose(&decide, now() + REPORT).await? {
+        let (commit, epoch) = match self.controller.propose(&decide, now() + REPORT_TIMEOUT).await?
+        {
             ClusterReply::Done { epoch } => (commit, epoch),
             ClusterReply::Otherwise { epoch } => (!commit, epoch),
             other => return Err(internal(format!("the controller answered {other:?}"))),
@@ -225,22 +232,22 @@ impl Migrations {
         let start = StartMigration { from, to, slots, driver: draw() };
         let command = ClusterCommand::StartMigration(start.clone());
         let began = now();
-        let table = self.controller.shown(command, now() + REPORT).await?;
+        let table = self.controller.propose_for_table(command, now() + REPORT_TIMEOUT).await?;
         let mut all = table.migrations.iter();
-        let Some((id, known)) = all.find(|(_, known)| known.driver == start.driver) else {
+        let Some((id, entry)) = all.find(|(_, entry)| entry.driver == start.driver) else {
             return Err(internal("a migration was given up as soon as it began".to_owned()));
         };
-        let carried = self.carry(*id, &start, table.epoch, group).await;
-        match &carried {
+        let transferred = self.transfer(*id, &start, table.epoch, group).await;
+        match &transferred {
             Ok(_) => drop(self.failed.lock().remove(&from)),
             Err(error) => {
                 *self.failed.lock().entry(from).or_default() += 1;
-                tracing::debug!(migration = id.0, %error, "slots stay where they are for now");
+                tracing::debug!(migration = id.0, %error, "transfer of slots failed; aborting");
             }
         }
-        let decided = self.decide(*id, carried.is_ok()).await?;
-        let fenced = carried.map(|since| since.elapsed());
-        self.end_source(*id, known, decided, group).await?;
+        let decided = self.decide(*id, transferred.is_ok()).await?;
+        let fenced = transferred.map(|since| since.elapsed());
+        self.end_source(*id, entry, decided, group).await?;
         let fenced = fenced?;
         if decided.0 != Phase::Committed {
             return Err(internal("a migration was given up meanwhile".to_owned()));
@@ -257,9 +264,9 @@ impl Migrations {
         Ok(())
     }
 
-    /// Brings the target all that the source has, and fences that. When this returns, the migration may be committed.
-    /// Answers since when nobody serves the slots.
-    async fn carry(
+    /// Copies the slots to the target and fences them on the source. Afterwards the migration may be committed. Returns
+    /// when the fence began.
+    async fn transfer(
         &self,
         migration: MigrationId,
         start: &StartMigration,
@@ -270,36 +277,36 @@ impl Migrations {
             let slots = start.slots.clone();
             Command::Migrate(Migrate { migration, slots, epoch, step })
         };
-        self.ask(start.to, step(MigrationStep::Begin), now() + BEGIN).await?;
+        self.propose_step(start.to, step(MigrationStep::Begin), now() + BEGIN_TIMEOUT).await?;
         let mut leaving = group.follow(migration, start.slots.clone());
         let failed = self.failed.lock().get(&start.from).copied().unwrap_or(0);
         if failed >= FAILED_BEFORE_PAUSE && self.nears_staging_limit(group) {
             leaving.pause_writes();
         }
         let slowest = self.catch_up(start, &mut leaving, step).await?;
-        // Both must be there: until it is decided nobody serves the slots. After so much the target may have to make room
-        // in its log first.
-        self.ask(start.to, step(MigrationStep::Begin), now() + PART).await?;
-        let stands = ClusterCommand::StartMigration(start.clone());
-        self.controller.changed(stands, now() + REPORT).await?;
+        // Check that the target and the controller are available: nobody serves fenced slots until the decision. After
+        // so much data the target may have to free space in its log first.
+        self.propose_step(start.to, step(MigrationStep::Begin), now() + PART_TIMEOUT).await?;
+        let repeated_start = ClusterCommand::StartMigration(start.clone());
+        self.controller.propose_for_epoch(repeated_start, now() + REPORT_TIMEOUT).await?;
         let fenced = now();
         let at_least = FENCE_MIN.saturating_mul(1 << failed.min(8)).min(FENCE_MAX);
         let until = fenced + (FENCE_ROUNDS * slowest).clamp(at_least, FENCE_MAX);
-        self.log(group, step(MigrationStep::Fence), until).await?;
-        let (rest, next) = leaving.take_rest().ok_or_else(gone)?;
+        self.propose_step_here(group, step(MigrationStep::Fence), until).await?;
+        let (rest, next) = leaving.take_rest().ok_or_else(tracking_lost)?;
         let (parts, manifest) = rest.into_parts(next);
         let parts = parts.into_iter().map(MigrationStep::Stage);
         let mut steps: Vec<MigrationStep> = parts.chain([MigrationStep::Seal(manifest)]).collect();
         let last = steps.split_off(steps.len().saturating_sub(2));
         for earlier in steps {
-            self.ask(start.to, step(earlier), until).await?;
+            self.propose_step(start.to, step(earlier), until).await?;
         }
-        // At once: mostly they arrive in this order, and become one entry of the target's log.
-        let both = last.iter().map(|one| self.ask(start.to, step(one.clone()), until));
+        // Send both concurrently: they usually arrive in this order and become one entry of the target's log.
+        let both = last.iter().map(|one| self.propose_step(start.to, step(one.clone()), until));
         if try_join_all(both).await.is_err() {
-            // One may have overtaken the other. What was taken in changes nothing the second time.
+            // One step may have overtaken the other. Repeating an applied step changes nothing.
             for one in last {
-                self.ask(start.to, step(one), until).await?;
+                self.propose_step(start.to, step(one), until).await?;
             }
         }
         Ok(fenced)
@@ -316,7 +323,8 @@ impl Migrations {
         self.portion_bytes.lock().get(&from).copied().unwrap_or(BYTES_MAX)
     }
 
-    /// Sends the entries of the slots, and then their changes until few are left. Answers how long the slowest part took.
+    /// Sends the entries of the slots, and then their changes until few are left. Returns how long the slowest part
+    /// took.
     async fn catch_up(
         &self,
         start: &StartMigration,
@@ -327,7 +335,7 @@ impl Migrations {
         let mut catch_up = CatchUp::new(start.slots.len() > 1 && portion_bytes > REST_BYTES_MAX);
         let mut slowest = Duration::ZERO;
         loop {
-            match catch_up.next(leaving.behind().ok_or_else(gone)?) {
+            match catch_up.next(leaving.behind().ok_or_else(tracking_lost)?) {
                 CatchUpStep::Send => {}
                 CatchUpStep::Throttle(bytes) => leaving.throttle(bytes),
                 CatchUpStep::Fence => return Ok(slowest),
@@ -342,110 +350,126 @@ impl Migrations {
                     return Err(internal("the slots change faster than they are sent".to_owned()));
                 }
             }
-            for part in leaving.next_parts().await.ok_or_else(gone)? {
+            for part in leaving.next_parts().await.ok_or_else(tracking_lost)? {
                 let sent = now();
-                self.ask(start.to, step(MigrationStep::Stage(part)), sent + PART).await?;
+                self.propose_step(start.to, step(MigrationStep::Stage(part)), sent + PART_TIMEOUT)
+                    .await?;
                 slowest = slowest.max(sent.elapsed());
             }
         }
     }
 
-    /// What the source has to do once it is decided. The target is told of a commit at once: it would hear of it with the
-    /// routing table.
+    /// Finishes a decided migration on the source. A commit is sent to the target at once, so that it need not wait for
+    /// the routing table.
     async fn end_source(
         &self,
         migration: MigrationId,
-        known: &Migration,
+        entry: &Migration,
         (phase, epoch): (Phase, RoutingEpoch),
         group: &ShardGroup,
     ) -> Result<(), Error> {
-        let slots = known.slots.clone();
+        let slots = entry.slots.clone();
         let step =
             |step| Command::Migrate(Migrate { migration, slots: slots.clone(), epoch, step });
         if phase == Phase::Committed {
-            if !known.target_ended {
-                self.ask(known.to, step(MigrationStep::Own), now() + PART).await?;
+            if !entry.target_ended {
+                self.propose_step(entry.to, step(MigrationStep::Own), now() + PART_TIMEOUT).await?;
             }
-            self.log(group, step(MigrationStep::Drop), now() + PART).await?;
+            self.propose_step_here(group, step(MigrationStep::Drop), now() + PART_TIMEOUT).await?;
             while group.is_moving(migration) {
-                self.log(group, step(MigrationStep::Drop), now() + PART).await?;
+                self.propose_step_here(group, step(MigrationStep::Drop), now() + PART_TIMEOUT)
+                    .await?;
             }
         } else {
-            self.log(group, step(MigrationStep::Unfence), now() + PART).await?;
+            self.propose_step_here(group, step(MigrationStep::Unfence), now() + PART_TIMEOUT)
+                .await?;
         }
-        let end = EndMigration { migration, shard: known.from };
-        self.controller.shown(ClusterCommand::EndMigration(end), now() + REPORT).await.map(drop)
+        let end = EndMigration { migration, shard: entry.from };
+        self.controller
+            .propose_for_table(ClusterCommand::EndMigration(end), now() + REPORT_TIMEOUT)
+            .await
+            .map(drop)
     }
 
-    /// What the target has to do for migrations that are decided.
-    async fn take(
+    /// Finishes decided migrations on the target.
+    async fn run_target(
         &self,
         table: &RoutingTable,
         shard: ShardId,
         group: &ShardGroup,
     ) -> Result<(), Error> {
-        let due = |known: &Migration| {
-            known.to == shard && known.phase != Phase::Running && !known.target_ended
+        let due = |entry: &Migration| {
+            entry.to == shard && entry.phase != Phase::Running && !entry.target_ended
         };
-        for (migration, known) in table.migrations.iter().filter(|(_, known)| due(known)) {
-            let step = match known.phase {
+        for (migration, entry) in table.migrations.iter().filter(|(_, entry)| due(entry)) {
+            let step = match entry.phase {
                 Phase::Committed => MigrationStep::Own,
                 Phase::Aborted | Phase::Running => MigrationStep::Discard,
             };
-            let (migration, slots, epoch) = (*migration, known.slots.clone(), table.epoch);
+            let (migration, slots, epoch) = (*migration, entry.slots.clone(), table.epoch);
             let command = Command::Migrate(Migrate { migration, slots, epoch, step });
-            self.log(group, command, now() + PART).await?;
+            self.propose_step_here(group, command, now() + PART_TIMEOUT).await?;
             let end = ClusterCommand::EndMigration(EndMigration { migration, shard });
-            self.controller.shown(end, now() + REPORT).await?;
+            self.controller.propose_for_table(end, now() + REPORT_TIMEOUT).await?;
         }
         Ok(())
     }
 
-    /// Logs a step in a group that is led from here.
-    async fn log(&self, group: &ShardGroup, command: Command, until: Instant) -> Result<(), Error> {
+    /// Proposes a step in a group that this node leads.
+    async fn propose_step_here(
+        &self,
+        group: &ShardGroup,
+        command: Command,
+        until: Instant,
+    ) -> Result<(), Error> {
         loop {
             let written = group.write(vec![Write::from(command.clone())], until).await;
             match written.map(|replies| replies.into_iter().next()) {
-                Ok(Some(reply)) => return done(&reply),
+                Ok(Some(reply)) => return expect_done(&reply),
                 Ok(None) => return Err(internal("a step got no reply".to_owned())),
-                Err(error) => again(error, until).await?,
+                Err(error) => wait_to_retry(error, until).await?,
             }
         }
     }
 
-    /// Has the leader of a shard log a step, wherever it is.
-    async fn ask(&self, shard: ShardId, command: Command, until: Instant) -> Result<(), Error> {
+    /// Proposes a step through a shard's leader, on any node.
+    async fn propose_step(
+        &self,
+        shard: ShardId,
+        command: Command,
+        until: Instant,
+    ) -> Result<(), Error> {
         loop {
             match self.service.tell(shard, command.clone(), until).await {
-                Ok(reply) => return done(&reply),
-                Err(error) => again(error, until).await?,
+                Ok(reply) => return expect_done(&reply),
+                Err(error) => wait_to_retry(error, until).await?,
             }
         }
     }
 }
 
-fn gone() -> Error {
+fn tracking_lost() -> Error {
     internal("nobody follows the slots any more".to_owned())
 }
 
-/// Waits before a step is logged again: a second time it changes nothing.
+/// Waits before a step is retried. Steps are idempotent.
 ///
 /// # Errors
-/// The same, if there is no time left or another leader is there.
-async fn again(error: Error, until: Instant) -> Result<(), Error> {
-    if !error.retryable() || now() + AGAIN >= until {
+/// `error` itself, if it is not retryable, no time is left, or the leader has changed.
+async fn wait_to_retry(error: Error, until: Instant) -> Result<(), Error> {
+    if !error.retryable() || now() + RETRY_PAUSE >= until {
         return Err(error);
     }
     if let raftcache_core::types::Reason::NotLeader { .. } = error.reason {
         return Err(error);
     }
-    sleep(AGAIN).await;
+    sleep(RETRY_PAUSE).await;
     Ok(())
 }
 
 /// # Errors
-/// If the slots are not as the step expects them.
-fn done(reply: &Reply) -> Result<(), Error> {
+/// The slots are not in the state that the step expects.
+fn expect_done(reply: &Reply) -> Result<(), Error> {
     match reply {
         Reply::Done => Ok(()),
         other => Err(internal(format!("a step was answered {other:?}"))),

@@ -1,4 +1,8 @@
-//! L6: observe, drive actions, balance.
+//! L6: the controller on a node. It forms or joins the cluster, follows the routing table, and makes the local
+//! replicas, leaderships, slots and quotas match it.
+//!
+//! `handle` holds the state of [`Controller`], and other files add its methods. Imports and calls point one way:
+//! `membership` (the task) -> the loops and the operator's commands -> `propose` -> `leader`, `hello` -> `handle`.
 
 mod alarms;
 mod answer;

@@ -1,4 +1,4 @@
-//! What operators want of the cluster: alarms acknowledged, nodes drained, removed and replaced, leaders changed.
+//! Operator commands: acknowledge alarms; drain, remove and replace nodes; change shards and leaders.
 
 use std::sync::Arc;
 
@@ -12,23 +12,23 @@ use super::propose::epoch_of;
 use crate::runtime::clock::Instant;
 
 impl Controller {
-    /// Ends alarms; answers those that are still active, once this node shows it.
+    /// Acknowledges alarms. Returns those that are still active, once the local table reflects the change.
     ///
     /// # Errors
-    /// As `propose`; `InvalidArgument` if an alarm never was, and then none is acknowledged.
+    /// As `propose`; `InvalidArgument` if an alarm never existed, and then none is acknowledged.
     pub async fn acknowledge(
         &self,
         which: AckAlarms,
         deadline: Instant,
     ) -> Result<Vec<Alarm>, Error> {
-        let table = self.shown(ClusterCommand::AckAlarms(which), deadline).await?;
+        let table = self.propose_for_table(ClusterCommand::AckAlarms(which), deadline).await?;
         Ok(table.alarms.active().to_vec())
     }
 
-    /// Has the controller do what an operator wants; answers the table that says so.
+    /// Executes an operator's order. Returns the table that reflects it.
     ///
     /// # Errors
-    /// As `propose`; `InvalidArgument` if that cannot be, and then nothing is changed.
+    /// As `propose`; `InvalidArgument` if the order is invalid, and then nothing is changed.
     pub async fn order(
         &self,
         mut order: Order,
@@ -38,8 +38,8 @@ impl Controller {
             && let NodeChange::Replace { store_id, .. } = change
             && *store_id == NO_STORE
         {
-            // Once for all attempts: a node that comes back meanwhile keeps its new one.
-            *store_id = self.store_known(*node);
+            // Resolve the store once for all attempts: a node that returns meanwhile keeps its new store.
+            *store_id = self.known_store_id(*node);
             if self.runs_on(*node, *store_id).await {
                 let problem = format!(
                     "{} runs, and has its data directory: stop it first if that shall be given up",
@@ -53,10 +53,10 @@ impl Controller {
         }
         let table = Arc::clone(&self.inner.table.borrow());
         let proposed = self.propose_to_leader(&order.command(&table), deadline).await?;
-        // The only order that is refused when it was applied before.
+        // The only order that is not idempotent: a retry of an applied one is refused.
         let is_doubtful = proposed.repeated && matches!(order, Order::RestartShard(_));
         match epoch_of(proposed.reply) {
-            Ok(epoch) => self.table_from(epoch, deadline).await,
+            Ok(epoch) => self.wait_for_table(epoch, deadline).await,
             Err(error) if is_doubtful => Err(Reason::Lost { detail: error.to_string() }.into()),
             Err(error) => Err(error),
         }

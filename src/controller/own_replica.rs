@@ -1,7 +1,7 @@
 //! Runs the replica of the controller that belongs on this node.
 //!
-//! After a start that is the one that ran here last: before the controller runs there is no routing table to ask. Once
-//! this life of the node is registered the table says.
+//! After a start the node resumes the replica that ran here last: there is no routing table before the controller runs.
+//! Once this incarnation is registered, the table decides.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -19,39 +19,39 @@ use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
 
 impl Controller {
-    /// Runs one replica after the other, as they are placed here. Never comes back. A `founder` has one from the
-    /// beginning, and the one that is to `initialize` makes them known to each other.
-    pub(super) async fn keep_replica(&self, founder: Option<ReplicaId>, initialize: bool) {
+    /// Runs each controller replica that is placed here, one after the other. Never returns. `founder` is a founder's
+    /// first replica. With `initialize` this node initializes the group with the founders.
+    pub(super) async fn run_replicas(&self, founder: Option<ReplicaId>, initialize: bool) {
         let last = self.inner.host.last(founder).await;
-        if self.begun().is_some_and(|begun| last > Some(begun)) {
-            // One that ran here later took its place.
-            self.recovered();
+        if self.recovery_replica().is_some_and(|forced| last > Some(forced)) {
+            // A later replica has replaced the one that the recovery created.
+            self.finish_recovery();
         }
-        let mut current = self.begun().or(last);
+        let mut current = self.recovery_replica().or(last);
         loop {
-            let begins = current.is_some() && current == self.begun();
-            let initialize = begins || (initialize && current == founder);
+            let is_forced = current.is_some() && current == self.recovery_replica();
+            let initialize = is_forced || (initialize && current == founder);
             let next = match current {
                 Some(replica) => self.run_replica(replica, initialize).await,
-                None => self.placed_instead(None).await,
+                None => self.wait_for_placement(None).await,
             };
             let (from, to) = (current.map(|replica| replica.0), next.map(|replica| replica.0));
-            tracing::info!(from, to, "this node has another replica of the controller, or none");
+            tracing::info!(from, to, "the controller's replica on this node changed");
             current = next;
         }
     }
 
-    /// Runs a replica until another one, or none, is placed here, and answers that. When the disk under it fails it
-    /// ends, and begins again under the same id once the disk takes writes, as after a restart of the process.
+    /// Runs a replica until the placement on this node changes, and returns the new replica, if any. If the disk fails,
+    /// the replica stops. It restarts under the same id once the disk accepts writes, as after a process restart.
     async fn run_replica(&self, id: ReplicaId, initialize: bool) -> Option<ReplicaId> {
         let mut backoff = BACKOFF;
         loop {
             let replica = match self.inner.host.open(id).await {
                 Ok(replica) => replica,
-                // The driver tells the cluster, which places another one.
-                Err(HostError::LogLost(_)) => return self.placed_instead(Some(id)).await,
+                // The driver reports the loss, and the controller places a new replica.
+                Err(HostError::LogLost(_)) => return self.wait_for_placement(Some(id)).await,
                 Err(HostError::Failed(error)) if error.retryable() => {
-                    tracing::warn!(%error, "the controller's replica: tried again");
+                    tracing::warn!(%error, "cannot open the controller's replica; will retry");
                     sleep(backoff.pause()).await;
                     continue;
                 }
@@ -65,8 +65,8 @@ impl Controller {
             let next = tokio::select! {
                 biased;
                 () = self.inner.host.over() => None,
-                () = self.keep_initialized(&replica, initialize) => None,
-                next = self.placed_instead(Some(id)) => Some(next),
+                () = self.initialize_then_wait(&replica, initialize) => None,
+                next = self.wait_for_placement(Some(id)) => Some(next),
             };
             self.inner.replica.send_replace(None);
             self.inner.host.close();
@@ -77,9 +77,9 @@ impl Controller {
         }
     }
 
-    /// Waits until another replica than `current`, or none, is placed here. Meanwhile it deletes what earlier ones
-    /// left.
-    async fn placed_instead(&self, current: Option<ReplicaId>) -> Option<ReplicaId> {
+    /// Waits until a replica other than `current`, or none, is placed here. Meanwhile deletes the data of moved
+    /// replicas.
+    async fn wait_for_placement(&self, current: Option<ReplicaId>) -> Option<ReplicaId> {
         let (mut tables, mut standings) = (self.table(), self.standing());
         let mut recoveries = self.inner.recovery.subscribe();
         let mut deleted = BTreeSet::new();
@@ -87,15 +87,15 @@ impl Controller {
             let table = Arc::clone(&tables.borrow_and_update());
             let standing = standings.borrow_and_update().clone();
             recoveries.mark_unchanged();
-            let begun = self.begun();
-            if begun > current {
-                return begun;
+            let forced = self.recovery_replica();
+            if forced > current {
+                return forced;
             }
-            // An older table may speak of an earlier life of the node, or be of a controller that is given up.
+            // An older table may describe an earlier incarnation, or come from an abandoned controller.
             let is_known =
                 matches!(standing, Standing::Registered { epoch } if table.epoch >= epoch);
-            if is_known && begun.is_none() {
-                // What is placed on this node's successor must not begin here as well.
+            if is_known && forced.is_none() {
+                // A replica placed on the store that replaced this one must not start here as well.
                 let own_store = self.inner.settings.info.store_id;
                 let is_own = table.nodes.get(&self.node()).is_some_and(|n| n.store_id == own_store);
                 let here = if is_own { placed(&table, self.node(), current) } else { None };
@@ -107,7 +107,9 @@ impl Controller {
                 if moved != deleted {
                     match self.inner.host.delete(moved.clone()).await {
                         Ok(()) => deleted = moved,
-                        Err(error) => tracing::warn!(%error, "what replicas left is deleted later"),
+                        Err(error) => {
+                            tracing::warn!(%error, "cannot delete moved replicas; will retry")
+                        }
                     }
                 }
             }
@@ -121,8 +123,8 @@ impl Controller {
         }
     }
 
-    /// Makes the founders members, if that is this node's to do. Never comes back.
-    async fn keep_initialized(&self, replica: &Replica<ClusterStateMachine>, initialize: bool) {
+    /// With `initialize`, makes the founders the group's first members. Never returns.
+    async fn initialize_then_wait(&self, replica: &Replica<ClusterStateMachine>, initialize: bool) {
         if initialize {
             self.initialize_founders(replica).await;
         }
@@ -145,7 +147,7 @@ impl Controller {
             return Ok(());
         }
         let own = replica.key().replica;
-        if self.begun() == Some(own) {
+        if self.recovery_replica() == Some(own) {
             return replica.initialize(&[(own, self.node())]).await;
         }
         let members: Vec<(ReplicaId, NodeId)> = {
@@ -158,8 +160,8 @@ impl Controller {
     }
 }
 
-/// The replica of the controller that `node` should run. One that is lost is not begun, and goes on only until another
-/// is there.
+/// The controller replica that `node` should run. A lost replica is never started, and keeps running only until its
+/// replacement is placed.
 fn placed(table: &RoutingTable, node: NodeId, current: Option<ReplicaId>) -> Option<ReplicaId> {
     let group = table.controller_group();
     let joins = group.replacing.map(|replacing| replacing.joins);

@@ -11,15 +11,15 @@ use tokio::time::timeout_at;
 
 use super::handle::{Controller, internal};
 use super::messages::{ControlAnswer, ControlRequest, decode, encode};
-use super::timing::{ATTEMPT, PAUSE};
+use super::timing::{ATTEMPT_TIMEOUT, RETRY_PAUSE};
 use crate::raft::replica::Replica;
 use crate::runtime::clock::{Instant, now};
 use crate::transport::{self, FrameKind};
 
-/// Fields that the controller's machine finds fault with.
+/// The field names that an `Invalid` reply of the state machine can start with.
 const FIELDS: [&str; 4] = ["ids", "node", "shard", "shards"];
 
-/// The reply to a proposal, and how it came about.
+/// The reply to a proposal, and the leader that gave it.
 pub(super) struct Proposed {
     pub(super) reply: ClusterReply,
     /// The node that applied the command.
@@ -29,12 +29,12 @@ pub(super) struct Proposed {
 }
 
 impl Controller {
-    /// Has `command` applied by the controller, here or on its leader's node, trying again until
-    /// `deadline`: commands are idempotent, so an unknown outcome may be repeated.
+    /// Proposes `command`, locally or through the leader's node, and retries until `deadline`. Commands are idempotent,
+    /// so an unknown outcome may be retried.
     ///
     /// # Errors
-    /// `DeadlineBeforePropose` if surely nothing was proposed, `DeadlineAfterPropose` if it may
-    /// have been; `Stopping`; what is not retryable.
+    /// `DeadlineBeforePropose` if surely nothing was proposed, `DeadlineAfterPropose` if it may have been; `Stopping`;
+    /// any error that is not retryable.
     pub async fn propose(
         &self,
         command: &ClusterCommand,
@@ -43,7 +43,7 @@ impl Controller {
         Ok(self.propose_to_leader(command, deadline).await?.reply)
     }
 
-    /// As `propose`.
+    /// As `propose`, and also returns which leader applied the command.
     pub(super) async fn propose_to_leader(
         &self,
         command: &ClusterCommand,
@@ -56,7 +56,7 @@ impl Controller {
             if self.inner.cancel.is_cancelled() {
                 break;
             }
-            let attempt = deadline.min(now() + ATTEMPT);
+            let attempt = deadline.min(now() + ATTEMPT_TIMEOUT);
             let error = match self.attempt(payload.clone(), turn, attempt).await {
                 Ok((leader, reply)) => {
                     return Ok(Proposed { reply: decode_reply(reply)?, leader, repeated: unknown });
@@ -71,11 +71,11 @@ impl Controller {
                 Reason::NotLeader { leader, .. } => leader.filter(|l| *l != self.node()),
                 _ => None,
             };
-            self.inner.hint.send_replace(hint);
+            self.inner.leader_hint.send_replace(hint);
             turn += 1;
             // A hint is followed at once, but a circle of wrong hints must not spin.
             if hint.is_none() || turn % 3 == 0 {
-                self.wait_for_leader(deadline.min(now() + PAUSE)).await;
+                self.wait_for_leader(deadline.min(now() + RETRY_PAUSE)).await;
             }
         }
         Err(Error::from(if unknown {
@@ -104,7 +104,7 @@ impl Controller {
         }
     }
 
-    /// Tries the node that most likely leads. Answers that node, and its reply.
+    /// Tries the node that most likely leads. Returns that node and its reply.
     async fn attempt(
         &self,
         command: Bytes,
@@ -116,14 +116,14 @@ impl Controller {
             self.node()
         } else {
             let here = replica.and_then(|replica| replica.leader()).map(|leader| leader.node);
-            let hint = *self.inner.hint.borrow();
+            let hint = *self.inner.leader_hint.borrow();
             let target = hint.or(here.filter(|node| *node != self.node()));
             target.or(self.some_peer(turn)).ok_or(Reason::NotReady)?
         };
         Ok((target, self.propose_at(target, command, until).await?))
     }
 
-    /// One attempt to have a node apply the command, which it does only if it leads the controller.
+    /// One attempt at `node`, which applies the command only if it leads the controller.
     pub(super) async fn propose_at(
         &self,
         node: NodeId,
@@ -161,7 +161,8 @@ impl Controller {
         }
     }
 
-    pub(super) async fn changed(
+    /// Proposes `command` and returns the epoch that reflects it.
+    pub(super) async fn propose_for_epoch(
         &self,
         command: ClusterCommand,
         deadline: Instant,
@@ -169,17 +170,18 @@ impl Controller {
         epoch_of(self.propose(&command, deadline).await?)
     }
 
-    pub(super) async fn shown(
+    /// Proposes `command` and waits for the table that reflects it.
+    pub(super) async fn propose_for_table(
         &self,
         command: ClusterCommand,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
-        let epoch = self.changed(command, deadline).await?;
-        self.table_from(epoch, deadline).await
+        let epoch = self.propose_for_epoch(command, deadline).await?;
+        self.wait_for_table(epoch, deadline).await
     }
 
     /// Waits until this node has the table of `epoch`, or a later one.
-    pub(super) async fn table_from(
+    pub(super) async fn wait_for_table(
         &self,
         epoch: RoutingEpoch,
         deadline: Instant,
@@ -189,13 +191,13 @@ impl Controller {
         let shown = timeout_at(deadline, tables.wait_for(|table| table.epoch >= epoch)).await;
         match shown {
             Ok(Ok(table)) => Ok(Arc::clone(&table)),
-            // It was done, but how the cluster is now is not known here.
+            // The command was applied, but this node does not have the resulting table.
             Ok(Err(_)) | Err(_) => Err(Reason::DeadlineAfterPropose.into()),
         }
     }
 }
 
-/// The epoch that shows a command.
+/// The routing epoch that reflects an applied command.
 ///
 /// # Errors
 /// If the controller refused the command.

@@ -1,4 +1,4 @@
-//! Gives each group of this node its quota, and tells the controller what the groups that are led here need
+//! Gives each group on this node its quota, and reports the demand of the groups that this node leads
 //! (docs/adr/0016-quotas.md).
 
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::handle::Controller;
-use super::timing::REPORT;
+use super::timing::REPORT_TIMEOUT;
 use crate::raft::shard_group::{LimitPlan, ShardGroup};
 use crate::runtime::clock::{Instant, now};
 use crate::service::{Admin as _, Service, ShardUsage};
 
-/// How often a leader looks at its group when nothing wakes it.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How often a shard that is above its quota asks what the others hold.
+/// How often a leader checks its group when nothing wakes it.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// How often a shard above its quota polls the usage of the other shards.
 const TRIM_EVERY: Duration = Duration::from_millis(500);
-/// For so long after a migration its keys may be counted twice, and the source's quota is on its way to the target.
+/// For this long after a migration its keys may be counted twice, and the source's quota is on its way to the target.
 const SETTLE: Duration = Duration::from_secs(2);
-/// A shard whose bytes have not changed for so long is idle.
+/// A shard whose bytes have not changed for this long is idle.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// Logical bytes that one log entry may evict: the group does nothing else meanwhile.
 const EVICTED_MAX: u64 = 1024 * 1024;
@@ -38,27 +38,27 @@ const EVICTED_MAX: u64 = 1024 * 1024;
 pub struct Quotas {
     controller: Controller,
     service: Service<ShardGroup>,
-    /// The pool of the newest table, worked out once for all groups. Held for a look, never across an await.
+    /// The pool of the newest table, computed once for all groups. Held briefly, never across an await.
     pool: Mutex<(Arc<RoutingTable>, QuotaPool)>,
 }
 
-/// What the leader of a shard remembers between two looks.
+/// The state that a shard's leader keeps between two checks.
 struct LeaderState {
-    /// The group's counter of evictions at the last look.
+    /// The group's eviction counter at the last check.
     evictions: u64,
     /// See `Demand::evicts`.
     evicts: bool,
     /// The quota that the last report was about.
     reported_quota: u64,
-    /// Logical bytes that it holds, and since when.
+    /// The shard's logical bytes, and when they last changed.
     held: (u64, Instant),
-    /// Until then the source of slots that came may still offer their quota.
+    /// Until this time the source of incoming slots may still offer their quota.
     source_until: Instant,
-    /// Slots of the cluster that were still to move at the last look.
+    /// Slots of the cluster that were left to move at the last check.
     slots_to_move: usize,
-    /// Not before then does it evict down to its quota.
+    /// The earliest time to evict down to the quota.
     trim_at: Instant,
-    /// What the shards said when they were last asked.
+    /// The usage of all shards at the last poll.
     usage: ShardUsage,
 }
 
@@ -76,21 +76,20 @@ impl LeaderState {
         }
     }
 
-    /// Whether slots come whose source will offer their quota once it has dropped them. Not in a cache so full that this
-    /// shard evicts: there the source's own writes take that memory.
+    /// Whether slots are arriving whose source will offer their quota once it has dropped them. False if this shard
+    /// evicts: in a full cache the source's own writes take that memory.
     fn awaits_source(&mut self, table: &RoutingTable, shard: ShardId) -> bool {
         let mut all = table.migrations.values();
         if all
-            .any(|known| known.to == shard && known.phase != Phase::Aborted && !known.source_ended)
+            .any(|entry| entry.to == shard && entry.phase != Phase::Aborted && !entry.source_ended)
         {
-            self.source_until = now() + LOOK_EVERY;
+            self.source_until = now() + CHECK_EVERY;
         }
         now() < self.source_until && !self.evicts && may_grow(table, &table.shards[&shard])
     }
 }
 
 impl Quotas {
-    /// Of the groups of a node.
     pub fn new(controller: Controller, service: Service<ShardGroup>) -> Self {
         Quotas { controller, service, pool: Mutex::default() }
     }
@@ -127,13 +126,13 @@ impl Quotas {
                 let mut state =
                     leads.then(|| leading.get_or_insert_with(|| LeaderState::new(&group)));
                 let awaits = state.as_mut().is_some_and(|state| state.awaits_source(&table, shard));
-                // A follower too: it has the plan before its first write as a leader.
+                // Also on a follower, so that it has the plan before its first write as leader.
                 group.quota().follow(plan(&table, shard, supply != Supply::None || awaits, &group));
                 if let Some(state) = state
                     && let Err(error) = self.lead(&table, shard, supply, &group, state).await
                 {
-                    tracing::debug!(shard = shard.0, %error, "quota: looked at again");
-                    sleep(LOOK_EVERY).await;
+                    tracing::debug!(shard = shard.0, %error, "quota check failed; will retry");
+                    sleep(CHECK_EVERY).await;
                 }
             }
             tokio::select! {
@@ -141,7 +140,7 @@ impl Quotas {
                 changed = tables.changed() => if changed.is_err() { return },
                 _ = group.replica().leader_changed(leader) => {}
                 () = group.quota().demand_changed(), if leads => {}
-                () = sleep(LOOK_EVERY), if leads => {}
+                () = sleep(CHECK_EVERY), if leads => {}
             }
         }
     }
@@ -163,8 +162,8 @@ impl Quotas {
         state: &mut LeaderState,
     ) -> Result<(), Error> {
         let quota = table.shards[&shard].quota.bytes_max;
-        let look = |machine: &Machine| (machine.stats(), machine.staged_bytes());
-        let (stats, staged_bytes) = group.replica().with_machine(look);
+        let read = |machine: &Machine| (machine.stats(), machine.staged_bytes());
+        let (stats, staged_bytes) = group.replica().with_machine(read);
         let evicted = std::mem::replace(&mut state.evictions, stats.evictions) != stats.evictions;
         state.evicts = (state.evicts || evicted) && stats.bytes + table.quota_step() > quota;
         let left = table.slots_to_move();
@@ -182,7 +181,9 @@ impl Quotas {
         };
         let report = report_due(table, shard, supply, demand);
         if let Some(report) = report {
-            self.controller.shown(ClusterCommand::ReportQuota(report), now() + REPORT).await?;
+            self.controller
+                .propose_for_table(ClusterCommand::ReportQuota(report), now() + REPORT_TIMEOUT)
+                .await?;
         }
         state.reported_quota = quota;
         if stats.bytes <= quota {
@@ -193,7 +194,7 @@ impl Quotas {
         Ok(())
     }
 
-    /// Evicts what the shard holds above its quota, if the memory is needed.
+    /// Evicts the bytes above the shard's quota, if the memory is needed.
     async fn trim(
         &self,
         shard: ShardId,
@@ -217,7 +218,7 @@ impl Quotas {
         while bytes_max > wanted {
             bytes_max = bytes_max.saturating_sub(EVICTED_MAX).max(wanted);
             let limit = Write::from(Command::SetLimit(SetLimit { bytes_max }));
-            group.write(vec![limit], now() + REPORT).await?;
+            group.write(vec![limit], now() + REPORT_TIMEOUT).await?;
         }
         // No write asked for these evictions.
         state.evictions = group.replica().with_machine(Machine::removed).0;
@@ -227,12 +228,12 @@ impl Quotas {
 
 /// Whether a source still holds keys that another shard owns by now.
 fn holds_keys_twice(table: &RoutingTable) -> bool {
-    table.migrations.values().any(|known| known.phase == Phase::Committed && !known.source_ended)
+    table.migrations.values().any(|entry| entry.phase == Phase::Committed && !entry.source_ended)
 }
 
 fn plan(table: &RoutingTable, shard: ShardId, may_grow: bool, group: &ShardGroup) -> LimitPlan {
     let step = table.quota_step();
-    // By whole steps, or it would change with every lock.
+    // Rounded to whole steps, or the limit would change with every lock.
     let least = group.replica().with_machine(Machine::bytes_max_least).next_multiple_of(step);
     LimitPlan { bytes_max: table.shards[&shard].quota.bytes_max.max(least), step, may_grow }
 }

@@ -1,7 +1,7 @@
-//! Begins the controller anew on this node, when most of its replicas are gone for good.
+//! Forces a new controller on this node, when a majority of the controller's replicas is permanently lost.
 //!
-//! An operator orders it and names the nodes whose disks are gone. All the rest is as if the controller had one voter
-//! and lost the others: it finds new ones by itself (`core::cluster::recovery`).
+//! An operator orders the recovery and names the nodes whose disks are gone. The new controller starts with one voter
+//! and adds the others by itself (`raftcache_core::cluster::machine::recovery`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,17 +17,17 @@ use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch};
 use tokio::time::{sleep, timeout_at};
 
 use super::handle::Controller;
-use super::timing::{POLL_INTERVAL, REPORT};
+use super::timing::{POLL_INTERVAL, REPORT_TIMEOUT};
 use crate::runtime::clock::{Instant, now};
 
-/// How long a leader of the controller is looked for, if there is time: much longer than an election.
-const LOOKS_FOR_LEADER: Duration = Duration::from_secs(10);
+/// How long to look for a leader of the old controller, if the deadline allows: much longer than an election.
+const LEADER_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn refused(field: &'static str, problem: String) -> Error {
     Reason::InvalidArgument { field, problem }.into()
 }
 
-/// Whether a controller that has lost these nodes for good needs to be begun anew, and may be.
+/// Checks that the loss of the nodes in `gone` needs a new controller, and allows one.
 fn check(
     table: &RoutingTable,
     node: NodeId,
@@ -68,12 +68,12 @@ fn check(
 }
 
 impl Controller {
-    /// Begins the controller anew on this node; answers the new routing table. From the time on when that is saved it
-    /// goes on by itself, also after a restart.
+    /// Forces a new controller on this node and returns the new routing table. Once the decision is saved, the recovery
+    /// continues by itself, also after a restart.
     ///
     /// # Errors
-    /// `InvalidArgument` if the nodes in `gone` are no majority of the controller's, if one of them answers with the
-    /// data directory that is known, or if the controller has a leader; `DeadlineAfterPropose` if it is not done yet.
+    /// `InvalidArgument` if the nodes in `gone` are not a majority of the controller, if one of them answers with its
+    /// registered store, or if the controller has a leader; `DeadlineAfterPropose` if the recovery is not finished yet.
     pub async fn recover(
         &self,
         gone: &BTreeSet<NodeId>,
@@ -93,39 +93,39 @@ impl Controller {
         }
     }
 
-    /// Saves how the controller begins anew here.
+    /// Checks the preconditions and saves the recovery command.
     async fn decide(
         &self,
         gone: &BTreeSet<NodeId>,
         accept_data_loss: bool,
         deadline: Instant,
     ) -> Result<Arc<Recover>, Error> {
-        let asked = self.known_peers().into_iter().map(|peer| self.fetch(peer, Duration::ZERO));
-        // One that does not answer knows nothing newer.
-        drop(join_all(asked).await);
+        let fetches = self.known_peers().into_iter().map(|peer| self.fetch(peer, Duration::ZERO));
+        // Peers that do not answer are assumed to have no newer table.
+        drop(join_all(fetches).await);
         let table = Arc::clone(&self.inner.table.borrow());
         check(&table, self.node(), gone, accept_data_loss)?;
-        let stores = gone.iter().map(|node| (*node, self.store_known(*node)));
+        let stores = gone.iter().map(|node| (*node, self.known_store_id(*node)));
         let run = stores.map(async |(node, store)| self.runs_on(node, store).await.then_some(node));
         if let Some(node) = join_all(run).await.into_iter().flatten().next() {
             let problem = format!("node {} runs, and has its data directory", node.0);
             return Err(refused("gone", problem));
         }
-        // Changes nothing, and whoever leads a controller that knows its cluster answers with its epoch.
-        let nothing = ClusterCommand::AckAlarms(AckAlarms::Ids(Vec::new()));
+        // A no-op that probes for a leader: the leader of a formed controller answers with its epoch.
+        let no_op = ClusterCommand::AckAlarms(AckAlarms::Ids(Vec::new()));
         let left = deadline.saturating_duration_since(now());
-        let answer = self.propose(&nothing, now() + (left / 2).min(LOOKS_FOR_LEADER)).await;
+        let answer = self.propose(&no_op, now() + (left / 2).min(LEADER_PROBE_TIMEOUT)).await;
         if matches!(answer, Ok(ClusterReply::Done { epoch }) if epoch > RoutingEpoch(0)) {
             let problem = "cannot all be gone: the controller has a leader".to_owned();
             return Err(refused("gone", problem));
         }
-        // Random in each life of a node.
+        // Random in each incarnation.
         let seed = self.inner.settings.seed;
         let table = table.recovered(self.node(), seed.wrapping_add(self.node().0));
         let recover = Recover { table, seed, gone: gone.clone() };
         let command =
             cluster_record::encode_command(&ClusterCommand::Recover(Box::new(recover.clone())));
-        // Persist, then begin: the replica of before is given up for good.
+        // Persist, then start: the old replica is abandoned permanently.
         self.inner
             .founders
             .save_recovery(Some(&command))
@@ -133,21 +133,21 @@ impl Controller {
         tracing::warn!(
             epoch = recover.table.epoch.0,
             ?gone,
-            "an operator begins the controller anew on this node"
+            "an operator forces a new controller on this node"
         );
         let recover = Arc::new(recover);
         self.inner.recovery.send_replace(Some(Arc::clone(&recover)));
         Ok(recover)
     }
 
-    /// The first replica of a controller that is being begun anew here.
-    pub(super) fn begun(&self) -> Option<ReplicaId> {
+    /// The first replica of the new controller, while a recovery is in progress here.
+    pub(super) fn recovery_replica(&self) -> Option<ReplicaId> {
         let recovery = self.inner.recovery.borrow();
         recovery.as_ref()?.table.controller.first().map(|placed| placed.replica)
     }
 
-    /// Gives that replica its state, once it leads.
-    pub(super) async fn keep_recovered(&self) {
+    /// Proposes the recovered state to the new controller's replica, once it leads.
+    pub(super) async fn run_recovery(&self) {
         let mut recoveries = self.inner.recovery.subscribe();
         let mut replicas = self.inner.replica.subscribe();
         loop {
@@ -156,21 +156,22 @@ impl Controller {
                 Err(_) => return,
             };
             let replica = replicas.borrow_and_update().clone();
-            let begun = replica.filter(|replica| Some(replica.key().replica) == self.begun());
-            if let Some(replica) = begun.filter(|replica| replica.is_leader()) {
+            let forced =
+                replica.filter(|replica| Some(replica.key().replica) == self.recovery_replica());
+            if let Some(replica) = forced.filter(|replica| replica.is_leader()) {
                 let command = ClusterCommand::Recover(Box::new((*recover).clone()));
                 let command = cluster_record::encode_command(&command);
-                let reply = self.propose_here(&replica, command, now() + REPORT).await;
+                let reply = self.propose_here(&replica, command, now() + REPORT_TIMEOUT).await;
                 match reply.map(cluster_record::decode_reply) {
                     Ok(Ok(ClusterReply::Done { epoch })) => {
-                        // By the table of before, the replica that was given up would run here again.
+                        // Wait for the new table: by the old one, the abandoned replica would run here again.
                         let mut tables = self.table();
                         let shown = tables.wait_for(|table| table.epoch >= epoch);
-                        if matches!(timeout_at(now() + REPORT, shown).await, Ok(Ok(_))) {
-                            self.recovered();
+                        if matches!(timeout_at(now() + REPORT_TIMEOUT, shown).await, Ok(Ok(_))) {
+                            self.finish_recovery();
                         }
                     }
-                    other => tracing::warn!(?other, "the controller is not begun yet: tried again"),
+                    other => tracing::warn!(?other, "the new controller is not ready; will retry"),
                 }
             }
             tokio::select! {
@@ -182,12 +183,12 @@ impl Controller {
         }
     }
 
-    /// It has its state in its log.
-    pub(super) fn recovered(&self) {
+    /// Ends the recovery: the new controller has its state in its log.
+    pub(super) fn finish_recovery(&self) {
         match self.inner.founders.save_recovery(None) {
             Ok(()) => drop(self.inner.recovery.send_replace(None)),
-            // Looked at again: a second time the command changes nothing.
-            Err(error) => tracing::warn!(%error, "cannot note that the controller has begun anew"),
+            // Retried later: the command is idempotent.
+            Err(error) => tracing::warn!(%error, "cannot record the end of the recovery"),
         }
     }
 }

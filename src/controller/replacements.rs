@@ -1,6 +1,7 @@
-//! Replaces lost replicas in the groups that are led from here, by the table's word (`core::cluster::replacements`).
+//! Performs the replica replacements that the routing table lists, in the groups that this node leads
+//! (`raftcache_core::cluster::machine::replacements`).
 //!
-//! Beside the driver, which has to start and stop replicas while a group is slow to change its voters.
+//! Runs beside the driver, which must keep starting and stopping replicas during a slow membership change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +18,12 @@ use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 use super::handle::Controller;
 use super::host::ReplicaHost;
 use super::standing::Standing;
-use super::timing::{BACKOFF, REPORT};
+use super::timing::{BACKOFF, REPORT_TIMEOUT};
 use crate::runtime::clock::{Instant, now};
 
-/// Longest one change of a group's voters may take before it is looked at anew.
-const CHANGE: Duration = Duration::from_secs(2);
+/// Timeout of one membership change. The replacement is then evaluated again.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// See the module's text.
 pub(super) struct Replacements {
     controller: Controller,
     host: Arc<dyn ReplicaHost>,
@@ -34,18 +34,18 @@ impl Replacements {
         Replacements { controller, host }
     }
 
-    /// Goes on with what is replaced, until dropped.
+    /// Advances the replacements until the future is dropped.
     pub(super) async fn run(self) {
         let mut tables = self.controller.table();
         let mut backoff = BACKOFF;
         loop {
             let table = Arc::clone(&tables.borrow_and_update());
             let standing = self.controller.standing().borrow().clone();
-            // An older table may speak of logs that are gone.
+            // An older table may name logs that are gone.
             let known = matches!(standing, Standing::Registered { epoch } if table.epoch >= epoch);
-            let goes_on = table.controller_replacing.is_some()
+            let in_progress = table.controller_replacing.is_some()
                 || table.shards.values().any(|placement| placement.replacing.is_some());
-            if !goes_on {
+            if !in_progress {
                 backoff.reset();
                 if tables.changed().await.is_err() {
                     return;
@@ -69,14 +69,14 @@ impl Replacements {
         let here = running.filter_map(|key| {
             let group = table.group(key.group)?;
             group.find(key.replica)?;
-            Some(self.go_on(table, key, group, group.replacing?))
+            Some(self.advance(table, key, group, group.replacing?))
         });
         join_all(here).await;
     }
 
-    /// Goes on with a replacement if its group is led from here, and tells what the log says where it is in
-    /// doubt whether the group has a majority.
-    async fn go_on(
+    /// Advances a replacement if this node leads its group. Reports the voters in the local log if the group's majority
+    /// is in doubt.
+    async fn advance(
         &self,
         table: &RoutingTable,
         key: LogKey,
@@ -93,12 +93,12 @@ impl Replacements {
                 && leaves.is_some_and(|leaves| !table.silent.contains(&leaves.node)),
             take_back: replacing.take_back || table.lost.contains(&joins),
         };
-        let deadline = now() + CHANGE;
+        let deadline = now() + CHANGE_TIMEOUT;
         let step = loop {
             match self.host.replace(key, replacement, deadline).await {
-                // At once: with both sets of voters in force a group can lose its majority in two ways.
+                // Continue at once: in joint consensus a group can lose its majority in two ways.
                 Ok(Step::Append(_)) if now() < deadline => {}
-                Ok(Step::Confirm { term }) if self.stands(key.group, joins, deadline).await => {
+                Ok(Step::Confirm { term }) if self.confirm(key.group, joins, deadline).await => {
                     replacement.confirmed = Some(term);
                     reached(Probe::ReplacementConfirmed);
                 }
@@ -108,11 +108,11 @@ impl Replacements {
         match step {
             Ok(Step::Done { joined }) => {
                 let end = EndReplacement { group: key.group, joins, joined };
-                self.tell(ClusterCommand::EndReplacement(end)).await;
+                self.report(ClusterCommand::EndReplacement(end)).await;
                 reached(Probe::ReplacementTold);
             }
             Ok(step) => tracing::debug!(replica = %key, ?step, "replacement goes on"),
-            Err(error) => tracing::debug!(replica = %key, %error, "replacement: looked at again"),
+            Err(error) => tracing::debug!(replica = %key, %error, "replacement failed; will retry"),
         }
         let Some((shard, placement)) = key.group.shard().zip(table.placement(key.group)) else {
             return;
@@ -124,12 +124,12 @@ impl Replacements {
         if let Some(voters) = found.filter(|found| replacing.found.get(&key.replica) != Some(found))
         {
             let report = ReportVoters { shard, joins, replica: key.replica, voters };
-            self.tell(ClusterCommand::ReportVoters(report)).await;
+            self.report(ClusterCommand::ReportVoters(report)).await;
         }
     }
 
-    /// Whether the replacement stands by the controller's own log, and not by the table that is known here.
-    async fn stands(&self, group: GroupId, joins: ReplicaId, deadline: Instant) -> bool {
+    /// Confirms the replacement through the controller's log: the local table may be stale.
+    async fn confirm(&self, group: GroupId, joins: ReplicaId, deadline: Instant) -> bool {
         let begin = ClusterCommand::BeginReplacement(BeginReplacement { group, joins });
         match self.controller.propose(&begin, deadline).await {
             Ok(ClusterReply::Done { .. }) => true,
@@ -138,18 +138,18 @@ impl Replacements {
                 false
             }
             Err(error) => {
-                tracing::debug!(?begin, %error, "asked again");
+                tracing::debug!(?begin, %error, "confirmation failed; will retry");
                 false
             }
         }
     }
 
-    /// What is not taken is told again with the next step.
-    async fn tell(&self, command: ClusterCommand) {
-        match self.controller.propose(&command, now() + REPORT).await {
+    /// A failed report is retried in the next step.
+    async fn report(&self, command: ClusterCommand) {
+        match self.controller.propose(&command, now() + REPORT_TIMEOUT).await {
             Ok(ClusterReply::Done { .. }) => {}
             Ok(reply) => tracing::error!(?command, ?reply, "the cluster refuses a report"),
-            Err(error) => tracing::debug!(?command, %error, "told again"),
+            Err(error) => tracing::debug!(?command, %error, "report failed; will retry"),
         }
     }
 }

@@ -9,11 +9,10 @@ use raftcache_core::types::units::{size, time};
 use serde::{Deserialize, Deserializer};
 
 section! {
-    /// The cluster a node belongs to: section `cluster`. Most of it counts when the cluster is
-    /// formed.
+    /// Section `cluster`. Most keys apply only when the cluster is formed.
     pub struct Cluster {
-        /// Peer addresses (`host:port`) of the nodes that form the cluster, the own one among them; the
-        /// same list on every node. None is only for a cluster of one node.
+        /// Peer addresses (`host:port`) of the nodes that form the cluster, including this node. The same list on every
+        /// node. Empty only for a cluster of one node.
         #[serde(deserialize_with = "list")]
         seeds: Vec<String> = Vec::new();
         /// Nodes to wait for before the cluster forms.
@@ -26,20 +25,20 @@ section! {
         /// Later changed only through the shard's log.
         #[serde(with = "size")]
         shard_size_max: u64 = limits::SHARD_BYTES_MAX_DEFAULT, limits::SHARD_BYTES_MAX_FLOOR..=1 << 40;
-        /// What linearizable reads rest on: `quorum` asks a majority of the replicas, `lease` nobody.
+        /// How linearizable reads confirm leadership: `quorum` asks a majority of the replicas, `lease` asks nobody.
         linearizable_reads: LinearizableReads = LinearizableReads::Quorum;
-        /// What becomes of a shard once the logs of a majority of its replicas are gone: `empty` starts it again at
+        /// What happens to a shard once the logs of a majority of its replicas are gone: `empty` restarts it empty at
         /// once, `wait` leaves that to an operator.
         on_majority_loss: OnMajorityLoss = OnMajorityLoss::Empty;
-        /// A node that does not answer for so long gets no replicas, and other nodes take over what it holds, if
-        /// there are enough of them. Unlike the rest it counts at any time; the same on every node.
+        /// A node that is silent this long gets no new replicas, and its replicas are replaced if there are enough
+        /// other nodes. Unlike the other keys it applies at any time. The same on every node.
         #[serde(with = "time")]
         replace_after: Duration = time::secs(300), time::secs(10)..=time::secs(7 * 24 * 3600);
     }
 }
 
 impl Cluster {
-    /// Nodes that form the cluster; the number of seeds if that is not said.
+    /// The number of nodes that form the cluster: `expected_nodes`, or the number of seeds if that is 0.
     pub fn expected(&self) -> usize {
         match self.expected_nodes {
             0 => self.seeds.len().max(1),

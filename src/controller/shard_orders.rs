@@ -3,11 +3,11 @@
 //! The log record names the number of shards in all, so a repeated record changes nothing. Two different orders that
 //! counted the same shards would look like one order and its retry. So an order has two steps, a compare-and-set:
 //!
-//! 1. The node proposes `READ_SHARDS`. It gets the current table, and the leader notes which shards that table has.
+//! 1. The node proposes `READ_SHARDS`. It gets the current table, and the leader records that table's shards.
 //! 2. The node sends its record to the same leader. The leader logs it only if the shards are still the same.
 //!    Otherwise it answers `Otherwise`, and the node starts again.
 //!
-//! A record without the first step is logged as it is.
+//! A record without the first step is logged unchecked. The leader's half is in `leader`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ use tokio::time::{sleep, timeout_at};
 use super::handle::Controller;
 use super::leader::READ_SHARDS;
 use super::propose::{decode_reply, epoch_of};
-use super::timing::{ATTEMPT, PAUSE};
+use super::timing::{ATTEMPT_TIMEOUT, RETRY_PAUSE};
 use crate::runtime::clock::{Instant, now};
 
-/// A node sends its record for so long after it began to read the shards.
+/// How long after the start of its read a node may still send its record.
 const SEND_WITHIN: Duration = Duration::from_secs(10);
 
 impl Controller {
@@ -40,8 +40,8 @@ impl Controller {
         order: Order,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
-        let giving = timeout_at(deadline, self.inner.shard_orders.giving.lock()).await;
-        let _giving = giving.map_err(|_| Reason::DeadlineBeforePropose)?;
+        let in_progress = timeout_at(deadline, self.inner.shard_orders.in_progress.lock()).await;
+        let _in_progress = in_progress.map_err(|_| Reason::DeadlineBeforePropose)?;
         // The newest shard when a record was sent whose outcome is unknown.
         let mut unknown: Option<Option<ShardId>> = None;
         let error = loop {
@@ -64,11 +64,11 @@ impl Controller {
             match self.send_to(leader, &order.command(&table), until).await {
                 Ok(ClusterReply::Otherwise { .. }) => {}
                 Ok(reply) => match epoch_of(reply) {
-                    Ok(epoch) => return self.table_from(epoch, deadline).await,
+                    Ok(epoch) => return self.wait_for_table(epoch, deadline).await,
                     Err(error) => break error,
                 },
                 Err(error) if error.outcome() == Outcome::Unknown => unknown = Some(newest),
-                Err(_) => sleep(PAUSE).await,
+                Err(_) => sleep(RETRY_PAUSE).await,
             }
         };
         match unknown {
@@ -77,14 +77,14 @@ impl Controller {
         }
     }
 
-    /// The first step: the controller's leader, and a table that is at least as new as the one it has noted.
+    /// The first step. Returns the controller's leader, and a table at least as new as the one that it recorded.
     async fn read_shards(&self, until: Instant) -> Result<(NodeId, Arc<RoutingTable>), Error> {
         let read = async {
             let proposed = self.propose_to_leader(&READ_SHARDS, until).await?;
-            let table = self.table_from(epoch_of(proposed.reply)?, until).await?;
+            let table = self.wait_for_table(epoch_of(proposed.reply)?, until).await?;
             Ok::<_, Error>((proposed.leader, table))
         };
-        // Whatever became of the read, the order was not proposed.
+        // Whatever the outcome of the read, the order was not proposed.
         read.await.map_err(|error| match error.outcome() {
             Outcome::Unknown => Reason::DeadlineBeforePropose.into(),
             Outcome::Rejected => error,
@@ -100,7 +100,7 @@ impl Controller {
     ) -> Result<ClusterReply, Error> {
         let mut failed = Error::from(Reason::DeadlineBeforePropose);
         while now() < until {
-            let attempt = until.min(now() + ATTEMPT);
+            let attempt = until.min(now() + ATTEMPT_TIMEOUT);
             match self.propose_at(leader, encode_command(command), attempt).await {
                 Ok(reply) => return decode_reply(reply),
                 Err(error) if error.outcome() == Outcome::Unknown => failed = error,
@@ -110,7 +110,7 @@ impl Controller {
             if !self.is_connected(leader) {
                 break;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
         Err(failed)
     }
@@ -134,11 +134,12 @@ impl Controller {
         };
         let placed = nodes_of_new_shards(table, count);
         let nodes: BTreeSet<NodeId> = placed.iter().flatten().copied().collect();
-        let asked = nodes.into_iter().map(async |node| {
-            let is_up = self.is_connected(node) || self.runs_on(node, self.store_known(node)).await;
+        let probes = nodes.into_iter().map(async |node| {
+            let is_up =
+                self.is_connected(node) || self.runs_on(node, self.known_store_id(node)).await;
             (!is_up).then_some(node)
         });
-        let down: BTreeSet<NodeId> = join_all(asked).await.into_iter().flatten().collect();
+        let down: BTreeSet<NodeId> = join_all(probes).await.into_iter().flatten().collect();
         for nodes in placed {
             let missing = nodes.iter().filter(|node| down.contains(node));
             let missing: BTreeSet<u64> = missing.map(|node| node.0).collect();

@@ -1,5 +1,5 @@
-//! Members of groups led from here that have not answered for long: their nodes count as silent, and others get what
-//! they hold (`core::cluster::moves`). Pure.
+//! Detects long-silent members of the groups that this node leads. Once reported, their nodes count as silent and their
+//! replicas are replaced (`raftcache_core::cluster::machine::moves`). Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use raftcache_core::types::{LogKey, NodeId, ReplicaId};
 use super::balance::Leadership;
 use crate::runtime::clock::Instant;
 
-/// A replica that is to join holds up whatever else its shard needs, and has nothing to lose yet.
-const JOINS_AFTER: Duration = Duration::from_secs(60);
+/// A shorter limit for a joining replica: it blocks all other changes of its shard, and has no data to lose yet.
+const JOINING_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Remembers since when members have not answered.
 #[derive(Debug, Default)]
-pub(super) struct Silence {
+pub(super) struct SilenceDetector {
     since: BTreeMap<(LogKey, ReplicaId), Instant>,
 }
 
-impl Silence {
-    /// Who has been silent for `after` by now, one replica for each node.
+impl SilenceDetector {
+    /// Reports for the members that have been silent for `after`, one replica for each node.
     pub(super) fn due(
         &mut self,
         now: Instant,
@@ -32,16 +32,16 @@ impl Silence {
         let is_silent = |key: &LogKey, id: &ReplicaId| {
             leading.get(key).is_some_and(|leadership| leadership.unheard.contains(id))
         };
-        // One that is lost never answers again, and the node of one that was reported may be back any moment: its
-        // replicas start after it has registered.
+        // Skip lost replicas, which never answer again. Skip nodes that are already reported: such a node may be back,
+        // and its replicas start only after it has registered.
         let is_counted = |key: &LogKey, id: &ReplicaId| {
             let Some(group) = table.group(key.group) else { return false };
             let is_placed = group.placed.iter().any(|placed| placed.replica == *id);
-            let told = if is_placed { &table.gone } else { &table.silent };
+            let reported = if is_placed { &table.gone } else { &table.silent };
             let placed = group.find(*id).filter(|_| !table.lost.contains(id));
             placed.is_some_and(|placed| {
                 let stays = is_placed && table.maintenance.contains(&placed.node);
-                !told.contains(&placed.node) && !stays
+                !reported.contains(&placed.node) && !stays
             })
         };
         self.since.retain(|(key, id), _| is_silent(key, id) && is_counted(key, id));
@@ -54,7 +54,7 @@ impl Silence {
         for ((key, id), since) in &self.since {
             let Some(group) = table.group(key.group) else { continue };
             let joins = group.replacing.is_some_and(|r| r.joins.replica == *id);
-            let after = if joins { after.min(JOINS_AFTER) } else { after };
+            let after = if joins { after.min(JOINING_SILENCE_MAX) } else { after };
             if let Some(placed) = group.find(*id).filter(|_| now >= *since + after) {
                 let report = ReportSilent { group: key.group, replica: *id };
                 due.entry(placed.node).or_insert(report);
@@ -63,8 +63,8 @@ impl Silence {
         due.into_values().collect()
     }
 
-    /// The cluster knows. Everybody is counted anew: perhaps only this node does not hear them.
-    pub(super) fn told(&mut self) {
+    /// Restarts all timers after a report: perhaps only this node cannot reach the members.
+    pub(super) fn reset(&mut self) {
         self.since.clear();
     }
 }
@@ -98,16 +98,16 @@ mod tests {
             BTreeMap::from([(key, Leadership { term: 1, caught_up: Vec::new(), unheard })])
         };
         let report = |id| ReportSilent { group: key.group, replica: ReplicaId(id) };
-        let (mut silence, start) = (Silence::default(), clock::now());
+        let (mut silence, start) = (SilenceDetector::default(), clock::now());
         let both = unheard(&[12, 14]);
         assert_eq!(silence.due(start, &table, &both, AFTER), []);
-        assert_eq!(silence.due(start + JOINS_AFTER, &table, &both, AFTER), [report(14)]);
+        assert_eq!(silence.due(start + JOINING_SILENCE_MAX, &table, &both, AFTER), [report(14)]);
         // What else is on that node is counted on.
         table.silent.extend([NodeId(4), NodeId(2)]);
         assert_eq!(silence.due(start + AFTER, &table, &both, AFTER), [report(12)]);
         assert_eq!(silence.due(start + AFTER, &table, &unheard(&[14]), AFTER), [], "it answered");
         assert_eq!(silence.due(start + AFTER, &table, &both, AFTER), []);
-        silence.told();
+        silence.reset();
         let later = start + AFTER * 2;
         assert_eq!(silence.due(later, &table, &both, AFTER), [], "counted anew");
 

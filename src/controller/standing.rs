@@ -1,52 +1,36 @@
-//! Where a node stands with its cluster.
+//! How far a node has joined its cluster.
 
 use raftcache_core::types::RoutingEpoch;
 
-/// Where this node stands with its cluster.
+/// How far this node has joined its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Standing {
     /// The cluster is not formed, or not found.
-    Forming {
-        /// What is missing.
-        waiting_for: String,
-    },
+    Forming { waiting_for: String },
     /// The cluster is known; this node is not registered yet.
-    Joining {
-        /// What is missing.
-        waiting_for: String,
-    },
-    /// Registered: tables from this epoch on speak of this life of the node.
-    Registered {
-        /// The epoch.
-        epoch: RoutingEpoch,
-    },
-    /// The cluster knows this node with another store, whose logs are gone: it only forwards until it may take its
-    /// place.
+    Joining { waiting_for: String },
+    /// Registered: tables from this epoch on describe this incarnation of the node.
+    Registered { epoch: RoutingEpoch },
+    /// The cluster knows this node with another store, whose logs are gone. The node only forwards requests until it
+    /// may replace that store.
     StoreLost {
-        /// The store the cluster knows.
+        /// The registered store id.
         known: u128,
-        /// Why it may not yet, and what would change that.
+        /// Why the store cannot be replaced yet, and what would allow it.
         why: String,
     },
     /// An operator has to act.
-    Failed {
-        /// What is wrong.
-        problem: String,
-    },
-    /// As it is configured the node can never join its cluster: its process ends.
-    Refused {
-        /// What is wrong.
-        problem: String,
-    },
+    Failed { problem: String },
+    /// The node can never join its cluster with this configuration. The process exits.
+    Refused { problem: String },
 }
 
 impl Standing {
-    /// Registered with its cluster.
     pub fn is_registered(&self) -> bool {
         matches!(self, Standing::Registered { .. })
     }
 
-    /// Nothing that goes on elsewhere changes it any more.
+    /// Whether no later event can change the state.
     pub(super) fn is_final(&self) -> bool {
         matches!(self, Standing::Failed { .. } | Standing::Refused { .. })
     }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use crate::runtime::backoff::Backoff;
 
-/// Longest one attempt to reach the controller's leader may take.
-pub(super) const ATTEMPT: Duration = Duration::from_secs(2);
-/// Pause before another attempt when nothing says where the leader is.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
-/// Longest one report to the controller may take before it is made again.
-pub(super) const REPORT: Duration = Duration::from_secs(5);
-/// Longest a seed may take to answer a hello.
+/// Timeout of one attempt to reach the controller's leader.
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before another attempt when there is no leader hint.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Timeout of one report to the controller. The report is retried afterwards.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that a peer has to answer a hello.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longest a look at something without a signal is put off.
+/// Poll interval for state that has no change notification.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Between attempts of the controller.
+/// Backoff between retries.
 pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
-/// How often a node says what it waits for, and who of another cluster calls it.
-pub(super) const TELL_EVERY: Duration = Duration::from_secs(30);
+/// Interval of repeated warnings: what the node waits for, and callers from another cluster.
+pub(super) const WARN_EVERY: Duration = Duration::from_secs(30);

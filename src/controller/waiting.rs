@@ -1,4 +1,4 @@
-//! What a node that does not take part yet waits for, and what it was told in vain.
+//! Explains what a starting node waits for, and which of its settings the cluster ignores.
 
 use std::time::Duration;
 
@@ -9,48 +9,47 @@ use raftcache_core::types::units::size;
 use super::handle::Controller;
 use super::settings::Cluster;
 use super::standing::Standing;
-use super::timing::TELL_EVERY;
+use super::timing::WARN_EVERY;
 use crate::runtime::clock::{Instant, now};
 
-/// A node that waits for less says nothing: the others start a moment later, or elect a leader.
-const TELL_AFTER: Duration = Duration::from_secs(5);
+/// Shorter waits are not logged: the other nodes may start a moment later, or be electing a leader.
+const WARN_AFTER: Duration = Duration::from_secs(5);
 
-/// Which wait it is: each is told by itself.
+/// The stages of a start. Each has its own log timer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum StartupStage {
     Forming,
     Joining,
     Placing,
 }
 
-/// When the wait is to be told.
+/// Decides when to log a wait.
 #[derive(Debug, Default)]
-struct Telling {
-    next: Option<(Stage, Instant)>,
+struct WaitLogTimer {
+    next: Option<(StartupStage, Instant)>,
 }
 
-impl Telling {
-    /// Whether a wait in `stage` is told at `at`: when it has lasted for `TELL_AFTER`, then every
-    /// `TELL_EVERY`.
-    fn due(&mut self, stage: Option<Stage>, at: Instant) -> bool {
+impl WaitLogTimer {
+    /// Whether to log a wait in `stage` at `at`: after `WARN_AFTER`, then every `WARN_EVERY`.
+    fn due(&mut self, stage: Option<StartupStage>, at: Instant) -> bool {
         let known = self.next.filter(|(known, _)| Some(*known) == stage);
         let due = known.is_some_and(|(_, next)| at >= next);
         self.next = match known {
-            Some((stage, _)) if due => Some((stage, at + TELL_EVERY)),
+            Some((stage, _)) if due => Some((stage, at + WARN_EVERY)),
             Some(known) => Some(known),
-            None => stage.map(|stage| (stage, at + TELL_AFTER)),
+            None => stage.map(|stage| (stage, at + WARN_AFTER)),
         };
         due
     }
 }
 
-fn waits(standing: &Standing, table: &RoutingTable) -> Option<(Stage, String)> {
+fn current_wait(standing: &Standing, table: &RoutingTable) -> Option<(StartupStage, String)> {
     match standing {
-        Standing::Forming { waiting_for } => Some((Stage::Forming, waiting_for.clone())),
-        Standing::Joining { waiting_for } => Some((Stage::Joining, waiting_for.clone())),
+        Standing::Forming { waiting_for } => Some((StartupStage::Forming, waiting_for.clone())),
+        Standing::Joining { waiting_for } => Some((StartupStage::Joining, waiting_for.clone())),
         Standing::Registered { .. } if table.slots.is_empty() => {
             let (known, wanted) = (table.nodes.len(), table.formed.nodes_min);
-            Some((Stage::Placing, format!("{wanted} nodes to register: {known} have")))
+            Some((StartupStage::Placing, format!("{wanted} nodes to register: {known} have")))
         }
         Standing::Registered { .. }
         | Standing::StoreLost { .. }
@@ -59,7 +58,7 @@ fn waits(standing: &Standing, table: &RoutingTable) -> Option<(Stage, String)> {
     }
 }
 
-/// Settings of this node that count for nothing, because the cluster was formed with others.
+/// Settings of this node that are ignored, because the cluster was formed with other values.
 fn ignored(own: &Cluster, formed: &Formed) -> Vec<String> {
     let (own_size, formed_size) = (size::print(own.shard_size_max), size::print(formed.bytes_max));
     let settings = [
@@ -86,10 +85,10 @@ fn ignored(own: &Cluster, formed: &Formed) -> Vec<String> {
 }
 
 impl Controller {
-    /// What this node waits for before it takes part, if it does.
+    /// What this node still waits for before it takes part in the cluster.
     pub fn waiting_for(&self) -> Option<String> {
         let table = self.inner.table.borrow().clone();
-        waits(&self.inner.standing.borrow(), &table).map(|(_, what)| what)
+        current_wait(&self.inner.standing.borrow(), &table).map(|(_, what)| what)
     }
 
     /// Settings of this node that the cluster does not use, each with both values.
@@ -101,7 +100,7 @@ impl Controller {
         ignored(&self.inner.settings.cluster, &table.formed)
     }
 
-    /// Why the cluster refuses this life of the node.
+    /// The message for a node whose incarnation the cluster refuses.
     pub(super) fn superseded(&self, known: u64) -> String {
         format!(
             "the cluster has seen start {known} of node {} and its data directory, and this is start {}: \
@@ -112,10 +111,10 @@ impl Controller {
         )
     }
 
-    /// What a node waits for that cannot register.
+    /// The message for a node that cannot reach the controller to register.
     pub(super) fn no_controller(&self, error: &Error) -> String {
         let formation = self.inner.formation.lock();
-        let foreign = formation.foreigners();
+        let foreign = formation.foreign_seeds();
         let silent: Vec<String> =
             formation.unanswered().into_iter().map(|(_, seed)| seed).collect();
         let silent: Vec<&String> =
@@ -130,20 +129,20 @@ impl Controller {
         text
     }
 
-    /// Says what is waited for: when a wait has lasted for 5 s, and then every 30 s.
-    pub(super) async fn keep_telling(&self) {
+    /// Logs what the node waits for: after 5 s, and then every 30 s.
+    pub(super) async fn log_waits(&self) {
         let (mut standings, mut tables) = (self.standing(), self.table());
-        let mut telling = Telling::default();
+        let mut timer = WaitLogTimer::default();
         loop {
             let table = tables.borrow_and_update().clone();
-            let wait = waits(&standings.borrow_and_update(), &table);
+            let wait = current_wait(&standings.borrow_and_update(), &table);
             let at = now();
-            if telling.due(wait.as_ref().map(|(stage, _)| *stage), at)
+            if timer.due(wait.as_ref().map(|(stage, _)| *stage), at)
                 && let Some((_, waiting_for)) = &wait
             {
                 tracing::warn!(waiting_for, "the node waits");
             }
-            let next = telling.next.map_or(at, |(_, next)| next);
+            let next = timer.next.map_or(at, |(_, next)| next);
             tokio::select! {
                 biased;
                 changed = standings.changed() => if changed.is_err() { return },
@@ -153,8 +152,8 @@ impl Controller {
         }
     }
 
-    /// Says once which settings are ignored.
-    pub(super) async fn tell_ignored(&self) {
+    /// Logs the ignored settings once.
+    pub(super) async fn log_ignored_settings(&self) {
         let mut tables = self.table();
         if tables.wait_for(|table| table.cluster_id != 0).await.is_err() {
             return;
@@ -172,13 +171,13 @@ mod tests {
 
     #[test]
     fn a_wait_is_told_after_5_s_and_then_every_30_s() {
-        let (begin, mut telling) = (now(), Telling::default());
-        let mut due = |stage, after| telling.due(stage, begin + Duration::from_secs(after));
-        let told: Vec<u64> = (0..100).filter(|s| due(Some(Stage::Forming), *s)).collect();
+        let (begin, mut timer) = (now(), WaitLogTimer::default());
+        let mut due = |stage, after| timer.due(stage, begin + Duration::from_secs(after));
+        let told: Vec<u64> = (0..100).filter(|s| due(Some(StartupStage::Forming), *s)).collect();
         assert_eq!(told, [5, 35, 65, 95]);
-        assert!(!due(Some(Stage::Joining), 125), "another wait has just begun");
-        assert!(due(Some(Stage::Joining), 130) && !due(None, 131));
-        assert!(!due(Some(Stage::Joining), 140), "it began again");
-        assert!(due(Some(Stage::Joining), 145));
+        assert!(!due(Some(StartupStage::Joining), 125), "another wait has just begun");
+        assert!(due(Some(StartupStage::Joining), 130) && !due(None, 131));
+        assert!(!due(Some(StartupStage::Joining), 140), "it began again");
+        assert!(due(Some(StartupStage::Joining), 145));
     }
 }

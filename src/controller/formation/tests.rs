@@ -97,9 +97,9 @@ impl World {
                 continue;
             }
             let question = self.hello(node);
-            self.up.get_mut(&peer).unwrap().called(&question);
+            self.up.get_mut(&peer).unwrap().on_hello(&question);
             // Saved before it answers.
-            if let Verdict::Adopt(founders) = self.up[&peer].verdict() {
+            if let FormationStep::Adopt(founders) = self.up[&peer].next_step() {
                 self.save(peer, founders);
             }
             if !self.up.contains_key(&node) {
@@ -107,20 +107,20 @@ impl World {
             }
             if self.up.contains_key(&peer) {
                 let answer = self.hello(peer);
-                self.up.get_mut(&node).unwrap().answered(at, &answer);
+                self.up.get_mut(&node).unwrap().on_seed_answer(at, &answer);
             }
         }
-        match self.up[&node].verdict() {
-            Verdict::Found(founders) => {
+        match self.up[&node].next_step() {
+            FormationStep::Found(founders) => {
                 self.decided.push(founders.clone());
                 self.save(node, founders);
                 true
             }
-            Verdict::Adopt(founders) => {
+            FormationStep::Adopt(founders) => {
                 self.save(node, founders);
                 true
             }
-            Verdict::Run { .. } => {
+            FormationStep::Run { .. } => {
                 let disk = self.disks.get_mut(&node).unwrap();
                 disk.ran = true;
                 let cluster = disk.founders.as_ref().unwrap().cluster_id();
@@ -143,8 +143,8 @@ impl World {
         self.up.get_mut(&node).unwrap().settle(founders);
     }
 
-    fn verdict(&self, node: u64) -> Verdict {
-        self.up[&node].verdict()
+    fn next_step(&self, node: u64) -> FormationStep {
+        self.up[&node].next_step()
     }
 
     /// Lets everybody talk until nothing changes.
@@ -195,9 +195,9 @@ fn every_order_of_starts_forms_one_cluster() {
         }
         world.settle();
         world.check_one_cluster();
-        assert_eq!(world.verdict(1), Verdict::Run { initialize: true });
-        assert_eq!(world.verdict(2), Verdict::Run { initialize: false });
-        assert_eq!(world.verdict(3), Verdict::Run { initialize: false });
+        assert_eq!(world.next_step(1), FormationStep::Run { initialize: true });
+        assert_eq!(world.next_step(2), FormationStep::Run { initialize: false });
+        assert_eq!(world.next_step(3), FormationStep::Run { initialize: false });
         assert_eq!(world.decided.len(), 1, "one node decides, once");
     }
 }
@@ -224,7 +224,11 @@ fn a_node_killed_anywhere_resumes() {
                 world.check_one_cluster();
                 for node in 1..=3 {
                     let initialize = node == 1;
-                    assert_eq!(world.verdict(node), Verdict::Run { initialize }, "{order:?}");
+                    assert_eq!(
+                        world.next_step(node),
+                        FormationStep::Run { initialize },
+                        "{order:?}"
+                    );
                 }
             }
         }
@@ -241,7 +245,7 @@ fn a_restart_of_all_goes_on_alone() {
     }
     // No seed answers; what was saved is enough.
     world.start(2);
-    assert_eq!(world.verdict(2), Verdict::Run { initialize: false });
+    assert_eq!(world.next_step(2), FormationStep::Run { initialize: false });
 }
 
 #[test]
@@ -254,7 +258,7 @@ fn a_founder_that_lost_its_disk_runs_nothing() {
         world.start(wiped);
         world.settle();
         world.check_one_cluster();
-        assert_eq!(world.verdict(wiped), Verdict::Follow);
+        assert_eq!(world.next_step(wiped), FormationStep::Follow);
         assert!(!world.disks[&wiped].ran, "a blank replica must not vote");
     }
 }
@@ -270,7 +274,7 @@ fn a_disk_lost_before_the_founding_is_no_loss() {
     world.start(2);
     world.settle();
     world.check_one_cluster();
-    assert_eq!(world.verdict(3), Verdict::Run { initialize: false });
+    assert_eq!(world.next_step(3), FormationStep::Run { initialize: false });
 }
 
 #[test]
@@ -278,7 +282,7 @@ fn one_node_and_five_nodes() {
     let mut world = World::new(1);
     world.start(1);
     world.settle();
-    assert_eq!(world.verdict(1), Verdict::Run { initialize: true });
+    assert_eq!(world.next_step(1), FormationStep::Run { initialize: true });
     assert_eq!(world.decided[0].members().len(), 1);
 
     let mut world = World::new(5);
@@ -291,7 +295,7 @@ fn one_node_and_five_nodes() {
     world.settle();
     world.check_one_cluster();
     for node in 1..=5 {
-        assert_eq!(world.verdict(node), Verdict::Run { initialize: node == 1 });
+        assert_eq!(world.next_step(node), FormationStep::Run { initialize: node == 1 });
     }
 }
 
@@ -301,7 +305,7 @@ fn a_sixth_node_follows() {
     (1..=6).for_each(|node| world.start(node));
     world.settle();
     world.check_one_cluster();
-    assert_eq!(world.verdict(6), Verdict::Follow);
+    assert_eq!(world.next_step(6), FormationStep::Follow);
     assert_eq!(world.decided[0].members().len(), 5);
 }
 
@@ -316,7 +320,7 @@ fn a_late_node_joins_through_any_seed() {
     world.start(7);
     world.settle();
     world.check_one_cluster();
-    assert_eq!(world.verdict(7), Verdict::Follow);
+    assert_eq!(world.next_step(7), FormationStep::Follow);
 }
 
 #[test]
@@ -326,8 +330,8 @@ fn a_seed_that_never_answers_keeps_everyone_waiting_and_is_named() {
     world.start(2);
     world.settle();
     for node in 1..=2 {
-        let missing = Missing::Seeds(vec!["3".to_owned()]);
-        assert_eq!(world.verdict(node), Verdict::Wait(missing));
+        let missing = WaitReason::Seeds(vec!["3".to_owned()]);
+        assert_eq!(world.next_step(node), FormationStep::Wait(missing));
     }
     assert!(world.decided.is_empty());
 }
@@ -339,9 +343,9 @@ fn an_answer_of_an_earlier_round_does_not_count() {
     world.start(2);
     let answer = world.hello(2);
     let one = world.up.get_mut(&1).unwrap();
-    one.answered(1, &answer);
+    one.on_seed_answer(1, &answer);
     one.begin_round();
-    assert!(matches!(one.verdict(), Verdict::Wait(Missing::Seeds(_))));
+    assert!(matches!(one.next_step(), FormationStep::Wait(WaitReason::Seeds(_))));
 }
 
 #[test]
@@ -351,15 +355,15 @@ fn nodes_beyond_the_seeds_are_waited_for_when_expected() {
     world.start(1);
     world.settle();
     assert_eq!(
-        world.verdict(1),
-        Verdict::Wait(Missing::Nodes { known: 1, expected: 3 }),
+        world.next_step(1),
+        FormationStep::Wait(WaitReason::Nodes { known: 1, expected: 3 }),
         "the seeds are all here, the others are not"
     );
     world.start(2);
     world.start(3);
     world.settle();
     world.check_one_cluster();
-    assert_eq!(world.verdict(3), Verdict::Run { initialize: false });
+    assert_eq!(world.next_step(3), FormationStep::Run { initialize: false });
 }
 
 #[test]
@@ -375,9 +379,9 @@ fn only_the_lowest_seed_founds_whoever_called() {
     for stranger in [1, 2] {
         for (at, seed) in [(0, 3), (1, 4)] {
             let answer = world.hello(seed);
-            world.up.get_mut(&stranger).unwrap().answered(at, &answer);
+            world.up.get_mut(&stranger).unwrap().on_seed_answer(at, &answer);
         }
-        assert_eq!(world.verdict(stranger), Verdict::Wait(Missing::Founder(NodeId(3))));
+        assert_eq!(world.next_step(stranger), FormationStep::Wait(WaitReason::Founder(NodeId(3))));
     }
     world.settle();
     world.check_one_cluster();
@@ -394,12 +398,12 @@ fn two_nodes_with_one_id_both_fail() {
     question.info.store_id = 999;
     question.info.peer_addr = "elsewhere".to_owned();
     let answer = world.hello(2);
-    world.up.get_mut(&2).unwrap().called(&question);
-    twin.answered(1, &answer);
+    world.up.get_mut(&2).unwrap().on_hello(&question);
+    twin.on_seed_answer(1, &answer);
     let duplicate =
         |address: &str| Error::DuplicateNode { node: NodeId(2), address: address.to_owned() };
-    assert_eq!(world.verdict(2), Verdict::Failed(duplicate("elsewhere")));
-    assert_eq!(twin.verdict(), Verdict::Failed(duplicate("2")));
+    assert_eq!(world.next_step(2), FormationStep::Failed(duplicate("elsewhere")));
+    assert_eq!(twin.next_step(), FormationStep::Failed(duplicate("2")));
 }
 
 #[test]
@@ -411,12 +415,12 @@ fn a_twin_cannot_stop_a_settled_node_but_fails_itself() {
     question.info.store_id = 999;
     question.founders = None;
     let answer = world.hello(2);
-    world.up.get_mut(&2).unwrap().called(&question);
-    assert_eq!(world.verdict(2), Verdict::Run { initialize: false });
+    world.up.get_mut(&2).unwrap().on_hello(&question);
+    assert_eq!(world.next_step(2), FormationStep::Run { initialize: false });
     let me = Founder { node: NodeId(2), store_id: 999 };
     let mut twin = Formation::new(me, world.seeds.clone(), 3, None);
-    twin.answered(1, &answer);
-    assert!(matches!(twin.verdict(), Verdict::Failed(Error::DuplicateNode { .. })));
+    twin.on_seed_answer(1, &answer);
+    assert!(matches!(twin.next_step(), FormationStep::Failed(Error::DuplicateNode { .. })));
 }
 
 #[test]
@@ -430,10 +434,10 @@ fn a_third_party_does_not_decide_between_twins() {
     let (self_answer, real) = (world.hello(1), world.hello(2));
     let me = Founder { node: NodeId(1), store_id: 100 };
     let mut one = Formation::new(me, world.seeds.clone(), 2, None);
-    one.answered(0, &self_answer);
-    one.answered(1, &real);
-    one.answered(2, &twin);
-    assert_eq!(one.verdict(), Verdict::Wait(Missing::Duplicate(NodeId(2))));
+    one.on_seed_answer(0, &self_answer);
+    one.on_seed_answer(1, &real);
+    one.on_seed_answer(2, &twin);
+    assert_eq!(one.next_step(), FormationStep::Wait(WaitReason::Duplicate(NodeId(2))));
 }
 
 #[test]
@@ -447,10 +451,10 @@ fn seeds_of_two_clusters_are_an_error() {
     };
     let me = Founder { node: NodeId(9), store_id: 9 };
     let mut node = Formation::new(me, vec!["a".to_owned(), "b".to_owned()], 3, None);
-    node.answered(0, &hello_of(1));
-    assert!(matches!(node.verdict(), Verdict::Adopt(_)));
-    node.answered(1, &hello_of(2));
-    assert!(matches!(node.verdict(), Verdict::Failed(Error::TwoClusters { .. })));
+    node.on_seed_answer(0, &hello_of(1));
+    assert!(matches!(node.next_step(), FormationStep::Adopt(_)));
+    node.on_seed_answer(1, &hello_of(2));
+    assert!(matches!(node.next_step(), FormationStep::Failed(Error::TwoClusters { .. })));
 }
 
 #[derive(Clone, Debug)]
@@ -520,9 +524,9 @@ proptest! {
         world.settle();
         world.check_one_cluster();
         for node in 1..=3 {
-            let verdict = world.verdict(node);
-            let lost = wiped == Some(node) && verdict == Verdict::Follow;
-            prop_assert!(lost || matches!(verdict, Verdict::Run { .. }), "{}: {:?}", node, verdict);
+            let next_step = world.next_step(node);
+            let lost = wiped == Some(node) && next_step == FormationStep::Follow;
+            prop_assert!(lost || matches!(next_step, FormationStep::Run { .. }), "{}: {:?}", node, next_step);
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::controller::host::HostError;
 use crate::controller::messages::{
     ControlAnswer, ControlRequest, Hello, TableAnswer, TableRequest, decode, encode,
 };
-use crate::controller::timing::ATTEMPT;
+use crate::controller::timing::ATTEMPT_TIMEOUT;
 use crate::runtime::clock::now;
 use crate::runtime::task;
 use crate::transport::{self, FrameKind};
@@ -196,7 +196,7 @@ async fn a_proposal_follows_hints_to_the_leader() {
     });
     let controller = controller(Arc::clone(&peers), true);
     let start = now();
-    let answer = controller.propose(&command(), start + ATTEMPT).await;
+    let answer = controller.propose(&command(), start + ATTEMPT_TIMEOUT).await;
     assert_eq!(answer, Ok(DONE));
     assert_eq!(peers.called(FrameKind::Control), [NodeId(1), NodeId(2), NodeId(3)]);
     assert_eq!(now(), start, "hints are followed at once");
@@ -206,7 +206,7 @@ async fn a_proposal_follows_hints_to_the_leader() {
 async fn a_circle_of_hints_does_not_spin() {
     let peers = Peers::new(|to, _, _| not_leader_answer(Some(to.0 % 3 + 1)));
     let controller = controller(Arc::clone(&peers), true);
-    let error = controller.propose(&command(), now() + ATTEMPT).await.unwrap_err();
+    let error = controller.propose(&command(), now() + ATTEMPT_TIMEOUT).await.unwrap_err();
     assert_eq!(error.reason, Reason::DeadlineBeforePropose);
     let calls = peers.called(FrameKind::Control).len();
     assert!((10..100).contains(&calls), "{calls} calls in two seconds");
@@ -234,7 +234,7 @@ async fn what_may_have_been_applied_is_unknown_and_what_cannot_is_rejected() {
 #[tokio::test(start_paused = true)]
 async fn a_silent_peer_is_left_for_the_next() {
     let peers = Peers::new(|to, _, _| if to.0 == 2 { reply(&DONE) } else { None });
-    let answer = controller(peers, true).propose(&command(), now() + ATTEMPT * 3).await;
+    let answer = controller(peers, true).propose(&command(), now() + ATTEMPT_TIMEOUT * 3).await;
     assert_eq!(answer, Ok(DONE));
 }
 

@@ -1,5 +1,5 @@
-//! Notices slots that are to move and do not. Every node sees it in the routing table, so the alarm needs neither the
-//! source's leader nor the controller.
+//! Detects stalled migrations. Every node sees a stall in the routing table, so the alarm needs neither the source's
+//! leader nor the controller.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use raftcache_core::types::MigrationId;
 
 use crate::runtime::clock::{Instant, now};
 
-/// Longest time in which no slot has to arrive: some elections, and some migrations that are given up.
+/// Time without progress before the alarm: enough for some elections and some aborted migrations.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
-/// A migration that has run for so long is sending: one whose target does not answer is given up before.
+/// A migration that has run this long is sending data: one whose target does not answer is aborted earlier.
 const SENDS_AFTER: Duration = Duration::from_secs(12);
-/// How often a migration may have to send what its source holds.
+/// How many times a migration may have to send the source's data.
 const PASSES_MAX: u64 = 6;
 
 /// Why slots do not move, while that is so. Cheap to clone.
@@ -28,13 +28,13 @@ impl MoveAlarm {
     }
 }
 
-/// Slots that were given to a shard which does not serve them yet.
+/// The number of slots committed to a target that does not serve them yet.
 fn unowned(table: &RoutingTable) -> usize {
     let given = table
         .migrations
         .values()
-        .filter(|known| known.phase == Phase::Committed && !known.target_ended);
-    given.map(|known| known.slots.len()).sum()
+        .filter(|entry| entry.phase == Phase::Committed && !entry.target_ended);
+    given.map(|entry| entry.slots.len()).sum()
 }
 
 /// Follows the progress of moves.
@@ -43,7 +43,7 @@ pub(super) struct StallWatch {
     alarm: MoveAlarm,
     /// Bytes a second at which a node sends slots.
     rate: u64,
-    /// Slots that are to move, and since when they are so many.
+    /// The number of slots left to move, and when it last changed.
     left: (usize, Instant),
     /// The oldest migration that runs, and since when.
     running: Option<(MigrationId, Instant)>,
@@ -63,14 +63,14 @@ impl StallWatch {
                 tracing::info!(left, "slots move again");
             }
         }
-        let running = table.migrations.iter().find(|(_, known)| known.phase == Phase::Running);
+        let running = table.migrations.iter().find(|(_, entry)| entry.phase == Phase::Running);
         self.running = running
-            .map(|(id, _)| self.running.filter(|(known, _)| known == id).unwrap_or((*id, now())));
-        // One large slot takes as long as it takes.
+            .map(|(id, _)| self.running.filter(|(entry, _)| entry == id).unwrap_or((*id, now())));
+        // One large slot gets extra time, in proportion to the source's quota.
         let sends = running
             .filter(|_| self.running.is_some_and(|(_, since)| since.elapsed() >= SENDS_AFTER));
         let bytes = sends
-            .and_then(|(_, known)| table.shards.get(&known.from))
+            .and_then(|(_, entry)| table.shards.get(&entry.from))
             .map_or(0, |of| of.quota.bytes_max);
         let allowed =
             STALLED_AFTER + Duration::from_secs(PASSES_MAX.saturating_mul(bytes) / self.rate);
@@ -141,7 +141,7 @@ mod tests {
         );
         assert_eq!(raised_at(watch, |_| table(7, Some(1))).await, Some(90), "one never ends");
         let mut given = table(0, Some(2));
-        given.migrations.values_mut().for_each(|known| known.phase = Phase::Committed);
+        given.migrations.values_mut().for_each(|entry| entry.phase = Phase::Committed);
         assert_eq!(
             raised_at(watch, |_| given.clone()).await,
             Some(30),
