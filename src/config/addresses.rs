@@ -1,4 +1,4 @@
-//! Addresses as people write them, and advertised addresses that nobody can connect to.
+//! Normalizes addresses, and handles advertised addresses that nobody can connect to.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -11,7 +11,7 @@ const ADDRESS_BYTES_MAX: usize = 260;
 /// Not `https` or `rediss`: they ask for TLS, and must not get plain text.
 const SCHEMES: [&str; 4] = ["http", "grpc", "redis", "tcp"];
 
-/// True of `host:port` and `[v6]:port`; whether the host can be found is seen when connecting.
+/// Whether the address is `host:port` or `[v6]:port`. The host is resolved only when connecting.
 pub(super) fn is_host_port(address: &str) -> bool {
     let Some((host, port)) = address.rsplit_once(':') else { return false };
     let bare_v6 = host.contains(':') && !(host.starts_with('[') && host.ends_with(']'));
@@ -39,12 +39,12 @@ fn without_scheme(text: &str) -> &str {
 /// One item of `--addr`, for clap: `a:8080, http://b:8080` names `a:8080` and `b:8080`.
 ///
 /// # Errors
-/// None: an address that is wrong shows when connecting, and one that answers is enough.
+/// None: a wrong address fails when connecting, and one address that answers is enough.
 pub fn parse_address(text: &str) -> Result<String, Infallible> {
     Ok(without_scheme(text).to_owned())
 }
 
-/// `IP:port` of `localhost:8080`, and of `:8080` and `*:8080`, which are that port at every address.
+/// Converts `localhost:8080` to `IP:port`, and also `:8080` and `*:8080`, which mean all interfaces.
 pub(super) fn to_listen_on(text: &str) -> String {
     let text = without_scheme(text);
     match text.rsplit_once(':') {
@@ -76,8 +76,8 @@ fn is_wildcard(host: &str) -> bool {
     matches!(host, "*" | "0") || ip(host).is_some_and(|ip| ip.is_unspecified())
 }
 
-/// The host to advertise instead of a wildcard. `others`: the node's addresses for clients. Its peer address is not among
-/// them, because that often is a name in a network which clients do not see.
+/// The host to advertise instead of a wildcard. `others` are the node's addresses for clients. The peer address is not
+/// among them, because it is often a name in a network that clients do not see.
 fn host_instead(listen: SocketAddr, others: &[String]) -> String {
     if !listen.ip().is_unspecified() {
         return host(&listen.to_string()).to_owned();
@@ -91,8 +91,8 @@ fn host_instead(listen: SocketAddr, others: &[String]) -> String {
 }
 
 impl Config {
-    /// Brings seeds and advertised addresses into the form `host:port`, and keeps wildcards from clients. Gives the
-    /// warnings. What cannot be read stays, for the rules to refuse.
+    /// Normalizes seeds and advertised addresses to `host:port`, and replaces wildcards in addresses for clients.
+    /// Returns the warnings. Unparsable addresses stay, for validation to refuse.
     pub(super) fn normalize_addresses(&mut self) -> Vec<String> {
         let seeds = &mut self.cluster.seeds;
         if !seeds.iter().all(|seed| is_host_port(seed))
@@ -122,7 +122,7 @@ impl Config {
                 *address = instead;
             }
         }
-        // This one stays: the cluster knows a node's place by it, and nodes of one machine do reach it.
+        // The peer address stays: the cluster locates the node by it, and nodes on one machine can reach it.
         let peer = &self.advertise.peer;
         if is_wildcard(host(peer)) {
             warnings.push(format!(

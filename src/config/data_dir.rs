@@ -1,6 +1,6 @@
 //! Which data directory a node uses when `RAFTCACHE_DATA_DIR` is written for `RAFTCACHE_NODE__DATA_DIR`.
 //!
-//! A node that has data never changes its directory because of this: elsewhere it would start empty. For the same reason
+//! This variable never moves a node that has data: in another directory it would start empty. For the same reason
 //! `node.data_dir` itself is taken literally, also with a `~` that no shell has expanded.
 
 use std::path::{Path, PathBuf};
@@ -20,9 +20,9 @@ pub(super) const VARIABLE: &str = "RAFTCACHE_DATA_DIR";
 /// A directory in which a node has ever started has at least one of these.
 const TRACES: [&str; 3] = ["identity", "controller", "founders"];
 
-/// Sets `node.data_dir` to the directory to use; true if [`VARIABLE`] named it. `is_given`: whether a source has set the
-/// key itself. Writes nothing.
-pub(super) fn settle(
+/// Sets `node.data_dir` to the directory to use. Returns true if [`VARIABLE`] named it. `is_given`: whether a source
+/// has set the key itself. Writes nothing.
+pub(super) fn resolve(
     node: &mut Node,
     is_given: bool,
     env: &[(String, String)],
@@ -30,15 +30,15 @@ pub(super) fn settle(
 ) -> bool {
     let home = variables::value(env, "HOME");
     let written = &node.data_dir;
-    if let Some(meant) = written.to_str().map(|text| meant(text, home))
-        && (meant != *written || written.starts_with("~"))
+    if let Some(expanded) = written.to_str().map(|text| expand(text, home))
+        && (expanded != *written || written.starts_with("~"))
     {
         warnings.push(format!(
             "{KEY} is {written:?}, which the node takes literally: write the full path, without ~, \
              quotes or space around it, and move the data there"
         ));
     }
-    let Some(named) = variables::value(env, VARIABLE).map(|text| meant(text, home)) else {
+    let Some(named) = variables::value(env, VARIABLE).map(|text| expand(text, home)) else {
         return false;
     };
     let right = variables::variable(KEY);
@@ -58,7 +58,7 @@ pub(super) fn settle(
     switched.is_ok()
 }
 
-fn meant(text: &str, home: Option<&str>) -> PathBuf {
+fn expand(text: &str, home: Option<&str>) -> PathBuf {
     let path = Path::new(unquoted(text));
     match (path.strip_prefix("~"), home) {
         (Ok(rest), Some(home)) => Path::new(home).join(rest),
@@ -69,7 +69,7 @@ fn meant(text: &str, home: Option<&str>) -> PathBuf {
 /// Makes `wanted` the node's directory, unless that leaves data behind or keeps the node from starting.
 ///
 /// # Errors
-/// Why the node stays where it is.
+/// The reason why the node keeps its directory.
 fn switch(node: &mut Node, wanted: &Path) -> Result<(), String> {
     let current = &node.data_dir;
     let is_same = current == wanted
@@ -79,7 +79,7 @@ fn switch(node: &mut Node, wanted: &Path) -> Result<(), String> {
             return Err(format!("its data is there (stop the node and move it to use {wanted:?})"));
         }
         match identity::look_as(&RealDisk, wanted, NodeId(node.id)) {
-            // Its data, as far as can be told. If that is unusable the start must fail, not go on empty elsewhere.
+            // Probably this node's data. If it is unusable, the start must fail rather than continue empty elsewhere.
             Ok(Some(_)) | Err(Error::Damaged { .. } | Error::Format { .. }) => {}
             Err(error @ Error::OtherNode { .. }) => return Err(error.to_string()),
             Ok(None) if is_writable(wanted) => {}
@@ -91,7 +91,7 @@ fn switch(node: &mut Node, wanted: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// The node creates what is missing of a path, in the nearest directory that exists.
+/// The node creates missing directories, so the nearest existing ancestor must be writable.
 fn is_writable(dir: &Path) -> bool {
     let nearest = dir.ancestors().find(|dir| dir.symlink_metadata().is_ok());
     let nearest = nearest.unwrap_or(Path::new("."));
@@ -111,11 +111,11 @@ mod tests {
     }
 
     /// The directory of node 1 with `node.data_dir` at `current`, and the warnings.
-    fn settled(current: &Path, is_given: bool, env: &[(&str, &Path)]) -> (PathBuf, String) {
+    fn resolved(current: &Path, is_given: bool, env: &[(&str, &Path)]) -> (PathBuf, String) {
         let mut node = Node { id: 1, data_dir: current.to_owned(), ..Node::default() };
         let env = env.iter().map(|(name, path)| ((*name).to_owned(), path.display().to_string()));
         let mut warnings = Vec::new();
-        settle(&mut node, is_given, &env.collect::<Vec<_>>(), &mut warnings);
+        resolve(&mut node, is_given, &env.collect::<Vec<_>>(), &mut warnings);
         (node.data_dir, warnings.concat())
     }
 
@@ -125,7 +125,7 @@ mod tests {
         let [default, volume, other, file] =
             ["data", "volume/a", "other", "file"].map(|name| root.path().join(name));
         let expect = |is_given, named: &Path, used: &Path, says: &str| {
-            let (dir, said) = settled(&default, is_given, &[(VARIABLE, named)]);
+            let (dir, said) = resolved(&default, is_given, &[(VARIABLE, named)]);
             assert_eq!(dir, used, "{said}");
             assert!(said.contains(says) && said.contains("RAFTCACHE_NODE__DATA_DIR"), "{said}");
         };
@@ -143,17 +143,17 @@ mod tests {
         expect(false, &other, &other, "is read as");
         start_in(&default, 1);
         expect(false, &volume, &default, "its data is there");
-        assert_eq!(settled(&volume, true, &[(VARIABLE, &volume)]), (volume, String::new()));
+        assert_eq!(resolved(&volume, true, &[(VARIABLE, &volume)]), (volume, String::new()));
     }
 
     #[test]
     fn a_tilde_or_a_line_end_in_the_key_stays_and_is_warned_of() {
         let home = tempfile::tempdir().unwrap();
         for written in ["~/cache", "/var/lib/cache\r"].map(Path::new) {
-            let (dir, said) = settled(written, true, &[("HOME", home.path())]);
+            let (dir, said) = resolved(written, true, &[("HOME", home.path())]);
             assert!(dir == written && said.contains("takes literally"), "{said}");
         }
         let env = [("HOME", home.path()), (VARIABLE, Path::new("~/cache\r"))];
-        assert_eq!(settled(&home.path().join("data"), false, &env).0, home.path().join("cache"));
+        assert_eq!(resolved(&home.path().join("data"), false, &env).0, home.path().join("cache"));
     }
 }

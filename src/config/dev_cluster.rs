@@ -8,14 +8,13 @@ use raftcache_core::types::limits;
 use super::{Config, Durability, Listen, Node, Problem, Wal};
 use crate::controller::Cluster;
 
-/// What `raftcache dev` may be asked for.
+/// The options of `raftcache dev`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DevOptions {
     /// Nodes, 1..=64.
     pub nodes: u16,
     /// Shards, 1..=1024.
     pub shards: u16,
-    /// What an acknowledged write has survived.
     pub durability: Durability,
     /// Parent of the nodes' directories `node1`, `node2`, ...
     pub data_dir: PathBuf,
@@ -50,7 +49,7 @@ impl DevOptions {
         }
     }
 
-    /// One configuration a node, checked together.
+    /// One configuration for each node, validated together.
     pub fn configs(&self) -> Result<Vec<Config>, super::Error> {
         let problem = |flag: &str, problem| {
             let (key, from) = (flag.to_owned(), String::new());
@@ -101,7 +100,7 @@ impl DevOptions {
                 seeds: seeds.to_vec(),
                 expected_nodes: self.nodes,
                 shards: self.shards,
-                // Of fewer than three nodes one replica is the honest number: two are no safer.
+                // With fewer than three nodes use one replica: two are no safer.
                 replicas: if self.nodes < 3 { 1 } else { 3 },
                 shard_size_max: self.shard_size_max,
                 ..Cluster::default()

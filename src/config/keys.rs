@@ -1,4 +1,4 @@
-//! The configuration as a list of keys with their values, and what each may be.
+//! The configuration as a flat list of keys, with their values and allowed ranges.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,15 @@ use super::Config;
 /// Values by key, such as `node.id`.
 pub(super) type Values = BTreeMap<String, Value>;
 
-/// A key that is bounded by itself.
-pub(super) struct Bounds {
+/// The allowed range of a key, and whether its value is within it.
+pub(super) struct KeyRange {
     pub(super) key: String,
     pub(super) holds: bool,
     /// For example `10ms to 10s`.
     pub(super) range: String,
 }
 
-/// The keys of a table and those within it.
+/// Flattens nested tables into dotted keys.
 pub(super) fn flat(table: Table) -> Values {
     fn walk(prefix: &str, table: Table, values: &mut Values) {
         for (name, value) in table {
@@ -36,19 +36,19 @@ pub(super) fn flat(table: Table) -> Values {
     values
 }
 
-/// The other way round.
+/// The inverse of `flat`.
 fn nested(values: Values) -> Table {
-    let mut whole = Table::new();
+    let mut root = Table::new();
     for (key, value) in values {
         let (sections, name) = key.rsplit_once('.').unwrap_or(("", &key));
-        let mut table = &mut whole;
+        let mut table = &mut root;
         for section in sections.split('.').filter(|section| !section.is_empty()) {
             let inner = table.entry(section).or_insert_with(|| Value::Table(Table::new()));
             table = inner.as_table_mut().expect("only keys that exist are put together");
         }
         table.insert(name.to_owned(), value);
     }
-    whole
+    root
 }
 
 /// The configuration with these values, and the defaults for the rest.
@@ -56,7 +56,7 @@ pub(super) fn read(values: Values) -> Result<Config, toml::de::Error> {
     Value::Table(nested(values)).try_into()
 }
 
-/// A value as text between other text: without quotes.
+/// A value for use in a message: without quotes.
 pub(super) fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
@@ -65,11 +65,11 @@ fn table(section: &impl Serialize) -> Table {
     Table::try_from(section).expect("a section is plain data")
 }
 
-fn bounds<S: Section + Serialize>(name: &str, section: &S) -> Vec<Bounds> {
+fn bounds<S: Section + Serialize>(name: &str, section: &S) -> Vec<KeyRange> {
     let bound = |bound: raftcache_core::types::section::Bound<S>| {
         let end = |section| plain(&table(section)[bound.key]);
         let range = format!("{} to {}", end(&bound.least), end(&bound.most));
-        Bounds { key: format!("{name}.{}", bound.key), holds: bound.holds, range }
+        KeyRange { key: format!("{name}.{}", bound.key), holds: bound.holds, range }
     };
     section.bounds().into_iter().map(bound).collect()
 }
@@ -84,13 +84,13 @@ impl Config {
         self.values().into_iter().map(|(key, value)| (key, value.to_string())).collect()
     }
 
-    /// What each key may be that is bounded by itself: `("raft.heartbeat", "10ms to 10s")`.
+    /// The allowed range of each key that has one: `("raft.heartbeat", "10ms to 10s")`.
     pub fn ranges() -> BTreeMap<String, String> {
         Config::default().bounds().map(|bounds| (bounds.key, bounds.range)).collect()
     }
 
-    /// The same, and whether it holds.
-    pub(super) fn bounds(&self) -> impl Iterator<Item = Bounds> {
+    /// As `ranges`, and whether each value is within its range.
+    pub(super) fn bounds(&self) -> impl Iterator<Item = KeyRange> {
         let sections = [
             bounds("cluster", &self.cluster),
             bounds("wal", &self.wal),

@@ -1,5 +1,5 @@
-//! Where values come from: defaults < TOML file < environment < flags. Each key is read by itself, so that
-//! all that is wrong is told at once.
+//! Loads the configuration: defaults < TOML file < environment < flags. Each key is parsed separately, so that all
+//! problems are reported at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use toml::{Table, Value};
 use super::keys::{Values, flat, read};
 use super::names::{closest, new_name};
 use super::spelling::{self, readings};
-use super::variables::{self, Meaning, variable};
+use super::variables::{self, VariableKind, variable};
 use super::{Config, Error, Problem, data_dir, short, toml_file};
 
-/// Everything a configuration is made of. The environment is passed in, so that tests have their own.
+/// The inputs of a configuration. The environment is passed in, so that tests have their own.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// The TOML file.
@@ -35,41 +35,40 @@ pub struct Override {
     pub value: String,
 }
 
-/// A configuration that holds together, and where each value came from.
+/// A valid configuration, and where each value came from.
 #[derive(Debug)]
 pub struct Loaded {
-    /// The configuration.
     pub config: Config,
-    /// What is allowed but probably not meant.
+    /// Settings that are allowed but probably unintended.
     pub warnings: Vec<String>,
-    /// By key; those that are missing have their defaults.
-    origins: BTreeMap<String, Origin>,
+    /// Keys that are missing here have their defaults.
+    value_sources: BTreeMap<String, ValueSource>,
 }
 
-/// Who gave a value.
+/// The source of a value.
 #[derive(Clone, Debug)]
-enum Origin {
+enum ValueSource {
     File(String),
     Variable(String),
     Flag(String),
 }
 
-impl std::fmt::Display for Origin {
+impl std::fmt::Display for ValueSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Origin::File(path) => f.write_str(path),
-            Origin::Variable(name) => write!(f, "environment {name}"),
-            Origin::Flag(flag) => write!(f, "flag {flag}"),
+            ValueSource::File(path) => f.write_str(path),
+            ValueSource::Variable(name) => write!(f, "environment {name}"),
+            ValueSource::Flag(flag) => write!(f, "flag {flag}"),
         }
     }
 }
 
-impl Origin {
-    /// A key as it is written there.
+impl ValueSource {
+    /// The key as this source spells it.
     fn spelled(&self, key: &str) -> String {
         match self {
-            Origin::Variable(_) => variable(key),
-            Origin::File(_) | Origin::Flag(_) => key.to_owned(),
+            ValueSource::Variable(_) => variable(key),
+            ValueSource::File(_) | ValueSource::Flag(_) => key.to_owned(),
         }
     }
 }
@@ -88,39 +87,42 @@ pub fn load_for_process(file: Option<PathBuf>, flags: Vec<Override>) -> Result<L
 impl Loaded {
     /// Where the value of `key` came from, in words.
     pub fn origin(&self, key: &str) -> String {
-        self.origins.get(key).map_or_else(|| "default".to_owned(), Origin::to_string)
+        self.value_sources.get(key).map_or_else(|| "default".to_owned(), ValueSource::to_string)
     }
 }
 
 /// Reads all sources and checks the result.
 ///
 /// # Errors
-/// Every key that is wrong, of all sources.
+/// Every invalid key of every source.
 pub fn load(sources: &Sources) -> Result<Loaded, Error> {
-    let mut reader = Reader { defaults: Config::default().values(), ..Reader::default() };
-    let whole = sources.file.as_ref().is_none_or(|path| reader.file(path));
+    let mut reader =
+        SourceReader { defaults: Config::default().values(), ..SourceReader::default() };
+    let is_file_readable = sources.file.as_ref().is_none_or(|path| reader.file(path));
     let short_names = reader.short_names(&sources.env);
     for (name, value) in &sources.env {
         reader.variable(name, value);
     }
     for Override { flag, key, value } in &sources.flags {
-        reader.take(&spelling::key(key), &readings(value), Origin::Flag(flag.clone()));
+        reader.set(&spelling::key(key), &readings(value), ValueSource::Flag(flag.clone()));
     }
     if short_names {
         reader.reply_limit(&sources.env);
     }
-    let Reader { values, mut origins, unread, mut problems, mut ignored, defaults } = reader;
-    let is_given = |key: &str| origins.contains_key(key);
+    let SourceReader { values, mut value_sources, unparsed, mut problems, mut ignored, defaults } =
+        reader;
+    let is_given = |key: &str| value_sources.contains_key(key);
     ignored.extend(variables::ignored(&sources.env, &defaults, is_given));
     let mut config = read(values).expect("each of the values was read by itself");
     let mut warnings = config.normalize_addresses();
     warnings.extend(config.log.normalize());
-    // A file of variables with the line ends of Windows leaves one on every value.
+    // An env file with Windows line ends leaves one on every value.
     config.node.zone.truncate(config.node.zone.trim_end_matches(['\r', '\n']).len());
-    // Without the file nothing can be said of the whole.
-    let broken = if whole { config.problems(&unread) } else { Vec::new() };
+    // If the file is unreadable, the rules cannot be checked.
+    let broken = if is_file_readable { config.problems(&unparsed) } else { Vec::new() };
     problems.extend(broken.into_iter().map(|problem| {
-        let from = origins.get(&problem.key).map_or("default".to_owned(), Origin::to_string);
+        let from =
+            value_sources.get(&problem.key).map_or("default".to_owned(), ValueSource::to_string);
         Problem { from, ..problem }
     }));
     if !problems.is_empty() {
@@ -129,31 +131,32 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
         return Err(Error(problems));
     }
     warnings.extend(ignored.iter().map(Problem::to_string));
-    let is_given = origins.contains_key(data_dir::KEY);
-    if data_dir::settle(&mut config.node, is_given, &sources.env, &mut warnings) {
-        origins.insert(data_dir::KEY.to_owned(), Origin::Variable(data_dir::VARIABLE.to_owned()));
+    let is_given = value_sources.contains_key(data_dir::KEY);
+    if data_dir::resolve(&mut config.node, is_given, &sources.env, &mut warnings) {
+        value_sources
+            .insert(data_dir::KEY.to_owned(), ValueSource::Variable(data_dir::VARIABLE.to_owned()));
     }
     warnings.extend(config.warnings());
-    Ok(Loaded { config, warnings, origins })
+    Ok(Loaded { config, warnings, value_sources })
 }
 
-/// Collects what is given.
+/// Collects values and problems from the sources.
 #[derive(Default)]
-struct Reader {
+struct SourceReader {
     defaults: Values,
     values: Values,
-    origins: BTreeMap<String, Origin>,
-    /// Keys with a value that cannot be read.
-    unread: BTreeSet<String>,
+    value_sources: BTreeMap<String, ValueSource>,
+    /// Keys whose value cannot be parsed.
+    unparsed: BTreeSet<String>,
     problems: Vec<Problem>,
     /// Variables that have no effect, and do not keep the node from starting.
     ignored: Vec<Problem>,
 }
 
-impl Reader {
-    /// Whether there is one that can be read.
+impl SourceReader {
+    /// Reads the file. Returns false if it is unreadable or not TOML.
     fn file(&mut self, path: &Path) -> bool {
-        let origin = Origin::File(path.display().to_string());
+        let origin = ValueSource::File(path.display().to_string());
         let table = match toml_file::read(path) {
             Ok(table) => table,
             Err(problem) => {
@@ -169,12 +172,12 @@ impl Reader {
                 self.problems.push(Problem { key, problem, from: origin.to_string() });
                 continue;
             }
-            self.take(&key, &[value], origin.clone());
+            self.set(&key, &[value], origin.clone());
         }
         true
     }
 
-    /// What other caches call our settings; true if these names count. The full names win.
+    /// Reads the variable names of other caches, and returns whether they are enabled. The full names win.
     fn short_names(&mut self, env: &[(String, String)]) -> bool {
         match short::is_on(env) {
             Ok(true) => {}
@@ -187,7 +190,7 @@ impl Reader {
         for (name, value) in env {
             match short::meaning(name, value) {
                 Some(Ok((key, value))) => {
-                    self.take(key, &readings(&value), Origin::Variable(name.clone()));
+                    self.set(key, &readings(&value), ValueSource::Variable(name.clone()));
                 }
                 Some(Err(problem)) => self.problems.push(problem),
                 None => {}
@@ -196,17 +199,18 @@ impl Reader {
         true
     }
 
-    /// `MAX_SEND_MSG_SIZE`. Nodes run with any value of it, so it overrides nothing and refuses no start.
+    /// Reads `MAX_SEND_MSG_SIZE`. Existing nodes run with any value of it, so it overrides nothing and never prevents a
+    /// start.
     fn reply_limit(&mut self, env: &[(String, String)]) {
         let (name, key) = short::REPLY_LIMIT;
         let Some(text) = variables::value(env, name) else { return };
         let value = spelling::value(key, &self.defaults[key], &readings(text));
-        let why = match (value, self.origins.get(key)) {
+        let why = match (value, self.value_sources.get(key)) {
             (Ok(value), Some(_)) if spelling::same(key, &value, &self.values[key]) => return,
             (_, Some(origin)) => format!("{key} is set by {origin}"),
             (Ok(value), None) if spelling::is_allowed(key, &value) => {
                 self.values.insert(key.to_owned(), value);
-                self.origins.insert(key.to_owned(), Origin::Variable(name.to_owned()));
+                self.value_sources.insert(key.to_owned(), ValueSource::Variable(name.to_owned()));
                 return;
             }
             (_, None) => format!("it is {text:?}, but {key} allows {}", Config::ranges()[key]),
@@ -216,27 +220,27 @@ impl Reader {
 
     fn variable(&mut self, name: &str, value: &str) {
         match variables::meaning(name, value, &self.defaults) {
-            Meaning::Key(key) => {
-                self.take(&key, &readings(value), Origin::Variable(name.to_owned()))
+            VariableKind::Key(key) => {
+                self.set(&key, &readings(value), ValueSource::Variable(name.to_owned()))
             }
-            Meaning::Misspelled(meant) => {
+            VariableKind::Misspelled(meant) => {
                 let problem = format!("is no setting; did you mean {meant}?");
                 self.problems.push(Problem::of(name, problem));
             }
             // `variables::ignored` warns of the unknown ones.
-            Meaning::Unknown | Meaning::Foreign => {}
+            VariableKind::Unknown | VariableKind::Foreign => {}
         }
     }
 
-    /// Keeps the first of the readings that the key can be.
-    fn take(&mut self, key: &str, readings: &[Value], origin: Origin) {
+    /// Sets the key to the first reading that is valid for it.
+    fn set(&mut self, key: &str, readings: &[Value], origin: ValueSource) {
         let Some(default) = self.defaults.get(key) else {
             return self.unknown(key, readings, &origin);
         };
         match spelling::value(key, default, readings) {
             Ok(value) => {
                 self.values.insert(key.to_owned(), value);
-                self.origins.insert(key.to_owned(), origin);
+                self.value_sources.insert(key.to_owned(), origin);
             }
             Err(why) => {
                 let range = Config::ranges().remove(key);
@@ -244,15 +248,15 @@ impl Reader {
                 let problem = format!("is {}, {why}{allowed}", readings[0]);
                 let from = origin.to_string();
                 self.problems.push(Problem { key: key.to_owned(), problem, from });
-                self.unread.insert(key.to_owned());
+                self.unparsed.insert(key.to_owned());
             }
         }
     }
 
-    fn unknown(&mut self, key: &str, readings: &[Value], origin: &Origin) {
+    fn unknown(&mut self, key: &str, readings: &[Value], origin: &ValueSource) {
         let is_section = self.defaults.keys().any(|known| known.starts_with(&format!("{key}.")));
         let problem = if let Some(new) = new_name(key) {
-            // Numbers had their units in the names of their keys.
+            // The old key names carried the unit, so their values were bare numbers.
             let as_given = readings.iter().filter(|value| !spelling::is_number(value)).cloned();
             let value = readings
                 .iter()
@@ -273,10 +277,10 @@ impl Reader {
             }
         };
         let key = origin.spelled(key);
-        // The name of a variable says where it stands.
+        // A variable's name already identifies the source.
         let from = match origin {
-            Origin::Variable(_) => String::new(),
-            Origin::File(_) | Origin::Flag(_) => origin.to_string(),
+            ValueSource::Variable(_) => String::new(),
+            ValueSource::File(_) | ValueSource::Flag(_) => origin.to_string(),
         };
         self.problems.push(Problem { key, problem, from });
     }

@@ -1,5 +1,5 @@
-//! `log.filter` as people write it. `EnvFilter` takes every word that is not one of its levels for the name of a module,
-//! so `warning` or a typing error would switch the log off without a word.
+//! Normalizes `log.filter`. `EnvFilter` takes every word that is not one of its levels for a module name, so `warning`
+//! or a typo would silently switch the log off.
 
 use tracing::level_filters::LevelFilter;
 
@@ -23,7 +23,7 @@ const CRATES: [&str; 14] = [
     "log",
 ];
 
-/// Our name for a level of Redis, etcd, syslog or Python; any other word is itself.
+/// Our name for a level of Redis, etcd, syslog or Python. Any other word is returned unchanged.
 fn level(word: &str) -> &str {
     match word.to_ascii_lowercase().as_str() {
         "nothing" | "none" => "off",
@@ -67,7 +67,7 @@ impl Log {
         let is_malformed =
             |it: &String| it.parse::<tracing_subscriber::filter::Directive>().is_err();
         if directives.iter().any(is_malformed) {
-            // The rules refuse it as it was written.
+            // Validation refuses the filter as it was written.
             return Vec::new();
         }
         let idle = directives.iter().filter(|directive| !has_effect(directive));

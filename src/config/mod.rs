@@ -1,4 +1,4 @@
-//! L8: what an operator may set. Defaults < TOML file < environment < flags.
+//! L8: the configuration. Defaults < TOML file < environment < flags.
 //!
 //! A section is the struct that a layer works with; `sections.rs` puts them together. Read `load.rs` for
 //! where values come from, `spelling.rs` for how they may be written, `rules.rs` for what must hold between keys,
@@ -6,7 +6,8 @@
 //! `print.rs` for `--print-config`, and `dev_cluster.rs` for the nodes of `raftcache dev`.
 //! `docs/reference/configuration.md` lists every key; `tests/tidy/docs.rs` holds it to the defaults and bounds.
 //!
-//! A configuration that a release accepted keeps starting, on the same data. So a new check of such input is a warning.
+//! A configuration that an earlier release accepted must keep starting, on the same data. So a new check of such input
+//! is a warning.
 
 mod addresses;
 mod data_dir;
@@ -33,7 +34,7 @@ pub use sections::{
 };
 pub use variables::ignored_by_dev;
 
-/// Everything for which no configuration could be made. Nothing has been started.
+/// All problems of an invalid configuration. Nothing has been started.
 #[derive(Debug, thiserror::Error)]
 #[error("the configuration is not valid:{}", lines(.0))]
 pub struct Error(pub Vec<Problem>);

@@ -1,6 +1,6 @@
-//! Names of keys that are not, or no more, those of the configuration.
+//! Renamed keys, and suggestions for misspelled ones.
 
-/// Old names and the new ones. What was in milliseconds or bytes has a unit now.
+/// Old and new key names. Values that were milliseconds or bytes take a unit under the new name.
 pub(super) const RENAMED: [(&str, &str); 66] = [
     ("cluster.shard_bytes_max", "cluster.shard_size_max"),
     ("limits.batch_bytes_max", "raft.batch_size_max"),
@@ -70,18 +70,17 @@ pub(super) const RENAMED: [(&str, &str); 66] = [
     ("wal.reserve_bytes", "wal.reserve"),
 ];
 
-/// How a key is called now.
+/// The current name of a renamed key.
 pub(super) fn new_name(old: &str) -> Option<&'static str> {
     RENAMED.iter().find(|(name, _)| *name == old).map(|(_, new)| *new)
 }
 
-/// Whether one is the other but for a letter.
+/// Whether the names are at most one edit apart.
 pub(super) fn near(name: &str, other: &str) -> bool {
     strsim::damerau_levenshtein(name, other) <= 1
 }
 
-/// The key that was probably meant: one of that name in another section, or one that is written much the
-/// same.
+/// The key that was probably meant: one of the same name in another section, or one with a similar spelling.
 pub(super) fn closest<'a>(key: &str, known: impl Iterator<Item = &'a String>) -> Option<&'a str> {
     let last = |key: &str| key.rsplit('.').next().map(str::to_owned);
     let likeness = |other: &str| {

@@ -1,9 +1,9 @@
-//! `--print-config`: what holds, and where each value came from.
+//! `--print-config`: the effective configuration, and where each value came from.
 
 use super::Loaded;
 
 impl Loaded {
-    /// What holds and where each value came from: TOML that can be used as a configuration file.
+    /// The effective configuration with the source of each value, as TOML that can be used as a configuration file.
     pub fn render(&self) -> String {
         let mut keys: Vec<(&str, &str, String)> = Vec::new();
         let all = self.config.keys();
@@ -11,7 +11,7 @@ impl Loaded {
             let (section, key) = path.rsplit_once('.').unwrap_or(("", path));
             keys.push((section, key, format!("{key} = {value}")));
         }
-        // A section ends where the next begins, so those within it come after its own keys.
+        // A section ends where the next begins, so subsections come after its own keys.
         keys.sort();
         let (mut out, mut current) = (String::new(), "");
         for (section, key, line) in keys {

@@ -1,4 +1,4 @@
-//! What must hold of a configuration beside the bounds of each key. All problems are told at once.
+//! Validation: the range of each key, and the rules between keys. All problems are reported at once.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,22 +14,21 @@ use super::{Config, Durability, Wal};
 
 /// Longest zone name, bytes.
 const ZONE_BYTES_MAX: usize = 64;
-/// Most seeds.
 const SEEDS_MAX: usize = 64;
 /// A follower must be able to miss two heartbeats without campaigning.
 const HEARTBEATS_PER_ELECTION_MIN: u32 = 3;
 
-/// How one key must stand to another.
+/// How one key must compare with another.
 #[derive(Clone, Copy)]
-enum Is {
+enum Relation {
     AtMost,
     AtLeast,
     Above,
 }
-use Is::{Above, AtLeast, AtMost};
+use Relation::{Above, AtLeast, AtMost};
 
-/// The first of each line is the one that is told.
-const ORDER: [(&str, Is, &str); 16] = [
+/// A violation is reported for the first key of its row.
+const ORDER: [(&str, Relation, &str); 16] = [
     ("cluster.replicas", AtMost, "cluster.expected_nodes"),
     ("raft.election_max", Above, "raft.election_min"),
     ("raft.queue_size_max", AtLeast, "raft.batch_size_max"),
@@ -48,19 +47,19 @@ const ORDER: [(&str, Is, &str); 16] = [
     ("clients.replies_size_max", AtLeast, "resp.output_size_max"),
 ];
 
-/// One thing that is wrong: the key, what is wrong with it, and who said so.
+/// One configuration problem: the key, what is wrong with it, and the source of its value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
     /// For example `raft.election_min`.
     pub key: String,
     /// For example `is 100ms, less than 3 heartbeats of 150ms`.
     pub problem: String,
-    /// For example `node.toml`; empty if nobody did.
+    /// For example `node.toml`; empty if there is no source to name.
     pub from: String,
 }
 
 impl Problem {
-    /// Of a variable, flag or file, whose name says where it stands.
+    /// A problem of a variable, flag or file, whose name already identifies the source.
     pub(super) fn of(name: &str, problem: String) -> Self {
         Problem { key: name.to_owned(), problem, from: String::new() }
     }
@@ -74,29 +73,29 @@ impl fmt::Display for Problem {
 }
 
 /// Collects problems.
-struct Check<'a> {
+struct Validator<'a> {
     values: Values,
-    /// Keys whose values could not be read: what follows from their defaults is nobody's fault.
-    unread: &'a BTreeSet<String>,
+    /// Keys whose values could not be parsed. Their rules are skipped, because they would only test the defaults.
+    unparsed: &'a BTreeSet<String>,
     problems: Vec<Problem>,
 }
 
-impl Check<'_> {
-    fn shown(&self, key: &str) -> String {
+impl Validator<'_> {
+    fn value_text(&self, key: &str) -> String {
         plain(self.values.get(key).expect("a key of the configuration"))
     }
 
-    /// `keys` are those the rule is about; the first is told.
-    fn that(&mut self, holds: bool, keys: &[&str], problem: impl FnOnce() -> String) {
-        if !holds && !keys.iter().any(|key| self.unread.contains(*key)) {
-            let value = self.shown(keys[0]);
+    /// Records a problem for the first of `keys` unless the rule `holds`. `keys` are all keys of the rule.
+    fn require(&mut self, holds: bool, keys: &[&str], problem: impl FnOnce() -> String) {
+        if !holds && !keys.iter().any(|key| self.unparsed.contains(*key)) {
+            let value = self.value_text(keys[0]);
             let value = if value.is_empty() { "empty" } else { &value };
             let problem = format!("is {value}, {}", problem());
             self.problems.push(Problem { key: keys[0].to_owned(), problem, from: String::new() });
         }
     }
 
-    fn order(&mut self, (key, is, other): (&str, Is, &str)) {
+    fn order(&mut self, (key, is, other): (&str, Relation, &str)) {
         let number = |key: &str| {
             let value = self.values.get(key).expect("a key of the configuration");
             match value {
@@ -114,12 +113,12 @@ impl Check<'_> {
             AtLeast => (own >= limit, "less than"),
             Above => (own > limit, "not above"),
         };
-        let limit = self.shown(other);
-        self.that(holds, &[key, other], || format!("{not} {other} ({limit})"));
+        let limit = self.value_text(other);
+        self.require(holds, &[key, other], || format!("{not} {other} ({limit})"));
     }
 
     fn address(&mut self, key: &str, address: &str) {
-        self.that(is_host_port(address), &[key], || {
+        self.require(is_host_port(address), &[key], || {
             format!("but {address:?} is not host:port with a port of 1 to 65535")
         });
     }
@@ -132,42 +131,44 @@ impl Config {
         if problems.is_empty() { Ok(()) } else { Err(super::Error(problems)) }
     }
 
-    /// Everything that is wrong; empty if the configuration may be run.
-    pub(super) fn problems(&self, unread: &BTreeSet<String>) -> Vec<Problem> {
-        let mut check = Check { values: self.values(), unread, problems: Vec::new() };
+    /// All problems; empty if the configuration is valid.
+    pub(super) fn problems(&self, unparsed: &BTreeSet<String>) -> Vec<Problem> {
+        let mut check = Validator { values: self.values(), unparsed, problems: Vec::new() };
         self.check_node(&mut check);
         self.check_addresses(&mut check);
         self.check_cluster(&mut check);
         for bounds in self.bounds() {
-            check.that(bounds.holds, &[&bounds.key], || format!("but {} is allowed", bounds.range));
+            check.require(bounds.holds, &[&bounds.key], || {
+                format!("but {} is allowed", bounds.range)
+            });
         }
         ORDER.into_iter().for_each(|order| check.order(order));
         self.check_sums(&mut check);
         check.problems
     }
 
-    fn check_node(&self, check: &mut Check<'_>) {
-        check.that(self.node.id >= 1, &["node.id"], || {
+    fn check_node(&self, check: &mut Validator<'_>) {
+        check.require(self.node.id >= 1, &["node.id"], || {
             "which means not set: give the node a number of its own in the cluster, by the file, \
              RAFTCACHE_NODE__ID or --node-id"
                 .to_owned()
         });
         let zone = &self.node.zone;
-        check.that((1..=ZONE_BYTES_MAX).contains(&zone.len()), &["node.zone"], || {
+        check.require((1..=ZONE_BYTES_MAX).contains(&zone.len()), &["node.zone"], || {
             format!("but 1 to {ZONE_BYTES_MAX} bytes are allowed")
         });
-        check.that(!zone.chars().any(char::is_control), &["node.zone"], || {
+        check.require(!zone.chars().any(char::is_control), &["node.zone"], || {
             "which has control characters".to_owned()
         });
-        check.that(!self.node.data_dir.as_os_str().is_empty(), &["node.data_dir"], || {
+        check.require(!self.node.data_dir.as_os_str().is_empty(), &["node.data_dir"], || {
             "but must name a directory".to_owned()
         });
         if let Err(error) = EnvFilter::builder().parse(&self.log.filter) {
-            check.that(false, &["log.filter"], || error.to_string());
+            check.require(false, &["log.filter"], || error.to_string());
         }
     }
 
-    fn check_addresses(&self, check: &mut Check<'_>) {
+    fn check_addresses(&self, check: &mut Validator<'_>) {
         let fronts = [
             ("listen.grpc", self.listen.grpc, "advertise.grpc", &self.advertise.grpc),
             ("listen.http", self.listen.http, "advertise.http", &self.advertise.http),
@@ -176,7 +177,7 @@ impl Config {
         ];
         for (i, (listen_key, listen, advertise_key, advertise)) in fronts.into_iter().enumerate() {
             if advertise.is_empty() {
-                check.that(!listen.ip().is_unspecified(), &[advertise_key, listen_key], || {
+                check.require(!listen.ip().is_unspecified(), &[advertise_key, listen_key], || {
                     format!(
                         "but must be set, because {listen_key} is {listen}, which others cannot reach"
                     )
@@ -185,56 +186,56 @@ impl Config {
                 check.address(advertise_key, advertise);
             }
             for (other_key, other, ..) in &fronts[..i] {
-                check.that(!clash(listen, *other), &[listen_key, other_key], || {
+                check.require(!clash(listen, *other), &[listen_key, other_key], || {
                     format!("which is taken by {other_key} ({other})")
                 });
             }
         }
     }
 
-    fn check_cluster(&self, check: &mut Check<'_>) {
+    fn check_cluster(&self, check: &mut Validator<'_>) {
         let cluster = &self.cluster;
-        check.that([1, 3, 5].contains(&cluster.replicas), &["cluster.replicas"], || {
+        check.require([1, 3, 5].contains(&cluster.replicas), &["cluster.replicas"], || {
             "but 1, 3 or 5 are allowed".to_owned()
         });
         let (seeds, nodes) = (&cluster.seeds, cluster.expected_nodes);
-        check.that(seeds.len() <= SEEDS_MAX, &["cluster.seeds"], || {
+        check.require(seeds.len() <= SEEDS_MAX, &["cluster.seeds"], || {
             format!("more than {SEEDS_MAX} addresses")
         });
         let keys = ["cluster.seeds", "cluster.expected_nodes"];
-        check.that(nodes <= 1 || !seeds.is_empty(), &keys, || {
+        check.require(nodes <= 1 || !seeds.is_empty(), &keys, || {
             format!("but must name the peer addresses, because cluster.expected_nodes is {nodes}")
         });
         for (i, seed) in seeds.iter().enumerate() {
             check.address("cluster.seeds", seed);
-            check.that(!seeds[..i].contains(seed), &["cluster.seeds"], || {
+            check.require(!seeds[..i].contains(seed), &["cluster.seeds"], || {
                 format!("which names {seed} twice")
             });
         }
     }
 
-    /// Rules that calculate.
-    fn check_sums(&self, check: &mut Check<'_>) {
+    /// Rules that need arithmetic.
+    fn check_sums(&self, check: &mut Validator<'_>) {
         let raft = &self.raft;
         let floor = raft.heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION_MIN);
-        check.that(raft.election_min >= floor, &["raft.election_min", "raft.heartbeat"], || {
+        check.require(raft.election_min >= floor, &["raft.election_min", "raft.heartbeat"], || {
             let heartbeat = time::print(raft.heartbeat);
             format!("less than {HEARTBEATS_PER_ELECTION_MIN} heartbeats of {heartbeat}")
         });
         let keys = ["clients.message_max", "limits.key_max", "limits.value_max"];
         let item = self.limits.key_max.saturating_add(self.limits.value_max);
-        check.that(self.clients.message_max > item, &keys, || {
+        check.require(self.clients.message_max > item, &keys, || {
             let item = size::print(item as u64);
             format!("not above limits.key_max + limits.value_max ({item})")
         });
         let (stall, abort) = (self.runtime.watchdog_stall, self.runtime.watchdog_abort);
         let keys = ["runtime.watchdog_abort", "runtime.watchdog_stall"];
-        check.that(abort.is_zero() || abort >= stall, &keys, || {
+        check.require(abort.is_zero() || abort >= stall, &keys, || {
             format!("less than runtime.watchdog_stall ({}), and not 0ms", time::print(stall))
         });
     }
 
-    /// What is allowed but probably not meant.
+    /// Settings that are allowed but probably unintended.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let (own, seeds) = (self.advertised().peer, &self.cluster.seeds);

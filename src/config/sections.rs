@@ -1,5 +1,5 @@
-//! The configuration as a whole, and the sections that only the process itself reads. The others are
-//! where they are worked with.
+//! The whole configuration, and the sections that only the process itself reads. Every other section is defined in the
+//! layer that uses it.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -25,47 +25,39 @@ use crate::transport::transport_options::PeerOptions;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// What an acknowledged write has survived.
     pub durability: Durability,
-    /// Who this node is.
     pub node: Node,
-    /// Where it listens.
     pub listen: Listen,
-    /// Under which addresses others reach it.
+    /// The addresses under which others reach the node.
     pub advertise: Addresses,
-    /// The cluster it belongs to. Must be the same on every node when the cluster forms.
+    /// Must be the same on every node when the cluster forms.
     pub cluster: Cluster,
-    /// The write-ahead log, where there is one.
+    /// Unused in durability `memory`.
     pub wal: Wal,
-    /// Timers, queues and choices of the Raft layer. Should be the same on every node.
+    /// Should be the same on every node.
     pub raft: RaftSettings,
-    /// Its connections to other nodes.
+    /// Connections to other nodes.
     pub peer: PeerOptions,
-    /// What may be on its way to them.
+    /// Limits of requests forwarded to other nodes.
     pub forward: ForwardLimits,
-    /// What it takes on at once.
+    /// Limits of concurrent requests.
     pub admission: AdmissionLimits,
-    /// What a write gets that does not ask for it. Should be the same on every node.
+    /// Defaults for writes. Should be the same on every node.
     pub cache: CacheSettings,
-    /// What a client may ask for.
+    /// Limits of keys, values and requests.
     pub limits: Limits,
     /// Connections and requests of clients.
     pub clients: ClientLimits,
-    /// The HTTP port.
     pub http: HttpOptions,
-    /// The port for Redis clients.
     pub resp: RespOptions,
-    /// What memory the process takes.
+    /// Memory limit and memory verification.
     pub memory: Memory,
-    /// The threads it works with.
     pub runtime: Runtime,
-    /// How it stops.
     pub shutdown: Shutdown,
-    /// What it says.
     pub log: Log,
 }
 
-/// What an acknowledged write has survived, and what a node that restarts still has.
+/// Which failures an acknowledged write survives, and what a node keeps across a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Durability {
@@ -81,31 +73,31 @@ pub enum Durability {
 }
 
 section! {
-    /// Who a node is.
+    /// A node's identity and data directory.
     pub struct Node {
-        /// Its number: at least 1, unique in the cluster, never given to another machine. 0 means "not
-        /// set" and is refused. `from-hostname` takes the number at the end of the host's name and adds 1, as
-        /// stateful sets of Kubernetes count: `raftcache-0` is node 1.
+        /// At least 1, unique in the cluster, never given to another machine. 0 means "not set" and is refused.
+        /// `from-hostname` takes the number at the end of the host name and adds 1, for Kubernetes StatefulSets:
+        /// `raftcache-0` is node 1.
         #[serde(deserialize_with = "node_id")]
         id: u64 = 0;
-        /// Its failure domain, 1 to 64 bytes. Three replicas go to three zones where there are three.
+        /// The node's failure domain, 1 to 64 bytes. Three replicas go to three zones where there are three.
         zone: String = "default".to_owned();
         /// Directory for the logs and snapshots of this node alone.
         data_dir: PathBuf = PathBuf::from("data");
     }
 }
 
-/// A number, or where it comes from.
+/// A number, or `from-hostname`.
 fn node_id<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a whole number or from-hostname")]
-    enum Given {
+    enum NodeIdSetting {
         Number(u64),
         Text(String),
     }
-    match Given::deserialize(input)? {
-        Given::Number(id) => Ok(id),
-        Given::Text(text) if text == "from-hostname" => {
+    match NodeIdSetting::deserialize(input)? {
+        NodeIdSetting::Number(id) => Ok(id),
+        NodeIdSetting::Text(text) if text == "from-hostname" => {
             let host = sysinfo::System::host_name().unwrap_or_default();
             id_of_host(&host).ok_or_else(|| {
                 D::Error::custom(format!(
@@ -113,7 +105,7 @@ fn node_id<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
                 ))
             })
         }
-        Given::Text(_) => Err(D::Error::custom("expected a whole number or from-hostname")),
+        NodeIdSetting::Text(_) => Err(D::Error::custom("expected a whole number or from-hostname")),
     }
 }
 
@@ -134,7 +126,7 @@ section! {
         grpc: SocketAddr = local(8080);
         /// HTTP for clients, and for operators: readiness, metrics, status.
         http: SocketAddr = local(8081);
-        /// Clients of Redis.
+        /// Redis clients.
         resp: SocketAddr = local(7001);
         /// Other nodes. Not authenticated: keep it on a private network.
         peer: SocketAddr = local(9001);
@@ -159,37 +151,35 @@ pub struct Addresses {
 section! {
     /// The write-ahead log.
     pub struct Wal {
-        /// Which engine, for the shards' log and the controller's. A data directory stays with the
-        /// engine that made it.
+        /// The engine of the shards' log and the controller's. A data directory keeps the engine that created it.
         engine: WalEngine = WalEngine::RaftEngine;
-        /// Between flushes in `wal-async`.
+        /// Time between flushes in `wal-async`.
         #[serde(with = "time")]
         flush_interval: Duration = time::ms(50), time::ms(1)..=time::secs(10);
-        /// Room that stays free on the disk of `node.data_dir`. With less, the node hands its leaderships
-        /// over, and refuses writes where it could not. 0 looks at nothing.
+        /// Free space to keep on the disk of `node.data_dir`. With less, the node transfers its leaderships, and
+        /// refuses writes in the groups where that failed. 0 disables the check.
         #[serde(with = "size")]
         reserve: u64 = 64 << 20, 0..=1 << 40;
-        /// Start in durability `memory` on a data directory that holds logs, which are then moved to its
-        /// subdirectory `set-aside` and served no more. Without it the node refuses to start.
+        /// Allows a start in durability `memory` on a data directory that holds logs. The logs are moved to its
+        /// subdirectory `set-aside` and no longer served. Without this key the node refuses to start.
         discard_logs: bool = false;
-        /// Replicas that the cluster has taken off this node and whose logs and snapshots it keeps. Past
-        /// it the oldest are deleted.
+        /// How many removed replicas keep their logs and snapshots on this node. Beyond that the oldest are deleted.
         set_aside_replicas_max: usize = 64, 1..=4_096;
-        /// Whole stores in the subdirectory `set-aside`, damaged ones and those of `wal.discard_logs`.
-        /// Past it the oldest are deleted.
+        /// How many whole stores the subdirectory `set-aside` keeps: damaged ones and those of `wal.discard_logs`.
+        /// Beyond that the oldest are deleted.
         set_aside_stores_max: usize = 4, 1..=64;
     }
 }
 
 section! {
-    /// What memory the process takes.
+    /// Memory limit and memory verification.
     pub struct Memory {
-        /// Above it writes are refused that would take more. 0: 85 % of what its container has, or else 80 % of
-        /// what the machine has.
+        /// Above this size the node refuses writes that need more memory. 0 means 85 % of the container's limit, or
+        /// else 80 % of the machine's memory.
         #[serde(with = "size")]
         process_max: u64 = 0, 0..=1 << 50;
-        /// In this time a node reads all that it holds, little by little, and replaces replicas whose memory does not
-        /// hold what was written. 0 reads nothing.
+        /// Period in which a node gradually verifies all its data, and replaces replicas whose memory is corrupt. 0
+        /// disables the check.
         #[serde(with = "time")]
         verify_every: Duration = time::secs(3600), time::secs(0)..=time::secs(30 * 24 * 3600);
     }
@@ -208,20 +198,18 @@ pub enum WalEngine {
 section! {
     /// The threads of a node.
     pub struct Runtime {
-        /// Threads that do the work; 0 stands for one a core. Nodes that share a machine should share its
-        /// cores.
+        /// Worker threads; 0 means one for each core. Nodes that share a machine should share its cores.
         worker_threads: usize = 0, 0..=1_024;
-        /// Without a task that runs for so long the process counts as not alive.
+        /// If no task runs for this long, the process counts as not alive.
         #[serde(with = "time")]
         watchdog_stall: Duration = time::secs(5), time::secs(1)..=time::secs(600);
-        /// And after so long it ends itself; 0: never.
+        /// If no task runs for this long, the process aborts. 0 means never.
         #[serde(with = "time")]
         watchdog_abort: Duration = time::secs(30), time::ms(0)..=time::secs(3_600);
     }
 }
 
 impl Runtime {
-    /// How the threads are watched.
     pub fn watchdog(&self) -> watchdog::Options {
         let abort = self.watchdog_abort;
         watchdog::Options { stall: self.watchdog_stall, abort: (!abort.is_zero()).then_some(abort) }
@@ -229,23 +217,20 @@ impl Runtime {
 }
 
 section! {
-    /// What a node says on standard error.
+    /// Logging to standard error.
     pub struct Log {
-        /// How lines look.
         format: LogFormat = LogFormat::Auto;
-        /// Which lines, as directives of `tracing-subscriber`'s `EnvFilter`, for example
-        /// `info,crate::raft=debug`.
+        /// Directives of `tracing-subscriber`'s `EnvFilter`, for example `info,raftcache::raft=debug`.
         filter: String = "info,openraft=error".to_owned();
     }
 }
 
-/// How log lines look.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// `human` on a terminal, else `json`.
     Auto,
-    /// For people.
+    /// Plain text.
     Human,
     /// One JSON object a line.
     Json,

@@ -1,15 +1,15 @@
-//! Names of the environment that other caches use. They are taken where `RAFTCACHE_SHORT_ENV` is true;
-//! docs/reference/configuration.md has the table for people.
+//! Environment variable names that other caches use. They are read only if `RAFTCACHE_SHORT_ENV` is true.
+//! docs/reference/configuration.md lists them.
 
 use raftcache_core::types::units::time;
 
 use super::spelling::{switch, unquoted};
 use super::{Problem, variables};
 
-/// Says whether they are taken.
+/// Enables the short names.
 pub(super) const SWITCH: &str = "RAFTCACHE_SHORT_ENV";
 
-/// What each stands for, or what to use instead.
+/// The key for each name, or what to use instead.
 const NAMES: [(&str, Result<&str, &str>); 9] = [
     ("ADDR", Ok("listen.grpc")),
     ("PEERS", Ok("cluster.seeds")),
@@ -22,16 +22,16 @@ const NAMES: [(&str, Result<&str, &str>); 9] = [
     ("RATE_LIMIT_BURST", Err(NO_RATE)),
 ];
 
-/// One more name and its key. It is read after all other sources: see `Reader::reply_limit`.
+/// One more name and its key. It is read after all other sources: see `SourceReader::reply_limit`.
 pub(super) const REPLY_LIMIT: (&str, &str) = ("MAX_SEND_MSG_SIZE", "clients.grpc_reply_max");
 
 const NO_RATE: &str =
     "there is no limit by rate; see admission.requests_max and admission.delay_target";
 
-/// Whether the names are taken.
+/// Whether the short names are enabled.
 ///
 /// # Errors
-/// If the switch says neither yes nor no.
+/// The switch is not a boolean.
 pub(super) fn is_on(env: &[(String, String)]) -> Result<bool, Problem> {
     let Some(text) = variables::value(env, SWITCH) else { return Ok(false) };
     switch(text).ok_or_else(|| Problem::of(SWITCH, format!("is {text:?}, not true or false")))
@@ -43,10 +43,10 @@ pub(super) fn key_of(name: &str) -> Option<&'static str> {
     names.filter(|(known, _)| *known == name).find_map(|(_, key)| key.ok())
 }
 
-/// The key that a name stands for and the value as we write it; `None` if it is none of the names.
+/// The key that a name stands for and the value in our spelling; `None` if it is not a short name.
 ///
 /// # Errors
-/// If nothing here does what it does elsewhere.
+/// The setting has no counterpart here.
 pub(super) fn meaning(name: &str, value: &str) -> Option<Result<(&'static str, String), Problem>> {
     let (_, meaning) = NAMES.iter().find(|(known, _)| *known == name)?;
     let text = unquoted(value);
@@ -57,7 +57,7 @@ pub(super) fn meaning(name: &str, value: &str) -> Option<Result<(&'static str, S
         }
     };
     let value = match name {
-        // Elsewhere a number of cache entries, and `1M` may be one too.
+        // In other caches this is a number of entries, and `1M` may be one too.
         "CAPACITY" if !text.contains(['b', 'B', 'i', 'I']) => {
             let instead = "a cache is bounded by size: what each shard may hold, for example 64MiB";
             return Some(Err(Problem::of(name, format!("is {text}, but {instead} ({key})"))));

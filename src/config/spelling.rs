@@ -1,6 +1,6 @@
 //! The ways in which a value may be written: `"12"` for 12, `yes` for true, `WAL` for `wal`.
 //!
-//! A value is tried as it stands before any other spelling, so free text is never changed.
+//! A value is tried literally before any other spelling, so free text is never changed.
 
 use raftcache_core::types::units::{size, time};
 use toml::{Table, Value};
@@ -8,9 +8,9 @@ use toml::{Table, Value};
 use super::addresses;
 use super::keys::{Values, plain, read};
 
-/// From here on a number without a unit is surely bytes, not megabytes.
+/// A number without a unit that is at least this large is surely bytes, not megabytes.
 const SURELY_BYTES: u64 = 1_000_000;
-/// Up to here a float holds every whole number.
+/// A float represents every integer up to this value exactly.
 const FLOAT_EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// `Node.Data-Dir` is `node.data_dir`.
@@ -18,7 +18,7 @@ pub(super) fn key(written: &str) -> String {
     written.to_ascii_lowercase().replace('-', "_")
 }
 
-/// Text without the space and the quotes around it: files of variables pass both on.
+/// Strips surrounding whitespace and quotes: env files pass both on.
 pub(super) fn unquoted(text: &str) -> &str {
     let text = text.trim();
     let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
@@ -39,8 +39,8 @@ fn literal(text: &str) -> Option<Value> {
     table.filter(|table| table.len() == 1)?.remove("value")
 }
 
-/// What the text of a variable or flag may stand for: text with quotes or brackets is TOML, other text is
-/// first of all itself, so that a zone may be called `1`.
+/// The candidate values for the text of a variable or flag. Text with quotes or brackets is TOML. Other text is tried
+/// as a string first, so that a zone may be called `1`.
 pub(super) fn readings(text: &str) -> Vec<Value> {
     let itself = Value::String(text.to_owned());
     match literal(text) {
@@ -51,7 +51,7 @@ pub(super) fn readings(text: &str) -> Vec<Value> {
 }
 
 /// `12`, `"12"`, `012`, `12.0`, and `1e+06`, which is what Helm makes of a million.
-fn whole_number(value: &Value) -> Option<i64> {
+fn to_integer(value: &Value) -> Option<i64> {
     match value {
         Value::Integer(number) => Some(*number),
         Value::Float(number) => {
@@ -61,15 +61,15 @@ fn whole_number(value: &Value) -> Option<i64> {
         Value::String(text) if unquoted(text).ends_with(".000") => None,
         Value::String(text) => {
             let text = unquoted(text);
-            text.parse().ok().or_else(|| whole_number(&literal(text).filter(|it| !it.is_str())?))
+            text.parse().ok().or_else(|| to_integer(&literal(text).filter(|it| !it.is_str())?))
         }
         _ => None,
     }
 }
 
-/// Whether it is a whole number without a unit, in quotes or not.
+/// Whether the value is an integer without a unit, quoted or not.
 pub(super) fn is_number(value: &Value) -> bool {
-    whole_number(value).is_some()
+    to_integer(value).is_some()
 }
 
 /// Whether `key` can be read from `value`, and is within its bounds then.
@@ -87,7 +87,7 @@ pub(super) fn same(key: &str, one: &Value, other: &Value) -> bool {
 /// The value of `key` as its section reads it. `default` tells which kind of key it is.
 ///
 /// # Errors
-/// What is wrong, to follow "KEY is VALUE, ".
+/// The problem, phrased to follow "KEY is VALUE, ".
 pub(super) fn value(key: &str, default: &Value, readings: &[Value]) -> Result<Value, String> {
     let given = readings.last().expect("text is at least itself");
     let shown = plain(default);
@@ -97,7 +97,7 @@ pub(super) fn value(key: &str, default: &Value, readings: &[Value]) -> Result<Va
     if default.is_str() && time::parse(&shown).is_ok() {
         return duration_of_key(key, &shown, given).map_err(|why| format!("which {why}"));
     }
-    // A time whose default the node chooses.
+    // A duration whose default is `auto`.
     let is_auto = |text: &str| unquoted(text).eq_ignore_ascii_case("auto");
     if is_auto(&shown) && !is_auto(&plain(given)) && is_allowed(key, &"1s".into()) {
         return duration_of_key(key, &shown, given).map_err(|why| format!("which {why}"));
@@ -114,7 +114,7 @@ pub(super) fn value(key: &str, default: &Value, readings: &[Value]) -> Result<Va
 
 /// A number alone is bytes, as in Redis and Kubernetes, unless it may as well be megabytes, as in memcached.
 fn size_of_key(key: &str, given: &Value) -> Result<Value, String> {
-    let number = whole_number(given);
+    let number = to_integer(given);
     let text = number.map_or_else(|| unquoted(&plain(given)).to_owned(), |it| it.to_string());
     // Not `Mb/s`, which counts bits.
     let is_rate = key.contains("_rate") && text.ends_with("B/s");
@@ -128,7 +128,7 @@ fn size_of_key(key: &str, given: &Value) -> Result<Value, String> {
 
 /// A number alone is refused. The hint has the unit that was probably meant for this key.
 fn duration_of_key(key: &str, default: &str, given: &Value) -> Result<Value, String> {
-    if let Some(number @ 1..) = whole_number(given) {
+    if let Some(number @ 1..) = to_integer(given) {
         let is_short = default.ends_with("ms") && default != "0ms";
         let units = if is_short { ["ms", "s", "m"] } else { ["s", "ms", "m"] };
         let hints = units.map(|unit| Value::String(format!("{number}{unit}")));
@@ -138,14 +138,14 @@ fn duration_of_key(key: &str, default: &str, given: &Value) -> Result<Value, Str
     time::parse(unquoted(&plain(given))).map(|time| Value::String(time::print(time)))
 }
 
-/// The value as the key wants it written, if it is of the right kind at all.
+/// The value in the key's canonical spelling, if it is of the right kind.
 fn respelled(key: &str, default: &Value, given: &Value) -> Option<Value> {
     let word = |text: &str| unquoted(text).to_ascii_lowercase().replace(['_', ' '], "-").into();
     match (default, given) {
         (Value::Boolean(_), _) => switch(&plain(given)).map(Value::Boolean),
         // `node.id` may be a word.
         (Value::Integer(_), _) => {
-            whole_number(given).map(Value::Integer).or_else(|| given.as_str().map(word))
+            to_integer(given).map(Value::Integer).or_else(|| given.as_str().map(word))
         }
         (_, Value::String(text)) if key.starts_with("listen.") => {
             Some(addresses::to_listen_on(text).into())
@@ -156,7 +156,7 @@ fn respelled(key: &str, default: &Value, given: &Value) -> Option<Value> {
     }
 }
 
-/// What is wrong with a value, in the words of a person: serde speaks of types of Rust.
+/// Rephrases serde's error, which names Rust types, for operators.
 fn explain(default: &Value, value: &Value, error: &str) -> String {
     match (default, value) {
         _ if error.contains("host name") => format!("which {}", error.trim_end()),

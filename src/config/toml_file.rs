@@ -9,10 +9,10 @@ use toml::Table;
 
 use super::keys::flat;
 
-/// Far above any configuration; it ends the reading of a device or a log that was named by mistake.
+/// Far above any configuration. Bounds the read of a device or a log that was named by mistake.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// What word processors and web pages put in, and what TOML wants instead.
+/// Characters that word processors and web pages insert, each with a hint.
 const LOOKALIKES: [(&[char], &str); 2] = [
     (&['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}'], "typographic quotes: write \""),
     (
@@ -24,7 +24,7 @@ const LOOKALIKES: [(&[char], &str); 2] = [
 /// The table in a file.
 ///
 /// # Errors
-/// What is wrong, to follow the file's name.
+/// The problem, phrased to follow the file's name.
 pub(super) fn read(path: &Path) -> Result<Table, String> {
     let mut bytes = Vec::new();
     File::open(path)

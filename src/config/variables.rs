@@ -1,6 +1,6 @@
-//! What each `RAFTCACHE_*` variable is: a setting, somebody else's, or a mistake that must not pass in silence.
+//! Classifies each `RAFTCACHE_*` variable: a setting, a variable that is read elsewhere, or a mistake to report.
 //!
-//! No message has the value of an unknown variable: it may be a password.
+//! No message contains the value of an unknown variable: it may be a password.
 
 use super::keys::Values;
 use super::names::{closest, near};
@@ -9,13 +9,13 @@ use super::{Config, Problem, data_dir, short};
 const PREFIX: &str = "RAFTCACHE_";
 /// Separates sections in the name of a variable.
 const SEPARATOR: &str = "__";
-/// Of the command line.
+/// Read by the command line client.
 const ADDR: &str = "RAFTCACHE_ADDR";
-/// Ours, but no keys.
+/// Our variables that are not configuration keys.
 const OTHERS: [&str; 3] = [ADDR, "RAFTCACHE_CONFIG", short::SWITCH];
 
-/// The variables of `docker-compose.yml` without the prefix, beside its ports. With each the key that it leads to there: if
-/// that key is not set, the variable was meant for the node itself.
+/// The variables of `docker-compose.yml` other than its ports, without the prefix, each with the key that it sets
+/// there. If that key is not set, the user meant the variable for the node itself.
 const OF_COMPOSE: [(&str, Option<&str>); 6] = [
     ("IMAGE", None),
     ("MEMORY", None),
@@ -36,15 +36,14 @@ const GUESSES: [(&[&str], &str); 7] = [
     (&["PEER_PORT", "PEER_ADDR", "RAFT_PORT"], "listen.peer"),
 ];
 
-/// What a variable is to a node.
-pub(super) enum Meaning {
-    /// It has the form of a setting: `RAFTCACHE_NODE__ID` is `node.id`. The key may not exist.
+pub(super) enum VariableKind {
+    /// Has the form of a setting: `RAFTCACHE_NODE__ID` is `node.id`. The key may not exist.
     Key(String),
-    /// It is this variable but for a letter, and is refused.
+    /// One edit away from the given variable, and refused.
     Misspelled(String),
-    /// It has the prefix, and nobody reads it.
+    /// Has the prefix, but nothing reads it.
     Unknown,
-    /// It is read elsewhere, or by another program.
+    /// Read elsewhere, or by another program.
     Foreign,
 }
 
@@ -73,7 +72,7 @@ pub(super) fn of_process() -> (Vec<(String, String)>, Vec<String>) {
     (env, warnings)
 }
 
-/// Whether Kubernetes has set it for a service whose name starts with `raftcache`.
+/// Whether Kubernetes set the variable for a service whose name starts with `raftcache`.
 fn is_service_link(name: &str, value: &str) -> bool {
     let words: Vec<&str> = name.split('_').collect();
     let is_protocol = |word: &str| ["TCP", "UDP", "SCTP"].contains(&word);
@@ -83,21 +82,21 @@ fn is_service_link(name: &str, value: &str) -> bool {
         || words.windows(3).any(|three| three[0] == "PORT" && is_protocol(three[2]))
 }
 
-pub(super) fn meaning(name: &str, value: &str, defaults: &Values) -> Meaning {
+pub(super) fn meaning(name: &str, value: &str, defaults: &Values) -> VariableKind {
     let Some(rest) = name.strip_prefix(PREFIX) else {
         let has_prefix = name.trim().to_ascii_uppercase().starts_with(PREFIX);
-        return if has_prefix { Meaning::Unknown } else { Meaning::Foreign };
+        return if has_prefix { VariableKind::Unknown } else { VariableKind::Foreign };
     };
     if OTHERS.contains(&name) || is_service_link(name, value) {
-        return Meaning::Foreign;
+        return VariableKind::Foreign;
     }
     let key = rest.to_ascii_lowercase();
     if key.contains(SEPARATOR) || defaults.contains_key(&key) {
-        return Meaning::Key(key.replace(SEPARATOR, "."));
+        return VariableKind::Key(key.replace(SEPARATOR, "."));
     }
     let mut known = defaults.keys().map(|key| variable(key)).chain(OTHERS.map(str::to_owned));
     let meant = known.find(|known| near(name, &known.replace(SEPARATOR, "_")));
-    meant.map_or(Meaning::Unknown, Meaning::Misspelled)
+    meant.map_or(VariableKind::Unknown, VariableKind::Misspelled)
 }
 
 /// `Some` for a variable of `docker-compose.yml`, with its key.
@@ -125,14 +124,15 @@ fn guessed<'a>(rest: &str, defaults: &'a Values) -> Vec<&'a str> {
     keys
 }
 
-/// A warning for each variable that looks like ours and that nobody reads. `is_given`: whether a source has set a key.
+/// A warning for each variable that looks like ours and that nothing reads. `is_given`: whether a source has set a key.
 pub(super) fn ignored(
     env: &[(String, String)],
     defaults: &Values,
     is_given: impl Fn(&str) -> bool,
 ) -> Vec<Problem> {
     let warning = |(name, value): &(String, String)| {
-        if name == data_dir::VARIABLE || !matches!(meaning(name, value, defaults), Meaning::Unknown)
+        if name == data_dir::VARIABLE
+            || !matches!(meaning(name, value, defaults), VariableKind::Unknown)
         {
             return None;
         }
@@ -156,11 +156,11 @@ pub fn ignored_by_dev() -> Vec<String> {
     let (defaults, (env, mut warnings)) = (Config::default().values(), of_process());
     for (name, value) in &env {
         let is_for_a_node = match meaning(name, value, &defaults) {
-            Meaning::Key(_) | Meaning::Misspelled(_) => true,
-            Meaning::Unknown => {
+            VariableKind::Key(_) | VariableKind::Misspelled(_) => true,
+            VariableKind::Unknown => {
                 !matches!(name.strip_prefix(PREFIX).and_then(of_compose), Some(None))
             }
-            Meaning::Foreign => name != ADDR && OTHERS.contains(&name.as_str()),
+            VariableKind::Foreign => name != ADDR && OTHERS.contains(&name.as_str()),
         };
         if is_for_a_node {
             let name = name.escape_debug();
