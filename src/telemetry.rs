@@ -1,4 +1,4 @@
-//! L8: what the process says, on standard error.
+//! L8: the log of the process, on standard error.
 
 use std::fmt;
 use std::io::IsTerminal;
@@ -15,28 +15,25 @@ use crate::config::{Log, LogFormat};
 use crate::runtime::task;
 use crate::runtime::task::hook_panics;
 
-/// What holds unless `log.filter` says otherwise. openraft calls it an error that a replica which was stopped answers no
-/// more, or that its heartbeats find it gone; whoever asked it gets that as an answer. raft-engine warns of a "Corruption"
-/// when it cuts off what a killed process left behind the last batch; `storage::raft_engine_wal` looks at that itself.
-const FILTER: &str = "error,openraft::raft::raft_inner=off,\
+/// Directives that apply unless `log.filter` overrides them. openraft logs an error when a call or a heartbeat reaches
+/// a stopped replica, although the caller gets that error too. raft-engine warns of a "Corruption" when it truncates
+/// the torn tail that a killed process left; `storage::raft_engine_wal` checks the tail itself.
+const BASE_FILTER: &str = "error,openraft::raft::raft_inner=off,\
     openraft::core::heartbeat::worker=off,raft_engine::file_pipe_log::pipe_builder=error";
 
 /// Target of the warnings about settings.
-const SETTINGS: &str = "crate::config";
+const SETTINGS_TARGET: &str = "raftcache::config";
 
-/// Why nothing would be said.
+/// Why logging cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Not a filter.
     #[error("log.filter: {0}")]
     Filter(#[from] ParseError),
-    /// Something else has already set up logging in this process.
     #[error("logging is already set up: {0}")]
     AlreadySet(String),
 }
 
-/// True if lines are to be JSON.
-fn json(format: LogFormat, on_terminal: bool) -> bool {
+fn is_json(format: LogFormat, on_terminal: bool) -> bool {
     match format {
         LogFormat::Auto => !on_terminal,
         LogFormat::Human => false,
@@ -44,13 +41,13 @@ fn json(format: LogFormat, on_terminal: bool) -> bool {
     }
 }
 
-/// Lines that begin with the node whose thread wrote them.
-struct NamesNode<F> {
+/// Prefixes each line with the id of the node whose thread wrote it.
+struct NodePrefix<F> {
     line: F,
     json: bool,
 }
 
-impl<S, N, F> FormatEvent<S, N> for NamesNode<F>
+impl<S, N, F> FormatEvent<S, N> for NodePrefix<F>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -76,39 +73,40 @@ where
     }
 }
 
-/// What takes the lines and writes those that are wanted.
-fn lines<W>(log: &Log, json: bool, ansi: bool, to: W) -> Result<Dispatch, ParseError>
+/// Builds the subscriber that filters, formats and writes log lines.
+fn subscriber<W>(log: &Log, json: bool, ansi: bool, to: W) -> Result<Dispatch, ParseError>
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
-    // A filter must not hide the warning that it, or another setting, is not what was meant.
+    // A mistaken filter must not hide the warning about itself or about another setting.
     let settings = if log.is_off() { "off" } else { "warn" };
-    let filter = format!("{FILTER},{SETTINGS}={settings},{}", log.filter);
+    let filter = format!("{BASE_FILTER},{SETTINGS_TARGET}={settings},{}", log.filter);
     let filter = EnvFilter::builder().parse(filter)?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(to).with_ansi(ansi);
-    // It would tell that a line could not be written on standard error, which ends the process if that is what cannot be
-    // written: on a full disk, for example.
+    // The subscriber would report a failed write on standard error. That ends the process if standard error is the
+    // stream that fails, for example on a full disk.
     let builder = builder.log_internal_errors(false);
     Ok(if json {
         let builder = builder.json().flatten_event(true);
-        Dispatch::new(builder.map_event_format(|line| NamesNode { line, json }).finish())
+        Dispatch::new(builder.map_event_format(|line| NodePrefix { line, json }).finish())
     } else {
-        Dispatch::new(builder.map_event_format(|line| NamesNode { line, json }).finish())
+        Dispatch::new(builder.map_event_format(|line| NodePrefix { line, json }).finish())
     })
 }
 
-/// Sets up logging for the process, of panics as well. To be called once, by `main`.
+/// Sets up logging for the process, including panics. Call it once.
 pub fn init(log: &Log) -> Result<(), Error> {
     hook_panics();
     let on_terminal = std::io::stderr().is_terminal();
-    let lines = lines(log, json(log.format, on_terminal), on_terminal, std::io::stderr)?;
-    lines.try_init().map_err(|error| Error::AlreadySet(error.to_string()))
+    let subscriber =
+        subscriber(log, is_json(log.format, on_terminal), on_terminal, std::io::stderr)?;
+    subscriber.try_init().map_err(|error| Error::AlreadySet(error.to_string()))
 }
 
-/// Logs what is allowed but probably not meant. Every filter but `off` lets these lines through.
+/// Logs warnings about settings that are valid but probably unintended. Only the filter `off` hides them.
 pub fn warn_of_settings(warnings: &[String]) {
     for warning in warnings {
-        tracing::warn!(target: SETTINGS, "{warning}");
+        tracing::warn!(target: SETTINGS_TARGET, "{warning}");
     }
 }
 
@@ -120,22 +118,22 @@ mod tests {
 
     #[test]
     fn auto_means_human_on_a_terminal_only() {
-        assert!(!json(LogFormat::Auto, true));
-        assert!(json(LogFormat::Auto, false));
-        assert!(!json(LogFormat::Human, false));
-        assert!(json(LogFormat::Json, true));
+        assert!(!is_json(LogFormat::Auto, true));
+        assert!(is_json(LogFormat::Auto, false));
+        assert!(!is_json(LogFormat::Human, false));
+        assert!(is_json(LogFormat::Json, true));
     }
 
     /// What is written for one event of a thread of node 7.
     fn written(json: bool) -> String {
         let file = tempfile::NamedTempFile::new().unwrap();
         let to = Arc::new(file.reopen().unwrap());
-        let lines = lines(&Log::default(), json, false, to).unwrap();
+        let lines = subscriber(&Log::default(), json, false, to).unwrap();
         let runtime = task::runtime(Some(7), 1).unwrap();
-        let told = runtime.spawn_blocking(move || {
+        let logged = runtime.spawn_blocking(move || {
             tracing::dispatcher::with_default(&lines, || tracing::info!(shard = 3, "told"));
         });
-        runtime.block_on(told).unwrap();
+        runtime.block_on(logged).unwrap();
         std::fs::read_to_string(file.path()).unwrap()
     }
 
@@ -145,14 +143,15 @@ mod tests {
         const TARGET: &str = "raft_engine::file_pipe_log::pipe_builder";
         let file = tempfile::NamedTempFile::new().unwrap();
         let to = Arc::new(file.reopen().unwrap());
-        let lines = lines(&Log { filter: "debug".to_owned(), ..Log::default() }, false, false, to);
+        let lines =
+            subscriber(&Log { filter: "debug".to_owned(), ..Log::default() }, false, false, to);
         tracing::dispatcher::with_default(&lines.unwrap(), || {
             tracing::warn!(target: TARGET, "Truncating log file due to broken batch: Corruption");
             tracing::error!(target: TARGET, "Failed to open log file");
             tracing::warn!(target: "raft_engine::purge", "Unable to purge");
         });
-        let told = std::fs::read_to_string(file.path()).unwrap();
-        assert!(!told.contains("Corruption") && told.lines().count() == 2, "{told}");
+        let logged = std::fs::read_to_string(file.path()).unwrap();
+        assert!(!logged.contains("Corruption") && logged.lines().count() == 2, "{logged}");
     }
 
     #[test]
@@ -161,14 +160,14 @@ mod tests {
             let file = tempfile::NamedTempFile::new().unwrap();
             let to = Arc::new(file.reopen().unwrap());
             let lines =
-                lines(&Log { filter: filter.to_owned(), ..Log::default() }, false, false, to);
+                subscriber(&Log { filter: filter.to_owned(), ..Log::default() }, false, false, to);
             tracing::dispatcher::with_default(&lines.unwrap(), || {
                 warn_of_settings(&["X is ignored".to_owned()]);
                 tracing::warn!("another warning");
             });
-            let told = std::fs::read_to_string(file.path()).unwrap();
-            assert_eq!(told.contains("X is ignored"), shown, "{filter:?}: {told}");
-            assert!(!told.contains("another"), "{filter:?}: {told}");
+            let logged = std::fs::read_to_string(file.path()).unwrap();
+            assert_eq!(logged.contains("X is ignored"), shown, "{filter:?}: {logged}");
+            assert!(!logged.contains("another"), "{filter:?}: {logged}");
         }
     }
 

@@ -1,5 +1,5 @@
-//! An order, and the wait for its end. The wait moves to another node of `--addr` when the node that it asks stops,
-//! hangs or falls behind.
+//! Submits an administrative change and polls for its completion. Polling fails over to another node of `--addr` when
+//! the current node stops, hangs or falls behind.
 
 use std::time::Duration;
 
@@ -13,40 +13,41 @@ use crate::front::http::page::StatusPage;
 use crate::runtime::clock::{Instant, now};
 
 /// Pause between two searches for a node.
-const SEARCH_EVERY: Duration = Duration::from_millis(200);
-/// A node whose table has not changed for so long may be cut off from its cluster: the others are asked for a newer one.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(200);
+/// A node whose routing table is unchanged for this long may be partitioned, so the others are asked for a newer one.
 const UNCHANGED_MAX: Duration = Duration::from_secs(5);
-/// Longest wait for their answers.
-const ASK_OTHERS: Duration = Duration::from_secs(1);
+/// Timeout of that search for a newer table.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The node that a command asks.
+/// A command's connection to one node at a time.
 pub(super) struct AdminSession<'a> {
     target: &'a Target,
     admin: Admin,
     /// `None` if the first node had no table yet.
     cluster_id: Option<String>,
-    /// Newest table that an answer came from. An older one may not show the order, and would look like its end.
+    /// Highest routing epoch of any reply. An older table may predate the change, which would then look complete.
     epoch: RoutingEpoch,
     /// When `epoch` last grew, or the other nodes were last asked.
     checked: Instant,
 }
 
 impl<'a> AdminSession<'a> {
-    /// With the first node that answers.
+    /// Connects to the first node that replies.
     ///
     /// # Errors
     /// If none does.
     pub(super) async fn open(target: &'a Target) -> anyhow::Result<Self> {
-        let (admin, StatusPage { table, .. }) = target.ask(target.first_node(|_| Ok(()))).await?;
+        let (admin, StatusPage { table, .. }) =
+            target.diagnose(target.first_node(|_| Ok(()))).await?;
         let cluster_id = (table.epoch.0 > 0).then_some(table.cluster_id);
         Ok(AdminSession { target, admin, cluster_id, epoch: table.epoch, checked: now() })
     }
 
-    /// Sends an order, once: a second one could take effect a second time.
+    /// Submits a change without retries: a retry could apply it twice.
     ///
     /// # Errors
     /// If the node refuses or does not answer. The error says whether something may have been changed.
-    pub(super) async fn order<T, F>(&mut self, call: impl FnOnce(Admin) -> F) -> anyhow::Result<T>
+    pub(super) async fn submit<T, F>(&mut self, call: impl FnOnce(Admin) -> F) -> anyhow::Result<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -56,18 +57,18 @@ impl<'a> AdminSession<'a> {
         Ok(answer.into_inner())
     }
 
-    /// Sends a request that changes nothing, to a node that knows all that earlier answers showed.
+    /// Sends a read-only request to a node whose routing table is at least as new as those of earlier replies.
     ///
     /// # Errors
-    /// If no such node answers for the time-out of the command.
+    /// If no such node replies within the command's timeout.
     pub(super) async fn poll<T, F>(&mut self, call: impl Fn(Admin) -> F) -> anyhow::Result<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         if self.checked.elapsed() > UNCHANGED_MAX {
             let newer = self.search(RoutingEpoch(self.epoch.0 + 1));
-            // Mostly there is none: the cluster has nothing new to say.
-            if let Ok(Ok(admin)) = timeout(ASK_OTHERS, newer).await {
+            // Usually no node has a newer table.
+            if let Ok(Ok(admin)) = timeout(SEARCH_TIMEOUT, newer).await {
                 self.admin = admin;
             }
             self.checked = now();
@@ -89,10 +90,10 @@ impl<'a> AdminSession<'a> {
         }
     }
 
-    /// Goes on with any node that has the newest table seen so far.
+    /// Switches to any node that has the newest table seen so far.
     async fn fail_over(&mut self, since: Instant, mut problem: String) -> anyhow::Result<()> {
         while since.elapsed() < self.target.timeout {
-            sleep(SEARCH_EVERY).await;
+            sleep(SEARCH_INTERVAL).await;
             match self.search(self.epoch).await {
                 Ok(admin) => {
                     self.admin = admin;
@@ -101,7 +102,7 @@ impl<'a> AdminSession<'a> {
                 Err(error) => problem = format!("{error:#}"),
             }
         }
-        let text = format!("no node tells how far the order is, which still stands: {problem}");
+        let text = format!("no node reports progress, but the change remains in effect: {problem}");
         Err(exit::Error::Unavailable(text).into())
     }
 

@@ -1,4 +1,4 @@
-//! `raftcache alarm list|ack`: what the cluster has to tell its operator. Any node is asked.
+//! `raftcache alarm list|ack`. Any node serves both commands.
 
 use std::io::{Write, stdout};
 use std::process::ExitCode;
@@ -16,19 +16,19 @@ use crate::pb;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Show the alarms that are active. Exit code 1 if there is one.
+    /// List the active alarms. Exit code 1 if there is one.
     List(TargetArgs),
-    /// Acknowledge alarms, for the whole cluster, and show those that are still active.
+    /// Acknowledge alarms for the whole cluster, and list those that remain active.
     Ack(AckArgs),
 }
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("which").required(true).multiple(false))]
 pub(super) struct AckArgs {
-    /// Alarms, by their ids
+    /// Ids of the alarms
     #[arg(value_name = "ID", group = "which")]
     ids: Vec<u64>,
-    /// Every alarm that is active
+    /// Acknowledge all active alarms
     #[arg(long, group = "which")]
     all: bool,
     #[command(flatten)]
@@ -50,7 +50,7 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// If no node answers.
 pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let page = target.ask(target.page()).await?;
+    let page = target.diagnose(target.page()).await?;
     let page = AlarmsPage { alarms: page.table.alarms, move_stalled: page.status.move_stalled };
     let none = page.alarms.is_empty() && page.move_stalled.is_none();
     show(target, &page, out)?;
@@ -60,10 +60,9 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
 /// Acknowledges alarms and writes those that are still active.
 ///
 /// # Errors
-/// If no node can be reached, or the one that is asked refuses; then nothing was acknowledged, or the
-/// error says that it may have been.
+/// If no node can be reached, or the node refuses. The error says whether alarms may have been acknowledged.
 pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let mut admin = target.ask(target.admin()).await?;
+    let mut admin = target.diagnose(target.admin()).await?;
     let request = pb::AlarmAckRequest { ids: ack.ids, all: ack.all };
     let answer = admin
         .alarm_ack(target.request(request))
@@ -71,7 +70,7 @@ pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow:
         .map_err(|status| refused(&status, "acknowledged"))?;
     let answer = answer.into_inner();
     let alarms: Option<Vec<Alarm>> = answer.alarms.into_iter().map(alarm).collect();
-    let newer = || exit::Error::Unavailable("the node knows newer alarms than this program".into());
+    let newer = || exit::Error::Unavailable("the node sent an unknown kind of alarm".into());
     let move_stalled = Some(answer.move_stalled).filter(|text| !text.is_empty());
     show(target, &AlarmsPage { alarms: alarms.ok_or_else(newer)?, move_stalled }, out)?;
     Ok(ExitCode::SUCCESS)

@@ -11,54 +11,53 @@ use raftcache_loadgen::keys::Distribution;
 use raftcache_loadgen::{Options, Sizes, System, Target, Via, plot};
 use tokio::runtime::{Builder, Runtime};
 
-use super::ports::{self, Port};
+use super::ports::{self, PortKind};
 use super::render;
 use crate::config::parse_address;
 use crate::runtime::clock::{Clock as _, SystemClock};
 
-/// Closed loop unless a rate is given: each caller sends its next operation when the last one was
-/// answered.
+/// Without --rate the load is a closed loop: each caller sends its next operation after the previous reply.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Which program: raftcache, redis, redis-cluster or etcd
+    /// System to measure: raftcache, redis, redis-cluster or etcd
     #[arg(long, value_name = "PROGRAM", default_value = "raftcache")]
     target: System,
-    /// Addresses, used in turns: gRPC of raftcache, the port of --via if that is resp or http, or those of
-    /// the other program. RAFTCACHE_ADDR does not count: load is put on what is named here only
+    /// Addresses, used round-robin. For raftcache, give the gRPC ports, or the Redis or HTTP ports with --via resp or
+    /// http. RAFTCACHE_ADDR is ignored
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = parse_address)]
     addr: Vec<String>,
-    /// Through which front end: unary, pipeline, smart, smart-unary, resp, resp-cluster or http
+    /// Protocol and client: unary, pipeline, smart, smart-unary, resp, resp-cluster or http
     #[arg(long, alias = "mode", value_name = "WAY")]
     via: Option<Via>,
-    /// Measure this as well, under the same load, in the same table; can be repeated
+    /// Also measure this system under the same load; can be repeated
     #[arg(long, value_name = "PROGRAM[/WAY]=HOST:PORT,...")]
     compare: Vec<Target>,
-    /// Which operations: set, get, or mixed, which is nine gets to a set
+    /// Operations: set, get, or mixed (nine gets per set)
     #[arg(long, value_name = "KIND", default_value = "set",
           value_parser = ["set", "get", "mixed"])]
     op: String,
     /// Share of gets, 0 to 1; the rest are sets
     #[arg(long, value_name = "SHARE", conflicts_with = "op")]
     reads: Option<f64>,
-    /// Operations in flight at most, over all connections
+    /// Maximum operations in flight, over all connections
     #[arg(long, value_name = "N", default_value_t = 64)]
     callers: usize,
-    /// Connections, over all addresses; http takes one a caller
+    /// Connections, over all addresses; http uses one per caller
     #[arg(long, value_name = "N", default_value_t = 6)]
     connections: usize,
     /// Operations in flight on each connection, instead of --connections
     #[arg(long, value_name = "N", conflicts_with = "connections")]
     depth: Option<usize>,
-    /// Keys
+    /// Number of keys
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     keys: u64,
-    /// How keys are chosen: uniform, zipf[:EXPONENT], hot[:SHARE]
+    /// Key distribution: uniform, zipf[:EXPONENT], hot[:SHARE]
     #[arg(long, value_name = "HOW", default_value = "uniform")]
     distribution: Distribution,
     /// Bytes of a value, or a range of them, for example 100 or 1KiB-8KiB
     #[arg(long, value_name = "BYTES[-BYTES]", default_value = "64", value_parser = sizes)]
     value_bytes: Sizes,
-    /// Operations that fall due each second, answered or not; latencies count from then
+    /// Open loop: operations to start per second; latency counts from the scheduled start
     #[arg(long, value_name = "N")]
     rate: Option<f64>,
     /// Time before measuring: seconds, or a duration such as 500ms
@@ -67,22 +66,22 @@ pub struct Args {
     /// Time measured: seconds, or a duration such as 5m
     #[arg(long, value_name = "DURATION", default_value = "10", value_parser = time::parse_or_seconds)]
     duration: Duration,
-    /// Same seed, same operations
+    /// Random seed; the same seed gives the same operations
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// Do not set every key before a load that reads: the keys are there already
+    /// Do not write all keys before a load that reads
     #[arg(long)]
     no_fill: bool,
-    /// Server processes on this machine (Linux): show their CPU microseconds an operation
+    /// Server processes on this machine (Linux): report their CPU microseconds per operation
     #[arg(long, value_name = "PID,...", value_delimiter = ',', conflicts_with = "compare")]
     pids: Vec<u32>,
-    /// Threads of the load generator; one a core unless given
+    /// Threads of the load generator; the default is one per core
     #[arg(long, value_name = "N")]
     threads: Option<NonZeroUsize>,
-    /// Result as JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
-    /// Draw the result: latency by percentile, and throughput over time
+    /// Plot latency by percentile and throughput over time
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
 }
@@ -93,7 +92,7 @@ fn sizes(text: &str) -> Result<Sizes, String> {
     format!("{}-{}", size::parse(min)?, size::parse(max)?).parse()
 }
 
-/// Where a program is when no address is given: those of `raftcache dev`, and usual ports.
+/// The ports of `raftcache dev`, or the other system's default port.
 fn addr_default(system: System, via: Via) -> &'static [&'static str] {
     match (system, via) {
         (System::Raftcache, Via::Resp | Via::RespCluster) => {
@@ -107,11 +106,11 @@ fn addr_default(system: System, via: Via) -> &'static [&'static str] {
     }
 }
 
-fn port_of(via: Via) -> Port {
+fn port_of(via: Via) -> PortKind {
     match via {
-        Via::Resp | Via::RespCluster => Port::Resp,
-        Via::Http => Port::Http,
-        _ => Port::Grpc,
+        Via::Resp | Via::RespCluster => PortKind::Resp,
+        Via::Http => PortKind::Http,
+        _ => PortKind::Grpc,
     }
 }
 
@@ -159,14 +158,14 @@ fn runtime(threads: Option<NonZeroUsize>) -> std::io::Result<Runtime> {
 
 /// Measures and prints. Exit code 1 if an operation failed.
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let (json, picture) = (args.json, args.plot.clone());
+    let (json, plot_path) = (args.json, args.plot.clone());
     let runtime = runtime(args.threads)?;
     let options = options(args);
     for target in options.targets.iter().filter(|target| target.system == System::Raftcache) {
         runtime.block_on(ports::check(&target.addrs, port_of(target.via)))?;
     }
     let report = runtime.block_on(raftcache_loadgen::run(options))?;
-    if let Some(path) = picture {
+    if let Some(path) = plot_path {
         std::fs::write(&path, plot::svg(&report, &render::utc(SystemClock.wall_ms()))?)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }

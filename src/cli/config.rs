@@ -1,4 +1,4 @@
-//! `raftcache config`: looks at configuration files.
+//! `raftcache config`: validates configuration files.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,18 +8,15 @@ use crate::config;
 /// Exit code for a configuration with which no node would start.
 const EXIT_INVALID: u8 = 2;
 
-/// What to do with a configuration.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Read a file as `serve` would, RAFTCACHE_* variables included, and start nothing: says OK, or
-    /// everything that is wrong with exit code 2.
+    /// Validate a file together with the RAFTCACHE_* variables. Prints OK, or all problems with exit code 2.
     Check {
         /// TOML file; see docs/reference/configuration.md for the keys
         file: PathBuf,
     },
 }
 
-/// Does it.
 pub fn run(command: Command) -> ExitCode {
     let Command::Check { file } = command;
     match config::load_for_process(Some(file), Vec::new()) {

@@ -1,4 +1,4 @@
-//! `raftcache controller recover`: what is left to do when most of the controller's replicas are gone for good.
+//! `raftcache controller recover`: forces a new controller after the permanent loss of its majority.
 
 use std::io::{Write, stdout};
 use std::process::ExitCode;
@@ -12,24 +12,24 @@ use super::{block_on, render};
 use crate::front::http::page::NodesPage;
 use crate::pb;
 
-/// Longest that it may take: a leader of the old one is looked for first.
-const RECOVERS: Duration = Duration::from_secs(60);
+/// Includes the node's search for a leader of the old controller.
+const RECOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Begin the controller anew on one node, after most of its replicas were lost for good.
+    /// Force a new controller on one node, after the permanent loss of a majority of its replicas.
     Recover(RecoverArgs),
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RecoverArgs {
-    /// The node on which it begins: any that runs
+    /// Any running node; the new controller starts there
     #[arg(long, value_name = "ID")]
     from: u64,
-    /// Nodes whose data directories are gone for good
+    /// Nodes whose data directories are permanently lost
     #[arg(long, value_name = "ID,...", value_delimiter = ',', required = true)]
     gone: Vec<u64>,
-    /// Do it also if shards have no majority without these nodes: they start again empty
+    /// Proceed even if shards have no majority without these nodes; those shards restart empty
     #[arg(long)]
     accept_data_loss: bool,
     #[command(flatten)]
@@ -42,7 +42,7 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     block_on(run_recover(&target.into(), NodeId(from), order, &mut stdout()))
 }
 
-/// Begins the controller anew on `from`, and writes the nodes.
+/// Forces a new controller on `from`, and writes the nodes.
 ///
 /// # Errors
 /// If that node cannot be reached, or refuses.
@@ -52,9 +52,9 @@ pub async fn run_recover(
     order: pb::ControllerRecoverRequest,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
-    let mut admin = target.admin_on(from, RECOVERS).await?;
+    let mut admin = target.connect_node(from, RECOVER_TIMEOUT).await?;
     let mut request = Request::new(order);
-    request.set_timeout(RECOVERS);
+    request.set_timeout(RECOVER_TIMEOUT);
     let answer = admin.controller_recover(request).await;
     let answer = answer.map_err(|status| refused(&status, "done"))?.into_inner();
     let page: NodesPage = json(&answer.json)?;

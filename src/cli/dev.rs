@@ -15,46 +15,45 @@ use crate::config::dev_cluster::DevOptions;
 use crate::config::{Config, Durability, Log, Runtime};
 use crate::node;
 
-/// Shape of the cluster.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Nodes
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3)]
     nodes: u16,
-    /// Shards
+    /// Number of shards
     #[arg(long, value_name = "N", default_value_t = limits::SHARDS_DEFAULT)]
     shards: u16,
-    /// What an acknowledged write has survived
+    /// Where a write is stored before it is acknowledged
     #[arg(long, value_enum, ignore_case = true, default_value = "memory")]
-    durability: Mode,
-    /// Parent of the nodes' directories; without it they are temporary and removed at the end
+    durability: DurabilityArg,
+    /// Parent of the nodes' data directories; the default is a temporary directory that is removed on exit
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// gRPC port of the first node; each next one has 2 more
+    /// gRPC port of the first node; each further node adds 2
     #[arg(long, value_name = "PORT", default_value_t = 8080)]
     grpc_port: u16,
-    /// HTTP port of the first node; each next one has 2 more
+    /// HTTP port of the first node; each further node adds 2
     #[arg(long, value_name = "PORT", default_value_t = 8081)]
     http_port: u16,
-    /// Port for Redis clients of the first node; each next one has 1 more
+    /// Redis port of the first node; each further node adds 1
     #[arg(long, value_name = "PORT", default_value_t = 7001)]
     resp_port: u16,
-    /// Peer port of the first node; each next one has 1 more
+    /// Peer port of the first node; each further node adds 1
     #[arg(long, value_name = "PORT", default_value_t = 9001)]
     peer_port: u16,
-    /// What a shard may hold
+    /// Size limit of a shard
     #[arg(long, value_name = "SIZE", value_parser = size::parse, default_value = "160MiB")]
     shard_size_max: u64,
-    /// Start in memory on directories that hold logs: these are moved to their subdirectory set-aside
+    /// With durability memory, move existing logs to the subdirectory set-aside and start without them
     #[arg(long)]
     discard_logs: bool,
-    /// Which log lines, for example info,crate::raft=debug
-    #[arg(long, value_name = "DIRECTIVES", default_value = "info,openraft=error")]
+    /// Log filter, for example info,raftcache::raft=debug
+    #[arg(long, value_name = "DIRECTIVES", default_value = "warn,openraft=error")]
     log_filter: String,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Mode {
+enum DurabilityArg {
     /// In the memory of a majority
     Memory,
     /// Flushed to the disks of a majority
@@ -64,12 +63,12 @@ enum Mode {
     WalAsync,
 }
 
-impl From<Mode> for Durability {
-    fn from(mode: Mode) -> Self {
+impl From<DurabilityArg> for Durability {
+    fn from(mode: DurabilityArg) -> Self {
         match mode {
-            Mode::Memory => Durability::Memory,
-            Mode::Wal => Durability::Wal,
-            Mode::WalAsync => Durability::WalAsync,
+            DurabilityArg::Memory => Durability::Memory,
+            DurabilityArg::Wal => Durability::Wal,
+            DurabilityArg::WalAsync => Durability::WalAsync,
         }
     }
 }
@@ -122,17 +121,17 @@ fn announce(configs: &[Config], options: &DevOptions) {
             config.listen.peer
         );
     }
-    if let Some(less) = given_up(options) {
-        println!("{less}");
+    if let Some(notice) = replication_notice(options) {
+        println!("{notice}");
     }
     println!("data in {}; Ctrl-C stops", options.data_dir.display());
 }
 
-/// What a cluster of so few nodes does not do that others do.
-fn given_up(options: &DevOptions) -> Option<String> {
+/// A notice that a cluster of fewer than three nodes is not fault tolerant.
+fn replication_notice(options: &DevOptions) -> Option<String> {
     let keys = match options.durability {
         Durability::Memory => "lost",
-        Durability::Wal | Durability::WalAsync => "out of reach until it is back",
+        Durability::Wal | Durability::WalAsync => "unavailable until it restarts",
     };
     let nodes = match options.nodes {
         1 => "1 node",
@@ -145,7 +144,7 @@ fn given_up(options: &DevOptions) -> Option<String> {
     ))
 }
 
-/// Refuses ports that are taken, all at once and before anybody is told to talk to them.
+/// Reports all ports that are in use in one error, before the ports are announced.
 fn check_ports(configs: &[Config]) -> Result<(), Error> {
     let listens = configs.iter().flat_map(|config| {
         let (id, listen) = (config.node.id, &config.listen);
@@ -158,13 +157,13 @@ fn check_ports(configs: &[Config]) -> Result<(), Error> {
     });
     let problems = listens.filter_map(|(addr, flag, id)| {
         let problem = TcpListener::bind(addr).err()?;
-        Some(format!("\n  {addr} of node {id}: {problem}; {flag} takes others"))
+        Some(format!("\n  {addr} of node {id}: {problem}; choose other ports with {flag}"))
     });
     let problems: String = problems.collect();
     if problems.is_empty() {
         return Ok(());
     }
-    let hint = "does another raftcache dev run?";
+    let hint = "is another raftcache dev running?";
     Err(Error::Usage(format!("cannot listen on every port ({hint}){problems}")))
 }
 
@@ -203,16 +202,16 @@ mod tests {
         assert!(check_ports(std::slice::from_ref(&config)).is_ok());
         config.listen.grpc = taken[0].local_addr().unwrap();
         config.listen.peer = taken[1].local_addr().unwrap();
-        let told = check_ports(&[config]).unwrap_err().to_string();
-        assert!(told.contains("--grpc-port") && told.contains("--peer-port"), "{told}");
-        assert!(!told.contains("--http-port"), "{told}");
+        let message = check_ports(&[config]).unwrap_err().to_string();
+        assert!(message.contains("--grpc-port") && message.contains("--peer-port"), "{message}");
+        assert!(!message.contains("--http-port"), "{message}");
     }
 
     #[test]
     fn fewer_than_three_nodes_say_what_they_give_up() {
         let options = DevOptions::new(PathBuf::new());
-        assert_eq!(given_up(&options), None);
-        let two = given_up(&DevOptions { nodes: 2, ..options }).unwrap();
+        assert_eq!(replication_notice(&options), None);
+        let two = replication_notice(&DevOptions { nodes: 2, ..options }).unwrap();
         assert!(two.contains("one replica") && two.contains("keys are lost"), "{two}");
     }
 }

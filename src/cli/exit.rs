@@ -1,4 +1,4 @@
-//! Exit codes, and what is said of an error: one line, without a back-trace.
+//! Exit codes and error reports. A report is one line, without a backtrace.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -10,46 +10,44 @@ use crate::config;
 /// Shown by `--help`.
 pub(super) const HELP: &str = "\
 Exit codes:
-  0  done; the key was found
+  0  success
   1  the key is absent, or the condition does not hold; an alarm is active; memory is damaged
-  2  wrong arguments, or a configuration that is not valid
-  3  no answer from the cluster, or it could not do it now
-`status` and `health` know 0 and 1 only: 1 is also a node that does not answer.";
+  2  invalid arguments or configuration
+  3  the cluster did not reply, or is temporarily unable to run the command
+`status` and `health` use only 0 and 1. They also exit with 1 if the node does not reply.";
 
-/// The key is absent, the condition does not hold; a node is not ready, an alarm is active.
+/// A negative result: an absent key, a failed condition, a node that is not ready, or an active alarm.
 pub const NO: u8 = 1;
-/// Wrong arguments, as `clap` has it, or a configuration that is not valid.
+/// Invalid arguments or configuration. `clap` uses the same code.
 pub const USAGE: u8 = 2;
-/// No answer from the cluster, or it could not do it now.
+/// The cluster did not reply, or is temporarily unable to run the command.
 pub const UNAVAILABLE: u8 = 3;
 
-/// What the commands themselves fail with.
+/// A failure of a command. Each variant has the exit code of the same name.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The arguments are at fault.
     #[error("{0}")]
     Usage(String),
-    /// Nobody answers, or not now.
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// Says what went wrong and gives the exit code; `yes_or_no`: of a command that knows 0 and 1 only.
-pub(super) fn tell(error: &anyhow::Error, yes_or_no: bool) -> ExitCode {
-    // Where standard error is closed, only the exit code can tell.
+/// Prints the error and returns its exit code. A health check exits with 0 or 1 only.
+pub(super) fn report(error: &anyhow::Error, is_health_check: bool) -> ExitCode {
+    // If standard error is closed, the exit code still reports the failure.
     _ = writeln!(std::io::stderr(), "error: {error:#}");
-    ExitCode::from(if yes_or_no { NO } else { code(error) })
+    ExitCode::from(if is_health_check { NO } else { code(error) })
 }
 
 /// The exit code of a command that has written its result. A closed pipe must not turn a bad result into exit code 0.
-pub(super) fn after_answer(
+pub(super) fn after_output(
     written: anyhow::Result<()>,
     succeeded: bool,
 ) -> anyhow::Result<ExitCode> {
     match written {
         written if succeeded => written.map(|()| ExitCode::SUCCESS),
         Ok(()) => Ok(ExitCode::from(NO)),
-        Err(error) => Err(anyhow::anyhow!("cannot write the answer: {error:#}")),
+        Err(error) => Err(anyhow::anyhow!("cannot write the output: {error:#}")),
     }
 }
 
@@ -69,11 +67,11 @@ fn code(error: &anyhow::Error) -> u8 {
     }
 }
 
-/// `reason`: one of docs/reference/errors.md, or of the client.
+/// The exit code for a reason of docs/reference/errors.md or of the client.
 pub(super) fn of_reason(reason: &str) -> u8 {
     match reason {
         "invalid_argument" | "too_large" | "cross_shard" => USAGE,
-        // What the value is does not allow it: as a condition that does not hold.
+        // The stored value does not allow the operation. This counts as a failed condition.
         "not_integer" | "overflow" | "wrong_kind" => NO,
         _ => UNAVAILABLE,
     }
@@ -98,10 +96,10 @@ mod tests {
 
     #[test]
     fn a_closed_pipe_does_not_hide_a_bad_result() {
-        assert_eq!(after_answer(Ok(()), true).unwrap(), ExitCode::SUCCESS);
-        assert_eq!(after_answer(Ok(()), false).unwrap(), ExitCode::from(NO));
+        assert_eq!(after_output(Ok(()), true).unwrap(), ExitCode::SUCCESS);
+        assert_eq!(after_output(Ok(()), false).unwrap(), ExitCode::from(NO));
         let closed = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
-        let error = after_answer(Err(closed.into()), false).unwrap_err();
+        let error = after_output(Err(closed.into()), false).unwrap_err();
         assert!(!error.is::<std::io::Error>() && code(&error) == NO, "{error}");
     }
 }

@@ -1,7 +1,7 @@
 //! `raftcache get|set|del|incr`: a client for people and scripts.
 //!
-//! Answers go to standard output, so that they can be piped. That a key is absent, or a condition did not
-//! hold, is said on standard error; what went wrong comes back as an error with the outcome in it.
+//! Results go to standard output, so that they can be piped. An absent key or a failed condition is reported on
+//! standard error. A failure is returned as an error that includes the outcome.
 
 use std::io::{Read as _, Write, stderr, stdout};
 use std::path::{Path, PathBuf};
@@ -21,24 +21,21 @@ use super::block_on;
 use super::exit::{Error, NO};
 use super::target::{Target, TargetArgs};
 
-/// Where a command writes.
+/// The output streams of a command.
 #[derive(Debug)]
 pub struct Streams<O, E> {
-    /// What was found, or done.
+    /// For results.
     pub out: O,
-    /// Why there is nothing.
+    /// For the reason of a negative result.
     pub err: E,
 }
 
-/// Those of the process.
 pub(super) fn streams() -> Streams<impl Write, impl Write> {
     Streams { out: stdout(), err: stderr() }
 }
 
-/// What `set` asks for.
 #[derive(Clone, Debug)]
 pub struct Set {
-    /// The key.
     pub key: String,
     /// The value; stored as text if it is UTF-8, as bytes otherwise.
     pub value: Vec<u8>,
@@ -51,10 +48,10 @@ pub struct Set {
 #[derive(Debug, clap::Args)]
 pub(super) struct GetArgs {
     key: String,
-    /// How fresh the answer must be
+    /// Consistency level of the read
     #[arg(long, value_enum, ignore_case = true, default_value = "linearizable")]
-    consistency: Freshness,
-    /// Oldest answer accepted, with --consistency bounded
+    consistency: ConsistencyArg,
+    /// Maximum age of the result, with --consistency bounded
     #[arg(long, value_name = "DURATION", value_parser = duration_ms,
           required_if_eq("consistency", "bounded"))]
     max_staleness: Option<u64>,
@@ -63,16 +60,16 @@ pub(super) struct GetArgs {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Freshness {
-    /// Shows every write acknowledged before the call
+enum ConsistencyArg {
+    /// Sees every write acknowledged before the call
     Linearizable,
-    /// As linearizable, asking a majority of the replicas
+    /// Linearizable, confirmed by a majority of the replicas
     Quorum,
-    /// As linearizable, trusting clocks
+    /// Linearizable, served under the leader's lease; relies on clocks
     Lease,
     /// Not older than --max-staleness
     Bounded,
-    /// Whatever the node has
+    /// The replica's current state, of any age
     Stale,
 }
 
@@ -84,7 +81,7 @@ pub(super) struct SetArgs {
     /// The value, as text
     #[arg(group = "source")]
     value: Option<String>,
-    /// The value is the content of this file; - is standard input
+    /// Read the value from this file; - is standard input
     #[arg(long, value_name = "PATH", group = "source")]
     file: Option<PathBuf>,
     /// Store the value as bytes even if it is UTF-8 text
@@ -93,7 +90,7 @@ pub(super) struct SetArgs {
     /// Time to live, for example 500ms, 10s, 5m, 2h, 1d
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     ttl: Option<u64>,
-    /// Keep the deadline that the key has
+    /// Keep the key's current time to live
     #[arg(long, conflicts_with = "ttl")]
     keep_ttl: bool,
     /// Only if the key is absent
@@ -122,7 +119,7 @@ pub(super) struct DelArgs {
 #[derive(Debug, clap::Args)]
 pub(super) struct IncrArgs {
     key: String,
-    /// What to add
+    /// Amount to add
     #[arg(value_name = "NUMBER", default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
     #[command(flatten)]
@@ -131,15 +128,17 @@ pub(super) struct IncrArgs {
 
 pub(super) fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
     let consistency = match (args.consistency, args.max_staleness) {
-        (Freshness::Bounded, Some(age_ms)) => Consistency::Bounded(Duration::from_millis(age_ms)),
-        (Freshness::Bounded, None) | (_, Some(_)) => {
+        (ConsistencyArg::Bounded, Some(age_ms)) => {
+            Consistency::Bounded(Duration::from_millis(age_ms))
+        }
+        (ConsistencyArg::Bounded, None) | (_, Some(_)) => {
             let problem = "--max-staleness and --consistency bounded go together";
             return Err(Error::Usage(problem.to_owned()).into());
         }
-        (Freshness::Linearizable, None) => Consistency::Linearizable,
-        (Freshness::Quorum, None) => Consistency::Quorum,
-        (Freshness::Lease, None) => Consistency::Lease,
-        (Freshness::Stale, None) => Consistency::Stale,
+        (ConsistencyArg::Linearizable, None) => Consistency::Linearizable,
+        (ConsistencyArg::Quorum, None) => Consistency::Quorum,
+        (ConsistencyArg::Lease, None) => Consistency::Lease,
+        (ConsistencyArg::Stale, None) => Consistency::Stale,
     };
     let target = args.target.into();
     block_on(run_get(&target, &args.key, GetOptions { consistency }, streams()))
@@ -176,11 +175,11 @@ pub(super) fn incr(args: IncrArgs) -> anyhow::Result<ExitCode> {
     block_on(run_incr(&args.target.into(), &args.key, args.by, &mut stdout()))
 }
 
-/// A process runs one operation, so one connection does.
+/// A process runs one operation, so one connection is enough.
 pub(super) async fn connect(target: &Target) -> anyhow::Result<Client> {
     let options =
         Options { deadline: target.timeout, connections: 1, ..Options::new(target.addrs.clone()) };
-    target.ask(async { Ok(Client::connect(options).await?) }).await
+    target.diagnose(async { Ok(Client::connect(options).await?) }).await
 }
 
 /// Reads a key and writes its value. Exit code 1, and nothing written, if there is none.
@@ -200,9 +199,9 @@ pub async fn run_get(
     } else {
         match read.found.as_ref().map(|found| &found.value) {
             Some(Value::Text(text)) => writeln!(out, "{text}")?,
-            // As they are, so that they can be piped.
+            // Unchanged, so that the bytes can be piped.
             Some(Value::Bytes(bytes)) => out.write_all(bytes)?,
-            None => writeln!(err, "{}", current(0))?,
+            None => writeln!(err, "{}", key_state(0))?,
         }
     }
     Ok(exit(read.found.is_some()))
@@ -230,7 +229,7 @@ pub async fn run_set(
     } else if applied {
         writeln!(out, "OK version {version}")?;
     } else {
-        writeln!(err, "not applied: {}", current(version))?;
+        writeln!(err, "not applied: {}", key_state(version))?;
     }
     Ok(exit(applied))
 }
@@ -253,15 +252,15 @@ pub async fn run_del(
     } else if applied {
         writeln!(out, "deleted version {version}")?;
     } else {
-        writeln!(err, "not applied: {}", current(version))?;
+        writeln!(err, "not applied: {}", key_state(version))?;
     }
     Ok(exit(applied))
 }
 
-/// Adds to a number and writes what it is now.
+/// Increments an integer and writes the result.
 ///
 /// # Errors
-/// If no node can be reached, or the nodes refuse: also if the value is no whole number.
+/// If no node can be reached, or the nodes refuse, for example because the value is not an integer.
 pub async fn run_incr(
     target: &Target,
     key: &str,
@@ -281,7 +280,7 @@ pub(super) fn exit(yes: bool) -> ExitCode {
     if yes { ExitCode::SUCCESS } else { ExitCode::from(NO) }
 }
 
-fn current(version: u64) -> String {
+fn key_state(version: u64) -> String {
     match version {
         0 => "the key is absent".to_owned(),
         version => format!("the key has version {version}"),
@@ -325,18 +324,18 @@ fn read_value(path: &Path) -> Result<Vec<u8>, Error> {
     } else {
         std::fs::File::open(path).and_then(|file| file.take(limit).read_to_end(&mut data))
     };
-    let (path, most) = (path.display(), limits::VALUE_BYTES_MAX);
+    let (path, bytes_max) = (path.display(), limits::VALUE_BYTES_MAX);
     read.map_err(|error| Error::Usage(format!("cannot read {path}: {error}")))?;
-    if data.len() > most {
-        return Err(Error::Usage(format!("{path} has more than {most} bytes")));
+    if data.len() > bytes_max {
+        return Err(Error::Usage(format!("{path} has more than {bytes_max} bytes")));
     }
     Ok(data)
 }
 
-/// A length of time such as `10s` in milliseconds; none is refused, as a value that ends at once.
+/// Parses a duration such as `10s` into milliseconds. Refuses zero: the key would expire at once.
 fn duration_ms(input: &str) -> Result<u64, String> {
     match time::parse(input)? {
-        Duration::ZERO => Err("is no time at all".to_owned()),
+        Duration::ZERO => Err("must be greater than zero".to_owned()),
         time => Ok(time::millis(time)),
     }
 }

@@ -1,4 +1,4 @@
-//! `raftcache completions|man`: what the arguments say of themselves, for shells and for `man`.
+//! `raftcache completions|man`: generates shell completions and manual pages from the argument definitions.
 
 use std::io::{Write as _, stdout};
 use std::path::Path;

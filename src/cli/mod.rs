@@ -1,4 +1,4 @@
-//! The command line: arguments in, calls into the library out.
+//! The command line: parses arguments and calls the library.
 
 mod admin_session;
 pub mod alarm;
@@ -45,69 +45,68 @@ enum Command {
     Serve(Box<serve::Args>),
     /// Run a whole cluster on this machine, in one process.
     Dev(dev::Args),
-    /// Show the cluster as one node knows it. Exit code 1 if a node is missing or not ready, or an alarm
-    /// is active.
+    /// Show nodes, shards and alarms. Exit code 1 if a node is missing or not ready, or an alarm is active.
     Status(target::TargetArgs),
-    /// Ask a node whether it is ready, for health checks. Exit code 0 only if it is.
+    /// Check whether a node is ready. Exit code 0 only if it is.
     Health(status::HealthArgs),
-    /// Show alarms, and acknowledge them.
+    /// List and acknowledge alarms.
     #[command(subcommand)]
     Alarm(alarm::Command),
-    /// Show nodes; drain one, take it back, work on it, remove or replace it.
+    /// List, drain, remove or replace nodes, or put one into maintenance.
     #[command(subcommand)]
     Node(node::Command),
-    /// Show shards, add and remove them.
+    /// List, add, remove, split or recover shards.
     #[command(subcommand)]
     Shard(shard::Command),
-    /// Choose who leads a shard.
+    /// Transfer the leadership of a shard.
     #[command(subcommand)]
     Leader(shard::LeaderCommand),
-    /// Spread leaderships over the nodes, and wait until no replica moves. Replicas are spread without this.
+    /// Spread leaders over the nodes, and wait for replica moves. The cluster balances replicas automatically.
     Rebalance(rebalance::Args),
-    /// Show which slots move from shard to shard.
+    /// Show or cancel slot migrations.
     Migrations(shard::MigrationsArgs),
-    /// Have every node read its memory and compare it with what was written. Exit code 1 if some is damaged.
+    /// Verify the memory of every node. Exit code 1 if a replica is damaged.
     Check(target::TargetArgs),
-    /// Copy what the cluster holds into a directory, check such a copy, and write it back.
+    /// Create, verify or restore a backup.
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Repair the controller, which keeps the state of the cluster.
+    /// Recover the controller, the Raft group that holds the cluster state.
     #[command(subcommand)]
     Controller(controller::Command),
-    /// Read a key. Exit code 1 if there is none.
+    /// Read a key. Exit code 1 if it is absent.
     Get(keys::GetArgs),
     /// Set a key. Exit code 1 if the condition does not hold.
     Set(keys::SetArgs),
-    /// Delete a key. Exit code 1 if it was not there.
+    /// Delete a key. Exit code 1 if it was absent.
     Del(keys::DelArgs),
-    /// Add to a whole number and show the sum; an absent key counts from 0.
+    /// Increment an integer and print the result. An absent key counts as 0.
     Incr(keys::IncrArgs),
-    /// Show keys, one a line, in no order. Exit code 1 if there is none.
+    /// List keys, one per line, unordered. Exit code 1 if no key matches.
     Scan(scan::Args),
     /// Check a configuration file.
     #[command(subcommand)]
     Config(config::Command),
-    /// Show what a data directory holds.
+    /// Inspect a data directory.
     Store(store::Args),
-    /// Put load on a running cluster and measure it.
+    /// Generate load and measure a running cluster.
     Bench(bench::Args),
-    /// Write the completions of a shell to standard output.
+    /// Print shell completions.
     Completions {
         /// For example bash: source <(raftcache completions bash)
         shell: clap_complete::Shell,
     },
     /// Write a manual page for each command into a directory.
     Man {
-        /// For example ~/.local/share/man/man1; made if it is not there
+        /// For example ~/.local/share/man/man1; created if it does not exist
         dir: PathBuf,
     },
 }
 
 impl Cli {
-    /// Does what was asked and returns when it is done; says what went wrong.
+    /// Runs the command to completion, and reports an error on standard error.
     pub fn run(self) -> ExitCode {
-        let yes_or_no = matches!(self.command, Command::Status(_) | Command::Health(_));
-        self.command.run().unwrap_or_else(|error| exit::tell(&error, yes_or_no))
+        let is_health_check = matches!(self.command, Command::Status(_) | Command::Health(_));
+        self.command.run().unwrap_or_else(|error| exit::report(&error, is_health_check))
     }
 }
 
@@ -141,18 +140,18 @@ impl Command {
     }
 }
 
-/// Runs a command whose only own input or output is what it writes.
+/// Runs an async command. A bare `io::Error` from it counts as a failure to write its output.
 fn block_on(work: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let error = match runtime.context("cannot start the runtime")?.block_on(work) {
         Ok(code) => return Ok(code),
         Err(error) => error.downcast::<io::Error>()?,
     };
-    // Who reads the answer has seen enough, as `head` does.
+    // The reader closed the pipe, as `head` does.
     if error.kind() == io::ErrorKind::BrokenPipe {
         return Ok(ExitCode::SUCCESS);
     }
-    Err(exit::Error::Unavailable(format!("cannot write the answer: {error}")).into())
+    Err(exit::Error::Unavailable(format!("cannot write the output: {error}")).into())
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! `raftcache node list|drain|join|maintenance|remove|replace`: which nodes the cluster has, and what they hold. Any node
-//! is asked.
+//! `raftcache node list|drain|join|maintenance|remove|replace`: cluster membership. Any node serves these commands.
 
 use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
@@ -15,24 +14,22 @@ use crate::front::http::page::{MovesPage, NodeState, NodeSummary, NodesPage, Sta
 use crate::front::orders::{Change, NodeOrder};
 use crate::pb;
 
-/// How often a node that is drained is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Show the nodes, the replicas that each holds, and whether it takes more.
+    /// List the nodes with their states and replica counts.
     List(TargetArgs),
-    /// Move the replicas of a node to others, and give it no new ones. Waits until it holds none.
+    /// Move all replicas off a node and assign it no new ones. Waits until the node is empty.
     Drain(DrainArgs),
-    /// Let a node take replicas and lead shards again.
+    /// Return a node to service after a drain or maintenance.
     Join(Args),
-    /// Before you work on a node: it hands its leaderships over and keeps its replicas, however long it is away. `join`
-    /// ends it.
+    /// Transfer a node's leaderships and keep its replicas, however long it is down. `join` ends maintenance.
     Maintenance(Args),
-    /// Make the cluster forget a node that holds nothing. Stop it first: it joins again when it starts.
+    /// Remove a drained node from the cluster. Stop the node first: it rejoins when it starts.
     Remove(Args),
-    /// Give up the data directory of a node, which is gone for good. Its replicas are replaced, and the node may start
-    /// again with an empty one.
+    /// Declare a node's data directory permanently lost. The cluster replaces its replicas, and the node may restart
+    /// with an empty directory.
     Replace(ReplaceArgs),
 }
 
@@ -50,7 +47,7 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct DrainArgs {
-    /// Only begin it
+    /// Start the drain without waiting for it
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -59,7 +56,7 @@ pub(super) struct DrainArgs {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ReplaceArgs {
-    /// Do it also if shards have no majority of their replicas without this node: they start again empty
+    /// Proceed even if shards have no majority without this node; those shards restart empty
     #[arg(long)]
     accept_data_loss: bool,
     #[command(flatten)]
@@ -68,7 +65,7 @@ pub(super) struct ReplaceArgs {
 
 pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let mut accept_data_loss = false;
-    let (args, change, waits) = match command {
+    let (args, change, wait) = match command {
         Command::List(target) => return block_on(run_list(&target.into(), &mut stdout())),
         Command::Replace(replace) => {
             accept_data_loss = replace.accept_data_loss;
@@ -82,7 +79,7 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let Args { node, dry_run, target } = args;
     let order = NodeOrder { node, change, accept_data_loss, dry_run };
     let (mut out, mut err) = (stdout(), stderr());
-    block_on(run_change(&target.into(), order, waits, &mut out, Progress::new(&mut err)))
+    block_on(run_change(&target.into(), order, wait, &mut out, Progress::new(&mut err)))
 }
 
 /// Writes the nodes.
@@ -90,21 +87,21 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// If no node answers.
 pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let nodes = target.ask(target.page()).await?.table.nodes;
+    let nodes = target.diagnose(target.page()).await?.table.nodes;
     show(target, nodes, out)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Changes a node and writes how they all are then, or what would move. With `waits` that is once the node holds
-/// nothing.
+/// Changes a node, then writes all nodes, or the planned moves of a dry run. With `wait`, first waits until the node
+/// is drained.
 ///
 /// # Errors
-/// If no node can be reached, or the one that is asked refuses; then nothing was changed, or the error says that it
-/// may have been. With `waits` also if the node takes replicas again: somebody wants it back.
+/// If no node can be reached, or the node refuses; the error says whether the change may have been applied. With
+/// `wait`, also if the drain is cancelled.
 pub async fn run_change(
     target: &Target,
     order: NodeOrder,
-    waits: bool,
+    wait: bool,
     out: &mut impl Write,
     progress: Progress<'_>,
 ) -> anyhow::Result<ExitCode> {
@@ -124,15 +121,15 @@ pub async fn run_change(
         dry_run: order.dry_run,
     };
     let send = |mut admin: Admin| async move { admin.node_change(target.request(request)).await };
-    let answer = session.order(send).await?.json;
+    let answer = session.submit(send).await?.json;
     if order.dry_run {
         let moves: MovesPage = json(&answer)?;
         target.show(&moves, render::moves, out)?;
         return Ok(ExitCode::SUCCESS);
     }
     let page: NodesPage = json(&answer)?;
-    let nodes = match waits {
-        true => drained(&mut session, NodeId(order.node), page.nodes, progress).await?,
+    let nodes = match wait {
+        true => wait_drained(&mut session, NodeId(order.node), page.nodes, progress).await?,
         false => page.nodes,
     };
     show(target, nodes, out)?;
@@ -140,7 +137,7 @@ pub async fn run_change(
 }
 
 /// Waits until the node holds nothing.
-async fn drained(
+async fn wait_drained(
     session: &mut AdminSession<'_>,
     node: NodeId,
     mut nodes: Vec<NodeSummary>,
@@ -150,20 +147,21 @@ async fn drained(
         let Some(now) = nodes.iter().find(|summary| summary.node == node) else {
             return Ok(nodes);
         };
-        // The controller has a replica on each of a few nodes; where another one is free it moves there.
+        // The controller's replica moves only if another member has none.
         let free = |other: &NodeSummary| other.state == NodeState::Member && !other.controller;
         let controller = now.controller && nodes.iter().any(free);
         if now.holds == 0 && !controller {
             return Ok(nodes);
         }
         if now.state != NodeState::Draining {
-            let text = format!("node {} takes replicas again and holds {}", node.0, now.holds);
+            let text =
+                format!("node {} is no longer draining and holds {} replicas", node.0, now.holds);
             return Err(exit::Error::Unavailable(text).into());
         }
         let more = if controller { ", and one of the controller" } else { "" };
         let text = format!("node {} holds {} replicas{more}", node.0, now.holds);
         progress.show(now.holds + usize::from(controller), text)?;
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let status = |mut admin: Admin| async move { admin.status(pb::StatusRequest {}).await };
         let answer = session.poll(status).await?;
         nodes = json::<StatusPage>(&answer.json)?.table.nodes;

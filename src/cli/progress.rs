@@ -1,19 +1,16 @@
-//! How far a command is that waits: a bar on a terminal, else a line for each change.
+//! Progress of a long command: a bar on a terminal, otherwise a line for each change.
 
 use std::io::{self, IsTerminal, Write};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// See the module's text.
 pub enum Progress<'a> {
     /// On standard error.
     Bar(ProgressBar),
-    /// Wherever they go.
     Lines {
-        /// Takes them.
         out: &'a mut dyn Write,
-        /// The last one.
-        told: String,
+        /// The last line written, which is not repeated.
+        last_line: String,
     },
 }
 
@@ -21,16 +18,16 @@ impl<'a> Progress<'a> {
     /// A bar if standard error is a terminal, else lines to `out`.
     pub fn new(out: &'a mut dyn Write) -> Self {
         if !io::stderr().is_terminal() {
-            return Progress::Lines { out, told: String::new() };
+            return Progress::Lines { out, last_line: String::new() };
         }
         let style = ProgressStyle::with_template("{bar:32} {msg}").expect("the template is right");
         Progress::Bar(ProgressBar::new(0).with_style(style))
     }
 
-    /// So many steps are left, in words.
+    /// Reports that `left` steps remain, with `text` as the message.
     ///
     /// # Errors
-    /// `out` takes no more.
+    /// If writing to `out` fails.
     pub fn show(&mut self, left: usize, text: String) -> io::Result<()> {
         match self {
             Progress::Bar(bar) => {
@@ -40,10 +37,10 @@ impl<'a> Progress<'a> {
                 bar.set_position(all - left);
                 bar.set_message(text);
             }
-            Progress::Lines { out, told } if *told != text => {
-                // Not `BrokenPipe` any more, which ends a command with exit code 0: its work is not done.
+            Progress::Lines { out, last_line } if *last_line != text => {
+                // Hides `BrokenPipe`, which would end the unfinished command with exit code 0.
                 writeln!(out, "{text}").map_err(io::Error::other)?;
-                *told = text;
+                *last_line = text;
             }
             Progress::Lines { .. } => {}
         }
@@ -66,7 +63,7 @@ mod tests {
     #[test]
     fn a_line_is_written_when_it_says_something_new() {
         let mut out = Vec::new();
-        let mut progress = Progress::Lines { out: &mut out, told: String::new() };
+        let mut progress = Progress::Lines { out: &mut out, last_line: String::new() };
         for left in [3, 3, 2, 2] {
             progress.show(left, format!("{left} left")).unwrap();
         }
@@ -86,7 +83,7 @@ mod tests {
             }
         }
         let mut closed = Closed;
-        let mut progress = Progress::Lines { out: &mut closed, told: String::new() };
+        let mut progress = Progress::Lines { out: &mut closed, last_line: String::new() };
         let error = progress.show(1, "1 left".to_owned()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::Other);
     }

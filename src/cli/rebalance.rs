@@ -12,17 +12,16 @@ use crate::front::http::page::MovesPage;
 use crate::pb;
 use crate::runtime::clock::now;
 
-/// How often it is looked whether replicas still move.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// No replica takes so long: the node that it belongs on is down.
-const STANDS_STILL: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// No replica move takes this long unless its target node is down.
+const STALLED_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// Change nothing, and show what would move
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait until the replicas that move have moved
+    /// Do not wait for replica moves to finish
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -39,7 +38,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
 /// Spreads leaderships, and writes what moves. With `progress` it then waits until the replicas have moved.
 ///
 /// # Errors
-/// If no node can be reached, or the one that is asked refuses; if no replica moves on for long.
+/// If no node can be reached, or the node refuses, or the moves stall.
 pub async fn rebalance(
     target: &Target,
     dry_run: bool,
@@ -50,19 +49,19 @@ pub async fn rebalance(
         admin.rebalance(target.request(pb::RebalanceRequest { dry_run })).await
     };
     let mut session = AdminSession::open(target).await?;
-    let page: MovesPage = json(&session.order(|admin| send(admin, dry_run)).await?.json)?;
+    let page: MovesPage = json(&session.submit(|admin| send(admin, dry_run)).await?.json)?;
     target.show(&page, render::moves, out)?;
     let Some(mut progress) = progress else { return Ok(ExitCode::SUCCESS) };
     let (mut left, mut since) = (page.moves.len(), now());
     while left > 0 {
         progress.show(left, format!("{left} replicas move"))?;
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let answer = session.poll(|admin| send(admin, true)).await?;
         let now_left = json::<MovesPage>(&answer.json)?.moves.len();
         if now_left != left {
             (left, since) = (now_left, now());
         }
-        if since.elapsed() > STANDS_STILL {
+        if since.elapsed() > STALLED_MAX {
             let text = format!("{left} replicas still wait for a node: see raftcache node list");
             return Err(exit::Error::Unavailable(text).into());
         }

@@ -45,7 +45,7 @@ pub fn shards(status: &ClusterStatus) -> String {
     aligned(&head, rows.collect())
 }
 
-/// Renders what moves: replicas as a table, and how long it takes; then other leaders, and what is lost.
+/// Renders replica moves and their duration, then leader changes and the shards that lose their data.
 pub fn moves(page: &MovesPage) -> String {
     let row = |next: &MoveSummary| {
         let shard = next.shard.map_or("controller".to_owned(), |shard| shard.0.to_string());
@@ -63,12 +63,12 @@ pub fn moves(page: &MovesPage) -> String {
     }
     if !page.emptied.is_empty() {
         let shards = page.emptied.iter().map(|shard| GroupId::of_shard(*shard)).collect();
-        text += &format!("LOST: all that is in {}\n", names(&shards));
+        text += &format!("LOST: all keys of {}\n", names(&shards));
     }
     if text.is_empty() { "nothing moves\n".to_owned() } else { text }
 }
 
-/// Renders what nodes found in their memory.
+/// Renders the results of a memory check.
 pub fn checks(pages: &[CheckPage]) -> String {
     let rows = pages.iter().flat_map(|page| {
         page.replicas.iter().map(|replica| {
@@ -81,33 +81,33 @@ pub fn checks(pages: &[CheckPage]) -> String {
     aligned(&["NODE", "SHARD", "REPLICA", "KEYS", "SIZE", "MEMORY"], rows.collect())
 }
 
-/// Renders which slots are on their way from shard to shard.
+/// Renders slot migrations.
 pub fn slots(page: &SlotsPage) -> String {
     let SlotsPage { shards, left, migrations } = page;
     let mut text = format!("{shards} shards, {left} slots to move\n");
     if migrations.is_empty() {
         return text;
     }
-    let rows = migrations.iter().map(|known| {
-        let phase = match known.phase {
+    let rows = migrations.iter().map(|migration| {
+        let phase = match migration.phase {
             Phase::Running => "running",
             Phase::Committed => "committed",
             Phase::Aborted => "aborted",
         };
-        let (from, to) = (known.from.0.to_string(), known.to.0.to_string());
-        vec![known.migration.0.to_string(), from, to, phase.to_owned(), known.slots.clone()]
+        let (from, to) = (migration.from.0.to_string(), migration.to.0.to_string());
+        vec![migration.migration.0.to_string(), from, to, phase.to_owned(), migration.slots.clone()]
     });
     text += &aligned(&["MIGRATION", "FROM", "TO", "STATE", "SLOTS"], rows.collect());
     text
 }
 
-/// Renders what a shard got back of what its replica on a node held.
+/// Renders the result of a shard's recovery from its replica on `from`.
 pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
     let ShardRecovery {
         shard, replica, set_aside_unix_ms, written, present, refused, evicted, ..
     } = recovery;
     let mut text = format!(
-        "shard {} has {written} keys again that replica {} held, set aside on node {} at {}\n",
+        "shard {} has recovered {written} keys from replica {}, set aside on node {} at {}\n",
         shard.0,
         replica.0,
         from.0,
@@ -115,36 +115,38 @@ pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
     );
     if *present > 0 {
         writeln!(text, "{present} were there already and stay as they are")
-            .expect("a String takes everything");
+            .expect("writing to a String cannot fail");
     }
     if *refused > 0 {
         writeln!(text, "{refused} are LOST: they are too large for the shard")
-            .expect("a String takes everything");
+            .expect("writing to a String cannot fail");
     }
     if *evicted > 0 {
-        writeln!(text, "{evicted} keys were EVICTED meanwhile").expect("a String takes everything");
+        writeln!(text, "{evicted} keys were EVICTED meanwhile")
+            .expect("writing to a String cannot fail");
     }
     text
 }
 
-/// Renders alarms as a table, at most so many.
-pub fn alarms(active: &[Alarm], most: usize) -> String {
+/// Renders up to `rows_max` alarms as a table.
+pub fn alarms(active: &[Alarm], rows_max: usize) -> String {
     if active.is_empty() {
         return "no alarm is active\n".to_owned();
     }
-    let rows = active.iter().take(most).map(|alarm| {
-        let (kind, told) = (alarm.kind.name().to_owned(), utc(alarm.last_unix_ms));
-        vec![alarm.id.to_string(), kind, told, alarm.count.to_string(), alarm.to_string()]
+    let rows = active.iter().take(rows_max).map(|alarm| {
+        let (kind, last) = (alarm.kind.name().to_owned(), utc(alarm.last_unix_ms));
+        vec![alarm.id.to_string(), kind, last, alarm.count.to_string(), alarm.to_string()]
     });
     let mut text = aligned(&["ALARM", "KIND", "LAST", "TIMES", "WHAT"], rows.collect());
-    if active.len() > most {
-        let more = active.len() - most;
-        writeln!(text, "and {more} more: raftcache alarm list").expect("a String takes everything");
+    if active.len() > rows_max {
+        let more = active.len() - rows_max;
+        writeln!(text, "and {more} more: raftcache alarm list")
+            .expect("writing to a String cannot fail");
     }
     text
 }
 
-/// Renders nodes as a table: what they hold, and whether they take more.
+/// Renders nodes as a table, with their states and replica counts.
 pub fn nodes(nodes: &[NodeSummary]) -> String {
     let row = |node: &NodeSummary| {
         let state = match node.state {
@@ -180,8 +182,8 @@ fn civil(days: u64) -> (u64, u64, u64) {
     let of_year = of_era - (365 * year + year / 4 - year / 100);
     let month = (5 * of_year + 2) / 153;
     let day = of_year - (153 * month + 2) / 5 + 1;
-    let (month, turn) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    (era * 400 + year + turn, month, day)
+    let (month, year_carry) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
+    (era * 400 + year + year_carry, month, day)
 }
 
 fn report(status: &ClusterStatus, node: NodeId) -> Option<&NodeReport> {
@@ -236,7 +238,7 @@ fn shard_row(shard: &ShardSummary, status: &ClusterStatus) -> Vec<String> {
     row
 }
 
-/// Entries that the replica furthest behind has not applied of those its leader has logged.
+/// Log entries of the leader that the slowest replica has not applied.
 fn lag(
     shard: &ShardSummary,
     replicas: &[(NodeId, &ReplicaStatus)],
@@ -289,7 +291,7 @@ pub(super) fn aligned(head: &[&str], rows: Vec<Vec<String>>) -> String {
     for line in &lines {
         let mut row = String::new();
         for (cell, width) in line.iter().zip(&widths) {
-            write!(row, "{cell:width$}  ").expect("a String takes everything");
+            write!(row, "{cell:width$}  ").expect("writing to a String cannot fail");
         }
         text.push_str(row.trim_end());
         text.push('\n');

@@ -1,4 +1,4 @@
-//! `raftcache scan`: the keys there are.
+//! `raftcache scan`: lists keys.
 
 use std::io::{IsTerminal as _, Write, stdout};
 use std::process::ExitCode;
@@ -11,15 +11,15 @@ use super::block_on;
 use super::keys::{Streams, connect, exit, streams};
 use super::target::{Target, TargetArgs};
 
-/// Keys that a shard looks at for one page.
+/// Keys that a shard examines for one page.
 const PAGE_KEYS: u32 = 1_000;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Only keys like this: *, ? and [a-z] stand for others, as in Redis
+    /// Only keys that match this glob pattern; *, ? and [a-z] work as in Redis
     #[arg(long = "match", value_name = "PATTERN")]
     pattern: Option<String>,
-    /// End after so many keys
+    /// Stop after this many keys
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
     #[command(flatten)]
@@ -28,10 +28,10 @@ pub(super) struct Args {
 
 /// How a key is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Form {
-    /// As it is, for programs.
+pub enum KeyFormat {
+    /// Unchanged, for programs.
     Plain,
-    /// Without what a terminal would take for a command.
+    /// With control characters escaped, for a terminal.
     Escaped,
     /// As a JSON object.
     Json,
@@ -39,17 +39,17 @@ pub enum Form {
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let target = Target::from(args.target);
-    let form = match target.json {
-        true => Form::Json,
-        false if stdout().is_terminal() => Form::Escaped,
-        false => Form::Plain,
+    let format = match target.json {
+        true => KeyFormat::Json,
+        false if stdout().is_terminal() => KeyFormat::Escaped,
+        false => KeyFormat::Plain,
     };
     let pattern = args.pattern.map(Bytes::from);
     let limit = args.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
-    block_on(run_scan(&target, pattern, limit, form, streams()))
+    block_on(run_scan(&target, pattern, limit, format, streams()))
 }
 
-/// Writes keys, one a line. Exit code 1 if there is none.
+/// Writes keys, one per line. Exit code 1 if no key matches.
 ///
 /// # Errors
 /// If no node can be reached, or the nodes refuse; some keys may have been written.
@@ -57,7 +57,7 @@ pub async fn run_scan(
     target: &Target,
     pattern: Option<Bytes>,
     limit: usize,
-    form: Form,
+    format: KeyFormat,
     to: Streams<impl Write, impl Write>,
 ) -> anyhow::Result<ExitCode> {
     let Streams { mut out, mut err } = to;
@@ -68,8 +68,8 @@ pub async fn run_scan(
         && let Some(keys) = scan.page().await?
     {
         let shown = &keys[..keys.len().min(limit - written)];
-        // At once: standard output would be asked for each line.
-        out.write_all(&shown.iter().flat_map(|key| line(key, form)).collect::<Vec<u8>>())?;
+        // One write per page: standard output would make a system call for each line.
+        out.write_all(&shown.iter().flat_map(|key| line(key, format)).collect::<Vec<u8>>())?;
         written += shown.len();
     }
     if written == 0 {
@@ -78,18 +78,18 @@ pub async fn run_scan(
     Ok(exit(written > 0))
 }
 
-fn line(key: &[u8], form: Form) -> Vec<u8> {
-    let mut line = match (form, std::str::from_utf8(key)) {
-        (Form::Plain, _) => key.to_vec(),
-        (Form::Escaped, _) => escaped(key).into_bytes(),
-        (Form::Json, Ok(text)) => json!({ "key": text }).to_string().into_bytes(),
-        (Form::Json, Err(_)) => json!({ "key_bytes": key }).to_string().into_bytes(),
+fn line(key: &[u8], format: KeyFormat) -> Vec<u8> {
+    let mut line = match (format, std::str::from_utf8(key)) {
+        (KeyFormat::Plain, _) => key.to_vec(),
+        (KeyFormat::Escaped, _) => escaped(key).into_bytes(),
+        (KeyFormat::Json, Ok(text)) => json!({ "key": text }).to_string().into_bytes(),
+        (KeyFormat::Json, Err(_)) => json!({ "key_bytes": key }).to_string().into_bytes(),
     };
     line.push(b'\n');
     line
 }
 
-/// Text as it is, all else as `\n`, `\u{1b}` or `\xff`.
+/// Keeps printable text and escapes all else as `\n`, `\u{1b}` or `\xff`.
 fn escaped(key: &[u8]) -> String {
     let mut text = String::new();
     for chunk in key.utf8_chunks() {
@@ -112,7 +112,7 @@ mod tests {
     fn a_terminal_gets_no_commands_of_a_key() {
         assert_eq!(escaped("user:\"é\"".as_bytes()), "user:\"é\"");
         assert_eq!(escaped(b"a\n\x1b[2J\\\xff"), r"a\n\u{1b}[2J\\\xff");
-        assert_eq!(line(b"a\x1b\xff", Form::Plain), b"a\x1b\xff\n");
-        assert_eq!(line(b"\xff", Form::Json), b"{\"key_bytes\":[255]}\n");
+        assert_eq!(line(b"a\x1b\xff", KeyFormat::Plain), b"a\x1b\xff\n");
+        assert_eq!(line(b"\xff", KeyFormat::Json), b"{\"key_bytes\":[255]}\n");
     }
 }

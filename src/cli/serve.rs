@@ -9,16 +9,16 @@ use super::signals;
 use crate::config::{self, Override};
 use crate::node;
 
-/// Flags win over RAFTCACHE_* variables, those over the file, that over the defaults.
+/// Precedence, highest first: flags, RAFTCACHE_* variables, the file, the defaults.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// TOML file; see docs/reference/configuration.md for the keys
     #[arg(long, value_name = "FILE", env = "RAFTCACHE_CONFIG")]
     config: Option<PathBuf>,
-    /// Show the configuration that holds and where each value came from, then exit
+    /// Print the effective configuration with the source of each value, then exit
     #[arg(long)]
     print_config: bool,
-    /// Number of this node, unique in the cluster
+    /// Id of this node, unique in the cluster
     #[arg(long, value_name = "N")]
     node_id: Option<String>,
     /// Failure domain of this node
@@ -30,7 +30,7 @@ pub struct Args {
     /// Address for gRPC clients
     #[arg(long, value_name = "IP:PORT")]
     grpc: Option<String>,
-    /// Address for operators' HTTP
+    /// Address for HTTP clients, health checks and metrics
     #[arg(long, value_name = "IP:PORT")]
     http: Option<String>,
     /// Address for Redis clients
@@ -45,25 +45,25 @@ pub struct Args {
     /// Nodes to wait for before the cluster forms
     #[arg(long, value_name = "N")]
     expected_nodes: Option<String>,
-    /// Shards of the cluster
+    /// Number of shards
     #[arg(long, value_name = "N")]
     shards: Option<String>,
     /// Replicas of each shard: 1, 3 or 5
     #[arg(long, value_name = "N")]
     replicas: Option<String>,
-    /// What a shard may hold, for example 64MiB
+    /// Size limit of a shard, for example 64MiB
     #[arg(long, value_name = "SIZE")]
     shard_size_max: Option<String>,
     /// memory, wal or wal-async
     #[arg(long, value_name = "MODE")]
     durability: Option<String>,
-    /// Start in memory on a directory that holds logs: these are moved to its subdirectory set-aside
+    /// With durability memory, move existing logs to the subdirectory set-aside and start without them
     #[arg(long)]
     discard_logs: bool,
     /// auto, human or json
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
-    /// For example info,crate::raft=debug
+    /// Log filter, for example info,raftcache::raft=debug
     #[arg(long, value_name = "DIRECTIVES")]
     log_filter: Option<String>,
     /// Any other key, for example --set raft.heartbeat=100ms

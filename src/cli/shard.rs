@@ -1,6 +1,4 @@
-//! `raftcache shard list` and `raftcache leader transfer`: who holds and leads the shards. `raftcache shard add`,
-//! `remove` and `split-hot`, and `raftcache migrations`: how many there are, and which slots move for that. `raftcache
-//! shard recover`: what becomes of one that lost its majority.
+//! `raftcache shard list|add|remove|split-hot|recover`, `raftcache migrations` and `raftcache leader transfer`.
 
 use std::collections::HashMap;
 use std::io::{Write, stderr, stdout};
@@ -13,7 +11,7 @@ use tonic::Request;
 
 use super::admin_session::AdminSession;
 use super::progress::Progress;
-use super::status::gathered;
+use super::status::cluster_status;
 use super::target::{Admin, Target, TargetArgs, json, refused};
 use super::{block_on, exit, render};
 use crate::front::http::page::SlotsPage;
@@ -22,32 +20,31 @@ use crate::pb::slots_change_request::Change;
 use crate::runtime::clock::now;
 use crate::service::ShardRecovery;
 
-/// How often it is looked whether the leader has changed, or slots still move.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Shortest wait for it: the new leader has to catch up first.
-const TRANSFERS: Duration = Duration::from_secs(15);
-/// No migration takes so long: a shard has no leader.
-const STANDS_STILL: Duration = Duration::from_secs(300);
-/// Longest that a part of a recovery may take: it ends by itself before that.
-const RECOVERS: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The new leader has to catch up before it takes over.
+const TRANSFER_TIMEOUT_MIN: Duration = Duration::from_secs(15);
+/// No migration takes this long unless a shard has no leader.
+const STALLED_MAX: Duration = Duration::from_secs(300);
+/// Timeout of one recovery request. The node returns a partial result before that.
+const RECOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Show the shards: who leads each, what it holds, where its replicas are.
+    /// List the shards with their leaders, sizes and replicas.
     List(TargetArgs),
     /// Add shards, and wait until they have their share of the slots.
     ///
-    /// Refused while fewer nodes take replicas than a shard has: see `raftcache node list`.
+    /// Refused if too few nodes accept replicas: see `raftcache node list`.
     Add(AddArgs),
-    /// Give the slots of a shard back to the others, and wait until it has ended.
+    /// Migrate a shard's slots to the other shards, and wait until it is removed.
     ///
-    /// Refused if the others have no room for its keys.
+    /// Refused if its keys do not fit into the other shards.
     Remove(RemoveArgs),
-    /// Give half of the slots of a shard to a new one, and wait until it has them.
+    /// Migrate half of a shard's slots to a new shard, and wait for the migration.
     ///
-    /// Refused while fewer nodes take replicas than a shard has: see `raftcache node list`.
+    /// Refused if too few nodes accept replicas: see `raftcache node list`.
     SplitHot(ChangeArgs),
-    /// Give a shard that lost its majority back what one of its replicas still has, or have it start empty.
+    /// Recover a shard that lost its majority from a surviving replica, or restart it empty.
     Recover(RecoverArgs),
 }
 
@@ -55,13 +52,13 @@ pub(super) enum Command {
 pub(super) struct RecoverArgs {
     /// The shard's number
     shard: u16,
-    /// The node on which a replica of it was set aside
+    /// The node that set a replica of the shard aside
     #[arg(long, value_name = "ID", required_unless_present = "empty", conflicts_with = "empty")]
     from: Option<u64>,
-    /// Start a shard empty that waits for this command (`cluster.on_majority_loss`)
+    /// Restart a waiting shard empty (see `cluster.on_majority_loss`)
     #[arg(long)]
     empty: bool,
-    /// Write the keys also if the cluster has no room for them, and evicts
+    /// Recover even if the keys do not fit; the cluster then evicts keys
     #[arg(long, conflicts_with = "empty")]
     allow_eviction: bool,
     #[command(flatten)]
@@ -70,7 +67,7 @@ pub(super) struct RecoverArgs {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct AddArgs {
-    /// How many
+    /// Number of shards to add
     #[arg(default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     count: u16,
     #[command(flatten)]
@@ -89,7 +86,7 @@ pub(super) struct ChangeArgs {
 pub(super) struct RemoveArgs {
     #[command(flatten)]
     change: ChangeArgs,
-    /// Remove it also if the others have no room for its keys, and evict
+    /// Remove the shard even if its keys do not fit into the other shards; these then evict keys
     #[arg(long)]
     allow_eviction: bool,
 }
@@ -105,7 +102,7 @@ struct WaitArgs {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct MigrationsArgs {
-    /// Leave the slots where they are now: those on their way go back
+    /// Cancel all migrations; slots that have not finished moving stay with their old shard
     #[arg(long)]
     cancel: bool,
     #[command(flatten)]
@@ -114,7 +111,7 @@ pub(super) struct MigrationsArgs {
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum LeaderCommand {
-    /// Have another node lead a shard, and wait until it does. It stays so until replicas move or `rebalance` is called.
+    /// Make another node the leader of a shard, and wait for it. Lasts until replicas move or you run `rebalance`.
     Transfer(TransferArgs),
 }
 
@@ -122,7 +119,7 @@ pub(super) enum LeaderCommand {
 pub(super) struct TransferArgs {
     /// The shard's number
     shard: u16,
-    /// The node that is to lead it: one that holds a replica
+    /// The new leader; it must hold a replica of the shard
     #[arg(long, value_name = "ID")]
     to: u64,
     #[command(flatten)]
@@ -167,11 +164,10 @@ pub(super) fn run_migrations(args: MigrationsArgs) -> anyhow::Result<ExitCode> {
     block_on(run_slots(&args.target.into(), order, None, &mut stdout()))
 }
 
-/// Changes the shards, if that is asked for, and writes which slots are on their way. With `progress` it waits until all
-/// are where they shall be.
+/// Submits the change, if any, and writes the migrations. With `progress`, first waits until they finish.
 ///
 /// # Errors
-/// If no node can be reached, or the one that is asked refuses; if no slot moves on for long.
+/// If no node can be reached, or the node refuses, or the migrations stall.
 pub async fn run_slots(
     target: &Target,
     order: pb::SlotsChangeRequest,
@@ -181,24 +177,24 @@ pub async fn run_slots(
     let send =
         |mut admin: Admin, order| async move { admin.slots_change(target.request(order)).await };
     let mut session = AdminSession::open(target).await?;
-    let mut answer = session.order(|admin| send(admin, order)).await?;
+    let mut answer = session.submit(|admin| send(admin, order)).await?;
     let mut page: SlotsPage = json(&answer.json)?;
     if let Some(mut progress) = progress {
         let (mut left, mut since) = (page.left, now());
         while page.left > 0 || !page.migrations.is_empty() {
             progress.show(page.left, format!("{} slots move", page.left))?;
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let planned = answer.planned_slots;
             answer = session.poll(|admin| send(admin, pb::SlotsChangeRequest::default())).await?;
             page = json(&answer.json)?;
             if is_cancelled(order.change, &planned, &answer.planned_slots, page.left) {
-                let text = "the move was cancelled before its end: see raftcache shard list";
+                let text = "the migration was cancelled: see raftcache shard list";
                 return Err(exit::Error::Unavailable(text.to_owned()).into());
             }
             if page.left != left {
                 (left, since) = (page.left, now());
             }
-            if since.elapsed() > STANDS_STILL {
+            if since.elapsed() > STALLED_MAX {
                 let text = format!("{left} slots still wait for a shard: see raftcache status");
                 return Err(exit::Error::Unavailable(text).into());
             }
@@ -208,8 +204,8 @@ pub async fn run_slots(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether `raftcache migrations --cancel` came between two answers, by the slots that they plan for each shard. Every
-/// other order changes which shards are planned. A node that sends no plan shows nothing.
+/// Whether `raftcache migrations --cancel` ran between two replies, judged by the slots planned for each shard. Every
+/// other change alters the set of planned shards. False if the node sends no plan.
 fn is_cancelled(
     change: Option<Change>,
     before: &HashMap<u32, u32>,
@@ -234,16 +230,16 @@ pub(super) fn run_leader(command: LeaderCommand) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// If no node answers.
 pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let status = gathered(target).await?;
+    let status = cluster_status(target).await?;
     target.show(&status.table.shards, |_| render::shards(&status), out)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Gives the shard back what its replica on `from` held, and writes how much that was; without one it starts empty.
+/// Recovers the shard from its replica on `from` and writes the counts. Without `from`, restarts the shard empty.
 /// Exit code 1 if the shard refuses some keys.
 ///
 /// # Errors
-/// If that cannot be, or the cluster does not take it.
+/// If no node can be reached, or the node refuses.
 pub async fn run_recover(
     target: &Target,
     shard: ShardId,
@@ -253,13 +249,13 @@ pub async fn run_recover(
 ) -> anyhow::Result<ExitCode> {
     let shard_id = shard.0.into();
     let Some(from) = from else {
-        let mut admin = target.ask(target.admin()).await?;
+        let mut admin = target.diagnose(target.admin()).await?;
         let request = pb::ShardRecoverRequest { shard_id, empty: true, ..Default::default() };
         let answer = admin.shard_recover(target.request(request)).await;
         answer.map_err(|status| refused(&status, "done"))?;
         return run_list(target, out).await;
     };
-    let mut admin = target.admin_on(from, RECOVERS).await?;
+    let mut admin = target.connect_node(from, RECOVER_TIMEOUT).await?;
     let mut all: Option<ShardRecovery> = None;
     loop {
         let next = all.as_ref().and_then(|all| all.next).unwrap_or(0);
@@ -267,7 +263,7 @@ pub async fn run_recover(
         let order =
             pb::ShardRecoverRequest { shard_id, empty: false, next, replica_id, allow_eviction };
         let mut request = Request::new(order);
-        request.set_timeout(RECOVERS);
+        request.set_timeout(RECOVER_TIMEOUT);
         let answer = admin.shard_recover(request).await;
         let answer = answer.map_err(|status| refused(&status, "done"))?.into_inner();
         let mut part: ShardRecovery = json(&answer.json)?;
@@ -279,7 +275,7 @@ pub async fn run_recover(
         }
         if part.next.is_none() {
             let shown = target.show(&part, |part| render::recovery(part, from), out);
-            return exit::after_answer(
+            return exit::after_output(
                 shown,
                 part.refused == 0 && (part.evicted == 0 || allow_eviction),
             );
@@ -288,17 +284,17 @@ pub async fn run_recover(
     }
 }
 
-/// Has `to` lead the shard, and writes the shards when it does.
+/// Transfers the shard's leadership to `to`, waits for it, and writes the shards.
 ///
 /// # Errors
-/// If that cannot be, or does not happen in time.
+/// If the node refuses, or the transfer times out.
 pub async fn run_transfer(
     target: &Target,
     shard: ShardId,
     to: NodeId,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
-    let mut admin = target.ask(target.admin()).await?;
+    let mut admin = target.diagnose(target.admin()).await?;
     let request = pb::LeaderTransferRequest { shard_id: shard.0.into(), node_id: to.0 };
     admin
         .leader_transfer(target.request(request))
@@ -306,19 +302,19 @@ pub async fn run_transfer(
         .map_err(|status| refused(&status, "changed"))?;
     let leads = async {
         loop {
-            let status = gathered(target).await?;
+            let status = cluster_status(target).await?;
             let replicas = status.nodes.iter().filter(|node| node.node == to);
             let replicas = replicas.filter_map(|node| node.status.as_ref());
             let mut replicas = replicas.flat_map(|status| &status.replicas);
             if replicas.any(|r| r.group == GroupId::of_shard(shard) && r.role == "leader") {
                 return anyhow::Ok(status);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let Ok(status) = timeout(target.timeout.max(TRANSFERS), leads).await else {
+    let Ok(status) = timeout(target.timeout.max(TRANSFER_TIMEOUT_MIN), leads).await else {
         let text = format!(
-            "node {} does not lead shard {} yet; the order stands: see raftcache shard list",
+            "node {} does not lead shard {} yet; the transfer is still pending: see raftcache shard list",
             to.0, shard.0
         );
         return Err(exit::Error::Unavailable(text).into());

@@ -10,7 +10,7 @@ use crate::runtime::{task, watchdog};
 /// Exit code of a process that did not wait for its graceful stop.
 const FORCED: i32 = 130;
 
-/// Runs `work` on a runtime of its own, which a watchdog watches, with a token that a signal cancels.
+/// Runs `work` on a new runtime under a watchdog. The first signal cancels the token.
 pub fn run_until_signal<F>(
     settings: &Runtime,
     work: impl FnOnce(CancellationToken) -> F,
@@ -19,7 +19,7 @@ where
     F: Future<Output = anyhow::Result<()>>,
 {
     let runtime = match settings.worker_threads {
-        // Nobody to steal work from: this scheduler spares the atomics and wake-ups that are there for it.
+        // One worker cannot steal work, and this scheduler avoids the atomics and wake-ups of work stealing.
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         workers => task::runtime(None, workers),
     };

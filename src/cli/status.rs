@@ -1,4 +1,4 @@
-//! `raftcache status|health`: what nodes say of themselves and of their cluster.
+//! `raftcache status|health`: the state of the cluster and the readiness of nodes.
 
 use std::io::{Write, stdout};
 use std::process::ExitCode;
@@ -14,7 +14,7 @@ use crate::front::http::gather::{ClusterStatus, gather_from};
 use crate::front::http::page::NodeSummary;
 use crate::pb::health_response::Status;
 
-/// Shorter than the time-outs of those who call health checks, so that the reason gets out.
+/// Shorter than the timeouts of health check runners, so that the command can still print the reason.
 const HEALTH_TIMEOUT_MS: u64 = 2_000;
 /// The node of this machine, or of this container.
 const HEALTH_ADDR_DEFAULT: &str = "127.0.0.1:8080";
@@ -25,7 +25,7 @@ pub(super) struct HealthArgs {
     #[arg(long, value_name = "HOST:PORT,...", env = "RAFTCACHE_ADDR", value_delimiter = ',',
           default_value = HEALTH_ADDR_DEFAULT, value_parser = parse_address)]
     addr: Vec<String>,
-    /// Milliseconds to wait for the answer, or a duration such as 2s
+    /// Timeout, in milliseconds or as a duration such as 2s
     #[arg(long, value_name = "MS", default_value_t = HEALTH_TIMEOUT_MS,
           value_parser = time::parse_millis)]
     timeout_ms: u64,
@@ -47,17 +47,17 @@ pub(super) fn health(args: HealthArgs) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// If no node answers.
 pub async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let status = gathered(target).await?;
+    let status = cluster_status(target).await?;
     target.show(&status, render::cluster, out)?;
     Ok(if status.healthy() { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
 }
 
-/// What all nodes say.
+/// Collects the status of all nodes.
 ///
 /// # Errors
 /// If none answers.
-pub(super) async fn gathered(target: &Target) -> anyhow::Result<ClusterStatus> {
-    let first = target.ask(target.page()).await?;
+pub(super) async fn cluster_status(target: &Target) -> anyhow::Result<ClusterStatus> {
+    let first = target.diagnose(target.page()).await?;
     let ask = |node: NodeSummary| async move { page(&node.grpc_addr, target.timeout).await };
     Ok(gather_from(first, ask).await)
 }
@@ -71,7 +71,7 @@ pub async fn run_health(target: &Target, out: &mut impl Write) -> anyhow::Result
     let asked = join_all(target.addrs.iter().map(|addr| health_of(addr, target.timeout)));
     let answers = async { asked.await.into_iter().collect::<anyhow::Result<Vec<_>>>() };
     let mut ready = true;
-    for (addr, answer) in target.addrs.iter().zip(target.ask(answers).await?) {
+    for (addr, answer) in target.addrs.iter().zip(target.diagnose(answers).await?) {
         let name = if target.addrs.len() > 1 { format!("{addr} ") } else { String::new() };
         if answer.status() == Status::Serving {
             writeln!(out, "{name}ready")?;

@@ -1,4 +1,4 @@
-//! `raftcache store`: what a data directory holds.
+//! `raftcache store`: inspects a data directory.
 
 use std::io::{Write, stdout};
 use std::path::PathBuf;
@@ -16,13 +16,12 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show whose directory it is, its replicas, and what is kept and served no more. Reads only; the
-    /// node may run.
+    /// Show the directory's node, its replicas and the data that was set aside. Safe while the node runs.
     List {
         /// Data directory of a node
         #[arg(long, value_name = "DIR", default_value = "data")]
         data_dir: PathBuf,
-        /// One JSON object
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },

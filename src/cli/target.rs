@@ -1,4 +1,4 @@
-//! Which cluster a command asks: `--addr` means the same in every one, gRPC addresses of nodes.
+//! Connections to the cluster that a command targets. `--addr` takes the gRPC addresses of nodes.
 
 use std::io::Write;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
 use super::exit::{self, Error};
-use super::ports::{Port, explain};
+use super::ports::{PortKind, explain};
 use crate::config::parse_address;
 use crate::front::grpc::error_status::detail_of;
 use crate::front::http::page::StatusPage;
@@ -24,34 +24,33 @@ use crate::pb::admin_service_client::AdminServiceClient;
 use crate::pb::cache_service_client::CacheServiceClient;
 use crate::pb::error_detail::Outcome;
 
-/// Where the nodes of `raftcache dev` are.
+/// The nodes of `raftcache dev`.
 const ADDRS_DEFAULT: [&str; 3] = ["127.0.0.1:8080", "127.0.0.1:8082", "127.0.0.1:8084"];
 
 /// A connection to one node.
 pub(super) type Admin = AdminServiceClient<Channel>;
 
-/// Which cluster to ask, and how.
+/// The cluster that a command talks to, and the options that all such commands share.
 #[derive(Clone, Debug)]
 pub struct Target {
     /// `host:port` of some nodes' gRPC ports.
     pub addrs: Vec<String>,
-    /// How long to wait for the answer.
     pub timeout: Duration,
-    /// Answer in JSON.
+    /// Print results as JSON.
     pub json: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TargetArgs {
-    /// gRPC addresses of nodes; one that answers is enough
+    /// gRPC addresses of nodes; one reachable node is enough
     #[arg(long, value_name = "HOST:PORT,...", env = "RAFTCACHE_ADDR", value_delimiter = ',',
           default_values = ADDRS_DEFAULT, value_parser = parse_address)]
     addr: Vec<String>,
-    /// Milliseconds to wait for the answer, over all attempts, or a duration such as 2s
+    /// Timeout over all attempts, in milliseconds or as a duration such as 2s
     #[arg(long, value_name = "MS", default_value_t = DEADLINE_MS_DEFAULT,
           value_parser = time::parse_millis)]
     timeout_ms: u64,
-    /// Answer in JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -64,22 +63,25 @@ impl From<TargetArgs> for Target {
 }
 
 impl Target {
-    /// Ends with `work`. If nobody answered it, the error says what is at the addresses instead.
+    /// Runs `work`. If no node replied, probes the addresses to give a more specific error.
     ///
     /// # Errors
-    /// Those of `work`, in better words.
-    pub async fn ask<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    /// If `work` fails.
+    pub async fn diagnose<T>(
+        &self,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
         let error = match work.await {
-            Err(error) if is_silence(&error) => error,
+            Err(error) if is_unreachable(&error) => error,
             other => return other,
         };
-        Err(explain(&self.addrs, Port::Grpc).await.map_or(error, anyhow::Error::from))
+        Err(explain(&self.addrs, PortKind::Grpc).await.map_or(error, anyhow::Error::from))
     }
 
     /// Writes an answer, as JSON or as text.
     ///
     /// # Errors
-    /// `out` takes no more.
+    /// If writing to `out` fails.
     pub(super) fn show<T: Serialize>(
         &self,
         answer: &T,
@@ -93,20 +95,20 @@ impl Target {
         Ok(())
     }
 
-    /// The page of the first node that answers.
+    /// The status page of the first node that replies.
     pub(super) async fn page(&self) -> anyhow::Result<StatusPage> {
-        let asked = self.addrs.iter().map(|addr| Box::pin(page(addr, self.timeout)));
-        Ok(select_ok(asked).await?.0)
+        let requests = self.addrs.iter().map(|addr| Box::pin(page(addr, self.timeout)));
+        Ok(select_ok(requests).await?.0)
     }
 
-    /// A message whose caller waits so long for the answer.
+    /// Wraps a message in a request with the command's timeout.
     pub(super) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(self.timeout);
         request
     }
 
-    /// A node that answers.
+    /// Connects to the first node that replies.
     pub(super) async fn admin(&self) -> anyhow::Result<Admin> {
         Ok(self.first_node(|_| Ok(())).await?.0)
     }
@@ -124,67 +126,70 @@ impl Target {
         Ok(select_ok(self.addrs.iter().map(|addr| Box::pin(ask(addr)))).await?.0)
     }
 
-    /// One node of the cluster, which may take so long to answer.
+    /// Connects to a node by its id.
     ///
     /// # Errors
-    /// If nobody knows where it is, or it cannot be reached.
-    pub(super) async fn admin_on(
+    /// If no node knows its address, or it cannot be reached.
+    pub(super) async fn connect_node(
         &self,
         node: NodeId,
-        answers: Duration,
+        reply_timeout: Duration,
     ) -> anyhow::Result<AdminServiceClient<Channel>> {
-        let asked = self.addrs.iter().map(async |addr| (addr, page(addr, self.timeout).await));
-        let pages: Vec<_> = join_all(asked).await;
+        let requests = self.addrs.iter().map(async |addr| (addr, page(addr, self.timeout).await));
+        let pages: Vec<_> = join_all(requests).await;
         let pages = pages.iter().filter_map(|(addr, page)| Some((*addr, page.as_ref().ok()?)));
         let own = pages.clone().find(|(_, page)| page.status.node == node);
         let mut listed = pages.flat_map(|(_, page)| &page.table.nodes);
-        let listed = listed.find(|known| known.node == node).map(|known| &known.grpc_addr);
+        let listed = listed.find(|summary| summary.node == node).map(|summary| &summary.grpc_addr);
         let addr = own.map(|(addr, _)| addr).or(listed);
         let addr = addr.with_context(|| format!("no node knows the address of node {}", node.0))?;
-        admin_of(addr, self.timeout, answers).await
+        connect_admin(addr, self.timeout, reply_timeout).await
     }
 }
 
-/// One node, which may take so long to be reached and then to answer.
-pub(super) async fn admin_of(
+pub(super) async fn connect_admin(
     addr: &str,
-    connects: Duration,
-    answers: Duration,
+    connect_timeout: Duration,
+    reply_timeout: Duration,
 ) -> anyhow::Result<AdminServiceClient<Channel>> {
-    let client = AdminServiceClient::new(connect(addr, connects, answers).await?);
+    let client = AdminServiceClient::new(connect(addr, connect_timeout, reply_timeout).await?);
     Ok(client.max_decoding_message_size(FRAME_BYTES_MAX))
 }
 
-/// What a node sent as JSON.
+/// Parses a node's JSON reply.
 ///
 /// # Errors
-/// If it is of another kind: the node is newer or older.
+/// If the reply has another schema: the node runs another version.
 pub(super) fn json<T: DeserializeOwned>(text: &str) -> anyhow::Result<T> {
-    serde_json::from_str(text).context("the node sent an answer of another kind")
+    serde_json::from_str(text).context("cannot parse the node's reply; it may run another version")
 }
 
-/// Nothing came from a node that would tell more.
-fn is_silence(error: &anyhow::Error) -> bool {
+/// Whether no node replied at all.
+fn is_unreachable(error: &anyhow::Error) -> bool {
     let client = error.chain().find_map(|cause| cause.downcast_ref::<client::Error>());
     let ours = || matches!(error.downcast_ref(), Some(Error::Unavailable(_)));
     client.map_or_else(ours, |error| error.reason == "unreachable")
 }
 
-async fn connect(addr: &str, connects: Duration, answers: Duration) -> anyhow::Result<Channel> {
+async fn connect(
+    addr: &str,
+    connect_timeout: Duration,
+    reply_timeout: Duration,
+) -> anyhow::Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))
         .map_err(|error| Error::Usage(format!("{addr} is not an address: {error}")))?;
-    let endpoint = endpoint.connect_timeout(connects).timeout(answers);
+    let endpoint = endpoint.connect_timeout(connect_timeout).timeout(reply_timeout);
     endpoint.connect().await.map_err(|error| unavailable(addr, &error))
 }
 
-/// In the words of the innermost cause: tonic's own are "transport error".
+/// Reports the innermost cause: tonic's own message is only "transport error".
 fn unavailable(addr: &str, error: &(dyn std::error::Error + 'static)) -> anyhow::Error {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let cause = causes.last().map_or(String::new(), ToString::to_string);
     Error::Unavailable(format!("cannot ask {addr}: {cause}")).into()
 }
 
-/// What a node answered that did not do as an operator asked: it was not `done`, or may have been.
+/// The error for a failed administrative call. It ends with the outcome: "not `done`" or "may have been `done`".
 pub(super) fn refused(status: &Status, done: &str) -> Error {
     let detail = detail_of(status).unwrap_or_default();
     let may = if detail.outcome() == Outcome::Rejected { "not" } else { "may have been" };
@@ -195,14 +200,14 @@ pub(super) fn refused(status: &Status, done: &str) -> Error {
     }
 }
 
-fn no_answer(addr: &str, status: &Status) -> anyhow::Error {
+fn call_error(addr: &str, status: &Status) -> anyhow::Error {
     match std::error::Error::source(status) {
         Some(cause) => unavailable(addr, cause),
         None => Error::Unavailable(format!("cannot ask {addr}: {}", status.message())).into(),
     }
 }
 
-/// What a node knows of itself and of the cluster.
+/// Fetches a node's status page.
 ///
 /// # Errors
 /// If the node cannot be reached, does not answer in time, or answers something else.
@@ -211,9 +216,9 @@ pub(super) async fn page(addr: &str, timeout: Duration) -> anyhow::Result<Status
 }
 
 async fn admin_with_page(addr: &str, timeout: Duration) -> anyhow::Result<(Admin, StatusPage)> {
-    let mut client = admin_of(addr, timeout, timeout).await?;
+    let mut client = connect_admin(addr, timeout, timeout).await?;
     let answer = client.status(pb::StatusRequest {}).await;
-    let json = answer.map_err(|status| no_answer(addr, &status))?.into_inner().json;
+    let json = answer.map_err(|status| call_error(addr, &status))?.into_inner().json;
     let page = serde_json::from_str(&json).with_context(|| format!("{addr} sent no status"))?;
     Ok((client, page))
 }
@@ -225,5 +230,5 @@ async fn admin_with_page(addr: &str, timeout: Duration) -> anyhow::Result<(Admin
 pub(super) async fn health(addr: &str, timeout: Duration) -> anyhow::Result<pb::HealthResponse> {
     let mut client = CacheServiceClient::new(connect(addr, timeout, timeout).await?);
     let answer = client.health(pb::HealthRequest {}).await;
-    Ok(answer.map_err(|status| no_answer(addr, &status))?.into_inner())
+    Ok(answer.map_err(|status| call_error(addr, &status))?.into_inner())
 }

@@ -1,4 +1,4 @@
-//! `raftcache dev` as a newcomer meets it: the printed commands, a value of every size, the end.
+//! `raftcache dev` as a newcomer meets it: its output, the printed commands, the largest value, the shutdown.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,13 +24,13 @@ struct Dev {
 }
 
 impl Dev {
-    async fn start(dir: &Path, name: &str) -> Dev {
+    async fn start(dir: &Path, name: &str, flags: &[&str]) -> Dev {
         // Two apart, as dev counts them: gRPC on even places, HTTP on odd ones.
         let ports = free_ports(12, 1);
         let (grpc, http, peer) = (ports[0].to_string(), ports[1].to_string(), ports[6].to_string());
         let resp = ports[9].to_string();
         let fronts = ["--grpc-port", &grpc, "--http-port", &http, "--resp-port", &resp];
-        let args = [&["dev", "--peer-port", &peer], &fronts[..]].concat();
+        let args = [&["dev", "--peer-port", &peer], &fronts[..], flags].concat();
         let mut process = Process::start(name, dir, &args);
         let started = now();
         until("dev says that the cluster is ready", FORMS, async || {
@@ -50,7 +50,7 @@ impl Dev {
         JsonClient::connect(&self.grpc[node], reflection).await.unwrap()
     }
 
-    /// Ends by `signal` in order and leaves nothing behind. What it wrote to its log.
+    /// Stops `dev` with `signal`, checks that it exits cleanly and removes its data, and returns its log.
     async fn end(mut self, signal: &str) -> String {
         let out = self.process.out();
         let line = out.lines().find_map(|line| line.strip_prefix("data in ")).unwrap();
@@ -70,20 +70,44 @@ impl Dev {
 async fn the_printed_commands_work_at_every_node_and_a_signal_ends_it() {
     let _turn = half_a_turn().await;
     let dir = tempfile::tempdir().unwrap();
-    let dev = Dev::start(dir.path(), "dev").await;
+    let dev = Dev::start(dir.path(), "dev", &[]).await;
+    shows_only_ports_progress_and_examples(&dev);
     for reflection in [Reflection::V1, Reflection::V1Alpha] {
         printed(&dev, reflection).await;
         readme(&dev.grpc, reflection).await;
         every_node(&dev, reflection).await;
     }
     largest(&dev).await;
-    dev.end("TERM").await;
-    let log = Dev::start(dir.path(), "again").await.end("INT").await;
+    let log = dev.end("TERM").await;
+    assert!(!log.contains("\"INFO\""), "{log}");
+    // A filter of the user replaces the quiet default.
+    let verbose = ["--log-filter", "info,openraft=error"];
+    let log = Dev::start(dir.path(), "again", &verbose).await.end("INT").await;
+    assert!(log.contains("\"INFO\""), "{log}");
     for node in 1..=3 {
         assert!(log.contains(&format!("{{\"node\":{node},")), "{log}");
     }
     // Nothing that its user would have to look up.
     assert!(!log.contains("\"WARN\"") && !log.contains("\"ERROR\""), "{log}");
+}
+
+fn shows_only_ports_progress_and_examples(dev: &Dev) {
+    let out = dev.process.out();
+    let (head, examples) = out.split_once("\n\n").unwrap();
+    let lines: Vec<&str> = head.lines().collect();
+    for (node, (grpc, http)) in dev.grpc.iter().zip(&dev.http).enumerate() {
+        let ports = format!("node {}: gRPC {grpc}  HTTP {http}  Redis ", node + 1);
+        assert!(lines[node].starts_with(&ports), "{out}");
+    }
+    let [data, progress @ .., ready] = &lines[3..] else { panic!("{out}") };
+    assert!(data.starts_with("data in ") && ready.starts_with("cluster ready after "), "{out}");
+    assert!(
+        progress.len() <= 1 && progress.iter().all(|line| line.starts_with("forming")),
+        "{out}"
+    );
+    // A heading, then indented commands.
+    let unindented = examples.lines().filter(|line| !line.is_empty() && !line.starts_with("  "));
+    assert_eq!(unindented.count(), 1, "{out}");
 }
 
 /// The commands that dev prints.

@@ -22,7 +22,7 @@ use crate::pb::cache_service_client::CacheServiceClient;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A connection that is silent for this long is pinged. That tells a paused node from one that writes a large snapshot.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// Least time that a node has to answer a ping; a longer `--timeout-ms` counts instead.
+/// A longer `--timeout-ms` replaces this minimum.
 const PING_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// A connection to a node of the right cluster.
@@ -52,7 +52,7 @@ pub(super) struct Connections<'a> {
 impl<'a> Connections<'a> {
     /// Learns the cluster from the first node of `--addr` that answers.
     pub async fn discover(target: &'a Target) -> anyhow::Result<Self> {
-        let table = target.ask(target.page()).await?.table;
+        let table = target.diagnose(target.page()).await?.table;
         if table.shards.is_empty() {
             return Err(Error::Unavailable("the cluster has not formed yet".to_owned()).into());
         }

@@ -1,4 +1,4 @@
-//! How many keys a backup holds. A snapshot also has entries that are no part of it: expired keys that are not reaped
+//! Counts the keys of a backup. A snapshot also has entries that do not count: expired keys that are not reaped
 //! yet, keys of slots that have moved away, and keys of slots that another part covers.
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use raftcache_core::types::{SlotSet, wire};
 
 /// The entries of a part's slots that were alive when it was taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Counts {
+pub struct KeyCounts {
     /// Keys with a value.
     pub keys: u64,
     /// Their logical bytes.
@@ -18,8 +18,7 @@ pub struct Counts {
     pub locks: u64,
 }
 
-impl Counts {
-    /// Counts one entry.
+impl KeyCounts {
     pub(super) fn add(&mut self, shape: Shape, bytes: u64) {
         if shape == Shape::Lock {
             self.locks += 1;

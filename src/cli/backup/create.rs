@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use tonic::{Request, Streaming};
 
 use super::connections::{Connections, NodeConnection, describe};
-use super::counts::Counts;
-use super::directory::{Directory, Manifest, Part};
+use super::counts::KeyCounts;
+use super::directory::{BackupDirectory, BackupManifest, BackupPart};
 use crate::cli::exit::Error;
 use crate::cli::progress::Progress;
 use crate::cli::target::Target;
@@ -24,15 +24,15 @@ use crate::front::http::page::StatusPage;
 use crate::pb;
 use crate::runtime::clock::{Clock as _, SystemClock, now};
 
-/// Longest until a leader confirms that it leads, and until the next chunk comes.
+/// Timeout for the leader's confirmation of its leadership, and for each later chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest until the first chunk comes: a snapshot is written before.
+/// The leader writes a snapshot before it sends the first chunk.
 const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Pause after a round that copied nothing.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The command gives up after this long without progress.
 const STALLED_MAX: Duration = Duration::from_secs(300);
-/// The same where the cluster works and cannot be reached from here: waiting will hardly help.
+/// The shorter limit when a needed node is unreachable from here: waiting rarely helps.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(30);
 
 /// Why a shard cannot be copied now.
@@ -52,17 +52,17 @@ impl From<String> for Obstacle {
 /// A backup that is being written.
 struct Backup<'a, 'p> {
     connections: Connections<'a>,
-    directory: Directory,
+    directory: BackupDirectory,
     progress: Progress<'p>,
     /// The obstacle that was reported last for each shard, so that it is not repeated.
     reported: BTreeMap<ShardId, Obstacle>,
 }
 
-/// Copies what the cluster holds into `dir`, and writes how much that is.
+/// Backs up the cluster to `dir` and writes a summary.
 ///
 /// # Errors
-/// If `dir` holds something else or cannot be written; if no node answers, or a shard has no leader for long. What was
-/// copied by then stays, and the next call goes on.
+/// If `dir` holds something else or cannot be written; if no node answers, or a shard has no leader for long. Finished
+/// parts stay, and the next call resumes the backup.
 pub async fn run_create(
     target: &Target,
     dir: &Path,
@@ -70,7 +70,7 @@ pub async fn run_create(
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
     let connections = Connections::discover(target).await?;
-    let directory = Directory::begin(dir, connections.cluster_id(), SystemClock.wall_ms())?;
+    let directory = BackupDirectory::begin(dir, connections.cluster_id(), SystemClock.wall_ms())?;
     let mut backup = Backup { connections, directory, progress, reported: BTreeMap::new() };
     backup.copy_all().await?;
     let Backup { mut directory, progress, .. } = backup;
@@ -193,7 +193,7 @@ fn owners(routing: &pb::RoutingResponse, slots: &SlotSet) -> BTreeSet<u32> {
 async fn write_part(
     mut chunks: Streaming<pb::BackupChunk>,
     shard: ShardId,
-    directory: &mut Directory,
+    directory: &mut BackupDirectory,
 ) -> anyhow::Result<Result<(), String>> {
     let damaged = || format!("shard {}: the node sent a damaged snapshot", shard.0);
     let mut bytes = match next_chunk(&mut chunks, FIRST_CHUNK_TIMEOUT).await {
@@ -208,7 +208,7 @@ async fn write_part(
         return Ok(Err("the missing slots are moving".to_owned()));
     }
     let (number, mut writer) = directory.begin_part(shard)?;
-    let mut counts = Counts::default();
+    let mut counts = KeyCounts::default();
     loop {
         counts.add_records(chunk.records, &slots, header.log_time_ms).with_context(damaged)?;
         writer.append_chunk(bytes)?;
@@ -221,9 +221,9 @@ async fn write_part(
         };
         chunk = Chunk::open(bytes.clone()).with_context(damaged)?;
     }
-    let (Counts { keys, bytes, .. }, digest) = (counts, header.digest);
+    let (KeyCounts { keys, bytes, .. }, digest) = (counts, header.digest);
     let version = Version(header.version);
-    let part = Part { shard, number, slots, taken_unix_ms, keys, bytes, version, digest };
+    let part = BackupPart { shard, number, slots, taken_unix_ms, keys, bytes, version, digest };
     directory.add(part, writer)?;
     // The node takes one backup at a time: the next request must not overtake the end of this stream.
     Ok(match timeout(CHUNK_TIMEOUT, chunks.message()).await {
@@ -245,7 +245,7 @@ async fn next_chunk(
     }
 }
 
-fn summary(manifest: &Manifest) -> String {
+fn summary(manifest: &BackupManifest) -> String {
     let keys: u64 = manifest.parts.iter().map(|part| part.keys).sum();
     let bytes: u64 = manifest.parts.iter().map(|part| part.bytes).sum();
     let shards: BTreeSet<ShardId> = manifest.parts.iter().map(|part| part.shard).collect();

@@ -1,11 +1,11 @@
-//! Whether the cluster has room for a backup, and whether it evicted all the same.
+//! Checks whether a backup fits into the cluster, and reads the eviction counters.
 
 use raftcache_core::shard::keyspace::{Refill, logical_bytes};
 use raftcache_core::types::slot::slot_of;
 use tonic::Request;
 
 use super::connections::NodeConnection;
-use super::directory::Directory;
+use super::directory::BackupDirectory;
 use super::restore::{REQUEST_TIMEOUT, batches};
 use super::verify::Inventory;
 use crate::cli::target::{json, refused};
@@ -15,7 +15,7 @@ use crate::service::ImportCheck;
 /// Bytes of keys in one request, so that a low `clients.message_max` lets it pass.
 const KEYS_BYTES_MAX: usize = 32 * 1024;
 
-async fn ask(
+async fn restore_check(
     node: &NodeConnection,
     message: pb::RestoreCheckRequest,
 ) -> anyhow::Result<pb::RestoreCheckResponse> {
@@ -25,23 +25,25 @@ async fn ask(
     Ok(answer.map_err(|status| refused(&status, "checked"))?.into_inner())
 }
 
-/// Whether so many more logical bytes fit, by slot.
+/// Checks whether `slot_bytes`, the additional logical bytes of each slot, fit.
 pub(super) async fn check(
     node: &NodeConnection,
     slot_bytes: Vec<u64>,
 ) -> anyhow::Result<ImportCheck> {
-    json(&ask(node, pb::RestoreCheckRequest { slot_bytes, keys: Vec::new() }).await?.json)
+    json(&restore_check(node, pb::RestoreCheckRequest { slot_bytes, keys: Vec::new() }).await?.json)
 }
 
-/// Whether the backup fits. If not all of it does, it is read once more for the keys that exist: they are not written.
+/// Checks whether the backup fits. If not, checks again without the keys that exist, which a restore skips.
 pub(super) async fn check_backup(
     node: &NodeConnection,
-    directory: &Directory,
+    directory: &BackupDirectory,
     inventory: &Inventory,
 ) -> anyhow::Result<ImportCheck> {
-    let whole = check(node, inventory.slot_bytes.clone()).await?;
-    if whole.shortage.is_none() || whole.usage.bytes().values().all(|bytes| *bytes == 0) {
-        return Ok(whole);
+    let with_all_keys = check(node, inventory.slot_bytes.clone()).await?;
+    if with_all_keys.shortage.is_none()
+        || with_all_keys.usage.bytes().values().all(|bytes| *bytes == 0)
+    {
+        return Ok(with_all_keys);
     }
     let mut slot_bytes = vec![0; inventory.slot_bytes.len()];
     for part in &directory.manifest().parts {
@@ -51,7 +53,8 @@ pub(super) async fn check_backup(
             for entries in entries.chunks(KEYS_BYTES_MAX / longest.max(1)) {
                 let keys = entries.iter().map(|entry| entry.key.clone()).collect();
                 let answer =
-                    ask(node, pb::RestoreCheckRequest { slot_bytes: Vec::new(), keys }).await?;
+                    restore_check(node, pb::RestoreCheckRequest { slot_bytes: Vec::new(), keys })
+                        .await?;
                 for (entry, _) in entries.iter().zip(answer.exist).filter(|(_, exists)| !exists) {
                     let refill =
                         if entry.stale_at_ms > 0 || entry.cost_ms > 0 { Refill::BYTES } else { 0 };

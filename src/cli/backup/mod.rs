@@ -1,4 +1,4 @@
-//! `raftcache backup create`, `verify` and `restore`: what the shards hold, in a directory (docs/adr/0015-backups.md).
+//! `raftcache backup create|verify|restore`: snapshots of all shards in a directory (docs/adr/0015-backups.md).
 
 mod connections;
 mod counts;
@@ -14,7 +14,7 @@ use std::io::{stderr, stdout};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-pub use counts::Counts;
+pub use counts::KeyCounts;
 pub use create::run_create;
 pub use restore::run_restore;
 pub use verify::run_verify;
@@ -25,20 +25,20 @@ use super::target::{Target, TargetArgs};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Copy what the cluster holds into a directory, while it serves. Goes on with one that is not whole.
+    /// Back up a running cluster to a directory. Resumes an unfinished backup.
     Create(Args),
-    /// Read a whole backup and compare it with what was written. Changes nothing. Exit code 1 if a part is damaged or missing.
+    /// Verify a backup without changing it. Exit code 1 if a part is damaged or missing.
     Verify {
         /// Directory of the backup
         dir: PathBuf,
     },
-    /// Write the keys of a backup into a cluster, of any number of shards. Keys that exist stay as they are; deleted keys come back.
+    /// Restore a backup into a cluster with any number of shards. Existing keys are kept; deleted keys come back.
     ///
-    /// Refused if the cluster has no room for them.
+    /// Refused if the keys do not fit into the cluster.
     Restore {
         #[command(flatten)]
         args: Args,
-        /// Write the keys also if the cluster has no room for them, and evicts
+        /// Restore even if the keys do not fit; the cluster then evicts keys
         #[arg(long)]
         allow_eviction: bool,
     },

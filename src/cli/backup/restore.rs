@@ -1,5 +1,5 @@
-//! `raftcache backup restore`: the backup is verified, then its keys are imported through the log, so into a cluster of
-//! any number of shards.
+//! `raftcache backup restore`: verifies the backup, then imports its keys through the log. The cluster may therefore
+//! have any number of shards.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -16,10 +16,10 @@ use serde::Serialize;
 use tonic::{Code, Request, Status};
 
 use super::connections::{Connections, NodeConnection, describe};
-use super::directory::{Directory, Part};
+use super::directory::{BackupDirectory, BackupPart};
 use super::fit;
 use super::verify::Inventory;
-use crate::cli::exit::{Error, after_answer};
+use crate::cli::exit::{Error, after_output};
 use crate::cli::progress::Progress;
 use crate::cli::target::{Target, refused};
 use crate::front::http::page::StatusPage;
@@ -40,10 +40,9 @@ const IN_FLIGHT_MAX: usize = 8;
 
 type Entries = Vec<pb::RestoreEntry>;
 
-/// What became of the keys; the JSON of `raftcache backup restore --json`. The first four add up to the backup's keys.
+/// The result of `raftcache backup restore`, also as JSON. The first four counts add up to the backup's keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Restored {
-    /// Keys that were written.
     pub written: u64,
     /// Keys that exist, and stay as they are.
     pub present: u64,
@@ -51,7 +50,7 @@ pub struct Restored {
     pub expired: u64,
     /// Keys that the cluster refuses.
     pub refused: u64,
-    /// Why, of one of them.
+    /// The reason of one refusal.
     pub why: Option<String>,
     /// Locks in the backup, which are never restored.
     pub locks: u64,
@@ -64,8 +63,8 @@ impl Restored {
         self.written + self.present + self.refused
     }
 
-    /// Counts the answer to a request. Adds the entries that have to be sent again to `retries`, and returns why if that
-    /// is a failure.
+    /// Counts the answer to a request. Adds the entries that have to be sent again to `retries`, and returns the reason
+    /// if the request failed.
     fn count(
         &mut self,
         mut entries: Entries,
@@ -107,7 +106,7 @@ impl Restored {
 
     fn text(&self) -> String {
         let Restored { written, present, expired, refused, why, locks, evicted } = self;
-        let mut text = format!("{written} keys are there again\n");
+        let mut text = format!("restored {written} keys\n");
         if *present > 0 {
             text += &format!("{present} were there already and stay as they are\n");
         }
@@ -127,12 +126,12 @@ impl Restored {
     }
 }
 
-/// Writes the keys of the backup in `dir` that are not there, and how many that were. Exit code 1 if the cluster refuses
-/// some for good, or evicts without `allow_eviction`.
+/// Restores the absent keys from the backup in `dir` and writes the counts. Exit code 1 if the cluster permanently
+/// refuses keys, or evicts without `allow_eviction`.
 ///
 /// # Errors
-/// If there is no whole backup, it is damaged, or it does not fit: then nothing was written. If the cluster does not take it: it may be
-/// called again.
+/// If the backup is incomplete, damaged or too large; nothing was written then. If the import stalls; the command can
+/// then be repeated.
 pub async fn run_restore(
     target: &Target,
     dir: &Path,
@@ -140,7 +139,7 @@ pub async fn run_restore(
     mut progress: Progress<'_>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
-    let directory = Directory::open(dir)?;
+    let directory = BackupDirectory::open(dir)?;
     let connections = Connections::discover(target).await?;
     let inventory = Inventory::verify(&directory, &mut progress).await?;
     let node = connections.first(&connections.all_addrs(), accepts_restore).await;
@@ -177,8 +176,8 @@ pub async fn run_restore(
     })?;
     restored.evicted = after.usage.evicted_since(&before.usage).into_values().sum();
     restored.expired = inventory.counts.keys.saturating_sub(restored.done());
-    let whole = restored.refused == 0 && (restored.evicted == 0 || allow_eviction);
-    after_answer(target.show(&restored, Restored::text, out), whole)
+    let succeeded = restored.refused == 0 && (restored.evicted == 0 || allow_eviction);
+    after_output(target.show(&restored, Restored::text, out), succeeded)
 }
 
 /// Sends batches to one node, and changes to another when that one fails.
@@ -258,7 +257,7 @@ async fn send(
 }
 
 /// The keys of a part that are still alive, the next to be evicted first.
-pub(super) fn batches(part: &Part, machine: &Machine) -> impl Iterator<Item = Entries> {
+pub(super) fn batches(part: &BackupPart, machine: &Machine) -> impl Iterator<Item = Entries> {
     let mut places = machine.places_by_age().into_iter().peekable();
     let batches = std::iter::from_fn(move || {
         places.peek()?;

@@ -11,9 +11,9 @@ use raftcache_core::shard::snapshot_record::{Chunk, Header};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
 
-use super::directory::{Directory, Part};
+use super::directory::{BackupDirectory, BackupPart};
 use super::verify::Inventory;
-use super::{Counts, run_verify};
+use super::{KeyCounts, run_verify};
 use crate::cli::progress::Progress;
 
 const KEYS: u64 = 100;
@@ -49,9 +49,9 @@ fn machine(owned: SlotSet) -> Machine {
 }
 
 /// Adds a part whose manifest counts every entry of the file. Returns what `create` would count.
-fn add_part(directory: &mut Directory, shard: u16, mut machine: Machine) -> Counts {
+fn add_part(directory: &mut BackupDirectory, shard: u16, mut machine: Machine) -> KeyCounts {
     let (number, mut writer) = directory.begin_part(ShardId(shard)).unwrap();
-    let (slots, mut counts) = (half(shard), Counts::default());
+    let (slots, mut counts) = (half(shard), KeyCounts::default());
     machine.snapshot_begin();
     while let Some(bytes) = machine.snapshot_chunk(1_000) {
         let mut chunk = Chunk::open(bytes.clone()).unwrap();
@@ -63,14 +63,15 @@ fn add_part(directory: &mut Directory, shard: u16, mut machine: Machine) -> Coun
     }
     let (keys, version, digest) = (KEYS + 1, machine.version(), machine.digest());
     let shard = ShardId(shard);
-    let part = Part { shard, number, slots, taken_unix_ms: 1, keys, bytes: 0, version, digest };
+    let part =
+        BackupPart { shard, number, slots, taken_unix_ms: 1, keys, bytes: 0, version, digest };
     directory.add(part, writer).unwrap();
     counts
 }
 
 /// A finished backup with a part for each of these shards.
-fn backup(dir: &Path, shards: &[u16], owned: &SlotSet) -> Vec<Counts> {
-    let mut directory = Directory::begin(dir, "cluster", 1).unwrap();
+fn backup(dir: &Path, shards: &[u16], owned: &SlotSet) -> Vec<KeyCounts> {
+    let mut directory = BackupDirectory::begin(dir, "cluster", 1).unwrap();
     let parts = shards.iter().map(|shard| add_part(&mut directory, *shard, machine(owned.clone())));
     let counts = parts.collect();
     directory.end(2).unwrap();
@@ -79,8 +80,8 @@ fn backup(dir: &Path, shards: &[u16], owned: &SlotSet) -> Vec<Counts> {
 
 async fn inventory(dir: &Path) -> Result<Inventory, String> {
     let mut lines = Vec::new();
-    let mut progress = Progress::Lines { out: &mut lines, told: String::new() };
-    let verified = Inventory::verify(&Directory::open(dir).unwrap(), &mut progress).await;
+    let mut progress = Progress::Lines { out: &mut lines, last_line: String::new() };
+    let verified = Inventory::verify(&BackupDirectory::open(dir).unwrap(), &mut progress).await;
     verified.map_err(|error| error.to_string())
 }
 
@@ -94,11 +95,11 @@ async fn each_key_is_counted_once_in_its_slot() {
     let dir = tempfile::tempdir().unwrap();
     let created = backup(dir.path(), &[0, 1], &SlotSet::all());
     let inventory = inventory(dir.path()).await.unwrap();
-    let expected = Counts { keys: KEYS, bytes: KEYS * KEY_BYTES, locks: 1 };
+    let expected = KeyCounts { keys: KEYS, bytes: KEYS * KEY_BYTES, locks: 1 };
     assert_eq!(inventory.counts, expected);
-    let sum = |field: fn(&Counts) -> u64| created.iter().map(field).sum::<u64>();
+    let sum = |field: fn(&KeyCounts) -> u64| created.iter().map(field).sum::<u64>();
     let (keys, bytes, locks) = (sum(|c| c.keys), sum(|c| c.bytes), sum(|c| c.locks));
-    assert_eq!(Counts { keys, bytes, locks }, expected);
+    assert_eq!(KeyCounts { keys, bytes, locks }, expected);
     let mut slot_bytes = vec![0; usize::from(SLOTS)];
     for n in 1..KEYS {
         slot_bytes[usize::from(slot_of(format!("key {n}").as_bytes()).0)] += KEY_BYTES;
@@ -128,12 +129,12 @@ async fn every_slot_must_be_in_exactly_one_part_that_served_it() {
 #[test]
 fn resuming_removes_only_its_own_unfinished_part() {
     let dir = tempfile::tempdir().unwrap();
-    drop(Directory::begin(dir.path(), "cluster", 1).unwrap());
+    drop(BackupDirectory::begin(dir.path(), "cluster", 1).unwrap());
     let users = ["notes.tmp", "backup.tmp", "g1-r1.tmp", "g1-r1.old.tmp"];
     for name in users.into_iter().chain(["g1-r1.0.tmp"]) {
         fs::write(dir.path().join(name), name).unwrap();
     }
-    drop(Directory::begin(dir.path(), "cluster", 2).unwrap());
+    drop(BackupDirectory::begin(dir.path(), "cluster", 2).unwrap());
     for name in users {
         assert_eq!(fs::read_to_string(dir.path().join(name)).unwrap(), name);
     }
@@ -143,11 +144,11 @@ fn resuming_removes_only_its_own_unfinished_part() {
 #[test]
 fn a_backup_whose_part_is_gone_is_not_resumed() {
     let dir = tempfile::tempdir().unwrap();
-    let mut directory = Directory::begin(dir.path(), "cluster", 1).unwrap();
+    let mut directory = BackupDirectory::begin(dir.path(), "cluster", 1).unwrap();
     add_part(&mut directory, 0, machine(half(0)));
     drop(directory);
     fs::remove_file(dir.path().join("g1-r1.snap")).unwrap();
-    let error = Directory::begin(dir.path(), "cluster", 2).unwrap_err().to_string();
+    let error = BackupDirectory::begin(dir.path(), "cluster", 2).unwrap_err().to_string();
     assert!(error.ends_with("part 1 of shard 0 is missing"), "{error}");
 }
 
@@ -159,9 +160,9 @@ fn a_fresh_volume_is_empty_and_a_refused_directory_stays_as_it_is() {
     }
     fs::write(dir.path().join("notes.txt"), "mine").unwrap();
     let before = names(dir.path());
-    let error = Directory::begin(dir.path(), "cluster", 1).unwrap_err().to_string();
+    let error = BackupDirectory::begin(dir.path(), "cluster", 1).unwrap_err().to_string();
     assert!(error.contains("not empty") && error.contains("notes.txt"), "{error}");
     assert_eq!(names(dir.path()), before);
     fs::remove_file(dir.path().join("notes.txt")).unwrap();
-    Directory::begin(dir.path(), "cluster", 1).unwrap();
+    BackupDirectory::begin(dir.path(), "cluster", 1).unwrap();
 }

@@ -10,28 +10,28 @@ use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::units::size;
 use raftcache_core::types::{SLOTS, SlotSet, Version};
 
-use super::counts::Counts;
-use super::directory::{Directory, Manifest, Part};
-use crate::cli::exit::after_answer;
+use super::counts::KeyCounts;
+use super::directory::{BackupDirectory, BackupManifest, BackupPart};
+use crate::cli::exit::after_output;
 use crate::cli::progress::Progress;
 use crate::cli::render::{aligned, utc};
 use crate::runtime::clock::{Clock as _, SystemClock};
 
-/// What a verified backup holds.
+/// The contents of a verified backup.
 #[derive(Clone, Debug)]
 pub struct Inventory {
     /// Of all parts together.
-    pub counts: Counts,
-    /// By slot, the logical bytes that a restore would write now: without locks, and without keys that have expired since.
+    pub counts: KeyCounts,
+    /// By slot, the logical bytes that a restore would write now, without locks and expired keys.
     pub slot_bytes: Vec<u64>,
-    /// The highest version that any shard had given.
+    /// The highest version that any shard had assigned.
     pub version: Version,
 }
 
 impl Inventory {
     fn empty() -> Self {
         let slot_bytes = vec![0; usize::from(SLOTS)];
-        Inventory { counts: Counts::default(), slot_bytes, version: Version(0) }
+        Inventory { counts: KeyCounts::default(), slot_bytes, version: Version(0) }
     }
 
     /// Verifies a whole backup, one part in memory at a time.
@@ -39,14 +39,14 @@ impl Inventory {
     /// # Errors
     /// If a part is damaged, or a slot is not in exactly one part.
     pub async fn verify(
-        directory: &Directory,
+        directory: &BackupDirectory,
         progress: &mut Progress<'_>,
     ) -> anyhow::Result<Self> {
         let damaged = |error| anyhow!("nothing was restored, the backup is damaged: {error:#}");
         check_coverage(directory.manifest()).map_err(damaged)?;
         let (parts, mut inventory) = (&directory.manifest().parts, Inventory::empty());
         for (part, at) in parts.iter().zip(1..) {
-            // The bar goes on while `restore` writes the parts.
+            // The bar continues while `restore` writes the parts.
             let left = 2 * parts.len() + 1 - at;
             progress.show(left, format!("verifying part {at} of {}", parts.len()))?;
             inventory.add_part(directory, part).await.map_err(damaged)?;
@@ -55,10 +55,14 @@ impl Inventory {
     }
 
     /// Reads a part and adds it. Returns the counts of this part alone.
-    async fn add_part(&mut self, directory: &Directory, part: &Part) -> anyhow::Result<Counts> {
+    async fn add_part(
+        &mut self,
+        directory: &BackupDirectory,
+        part: &BackupPart,
+    ) -> anyhow::Result<KeyCounts> {
         let machine = directory.read(part).await?;
         let now_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
-        let mut counts = Counts::default();
+        let mut counts = KeyCounts::default();
         for entry in machine.entries().filter(|entry| entry.is_alive(machine.log_time_ms())) {
             let slot = slot_of(entry.key());
             if !part.slots.contains(slot) {
@@ -76,7 +80,7 @@ impl Inventory {
 }
 
 /// Checks that every slot is in exactly one part.
-fn check_coverage(manifest: &Manifest) -> anyhow::Result<()> {
+fn check_coverage(manifest: &BackupManifest) -> anyhow::Result<()> {
     let mut missing = SlotSet::all();
     for part in &manifest.parts {
         let is_first = missing.contains_all(&part.slots);
@@ -92,7 +96,7 @@ fn check_coverage(manifest: &Manifest) -> anyhow::Result<()> {
 /// # Errors
 /// If there is no finished backup.
 pub async fn run_verify(dir: &Path, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let directory = Directory::open(dir)?;
+    let directory = BackupDirectory::open(dir)?;
     let (mut rows, mut intact, mut inventory) = (Vec::new(), true, Inventory::empty());
     for part in &directory.manifest().parts {
         let counts = inventory.add_part(&directory, part).await;
@@ -104,10 +108,10 @@ pub async fn run_verify(dir: &Path, out: &mut impl Write) -> anyhow::Result<Exit
         intact = false;
         text += &format!("DAMAGED: {error}\n");
     }
-    after_answer(out.write_all(text.as_bytes()).map_err(Into::into), intact)
+    after_output(out.write_all(text.as_bytes()).map_err(Into::into), intact)
 }
 
-fn row(part: &Part, counts: anyhow::Result<Counts>) -> Vec<String> {
+fn row(part: &BackupPart, counts: anyhow::Result<KeyCounts>) -> Vec<String> {
     let (keys, bytes, state) = match counts {
         Ok(counts) => (counts.keys, counts.bytes, "intact".to_owned()),
         Err(error) => (part.keys, part.bytes, format!("DAMAGED: {error:#}")),
