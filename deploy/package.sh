@@ -71,7 +71,7 @@ stage_debian_docs() {
 # build_deb FILE_NAME
 build_deb() {
   local root="$work/deb" libraries size_kib
-  mkdir "$root"
+  mkdir -p "$root/DEBIAN"
   cp -a "$work/common" "$root/usr"
   mv "$root/usr/share/zsh/site-functions" "$root/usr/share/zsh/vendor-completions"
   install -D -m 644 -t "$root/etc/raftcache" "$static/node.toml"
@@ -80,12 +80,12 @@ build_deb() {
   libraries="$(library_dependencies "$root/usr/bin/raftcache")"
   size_kib="$(du --summarize --apparent-size --block-size=1K "$root" | cut -f 1)"
 
-  install -D -m 755 -t "$root/DEBIAN" "$static"/{postinst,postrm,prerm}
+  install -m 755 -t "$root/DEBIAN" "$static"/{postinst,postrm,prerm}
   install -m 644 -t "$root/DEBIAN" "$static/conffiles"
   (cd "$root" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum) > "$root/DEBIAN/md5sums"
   {
     printf 'Package: raftcache\nVersion: %s\nArchitecture: %s\nMaintainer: %s\nInstalled-Size: %s\nDepends: %s\n' \
-      "$debian_version" "$architecture" "$maintainer" "$size_kib" "adduser, init-system-helpers${libraries:+, $libraries}"
+      "$debian_version" "$architecture" "$maintainer" "$size_kib" "adduser${libraries:+, $libraries}"
     cat "$static/control"
   } > "$root/DEBIAN/control"
   # Debian 11 cannot read zstd, the default of Ubuntu's dpkg-deb.
