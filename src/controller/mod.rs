@@ -1,4 +1,8 @@
-//! L6: observe, drive actions, balance.
+//! L6: the controller on a node. It forms or joins the cluster, follows the routing table, and makes the local
+//! replicas, leaderships, slots and quotas match it.
+//!
+//! `handle` holds the state of [`Controller`], and other files add its methods. Imports and calls point one way:
+//! `membership` (the task) -> the loops and the operator's commands -> `propose` -> `leader`, `hello` -> `handle`.
 
 mod alarms;
 mod answer;
@@ -9,12 +13,15 @@ mod follow;
 pub mod formation;
 pub mod founders;
 pub mod handle;
+mod hello;
 pub mod host;
+mod leader;
 mod membership;
 pub mod messages;
 pub mod migrations;
 mod operator;
 mod own_replica;
+mod propose;
 pub mod quotas;
 mod recovery;
 mod replacements;
@@ -22,15 +29,17 @@ pub mod settings;
 mod shard_orders;
 mod silence;
 mod standing;
+mod timing;
 mod waiting;
 
 pub use driver::Driver;
 pub use founders::{Founders, FoundersFile, FoundersStore, MemoryFounders};
-pub use handle::{Controller, ControllerSettings, Standing};
+pub use handle::{Controller, ControllerSettings};
 pub use host::{ControllerHost, HostError, ReplicaHost};
 pub use migrations::{Migrations, MoveAlarm};
 pub use quotas::Quotas;
 pub use settings::Cluster;
+pub use standing::Standing;
 
 #[cfg(test)]
 pub(crate) mod tests;

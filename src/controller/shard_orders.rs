@@ -3,54 +3,32 @@
 //! The log record names the number of shards in all, so a repeated record changes nothing. Two different orders that
 //! counted the same shards would look like one order and its retry. So an order has two steps, a compare-and-set:
 //!
-//! 1. The node proposes `READ_SHARDS`. It gets the current table, and the leader notes which shards that table has.
+//! 1. The node proposes `READ_SHARDS`. It gets the current table, and the leader records that table's shards.
 //! 2. The node sends its record to the same leader. The leader logs it only if the shards are still the same.
 //!    Otherwise it answers `Otherwise`, and the node starts again.
 //!
-//! A record without the first step is logged as it is.
+//! A record without the first step is logged unchecked. The leader's half is in `leader`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_core::cluster::machine::preview::nodes_of_new_shards;
-use raftcache_core::cluster::machine::{ChangeShards, ClusterCommand, ClusterReply, Order};
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Order};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::codec::cluster_record::{decode_command, encode_command, encode_reply};
+use raftcache_core::codec::cluster_record::encode_command;
 use raftcache_core::types::{Error, NodeId, Outcome, Reason, ShardId};
-use tokio::sync::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::time::{sleep, timeout_at};
 
-use super::handle::{ATTEMPT, Controller, PAUSE, decode_reply};
-use super::operator::epoch_of;
-use crate::raft::cluster_machine::ClusterStateMachine;
-use crate::raft::replica::Replica;
+use super::handle::Controller;
+use super::leader::READ_SHARDS;
+use super::propose::{decode_reply, epoch_of};
+use super::timing::{ATTEMPT_TIMEOUT, RETRY_PAUSE};
 use crate::runtime::clock::{Instant, now};
 
-/// Changes nothing. When it is applied, so is every entry that was proposed before it.
-const READ_SHARDS: ClusterCommand = ClusterCommand::ChangeShards(ChangeShards::Add { shards: 0 });
-/// A node sends its record for so long after it began to read the shards.
+/// How long after the start of its read a node may still send its record.
 const SEND_WITHIN: Duration = Duration::from_secs(10);
-/// The leader keeps a read for so long: well beyond `SEND_WITHIN`.
-const READ_KEPT: Duration = Duration::from_secs(60);
-
-/// The shards that a node has read.
-#[derive(Debug)]
-pub(super) struct ShardsRead {
-    shards: BTreeSet<ShardId>,
-    at: Instant,
-}
-
-/// The locks are tokio's: both are held while a proposal is under way.
-#[derive(Debug, Default)]
-pub(super) struct ShardOrders {
-    /// Held by the order that this node gives: the leader keeps one read for each node.
-    giving: Mutex<()>,
-    /// On the leader. Shared by proposals about migrations, exclusive for those that depend on the set of shards.
-    reads: RwLock<BTreeMap<NodeId, ShardsRead>>,
-}
 
 impl Controller {
     /// Creates the shards of `order`, counted from those that exist when it takes effect.
@@ -62,8 +40,8 @@ impl Controller {
         order: Order,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
-        let giving = timeout_at(deadline, self.inner.shard_orders.giving.lock()).await;
-        let _giving = giving.map_err(|_| Reason::DeadlineBeforePropose)?;
+        let in_progress = timeout_at(deadline, self.inner.shard_orders.in_progress.lock()).await;
+        let _in_progress = in_progress.map_err(|_| Reason::DeadlineBeforePropose)?;
         // The newest shard when a record was sent whose outcome is unknown.
         let mut unknown: Option<Option<ShardId>> = None;
         let error = loop {
@@ -86,11 +64,11 @@ impl Controller {
             match self.send_to(leader, &order.command(&table), until).await {
                 Ok(ClusterReply::Otherwise { .. }) => {}
                 Ok(reply) => match epoch_of(reply) {
-                    Ok(epoch) => return self.table_from(epoch, deadline).await,
+                    Ok(epoch) => return self.wait_for_table(epoch, deadline).await,
                     Err(error) => break error,
                 },
                 Err(error) if error.outcome() == Outcome::Unknown => unknown = Some(newest),
-                Err(_) => sleep(PAUSE).await,
+                Err(_) => sleep(RETRY_PAUSE).await,
             }
         };
         match unknown {
@@ -99,14 +77,14 @@ impl Controller {
         }
     }
 
-    /// The first step: the controller's leader, and a table that is at least as new as the one it has noted.
+    /// The first step. Returns the controller's leader, and a table at least as new as the one that it recorded.
     async fn read_shards(&self, until: Instant) -> Result<(NodeId, Arc<RoutingTable>), Error> {
         let read = async {
             let proposed = self.propose_to_leader(&READ_SHARDS, until).await?;
-            let table = self.table_from(epoch_of(proposed.reply)?, until).await?;
+            let table = self.wait_for_table(epoch_of(proposed.reply)?, until).await?;
             Ok::<_, Error>((proposed.leader, table))
         };
-        // Whatever became of the read, the order was not proposed.
+        // Whatever the outcome of the read, the order was not proposed.
         read.await.map_err(|error| match error.outcome() {
             Outcome::Unknown => Reason::DeadlineBeforePropose.into(),
             Outcome::Rejected => error,
@@ -122,7 +100,7 @@ impl Controller {
     ) -> Result<ClusterReply, Error> {
         let mut failed = Error::from(Reason::DeadlineBeforePropose);
         while now() < until {
-            let attempt = until.min(now() + ATTEMPT);
+            let attempt = until.min(now() + ATTEMPT_TIMEOUT);
             match self.propose_at(leader, encode_command(command), attempt).await {
                 Ok(reply) => return decode_reply(reply),
                 Err(error) if error.outcome() == Outcome::Unknown => failed = error,
@@ -132,7 +110,7 @@ impl Controller {
             if !self.is_connected(leader) {
                 break;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
         Err(failed)
     }
@@ -156,11 +134,12 @@ impl Controller {
         };
         let placed = nodes_of_new_shards(table, count);
         let nodes: BTreeSet<NodeId> = placed.iter().flatten().copied().collect();
-        let asked = nodes.into_iter().map(async |node| {
-            let is_up = self.is_connected(node) || self.runs_on(node, self.store_known(node)).await;
+        let probes = nodes.into_iter().map(async |node| {
+            let is_up =
+                self.is_connected(node) || self.runs_on(node, self.known_store_id(node)).await;
             (!is_up).then_some(node)
         });
-        let down: BTreeSet<NodeId> = join_all(asked).await.into_iter().flatten().collect();
+        let down: BTreeSet<NodeId> = join_all(probes).await.into_iter().flatten().collect();
         for nodes in placed {
             let missing = nodes.iter().filter(|node| down.contains(node));
             let missing: BTreeSet<u64> = missing.map(|node| node.0).collect();
@@ -174,62 +153,5 @@ impl Controller {
             }
         }
         Ok(())
-    }
-
-    /// On the leader: has the command of node `from` applied, unless it counts shards that have changed since.
-    pub(super) async fn propose_from(
-        &self,
-        from: NodeId,
-        replica: &Replica<ClusterStateMachine>,
-        command: Bytes,
-        until: Instant,
-    ) -> Result<Bytes, Error> {
-        match decode_command(command.clone()) {
-            Ok(READ_SHARDS) => {
-                let (mut reads, table) = self.lock_shards(replica, until).await?;
-                let shards = table.shards.keys().copied().collect();
-                reads.insert(from, ShardsRead { shards, at: now() });
-                Ok(encode_reply(&ClusterReply::Done { epoch: table.epoch }))
-            }
-            Ok(ClusterCommand::ChangeShards(change)) => {
-                let (mut reads, table) = self.lock_shards(replica, until).await?;
-                if matches!(change, ChangeShards::Add { .. } | ChangeShards::Split { .. }) {
-                    let read = reads.get(&from);
-                    if read.is_some_and(|read| !read.shards.iter().eq(table.shards.keys())) {
-                        return Ok(encode_reply(&ClusterReply::Otherwise { epoch: table.epoch }));
-                    }
-                    // A retry of this record is logged as it is, and changes nothing.
-                    reads.remove(&from);
-                }
-                self.propose_here(replica, command, until).await
-            }
-            Ok(ClusterCommand::StartMigration(_) | ClusterCommand::EndMigration(_)) => {
-                let shared = timeout_at(until, self.inner.shard_orders.reads.read()).await;
-                let _shared = shared.map_err(|_| Reason::DeadlineBeforePropose)?;
-                self.propose_here(replica, command, until).await
-            }
-            Ok(_) | Err(_) => self.propose_here(replica, command, until).await,
-        }
-    }
-
-    /// On the leader: the table after all that was proposed so far. While the guard is held no shard is created or
-    /// removed, and no migration starts or ends.
-    ///
-    /// # Errors
-    /// Always `Rejected`: nothing was changed.
-    pub(super) async fn lock_shards(
-        &self,
-        replica: &Replica<ClusterStateMachine>,
-        until: Instant,
-    ) -> Result<(RwLockWriteGuard<'_, BTreeMap<NodeId, ShardsRead>>, Arc<RoutingTable>), Error>
-    {
-        let reads = timeout_at(until, self.inner.shard_orders.reads.write()).await;
-        let mut reads = reads.map_err(|_| Reason::DeadlineBeforePropose)?;
-        reads.retain(|_, read| read.at.elapsed() < READ_KEPT);
-        match self.propose_here(replica, encode_command(&READ_SHARDS), until).await {
-            Ok(_) => Ok((reads, replica.with_machine(ClusterStateMachine::table))),
-            Err(error) if error.outcome() == Outcome::Rejected => Err(error),
-            Err(_) => Err(Reason::DeadlineBeforePropose.into()),
-        }
     }
 }
