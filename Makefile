@@ -111,7 +111,7 @@ test-campaign: ## Each nemesis for 2 minutes, then all for 30; keep a ledger, an
 
 mutants: ## Put known bugs back, each by itself: the test that finds it, after how many seeds and seconds
 	@said="$$(mktemp)"; trap 'rm -f "$$said"' EXIT; status=0
-	$(CARGO) test --workspace --locked --no-fail-fast --lib --test simulation -- --show-output \
+	$(CARGO) test --workspace --exclude raftcache-test-support --locked --no-fail-fast --lib --test simulation -- --show-output \
 	  ::without_ without_one_step mutants::finds every_safeguard > "$$said" 2>&1 || status=$$?
 	grep -E '^(error|test .* \.\.\. |[A-Za-z]+ (is seen|stays unseen))' "$$said" || cat "$$said"
 	exit "$$status"

@@ -18,8 +18,6 @@ use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{Batch, Expiry};
 use raftcache_test_support::shard;
 
-#[allow(missing_docs, clippy::unwrap_used, reason = "shared with tests")]
-
 /// Operations of one round, and rounds that are counted.
 const KEYS: usize = 256;
 const ROUNDS: usize = 20;

@@ -3,7 +3,7 @@
 //! Unread replies stay in the node, so a client that sends requests and never reads could exhaust its memory. Each
 //! request therefore carries one [`ReplyBudget`], from the front end to the place where values are read, on this node
 //! or another. A value that does not fit is not read into the reply. Reserved bytes also count against the connection
-//! and the node ([`Replies`]).
+//! and the node ([`NodeReplyBudget`]).
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const WHAT_NODE: &str = "bytes of replies not taken";
 
 /// The bytes held by all replies of a node, over all its front ends.
 #[derive(Debug)]
-pub struct Replies {
+pub struct NodeReplyBudget {
     bytes_max: usize,
     connection_bytes_max: usize,
     /// Invariant: the sum of `held` over all shares of the node.
@@ -37,17 +37,17 @@ pub struct Replies {
 
 /// The bytes held by the replies of one connection.
 #[derive(Debug)]
-pub struct Share {
-    replies: Arc<Replies>,
-    /// Invariant: the sum over the live `Held`.
+pub struct ConnectionReplyBudget {
+    replies: Arc<NodeReplyBudget>,
+    /// Invariant: the sum over the live `HeldReplyBytes`.
     held: AtomicUsize,
 }
 
 /// Bytes counted against a connection; released on drop.
 #[derive(Debug)]
 #[must_use]
-pub struct Held {
-    share: Arc<Share>,
+pub struct HeldReplyBytes {
+    share: Arc<ConnectionReplyBudget>,
     bytes: AtomicUsize,
 }
 
@@ -55,7 +55,7 @@ pub struct Held {
 #[derive(Clone, Debug)]
 pub struct ReplyBudget {
     /// `None`: unlimited and not counted.
-    held: Option<Arc<Held>>,
+    held: Option<Arc<HeldReplyBytes>>,
     bytes_max: usize,
     /// Copies of each value that are in memory until the reply is sent.
     copies: usize,
@@ -63,11 +63,11 @@ pub struct ReplyBudget {
     waits: bool,
 }
 
-impl Replies {
+impl NodeReplyBudget {
     /// All front ends of a node share one counter, which `metrics` holds.
     pub fn new(bytes_max: usize, connection_bytes_max: usize, metrics: &Metrics) -> Arc<Self> {
         let refused = |limit| metrics.refused.with_label_values(&[limit]);
-        Arc::new(Replies {
+        Arc::new(NodeReplyBudget {
             bytes_max,
             connection_bytes_max,
             used: metrics.budgets.used("replies", bytes_max),
@@ -78,14 +78,14 @@ impl Replies {
     }
 
     /// Creates the budget of one connection.
-    pub fn share(self: &Arc<Self>) -> Arc<Share> {
-        Arc::new(Share { replies: Arc::clone(self), held: AtomicUsize::new(0) })
+    pub fn share(self: &Arc<Self>) -> Arc<ConnectionReplyBudget> {
+        Arc::new(ConnectionReplyBudget { replies: Arc::clone(self), held: AtomicUsize::new(0) })
     }
 }
 
-impl Share {
+impl ConnectionReplyBudget {
     /// Whether both the connection and the node are within their limits.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.check(0, self.load(), self.replies.used.load(Ordering::Relaxed), 1).is_ok()
     }
 
@@ -94,15 +94,15 @@ impl Share {
     }
 
     /// Creates the budget for one reply of at most `bytes_max` on this connection.
-    pub fn room(self: &Arc<Self>, bytes_max: usize) -> ReplyBudget {
+    pub fn budget(self: &Arc<Self>, bytes_max: usize) -> ReplyBudget {
         let held = Some(Arc::new(self.hold(REPLY_OVERHEAD_BYTES)));
         ReplyBudget { held, bytes_max, copies: 1, waits: false }
     }
 
     /// Counts bytes without checking the limits.
-    pub fn hold(self: &Arc<Self>, bytes: usize) -> Held {
+    pub fn hold(self: &Arc<Self>, bytes: usize) -> HeldReplyBytes {
         self.add(bytes);
-        Held { share: Arc::clone(self), bytes: AtomicUsize::new(bytes) }
+        HeldReplyBytes { share: Arc::clone(self), bytes: AtomicUsize::new(bytes) }
     }
 
     /// Counts `bytes`; returns the previous totals of the connection and the node.
@@ -144,13 +144,13 @@ impl Share {
     }
 }
 
-impl Held {
+impl HeldReplyBytes {
     fn load(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
     /// Sets the held size without checking the limits.
-    pub fn settle(&self, bytes: usize) {
+    pub fn resize(&self, bytes: usize) {
         let before = self.bytes.swap(bytes, Ordering::Relaxed);
         match bytes.cmp(&before) {
             Greater => {
@@ -162,7 +162,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for HeldReplyBytes {
     fn drop(&mut self) {
         self.share.subtract(self.load());
     }
@@ -182,12 +182,12 @@ impl ReplyBudget {
     }
 
     /// The same budget, for a reply that is encoded while its values are still in memory: each value counts twice.
-    pub fn written_out(self) -> ReplyBudget {
+    pub fn counted_twice(self) -> ReplyBudget {
         ReplyBudget { copies: 2, ..self }
     }
 
     /// The same budget, capped at `bytes_max`.
-    pub fn within(&self, bytes_max: usize) -> ReplyBudget {
+    pub fn capped_at(&self, bytes_max: usize) -> ReplyBudget {
         ReplyBudget { bytes_max: bytes_max.min(self.bytes_max), ..self.clone() }
     }
 
@@ -212,10 +212,10 @@ impl ReplyBudget {
     /// # Errors
     /// `ReplyTooLarge` if the reply would exceed its own limit; `ResourceExhausted` if the connection or the node
     /// holds too many unread reply bytes.
-    pub fn take(&self, bytes: usize) -> Result<(), Error> {
+    pub fn reserve(&self, bytes: usize) -> Result<(), Error> {
         let Some(held) = &self.held else { return Ok(()) };
         if bytes == 0 {
-            self.hold(0);
+            self.force_reserve(0);
             return Ok(());
         }
         let length = bytes.saturating_add(ANSWER_OVERHEAD_BYTES);
@@ -241,7 +241,7 @@ impl ReplyBudget {
     }
 
     /// Reserves memory without checking the limits, for the result of an operation that has taken effect.
-    pub fn hold(&self, bytes: usize) {
+    pub fn force_reserve(&self, bytes: usize) {
         if let Some(held) = &self.held {
             let bytes = self.cost(bytes);
             held.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -250,7 +250,7 @@ impl ReplyBudget {
     }
 
     /// Releases the reservation for a value of this length.
-    pub fn give_back(&self, bytes: usize) {
+    pub fn release(&self, bytes: usize) {
         if let Some(held) = &self.held {
             let bytes = self.cost(bytes);
             let before = held.bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -273,7 +273,7 @@ impl ReplyBudget {
 }
 
 /// Whether an operation was refused because its answer did not fit the reply budget. It had no effect.
-pub fn is_left_out(error: &Error) -> bool {
+pub fn is_over_budget(error: &Error) -> bool {
     match &error.reason {
         Reason::ReplyTooLarge { .. } => true,
         Reason::ResourceExhausted { what, .. } => *what == WHAT_CONNECTION || *what == WHAT_NODE,
@@ -289,29 +289,32 @@ mod tests {
 
     const MIB: usize = 1024 * 1024;
 
-    fn replies(bytes_max: usize, connection_bytes_max: usize) -> (Arc<Replies>, Arc<Metrics>) {
+    fn replies(
+        bytes_max: usize,
+        connection_bytes_max: usize,
+    ) -> (Arc<NodeReplyBudget>, Arc<Metrics>) {
         let metrics = Metrics::new();
-        (Replies::new(bytes_max, connection_bytes_max, &metrics), metrics)
+        (NodeReplyBudget::new(bytes_max, connection_bytes_max, &metrics), metrics)
     }
 
     #[test]
     fn past_its_share_a_connection_is_refused_at_once_and_told_when_to_retry() {
         let (replies, metrics) = replies(8 * MIB, 2 * MIB);
         let share = replies.share();
-        let first = share.room(4 * MIB);
-        first.take(3 * MIB).expect("one reply alone always fits");
-        let second = share.room(4 * MIB);
-        let error = second.take(1).unwrap_err();
+        let first = share.budget(4 * MIB);
+        first.reserve(3 * MIB).expect("one reply alone always fits");
+        let second = share.budget(4 * MIB);
+        let error = second.reserve(1).unwrap_err();
         let reason = Reason::ResourceExhausted { what: WHAT_CONNECTION, limit: 2 << 20 };
         assert_eq!(error.reason, reason);
         assert_eq!(error.outcome(), Outcome::Rejected);
-        assert!(error.retry_after.is_some() && is_left_out(&error));
-        assert!(share.room(1).admit().is_err(), "nothing is begun for it either");
-        replies.share().room(1).admit().expect("another connection is not concerned");
+        assert!(error.retry_after.is_some() && is_over_budget(&error));
+        assert!(share.budget(1).admit().is_err(), "nothing is begun for it either");
+        replies.share().budget(1).admit().expect("another connection is not concerned");
         drop(first);
-        second.take(1).unwrap();
+        second.reserve(1).unwrap();
         drop(second);
-        share.room(1).admit().unwrap();
+        share.budget(1).admit().unwrap();
         let label = ["connection_reply_bytes"];
         assert_eq!(metrics.refused.with_label_values(&label).get(), 2);
         assert_eq!(replies.used.load(Ordering::Relaxed), 0, "a refusal holds nothing");
@@ -323,13 +326,16 @@ mod tests {
         let shares: Vec<_> = (0..3).map(|_| replies.share()).collect();
         let held: Vec<_> = shares.iter().map(|share| share.hold(MIB)).collect();
         let other = replies.share();
-        let error = other.room(2 * MIB).take(MIB).unwrap_err();
+        let error = other.budget(2 * MIB).reserve(MIB).unwrap_err();
         assert_eq!(error.reason, Reason::ResourceExhausted { what: WHAT_NODE, limit: 4 << 20 });
         let over = shares[0].hold(MIB);
-        assert!(!shares[1].has_room() && shares[1].room(1).admit().is_err(), "it begins nothing");
-        other.room(MIB).take(100).expect("a small reply to who holds nothing");
+        assert!(
+            !shares[1].has_capacity() && shares[1].budget(1).admit().is_err(),
+            "it begins nothing"
+        );
+        other.budget(MIB).reserve(100).expect("a small reply to who holds nothing");
         drop((held, over));
-        shares[1].room(2 * MIB).take(MIB).unwrap();
+        shares[1].budget(2 * MIB).reserve(MIB).unwrap();
         assert_eq!(metrics.refused.with_label_values(&["reply_bytes"]).get(), 2);
     }
 
@@ -337,31 +343,31 @@ mod tests {
     #[test]
     fn the_front_ends_of_a_node_share_one_number() {
         let (grpc, metrics) = replies(MIB, MIB);
-        let http = Replies::new(MIB, MIB, &metrics);
+        let http = NodeReplyBudget::new(MIB, MIB, &metrics);
         let held = grpc.share().hold(MIB);
-        assert!(http.share().room(MIB).take(MIB / 2).is_err());
+        assert!(http.share().budget(MIB).reserve(MIB / 2).is_err());
         drop(held);
-        http.share().room(MIB).take(MIB / 2).unwrap();
+        http.share().budget(MIB).reserve(MIB / 2).unwrap();
     }
 
     #[test]
     fn a_reply_has_a_length_of_its_own() {
         let (replies, metrics) = replies(8 * MIB, 8 * MIB);
-        let room = replies.share().room(1_000);
-        room.take(600).unwrap();
-        let error = room.take(600).unwrap_err();
+        let budget = replies.share().budget(1_000);
+        budget.reserve(600).unwrap();
+        let error = budget.reserve(600).unwrap_err();
         assert!(matches!(error.reason, Reason::ReplyTooLarge { bytes_max: 1_000, .. }), "{error}");
-        assert!(is_left_out(&error) && error.retry_after.is_none());
+        assert!(is_over_budget(&error) && error.retry_after.is_none());
         assert_eq!(metrics.refused.with_label_values(&["reads_reply"]).get(), 1);
-        assert!(room.clone().waiting().take(600).is_err());
+        assert!(budget.clone().waiting().reserve(600).is_err());
         assert_eq!(metrics.refused.with_label_values(&["reads_reply"]).get(), 1, "it asks again");
-        room.give_back(600);
-        room.take(600).expect("there is capacity again");
-        room.take(0).expect("a number fits where no value does");
-        room.hold(5_000);
-        assert!(room.bytes() > 5_600, "what must be given is counted too");
-        drop(room);
+        budget.release(600);
+        budget.reserve(600).expect("there is capacity again");
+        budget.reserve(0).expect("a number fits where no value does");
+        budget.force_reserve(5_000);
+        assert!(budget.bytes() > 5_600, "what must be given is counted too");
+        drop(budget);
         assert_eq!(replies.used.load(Ordering::Relaxed), 0);
-        ReplyBudget::default().take(usize::MAX).expect("nobody counts");
+        ReplyBudget::default().reserve(usize::MAX).expect("nobody counts");
     }
 }

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Runs every test of the workspace, whatever fails, and ends with a summary: seconds and counts of each
+# Runs the tests of the workspace, whatever fails, and ends with a summary: seconds and counts of each
 # test binary, and the name of each test that failed. With arguments for `cargo test` it runs that alone.
+# Otherwise it leaves out what tests/long-tier lists, unless TIER is `all`.
 #
 # Tests that start nodes mostly wait for them. They run in a lane beside the others, which keep the
 # processors busy; what the second lane says is shown when the first has ended.
@@ -16,25 +17,34 @@ trap 'for lane in "${lanes[@]}"; do kill -- "-$lane" 2> /dev/null; done; rm -rf 
 started=$SECONDS
 
 run() {
-  "$cargo" test --workspace --locked --no-fail-fast "$@" 2>&1
+  "$cargo" test --workspace --exclude raftcache-test-support --locked --no-fail-fast "$@" 2>&1
 }
 
 if (( $# > 0 )); then
   run "$@" | tee "$output/1"
   status=${PIPESTATUS[0]}
 else
-  starting_nodes=" cluster containers locks memory overload smart_client "
-  first=(--lib --bins --examples) second=()
-  for file in tests/*.rs tests/*/main.rs jepsen-like/tests/*.rs; do
-    name="${file#*tests/}"; name="${name%.rs}"; name="${name%/main}"
-    if [[ "$starting_nodes" == *" $name "* ]]; then second+=(--test "$name"); else first+=(--test "$name"); fi
+  tier=()
+  case "${TIER:-quick}" in
+    all) ;;
+    quick)
+      export SEEDS="${SEEDS:-10}"
+      while read -r name; do tier+=(--skip "$name"); done < <(grep -vE '^(#|$)' tests/long-tier)
+      ;;
+    *) echo "TIER is $TIER; it must be quick or all" >&2; exit 2 ;;
+  esac
+  second=(--test cluster --test memory)
+  first=(--lib --bins --examples)
+  for file in tests/*/main.rs jepsen-like/tests/*/main.rs; do
+    name="$(basename "$(dirname "$file")")"
+    if [[ " ${second[*]} " != *" $name "* ]]; then first+=(--test "$name"); fi
   done
   # Built once, before either lane: each would wait for the other.
   "$cargo" test --workspace --locked --no-run || exit
   echo "== built after $((SECONDS - started)) s"
-  run "${second[@]}" > "$output/2" &
+  run "${second[@]}" -- "${tier[@]}" > "$output/2" &
   lanes+=($!)
-  ({ run "${first[@]}"; first_status=$?; run --doc; exit $((first_status | $?)); } | tee "$output/1") &
+  ({ run "${first[@]}" -- "${tier[@]}"; first_status=$?; run --doc; exit $((first_status | $?)); } | tee "$output/1") &
   lanes+=($!)
   status=0
   wait "${lanes[1]}" || status=$?

@@ -78,7 +78,7 @@ fn switch(node: &mut Node, wanted: &Path) -> Result<(), String> {
         if TRACES.iter().any(|name| current.join(name).exists()) {
             return Err(format!("its data is there (stop the node and move it to use {wanted:?})"));
         }
-        match identity::look_as(&RealDisk, wanted, NodeId(node.id)) {
+        match identity::read_as(&RealDisk, wanted, NodeId(node.id)) {
             // Probably this node's data. If it is unusable, the start must fail rather than continue empty elsewhere.
             Ok(Some(_)) | Err(Error::Damaged { .. } | Error::Format { .. }) => {}
             Err(error @ Error::OtherNode { .. }) => return Err(error.to_string()),

@@ -12,10 +12,10 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::controller::Cluster;
+use crate::front::front_handle::Shutdown;
 use crate::front::front_limits::ClientLimits;
 use crate::front::http::http_options::HttpOptions;
 use crate::front::resp::resp_options::RespOptions;
-use crate::front::task::Shutdown;
 use crate::raft::settings::RaftSettings;
 use crate::runtime::watchdog;
 use crate::service::{AdmissionLimits, ForwardLimits};

@@ -17,9 +17,9 @@ use tokio_util::sync::CancellationToken;
 use super::balance::Balancer;
 use super::handle::Controller;
 use super::host::{HostError, ReplicaHost};
+use super::join_state::JoinState;
 use super::replacements::Replacements;
 use super::silence::SilenceDetector;
-use super::standing::Standing;
 use super::timing::{BACKOFF, REPORT_TIMEOUT};
 use crate::runtime::clock::{Instant, now};
 
@@ -74,13 +74,13 @@ impl Driver {
 
     async fn run_placed(mut self, cancel: &CancellationToken) {
         let mut tables = self.controller.table();
-        let mut standings = self.controller.standing();
+        let mut join_states = self.controller.join_state();
         let mut backoff = BACKOFF;
         loop {
             let table = Arc::clone(&tables.borrow_and_update());
-            let standing = standings.borrow_and_update().clone();
+            let join_state = join_states.borrow_and_update().clone();
             // Never dropped in the middle: a replica that has just started must not be forgotten.
-            let settled = self.step(&table, &standing, cancel).await;
+            let settled = self.step(&table, &join_state, cancel).await;
             let pause = if settled {
                 backoff.reset();
                 BALANCE_EVERY
@@ -91,7 +91,7 @@ impl Driver {
                 biased;
                 () = cancel.cancelled() => return,
                 changed = tables.changed() => if changed.is_err() { return },
-                changed = standings.changed() => if changed.is_err() { return },
+                changed = join_states.changed() => if changed.is_err() { return },
                 () = sleep(pause) => {}
             }
         }
@@ -101,14 +101,14 @@ impl Driver {
     async fn step(
         &mut self,
         table: &RoutingTable,
-        standing: &Standing,
+        join_state: &JoinState,
         cancel: &CancellationToken,
     ) -> bool {
-        match standing {
-            Standing::Forming { .. } | Standing::Joining { .. } => true,
+        match join_state {
+            JoinState::Forming { .. } | JoinState::Joining { .. } => true,
             // A table older than the registration may name replicas of an earlier incarnation, whose logs are gone.
-            Standing::Registered { epoch } if table.epoch < *epoch => true,
-            Standing::Registered { .. } => {
+            JoinState::Registered { epoch } if table.epoch < *epoch => true,
+            JoinState::Registered { .. } => {
                 // Also register again if another store replaced this one: the reply says that this store is retired.
                 let known = table.nodes.get(&self.node).map(|info| info.store_id);
                 let is_other = known.is_some_and(|store_id| store_id != self.store_id);
@@ -128,7 +128,7 @@ impl Driver {
                 let cleaned = !reconciled || cancel.is_cancelled() || self.clean_up(table).await;
                 reconciled && initialized && cleaned
             }
-            Standing::StoreLost { .. } | Standing::Failed { .. } | Standing::Refused { .. } => {
+            JoinState::StoreLost { .. } | JoinState::Failed { .. } | JoinState::Refused { .. } => {
                 self.stop_all().await
             }
         }
@@ -268,7 +268,7 @@ impl Driver {
             // The leader of the previous generation may not know yet that it lost its majority.
             let turn = turn + u32::from(start.generation > Generation(1));
             let since = *self.due.entry(start.key).or_insert_with(now);
-            if now() - since < self.host.leads_on() * turn {
+            if now() - since < self.host.stale_leader_max() * turn {
                 // Checked again every `BALANCE_EVERY`.
                 continue;
             }

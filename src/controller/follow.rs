@@ -61,11 +61,11 @@ impl Controller {
     /// Gets each table as soon as it exists.
     async fn receive_tables(&self) {
         let mut replicas = self.inner.replica.subscribe();
-        let mut standing = self.standing();
+        let mut join_state = self.join_state();
         let mut turn = 0;
         loop {
             let replica = replicas.borrow_and_update().clone();
-            standing.mark_unchanged();
+            join_state.mark_unchanged();
             match replica {
                 Some(replica) => tokio::select! {
                     biased;
@@ -75,7 +75,7 @@ impl Controller {
                 None => tokio::select! {
                     biased;
                     _ = replicas.changed() => {}
-                    _ = standing.changed() => {}
+                    _ = join_state.changed() => {}
                     () = self.long_poll(&mut turn) => {}
                 },
             }

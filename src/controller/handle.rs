@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 use super::formation::{Formation, FormationStep};
 use super::founders::{Founders, FoundersStore, saved_recovery};
 use super::host::ControllerHost;
+use super::join_state::JoinState;
 use super::settings::Cluster;
-use super::standing::Standing;
 use super::timing::WARN_EVERY;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
@@ -65,7 +65,7 @@ pub(super) struct Inner {
     pub(super) hello_received: Notify,
     pub(super) replica: watch::Sender<Option<Replica<ClusterStateMachine>>>,
     pub(super) table: watch::Sender<Arc<RoutingTable>>,
-    pub(super) standing: watch::Sender<Standing>,
+    pub(super) join_state: watch::Sender<JoinState>,
     /// The newest epoch that a peer reported, and that peer.
     pub(super) peer_epoch: watch::Sender<(RoutingEpoch, NodeId)>,
     /// The last known leader of the controller.
@@ -120,7 +120,7 @@ impl Controller {
         let (cluster, saved) = (&settings.cluster, founders.load()?);
         let formation = Formation::new(me, cluster.seeds.clone(), cluster.expected(), saved);
         let recovery = saved_recovery(founders.as_ref())?;
-        let forming = Standing::Forming { waiting_for: "start".to_owned() };
+        let forming = JoinState::Forming { waiting_for: "start".to_owned() };
         let inner = Inner {
             transport,
             host,
@@ -131,7 +131,7 @@ impl Controller {
             hello_received: Notify::new(),
             replica: watch::Sender::new(None),
             table: watch::Sender::new(Arc::new(RoutingTable::default())),
-            standing: watch::Sender::new(forming),
+            join_state: watch::Sender::new(forming),
             peer_epoch: watch::Sender::new((RoutingEpoch(0), settings.node)),
             leader_hint: watch::Sender::new(None),
             cluster_id: OnceLock::new(),
@@ -182,23 +182,23 @@ impl Controller {
             Err(error) => {
                 let waiting_for = format!("the founders to be saved: {error}");
                 tracing::warn!(%error, "cannot save the founders");
-                self.set_standing(Standing::Forming { waiting_for });
+                self.set_join_state(JoinState::Forming { waiting_for });
                 false
             }
         }
     }
 
-    pub(super) fn set_standing(&self, standing: Standing) {
-        self.inner.standing.send_if_modified(|now| {
+    pub(super) fn set_join_state(&self, join_state: JoinState) {
+        self.inner.join_state.send_if_modified(|now| {
             // A failure is final.
-            let changed = !now.is_final() && *now != standing;
+            let changed = !now.is_final() && *now != join_state;
             if changed {
                 // `log_waits` logs what the node waits for.
-                match &standing {
-                    Standing::Registered { epoch } => {
+                match &join_state {
+                    JoinState::Registered { epoch } => {
                         tracing::info!(epoch = epoch.0, "registered with the cluster");
                     }
-                    Standing::StoreLost { known, why } => {
+                    JoinState::StoreLost { known, why } => {
                         let known = format!("{known:032x}");
                         tracing::error!(
                             known,
@@ -206,9 +206,9 @@ impl Controller {
                             "the cluster knows this node with another store"
                         );
                     }
-                    standing => tracing::debug!(?standing, "not registered"),
+                    join_state => tracing::debug!(?join_state, "not registered"),
                 }
-                *now = standing;
+                *now = join_state;
             }
             changed
         });
@@ -216,12 +216,12 @@ impl Controller {
 
     pub(super) fn fail(&self, problem: String) {
         tracing::error!(problem, "this node cannot take part in its cluster");
-        self.set_standing(Standing::Failed { problem });
+        self.set_join_state(JoinState::Failed { problem });
     }
 
     pub(super) fn refuse(&self, problem: String) {
         tracing::error!(problem, "this node can never join its cluster");
-        self.set_standing(Standing::Refused { problem });
+        self.set_join_state(JoinState::Refused { problem });
     }
 
     /// The cluster this node belongs to; 0 while it knows none.
@@ -235,8 +235,8 @@ impl Controller {
     }
 
     /// How far this node has joined its cluster.
-    pub fn standing(&self) -> watch::Receiver<Standing> {
-        self.inner.standing.subscribe()
+    pub fn join_state(&self) -> watch::Receiver<JoinState> {
+        self.inner.join_state.subscribe()
     }
 
     /// The controller's replica on this node, if it holds one and it runs.

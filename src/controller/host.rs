@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use raftcache_core::cluster::membership::{Replacement, Step};
+use raftcache_core::cluster::membership::{MembershipStep, Replacement};
 use raftcache_core::cluster::reconcile::StartReplica;
 use raftcache_core::types::{Error, LogKey, NodeId, ReplicaId};
 
@@ -78,13 +78,13 @@ pub trait ReplicaHost: Send + Sync + 'static {
         key: LogKey,
         replacement: Replacement,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<Step, members::Error>>;
+    ) -> BoxFuture<'_, Result<MembershipStep, members::Error>>;
 
     /// The voter sets in the replica's log. `None` if the replica may still change them by itself.
     fn voters_found(&self, key: LogKey) -> BoxFuture<'_, Option<Vec<BTreeSet<ReplicaId>>>>;
 
     /// How long a leader may keep serving after it lost contact with a majority.
-    fn leads_on(&self) -> Duration;
+    fn stale_leader_max(&self) -> Duration;
 
     /// Groups led from here, the controller's among them.
     fn leading(&self) -> BTreeMap<LogKey, Leadership>;
@@ -102,7 +102,7 @@ pub trait ReplicaHost: Send + Sync + 'static {
 pub trait ControllerHost: Send + Sync + 'static {
     /// The replica to resume after a start: the one that ran here last, else `founder`, unless that one ran here and
     /// moved away.
-    fn last(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>>;
+    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>>;
 
     /// Opens or creates the replica's log and starts the replica. Waits while the disk is unusable. Called again after
     /// the previous replica has ended.
@@ -115,7 +115,7 @@ pub trait ControllerHost: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Replica<ClusterStateMachine>, HostError>>;
 
     /// Waits until the replica opened last must end, because the disk under it failed.
-    fn over(&self) -> BoxFuture<'static, ()> {
+    fn disk_failed(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::pending())
     }
 

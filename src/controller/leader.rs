@@ -48,7 +48,9 @@ impl Controller {
                 if matches!(change, ChangeShards::Add { .. } | ChangeShards::Split { .. }) {
                     let read = reads.get(&from);
                     if read.is_some_and(|read| !read.shards.iter().eq(table.shards.keys())) {
-                        return Ok(encode_reply(&ClusterReply::Otherwise { epoch: table.epoch }));
+                        return Ok(encode_reply(&ClusterReply::AlreadyDecided {
+                            epoch: table.epoch,
+                        }));
                     }
                     // A retry of this record is logged as it is, and changes nothing.
                     reads.remove(&from);

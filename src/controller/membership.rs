@@ -10,8 +10,8 @@ use tokio::time::{sleep, timeout};
 use super::formation::{FormationStep, WaitReason};
 use super::handle::Controller;
 use super::hello::check_hello;
+use super::join_state::JoinState;
 use super::messages::{Hello, decode, encode};
-use super::standing::Standing;
 use super::timing::{BACKOFF, HELLO_TIMEOUT, POLL_INTERVAL};
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::now;
@@ -70,7 +70,7 @@ impl Controller {
                 }
             }
         };
-        self.set_standing(joining("the controller".to_owned()));
+        self.set_join_state(joining("the controller".to_owned()));
         tokio::join!(self.run_replicas(founder, initialize), self.greet_seeds());
     }
 
@@ -85,7 +85,7 @@ impl Controller {
         self.ask_seeds().await;
         let next_step = self.inner.formation.lock().next_step();
         if matches!(next_step, FormationStep::Wait(_)) {
-            self.set_standing(Standing::Forming { waiting_for });
+            self.set_join_state(JoinState::Forming { waiting_for });
             // A peer's hello may bring the answer sooner.
             let _ = timeout(backoff.pause(), self.inner.hello_received.notified()).await;
         }
@@ -128,13 +128,13 @@ impl Controller {
             self.ask_seeds().await;
             if let Some(error) = self.inner.formation.lock().cluster_mismatch()
                 // A node that registered while a seed was silent may stay.
-                && !self.inner.standing.borrow().is_registered()
+                && !self.inner.join_state.borrow().is_registered()
             {
                 tracing::error!(%error, "this node can never join its cluster");
-                return self.set_standing(Standing::Refused { problem: error.to_string() });
+                return self.set_join_state(JoinState::Refused { problem: error.to_string() });
             }
             self.inner.greeted.send_replace(true);
-            let is_registered = self.inner.standing.borrow().is_registered();
+            let is_registered = self.inner.join_state.borrow().is_registered();
             if is_registered && self.inner.formation.lock().unanswered().is_empty() {
                 return;
             }
@@ -206,9 +206,9 @@ impl Controller {
 
     /// Registers this incarnation once the cluster is known, and again whenever the node is reported silent.
     async fn run_registration(&self) {
-        let mut standing = self.standing();
-        let known = |standing: &Standing| matches!(standing, Standing::Joining { .. });
-        if standing.wait_for(known).await.is_err() {
+        let mut join_state = self.join_state();
+        let known = |join_state: &JoinState| matches!(join_state, JoinState::Joining { .. });
+        if join_state.wait_for(known).await.is_err() {
             return;
         }
         // Wait until every seed was asked: a node with the seeds of another cluster is refused before it takes part
@@ -227,7 +227,7 @@ impl Controller {
         loop {
             match self.propose(&command, now() + PROPOSE_TIMEOUT).await {
                 Ok(ClusterReply::Done { epoch }) => {
-                    self.set_standing(Standing::Registered { epoch });
+                    self.set_join_state(JoinState::Registered { epoch });
                     backoff.reset();
                     let registered = now();
                     self.inner.register_again.notified().await;
@@ -239,7 +239,7 @@ impl Controller {
                     tracing::warn!("other nodes reported this node as silent; registering again");
                 }
                 Ok(ClusterReply::StoreConflict { known, why }) => {
-                    self.set_standing(Standing::StoreLost { known, why });
+                    self.set_join_state(JoinState::StoreLost { known, why });
                     sleep(store_backoff.pause()).await;
                 }
                 Ok(ClusterReply::StoreRetired) => {
@@ -265,8 +265,8 @@ impl Controller {
                 Err(error) => {
                     // `log_waits` logs the wait periodically.
                     tracing::debug!(%error, "cannot register; will retry");
-                    if !self.inner.standing.borrow().is_registered() {
-                        self.set_standing(joining(self.no_controller(&error)));
+                    if !self.inner.join_state.borrow().is_registered() {
+                        self.set_join_state(joining(self.no_controller(&error)));
                     }
                     sleep(backoff.pause()).await;
                 }
@@ -275,6 +275,6 @@ impl Controller {
     }
 }
 
-fn joining(waiting_for: String) -> Standing {
-    Standing::Joining { waiting_for }
+fn joining(waiting_for: String) -> JoinState {
+    JoinState::Joining { waiting_for }
 }

@@ -18,9 +18,9 @@ use raftcache_core::cluster::machine::{
     ClusterCommand, ClusterReply, DecideMigration, EndMigration, StartMigration,
 };
 use raftcache_core::cluster::table::{Migration, Phase, RoutingTable};
-use raftcache_core::shard::catch_up::{CatchUp, CatchUpStep, REST_BYTES_MAX};
+use raftcache_core::shard::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::limits::QUOTA_TIMES_MAX;
+use raftcache_core::types::limits::QUOTA_FACTOR_MAX;
 use raftcache_core::types::units::time::millis;
 use raftcache_core::types::{
     Command, Consistency, Error, Migrate, MigrationId, MigrationStep, Query, Reply, RoutingEpoch,
@@ -203,7 +203,9 @@ impl Migrations {
     /// Whether the target serves the slots, which proves that the migration was committed.
     async fn owns(&self, entry: &Migration) -> Result<bool, Error> {
         let query = Query::Size(Size { slots: entry.slots.clone() });
-        self.service.holds(entry.to, query, Consistency::Linearizable, now() + REPORT_TIMEOUT).await
+        self.service
+            .serves_slots(entry.to, query, Consistency::Linearizable, now() + REPORT_TIMEOUT)
+            .await
     }
 
     /// Proposes commit or abort. Returns the decision that holds, and an epoch that reflects it.
@@ -216,7 +218,7 @@ impl Migrations {
         let (commit, epoch) = match self.controller.propose(&decide, now() + REPORT_TIMEOUT).await?
         {
             ClusterReply::Done { epoch } => (commit, epoch),
-            ClusterReply::Otherwise { epoch } => (!commit, epoch),
+            ClusterReply::AlreadyDecided { epoch } => (!commit, epoch),
             other => return Err(internal(format!("the controller answered {other:?}"))),
         };
         Ok((if commit { Phase::Committed } else { Phase::Aborted }, epoch))
@@ -293,7 +295,7 @@ impl Migrations {
         let at_least = FENCE_MIN.saturating_mul(1 << failed.min(8)).min(FENCE_MAX);
         let until = fenced + (FENCE_ROUNDS * slowest).clamp(at_least, FENCE_MAX);
         self.propose_step_here(group, step(MigrationStep::Fence), until).await?;
-        let (rest, next) = leaving.take_rest().ok_or_else(tracking_lost)?;
+        let (rest, next) = leaving.take_final_delta().ok_or_else(tracking_lost)?;
         let (parts, manifest) = rest.into_parts(next);
         let parts = parts.into_iter().map(MigrationStep::Stage);
         let mut steps: Vec<MigrationStep> = parts.chain([MigrationStep::Seal(manifest)]).collect();
@@ -316,7 +318,7 @@ impl Migrations {
     /// as large fit only while they do not change.
     fn nears_staging_limit(&self, group: &ShardGroup) -> bool {
         let first = self.controller.table().borrow().formed.bytes_max;
-        group.replica().with_machine(Machine::bytes) > (QUOTA_TIMES_MAX - 1) * first
+        group.replica().with_machine(Machine::bytes) > (QUOTA_FACTOR_MAX - 1) * first
     }
 
     fn portion_bytes(&self, from: ShardId) -> u64 {
@@ -332,7 +334,8 @@ impl Migrations {
         step: impl Fn(MigrationStep) -> Command,
     ) -> Result<Duration, Error> {
         let portion_bytes = self.portion_bytes(start.from);
-        let mut catch_up = CatchUp::new(start.slots.len() > 1 && portion_bytes > REST_BYTES_MAX);
+        let mut catch_up =
+            CatchUp::new(start.slots.len() > 1 && portion_bytes > FINAL_DELTA_BYTES_MAX);
         let mut slowest = Duration::ZERO;
         loop {
             match catch_up.next(leaving.behind().ok_or_else(tracking_lost)?) {
@@ -340,7 +343,7 @@ impl Migrations {
                 CatchUpStep::Throttle(bytes) => leaving.throttle(bytes),
                 CatchUpStep::Fence => return Ok(slowest),
                 CatchUpStep::Split => {
-                    let fewer = (portion_bytes / 4).max(REST_BYTES_MAX);
+                    let fewer = (portion_bytes / 4).max(FINAL_DELTA_BYTES_MAX);
                     self.portion_bytes.lock().insert(start.from, fewer);
                     tracing::info!(
                         shard = start.from.0,
@@ -440,7 +443,7 @@ impl Migrations {
         until: Instant,
     ) -> Result<(), Error> {
         loop {
-            match self.service.tell(shard, command.clone(), until).await {
+            match self.service.run_internal(shard, command.clone(), until).await {
                 Ok(reply) => return expect_done(&reply),
                 Err(error) => wait_to_retry(error, until).await?,
             }

@@ -15,6 +15,7 @@ pub mod founders;
 pub mod handle;
 mod hello;
 pub mod host;
+mod join_state;
 mod leader;
 mod membership;
 pub mod messages;
@@ -28,7 +29,6 @@ mod replacements;
 pub mod settings;
 mod shard_orders;
 mod silence;
-mod standing;
 mod timing;
 mod waiting;
 
@@ -36,10 +36,10 @@ pub use driver::Driver;
 pub use founders::{Founders, FoundersFile, FoundersStore, MemoryFounders};
 pub use handle::{Controller, ControllerSettings};
 pub use host::{ControllerHost, HostError, ReplicaHost};
+pub use join_state::JoinState;
 pub use migrations::{Migrations, MoveAlarm};
 pub use quotas::Quotas;
 pub use settings::Cluster;
-pub use standing::Standing;
 
 #[cfg(test)]
 pub(crate) mod tests;

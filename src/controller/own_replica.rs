@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::handle::Controller;
 use super::host::HostError;
-use super::standing::Standing;
+use super::join_state::JoinState;
 use super::timing::BACKOFF;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
@@ -22,7 +22,7 @@ impl Controller {
     /// Runs each controller replica that is placed here, one after the other. Never returns. `founder` is a founder's
     /// first replica. With `initialize` this node initializes the group with the founders.
     pub(super) async fn run_replicas(&self, founder: Option<ReplicaId>, initialize: bool) {
-        let last = self.inner.host.last(founder).await;
+        let last = self.inner.host.last_replica(founder).await;
         if self.recovery_replica().is_some_and(|forced| last > Some(forced)) {
             // A later replica has replaced the one that the recovery created.
             self.finish_recovery();
@@ -64,7 +64,7 @@ impl Controller {
             self.inner.replica.send_replace(Some(replica.clone()));
             let next = tokio::select! {
                 biased;
-                () = self.inner.host.over() => None,
+                () = self.inner.host.disk_failed() => None,
                 () = self.initialize_then_wait(&replica, initialize) => None,
                 next = self.wait_for_placement(Some(id)) => Some(next),
             };
@@ -80,12 +80,12 @@ impl Controller {
     /// Waits until a replica other than `current`, or none, is placed here. Meanwhile deletes the data of moved
     /// replicas.
     async fn wait_for_placement(&self, current: Option<ReplicaId>) -> Option<ReplicaId> {
-        let (mut tables, mut standings) = (self.table(), self.standing());
+        let (mut tables, mut join_states) = (self.table(), self.join_state());
         let mut recoveries = self.inner.recovery.subscribe();
         let mut deleted = BTreeSet::new();
         loop {
             let table = Arc::clone(&tables.borrow_and_update());
-            let standing = standings.borrow_and_update().clone();
+            let join_state = join_states.borrow_and_update().clone();
             recoveries.mark_unchanged();
             let forced = self.recovery_replica();
             if forced > current {
@@ -93,7 +93,7 @@ impl Controller {
             }
             // An older table may describe an earlier incarnation, or come from an abandoned controller.
             let is_known =
-                matches!(standing, Standing::Registered { epoch } if table.epoch >= epoch);
+                matches!(join_state, JoinState::Registered { epoch } if table.epoch >= epoch);
             if is_known && forced.is_none() {
                 // A replica placed on the store that replaced this one must not start here as well.
                 let own_store = self.inner.settings.info.store_id;
@@ -116,7 +116,7 @@ impl Controller {
             tokio::select! {
                 biased;
                 Ok(()) = tables.changed() => {}
-                Ok(()) = standings.changed() => {}
+                Ok(()) = join_states.changed() => {}
                 Ok(()) = recoveries.changed() => {}
                 else => return pending().await,
             }

@@ -10,14 +10,14 @@ use futures_util::future::join_all;
 use raftcache_core::cluster::machine::{
     BeginReplacement, ClusterCommand, ClusterReply, EndReplacement, Majority, ReportVoters,
 };
-use raftcache_core::cluster::membership::{Replacement, Step};
+use raftcache_core::cluster::membership::{MembershipStep, Replacement};
 use raftcache_core::cluster::table::{GroupReplicas, Replacing, RoutingTable};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 
 use super::handle::Controller;
 use super::host::ReplicaHost;
-use super::standing::Standing;
+use super::join_state::JoinState;
 use super::timing::{BACKOFF, REPORT_TIMEOUT};
 use crate::runtime::clock::{Instant, now};
 
@@ -40,9 +40,10 @@ impl Replacements {
         let mut backoff = BACKOFF;
         loop {
             let table = Arc::clone(&tables.borrow_and_update());
-            let standing = self.controller.standing().borrow().clone();
+            let join_state = self.controller.join_state().borrow().clone();
             // An older table may name logs that are gone.
-            let known = matches!(standing, Standing::Registered { epoch } if table.epoch >= epoch);
+            let known =
+                matches!(join_state, JoinState::Registered { epoch } if table.epoch >= epoch);
             let in_progress = table.controller_replacing.is_some()
                 || table.shards.values().any(|placement| placement.replacing.is_some());
             if !in_progress {
@@ -97,8 +98,10 @@ impl Replacements {
         let step = loop {
             match self.host.replace(key, replacement, deadline).await {
                 // Continue at once: in joint consensus a group can lose its majority in two ways.
-                Ok(Step::Append(_)) if now() < deadline => {}
-                Ok(Step::Confirm { term }) if self.confirm(key.group, joins, deadline).await => {
+                Ok(MembershipStep::Append(_)) if now() < deadline => {}
+                Ok(MembershipStep::Confirm { term })
+                    if self.confirm(key.group, joins, deadline).await =>
+                {
                     replacement.confirmed = Some(term);
                     reached(Probe::ReplacementConfirmed);
                 }
@@ -106,7 +109,7 @@ impl Replacements {
             }
         };
         match step {
-            Ok(Step::Done { joined }) => {
+            Ok(MembershipStep::Done { joined }) => {
                 let end = EndReplacement { group: key.group, joins, joined };
                 self.report(ClusterCommand::EndReplacement(end)).await;
                 reached(Probe::ReplacementTold);

@@ -62,7 +62,7 @@ impl Controller {
                 break error;
             }
             match self.send_to(leader, &order.command(&table), until).await {
-                Ok(ClusterReply::Otherwise { .. }) => {}
+                Ok(ClusterReply::AlreadyDecided { .. }) => {}
                 Ok(reply) => match epoch_of(reply) {
                     Ok(epoch) => return self.wait_for_table(epoch, deadline).await,
                     Err(error) => break error,

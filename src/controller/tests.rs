@@ -18,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 use super::founders::MemoryFounders;
 use super::handle::{Controller, ControllerSettings};
 use super::host::{ControllerHost, HostError};
+use super::join_state::JoinState;
 use super::settings::Cluster;
-use super::standing::Standing;
 use crate::metrics::Metrics;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::heartbeat::Heartbeats;
@@ -74,7 +74,7 @@ struct Host {
 }
 
 impl ControllerHost for Host {
-    fn last(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>> {
+    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>> {
         std::future::ready(self.started.lock().last().copied().or(founder)).boxed()
     }
 
@@ -199,16 +199,16 @@ impl World {
         &self.up[&id].0
     }
 
-    async fn stands(&self, id: u64, met: impl Fn(&Standing) -> bool) {
-        let mut standing = self.controller(id).standing();
-        let found = tokio::time::timeout(Duration::from_secs(60), standing.wait_for(met)).await;
-        let found = found.map(|standing| standing.map(|standing| standing.clone()));
-        let now = self.controller(id).standing().borrow().clone();
+    async fn stands(&self, id: u64, met: impl Fn(&JoinState) -> bool) {
+        let mut join_state = self.controller(id).join_state();
+        let found = tokio::time::timeout(Duration::from_secs(60), join_state.wait_for(met)).await;
+        let found = found.map(|join_state| join_state.map(|join_state| join_state.clone()));
+        let now = self.controller(id).join_state().borrow().clone();
         assert!(matches!(found, Ok(Ok(_))), "node {id} stands at {now:?}");
     }
 
     async fn registered(&self, id: u64) {
-        self.stands(id, |standing| matches!(standing, Standing::Registered { .. })).await;
+        self.stands(id, |join_state| matches!(join_state, JoinState::Registered { .. })).await;
     }
 
     async fn placed(&self, id: u64) -> Arc<RoutingTable> {
@@ -256,15 +256,15 @@ async fn nodes_that_start_late_and_die_half_way_form_one_cluster() {
         for id in (1..=3).filter(|id| *id != late) {
             world.start(id);
         }
-        let waiting = |standing: &Standing| match standing {
-            Standing::Forming { waiting_for } => waiting_for.contains(&format!("n{late}")),
+        let waiting = |join_state: &JoinState| match join_state {
+            JoinState::Forming { waiting_for } => waiting_for.contains(&format!("n{late}")),
             _ => false,
         };
         let early = late % 3 + 1;
         world.stands(early, waiting).await;
         world.start(late);
         // The first founder dies as soon as one node knows the cluster.
-        let known = |standing: &Standing| !matches!(standing, Standing::Forming { .. });
+        let known = |join_state: &JoinState| !matches!(join_state, JoinState::Forming { .. });
         world.stands(1, known).await;
         world.kill(1).await;
         world.start(1);

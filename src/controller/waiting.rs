@@ -7,8 +7,8 @@ use raftcache_core::types::Error;
 use raftcache_core::types::units::size;
 
 use super::handle::Controller;
+use super::join_state::JoinState;
 use super::settings::Cluster;
-use super::standing::Standing;
 use super::timing::WARN_EVERY;
 use crate::runtime::clock::{Instant, now};
 
@@ -43,18 +43,18 @@ impl WaitLogTimer {
     }
 }
 
-fn current_wait(standing: &Standing, table: &RoutingTable) -> Option<(StartupStage, String)> {
-    match standing {
-        Standing::Forming { waiting_for } => Some((StartupStage::Forming, waiting_for.clone())),
-        Standing::Joining { waiting_for } => Some((StartupStage::Joining, waiting_for.clone())),
-        Standing::Registered { .. } if table.slots.is_empty() => {
+fn current_wait(join_state: &JoinState, table: &RoutingTable) -> Option<(StartupStage, String)> {
+    match join_state {
+        JoinState::Forming { waiting_for } => Some((StartupStage::Forming, waiting_for.clone())),
+        JoinState::Joining { waiting_for } => Some((StartupStage::Joining, waiting_for.clone())),
+        JoinState::Registered { .. } if table.slots.is_empty() => {
             let (known, wanted) = (table.nodes.len(), table.formed.nodes_min);
             Some((StartupStage::Placing, format!("{wanted} nodes to register: {known} have")))
         }
-        Standing::Registered { .. }
-        | Standing::StoreLost { .. }
-        | Standing::Failed { .. }
-        | Standing::Refused { .. } => None,
+        JoinState::Registered { .. }
+        | JoinState::StoreLost { .. }
+        | JoinState::Failed { .. }
+        | JoinState::Refused { .. } => None,
     }
 }
 
@@ -88,7 +88,7 @@ impl Controller {
     /// What this node still waits for before it takes part in the cluster.
     pub fn waiting_for(&self) -> Option<String> {
         let table = self.inner.table.borrow().clone();
-        current_wait(&self.inner.standing.borrow(), &table).map(|(_, what)| what)
+        current_wait(&self.inner.join_state.borrow(), &table).map(|(_, what)| what)
     }
 
     /// Settings of this node that the cluster does not use, each with both values.
@@ -131,11 +131,11 @@ impl Controller {
 
     /// Logs what the node waits for: after 5 s, and then every 30 s.
     pub(super) async fn log_waits(&self) {
-        let (mut standings, mut tables) = (self.standing(), self.table());
+        let (mut join_states, mut tables) = (self.join_state(), self.table());
         let mut timer = WaitLogTimer::default();
         loop {
             let table = tables.borrow_and_update().clone();
-            let wait = current_wait(&standings.borrow_and_update(), &table);
+            let wait = current_wait(&join_states.borrow_and_update(), &table);
             let at = now();
             if timer.due(wait.as_ref().map(|(stage, _)| *stage), at)
                 && let Some((_, waiting_for)) = &wait
@@ -145,7 +145,7 @@ impl Controller {
             let next = timer.next.map_or(at, |(_, next)| next);
             tokio::select! {
                 biased;
-                changed = standings.changed() => if changed.is_err() { return },
+                changed = join_states.changed() => if changed.is_err() { return },
                 changed = tables.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep_until(next), if wait.is_some() => {}
             }

@@ -96,7 +96,7 @@ impl<S: Execute> FrontEnd<S> {
         let Some(activity) = activity else { return ReplyBudget::default() };
         let bytes_max = self.limits.clients.grpc_reply_max;
         let bytes_max = bytes_max.saturating_sub(results * FAILURE_BYTES_MAX);
-        activity.replies().room(bytes_max).written_out()
+        activity.replies().budget(bytes_max).counted_twice()
     }
 
     /// The routing table, for hints in errors.
@@ -158,8 +158,8 @@ impl<S: Execute> FrontEnd<S> {
             return Err(Reason::DeadlineBeforePropose.into());
         }
         let (span, trace) = span(kind, trace);
-        let room = budget.clone();
-        let request = Request { operation, request_id, arrived, deadline, trace, room };
+        let budget = budget.clone();
+        let request = Request { operation, request_id, arrived, deadline, trace, budget };
         let execute = pin!(async {
             let result = self.service.execute(request).await;
             tracing::debug!(error = result.as_ref().err().map(tracing::field::display), "answered");

@@ -10,9 +10,9 @@ use raftcache_core::types::limits::{
 };
 use raftcache_core::types::units::{size, time};
 
+use super::front_handle::Shutdown;
 use super::resp::resp_options::RespOptions;
 use super::socket::timeout::QuietTimeout;
-use super::task::Shutdown;
 
 /// The sections of the configuration that the front ends read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -5,17 +5,17 @@
 
 pub mod alarm_ack;
 pub mod front_end;
+pub mod front_handle;
 pub mod front_limits;
 pub mod grpc;
 pub mod http;
 pub mod orders;
 pub mod resp;
 pub mod socket;
-pub mod task;
 pub mod validate;
 
+pub use front_handle::FrontHandle;
 pub use front_limits::FrontLimits;
 pub use grpc::grpc_server::serve_grpc;
 pub use http::http_server::{serve_http, serve_http_with};
 pub use resp::resp_server::serve_resp;
-pub use task::FrontHandle;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::time::log_time::Deviation;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -60,7 +60,7 @@ pub(super) async fn run(host: Arc<Host>, cancel: CancellationToken) {
     let (mut wrong, mut unknown) = (Debounced::default(), Debounced::default());
     while cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
         let deviation = host.cluster_clock.deviation();
-        let deviation = deviation.filter(|_| !taken_out(Safeguard::MajorityClock));
+        let deviation = deviation.filter(|_| !is_disabled(Safeguard::MajorityClock));
         if wrong.observe(deviation.is_some(), POLLS) {
             match deviation {
                 Some(deviation) => {
@@ -78,7 +78,7 @@ pub(super) async fn run(host: Arc<Host>, cancel: CancellationToken) {
         if unknown.observe(no_wall && host.is_registered(), POLLS_WITHOUT_WALL) {
             match unknown.value {
                 true => tracing::warn!(
-                    "no majority of the nodes' wall clocks agrees: ends given as a time of day are refused"
+                    "no majority of the nodes' wall clocks agrees: expiries given as a time of day are refused"
                 ),
                 false => tracing::info!("a majority of the nodes' wall clocks agrees"),
             }
@@ -87,12 +87,13 @@ pub(super) async fn run(host: Arc<Host>, cancel: CancellationToken) {
         host.metrics.wall_time_unknown.set(unknown.value.into());
         let deadline = now() + TRANSFER_TIMEOUT;
         let groups = host.registry.all();
-        let see = groups.iter().map(|(_, group)| group.replica().see_clock(wrong.value, deadline));
+        let see =
+            groups.iter().map(|(_, group)| group.replica().set_clock_wrong(wrong.value, deadline));
         if cancel.run_until_cancelled(join_all(see)).await.is_none() {
             return;
         }
         if let Some(replica) = host.controller_replica() {
-            replica.see_clock(wrong.value, deadline).await;
+            replica.set_clock_wrong(wrong.value, deadline).await;
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::config::Config;
 use crate::controller::{
     Controller, ControllerSettings, Driver, Migrations, MoveAlarm, Quotas, ReplicaHost,
 };
-use crate::front::task::Shutdown;
+use crate::front::front_handle::Shutdown;
 use crate::metrics::Metrics;
 use crate::raft::heartbeat::Heartbeats;
 use crate::raft::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
@@ -35,8 +35,8 @@ use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::{task, watch};
 use crate::service::{
-    ClusterControl, Options, Parts, Registry, ReplicaStatus, Service, StatusSource, Stops,
-    Survivor, Verified,
+    ClusterControl, Options, Registry, ReplicaStatus, Service, ServiceParts, ShutdownPhase,
+    StatusSource, Survivor, Verified,
 };
 use crate::storage::replicas_started::ReplicasStarted;
 use crate::storage::shortened_replicas::ShortenedReplicas;
@@ -51,7 +51,7 @@ const PROPAGATION_HEARTBEATS: u32 = 2;
 struct NodeStatusSource {
     host: Arc<Host>,
     controller: Controller,
-    stops: Arc<Mutex<Stops>>,
+    stops: Arc<Mutex<ShutdownPhase>>,
     move_alarm: MoveAlarm,
 }
 
@@ -69,7 +69,7 @@ impl StatusSource for NodeStatusSource {
             reasons.push(format!("the shards are not placed, waiting for {what}"));
         }
         reasons.extend(self.controller.stale_table());
-        if self.stops() != Stops::No {
+        if self.stops() != ShutdownPhase::No {
             reasons.push("the node is leaving".to_owned());
         }
         reasons
@@ -104,7 +104,7 @@ impl StatusSource for NodeStatusSource {
         self.host.snapshot_rate_max()
     }
 
-    fn stops(&self) -> Stops {
+    fn stops(&self) -> ShutdownPhase {
         *self.stops.lock()
     }
 
@@ -174,7 +174,7 @@ pub struct Node {
     host: Arc<Host>,
     handler: Arc<dyn Handler>,
     metrics: Arc<Metrics>,
-    stops: Arc<Mutex<Stops>>,
+    stops: Arc<Mutex<ShutdownPhase>>,
     /// Cancelled first: stops the driver and the guards.
     driver_cancel: CancellationToken,
     /// Cancelled last: stops everything else.
@@ -203,10 +203,10 @@ impl Node {
         .context("cannot read who founded the cluster")?;
         // Set once, right here.
         let _ = host.table.set(controller.table());
-        let _ = host.standing.set(controller.standing());
-        let (stops, move_alarm) = (Arc::new(Mutex::new(Stops::No)), MoveAlarm::default());
+        let _ = host.join_state.set(controller.join_state());
+        let (stops, move_alarm) = (Arc::new(Mutex::new(ShutdownPhase::No)), MoveAlarm::default());
         let epoch_seen = Arc::new(watch::Sender::new(RoutingEpoch(0)));
-        let service = Service::new(Parts {
+        let service = Service::new(ServiceParts {
             node: NodeId(config.node.id),
             options: service_options(config),
             registry: registry.clone(),
@@ -282,13 +282,13 @@ impl Node {
     /// First half of a graceful stop: not ready, leaderships handed over, requests finished. The
     /// front ends must still be open, and are closed after it.
     pub async fn leave(&self, times: Shutdown) {
-        *self.stops.lock() = Stops::Waits;
+        *self.stops.lock() = ShutdownPhase::Waits;
         tokio::time::sleep(times.unready).await;
         if !self.host.durable() && !times.heal_timeout.is_zero() {
             let set_phase = |stops| *self.stops.lock() = stops;
             last_majority::wait(&self.service, &set_phase, times.heal_timeout).await;
         }
-        *self.stops.lock() = Stops::Goes;
+        *self.stops.lock() = ShutdownPhase::Goes;
         self.driver_cancel.cancel();
         if !times.hand_over.is_zero() {
             self.hand_over_all(now() + times.hand_over).await;
@@ -432,13 +432,13 @@ async fn make_host(
         let control = SnapshotFiles::new(Arc::clone(&disk), dir.join("controller-snapshots"))?;
         let shortened_on_disk = ShortenedReplicas::open(Arc::clone(&disk), &dir)?;
         let mut started = ReplicasStarted::open(disk, &dir)?;
-        leftovers::take_stock(&stocked, &shards, &mut started)?;
+        leftovers::mark_missing_as_lost(&stocked, &shards, &mut started)?;
         anyhow::Ok((shards, control, started, shortened_on_disk))
     });
     let (shard_files, control_files, started, shortened_on_disk) = opened.await?;
     let shortened = LostReplicas::default();
     for key in shortened_on_disk.keys() {
-        shortened.tell(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
+        shortened.report(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
     }
     Ok(Host {
         node,
@@ -466,7 +466,7 @@ async fn make_host(
         damaged: parking_lot::Mutex::default(),
         unreachable_since: parking_lot::Mutex::default(),
         table: std::sync::OnceLock::new(),
-        standing: std::sync::OnceLock::new(),
+        join_state: std::sync::OnceLock::new(),
     })
 }
 

@@ -7,7 +7,7 @@ use anyhow::Context;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use super::serve::{self, Served};
+use super::serve::{self, RunningNode};
 use crate::config::Config;
 use crate::runtime::clock::now;
 use crate::runtime::{task, watchdog};
@@ -71,14 +71,14 @@ pub async fn run(configs: Vec<Config>, cancel: CancellationToken) -> anyhow::Res
     Ok(())
 }
 
-async fn wait_formed(nodes: &[Served], out: &mut impl Write) -> anyhow::Result<()> {
+async fn wait_formed(nodes: &[RunningNode], out: &mut impl Write) -> anyhow::Result<()> {
     let start = now();
     let live = std::io::stdout().is_terminal();
-    let mut shown = String::new();
+    let mut announced = false;
     loop {
         let waiting: Vec<String> = nodes
             .iter()
-            .map(Served::readiness)
+            .map(RunningNode::readiness)
             .filter(|(ready, _)| !ready)
             .flat_map(|(_, why)| why)
             .collect();
@@ -91,9 +91,9 @@ async fn wait_formed(nodes: &[Served], out: &mut impl Write) -> anyhow::Result<(
         if live {
             write!(out, "\r\x1b[2Kforming, {seconds:.1} s: {first}")?;
             out.flush()?;
-        } else if *first != shown {
-            writeln!(out, "forming: {first}")?;
-            shown.clone_from(first);
+        } else if !announced {
+            writeln!(out, "forming the cluster")?;
+            announced = true;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -79,7 +79,7 @@ impl Environment {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let (node, unflushed) = (NodeId(config.node.id), config.durability == Durability::WalAsync);
         // Checked before any write, so that a refused directory stays unchanged.
-        identity::look_as(disk.as_ref(), dir, node)?;
+        identity::read_as(disk.as_ref(), dir, node)?;
         if config.durability == Durability::Memory {
             let held = logs_held(&disk, dir)?;
             check_discard(config, held)?;
@@ -102,7 +102,7 @@ impl Environment {
             Some(mode) => Some(open(SHARD_LOGS, mode)?),
             None => None,
         };
-        set_aside::bound(dir, config.wal.set_aside_stores_max)
+        set_aside::prune(dir, config.wal.set_aside_stores_max)
             .context("cannot delete the oldest of what was set aside")?;
         let transport = TcpTransport::new(node, Arc::clone(&metrics), config.peer.clone());
         let identity = Arc::new(identity);
@@ -140,7 +140,7 @@ fn logs_held(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<usize> {
     if !dir.join(SHARD_LOGS).try_exists()? {
         return Ok(0);
     }
-    let known = ReplicasStarted::look(Arc::clone(disk), dir)?;
+    let known = ReplicasStarted::read(Arc::clone(disk), dir)?;
     let shards = known.keys().filter(|key| key.group != GroupId::CONTROLLER);
     Ok(shards.count() + known.set_aside().len())
 }
@@ -159,8 +159,9 @@ fn check_discard(config: &Config, held: usize) -> anyhow::Result<()> {
         dir.display(),
         dir.join("set-aside").display()
     );
-    let moved = set_aside::set_aside(dir, &["snapshots", SHARD_LOGS], set_aside::Why::Discarded)
-        .with_context(|| format!("cannot move the logs in {} aside", dir.display()))?;
+    let moved =
+        set_aside::set_aside(dir, &["snapshots", SHARD_LOGS], set_aside::SetAsideReason::Discarded)
+            .with_context(|| format!("cannot move the logs in {} aside", dir.display()))?;
     tracing::warn!(
         replicas = held,
         moved_to = %moved.display(),
@@ -211,7 +212,7 @@ fn open_wal(
     match open() {
         Ok(wal) => Ok(wal),
         Err(error) if error.is_damage() => {
-            let moved = set_aside::set_aside(dir, &[name], set_aside::Why::Damaged)
+            let moved = set_aside::set_aside(dir, &[name], set_aside::SetAsideReason::Damaged)
                 .with_context(|| format!("cannot move {} aside", path.display()))?;
             tracing::error!(%error, moved_to = %moved.display(), "write-ahead log is damaged");
             Ok(open()?)

@@ -10,7 +10,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{MachineConfig, versions_from};
 use raftcache_core::types::{Error, LogKey, NodeId, Reason, ShardId};
 
-use crate::controller::{HostError, Standing};
+use crate::controller::{HostError, JoinState};
 use crate::metrics::Metrics;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::heartbeat::Heartbeats;
@@ -77,7 +77,7 @@ pub struct Host {
     pub(super) unreachable_since: Mutex<BTreeMap<ShardId, Instant>>,
     /// Set once, when the controller exists.
     pub(super) table: OnceLock<watch::Receiver<Arc<RoutingTable>>>,
-    pub(super) standing: OnceLock<watch::Receiver<Standing>>,
+    pub(super) join_state: OnceLock<watch::Receiver<JoinState>>,
 }
 
 impl Host {
@@ -86,7 +86,7 @@ impl Host {
     }
 
     pub(super) fn is_registered(&self) -> bool {
-        self.standing.get().is_some_and(|standing| standing.borrow().is_registered())
+        self.join_state.get().is_some_and(|join_state| join_state.borrow().is_registered())
     }
 
     /// A replica's dependencies, valid until the storage is reopened.
@@ -138,7 +138,7 @@ impl Host {
         let result = self.try_start(start).await;
         if let Err(HostError::LogLost(key)) = result {
             let started = Arc::clone(&self.started);
-            let recorded = self.shard_files.offload(move || started.lock().note_lost(&[key])).await;
+            let recorded = self.shard_files.offload(move || started.lock().mark_lost(&[key])).await;
             recorded.map_err(|error| disk_failed(&error))?;
         }
         result

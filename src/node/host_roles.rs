@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use raftcache_core::cluster::membership::{Replacement, Step};
+use raftcache_core::cluster::membership::{MembershipStep, Replacement};
 use raftcache_core::cluster::reconcile::StartReplica;
 use raftcache_core::types::{Error, GroupId, LogKey, NodeId, Reason, ReplicaId};
 
@@ -78,7 +78,7 @@ impl ReplicaHost for Host {
         key: LogKey,
         replacement: Replacement,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<Step, members::Error>> {
+    ) -> BoxFuture<'_, Result<MembershipStep, members::Error>> {
         Box::pin(async move {
             if let Some(replica) = self.controller_replica().filter(|own| own.key() == key) {
                 return replica.replace(&replacement, deadline).await;
@@ -100,7 +100,7 @@ impl ReplicaHost for Host {
         })
     }
 
-    fn leads_on(&self) -> Duration {
+    fn stale_leader_max(&self) -> Duration {
         self.settings.no_quorum_after().max(self.settings.restart_guard())
     }
 
@@ -144,7 +144,7 @@ fn leadership<M: StateMachine>(replica: &Replica<M>) -> Option<(LogKey, Leadersh
 pub(super) struct ControlHost(pub(super) Arc<Host>);
 
 impl ControllerHost for ControlHost {
-    fn last(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>> {
+    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>> {
         let host = Arc::clone(&self.0);
         Box::pin(async move { host.last_controller(founder).await })
     }
@@ -157,7 +157,7 @@ impl ControllerHost for ControlHost {
         Box::pin(async move { host.open_controller(replica).await })
     }
 
-    fn over(&self) -> BoxFuture<'static, ()> {
+    fn disk_failed(&self) -> BoxFuture<'static, ()> {
         let host = Arc::clone(&self.0);
         Box::pin(async move {
             let storage = host.control_storage.lock().clone();
@@ -214,7 +214,7 @@ impl Host {
         if let Err(error) = &replica
             && is_lost(error)
         {
-            self.shortened.tell(key, LostReplica { node: self.node, why: error.to_string() });
+            self.shortened.report(key, LostReplica { node: self.node, why: error.to_string() });
             return Err(HostError::LogLost(key));
         }
         let replica = replica.map_err(|error| match error {

@@ -13,7 +13,7 @@ use raftcache_core::types::{GroupId, MigrationId, ShardId};
 
 use super::clock_guard::describe;
 use super::host::Host;
-use crate::controller::Standing;
+use crate::controller::JoinState;
 use crate::raft::lost_replicas::LostReplica;
 use crate::raft::machine::StateMachine;
 use crate::raft::quorum::{Quorum, QuorumState};
@@ -138,10 +138,10 @@ impl Host {
             return Vec::new();
         };
         let is_fenced = |migration: MigrationId, shard: ShardId| {
-            let standing = |machine: &Machine| machine.ownership().standing(migration);
+            let standing = |machine: &Machine| machine.ownership().slot_state(migration);
             let group = self.registry.get(GroupId::of_shard(shard));
             let standing = group.and_then(|group| group.replica().with_machine(standing));
-            matches!(standing, Some(ownership::Standing::Fenced | ownership::Standing::Sealed))
+            matches!(standing, Some(ownership::SlotState::Fenced | ownership::SlotState::Sealed))
         };
         let fenced = table.migrations.iter().filter(|(id, known)| {
             known.phase == Phase::Running
@@ -198,19 +198,19 @@ impl StatusSource for Host {
 
     fn not_ready_because(&self) -> Vec<String> {
         let mut reasons = Vec::new();
-        match self.standing.get().map(|standing| standing.borrow().clone()) {
+        match self.join_state.get().map(|join_state| join_state.borrow().clone()) {
             None => reasons.push("the node is starting".to_owned()),
-            Some(Standing::Registered { .. }) => {}
-            Some(Standing::Forming { waiting_for }) => {
+            Some(JoinState::Registered { .. }) => {}
+            Some(JoinState::Forming { waiting_for }) => {
                 reasons.push(format!("the cluster is forming, waiting for {waiting_for}"));
             }
-            Some(Standing::Joining { waiting_for }) => {
+            Some(JoinState::Joining { waiting_for }) => {
                 reasons.push(format!("the node is not registered, waiting for {waiting_for}"));
             }
-            Some(Standing::StoreLost { known, why }) => reasons.push(format!(
+            Some(JoinState::StoreLost { known, why }) => reasons.push(format!(
                 "this node's store is not the one the cluster knows ({known:032x}), whose logs are gone; {why}"
             )),
-            Some(Standing::Failed { problem } | Standing::Refused { problem }) => {
+            Some(JoinState::Failed { problem } | JoinState::Refused { problem }) => {
                 reasons.push(problem);
             }
         }
@@ -231,16 +231,16 @@ impl StatusSource for Host {
         // A rolling restart must wait until this node is a full voter again.
         let still = |group: GroupId| format!("{group} restarted just now and does not vote yet");
         let arriving = self.arriving();
-        if self.controller_replica().is_some_and(|replica| replica.keeps_still())
+        if self.controller_replica().is_some_and(|replica| replica.in_restart_guard())
             && !arriving.contains(&GroupId::CONTROLLER)
         {
             reasons.push(still(GroupId::CONTROLLER));
         }
         for (group, running) in self.registry.all() {
-            if running.replica().keeps_still() && !arriving.contains(&group) {
+            if running.replica().in_restart_guard() && !arriving.contains(&group) {
                 reasons.push(still(group));
             }
-            if running.replica().check_runs().is_err() {
+            if running.replica().check_running().is_err() {
                 reasons.push(format!("the replica of {group} has stopped"));
             }
         }
@@ -291,8 +291,8 @@ impl StatusSource for Host {
     }
 
     fn has_lost_store(&self) -> bool {
-        let standing = self.standing.get().map(|standing| standing.borrow().clone());
-        matches!(standing, Some(Standing::StoreLost { .. }))
+        let join_state = self.join_state.get().map(|join_state| join_state.borrow().clone());
+        matches!(join_state, Some(JoinState::StoreLost { .. }))
     }
 
     fn storage_problem(&self) -> Option<String> {

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::now;
-use crate::service::{Admin, Execute, NodeStatus, Service, Stops};
+use crate::service::{Admin, Execute, NodeStatus, Service, ShutdownPhase};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time-out for a peer's status.
@@ -26,13 +26,13 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// If all of them are stopping too, nothing can be saved. Of two nodes that wait for each other, the lower id goes
 /// first.
 fn waits_for(table: &RoutingTable, node: NodeId, others: &[NodeStatus]) -> BTreeSet<GroupId> {
-    if others.iter().all(|other| other.stops != Stops::No) {
+    if others.iter().all(|other| other.stops != ShutdownPhase::No) {
         return BTreeSet::new();
     }
     let stays = |other: &&NodeStatus| match other.stops {
-        Stops::No => true,
-        Stops::Waits => other.node > node,
-        Stops::Goes => false,
+        ShutdownPhase::No => true,
+        ShutdownPhase::Waits => other.node > node,
+        ShutdownPhase::Goes => false,
     };
     let voters = |group: GroupId, placement: &ShardPlacement| {
         let running = others.iter().filter(stays).flat_map(|other| &other.replicas);
@@ -52,7 +52,7 @@ fn waits_for(table: &RoutingTable, node: NodeId, others: &[NodeStatus]) -> BTree
 }
 
 /// Publishes this node's shutdown phase to its peers.
-pub(super) type SetPhase<'a> = &'a (dyn Fn(Stops) + Sync);
+pub(super) type SetPhase<'a> = &'a (dyn Fn(ShutdownPhase) + Sync);
 
 /// Returns when no shard would lose its majority without this node, or after `longest`.
 pub(super) async fn wait(
@@ -65,16 +65,16 @@ pub(super) async fn wait(
         let mut waits = poll_peers(service).await;
         if waits.is_empty() {
             // A node that starts to stop at the same moment either sees this phase, or is seen by the second poll.
-            set_phase(Stops::Goes);
+            set_phase(ShutdownPhase::Goes);
             waits = poll_peers(service).await;
             if waits.is_empty() {
                 return;
             }
-            set_phase(Stops::Waits);
+            set_phase(ShutdownPhase::Waits);
         }
         let of = names(&waits);
         if began.elapsed() >= longest {
-            tracing::warn!(of, "the node stops all the same: what these shards hold may be lost");
+            tracing::warn!(of, "the node stops anyway: these shards may lose their data");
             return;
         }
         if now() >= log_at {
@@ -113,7 +113,7 @@ mod tests {
     const SHARD: GroupId = GroupId::of_shard(ShardId(0));
 
     /// A node that answers, with its replica of the shard in this role.
-    fn answers(node: u64, role: &str, stops: Stops) -> NodeStatus {
+    fn answers(node: u64, role: &str, stops: ShutdownPhase) -> NodeStatus {
         let replica = ReplicaStatus {
             group: SHARD,
             replica: ReplicaId(10 + node),
@@ -135,8 +135,8 @@ mod tests {
 
     #[test]
     fn a_node_waits_for_one_that_restarted_but_not_for_what_cannot_be() {
-        let here = |node| answers(node, "follower", Stops::No);
-        let joins = |node| answers(node, "learner", Stops::No);
+        let here = |node| answers(node, "follower", ShutdownPhase::No);
+        let joins = |node| answers(node, "learner", ShutdownPhase::No);
         assert!(!waits(3, 1, &[here(2), here(3)]), "the others are a majority");
         assert!(waits(3, 1, &[here(2), joins(3)]), "one has next to nothing yet");
         assert!(waits(3, 1, &[here(2)]), "one is down");
@@ -150,10 +150,10 @@ mod tests {
     #[test]
     fn of_two_that_stop_at_once_one_waits_and_if_all_stop_nobody_does() {
         let (waiting, goes) = (
-            |node| answers(node, "follower", Stops::Waits),
-            |node| answers(node, "follower", Stops::Goes),
+            |node| answers(node, "follower", ShutdownPhase::Waits),
+            |node| answers(node, "follower", ShutdownPhase::Goes),
         );
-        let stays = answers(3, "follower", Stops::No);
+        let stays = answers(3, "follower", ShutdownPhase::No);
         assert!(!waits(3, 1, &[waiting(2), stays.clone()]));
         assert!(waits(3, 2, &[waiting(1), stays.clone()]));
         assert!(waits(3, 1, &[goes(2), stays]), "it has decided already");

@@ -53,13 +53,13 @@ impl Leftovers {
 
     fn set_aside(&self, key: LogKey, at_ms: u64) -> Result<(), String> {
         // Invalidates the replica's snapshot writes that are still in flight.
-        self.files.enter(key);
+        self.files.next_epoch(key);
         let (log, snapshot) = (self.logs()?.contains(&key), self.snapshots()?.contains(&key));
         let mut started = self.started.lock();
         if !log && !snapshot {
             return started.remove(key).map(|_| ()).map_err(|error| error.to_string());
         }
-        started.note_set_aside(key, at_ms).map_err(|error| error.to_string())?;
+        started.mark_set_aside(key, at_ms).map_err(|error| error.to_string())?;
         tracing::warn!(replica = %key, log, snapshot, "set aside: the replica is served here no more");
         self.prune(&mut started)
     }
@@ -74,7 +74,7 @@ impl Leftovers {
 
     fn wipe(&self, key: LogKey) -> Result<(), String> {
         // Invalidates the replica's snapshot writes that are still in flight.
-        self.files.enter(key);
+        self.files.next_epoch(key);
         if let Some(wal) = &self.wal {
             wal.remove(key).map_err(|error| error.to_string())?;
         }
@@ -98,7 +98,7 @@ impl Leftovers {
             if key.replica != founder {
                 self.delete(*key)?;
             } else if logs.contains(key) || !self.started.lock().is_lost(*key) {
-                self.started.lock().note_lost(&[*key]).map_err(|error| error.to_string())?;
+                self.started.lock().mark_lost(&[*key]).map_err(|error| error.to_string())?;
                 self.wipe(*key)?;
             }
             shortened_on_disk.lock().remove(*key).map_err(|error| error.to_string())?;
@@ -131,7 +131,7 @@ impl Leftovers {
 /// Marks replicas that ran here and have no log any more as lost: the store was damaged and set aside, removed, in
 /// memory, or not flushed before a system crash. They never run again under their ids. Call before any replica
 /// starts. Blocks on the device.
-pub(super) fn take_stock(
+pub(super) fn mark_missing_as_lost(
     storage: &NodeStorage,
     files: &SnapshotFiles,
     started: &mut ReplicasStarted,
@@ -148,9 +148,9 @@ pub(super) fn take_stock(
     }
     let snapshots: BTreeSet<LogKey> = files.keys()?.into_iter().collect();
     started.retain_set_aside(|key| logs.contains(&key) || snapshots.contains(&key))?;
-    let pending_loss = storage.identity.as_ref().filter(|identity| identity.loss_unnoted());
+    let pending_loss = storage.identity.as_ref().filter(|identity| identity.loss_pending());
     let trusted = if pending_loss.is_some() { BTreeSet::new() } else { logs };
-    let missing = started.take_stock(&trusted)?;
+    let missing = started.mark_missing_as_lost(&trusted)?;
     if !missing.is_empty() {
         let names: Vec<String> = missing.iter().map(LogKey::to_string).collect();
         match storage.shard_wal {
@@ -160,7 +160,7 @@ pub(super) fn take_stock(
     }
     // In this order: after a crash in between the loss is recorded again, and no replica has started meanwhile.
     if let Some(identity) = pending_loss {
-        identity.loss_noted()?;
+        identity.clear_pending_loss()?;
     }
     Ok(())
 }
@@ -309,7 +309,7 @@ mod tests {
     }
 
     fn snapshot(leftovers: &Leftovers, key: LogKey) {
-        let life = leftovers.files.enter(key);
+        let life = leftovers.files.next_epoch(key);
         let mut writer = leftovers.files.begin(key, life, "test").unwrap();
         writer.append_chunk(Bytes::from_static(b"state")).unwrap();
         writer.commit(Bytes::new()).unwrap();

@@ -134,6 +134,6 @@ async fn raise_alarm(host: &Host, controller: &Controller, key: LogKey) {
     let replica = ReplicaPlacement { replica: key.replica, node: host.node };
     let alarm = RaiseAlarm { kind: AlarmKind::DigestDiffers, shard, replica };
     if let Err(error) = controller.raise_alarm(alarm, now() + ALARM_TIMEOUT).await {
-        tracing::debug!(replica = %key, %error, "the alarm is raised again");
+        tracing::debug!(replica = %key, %error, "raising the alarm failed; will retry");
     }
 }

@@ -62,7 +62,7 @@ pub(super) fn fitted(config: &Config) -> Config {
         let most = usize::try_from(limit / share).unwrap_or(usize::MAX);
         if *bytes > most {
             let to = size::print(most as u64 >> 20 << 20);
-            tracing::info!(key, to, "lowered: the process may take little memory");
+            tracing::info!(key, to, "setting lowered to fit the memory limit");
             *bytes = most;
         }
     };
@@ -110,7 +110,7 @@ pub(super) async fn run(
                     limit,
                     "writes are refused: the process takes more than memory.process_max"
                 ),
-                false => tracing::info!(taken, limit, "writes are taken again"),
+                false => tracing::info!(taken, limit, "writes are accepted again"),
             }
         }
         if cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {

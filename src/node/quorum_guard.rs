@@ -95,7 +95,7 @@ impl Host {
         let controller = controller.map(|replica| (GroupId::CONTROLLER, replica.quorum()));
         let groups = self.registry.all().into_iter();
         // A stopped replica hears from no peer, which says nothing about the peers.
-        let groups = groups.filter(|(_, group)| group.replica().check_runs().is_ok());
+        let groups = groups.filter(|(_, group)| group.replica().check_running().is_ok());
         controller
             .into_iter()
             .chain(groups.map(|(id, group)| (id, group.replica().quorum())))

@@ -14,8 +14,8 @@ use super::core::Node;
 use super::environment::{DataDir, Environment};
 use super::memory_guard;
 use crate::config::Config;
-use crate::controller::Standing;
-use crate::front::task::Shutdown;
+use crate::controller::JoinState;
+use crate::front::front_handle::Shutdown;
 use crate::front::{FrontHandle, FrontLimits, serve_grpc, serve_http_with, serve_resp};
 use crate::service::Execute;
 use crate::transport::server;
@@ -24,7 +24,7 @@ use crate::transport::server;
 const BACKLOG: u32 = 1024;
 
 /// A node whose front ends are open.
-pub struct Served {
+pub struct RunningNode {
     node: Node,
     data: DataDir,
     grpc: FrontHandle,
@@ -37,7 +37,7 @@ pub struct Served {
 }
 
 /// Opens the data directory and the front ends, and starts the node.
-pub async fn start(config: &Config) -> anyhow::Result<Served> {
+pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
     let config = &memory_guard::fitted(config);
     let opened = {
         let config = config.clone();
@@ -82,7 +82,7 @@ pub async fn start(config: &Config) -> anyhow::Result<Served> {
     );
     let resp = serve_resp(resp, service, front, id, &metrics, fronts_cancel.clone());
     let times = config.shutdown;
-    Ok(Served { node, data, grpc, http, resp, peers, fronts_cancel, peers_cancel, times })
+    Ok(RunningNode { node, data, grpc, http, resp, peers, fronts_cancel, peers_cancel, times })
 }
 
 /// Runs one node until `cancel`, then stops it gracefully.
@@ -109,15 +109,15 @@ pub async fn run(config: Config, cancel: CancellationToken) -> anyhow::Result<()
     }
 }
 
-impl Served {
+impl RunningNode {
     /// Resolves with the reason once the node can never join its cluster.
     async fn refused(&self) -> String {
-        let mut standing = self.node.controller().standing();
+        let mut join_state = self.node.controller().join_state();
         loop {
-            if let Standing::Refused { problem } = &*standing.borrow_and_update() {
+            if let JoinState::Refused { problem } = &*join_state.borrow_and_update() {
                 return problem.clone();
             }
-            if standing.changed().await.is_err() {
+            if join_state.changed().await.is_err() {
                 // The controller was stopped on purpose.
                 std::future::pending::<()>().await;
             }

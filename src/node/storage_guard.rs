@@ -74,7 +74,7 @@ async fn check_space(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
             false => Ok(()),
         };
         if let Err(error) = measured {
-            tracing::warn!(%error, "cannot tell what the logs take");
+            tracing::warn!(%error, "cannot measure the disk usage of the logs");
         }
         storage.free_bytes()
     });
@@ -119,12 +119,12 @@ async fn restart(host: &Arc<Host>, backoff: &mut Backoff) {
         });
         match tried.await {
             Ok(()) => break,
-            Err(why) => storage.health.still(why),
+            Err(why) => storage.health.update_stall_reason(why),
         }
         check_space(host, false).await;
     }
     host.stalled.store(0, Ordering::Relaxed);
-    storage.health.healed();
+    storage.health.mark_recovered();
 }
 
 impl Host {

@@ -62,9 +62,9 @@ impl StoreList {
     /// `dir` is not a data directory, or one of its files cannot be read.
     pub fn read(dir: &Path) -> anyhow::Result<Self> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let found = identity::look(disk.as_ref(), dir)?
+        let found = identity::read(disk.as_ref(), dir)?
             .with_context(|| format!("{} is no data directory of a node", dir.display()))?;
-        let started = ReplicasStarted::look(Arc::clone(&disk), dir)?;
+        let started = ReplicasStarted::read(Arc::clone(&disk), dir)?;
         let founders = FoundersFile::new(dir).load().context("founders")?;
         let names = |keys: &mut dyn Iterator<Item = LogKey>| -> Vec<String> {
             keys.filter(|key| key.group != GroupId::CONTROLLER).map(|key| key.to_string()).collect()
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
     use crate::config::{Config, Durability};
     use crate::node::Environment;
-    use crate::storage::set_aside::{Why, set_aside};
+    use crate::storage::set_aside::{SetAsideReason, set_aside};
 
     #[tokio::test]
     async fn a_directory_says_whose_it_is_and_what_it_keeps() {
@@ -150,11 +150,11 @@ mod tests {
         for replica in 1..=3 {
             started.insert(key(replica)).unwrap();
         }
-        started.note_lost(&[key(2)]).unwrap();
-        started.note_set_aside(key(3), 1_700_000_000_000).unwrap();
+        started.mark_lost(&[key(2)]).unwrap();
+        started.mark_set_aside(key(3), 1_700_000_000_000).unwrap();
         std::fs::create_dir(dir.path().join("wal")).unwrap();
         std::fs::write(dir.path().join("wal").join("f"), "x").unwrap();
-        set_aside(dir.path(), &["wal"], Why::Damaged).unwrap();
+        set_aside(dir.path(), &["wal"], SetAsideReason::Damaged).unwrap();
         let list = StoreList::read(dir.path()).unwrap();
         let mut out = Vec::new();
         list.write(&mut out).unwrap();

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout_at};
 
 use super::host::{Host, disk_failed};
 use crate::controller::HostError;
-use crate::raft::replica::survivor::left_by;
+use crate::raft::replica::survivor::recover_machine;
 use crate::runtime::clock::Instant;
 use crate::service::Survivor;
 use crate::storage::replicas_started::SetAside;
@@ -97,8 +97,12 @@ impl Host {
         };
         let files = Arc::clone(&self.shard_files);
         let read = move || {
-            let machine =
-                left_by(key, &files, wal.as_deref(), Machine::new(config).with_guessed_slots());
+            let machine = recover_machine(
+                key,
+                &files,
+                wal.as_deref(),
+                Machine::new(config).with_guessed_slots(),
+            );
             machine.map(|machine| (machine, permit))
         };
         self.shard_files.offload(read).await.map_err(|error| disk_failed(&error))

@@ -22,7 +22,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
 use raftcache_core::codec::log_record::{encode_batch, write_bytes};
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::time::queue_delay::DelayLimits;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
@@ -133,7 +133,7 @@ impl BatchQueue {
                 Err(Reason::Lost { detail: "the batcher stopped".to_owned() }.into())
             }
             Ok(Err(_)) => Err(Reason::Stopping.into()),
-            Err(_) if claim.give_up() || taken_out(Safeguard::UnknownAfterPropose) => {
+            Err(_) if claim.give_up() || is_disabled(Safeguard::UnknownAfterPropose) => {
                 Err(Reason::DeadlineBeforePropose.into())
             }
             Err(_) => Err(Reason::DeadlineAfterPropose.into()),
@@ -466,7 +466,7 @@ impl Batcher {
         #[cfg(test)]
         self.panic_if_asked(1);
         #[cfg(feature = "testing")]
-        let touches = if taken_out(Safeguard::LoggedTouches) {
+        let touches = if is_disabled(Safeguard::LoggedTouches) {
             self.replica.tamper(|machine| machine.touch_unlogged(&touches));
             Vec::new()
         } else {

@@ -11,12 +11,12 @@ use super::machine::{Applied, Removed, Restorer, StateMachine};
 /// The bug that `Safeguard::LoggedTime` prevents: a replica applies an entry by its own clock.
 #[cfg(feature = "testing")]
 fn stamped_by_own_clock(mut batch: raftcache_core::types::Batch) -> raftcache_core::types::Batch {
-    use raftcache_core::testing::mutant::{Safeguard, taken_out};
+    use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 
     use crate::runtime::clock::{Instant, now};
 
     thread_local!(static BEGAN: Instant = now());
-    if taken_out(Safeguard::LoggedTime) {
+    if is_disabled(Safeguard::LoggedTime) {
         let elapsed = BEGAN.with(|began| now().saturating_duration_since(*began));
         batch.stamp_ms += u64::from(elapsed.subsec_millis());
     }
@@ -64,8 +64,8 @@ impl StateMachine for Machine {
         Machine::wall_offset_ms(self)
     }
 
-    fn take_dropped(&mut self) -> Option<Box<dyn Send>> {
-        let dropped = Machine::take_dropped(self);
+    fn take_garbage(&mut self) -> Option<Box<dyn Send>> {
+        let dropped = Machine::take_garbage(self);
         if dropped.is_empty() { None } else { Some(Box::new(dropped)) }
     }
 

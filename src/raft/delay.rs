@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use prometheus::Histogram;
-use raftcache_core::time::queue_delay::{DelayLimits, QueueDelay, Verdict};
+use raftcache_core::time::queue_delay::{DelayLimits, QueueDelay, QueueVerdict};
 use raftcache_core::types::Error;
 
 use crate::runtime::clock::{Instant, now};
@@ -43,8 +43,8 @@ impl DelayWatch {
         self.waited_seconds.observe(waited.as_secs_f64());
         let at_us = self.at_us(at);
         match self.pure.take(at_us, micros(waited), operations) {
-            Verdict::Serve => Ok(()),
-            Verdict::Refuse => Err(self.refusal()),
+            QueueVerdict::Serve => Ok(()),
+            QueueVerdict::Refuse => Err(self.refusal()),
         }
     }
 
@@ -68,8 +68,8 @@ impl DelayWatch {
     }
 
     /// Operations that may be in the queue; `usize::MAX` unless it is overloaded.
-    pub fn room(&self) -> usize {
-        self.pure.room()
+    pub fn capacity(&self) -> usize {
+        self.pure.capacity()
     }
 
     /// The error for a caller that is not admitted.

@@ -16,7 +16,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::time::clock_rate::{RateMeter, age_bound_ms};
 
@@ -63,7 +63,7 @@ impl FreshnessState {
             return;
         }
         self.enter(term);
-        self.rate.see(arrived.0, elapsed_us);
+        self.rate.record(arrived.0, elapsed_us);
         let Some((complete_index, as_of_ms)) = complete else { return };
         if applied_index >= complete_index {
             self.fresh_as_of_ms = self.fresh_as_of_ms.max(Some(as_of_ms));
@@ -145,7 +145,7 @@ impl FreshnessTracker {
         applied_index: u64,
     ) {
         // An echo from an earlier life says nothing about this one.
-        let own = extras.echo.life == self.life || taken_out(Safeguard::EchoOfThisLife);
+        let own = extras.echo.life == self.life || is_disabled(Safeguard::EchoOfThisLife);
         if !own {
             reached(Probe::StaleEchoDropped);
         }
@@ -165,7 +165,8 @@ impl FreshnessTracker {
         // The lock comes first: a clock read before it could be older than what it is compared with.
         let mut state = self.state.lock();
         // A leader whose clock went wrong hands over, and its last rate is from before it led.
-        if self.clock.deviates() && !state.rate.is_current() && !taken_out(Safeguard::CurrentRate) {
+        if self.clock.deviates() && !state.rate.is_current() && !is_disabled(Safeguard::CurrentRate)
+        {
             return None;
         }
         state.age_ms(self.own_us(), applied_index)

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::time::log_time::{
-    ClockSample, GroupClock, LeaderTime, Leading, Opening, Pace, Reading, RoundTrips, majority_of,
+    ClockReading, ClockSample, GroupClock, HeartbeatPace, LeaderContext, LeaderTime, Opening,
+    RoundTrips, majority_of,
 };
 use raftcache_core::types::{ClockUpdate, ReplicaId};
 use tokio::sync::Notify;
@@ -55,7 +56,7 @@ pub struct Stamp {
 struct LastReading {
     term: u64,
     at_us: u64,
-    reading: Reading,
+    reading: ClockReading,
     /// The wall offset to log, milliseconds, if it differs from the applied one.
     new_wall_offset_ms: Option<i64>,
 }
@@ -69,7 +70,7 @@ struct ClockState {
 
 impl ClockState {
     /// How old the answers of a follower are, or of the nearest majority of `voters`.
-    fn pace(&self, beat_us: u64, follower: Option<ReplicaId>, voters: usize) -> Pace {
+    fn pace(&self, beat_us: u64, follower: Option<ReplicaId>, voters: usize) -> HeartbeatPace {
         let nearest = || {
             let shortest = |known: &RoundTrips| known.shortest_us();
             let mut all: Vec<u64> = self.round_trips.values().filter_map(shortest).collect();
@@ -78,7 +79,7 @@ impl ClockState {
             majority_of(voters).checked_sub(2).and_then(|at| all.get(at).copied())
         };
         let own = follower.and_then(|follower| self.round_trips.get(&follower)?.shortest_us());
-        Pace { beat_us, round_trip_us: own.or_else(nearest).unwrap_or(0) }
+        HeartbeatPace { beat_us, round_trip_us: own.or_else(nearest).unwrap_or(0) }
     }
 }
 
@@ -158,7 +159,7 @@ impl LogClock {
         let votes = |id: &ReplicaId| halves.iter().any(|half| half.contains(id));
         state.round_trips.retain(|id, _| votes(id));
         let voters = halves.iter().map(BTreeSet::len).max().unwrap_or(0);
-        let leading = Leading {
+        let leading = LeaderContext {
             boot_us,
             own: self.own,
             halves: &halves,
@@ -177,7 +178,7 @@ impl LogClock {
             new_wall_offset_ms: new_wall_offset.map(|new| new.wall_offset_ms),
         };
         if let Some(wall_offset_ms) =
-            applied.wall_offset_ms.filter(|_| taken_out(Safeguard::MajorityClock))
+            applied.wall_offset_ms.filter(|_| is_disabled(Safeguard::MajorityClock))
         {
             // A mutant for tests: stamps by the leader's own wall clock.
             let wall_ms = i64::try_from(self.cluster.own_wall_ms()).unwrap_or(i64::MAX);
@@ -241,7 +242,7 @@ impl LogClock {
     pub fn leader_log_time(&self, term: u64, follower: ReplicaId) -> Option<LeaderLogTime> {
         let reading = self.read(term)?.reading;
         let band_us = self.state.lock().pace(self.beat_us, Some(follower), 0).band_to_send_us();
-        reading.may_tell.then_some(LeaderLogTime { majority_us: reading.now_us, band_us })
+        reading.may_send.then_some(LeaderLogTime { majority_us: reading.now_us, band_us })
     }
 
     /// Takes the log time of an append of `term` that arrived at `arrived_us` of the boot clock. `echoed_us` is when
@@ -258,7 +259,10 @@ impl LogClock {
         // It may have waited for the disk since.
         let time_us = log_time.majority_us.saturating_add(boot_us.saturating_sub(arrived_us));
         let age_us = echoed_us.map_or(u64::MAX, |echoed_us| arrived_us.saturating_sub(echoed_us));
-        state.group.hear(boot_us, LeaderTime { term, time_us, band_us: log_time.band_us, age_us });
+        state.group.on_leader_time(
+            boot_us,
+            LeaderTime { term, time_us, band_us: log_time.band_us, age_us },
+        );
     }
 
     /// This replica's estimate of log time, microseconds, for the answer to an append.
@@ -278,7 +282,7 @@ impl LogClock {
         let mut state = self.state.lock();
         let boot_us = self.cluster.boot_us();
         let round_trip_us = boot_us.saturating_sub(asked_us);
-        state.round_trips.entry(follower).or_default().heard(round_trip_us);
+        state.round_trips.entry(follower).or_default().record(round_trip_us);
         let sample = ClockSample {
             estimate_us: answer.estimate_us,
             life: answer.clock.life,

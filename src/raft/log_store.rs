@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::APPEND_BYTES_MAX;
 use tokio::sync::Notify;
@@ -78,7 +78,7 @@ impl LogStore {
     /// ends before the snapshot, or one that another leader wrote. Nothing in such a log is of use,
     /// and openraft cannot start on it.
     pub async fn follow_snapshot(&self, last: LogId) -> Result<(), wal::Error> {
-        if self.holds(last) || taken_out(Safeguard::FollowSnapshot) {
+        if self.holds(last) || is_disabled(Safeguard::FollowSnapshot) {
             return Ok(());
         }
         tracing::debug!(replica = %self.shared.key, snapshot = %last, "log begins after the snapshot");
@@ -192,7 +192,7 @@ impl LogStore {
         last
     }
 
-    fn submit(&self, op: WalOp, done: wal::Done) {
+    fn submit(&self, op: WalOp, done: wal::FlushCallback) {
         match &self.shared.wal {
             Some(wal) => wal.submit(self.shared.key, op, done),
             None => done(Ok(())),
@@ -202,7 +202,7 @@ impl LogStore {
     /// Submits a change and waits until it is as durable as the mode makes it.
     async fn submit_awaited(&self, op: WalOp) -> Result<(), wal::Error> {
         let (tx, rx) = tokio::sync::oneshot::channel();
-        let done: wal::Done = Box::new(move |result| {
+        let done: wal::FlushCallback = Box::new(move |result| {
             // The receiver is gone only if the replica is being dropped.
             let _ = tx.send(result);
         });
@@ -347,13 +347,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.shared.grew.notify_one();
         }
         self.shared.appended.notify_waiters();
-        if taken_out(Safeguard::FlushFirst) {
+        if is_disabled(Safeguard::FlushFirst) {
             self.submit_unawaited(WalOp::Append(records));
             callback.io_completed(Ok(()));
             return Ok(());
         }
         // Persist, then acknowledge: the callback runs after the flush.
-        let done: wal::Done =
+        let done: wal::FlushCallback =
             Box::new(move |result| callback.io_completed(result.map_err(io_error)));
         self.submit(WalOp::Append(records), done);
         Ok(())
@@ -369,7 +369,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         self.shared.shrank.notify_one();
         let op = WalOp::TruncateAfter(last.map(|id| id.index));
-        if taken_out(Safeguard::TruncateFirst) || taken_out(Safeguard::FollowSnapshot) {
+        if is_disabled(Safeguard::TruncateFirst) || is_disabled(Safeguard::FollowSnapshot) {
             self.submit_unawaited(op);
             return Ok(());
         }

@@ -36,7 +36,7 @@ impl Default for LostReplicas {
 
 impl LostReplicas {
     /// Lists a replica; a second time changes nothing.
-    pub fn tell(&self, key: LogKey, replica: LostReplica) {
+    pub fn report(&self, key: LogKey, replica: LostReplica) {
         let mut new = false;
         let LostReplica { node, why } = replica;
         self.list.send_if_modified(|list| {
@@ -75,11 +75,11 @@ mod tests {
         let mut list = lost.subscribe();
         let key = |replica| LogKey { group: GroupId(1), replica: ReplicaId(replica) };
         let replica = |why: &str| LostReplica { node: NodeId(2), why: why.to_owned() };
-        lost.tell(key(1), replica("first"));
-        lost.tell(key(1), replica("second"));
+        lost.report(key(1), replica("first"));
+        lost.report(key(1), replica("second"));
         assert_eq!(list.borrow_and_update().get(&key(1)), Some(&replica("first")));
         for id in 0..2 * LISTED_MAX as u64 {
-            lost.tell(key(id), replica("many"));
+            lost.report(key(id), replica("many"));
         }
         assert_eq!(list.borrow_and_update().len(), LISTED_MAX);
     }

@@ -61,7 +61,7 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
 
     /// Removed values that are slow to drop, for the caller to drop on another thread. Called after each apply and at
     /// the end of each walk.
-    fn take_dropped(&mut self) -> Option<Box<dyn Send>> {
+    fn take_garbage(&mut self) -> Option<Box<dyn Send>> {
         None
     }
 

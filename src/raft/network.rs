@@ -20,7 +20,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use raftcache_core::testing::mutant::{Safeguard, fails_early, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, fails_early, is_disabled};
 use raftcache_core::types::units::time::millis;
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId, wire};
 
@@ -154,7 +154,7 @@ impl FollowerState {
 
     /// Keeps the newest clock. One of another life replaces it, as a restart resets the clock.
     fn update_clock(&mut self, clock: LifeClock) {
-        let began_again = clock.life != self.clock.life && !taken_out(Safeguard::EchoOfThisLife);
+        let began_again = clock.life != self.clock.life && !is_disabled(Safeguard::EchoOfThisLife);
         if began_again || clock.ms > self.clock.ms {
             self.clock = clock;
         }
@@ -241,7 +241,7 @@ impl NetworkContext {
         let (at, last) = (now(), self.log.last_index());
         let followers = self.followers.lock();
         if followers.get(&follower).is_none_or(|state| state.lock().acknowledged.index() < last)
-            || taken_out(Safeguard::CheckQuorum)
+            || is_disabled(Safeguard::CheckQuorum)
         {
             return false;
         }
@@ -375,7 +375,7 @@ impl<M: StateMachine> PeerNetwork<M> {
     ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
         let (context, term, at) = (&self.context, vote.leader_id.term, now());
         let (node, group) = (self.node, context.group);
-        let late = taken_out(Safeguard::DeafSoon);
+        let late = is_disabled(Safeguard::DeafSoon);
         let limit = if late { context.append_timeout } else { context.check_quorum_after };
         let silent = {
             let mut state = self.follower.lock();
@@ -411,7 +411,7 @@ impl<M: StateMachine> PeerNetwork<M> {
         soft_ttl: Duration,
     ) -> BoxFuture<'static, Rpc<AppendEntriesResponse<TypeConfig>>> {
         let timeout = match request.entries.is_empty() {
-            _ if taken_out(Safeguard::AppendTimeout) => Duration::from_secs(86_400),
+            _ if is_disabled(Safeguard::AppendTimeout) => Duration::from_secs(86_400),
             true => soft_ttl,
             false => self.context.append_timeout,
         };
@@ -452,9 +452,9 @@ impl<M: StateMachine> PeerNetwork<M> {
                 }
                 state.shortened
             };
-            if shortened && !taken_out(Safeguard::ShortenedLog) {
+            if shortened && !is_disabled(Safeguard::ShortenedLog) {
                 // None of its responses may count: openraft sees it as unreachable and retries with back-off.
-                lost.tell(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
+                lost.report(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
                 return Err(unreachable_because(WHAT_SHORTENED));
             }
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -516,7 +516,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        if taken_out(Safeguard::PreVote) {
+        if is_disabled(Safeguard::PreVote) {
             return Ok(VoteResponse::new(request.vote, None, true));
         }
         // An unreachable peer is an error, never a grant.
@@ -560,7 +560,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
-        if taken_out(Safeguard::TransferLeader) {
+        if is_disabled(Safeguard::TransferLeader) {
             let error = io::Error::other("not implemented");
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }

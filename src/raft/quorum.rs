@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::ReplicaId;
 use tokio::sync::Notify;
 
@@ -133,7 +133,7 @@ impl QuorumTracker {
 
     /// A voter asked for this replica's vote, or answered when asked for its own.
     pub(super) fn on_voter_contact(&self, voter: ReplicaId) {
-        if taken_out(Safeguard::VotersHeard) {
+        if is_disabled(Safeguard::VotersHeard) {
             return;
         }
         let mut contacts = self.contacts.lock();

@@ -22,7 +22,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use openraft::Raft;
 use openraft::errors::{InitializeError, RaftError};
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::units::time::millis;
 use raftcache_core::types::{Error, LogKey, NodeId, Reason, ReplicaId};
 use tokio_util::sync::CancellationToken;
@@ -341,7 +341,7 @@ fn applied_of<M: StateMachine>(
 
 /// Until when a replica that ran before neither votes nor campaigns.
 fn guard_until(log: &LogStore, settings: &RaftSettings) -> Option<Instant> {
-    let ran = !log.is_pristine() && !taken_out(Safeguard::RestartGuard);
+    let ran = !log.is_pristine() && !is_disabled(Safeguard::RestartGuard);
     ran.then(|| now() + settings.restart_guard())
 }
 
@@ -398,7 +398,7 @@ async fn not_recovered(key: LogKey, files: &Arc<SnapshotFiles>, why: String) -> 
     let reader = Arc::clone(files);
     match files.offload(move || reader.verify(key)).await {
         Err(damage @ snapshot_files::Error::Damaged { .. })
-            if !taken_out(Safeguard::DamagedSnapshot) =>
+            if !is_disabled(Safeguard::DamagedSnapshot) =>
         {
             StartError::SnapshotDamaged(damage)
         }

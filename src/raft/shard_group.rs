@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::IntCounterVec;
-use raftcache_core::shard::machine::{Due, Machine, MachineConfig, SHOWN_BEHIND_MS_MAX};
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::shard::machine::{Due, Machine, MachineConfig, TTL_LAG_MS_MAX};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::{
     Answer, Command, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply, Write,
@@ -29,8 +29,8 @@ use crate::runtime::clock::{Instant, now};
 use crate::runtime::task;
 
 /// A read of a time to live asks for a tick if log time lags by more than this, milliseconds. Beyond
-/// `SHOWN_BEHIND_MS_MAX` the read waits for the tick.
-const TIME_SHOWN_BEHIND_MS: u64 = SHOWN_BEHIND_MS_MAX / 2;
+/// `TTL_LAG_MS_MAX` the read waits for the tick.
+const TIME_SHOWN_BEHIND_MS: u64 = TTL_LAG_MS_MAX / 2;
 /// At most one tick entry in this time, however many reads meet a due key.
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -203,7 +203,7 @@ impl ShardGroup {
                 None => self.read_at_leader(&queries, deadline).await?,
             },
             Consistency::Stale => {
-                inner.replica.check_runs()?;
+                inner.replica.check_running()?;
                 if !inner.replica.votes() {
                     // It is catching up: another replica shows more.
                     return Err(
@@ -213,7 +213,7 @@ impl ShardGroup {
                 self.read_here(&queries, inner.replica.age_ms().unwrap_or(u64::MAX))
             }
             Consistency::Bounded { staleness_ms_max } => {
-                inner.replica.check_runs()?;
+                inner.replica.check_running()?;
                 let age_ms = inner.replica.age_ms().unwrap_or(u64::MAX);
                 if age_ms > staleness_ms_max {
                     reached(Probe::TooStale);
@@ -223,7 +223,7 @@ impl ShardGroup {
             }
         };
         // Checked after the read: a stopped replica may hold uncommitted entries (`Replica::leave_snapshot`).
-        inner.replica.check_runs()?;
+        inner.replica.check_running()?;
         Ok(found)
     }
 
@@ -247,7 +247,7 @@ impl ShardGroup {
         let (answers, freshness) = self.read_machine(queries, began_ms).ok()?;
         // The lease is checked after the read: the machine may have been paused before or since.
         let leased = replica.leased_term() == Some(term) && freshness.term == term;
-        (leased || taken_out(Safeguard::LeaseAfterRead)).then(|| {
+        (leased || is_disabled(Safeguard::LeaseAfterRead)).then(|| {
             reached(Probe::LeaseRead);
             (answers, freshness)
         })

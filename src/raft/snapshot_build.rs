@@ -16,12 +16,12 @@ use super::snapshot_data::{SnapshotData, SnapshotOf, current_snapshot};
 use super::snapshot_meta::encode_meta;
 use super::types::{SnapshotMeta, TypeConfig};
 use crate::storage::health::Reporter;
-use crate::storage::snapshot_files::{Life, SnapshotFiles};
+use crate::storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
 
 /// Walks the machine in chunks, between applies, into a file.
 pub struct SnapshotBuilder<M: StateMachine> {
     pub(super) key: LogKey,
-    pub(super) life: Life,
+    pub(super) life: SnapshotEpoch,
     pub(super) builds: Arc<BuildStatus>,
     pub(super) storage: Reporter,
     pub(super) shared: SharedMachine<M>,
@@ -57,7 +57,8 @@ impl<M: StateMachine> SnapshotBuilder<M> {
     pub(super) async fn build_or_report(&self) -> Option<SnapshotOf<M>> {
         let built = self.build().await;
         let report = |error: &io::Error| {
-            self.storage.hiccup("snapshot", &format!("snapshot of {}: {error}", self.key));
+            self.storage
+                .report_transient("snapshot", &format!("snapshot of {}: {error}", self.key));
         };
         built.inspect_err(report).ok()
     }
@@ -70,7 +71,7 @@ impl<M: StateMachine> SnapshotBuilder<M> {
                 let _timed = self.steps.as_ref().map(Histogram::start_timer);
                 state.machine.snapshot_end();
             }
-            state.machine.take_dropped()
+            state.machine.take_garbage()
         };
         drop_elsewhere(&self.files, dropped);
         result?;

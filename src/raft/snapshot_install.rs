@@ -9,7 +9,7 @@ use raftcache_core::types::{LogKey, wire};
 use super::applied_machine::AppliedMachine;
 use super::machine::{Restorer, StateMachine};
 use super::types::LogId;
-use crate::storage::snapshot_files::{Life, SnapshotFile, SnapshotFiles};
+use crate::storage::snapshot_files::{SnapshotEpoch, SnapshotFile, SnapshotFiles};
 
 /// A snapshot that is newer than `known` must also reach further: else both name committed entries
 /// of one index.
@@ -48,7 +48,7 @@ pub fn check_install<M: StateMachine>(
 /// (as it is when openraft recovers).
 pub(super) fn restore_file<M: StateMachine>(
     files: &SnapshotFiles,
-    (key, life): (LogKey, Life),
+    (key, life): (LogKey, SnapshotEpoch),
     meta: Bytes,
     mut file: SnapshotFile,
 ) -> Result<M, io::Error> {

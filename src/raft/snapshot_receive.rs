@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use openraft::Raft;
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::LogKey;
 use tokio::sync::Mutex;
 
@@ -22,7 +22,7 @@ use super::snapshot_send::{SnapshotFrame, decode_frame};
 use super::state_store::StateStore;
 use super::types::{SnapshotMeta, TypeConfig, Vote, term_of};
 use crate::storage::health::Reporter;
-use crate::storage::snapshot_files::{self, Life, SnapshotFiles, SnapshotWriter};
+use crate::storage::snapshot_files::{self, SnapshotEpoch, SnapshotFiles, SnapshotWriter};
 use crate::transport::PeerRefusal;
 
 struct Incoming<M: StateMachine> {
@@ -37,7 +37,7 @@ struct Incoming<M: StateMachine> {
 /// The receiving side of one replica.
 pub struct SnapshotReceiver<M: StateMachine> {
     key: LogKey,
-    life: Life,
+    life: SnapshotEpoch,
     files: Arc<SnapshotFiles>,
     machine: SharedMachine<M>,
     log: LogStore,
@@ -55,7 +55,7 @@ fn refuse(what: impl std::fmt::Display) -> PeerRefusal {
 
 impl<M: StateMachine> SnapshotReceiver<M> {
     pub(super) fn new(
-        (key, life): (LogKey, Life),
+        (key, life): (LogKey, SnapshotEpoch),
         files: Arc<SnapshotFiles>,
         machine: SharedMachine<M>,
         log: LogStore,
@@ -81,7 +81,8 @@ impl<M: StateMachine> SnapshotReceiver<M> {
 
     /// Reports a failed write and refuses the frame; the leader starts again later.
     fn not_written(&self, error: &snapshot_files::Error) -> PeerRefusal {
-        self.storage.hiccup("snapshot", &format!("snapshot received for {}: {error}", self.key));
+        self.storage
+            .report_transient("snapshot", &format!("snapshot received for {}: {error}", self.key));
         refuse(error)
     }
 
@@ -166,7 +167,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         transfer: Incoming<M>,
     ) -> Result<Bytes, PeerRefusal> {
         let mut machine = Box::new(transfer.restorer.finish().map_err(refuse)?);
-        if taken_out(Safeguard::TakeOverLast) {
+        if is_disabled(Safeguard::TakeOverLast) {
             machine.take_over(&self.machine.read().machine);
         }
         self.check_grows(&transfer.meta.0, &transfer.vote, machine.as_ref())?;

@@ -8,7 +8,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::RwLock;
 use prometheus::Histogram;
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::LogKey;
 
@@ -24,7 +24,7 @@ use super::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::metrics::Metrics;
 use crate::runtime::{task, watch};
 use crate::storage::health::Reporter;
-use crate::storage::snapshot_files::{Life, SnapshotFiles};
+use crate::storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
 
 /// Entries that are applied before other tasks get the thread. At a start openraft replays the whole log without
 /// waiting for anything: the node would not respond meanwhile, and its watchdog would kill it.
@@ -34,7 +34,7 @@ const APPLIED_IN_A_ROW_MAX: usize = 16;
 pub struct StateStore<M: StateMachine> {
     key: LogKey,
     /// Identifies this run of the replica to `SnapshotFiles`.
-    life: Life,
+    life: SnapshotEpoch,
     builds: Arc<BuildStatus>,
     storage: Reporter,
     shared: SharedMachine<M>,
@@ -64,7 +64,7 @@ impl<M: StateMachine> StateStore<M> {
         digests: Arc<Digests>,
         storage: Reporter,
     ) -> Self {
-        let (life, builds) = (files.enter(key), Arc::default());
+        let (life, builds) = (files.next_epoch(key), Arc::default());
         let membership = StoredMembership::default();
         let fresh =
             AppliedMachine { machine, applied: None, membership, installs: 0, stopped: false };
@@ -102,7 +102,7 @@ impl<M: StateMachine> StateStore<M> {
     }
 
     /// Identifies this run of the replica to `SnapshotFiles`.
-    pub fn life(&self) -> Life {
+    pub fn life(&self) -> SnapshotEpoch {
         self.life
     }
 
@@ -234,7 +234,7 @@ impl<M: StateMachine> StateStore<M> {
         if Digests::is_checkpoint(index) {
             self.digests.record(index, state.machine.digest());
         }
-        Ok((applied, state.machine.take_dropped()))
+        Ok((applied, state.machine.take_garbage()))
     }
 }
 
@@ -258,7 +258,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
             let applied = self.apply_one(entry, responder.is_some())?;
             // Every responder is answered, or the proposer would wait for ever.
             if let Some(responder) = responder
-                && !taken_out(Safeguard::ApplyAnswer)
+                && !is_disabled(Safeguard::ApplyAnswer)
             {
                 responder.send(applied);
             }

@@ -35,8 +35,8 @@ pub struct Watchdog {
 static PROCESS: RwLock<Vec<Arc<Watchdog>>> = RwLock::new(Vec::new());
 
 /// The longest current stall among this process's runtimes, if one has reached `Options::stall`.
-pub fn standstill() -> Option<Duration> {
-    PROCESS.read().iter().filter_map(|watchdog| watchdog.standstill()).max()
+pub fn current_stall() -> Option<Duration> {
+    PROCESS.read().iter().filter_map(|watchdog| watchdog.current_stall()).max()
 }
 
 /// Watches the current runtime until the process exits.
@@ -67,7 +67,7 @@ impl Watchdog {
         Ok(watchdog)
     }
 
-    fn standstill(&self) -> Option<Duration> {
+    fn current_stall(&self) -> Option<Duration> {
         let stalled_ms = self.stalled_ms.load(Ordering::Relaxed);
         (stalled_ms > 0).then(|| Duration::from_millis(stalled_ms))
     }
@@ -86,12 +86,12 @@ fn watch(watched: &Weak<Watchdog>, options: Options, end: impl FnOnce()) {
         let stalled_ms = if stalled { still.as_millis() } else { 0 };
         watchdog.stalled_ms.store(u64::try_from(stalled_ms).unwrap_or(u64::MAX), Ordering::Relaxed);
         if stalled && before < options.stall {
-            tracing::error!(?still, "the runtime stands still: no task runs, nothing is answered");
+            tracing::error!(?still, "the runtime is stalled: no task runs, no request is served");
         } else if before >= options.stall && still.is_zero() {
-            tracing::warn!(stood_still = ?before, "the runtime goes on");
+            tracing::warn!(stood_still = ?before, "the runtime resumed");
         }
         if options.abort.is_some_and(|limit| still >= limit) {
-            tracing::error!(?still, "the process is ended, so that it can be started again");
+            tracing::error!(?still, "aborting the stalled process, so that it can be restarted");
             return end();
         }
     }
@@ -120,11 +120,11 @@ mod tests {
             }
             watchdog
         });
-        assert_eq!(watchdog.standstill(), None);
+        assert_eq!(watchdog.current_stall(), None);
         assert!(ended.try_recv().is_err(), "it worked all the time");
         // Nobody drives the runtime any more.
         let (began, timeout) = (now(), Duration::from_secs(30));
-        while watchdog.standstill().is_none() {
+        while watchdog.current_stall().is_none() {
             assert!(now() < began + timeout, "it is not told");
             std::thread::yield_now();
         }
@@ -132,12 +132,12 @@ mod tests {
         // It goes on, and that is seen.
         runtime.block_on(async {
             let until = now() + timeout;
-            while watchdog.standstill().is_some() {
+            while watchdog.current_stall().is_some() {
                 assert!(now() < until, "it is not told that it goes on");
                 tokio::task::yield_now().await;
             }
         });
         ended.recv_timeout(timeout).expect("it is ended after a long standstill");
-        assert!(watchdog.standstill() >= Some(20 * POLL_INTERVAL));
+        assert!(watchdog.current_stall() >= Some(20 * POLL_INTERVAL));
     }
 }

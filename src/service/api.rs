@@ -26,7 +26,7 @@ pub struct Request {
     /// The trace id that logs carry on every node; 0 if the request is not traced.
     pub trace: u128,
     /// The budget that the response is charged to.
-    pub room: ReplyBudget,
+    pub budget: ReplyBudget,
 }
 
 /// A client's operation: on one shard, or split by the service into several.
@@ -112,10 +112,10 @@ impl Operation {
     }
 
     /// Whether the operation may increase memory use.
-    pub fn may_add(&self) -> bool {
+    pub fn may_increase_size(&self) -> bool {
         match self {
-            Operation::Shard(ShardOp::Write(write)) => write.command.may_add(),
-            Operation::Multi(multi) => multi.steps.iter().any(TransactionStep::may_add),
+            Operation::Shard(ShardOp::Write(write)) => write.command.may_increase_size(),
+            Operation::Multi(multi) => multi.steps.iter().any(TransactionStep::may_increase_size),
             Operation::Shard(_)
             | Operation::Scan(_)
             | Operation::Size { .. }
@@ -230,7 +230,7 @@ pub struct NodeStatus {
     /// Serves requests for every shard, by its own leader or by forwarding to one that has a quorum.
     pub ready: bool,
     #[serde(default)]
-    pub stops: Stops,
+    pub stops: ShutdownPhase,
     /// Why the node is not ready; empty if it is.
     pub not_ready_because: Vec<String>,
     /// Problems that need an operator, although the node serves.
@@ -258,7 +258,7 @@ pub struct NodeStatus {
 /// How far a node's graceful shutdown has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Stops {
+pub enum ShutdownPhase {
     /// Not shutting down.
     #[default]
     No,

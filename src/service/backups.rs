@@ -53,7 +53,8 @@ impl<G: LocalGroup> Inner<G> {
                 return Ok(above);
             }
             let raise = || Command::RaiseVersions(RaiseVersions { above });
-            let raises = new.iter().map(|shard| self.shards.tell(*shard, raise(), deadline));
+            let raises =
+                new.iter().map(|shard| self.shards.run_internal(*shard, raise(), deadline));
             for answer in join_all(raises).await {
                 match answer {
                     Ok(Reply::Done) => {}

@@ -49,7 +49,7 @@ use crate::runtime::watch;
 use crate::transport::{PeerRefusal, SharedTransport};
 
 /// The dependencies of a [`Service`].
-pub struct Parts<G> {
+pub struct ServiceParts<G> {
     pub node: NodeId,
     pub options: Options,
     /// The groups of this node; the caller keeps a clone and adds and removes groups.
@@ -88,8 +88,9 @@ pub(super) struct Inner<G> {
 
 impl<G: LocalGroup> Service<G> {
     /// Needs no runtime until the first operation is executed.
-    pub fn new(parts: Parts<G>) -> Self {
-        let Parts { node, options, registry, transport, table, epoch_seen, metrics, .. } = parts;
+    pub fn new(parts: ServiceParts<G>) -> Self {
+        let ServiceParts { node, options, registry, transport, table, epoch_seen, metrics, .. } =
+            parts;
         let wire = Arc::clone(&transport);
         let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
         let learner = Arc::clone(&router);
@@ -135,20 +136,20 @@ impl<G: LocalGroup> Service<G> {
     ///
     /// # Errors
     /// As for any operation.
-    pub async fn tell(
+    pub async fn run_internal(
         &self,
         shard: ShardId,
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, Error> {
-        self.inner.shards.tell(shard, command, deadline).await
+        self.inner.shards.run_internal(shard, command, deadline).await
     }
 
     /// Whether a shard serves the slots of a query.
     ///
     /// # Errors
     /// The shard cannot be read now.
-    pub async fn holds(
+    pub async fn serves_slots(
         &self,
         shard: ShardId,
         query: Query,
@@ -315,12 +316,12 @@ impl<G: LocalGroup> Inner<G> {
         stamp(limits, cache, &mut request.operation);
         choose_read_mode(shards.router.reads(), &mut request.operation);
         check(limits, &request.operation)?;
-        if request.operation.may_add() {
+        if request.operation.may_increase_size() {
             self.admission.admit_growth()?;
         }
         shards.measures.asked(request.operation.kind());
-        let Request { operation, request_id, deadline, trace, room, .. } = request;
-        let caller = Caller { request_id, part: 0, deadline, trace, room };
+        let Request { operation, request_id, deadline, trace, budget, .. } = request;
+        let caller = Caller { request_id, part: 0, deadline, trace, budget };
         match operation {
             Operation::Shard(operation) => {
                 if let ShardOp::Write(write) = &operation

@@ -17,7 +17,7 @@ use super::api::{Response, ScanRequest};
 use super::local_group::LocalGroup;
 use super::router::{Route, RoutingVersion};
 use super::shards::{Caller, Shards, Unit};
-use crate::reply_budget::is_left_out;
+use crate::reply_budget::is_over_budget;
 use crate::runtime::clock::{Instant, now};
 
 /// Longest pause before a retry while slots migrate.
@@ -88,13 +88,13 @@ impl<G: LocalGroup> Shards<G> {
             let taken: usize = results.iter().flatten().map(Keys::payload_bytes).sum();
             let merged = merge_pages(results);
             let kept = merged.as_ref().map_or(0, Response::payload_bytes);
-            caller.room.give_back(taken - kept);
+            caller.budget.release(taken - kept);
             match merged {
                 Err(Error { reason: Reason::NotOwner { .. }, .. }) => {
                     self.wait_for_migration(seen, caller.deadline).await?;
                 }
                 // The keys of all shards together exceed the reply budget.
-                Err(error) if is_left_out(&error) && count > 1 => count = count.div_ceil(4),
+                Err(error) if is_over_budget(&error) && count > 1 => count = count.div_ceil(4),
                 merged => return merged,
             }
         }
@@ -201,7 +201,7 @@ impl<G: LocalGroup> Shards<G> {
     }
 
     /// Runs an internal command at a shard's leader.
-    pub(super) async fn tell(
+    pub(super) async fn run_internal(
         &self,
         shard: ShardId,
         command: Command,

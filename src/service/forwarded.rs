@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_core::codec::forward::{
-    Left, Operations, Request, Response, Results, answer_bytes, reply_bytes,
+    Deferred, Operations, Request, Response, Results, answer_bytes, reply_bytes,
 };
 use raftcache_core::types::limits::{
     FRAME_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
@@ -55,12 +55,12 @@ pub(super) async fn serve_frame<G: LocalGroup>(
         let _permit = admission.admit(request.operations.len(), bytes)?;
         // A write that frees memory is served, and so is the rest of its frame.
         if let Operations::Writes(writes) = &request.operations
-            && writes.iter().all(|write| write.command.may_add())
+            && writes.iter().all(|write| write.command.may_increase_size())
         {
             admission.admit_growth()?;
         }
         let budget_bytes =
-            usize::try_from(request.room_bytes).unwrap_or(usize::MAX).min(ANSWER_BYTES_MAX);
+            usize::try_from(request.reply_budget_bytes).unwrap_or(usize::MAX).min(ANSWER_BYTES_MAX);
         let served = serve(shards, group, request.operations, (deadline, budget_bytes)).await;
         tracing::debug!(error = served.as_ref().err().map(tracing::field::display), "served");
         served
@@ -92,17 +92,18 @@ async fn serve<G: LocalGroup>(
         }
         Operations::Reads { consistency, queries } => {
             let (mut answers, freshness) = local.read(queries, consistency, deadline).await?;
-            let left = Left::not_begun(truncate_to_fit(&mut answers, answer_bytes, budget_bytes));
+            let deferred =
+                Deferred::not_started(truncate_to_fit(&mut answers, answer_bytes, budget_bytes));
             shards.measures.read(&answers);
-            Ok(Results::Reads { answers, freshness, left })
+            Ok(Results::Reads { answers, freshness, deferred })
         }
-        Operations::Lease(ask) => {
+        Operations::GetOrFill(ask) => {
             let fill_answer = local.get_or_fill(&ask, deadline).await?;
             // A caller that was issued the fill token must receive it.
             if let FillAnswer::Hit(found) | FillAnswer::Stale { found, .. } = &fill_answer
                 && found.value.data.len() > budget_bytes
             {
-                return Ok(Results::FillLeft(found.value.data.len() as u64));
+                return Ok(Results::FillDeferred(found.value.data.len() as u64));
             }
             shards.measures.fill_answer(&fill_answer);
             Ok(Results::Fill(Box::new(fill_answer)))
@@ -137,21 +138,24 @@ async fn serve_writes<G: LocalGroup>(
     });
     if refused == Some(0) {
         // Refuse only this write; the origin resends those behind it.
-        let left = asked.split_off(1).into_iter().map(|(_, length)| length as u64).collect();
+        let deferred = asked.split_off(1).into_iter().map(|(_, length)| length as u64).collect();
         let bytes_max = TRANSACTION_REPLY_BYTES_MAX as u64;
         let refusal = reply::Refusal::ReplyTooLarge { bytes: asked[0].1 as u64, bytes_max };
         return Ok(Results::Writes {
             replies: vec![Reply::Refused(refusal)],
-            left: Left::not_begun(left),
+            deferred: Deferred::not_started(deferred),
         });
     }
     let behind = refused.map_or_else(Vec::new, |at| asked.split_off(at));
     // A result above the limit is refused at apply.
-    let mut not_begun =
+    let mut not_started =
         truncate_to_fit(&mut asked, |(_, length)| (*length).min(RESULT_BYTES_MAX), budget_bytes);
-    not_begun.extend(behind.into_iter().map(|(_, length)| length as u64));
+    not_started.extend(behind.into_iter().map(|(_, length)| length as u64));
     if asked.is_empty() {
-        return Ok(Results::Writes { replies: Vec::new(), left: Left::not_begun(not_begun) });
+        return Ok(Results::Writes {
+            replies: Vec::new(),
+            deferred: Deferred::not_started(not_started),
+        });
     }
     let begun: Vec<Write> = asked.into_iter().map(|(write, _)| write).collect();
     // A write without a request id cannot be resent.
@@ -162,8 +166,8 @@ async fn serve_writes<G: LocalGroup>(
         true => truncate_to_fit(&mut replies, reply_bytes, ANSWER_BYTES_MAX),
         false => Vec::new(),
     };
-    let left = Left { done: done.len() as u64, bytes: [done, not_begun].concat() };
-    Ok(Results::Writes { replies, left })
+    let deferred = Deferred { done: done.len() as u64, bytes: [done, not_started].concat() };
+    Ok(Results::Writes { replies, deferred })
 }
 
 /// Keeps the longest prefix of `all` that fits `budget_bytes`; returns the sizes of the rest.

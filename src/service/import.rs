@@ -303,8 +303,8 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<Response, Error> {
         let limits = Limits { ttl_max: Duration::MAX, ..Limits::default() };
         let cache = CacheSettings { default_ttl: Duration::ZERO };
-        let (arrived, room) = (now(), ReplyBudget::default());
-        let request = Request { operation, request_id: None, arrived, deadline, trace: 0, room };
+        let (arrived, budget) = (now(), ReplyBudget::default());
+        let request = Request { operation, request_id: None, arrived, deadline, trace: 0, budget };
         self.execute_with(request, &limits, &cache).await
     }
 }

@@ -11,7 +11,7 @@ use raftcache_core::types::limits::{
 use raftcache_core::types::{Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer};
 
 use crate::metrics::Metrics;
-use crate::reply_budget::is_left_out;
+use crate::reply_budget::is_over_budget;
 
 /// Each limit's name in errors, and its label in metrics.
 const LIMITS: [(&str, &str); 21] = [
@@ -64,7 +64,7 @@ impl Measures {
             deletes: metrics.deletes.clone(),
             operations: OperationKind::ALL
                 .iter()
-                .filter(|kind| kind.is_of_clients())
+                .filter(|kind| kind.is_client_operation())
                 .map(|kind| (*kind, metrics.operations.with_label_values(&[kind.name()])))
                 .collect(),
             retried: metrics.retried.clone(),
@@ -75,7 +75,7 @@ impl Measures {
     /// Counts the error if it is a refusal by a limit.
     pub(super) fn refused(&self, error: Error) -> Error {
         // The reply budget counts its own refusals.
-        if !is_left_out(&error)
+        if !is_over_budget(&error)
             && let Reason::ResourceExhausted { what, .. } = &error.reason
         {
             self.refused.with_label_values(&[label(what)]).inc();
@@ -114,14 +114,14 @@ impl Measures {
                 | Reply::Integer { .. }
                 | Reply::Float { .. }
                 | Reply::Length { .. } => self.sets.inc(),
-                Reply::Deleted { .. } | Reply::Taken(_) => self.deletes.inc(),
+                Reply::Deleted { .. } | Reply::DeletedWithValue(_) => self.deletes.inc(),
                 Reply::Transaction(replies) => self.wrote(replies),
                 Reply::Read(answer) => self.read(std::slice::from_ref(answer)),
                 Reply::NotFound
                 | Reply::ConditionFailed { .. }
                 | Reply::Done
                 | Reply::NotSwapped { .. }
-                | Reply::Got(_)
+                | Reply::ExpiresWithValue(_)
                 | Reply::Expires { .. }
                 | Reply::Aborted { .. }
                 | Reply::Locked { .. }

@@ -30,11 +30,11 @@ mod values;
 pub use admin_api::Admin;
 pub use admission::{Admission, AdmissionLimits, Permit};
 pub use api::{
-    Execute, Multi, NodeStatus, Operation, ReplicaStatus, Request, Response, ScanRequest, Stops,
-    Verified,
+    Execute, Multi, NodeStatus, Operation, ReplicaStatus, Request, Response, ScanRequest,
+    ShutdownPhase, Verified,
 };
 pub use cluster_control::{ClusterControl, NoController};
-pub use execute::{Parts, Service};
+pub use execute::{Service, ServiceParts};
 pub use import::{Import, Imported};
 pub use local_group::LocalGroup;
 pub use raftcache_core::types::commands::fields::Limits;
@@ -42,7 +42,7 @@ pub use registry::Registry;
 pub use service_options::{ForwardLimits, Options};
 pub use shard_recovery::{RecoverShard, ShardRecovery, Survivor};
 pub use status::StatusSource;
-pub use usage::{ImportCheck, ShardUsage, no_room};
+pub use usage::{ImportCheck, ShardUsage, capacity_error};
 
 #[cfg(test)]
 mod tests;

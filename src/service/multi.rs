@@ -15,7 +15,7 @@ use super::api::{Multi, Response};
 use super::local_group::LocalGroup;
 use super::router::Route;
 use super::shards::{Caller, Shards, Unit};
-use crate::reply_budget::is_left_out;
+use crate::reply_budget::is_over_budget;
 
 type StepResults = Vec<(usize, Result<ShardAnswer, Error>)>;
 
@@ -38,8 +38,8 @@ impl<G: LocalGroup> Shards<G> {
             let slot = slot_of_step(&step)?;
             parts.entry(shard_of(slot)).or_default().push((at, step));
         }
-        let room = caller.room.within(self.options.limits.reads_reply_size_max);
-        let caller = Caller { room, ..caller };
+        let budget = caller.budget.capped_at(self.options.limits.reads_reply_size_max);
+        let caller = Caller { budget, ..caller };
         let parts = parts
             .into_iter()
             .map(|(shard, part)| self.part(shard, part, consistency, caller.clone()));
@@ -148,7 +148,8 @@ impl<G: LocalGroup> Shards<G> {
                         None
                     }
                     Err((error, steps))
-                        if (is_too_much_work(&error) || is_left_out(&error)) && !has_caller_id =>
+                        if (is_too_much_work(&error) || is_over_budget(&error))
+                            && !has_caller_id =>
                     {
                         let mut first: Vec<(usize, TransactionStep)> =
                             places.into_iter().zip(steps).collect();
@@ -169,7 +170,7 @@ impl<G: LocalGroup> Shards<G> {
                     }
                 }
             };
-            if let Some(error) = error.filter(is_left_out) {
+            if let Some(error) = error.filter(is_over_budget) {
                 let behind = left.drain(..).flatten();
                 results.extend(behind.map(|(at, _)| (at, Err(error.clone()))));
             }

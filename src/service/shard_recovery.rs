@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::shard::keyspace::Entry;
-use raftcache_core::shard::machine::{Machine, Portion};
+use raftcache_core::shard::machine::{ExportLimits, Machine};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::units::time::millis;
 use raftcache_core::types::{Error, Generation, Reason, ReplicaId, SLOTS, ShardId, SlotSet};
@@ -18,13 +18,13 @@ use tokio::sync::OwnedMutexGuard;
 use super::execute::Inner;
 use super::import::Import;
 use super::local_group::LocalGroup;
-use super::usage::no_room;
+use super::usage::capacity_error;
 use crate::runtime::clock::{Instant, now};
 
 /// A batch starts only if at least this much time is left, which is more than a batch takes.
 const PORTION_TIME: Duration = Duration::from_secs(2);
 /// Entries that are imported together.
-const PORTION: Portion = Portion { writes_max: 1_024, bytes_max: 512 * 1024 };
+const PORTION: ExportLimits = ExportLimits { writes_max: 1_024, bytes_max: 512 * 1024 };
 
 /// The state of a replica that was set aside.
 #[derive(Debug)]
@@ -90,7 +90,7 @@ impl<G: LocalGroup> Inner<G> {
             table = self.control.order(Order::RestartShard(shard), deadline).await?;
         } else if placement.generation <= Generation(1) {
             // Any set-aside replica is older than the shard's current state.
-            return Err(refused("a majority was never lost of shard"));
+            return Err(refused("there was no loss of majority in shard"));
         }
         let survivor = self.control.survivor(shard, replica, deadline).await?;
         // Slots that had migrated by then live elsewhere, and their keys may have been deleted there.
@@ -100,7 +100,7 @@ impl<G: LocalGroup> Inner<G> {
         // Dropping is slow. It is awaited, because the next call would be refused until then.
         drop(tokio::task::spawn_blocking(move || drop(survivor)).await);
         recovery.inspect_err(|error| {
-            tracing::warn!(%error, shard = shard.0, next, "what a shard lost is not back yet");
+            tracing::warn!(%error, shard = shard.0, next, "shard recovery did not finish");
         })
     }
 
@@ -183,6 +183,6 @@ impl<G: LocalGroup> Inner<G> {
         self.check_import(&slot_bytes)
             .await
             .shortage
-            .map_or(Ok(()), |shortage| Err(no_room(&shortage)))
+            .map_or(Ok(()), |shortage| Err(capacity_error(&shortage)))
     }
 }

@@ -55,13 +55,13 @@ pub(super) struct Caller {
     pub(super) deadline: Instant,
     pub(super) trace: u128,
     /// The budget that the answer is charged to.
-    pub(super) room: ReplyBudget,
+    pub(super) budget: ReplyBudget,
 }
 
 impl Caller {
     /// The context of the node's own operations.
     pub(super) fn internal(deadline: Instant) -> Self {
-        Caller { request_id: None, part: 0, deadline, trace: 0, room: ReplyBudget::default() }
+        Caller { request_id: None, part: 0, deadline, trace: 0, budget: ReplyBudget::default() }
     }
 }
 
@@ -216,7 +216,7 @@ impl<G: LocalGroup> Shards<G> {
         operation: ShardOp,
         caller: &Caller,
     ) -> Result<ShardAnswer, Error> {
-        let Caller { deadline, room, .. } = caller;
+        let Caller { deadline, budget, .. } = caller;
         let none = || Error::from(Reason::Internal { detail: "one answer was due".to_owned() });
         let answer = match operation {
             ShardOp::Write(write) => {
@@ -230,12 +230,12 @@ impl<G: LocalGroup> Shards<G> {
                 let is_part = matches!(query, Query::GetRange(_));
                 let (answers, freshness) = local.read(vec![query], consistency, *deadline).await?;
                 let answer = answers.into_iter().next().ok_or_else(none)?;
-                let answer = values::read(room, answer, is_part)?;
+                let answer = values::read(budget, answer, is_part)?;
                 ShardAnswer::Read { answer, freshness }
             }
             ShardOp::GetOrFill(ask) => {
                 let fill_answer = Box::pin(local.get_or_fill(&ask, *deadline)).await?;
-                values::fill_answer(room, &fill_answer)?;
+                values::fill_answer(budget, &fill_answer)?;
                 ShardAnswer::Fill(Box::new(fill_answer))
             }
         };
@@ -268,7 +268,7 @@ impl<G: LocalGroup> Shards<G> {
             return None;
         }
         let result = |answer| {
-            let answer = values::read(&caller.room, answer, false)?;
+            let answer = values::read(&caller.budget, answer, false)?;
             self.measures.read(std::slice::from_ref(&answer));
             ShardAnswer::Read { answer, freshness }.into_result()
         };
@@ -283,14 +283,14 @@ impl<G: LocalGroup> Shards<G> {
         caller: &Caller,
     ) -> Result<Reservation, Error> {
         if !values::returns_value(write) || values::may_be_applied(write) {
-            return Reservation::take(&caller.room, 0);
+            return Reservation::new(&caller.budget, 0);
         }
         let lengths =
             Box::pin(values::lengths(local, std::slice::from_ref(write), caller.deadline)).await;
         let bytes = lengths.into_iter().sum();
         match values::too_long(write, bytes) {
             Some(error) => Err(error),
-            None => Reservation::take(&caller.room, bytes),
+            None => Reservation::new(&caller.budget, bytes),
         }
     }
 

@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{GroupId, NodeId};
 
-use super::api::{NodeStatus, ReplicaStatus, Stops, Verified};
+use super::api::{NodeStatus, ReplicaStatus, ShutdownPhase, Verified};
 use super::registry::Registry;
 
 /// The parts of the status that only higher layers know.
@@ -39,8 +39,8 @@ pub trait StatusSource: Send + Sync + 'static {
     /// Durability of the shards, as the configuration names it; empty if that is not known.
     fn durability(&self) -> &'static str;
 
-    fn stops(&self) -> Stops {
-        Stops::No
+    fn stops(&self) -> ShutdownPhase {
+        ShutdownPhase::No
     }
 
     /// Rate limit of snapshot transfers, bytes per second; 0 if unknown.

@@ -13,7 +13,9 @@ use raftcache_core::types::{
     GroupId, NodeId, Query, Reason, Reply, RoutingEpoch, SlotSet, Write,
 };
 
-use super::{LocalGroup, NoController, Options, Parts, Registry, ReplicaStatus, StatusSource};
+use super::{
+    LocalGroup, NoController, Options, Registry, ReplicaStatus, ServiceParts, StatusSource,
+};
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use crate::runtime::watch;
@@ -206,8 +208,8 @@ pub fn standalone<G: LocalGroup>(
     registry: Registry<G>,
     table: watch::Receiver<Arc<RoutingTable>>,
     metrics: Arc<Metrics>,
-) -> Parts<G> {
-    Parts {
+) -> ServiceParts<G> {
+    ServiceParts {
         node,
         options: Options::default(),
         registry,

@@ -124,7 +124,7 @@ async fn a_callers_id_is_kept_and_a_second_call_gets_the_first_answer() {
     let second = cluster.node(3).execute(request()).await.unwrap();
     assert_eq!(first, second);
     assert_eq!(cluster.applied(), 1);
-    let unsaid = Sent::Unsaid.age_ms_max();
+    let unsaid = Sent::Unspecified.age_ms_max();
     assert!(cluster.asked().iter().all(|asked| asked.origin == Origin::Caller));
     assert!(cluster.asked().iter().all(|asked| asked.age_ms_max == unsaid));
 }
@@ -444,7 +444,7 @@ async fn a_forwarded_operation_is_not_forwarded_again_and_garbage_is_refused() {
         epoch: RoutingEpoch(1),
         batch: 1,
         deadline_ms: 1000,
-        room_bytes: 1 << 20,
+        reply_budget_bytes: 1 << 20,
         operations: frames::Operations::Writes(vec![Write { request_id: None, command }]),
         traces: Vec::new(),
     };

@@ -84,7 +84,7 @@ pub struct ImportCheck {
 }
 
 /// The refusal of a command that would evict.
-pub fn no_room(shortage: &str) -> Error {
+pub fn capacity_error(shortage: &str) -> Error {
     let problem = format!(
         "is needed, as keys would be evicted: {shortage}. Add shards, or pass --allow-eviction"
     );
@@ -127,13 +127,13 @@ impl<G: LocalGroup> Inner<G> {
             return order(ChangeShards::Remove(shard)).await;
         }
         if let Some(shortage) = removal_shortage(&table, &held, shard) {
-            return Err(no_room(&shortage));
+            return Err(capacity_error(&shortage));
         }
         let table = order(ChangeShards::Remove(shard)).await?;
         // Another removal may have been ordered since the check.
         let Some(shortage) = removal_shortage(&table, &held, shard) else { return Ok(table) };
         Err(match order(ChangeShards::Stop).await {
-            Ok(_) => no_room(&format!(
+            Ok(_) => capacity_error(&format!(
                 "{shortage}; another shard was being removed too, and all moves are cancelled"
             )),
             Err(error) => Reason::Lost {

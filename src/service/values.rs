@@ -48,7 +48,11 @@ fn returned_keys(write: &Write) -> impl Iterator<Item = &Bytes> {
         Command::Transaction(transaction) => &transaction.steps[..],
         _ => &[],
     };
-    write.command.shown_key().into_iter().chain(steps.iter().filter_map(TransactionStep::shown_key))
+    write
+        .command
+        .returned_key()
+        .into_iter()
+        .chain(steps.iter().filter_map(TransactionStep::returned_key))
 }
 
 /// Whether a write may have been applied before. It then gets its remembered reply, whatever the size.
@@ -73,7 +77,7 @@ pub(super) fn too_long(write: &Write, bytes: usize) -> Option<Error> {
 /// Reply budget reserved for an answer that is not known yet; released on drop.
 #[derive(Debug)]
 pub(super) struct Reservation {
-    room: ReplyBudget,
+    budget: ReplyBudget,
     bytes: usize,
 }
 
@@ -82,19 +86,19 @@ impl Reservation {
     ///
     /// # Errors
     /// The budget is exhausted; the operation must not start.
-    pub(super) fn take(room: &ReplyBudget, bytes: usize) -> Result<Self, Error> {
+    pub(super) fn new(budget: &ReplyBudget, bytes: usize) -> Result<Self, Error> {
         if bytes > 0 {
-            room.take(bytes)?;
+            budget.reserve(bytes)?;
         }
-        Ok(Reservation { room: room.clone(), bytes })
+        Ok(Reservation { budget: budget.clone(), bytes })
     }
 
     /// Reserves `bytes` without checking the limits.
-    pub(super) fn hold(room: &ReplyBudget, bytes: usize) -> Self {
+    pub(super) fn forced(budget: &ReplyBudget, bytes: usize) -> Self {
         if bytes > 0 {
-            room.hold(bytes);
+            budget.force_reserve(bytes);
         }
-        Reservation { room: room.clone(), bytes }
+        Reservation { budget: budget.clone(), bytes }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -105,7 +109,7 @@ impl Reservation {
     /// effect.
     pub(super) fn answered(self, bytes: usize) {
         if bytes > 0 {
-            self.room.hold(bytes);
+            self.budget.force_reserve(bytes);
         }
     }
 }
@@ -113,7 +117,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            self.room.give_back(self.bytes);
+            self.budget.release(self.bytes);
         }
     }
 }
@@ -123,8 +127,12 @@ impl Drop for Reservation {
 ///
 /// # Errors
 /// The budget is exhausted.
-pub(super) fn read(room: &ReplyBudget, mut answer: Answer, is_part: bool) -> Result<Answer, Error> {
-    room.take(answer.payload_bytes())?;
+pub(super) fn read(
+    budget: &ReplyBudget,
+    mut answer: Answer,
+    is_part: bool,
+) -> Result<Answer, Error> {
+    budget.reserve(answer.payload_bytes())?;
     if is_part {
         answer.detach();
     }
@@ -135,12 +143,12 @@ pub(super) fn read(room: &ReplyBudget, mut answer: Answer, is_part: bool) -> Res
 ///
 /// # Errors
 /// The value does not fit the budget; nothing has changed.
-pub(super) fn fill_answer(room: &ReplyBudget, fill_answer: &FillAnswer) -> Result<(), Error> {
+pub(super) fn fill_answer(budget: &ReplyBudget, fill_answer: &FillAnswer) -> Result<(), Error> {
     let bytes = fill_answer.payload_bytes();
     match fill_answer {
-        FillAnswer::Hit(_) | FillAnswer::Stale { .. } => room.take(bytes),
+        FillAnswer::Hit(_) | FillAnswer::Stale { .. } => budget.reserve(bytes),
         FillAnswer::Fill { .. } | FillAnswer::Busy => {
-            room.hold(bytes);
+            budget.force_reserve(bytes);
             Ok(())
         }
     }

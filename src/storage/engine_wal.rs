@@ -25,7 +25,7 @@ use super::raft_engine_wal::RaftEngine;
 use super::reclaimer::Reclaimer;
 use super::sled_wal::Sled;
 use super::store_record as record;
-use super::wal::{Done, Error, FlushMode, Recovered, Wal, WalOp};
+use super::wal::{Error, FlushCallback, FlushMode, Recovered, Wal, WalOp};
 use crate::metrics::Metrics;
 use crate::runtime::task;
 
@@ -232,7 +232,7 @@ impl<E: Engine> Wal for EngineWal<E> {
         guarded::<E, _>(&self.path, || self.read_log(engine.as_ref(), key)).map(|(_, log)| log)
     }
 
-    fn submit(&self, key: LogKey, op: WalOp, done: Done) {
+    fn submit(&self, key: LogKey, op: WalOp, done: FlushCallback) {
         self.shared.push(Submission::Change { key, op, done });
     }
 
@@ -240,7 +240,7 @@ impl<E: Engine> Wal for EngineWal<E> {
     fn remove(&self, key: LogKey) -> Result<(), Error> {
         let (sender, receiver) = mpsc::sync_channel(1);
         // The receiver waits below, so the send cannot fail while the result is needed.
-        let done: Done = Box::new(move |result| drop(sender.send(result)));
+        let done: FlushCallback = Box::new(move |result| drop(sender.send(result)));
         self.shared.push(Submission::Remove { key, done });
         receiver.recv().map_err(|_| Error::Closed)??;
         self.expected.lock().remove(&key);
@@ -276,7 +276,7 @@ impl<E: Engine> Wal for EngineWal<E> {
 impl<E: Engine> Drop for EngineWal<E> {
     fn drop(&mut self) {
         if let Err(error) = self.close() {
-            tracing::error!(%error, path = %self.path.display(), "write-ahead log closed badly");
+            tracing::error!(%error, path = %self.path.display(), "closing the write-ahead log failed");
         }
     }
 }

@@ -20,7 +20,7 @@ use super::flush_mark::FlushMark;
 use super::log_state::LogState;
 use super::reclaimer::{Passes, Reclaimer};
 use super::store_record::{self as record, Manifest};
-use super::wal::{Done, Error, FlushMode, WalOp};
+use super::wal::{Error, FlushCallback, FlushMode, WalOp};
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, now};
 
@@ -29,8 +29,8 @@ use crate::runtime::clock::{Instant, now};
 const LINGER: std::time::Duration = std::time::Duration::from_millis(5);
 
 pub(super) enum Submission {
-    Change { key: LogKey, op: WalOp, done: Done },
-    Remove { key: LogKey, done: Done },
+    Change { key: LogKey, op: WalOp, done: FlushCallback },
+    Remove { key: LogKey, done: FlushCallback },
 }
 
 #[derive(Default)]
@@ -203,7 +203,7 @@ pub(super) struct Flusher<E> {
 }
 
 /// The callbacks of a batch, each with the result of planning its change.
-type Acks = Vec<(LogKey, Done, Result<(), Error>)>;
+type Acks = Vec<(LogKey, FlushCallback, Result<(), Error>)>;
 
 /// A batch that is being planned.
 #[derive(Default)]

@@ -118,14 +118,14 @@ impl StorageHealth {
     }
 
     /// Ends the stall: the disk is writable and the logs are open.
-    pub fn healed(&self) {
+    pub fn mark_recovered(&self) {
         self.metrics.storage_stalled.set(0);
         self.state.send_if_modified(|health| health.stall.take().is_some());
         tracing::info!("the disk is writable again: starting the replicas");
     }
 
     /// Updates the reason of the stall, and logs it if it changed.
-    pub fn still(&self, why: String) {
+    pub fn update_stall_reason(&self, why: String) {
         self.state.send_if_modified(|health| match &mut health.stall {
             Some(stall) if stall.why != why => {
                 tracing::warn!(why, "the disk still takes no writes");
@@ -187,7 +187,7 @@ impl Reporter {
     }
 
     /// Reports a failed write that can be retried later.
-    pub fn hiccup(&self, what: &'static str, error: &(impl Display + ?Sized)) {
+    pub fn report_transient(&self, what: &'static str, error: &(impl Display + ?Sized)) {
         self.health.metrics.storage_errors.with_label_values(&[what]).inc();
         tracing::warn!(what, %error, "the disk failed; tried again later");
     }
@@ -314,7 +314,7 @@ impl NodeStorage {
     fn remember_loss(&self) -> Result<(), String> {
         const RESTART: &str = "acknowledged writes that were not flushed may be lost: restart the \
             node, so that its replicas come back under new ids";
-        if let Some(identity) = self.identity.as_ref().filter(|identity| !identity.loss_unnoted()) {
+        if let Some(identity) = self.identity.as_ref().filter(|identity| !identity.loss_pending()) {
             identity
                 .set_pending_loss()
                 .map_err(|error| format!("{RESTART} (recording the loss failed: {error})"))?;
@@ -350,10 +350,10 @@ mod tests {
         assert_eq!(metrics.storage_errors.with_label_values(&["log"]).get(), 1);
         assert_eq!(metrics.storage_stalled.get(), 1);
         first.over().await;
-        health.still("read-only".to_owned());
+        health.update_stall_reason("read-only".to_owned());
         assert_eq!(health.stall().unwrap().why, "read-only");
         health.next_epoch();
-        health.healed();
+        health.mark_recovered();
         assert_eq!((health.stall(), metrics.storage_stalled.get()), (None, 0));
         assert!(first.is_over() && !health.reporter().is_over());
         first.failed("log", "late", io::ErrorKind::StorageFull);

@@ -84,7 +84,7 @@ pub struct PreviousRun {
     /// The process acknowledged writes before flushing them (`wal-async`).
     pub unflushed: bool,
     /// The process knew of lost writes, and had not yet recorded the affected replicas.
-    pub loss_unnoted: bool,
+    pub loss_pending: bool,
 }
 
 impl PreviousRun {
@@ -131,13 +131,13 @@ pub struct Identity {
     unflushed: bool,
     /// Writes were lost, and `ReplicasStarted` does not yet list the affected replicas. Survives restarts until it
     /// does.
-    loss_unnoted: AtomicBool,
+    loss_pending: AtomicBool,
 }
 
 /// Bits of the state byte.
 const CLEAN: u8 = 1;
 const UNFLUSHED: u8 = 2;
-const LOSS_UNNOTED: u8 = 4;
+const LOSS_PENDING: u8 = 4;
 
 pub(super) fn encode(
     store_id: u128,
@@ -176,7 +176,7 @@ pub(super) fn decode(bytes: Vec<u8>) -> Result<IdentityFile, wire::Error> {
         boot_id,
         clean: state & CLEAN != 0,
         unflushed: state & UNFLUSHED != 0,
-        loss_unnoted: state & LOSS_UNNOTED != 0,
+        loss_pending: state & LOSS_PENDING != 0,
     };
     Ok(IdentityFile { store_id: u128::from(high) << 64 | u128::from(low), node, starts, previous })
 }
@@ -185,7 +185,7 @@ pub(super) fn decode(bytes: Vec<u8>) -> Result<IdentityFile, wire::Error> {
 ///
 /// # Errors
 /// The file cannot be read, is damaged, or has another format version.
-pub fn look(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFile>, Error> {
+pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFile>, Error> {
     let path = dir.join(FILE);
     match disk::read_small(disk, &path, BYTES_MAX)? {
         None => Ok(None),
@@ -193,12 +193,12 @@ pub fn look(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFile>, Error> 
     }
 }
 
-/// As `look`, and checks that the directory belongs to `node`.
+/// As `read`, and checks that the directory belongs to `node`.
 ///
 /// # Errors
-/// As `look`; `OtherNode` if it belongs to another node.
-pub fn look_as(disk: &dyn Disk, dir: &Path, node: NodeId) -> Result<Option<IdentityFile>, Error> {
-    let found = look(disk, dir)?;
+/// As `read`; `OtherNode` if it belongs to another node.
+pub fn read_as(disk: &dyn Disk, dir: &Path, node: NodeId) -> Result<Option<IdentityFile>, Error> {
+    let found = read(disk, dir)?;
     match found.as_ref().filter(|found| found.node != node) {
         Some(IdentityFile { node: owner, .. }) => {
             Err(Error::OtherNode { dir: dir.to_owned(), owner: owner.0, node: node.0 })
@@ -221,15 +221,15 @@ impl Identity {
     ) -> Result<Self, Error> {
         disk.create_dir(dir)?;
         let path = dir.join(FILE);
-        let (store_id, starts, previous) = match look_as(disk.as_ref(), dir, node)? {
+        let (store_id, starts, previous) = match read_as(disk.as_ref(), dir, node)? {
             Some(found) => (found.store_id, found.starts, Some(found.previous)),
             None => (draw(), 0, None),
         };
         let incarnation = starts + 1;
         let lost = previous.as_ref().is_some_and(|p| {
-            p.loss_unnoted || (p.unflushed && p.lost_unflushed(boot_id.as_deref()))
+            p.loss_pending || (p.unflushed && p.lost_unflushed(boot_id.as_deref()))
         });
-        let loss_unnoted = AtomicBool::new(lost);
+        let loss_pending = AtomicBool::new(lost);
         let identity = Identity {
             disk,
             path,
@@ -239,7 +239,7 @@ impl Identity {
             previous,
             boot_id,
             unflushed,
-            loss_unnoted,
+            loss_pending,
         };
         identity.write(false)?;
         Ok(identity)
@@ -250,8 +250,8 @@ impl Identity {
         if self.unflushed {
             state |= UNFLUSHED;
         }
-        if self.loss_unnoted.load(Ordering::Acquire) {
-            state |= LOSS_UNNOTED;
+        if self.loss_pending.load(Ordering::Acquire) {
+            state |= LOSS_PENDING;
         }
         let boot_id = self.boot_id.as_deref();
         let bytes = encode(self.store_id, self.node, self.incarnation, boot_id, state);
@@ -281,20 +281,20 @@ impl Identity {
 
     /// Whether any replica here may have lost acknowledged writes, and the loss is not yet recorded per replica.
     /// The loss may date from an earlier run.
-    pub fn loss_unnoted(&self) -> bool {
-        self.loss_unnoted.load(Ordering::Acquire)
+    pub fn loss_pending(&self) -> bool {
+        self.loss_pending.load(Ordering::Acquire)
     }
 
     /// Durably records that any replica here may have lost writes, until `clear_pending_loss`.
     pub fn set_pending_loss(&self) -> Result<(), Error> {
-        let before = self.loss_unnoted.swap(true, Ordering::AcqRel);
+        let before = self.loss_pending.swap(true, Ordering::AcqRel);
         // Restores the flag if the write fails, so that the next attempt writes again.
-        self.write(false).inspect_err(|_| self.loss_unnoted.store(before, Ordering::Release))
+        self.write(false).inspect_err(|_| self.loss_pending.store(before, Ordering::Release))
     }
 
     /// Call it once `ReplicasStarted` durably lists the affected replicas, and before another replica starts here.
-    pub fn loss_noted(&self) -> Result<(), Error> {
-        if !self.loss_unnoted.swap(false, Ordering::AcqRel) {
+    pub fn clear_pending_loss(&self) -> Result<(), Error> {
+        if !self.loss_pending.swap(false, Ordering::AcqRel) {
             return Ok(());
         }
         self.write(false)
@@ -347,13 +347,13 @@ mod tests {
     /// A change of these bytes needs another `FORMAT`.
     #[test]
     fn golden_bytes() {
-        let (store_id, state) = (0x0102 << 64 | 0x0304, UNFLUSHED | LOSS_UNNOTED);
+        let (store_id, state) = (0x0102 << 64 | 0x0304, UNFLUSHED | LOSS_PENDING);
         let bytes = encode(store_id, NodeId(300), 5, Some("id"), state);
         let golden = "c8c91380 11 0201000000000000 0403000000000000 2c01000000000000 \
                       0500000000000000 06 026964";
         assert_eq!(hex(&bytes), golden.replace(' ', ""));
         let boot_id = Some("id".to_owned());
-        let previous = PreviousRun { boot_id, clean: false, unflushed: true, loss_unnoted: true };
+        let previous = PreviousRun { boot_id, clean: false, unflushed: true, loss_pending: true };
         let found = IdentityFile { store_id, node: NodeId(300), starts: 5, previous };
         assert_eq!(decode(bytes), Ok(found));
     }

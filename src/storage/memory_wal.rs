@@ -2,7 +2,7 @@
 
 use raftcache_core::types::LogKey;
 
-use super::wal::{Done, Error, Recovered, Wal, WalOp};
+use super::wal::{Error, FlushCallback, Recovered, Wal, WalOp};
 
 /// Keeps nothing and acknowledges at once, on the caller's thread. The Raft layer holds the
 /// entries that are not purged in RAM; a replica that loses them rejoins under a new id.
@@ -24,7 +24,7 @@ impl Wal for MemoryWal {
         self.open(key)
     }
 
-    fn submit(&self, _key: LogKey, _op: WalOp, done: Done) {
+    fn submit(&self, _key: LogKey, _op: WalOp, done: FlushCallback) {
         done(Ok(()));
     }
 

@@ -106,11 +106,11 @@ impl ReplicasStarted {
     /// Reads the set of the data directory `dir`, creating the directory if needed.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, Error> {
         disk.create_dir(dir)?;
-        Self::look(disk, dir)
+        Self::read(disk, dir)
     }
 
     /// Reads the set and changes nothing.
-    pub fn look(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, Error> {
+    pub fn read(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, Error> {
         let path = dir.join(FILE);
         let sets = match disk::read_small(disk.as_ref(), &path, BYTES_MAX)? {
             None => Sets::default(),
@@ -136,7 +136,7 @@ impl ReplicasStarted {
     }
 
     /// Durably marks `key` as set aside: it never starts again.
-    pub fn note_set_aside(&mut self, key: LogKey, at_ms: u64) -> Result<(), Error> {
+    pub fn mark_set_aside(&mut self, key: LogKey, at_ms: u64) -> Result<(), Error> {
         if self.is_set_aside(key) {
             return Ok(());
         }
@@ -164,7 +164,10 @@ impl ReplicasStarted {
 
     /// Durably marks the shard replicas without a log in `present` as lost, and returns the newly lost ones. Call
     /// it once, before any replica starts.
-    pub fn take_stock(&mut self, present: &BTreeSet<LogKey>) -> Result<Vec<LogKey>, Error> {
+    pub fn mark_missing_as_lost(
+        &mut self,
+        present: &BTreeSet<LogKey>,
+    ) -> Result<Vec<LogKey>, Error> {
         let Sets { started, lost, .. } = &self.sets;
         let shards = started.iter().filter(|key| key.group != GroupId::CONTROLLER);
         let missing = shards.filter(|key| !present.contains(key) && !lost.contains(key));
@@ -176,7 +179,7 @@ impl ReplicasStarted {
     }
 
     /// Durably marks the logs of `keys` as lost.
-    pub fn note_lost(&mut self, keys: &[LogKey]) -> Result<(), Error> {
+    pub fn mark_lost(&mut self, keys: &[LogKey]) -> Result<(), Error> {
         let mut sets = self.sets.clone();
         sets.lost.extend(keys.iter().filter(|key| sets.started.contains(key)));
         self.change(sets)
@@ -243,16 +246,16 @@ mod tests {
         }
         let present = BTreeSet::from([key(1, 2), key(1, 3)]);
         started = open();
-        assert_eq!(started.take_stock(&present).unwrap(), [key(1, 1)]);
+        assert_eq!(started.mark_missing_as_lost(&present).unwrap(), [key(1, 1)]);
         started = open();
-        assert_eq!(started.take_stock(&present).unwrap(), []);
+        assert_eq!(started.mark_missing_as_lost(&present).unwrap(), []);
         assert!(started.is_lost(key(1, 1)) && started.contains(key(1, 1)), "never again");
         // What starts from here on is not among the lost ones, and those go on being told.
         assert!(started.insert(key(1, 9)).unwrap());
         assert_eq!(open().lost().collect::<Vec<_>>(), [key(1, 1)]);
         started = open();
         assert_eq!(
-            started.take_stock(&BTreeSet::from([key(1, 3), key(1, 9)])).unwrap(),
+            started.mark_missing_as_lost(&BTreeSet::from([key(1, 3), key(1, 9)])).unwrap(),
             [key(1, 2)]
         );
         started.remove(key(1, 1)).unwrap();
@@ -268,16 +271,16 @@ mod tests {
         for replica in 1..=3 {
             assert!(started.insert(key(1, replica)).unwrap());
         }
-        started.note_lost(&[key(1, 2)]).unwrap();
+        started.mark_lost(&[key(1, 2)]).unwrap();
         for (replica, at_ms) in [(2, 500), (1, 600), (2, 700)] {
-            started.note_set_aside(key(1, replica), at_ms).unwrap();
+            started.mark_set_aside(key(1, replica), at_ms).unwrap();
         }
         let mut started = open();
         let aside = |replica, at_ms| SetAside { key: key(1, replica), at_ms };
         assert_eq!(started.set_aside(), [aside(2, 500), aside(1, 600)], "the oldest first");
         assert_eq!(started.keys().collect::<Vec<_>>(), [key(1, 3)]);
         assert_eq!((started.lost().count(), started.contains(key(1, 2))), (0, true));
-        assert_eq!(started.take_stock(&BTreeSet::from([key(1, 3)])).unwrap(), []);
+        assert_eq!(started.mark_missing_as_lost(&BTreeSet::from([key(1, 3)])).unwrap(), []);
         started.retain_set_aside(|kept| kept != key(1, 2)).unwrap();
         assert_eq!(open().set_aside(), [aside(1, 600)]);
     }

@@ -10,24 +10,24 @@ const DIR: &str = "set-aside";
 
 /// Why a store was set aside.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Why {
+pub enum SetAsideReason {
     Damaged,
     /// The operator allowed it (`wal.discard_logs`).
     Discarded,
 }
 
-impl Why {
+impl SetAsideReason {
     fn name(self) -> &'static str {
         match self {
-            Why::Damaged => "damaged",
-            Why::Discarded => "discarded",
+            SetAsideReason::Damaged => "damaged",
+            SetAsideReason::Discarded => "discarded",
         }
     }
 }
 
 /// A store that was set aside.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StoreAside {
+pub struct SetAsideStore {
     /// Stores are numbered in the order in which they were set aside.
     number: u64,
     /// Its directory, `set-aside/<number>-<why>`.
@@ -38,7 +38,7 @@ pub struct StoreAside {
 ///
 /// # Errors
 /// The directory cannot be read.
-pub fn stores(data_dir: &Path) -> io::Result<Vec<StoreAside>> {
+pub fn stores(data_dir: &Path) -> io::Result<Vec<SetAsideStore>> {
     let entries = match fs::read_dir(data_dir.join(DIR)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -50,7 +50,7 @@ pub fn stores(data_dir: &Path) -> io::Result<Vec<StoreAside>> {
         let number = name.to_str().and_then(|name| name.split_once('-')?.0.parse().ok());
         // Other entries belong to the operator.
         if let Some(number) = number {
-            found.push(StoreAside { number, path: entry.path() });
+            found.push(SetAsideStore { number, path: entry.path() });
         }
     }
     found.sort_by_key(|store| store.number);
@@ -62,7 +62,7 @@ pub fn stores(data_dir: &Path) -> io::Result<Vec<StoreAside>> {
 ///
 /// # Errors
 /// An I/O error. Entries that were not moved stay in place.
-pub fn set_aside(data_dir: &Path, names: &[&str], why: Why) -> io::Result<PathBuf> {
+pub fn set_aside(data_dir: &Path, names: &[&str], why: SetAsideReason) -> io::Result<PathBuf> {
     let present: Vec<&str> =
         names.iter().copied().filter(|name| data_dir.join(name).exists()).collect();
     let last = stores(data_dir)?.pop();
@@ -87,7 +87,7 @@ pub fn set_aside(data_dir: &Path, names: &[&str], why: Why) -> io::Result<PathBu
     Ok(into)
 }
 
-fn file_name(number: u64, why: Why) -> String {
+fn file_name(number: u64, why: SetAsideReason) -> String {
     format!("{number}-{}", why.name())
 }
 
@@ -95,7 +95,7 @@ fn file_name(number: u64, why: Why) -> String {
 ///
 /// # Errors
 /// An I/O error.
-pub fn bound(data_dir: &Path, stores_max: usize) -> io::Result<()> {
+pub fn prune(data_dir: &Path, stores_max: usize) -> io::Result<()> {
     let kept = stores(data_dir)?;
     for store in &kept[..kept.len().saturating_sub(stores_max)] {
         let path = store.path.display();
@@ -124,15 +124,15 @@ mod tests {
         let dir = dir.path();
         assert_eq!(stores(dir).unwrap(), []);
         make(dir, "wal", "one");
-        let path = set_aside(dir, &["wal"], Why::Damaged).unwrap();
+        let path = set_aside(dir, &["wal"], SetAsideReason::Damaged).unwrap();
         assert_eq!(path, dir.join("set-aside/1-damaged"));
         make(dir, "wal", "two");
         // As if the process had ended after the first of two.
         make(dir, "snapshots", "two");
-        set_aside(dir, &["snapshots"], Why::Discarded).unwrap();
-        set_aside(dir, &["snapshots", "wal"], Why::Discarded).unwrap();
+        set_aside(dir, &["snapshots"], SetAsideReason::Discarded).unwrap();
+        set_aside(dir, &["snapshots", "wal"], SetAsideReason::Discarded).unwrap();
         make(dir, "wal", "three");
-        set_aside(dir, &["snapshots", "wal"], Why::Discarded).unwrap();
+        set_aside(dir, &["snapshots", "wal"], SetAsideReason::Discarded).unwrap();
         assert_eq!(read(dir, "1-damaged/wal/f"), "one");
         assert_eq!(
             read(dir, "2-discarded/wal/f") + &read(dir, "2-discarded/snapshots/f"),
@@ -148,13 +148,13 @@ mod tests {
         let dir = dir.path();
         for _ in 0..11 {
             make(dir, "wal", "x");
-            set_aside(dir, &["wal"], Why::Damaged).unwrap();
+            set_aside(dir, &["wal"], SetAsideReason::Damaged).unwrap();
         }
         fs::write(dir.join(DIR).join("notes"), "mine").unwrap();
-        bound(dir, 2).unwrap();
+        prune(dir, 2).unwrap();
         let names: Vec<_> = stores(dir).unwrap().into_iter().map(|store| store.number).collect();
         assert_eq!(names, [10, 11]);
-        bound(dir, 2).unwrap();
+        prune(dir, 2).unwrap();
         assert_eq!((stores(dir).unwrap().len(), read(dir, "notes")), (2, "mine".to_owned()));
     }
 }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use raftcache_core::types::LogKey;
 
 use super::log_image::LogImage;
-use super::wal::{Done, Error, Recovered, Wal, WalOp};
+use super::wal::{Error, FlushCallback, Recovered, Wal, WalOp};
 use crate::runtime::task::spawn;
 
 /// One node's disk: outlives the node's crashes.
@@ -22,7 +22,7 @@ struct UnflushedOp {
     key: LogKey,
     op: WalOp,
     /// `None` once called.
-    done: Option<Done>,
+    done: Option<FlushCallback>,
 }
 
 struct DiskState {
@@ -126,7 +126,7 @@ impl SimDisk {
     }
 
     /// Crashes the disk and replaces its contents with `copy`.
-    pub fn put_back(&self, copy: DiskCopy) {
+    pub fn restore(&self, copy: DiskCopy) {
         self.crash();
         self.state.lock().durable = copy.0;
     }
@@ -187,7 +187,7 @@ impl DiskState {
     }
 
     /// Ends a flush of the oldest `count` changes.
-    fn flush(&mut self, count: usize) -> Vec<Done> {
+    fn flush(&mut self, count: usize) -> Vec<FlushCallback> {
         self.flushes += 1;
         // `remove` may have taken some of them out.
         let count = count.min(self.pending.len());
@@ -291,7 +291,7 @@ impl Wal for SimWal {
         self.open(key)
     }
 
-    fn submit(&self, key: LogKey, op: WalOp, done: Done) {
+    fn submit(&self, key: LogKey, op: WalOp, done: FlushCallback) {
         let mut done = Some(done);
         let (early, start) = {
             let mut state = self.disk.state.lock();
@@ -314,7 +314,7 @@ impl Wal for SimWal {
     }
 
     fn remove(&self, key: LogKey) -> Result<(), Error> {
-        let due: Vec<Done> = {
+        let due: Vec<FlushCallback> = {
             let mut state = self.disk.state.lock();
             self.alive(&state)?;
             // The log's queued changes are dropped too.

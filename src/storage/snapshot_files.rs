@@ -33,10 +33,10 @@ pub enum Error {
 
 /// Counts the starts of a replica in this process, to fence the snapshot writers of earlier starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Life(u64);
+pub struct SnapshotEpoch(u64);
 
 /// The current epoch of each replica. Locked only by blocking work, for a lookup or a rename.
-pub(super) type Lives = Arc<Mutex<BTreeMap<LogKey, Life>>>;
+pub(super) type SnapshotEpochs = Arc<Mutex<BTreeMap<LogKey, SnapshotEpoch>>>;
 
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
@@ -57,22 +57,22 @@ pub struct SnapshotFiles {
     sync: bool,
     /// Numbers temporary files, so that two writers of one key do not collide.
     temporaries: AtomicU64,
-    lives: Lives,
+    epochs: SnapshotEpochs,
 }
 
 impl SnapshotFiles {
     /// Opens or creates the directory, and removes the temporary files of an earlier process.
     pub fn new(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>) -> Result<Self, Error> {
-        let files = SnapshotFiles::untouched(disk, dir);
+        let files = SnapshotFiles::open_as_is(disk, dir);
         files.disk.create_dir(&files.dir)?;
         files.sweep()?;
         Ok(files)
     }
 
     /// Opens a directory and changes nothing in it: for one that may hold files of other programs.
-    pub fn untouched(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>) -> Self {
-        let (temporaries, lives) = (AtomicU64::new(0), Lives::default());
-        SnapshotFiles { disk, dir: dir.into(), sync: true, temporaries, lives }
+    pub fn open_as_is(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>) -> Self {
+        let (temporaries, epochs) = (AtomicU64::new(0), SnapshotEpochs::default());
+        SnapshotFiles { disk, dir: dir.into(), sync: true, temporaries, epochs }
     }
 
     /// Removes temporary files. Call it only while no replica writes here.
@@ -86,16 +86,16 @@ impl SnapshotFiles {
     }
 
     /// Starts the replica's next epoch. Snapshots begun in earlier epochs can no longer be committed.
-    pub fn enter(&self, key: LogKey) -> Life {
-        let mut lives = self.lives.lock();
-        let life = lives.entry(key).or_default();
-        life.0 += 1;
-        *life
+    pub fn next_epoch(&self, key: LogKey) -> SnapshotEpoch {
+        let mut epochs = self.epochs.lock();
+        let epoch = epochs.entry(key).or_default();
+        epoch.0 += 1;
+        *epoch
     }
 
     /// The replica's current epoch.
-    pub fn life(&self, key: LogKey) -> Life {
-        self.lives.lock().get(&key).copied().unwrap_or_default()
+    pub fn epoch(&self, key: LogKey) -> SnapshotEpoch {
+        self.epochs.lock().get(&key).copied().unwrap_or_default()
     }
 
     /// Bytes that the files take on the device.
@@ -126,7 +126,12 @@ impl SnapshotFiles {
 
     /// Starts a snapshot. The current one stays until `commit`; if two are written for one key at a time, the one
     /// committed last is current. The commit fails if the replica's epoch has changed.
-    pub fn begin(&self, key: LogKey, life: Life, name: &str) -> Result<SnapshotWriter, Error> {
+    pub fn begin(
+        &self,
+        key: LogKey,
+        epoch: SnapshotEpoch,
+        name: &str,
+    ) -> Result<SnapshotWriter, Error> {
         let number = self.temporaries.fetch_add(1, Ordering::Relaxed);
         let temporary = self.dir.join(format!("{}.{number}.tmp", key.file_stem()));
         SnapshotWriter::create(
@@ -135,7 +140,7 @@ impl SnapshotFiles {
             name,
             (self.path(key), temporary),
             self.sync,
-            (life, Arc::clone(&self.lives)),
+            (epoch, Arc::clone(&self.epochs)),
         )
     }
 
@@ -162,8 +167,8 @@ impl SnapshotFiles {
     /// Removes the current snapshot, if there is one, and ends the replica's epoch, so that a snapshot in progress
     /// cannot be committed.
     pub fn remove(&self, key: LogKey) -> Result<(), Error> {
-        let mut lives = self.lives.lock();
-        lives.entry(key).or_default().0 += 1;
+        let mut epochs = self.epochs.lock();
+        epochs.entry(key).or_default().0 += 1;
         match self.disk.remove(&self.path(key)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
             Err(_) => {}

@@ -10,7 +10,7 @@ use raftcache_core::types::LogKey;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{Disk, FileWriter};
-use super::snapshot_files::{Error, Life, Lives};
+use super::snapshot_files::{Error, SnapshotEpoch, SnapshotEpochs};
 use super::snapshot_format::{self as format, End, Kind};
 
 /// Bytes after which a snapshot is synced. A flush of the write-ahead log queues at the device
@@ -29,8 +29,8 @@ pub struct SnapshotWriter {
     temporary: PathBuf,
     sync: bool,
     /// The replica's epoch when the snapshot began. The commit fails in any later epoch.
-    life: Life,
-    lives: Lives,
+    epoch: SnapshotEpoch,
+    epochs: SnapshotEpochs,
     /// `None` once committed.
     file: Option<Box<dyn FileWriter>>,
     sealed: bool,
@@ -51,7 +51,7 @@ impl SnapshotWriter {
         name: &str,
         (path, temporary): (PathBuf, PathBuf),
         sync: bool,
-        (life, lives): (Life, Lives),
+        (epoch, epochs): (SnapshotEpoch, SnapshotEpochs),
     ) -> Result<Self, Error> {
         let file = disk.create(&temporary)?;
         let mut writer = SnapshotWriter {
@@ -60,8 +60,8 @@ impl SnapshotWriter {
             path,
             temporary,
             sync,
-            life,
-            lives,
+            epoch,
+            epochs,
             file: Some(file),
             sealed: false,
             offset: 0,
@@ -144,8 +144,8 @@ impl SnapshotWriter {
         let replaced = self.disk.open(&self.path).ok();
         {
             // Locked over the rename, so that no epoch starts, and no file is removed, in between.
-            let lives = self.lives.lock();
-            if lives.get(&self.key).copied().unwrap_or_default() != self.life {
+            let epochs = self.epochs.lock();
+            if epochs.get(&self.key).copied().unwrap_or_default() != self.epoch {
                 return Err(Error::Stopped(self.key));
             }
             self.disk.rename(&self.temporary, &self.path)?;

@@ -106,7 +106,7 @@ pub enum FlushMode {
 
 /// Called once, when the operation and everything submitted before it for that log is durable
 /// (as the engine defines it), or when it failed. May be called from any thread.
-pub type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
+pub type FlushCallback = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
 /// The contents of a log when it was opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -132,7 +132,7 @@ pub trait Wal: Send + Sync + Debug + 'static {
 
     /// Queues a change. Never blocks on the device; `done` is called after the flush (group commit
     /// over all logs of the node). After an error every later submit of that log fails too.
-    fn submit(&self, key: LogKey, op: WalOp, done: Done);
+    fn submit(&self, key: LogKey, op: WalOp, done: FlushCallback);
 
     /// Forgets a log whose replica was removed.
     fn remove(&self, key: LogKey) -> Result<(), Error>;

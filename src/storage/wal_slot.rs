@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use raftcache_core::types::LogKey;
 
 use super::health::{Reporter, StorageHealth};
-use super::wal::{Done, Error, Recovered, Wal, WalOp};
+use super::wal::{Error, FlushCallback, Recovered, Wal, WalOp};
 
 /// Opens the engine on the existing files.
 pub type OpenWal = Box<dyn Fn() -> Result<Arc<dyn Wal>, Error> + Send + Sync>;
@@ -127,9 +127,9 @@ impl Wal for WatchedWal {
         self.watched(self.engine.read(key))
     }
 
-    fn submit(&self, key: LogKey, op: WalOp, done: Done) {
+    fn submit(&self, key: LogKey, op: WalOp, done: FlushCallback) {
         let reporter = self.reporter.clone();
-        let done: Done = Box::new(move |result| {
+        let done: FlushCallback = Box::new(move |result| {
             if let Err(error) = &result {
                 report_failure(&reporter, error);
             }

@@ -13,7 +13,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use raftcache_core::time::log_time::{Deviation, Own, PeerClocks, Pong};
+use raftcache_core::time::log_time::{Deviation, OwnClocks, PeerClocks, Pong};
 use raftcache_core::types::{GroupId, NodeId, wire};
 use tokio_util::sync::CancellationToken;
 
@@ -81,8 +81,8 @@ impl ClusterClock {
         self.clock.wall_ms()
     }
 
-    fn own(&self, nodes: usize) -> Own {
-        Own { boot_us: self.clock.boot_us(), wall_us: self.clock.wall_us(), nodes }
+    fn own(&self, nodes: usize) -> OwnClocks {
+        OwnClocks { boot_us: self.clock.boot_us(), wall_us: self.clock.wall_us(), nodes }
     }
 
     /// The wall time that a majority of the nodes agrees on, microseconds since the Unix epoch. `None` if no

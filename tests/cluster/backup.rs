@@ -184,7 +184,7 @@ async fn a_backup_taken_under_load_comes_back_in_another_number_of_shards() {
     let next = lock(&client).await;
     assert!(next > held, "nobody has the lock, and its token is later: {held} then {next}");
     let restored = raftcache(&target, 0, &["backup", "restore", path]);
-    assert!(restored.starts_with("0 keys are there again"), "{restored}");
+    assert!(restored.starts_with("restored 0 keys"), "{restored}");
 
     let files = std::fs::read_dir(&backup).unwrap().map(|file| file.unwrap().path());
     let file = files.filter(|path| path.extension().is_some_and(|e| e == "snap")).max().unwrap();

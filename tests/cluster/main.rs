@@ -5,7 +5,6 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests may panic as tests do")]
 
 mod alarms;
-mod application;
 mod backup;
 mod containers;
 mod dev;

@@ -157,7 +157,7 @@ async fn a_restore_evicts_only_with_the_flag() {
 
     let (cluster, client) = small("wal").await;
     let restore = ["backup", "restore", dir];
-    assert!(raftcache(&cluster, 0, &restore).starts_with("640 keys are there again"));
+    assert!(raftcache(&cluster, 0, &restore).starts_with("restored 640 keys"));
     assert_eq!(missing(&client, "{acme}:", 640).await, 0);
     assert!(
         raftcache(&cluster, 0, &restore).contains("640 were there already"),
@@ -193,7 +193,7 @@ async fn a_recovery_evicts_only_with_the_flag() {
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
     })
     .await;
-    assert!(said.contains("has 640 keys again"), "{said}");
+    assert!(said.contains("has recovered 640 keys"), "{said}");
     assert_eq!(missing(&client, "{acme}:", 640).await, 0);
     assert!(
         raftcache(&cluster, 0, &recover).contains("640 were there already"),

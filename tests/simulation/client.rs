@@ -188,7 +188,7 @@ impl Client {
         let sent_at = now();
         for attempt in 0..TRIES_MAX {
             let sent = match attempt {
-                _ if reused => Sent::Unsaid,
+                _ if reused => Sent::Unspecified,
                 0 => Sent::First,
                 _ => Sent::First.again_after(now() - sent_at),
             };
@@ -254,7 +254,7 @@ impl Client {
             arrived: now(),
             deadline,
             trace: 0,
-            room: ReplyBudget::default(),
+            budget: ReplyBudget::default(),
         };
         let execute = life.process.task("request", async { life.service.execute(request).await });
         tokio::select! {

@@ -386,7 +386,7 @@ impl Cluster {
         assert!(self.life(id).is_none(), "only of a node that is down");
         let stores = self.stores.lock();
         let store = &stores[&id];
-        store.shard_disk.put_back(backup.0.clone());
+        store.shard_disk.restore(backup.0.clone());
         store.files.restore(&backup.1);
         drop(stores);
         self.lost.lock().insert(id);

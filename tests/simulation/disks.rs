@@ -61,7 +61,7 @@ async fn ask(cluster: &Cluster, id: u64, operation: Operation) -> Result<Respons
         arrived,
         deadline,
         trace: 0,
-        room: ReplyBudget::default(),
+        budget: ReplyBudget::default(),
     };
     service.execute(request).await
 }

@@ -14,7 +14,7 @@ use raftcache::runtime::clock::now;
 use raftcache::runtime::random::Random;
 use raftcache::runtime::task;
 use raftcache::service::{Execute, ReplicaStatus};
-use raftcache_core::testing::mutant::take_out;
+use raftcache_core::testing::mutant::disable;
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
 use raftcache_core::types::{GroupId, NodeId};
@@ -129,7 +129,7 @@ pub fn try_all<C: Copy + Debug + Sync>(
 
 /// Runs a plan in this thread.
 pub fn run(plan: Plan, keep_lines: bool) -> Outcome {
-    let _out: Vec<_> = plan.bug.takes_out().iter().map(|which| take_out(*which)).collect();
+    let _out: Vec<_> = plan.bug.takes_out().iter().map(|which| disable(*which)).collect();
     let seed = plan.seed;
     // A panic of the run itself is a violation of this seed, and the next seed goes on.
     let drive = AssertUnwindSafe(Box::pin(drive(plan, keep_lines))).catch_unwind();

@@ -14,7 +14,7 @@ use raftcache::service::{Admin, Execute, Response};
 use raftcache::transport::sim::SimNetwork;
 use raftcache::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Order};
-use raftcache_core::testing::mutant::{Safeguard, take_out};
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
 use raftcache_core::types::{Command, Error, GroupId, NodeId, ShardId};
@@ -135,7 +135,7 @@ fn a_leader_that_hears_nobody_is_replaced_soon() {
 
 #[test]
 fn without_an_early_doubt_a_leader_that_hears_nobody_is_replaced_late() {
-    let _out = take_out(Safeguard::DeafSoon);
+    let _out = disable(Safeguard::DeafSoon);
     let longest = longest_failover_from_a_deaf_leader();
     assert!(longest > DEAF_FAILOVER, "{longest:?}");
 }
@@ -160,7 +160,7 @@ fn a_new_leader_commits_a_log_that_is_full() {
 
 #[test]
 fn without_room_for_the_entry_of_a_new_leader_a_full_log_stalls_its_shard() {
-    let _out = take_out(Safeguard::UncommittedLog);
+    let _out = disable(Safeguard::UncommittedLog);
     write_behind_a_full_log().unwrap_err();
 }
 
@@ -187,7 +187,7 @@ fn a_replica_whose_snapshot_is_damaged_is_replaced() {
 
 #[test]
 fn without_a_report_of_the_damage_its_node_is_never_ready_again() {
-    let _out = take_out(Safeguard::DamagedSnapshot);
+    let _out = disable(Safeguard::DamagedSnapshot);
     let problem = heals_after_damage(|bytes| bytes[5_000] ^= 1).unwrap_err();
     assert!(problem.contains("is damaged"), "{problem}");
 }
@@ -217,7 +217,7 @@ fn a_leader_that_slowed_down_tells_no_age_by_its_old_rate() {
 
 #[test]
 fn without_a_current_rate_a_leader_that_slowed_down_tells_too_low_an_age() {
-    let _out = take_out(Safeguard::CurrentRate);
+    let _out = disable(Safeguard::CurrentRate);
     let age_ms = age_at_a_leader_that_slowed_down().unwrap();
     assert!(age_ms < 1_000, "{age_ms}");
 }
@@ -299,7 +299,7 @@ impl Handler for Refuses {
 
 #[test]
 fn without_a_check_of_the_quorum_a_leader_with_a_minority_stalls_its_shard() {
-    let _out = take_out(Safeguard::CheckQuorum);
+    let _out = disable(Safeguard::CheckQuorum);
     assert!(!three_of_five_elect(Cluster::isolate, ms(30_000)));
 }
 
@@ -493,7 +493,7 @@ fn a_minority_of_the_new_voters_commits_nothing() {
 
 #[test]
 fn without_a_majority_of_the_new_voters_a_leader_commits_alone() {
-    let _out = take_out(Safeguard::NewMajority);
+    let _out = disable(Safeguard::NewMajority);
     assert!(commits_on_a_minority(Probe::VotersJoint));
 }
 
@@ -538,6 +538,6 @@ fn all_replicas_evict_the_same_keys() {
 
 #[test]
 fn without_logged_touches_a_leader_evicts_by_itself() {
-    let _out = take_out(Safeguard::LoggedTouches);
+    let _out = disable(Safeguard::LoggedTouches);
     assert!(!evicts_alike());
 }

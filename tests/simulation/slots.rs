@@ -129,7 +129,7 @@ async fn delete(cluster: &Cluster, key: u128, session: u128, sent: Sent) -> Resu
         arrived: now(),
         deadline: now() + Duration::from_secs(10),
         trace: 0,
-        room: ReplyBudget::default(),
+        budget: ReplyBudget::default(),
     };
     cluster.life(1).expect("it runs").service.execute(request).await.map(drop)
 }
@@ -142,7 +142,7 @@ fn a_new_shard_of_an_old_cluster_refuses_only_what_was_forgotten() {
     let ((), panics) = in_virtual_time(plan.seed, async {
         let (cluster, began) = (started(plan).await.unwrap(), now());
         for key in 0..20 {
-            delete(&cluster, key, key, Sent::Unsaid).await.unwrap();
+            delete(&cluster, key, key, Sent::Unspecified).await.unwrap();
         }
         // A group ages by at most a second an entry.
         for _ in 0..SESSION_IDLE_MS_MAX / 1_000 + 10 {
@@ -154,12 +154,18 @@ fn a_new_shard_of_an_old_cluster_refuses_only_what_was_forgotten() {
         let until = now() + REACHED;
         while cluster.table().expect("it runs").owned_by(ShardId(1)).len() < 8_192 {
             assert!(now() < until, "the slots do not move");
-            delete(&cluster, 0, 1_000 + began.elapsed().as_millis(), Sent::Unsaid).await.unwrap();
+            delete(&cluster, 0, 1_000 + began.elapsed().as_millis(), Sent::Unspecified)
+                .await
+                .unwrap();
             sleep(Duration::from_millis(20)).await;
         }
         settled(&cluster).await.unwrap();
         for key in 0..20 {
-            assert_eq!(delete(&cluster, key, 100 + key, Sent::Unsaid).await, Ok(()), "key {key}");
+            assert_eq!(
+                delete(&cluster, key, 100 + key, Sent::Unspecified).await,
+                Ok(()),
+                "key {key}"
+            );
             let ms = u64::try_from(began.elapsed().as_millis()).unwrap();
             let again = delete(&cluster, key, key, Sent::Before { ms }).await;
             assert_eq!(again.map_err(|error| error.reason), Err(Reason::SessionExpired), "INV-6");

@@ -35,10 +35,9 @@ const SHARED_WITH_CLIENTS: [&str; 2] = ["pb", "shared"];
 /// Crates that the core crate must not depend on, directly or not.
 const NOT_BELOW_CORE: [&str; 5] = ["tokio", "tonic", "prometheus", "openraft", "raftcache-client"];
 
-/// What `core` must not know of.
-const BANNED_IN_CORE: [&str; 12] = [
+/// What the core crate must not know of. A `Duration` is only a number.
+const BANNED_IN_CORE: [&str; 11] = [
     "tokio",
-    "std::time",
     "std::thread",
     "SystemTime",
     "Instant",

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::table::RoutingTable;
-use crate::types::limits::QUOTA_TIMES_MAX;
+use crate::types::limits::QUOTA_FACTOR_MAX;
 use crate::types::units::size::print_rounded;
 use crate::types::{NodeId, ShardId};
 
@@ -79,7 +79,7 @@ fn quota_shortage(
         return Some(shortage);
     }
     growing.retain(|shard| needs[shard] > table.shards[shard].quota.bytes_max);
-    let quota_max = QUOTA_TIMES_MAX * table.formed.bytes_max;
+    let quota_max = QUOTA_FACTOR_MAX * table.formed.bytes_max;
     if let Some(shard) = growing.iter().find(|shard| needs[shard] > quota_max) {
         let (bytes, most) = (print_rounded(needs[shard]), print_rounded(quota_max));
         return Some(format!("the keys of {shard} take {bytes}, and one shard can grow to {most}"));

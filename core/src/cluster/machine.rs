@@ -32,7 +32,7 @@ use super::table::{
     Formed, Genesis, LinearizableReads, NO_STORE, NodeInfo, OnMajorityLoss, ReplicaPlacement,
     RoutingTable, ShardPlacement,
 };
-use crate::testing::mutant::{Safeguard, taken_out};
+use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::limits::{CONTROLLER_REPLICAS_MAX, SHARD_BYTES_MAX_FLOOR, SHARDS_MAX};
 use crate::types::{Generation, NodeId, ReplicaId, RoutingEpoch, ShardId, wire};
 
@@ -199,7 +199,7 @@ pub enum ClusterReply {
         epoch: RoutingEpoch,
     },
     /// The opposite was decided earlier, and that decision is final.
-    Otherwise {
+    AlreadyDecided {
         /// An epoch whose table shows the decision.
         epoch: RoutingEpoch,
     },
@@ -392,7 +392,7 @@ impl ClusterMachine {
         self.state.incarnations.insert(node, incarnation);
         self.state.table.nodes.insert(node, info);
         self.state.table.mark_reachable(node);
-        if !lost.is_empty() && taken_out(Safeguard::LostReplicaIds) {
+        if !lost.is_empty() && is_disabled(Safeguard::LostReplicaIds) {
             self.mark_lost(&self.placed_on(node));
         }
         self.mark_lost(&lost);

@@ -44,7 +44,7 @@ pub struct Replacement {
 
 /// The leader's view of its group, from which the next step is computed.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen<'a> {
+pub struct LeaderView<'a> {
     /// The newest configuration in its log.
     pub members: &'a Members,
     /// That configuration is committed, and so is an entry of the leader's own term.
@@ -62,7 +62,7 @@ pub struct Seen<'a> {
 
 /// The leader's next step in a membership change.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum MembershipStep {
     /// Wait for the named event, then try again.
     Wait(&'static str),
     /// Ask the controller whether the replacement is still wanted.
@@ -111,13 +111,13 @@ impl Replacement {
     ///
     /// Invariant: a step shares a whole set of voters with the configuration before it, so no two
     /// majorities decide apart; nobody votes who was not caught up when the voters changed.
-    pub fn next(&self, seen: &Seen<'_>) -> Step {
-        if !seen.committed {
-            return Step::Wait("the last change of voters to be committed");
+    pub fn next(&self, view: &LeaderView<'_>) -> MembershipStep {
+        if !view.committed {
+            return MembershipStep::Wait("the last change of voters to be committed");
         }
-        let halves = &seen.members.voters;
+        let halves = &view.members.voters;
         if let [voters] = halves.as_slice() {
-            return self.step_of_one_set(voters, seen);
+            return self.step_of_one_set(voters, view);
         }
         // Finish or roll back; never stay in the joint configuration.
         let end = match self.take_back {
@@ -125,14 +125,18 @@ impl Replacement {
             true => halves.iter().min_by_key(|half| self.progress(half)),
         };
         match end {
-            None => Step::Wait("the group to have members"),
-            Some(end) if !end.contains(&seen.leader) => Step::HandOver,
-            Some(end) => Step::Append(seen.members.only(end.clone())),
+            None => MembershipStep::Wait("the group to have members"),
+            Some(end) if !end.contains(&view.leader) => MembershipStep::HandOver,
+            Some(end) => MembershipStep::Append(view.members.only(end.clone())),
         }
     }
 
-    fn step_of_one_set(&self, voters: &BTreeSet<ReplicaId>, seen: &Seen<'_>) -> Step {
-        let members = seen.members;
+    fn step_of_one_set(
+        &self,
+        voters: &BTreeSet<ReplicaId>,
+        view: &LeaderView<'_>,
+    ) -> MembershipStep {
+        let members = view.members;
         let progress = self.progress(voters);
         // The leaving replica may never have been a voter: a placeholder that was lost from the start.
         let is_back = self.take_back
@@ -141,8 +145,8 @@ impl Replacement {
             // The learner of a change that was rolled back must be removed.
             let stray = |id: &ReplicaId| !voters.contains(id) && self.concerns(*id);
             return match members.nodes.keys().any(stray) {
-                true => Step::Append(members.only(voters.clone())),
-                false => Step::Done { joined: progress == self.done() },
+                true => MembershipStep::Append(members.only(voters.clone())),
+                false => MembershipStep::Done { joined: progress == self.done() },
             };
         }
         let mut after = voters.clone();
@@ -150,17 +154,17 @@ impl Replacement {
             if self.take_back {
                 after.remove(&joins.replica);
             } else if !members.nodes.contains_key(&joins.replica)
-                && self.confirmed != Some(seen.term)
+                && self.confirmed != Some(view.term)
             {
-                return Step::Confirm { term: seen.term };
+                return MembershipStep::Confirm { term: view.term };
             } else if !members.nodes.contains_key(&joins.replica) {
                 let mut next = members.clone();
                 next.nodes.insert(joins.replica, joins.node);
-                return Step::Append(next);
-            } else if !seen.caught_up {
-                return Step::Wait("the new replica to catch up");
-            } else if self.can_wait && !seen.all_answer {
-                return Step::Wait("every member to answer");
+                return MembershipStep::Append(next);
+            } else if !view.caught_up {
+                return MembershipStep::Wait("the new replica to catch up");
+            } else if self.can_wait && !view.all_answer {
+                return MembershipStep::Wait("every member to answer");
             } else {
                 after.insert(joins.replica);
             }
@@ -169,14 +173,17 @@ impl Replacement {
             after.remove(&leaves);
         }
         if after == *voters {
-            return Step::Wait("another replica: the last one never leaves");
+            return MembershipStep::Wait("another replica: the last one never leaves");
         }
         // A learner cannot lead. So it becomes a voter first, and the leader transfers during the joint configuration.
-        let later = seen.only_joiner_would_lead && !self.take_back;
-        if !after.contains(&seen.leader) && !later {
-            return Step::HandOver;
+        let later = view.only_joiner_would_lead && !self.take_back;
+        if !after.contains(&view.leader) && !later {
+            return MembershipStep::HandOver;
         }
-        Step::Append(Members { voters: vec![voters.clone(), after], nodes: members.nodes.clone() })
+        MembershipStep::Append(Members {
+            voters: vec![voters.clone(), after],
+            nodes: members.nodes.clone(),
+        })
     }
 
     fn concerns(&self, replica: ReplicaId) -> bool {
@@ -253,11 +260,11 @@ mod tests {
                 let all_answer = caught_up || at % 2 == 0;
                 let term = at as u64 / 8;
                 let only_joiner_would_lead = joins && at % 3 == 0;
-                let seen = Seen {
+                let view = LeaderView {
                     members: &now, committed: true, leader, term, caught_up, all_answer, only_joiner_would_lead,
                 };
-                match change.next(&seen) {
-                    Step::Append(next) => {
+                match change.next(&view) {
+                    MembershipStep::Append(next) => {
                         check_transition(&now, &next);
                         prop_assert!(next.is_voter(leader), "a leader takes itself out");
                         let promoted = next.is_voter(ReplicaId(9)) && !now.is_voter(ReplicaId(9));
@@ -266,9 +273,9 @@ mod tests {
                             now = next;
                         }
                     }
-                    Step::Done { joined } => end = Some(joined),
-                    Step::Confirm { term } => change.confirmed = Some(term),
-                    Step::Wait(_) | Step::HandOver => {}
+                    MembershipStep::Done { joined } => end = Some(joined),
+                    MembershipStep::Confirm { term } => change.confirmed = Some(term),
+                    MembershipStep::Wait(_) | MembershipStep::HandOver => {}
                 }
             }
             prop_assert!(end.is_some(), "{:?}", now);
@@ -285,7 +292,7 @@ mod tests {
         let mut now = members(&[1, 2, 3]);
         let mut steps: Vec<Vec<Vec<u64>>> = Vec::new();
         loop {
-            let seen = Seen {
+            let view = LeaderView {
                 members: &now,
                 committed: true,
                 leader: ReplicaId(1),
@@ -294,9 +301,9 @@ mod tests {
                 all_answer: true,
                 only_joiner_would_lead: false,
             };
-            match change.next(&seen) {
-                Step::Append(next) => now = next,
-                Step::Done { joined } => {
+            match change.next(&view) {
+                MembershipStep::Append(next) => now = next,
+                MembershipStep::Done { joined } => {
                     assert!(joined);
                     break;
                 }
@@ -315,7 +322,7 @@ mod tests {
         let change = replacement(Some(4), Some(1));
         let mut with_learner = members(&[1, 2, 3]);
         with_learner.nodes.insert(ReplicaId(4), NodeId(4));
-        let seen = |committed, leader, caught_up| Seen {
+        let view = |committed, leader, caught_up| LeaderView {
             members: &with_learner,
             committed,
             leader: ReplicaId(leader),
@@ -324,19 +331,26 @@ mod tests {
             all_answer: false,
             only_joiner_would_lead: false,
         };
-        assert!(matches!(change.next(&seen(false, 1, true)), Step::Wait(_)));
-        assert!(matches!(change.next(&seen(true, 1, false)), Step::Wait(_)));
-        assert_eq!(change.next(&seen(true, 1, true)), Step::HandOver);
-        assert!(matches!(change.next(&seen(true, 2, true)), Step::Append(_)));
+        assert!(matches!(change.next(&view(false, 1, true)), MembershipStep::Wait(_)));
+        assert!(matches!(change.next(&view(true, 1, false)), MembershipStep::Wait(_)));
+        assert_eq!(change.next(&view(true, 1, true)), MembershipStep::HandOver);
+        assert!(matches!(change.next(&view(true, 2, true)), MembershipStep::Append(_)));
         let first = members(&[1, 2, 3]);
-        let later = Seen { members: &first, term: 2, ..seen(true, 2, true) };
-        assert_eq!(change.next(&later), Step::Confirm { term: 2 }, "another term said so");
+        let later = LeaderView { members: &first, term: 2, ..view(true, 2, true) };
+        assert_eq!(
+            change.next(&later),
+            MembershipStep::Confirm { term: 2 },
+            "another term said so"
+        );
         let alone = members(&[1]);
         let patient = Replacement { can_wait: true, ..change };
-        assert!(matches!(patient.next(&seen(true, 2, true)), Step::Wait(_)), "one does not answer");
-        let all_answer = Seen { all_answer: true, ..seen(true, 2, true) };
-        assert!(matches!(patient.next(&all_answer), Step::Append(_)));
-        let last = Seen { members: &alone, leader: ReplicaId(1), ..all_answer };
-        assert!(matches!(replacement(None, Some(1)).next(&last), Step::Wait(_)));
+        assert!(
+            matches!(patient.next(&view(true, 2, true)), MembershipStep::Wait(_)),
+            "one does not answer"
+        );
+        let all_answer = LeaderView { all_answer: true, ..view(true, 2, true) };
+        assert!(matches!(patient.next(&all_answer), MembershipStep::Append(_)));
+        let last = LeaderView { members: &alone, leader: ReplicaId(1), ..all_answer };
+        assert!(matches!(replacement(None, Some(1)).next(&last), MembershipStep::Wait(_)));
     }
 }

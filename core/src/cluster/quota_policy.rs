@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::machine::ReportQuota;
 use super::table::{RoutingTable, ShardPlacement};
-use crate::types::limits::QUOTA_TIMES_MAX;
+use crate::types::limits::QUOTA_FACTOR_MAX;
 use crate::types::{NodeId, ShardId};
 
 /// Added to every reported `spare`, so that 0 in the table means "not reported yet". The controller counts whole steps.
@@ -94,7 +94,7 @@ fn asked_for(table: &RoutingTable, placement: &ShardPlacement) -> u64 {
 
 /// Whether a quota is below the largest one.
 pub fn may_grow(table: &RoutingTable, placement: &ShardPlacement) -> bool {
-    placement.quota.bytes_max + table.quota_step() <= QUOTA_TIMES_MAX * table.formed.bytes_max
+    placement.quota.bytes_max + table.quota_step() <= QUOTA_FACTOR_MAX * table.formed.bytes_max
 }
 
 /// A shard's memory as its leader sees it, logical bytes.

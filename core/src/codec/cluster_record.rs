@@ -301,7 +301,7 @@ fn recover(message: proto::Recover) -> Result<Recover, Error> {
 pub fn encode_reply(reply: &ClusterReply) -> Bytes {
     let outcome = match reply {
         ClusterReply::Done { epoch } => Outcome::Done(epoch.0),
-        ClusterReply::Otherwise { epoch } => Outcome::Otherwise(epoch.0),
+        ClusterReply::AlreadyDecided { epoch } => Outcome::Otherwise(epoch.0),
         ClusterReply::NotFormed => Outcome::NotFormed(proto::Nothing {}),
         ClusterReply::StoreConflict { known, why } => {
             let (known, why) = (id_bytes(*known), why.clone());
@@ -320,7 +320,7 @@ pub fn decode_reply(input: Bytes) -> Result<ClusterReply, Error> {
     let reply: proto::Reply = decode(input, WHAT)?;
     Ok(match reply.outcome.ok_or(Error::Malformed { what: WHAT })? {
         Outcome::Done(epoch) => ClusterReply::Done { epoch: RoutingEpoch(epoch) },
-        Outcome::Otherwise(epoch) => ClusterReply::Otherwise { epoch: RoutingEpoch(epoch) },
+        Outcome::Otherwise(epoch) => ClusterReply::AlreadyDecided { epoch: RoutingEpoch(epoch) },
         Outcome::NotFormed(proto::Nothing {}) => ClusterReply::NotFormed,
         Outcome::StoreConflict(proto::StoreConflict { known, why }) => {
             ClusterReply::StoreConflict { known: id(&known)?, why: text(why, "why")? }
@@ -437,7 +437,7 @@ fn node_change(message: &proto::ChangeNode) -> Result<NodeChange, Error> {
 }
 
 fn kind(tag: u32) -> Result<AlarmKind, Error> {
-    let known = u8::try_from(tag).ok().and_then(AlarmKind::of_tag);
+    let known = u8::try_from(tag).ok().and_then(AlarmKind::from_tag);
     known.ok_or(Error::Tag { what: "kind of alarm", tag: tag.into() })
 }
 

@@ -35,7 +35,7 @@ pub struct Request {
     /// Milliseconds that the sender still waits. Relative, because the wall clocks of nodes differ.
     pub deadline_ms: u64,
     /// The sender's budget for values in the response, bytes. Operations that do not fit are deferred.
-    pub room_bytes: u64,
+    pub reply_budget_bytes: u64,
     pub operations: Operations,
     /// Trace ids of the traced operations, in order; empty if none is traced.
     pub traces: Vec<u128>,
@@ -50,7 +50,7 @@ pub enum Operations {
     /// Reads of one consistency.
     Reads { consistency: Consistency, queries: Vec<Query> },
     /// May block until another caller's fill ends, so it has a frame to itself.
-    Lease(GetOrFill),
+    GetOrFill(GetOrFill),
 }
 
 /// Answer to a `Request`.
@@ -68,19 +68,19 @@ pub enum Results {
     Writes {
         replies: Vec<Reply>,
         /// The remaining writes, whose values exceed the budget.
-        left: Left,
+        deferred: Deferred,
     },
     /// One answer for each of the first queries, in order.
     Reads {
         answers: Vec<Answer>,
         freshness: Freshness,
         /// The remaining queries, whose values exceed the budget.
-        left: Left,
+        deferred: Deferred,
     },
     /// The result of `GetOrFill`.
     Fill(Box<FillAnswer>),
     /// The value for `GetOrFill` has this many bytes and exceeds the budget.
-    FillLeft(u64),
+    FillDeferred(u64),
     /// The group or the node failed the whole frame.
     Failed(Failure),
 }
@@ -88,17 +88,17 @@ pub enum Results {
 /// The trailing operations of a request that the response does not answer. The sender retries them once its reply
 /// budget allows.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Left {
+pub struct Deferred {
     /// Bytes of values that each operation would return now.
     pub bytes: Vec<u64>,
     /// This many leading operations were applied, and their replies are remembered. The others were not started.
     pub done: u64,
 }
 
-impl Left {
+impl Deferred {
     /// None of the operations was started.
-    pub fn not_begun(bytes: Vec<u64>) -> Self {
-        Left { bytes, done: 0 }
+    pub fn not_started(bytes: Vec<u64>) -> Self {
+        Deferred { bytes, done: 0 }
     }
 
     fn encode(&self, out: &mut BytesMut) {
@@ -115,7 +115,7 @@ impl Left {
         let done = if bytes.is_empty() { 0 } else { wire::get_varint(input, WHAT)? };
         match done > bytes.len() as u64 {
             true => Err(Error::Malformed { what: WHAT }),
-            false => Ok(Left { bytes, done }),
+            false => Ok(Deferred { bytes, done }),
         }
     }
 }
@@ -132,7 +132,7 @@ impl Operations {
             ShardOp::Read { query, consistency } => {
                 Operations::Reads { consistency, queries: vec![query] }
             }
-            ShardOp::GetOrFill(ask) => Operations::Lease(ask),
+            ShardOp::GetOrFill(ask) => Operations::GetOrFill(ask),
         };
         for operation in operations {
             match (&mut frame, operation) {
@@ -151,7 +151,7 @@ impl Operations {
         match self {
             Operations::Writes(writes) => writes.len(),
             Operations::Reads { queries, .. } => queries.len(),
-            Operations::Lease(_) => 1,
+            Operations::GetOrFill(_) => 1,
         }
     }
 
@@ -165,19 +165,19 @@ impl Results {
     ///
     /// # Errors
     /// The error that failed the whole frame.
-    pub fn into_answers(self) -> Result<(Vec<ShardAnswer>, Left), Failure> {
+    pub fn into_answers(self) -> Result<(Vec<ShardAnswer>, Deferred), Failure> {
         match self {
-            Results::Writes { replies, left } => {
-                Ok((replies.into_iter().map(ShardAnswer::Written).collect(), left))
+            Results::Writes { replies, deferred } => {
+                Ok((replies.into_iter().map(ShardAnswer::Written).collect(), deferred))
             }
-            Results::Reads { answers, freshness, left } => {
+            Results::Reads { answers, freshness, deferred } => {
                 let read = |answer| ShardAnswer::Read { answer, freshness };
-                Ok((answers.into_iter().map(read).collect(), left))
+                Ok((answers.into_iter().map(read).collect(), deferred))
             }
             Results::Fill(fill_answer) => {
-                Ok((vec![ShardAnswer::Fill(fill_answer)], Left::default()))
+                Ok((vec![ShardAnswer::Fill(fill_answer)], Deferred::default()))
             }
-            Results::FillLeft(bytes) => Ok((Vec::new(), Left::not_begun(vec![bytes]))),
+            Results::FillDeferred(bytes) => Ok((Vec::new(), Deferred::not_started(vec![bytes]))),
             Results::Failed(error) => Err(error),
         }
     }
@@ -185,16 +185,16 @@ impl Results {
 
 impl Results {
     fn bytes_hint(&self) -> usize {
-        let left = |left: &Left| 10 * left.bytes.len();
+        let deferred = |deferred: &Deferred| 10 * deferred.bytes.len();
         match self {
-            Results::Writes { replies, left: rest } => {
-                replies.iter().map(reply_bytes).sum::<usize>() + left(rest)
+            Results::Writes { replies, deferred: rest } => {
+                replies.iter().map(reply_bytes).sum::<usize>() + deferred(rest)
             }
-            Results::Reads { answers, left: rest, .. } => {
-                answers.iter().map(answer_bytes).sum::<usize>() + left(rest)
+            Results::Reads { answers, deferred: rest, .. } => {
+                answers.iter().map(answer_bytes).sum::<usize>() + deferred(rest)
             }
             Results::Fill(fill_answer) => fill_answer.payload_bytes() + 64,
-            Results::FillLeft(_) | Results::Failed(_) => 64,
+            Results::FillDeferred(_) | Results::Failed(_) => 64,
         }
     }
 }
@@ -208,7 +208,7 @@ impl Request {
         wire::put_varint(&mut out, self.epoch.0);
         wire::put_varint(&mut out, self.batch);
         wire::put_varint(&mut out, self.deadline_ms);
-        wire::put_varint(&mut out, self.room_bytes);
+        wire::put_varint(&mut out, self.reply_budget_bytes);
         match &self.operations {
             Operations::Writes(writes) => {
                 out.put_u8(1);
@@ -227,7 +227,7 @@ impl Request {
                     }
                 }
             }
-            Operations::Lease(ask) => {
+            Operations::GetOrFill(ask) => {
                 out.put_u8(4);
                 ask.encode(&mut out);
             }
@@ -247,7 +247,7 @@ impl Request {
         let epoch = RoutingEpoch(wire::get_varint(input, "forward.epoch")?);
         let batch = wire::get_varint(input, "forward.batch")?;
         let deadline_ms = wire::get_varint(input, "forward.deadline_ms")?;
-        let room_bytes = wire::get_varint(input, "forward.room_bytes")?;
+        let reply_budget_bytes = wire::get_varint(input, "forward.room_bytes")?;
         let operations = match wire::get_u8(input, "forward.operations")? {
             1 => Operations::Writes(log_record::decode_writes(wire::get_bytes(
                 input,
@@ -261,19 +261,19 @@ impl Request {
                 })?;
                 Operations::Reads { consistency, queries }
             }
-            4 => Operations::Lease(GetOrFill::decode(input)?),
+            4 => Operations::GetOrFill(GetOrFill::decode(input)?),
             tag => return Err(Error::Tag { what: "forward.operations", tag: tag.into() }),
         };
         let traces = get_traces(input)?;
         wire::finish(input, "forward.request")?;
-        Ok(Request { epoch, batch, deadline_ms, room_bytes, operations, traces })
+        Ok(Request { epoch, batch, deadline_ms, reply_budget_bytes, operations, traces })
     }
 
     fn bytes_hint(&self) -> usize {
         let operations: usize = match &self.operations {
             Operations::Writes(writes) => writes.iter().map(log_record::write_bytes).sum(),
             Operations::Reads { queries, .. } => queries.iter().map(Query::encoded_bytes).sum(),
-            Operations::Lease(ask) => ask.encoded_bytes(),
+            Operations::GetOrFill(ask) => ask.encoded_bytes(),
         };
         32 + operations + 16 * self.traces.len()
     }
@@ -286,15 +286,15 @@ impl Response {
         out.put_u8(FORMAT);
         wire::put_varint(&mut out, self.epoch.0);
         match &self.results {
-            Results::Writes { replies, left } => {
+            Results::Writes { replies, deferred } => {
                 out.put_u8(1);
                 wire::put_varint(&mut out, replies.len() as u64);
                 for reply in replies {
                     put_reply(&mut out, reply);
                 }
-                left.encode(&mut out);
+                deferred.encode(&mut out);
             }
-            Results::Reads { answers, freshness, left } => {
+            Results::Reads { answers, freshness, deferred } => {
                 let values = answers.iter().all(|answer| matches!(answer, Answer::Value(_)));
                 out.put_u8(if values { 2 } else { 4 });
                 wire::put_varint(&mut out, freshness.term);
@@ -308,13 +308,13 @@ impl Response {
                         other => put_answer(&mut out, other),
                     }
                 }
-                left.encode(&mut out);
+                deferred.encode(&mut out);
             }
             Results::Fill(fill_answer) => {
                 out.put_u8(5);
                 fill_answer.encode(&mut out);
             }
-            Results::FillLeft(bytes) => {
+            Results::FillDeferred(bytes) => {
                 out.put_u8(6);
                 wire::put_varint(&mut out, *bytes);
             }
@@ -334,7 +334,7 @@ impl Response {
         let results = match wire::get_u8(input, "forward.results")? {
             1 => Results::Writes {
                 replies: get_list(input, "forward.replies", get_reply)?,
-                left: Left::decode(input)?,
+                deferred: Deferred::decode(input)?,
             },
             tag @ (2 | 4) => {
                 let freshness = Freshness {
@@ -347,11 +347,11 @@ impl Response {
                     2 => get_found(input).map(Answer::Value),
                     _ => get_answer(input),
                 })?;
-                Results::Reads { answers, freshness, left: Left::decode(input)? }
+                Results::Reads { answers, freshness, deferred: Deferred::decode(input)? }
             }
             3 => Results::Failed(get_error(input)?),
             5 => Results::Fill(Box::new(FillAnswer::decode(input)?)),
-            6 => Results::FillLeft(wire::get_varint(input, "forward.fill_left")?),
+            6 => Results::FillDeferred(wire::get_varint(input, "forward.fill_left")?),
             tag => return Err(Error::Tag { what: "forward.results", tag: tag.into() }),
         };
         wire::finish(input, "forward.response")?;

@@ -5,12 +5,12 @@
 //! quarter ends the attempt in favour of fewer slots. Where there can be no fewer, writers to the slots are slowed
 //! to half the sender's pace. So every migration ends.
 
-use super::outgoing::Behind;
+use super::outgoing::MigrationLag;
 
 /// Most changed positions at the fence: the slots are unavailable while these are sent.
 const CHANGED_MAX: usize = 256;
 /// Most logical bytes of those positions, unless there is only one.
-pub const REST_BYTES_MAX: u64 = 1024 * 1024;
+pub const FINAL_DELTA_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The leader's next action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,7 +30,7 @@ pub enum CatchUpStep {
 pub struct CatchUp {
     can_split: bool,
     /// The lag at the start of the round.
-    round: Option<Behind>,
+    round: Option<MigrationLag>,
     throttles: bool,
 }
 
@@ -41,26 +41,26 @@ impl CatchUp {
     }
 
     /// Called before each part is sent.
-    pub fn next(&mut self, behind: Behind) -> CatchUpStep {
-        if behind.unread {
+    pub fn next(&mut self, lag: MigrationLag) -> CatchUpStep {
+        if lag.unread {
             // Also after a flush, when all is read again.
             (self.round, self.throttles) = (None, false);
             return CatchUpStep::Send;
         }
-        let is_small = behind.changed_bytes <= REST_BYTES_MAX || behind.changed <= 1;
-        if is_small && (behind.changed <= CHANGED_MAX || self.throttles) {
+        let is_small = lag.changed_bytes <= FINAL_DELTA_BYTES_MAX || lag.changed <= 1;
+        if is_small && (lag.changed <= CHANGED_MAX || self.throttles) {
             return CatchUpStep::Fence;
         }
-        let round = *self.round.get_or_insert(behind);
-        let sent_bytes = behind.resent_bytes - round.resent_bytes;
+        let round = *self.round.get_or_insert(lag);
+        let sent_bytes = lag.resent_bytes - round.resent_bytes;
         if self.throttles {
             return CatchUpStep::Throttle(round.changed_bytes.saturating_sub(sent_bytes / 2));
         }
         if sent_bytes < round.changed_bytes {
             return CatchUpStep::Send;
         }
-        self.round = Some(behind);
-        if behind.changed_bytes <= round.changed_bytes / 4 * 3 {
+        self.round = Some(lag);
+        if lag.changed_bytes <= round.changed_bytes / 4 * 3 {
             CatchUpStep::Send
         } else if is_small {
             CatchUpStep::Fence
@@ -68,7 +68,7 @@ impl CatchUp {
             CatchUpStep::Split
         } else {
             self.throttles = true;
-            CatchUpStep::Throttle(behind.changed_bytes)
+            CatchUpStep::Throttle(lag.changed_bytes)
         }
     }
 }
@@ -87,8 +87,8 @@ mod tests {
         let (mut changed, mut resent_bytes) = (keys, 0);
         for _ in 0..10 * keys / PART_KEYS {
             let changed_bytes = changed as u64 * ENTRY_BYTES;
-            let behind = Behind { unread: false, changed, changed_bytes, resent_bytes };
-            let changed_max = match catch_up.next(behind) {
+            let lag = MigrationLag { unread: false, changed, changed_bytes, resent_bytes };
+            let changed_max = match catch_up.next(lag) {
                 CatchUpStep::Send => keys,
                 CatchUpStep::Throttle(bytes) => (bytes / ENTRY_BYTES) as usize,
                 last => return (last, waited),
@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn a_few_large_values_are_sent_before_the_fence() {
-        let behind = Behind { unread: false, changed: 9, changed_bytes: 9 << 20, resent_bytes: 0 };
-        assert_eq!(CatchUp::new(true).next(behind), CatchUpStep::Send);
+        let lag =
+            MigrationLag { unread: false, changed: 9, changed_bytes: 9 << 20, resent_bytes: 0 };
+        assert_eq!(CatchUp::new(true).next(lag), CatchUpStep::Send);
     }
 }

@@ -21,9 +21,9 @@ use std::sync::Arc;
 pub use commands::Garbage;
 #[cfg(test)]
 pub(super) use commands::decimal_sum;
-pub use export::{ExportedEntry, Portion};
-pub use outgoing::Behind;
-pub use read::{Due, Lookup, MachineStats, SHOWN_BEHIND_MS_MAX};
+pub use export::{ExportLimits, ExportedEntry};
+pub use outgoing::MigrationLag;
+pub use read::{Due, Lookup, MachineStats, TTL_LAG_MS_MAX};
 pub use refill::{Refillable, Refilled};
 
 use super::digest::{of_entry, of_mark};
@@ -38,18 +38,15 @@ use super::session::{RetryStatus, Slots};
 use super::snapshot::SnapshotWalk;
 use super::staging::Staging;
 use super::watcher::SharedWatcher;
-use crate::testing::mutant::{Safeguard, taken_out};
+use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::testing::probe::{Probe, reached};
-use crate::types::limits::{BATCH_WRITES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::types::limits::{BATCH_WRITES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS};
 use crate::types::slot::{Slot, slot_of};
 use crate::types::slot_set::SlotSet;
 use crate::types::{
     Batch, ClockUpdate, Command, Condition, Expiry, MigrationId, Refusal, Reply, Version, Write,
     positions, wire,
 };
-
-/// Bits of the versions that one epoch of them has.
-const VERSION_EPOCH_BITS: u32 = 50;
 
 /// Expired entries that one log entry reaps, besides two for each of its writes: faster than they can be added, and
 /// bounded.
@@ -74,9 +71,6 @@ pub struct MachineConfig {
     /// The group takes part in migrations after this one.
     pub migrations_after: MigrationId,
 }
-
-/// The last epoch of versions.
-pub const VERSION_EPOCH_MAX: u32 = (1 << (u64::BITS - VERSION_EPOCH_BITS)) - 1;
 
 pub fn version_epoch(version: Version) -> u32 {
     (version.0 >> VERSION_EPOCH_BITS) as u32
@@ -298,7 +292,7 @@ impl Machine {
         let reply = self.execute(&write.command, version);
         // A refusal that may pass later is not remembered. Nothing was applied, so a retry must run: after the slot
         // has arrived, at its new owner, or once a lock fits.
-        let later = Refusal::may_pass_later;
+        let later = Refusal::is_transient;
         if !matches!(&reply, Reply::Refused(refusal) if later(refusal)) {
             self.retries.remember(idempotency_key, slots, &reply, version);
         }
@@ -312,7 +306,7 @@ impl Machine {
 
     fn not_owned(&self, key: &[u8]) -> Option<Refusal> {
         let owned = self.ownership.owned().contains(slot_of(key));
-        (!owned && !taken_out(Safeguard::OwnedSlots)).then(|| self.not_owner())
+        (!owned && !is_disabled(Safeguard::OwnedSlots)).then(|| self.not_owner())
     }
 
     /// The refusal for a slot that is owned elsewhere or is migrating.

@@ -36,12 +36,12 @@ pub struct OutgoingMigration {
     /// read.
     totals: (u64, u64),
     /// Set when the slots are fenced.
-    pub rest: Option<Rest>,
+    pub final_delta: Option<FinalDelta>,
 }
 
 /// How much of an outgoing migration the leader has yet to send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Behind {
+pub struct MigrationLag {
     /// Not all positions were read yet.
     pub unread: bool,
     /// Positions that changed since they were read.
@@ -54,7 +54,7 @@ pub struct Behind {
 
 /// The data to send after the fence.
 #[derive(Debug)]
-pub struct Rest {
+pub struct FinalDelta {
     /// Positions that had changed, with their entries and the entries' marks.
     pub changed: Vec<(u32, Vec<(Entry, u64)>)>,
     /// The remembered replies for the slots.
@@ -74,13 +74,13 @@ impl OutgoingMigration {
             changed_bytes,
             resent_bytes,
             totals: (0, 0),
-            rest: None,
+            final_delta: None,
         }
     }
 
-    pub fn behind(&self) -> Behind {
+    pub fn lag(&self) -> MigrationLag {
         let OutgoingMigration { changed_bytes, resent_bytes, .. } = *self;
-        Behind {
+        MigrationLag {
             unread: self.next.is_some(),
             changed: self.changed.len(),
             changed_bytes,
@@ -98,7 +98,7 @@ impl OutgoingMigration {
 
     /// After a flush: all positions are read again from the beginning.
     pub fn restart(&mut self) {
-        if self.rest.is_none() {
+        if self.final_delta.is_none() {
             (self.next, self.totals, self.changed_bytes) = (Some(0), (0, 0), 0);
             self.changed.clear();
         }
@@ -123,7 +123,8 @@ impl OutgoingMigration {
     /// of another slot, or the slots are fenced.
     fn mark_changed(&mut self, position: u32, bytes: u64) -> bool {
         let unread = self.next.is_some_and(|next| position >= next);
-        if self.rest.is_some() || unread || !self.slots.contains(slot_of_position(position)) {
+        if self.final_delta.is_some() || unread || !self.slots.contains(slot_of_position(position))
+        {
             return false;
         }
         let largest = self.changed.entry(position).or_default();
@@ -221,7 +222,7 @@ impl PartWriter {
     }
 }
 
-impl Rest {
+impl FinalDelta {
     /// Encodes the last parts, numbered from `number`, and returns them with the manifest that the target must
     /// match.
     pub fn into_parts(self, number: u32) -> (Vec<Part>, Manifest) {

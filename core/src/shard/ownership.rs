@@ -26,7 +26,7 @@ const WHAT: &str = "ownership of slots";
 
 /// The state of migrating slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum SlotState {
     /// The source does not serve them; an abort gives them back.
     Fenced,
     /// The target receives their entries.
@@ -43,7 +43,7 @@ pub enum Standing {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct MigratingSlots {
     slots: SlotSet,
-    standing: Standing,
+    slot_state: SlotState,
 }
 
 /// The migration history of one slot.
@@ -98,13 +98,13 @@ impl Ownership {
     }
 
     /// `None` if no slot of this migration is migrating here.
-    pub fn standing(&self, migration: MigrationId) -> Option<Standing> {
-        self.moves.get(&migration).map(|moving| moving.standing)
+    pub fn slot_state(&self, migration: MigrationId) -> Option<SlotState> {
+        self.moves.get(&migration).map(|moving| moving.slot_state)
     }
 
     /// The migrations that this group takes part in, and their states.
-    pub fn moves(&self) -> impl Iterator<Item = (MigrationId, Standing)> + '_ {
-        self.moves.iter().map(|(migration, moving)| (*migration, moving.standing))
+    pub fn moves(&self) -> impl Iterator<Item = (MigrationId, SlotState)> + '_ {
+        self.moves.iter().map(|(migration, moving)| (*migration, moving.slot_state))
     }
 
     /// The slots of a migration in progress.
@@ -116,7 +116,7 @@ impl Ownership {
     pub fn hidden(&self) -> SlotSet {
         let mut hidden = SlotSet::empty();
         let held = |moving: &&MigratingSlots| {
-            matches!(moving.standing, Standing::Fenced | Standing::Dropping)
+            matches!(moving.slot_state, SlotState::Fenced | SlotState::Dropping)
         };
         self.moves.values().filter(held).for_each(|moving| hidden.insert_all(&moving.slots));
         hidden
@@ -155,44 +155,49 @@ impl Ownership {
     /// The target begins to stage the slots. False if it has one of them, or a later migration was here.
     pub fn begin(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
         if let Some(moving) = self.moves.get(&migration) {
-            return moving.standing == Standing::Staged && moving.slots == *slots;
+            return moving.slot_state == SlotState::Staged && moving.slots == *slots;
         }
         if self.guessed && self.is_new(migration, slots) {
             self.owned.remove_all(slots);
         }
-        let taken = self.owned.meets(slots) || self.moves.values().any(|m| m.slots.meets(slots));
+        let taken =
+            self.owned.intersects(slots) || self.moves.values().any(|m| m.slots.intersects(slots));
         if slots.is_empty() || taken || !self.is_new(migration, slots) {
             return false;
         }
         self.record_migration(migration, slots);
-        self.moves
-            .insert(migration, MigratingSlots { slots: slots.clone(), standing: Standing::Staged });
+        self.moves.insert(
+            migration,
+            MigratingSlots { slots: slots.clone(), slot_state: SlotState::Staged },
+        );
         true
     }
 
     /// The source stops serving the slots. False if it does not own all of them, or a later migration was here.
     pub fn fence(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
         if let Some(moving) = self.moves.get(&migration) {
-            return moving.standing == Standing::Fenced && moving.slots == *slots;
+            return moving.slot_state == SlotState::Fenced && moving.slots == *slots;
         }
         if slots.is_empty() || !self.owned.contains_all(slots) || !self.is_new(migration, slots) {
             return false;
         }
         self.record_migration(migration, slots);
         self.owned.remove_all(slots);
-        self.moves
-            .insert(migration, MigratingSlots { slots: slots.clone(), standing: Standing::Fenced });
+        self.moves.insert(
+            migration,
+            MigratingSlots { slots: slots.clone(), slot_state: SlotState::Fenced },
+        );
         true
     }
 
     /// The target has received all entries.
     pub fn seal(&mut self, migration: MigrationId) -> bool {
-        self.transition(migration, Standing::Staged, Standing::Sealed)
+        self.transition(migration, SlotState::Staged, SlotState::Sealed)
     }
 
     /// The target serves the slots; `version` is above all imported ones. False unless they are sealed, or served.
     pub fn own(&mut self, migration: MigrationId, slots: &SlotSet, version: u64) -> bool {
-        if self.standing(migration) != Some(Standing::Sealed) {
+        if self.slot_state(migration) != Some(SlotState::Sealed) {
             return self.owned.contains_all(slots);
         }
         let Some(moving) = self.moves.remove(&migration) else { return false };
@@ -205,13 +210,13 @@ impl Ownership {
 
     /// The source begins to remove the slots' entries.
     pub fn drop_fenced(&mut self, migration: MigrationId) -> bool {
-        self.transition(migration, Standing::Fenced, Standing::Dropping)
+        self.transition(migration, SlotState::Fenced, SlotState::Dropping)
     }
 
     /// The source serves the slots again. If they are not fenced, this migration can no longer fence them.
     pub fn unfence(&mut self, migration: MigrationId, slots: &SlotSet) {
         self.record_migration(migration, slots);
-        if self.standing(migration) == Some(Standing::Fenced)
+        if self.slot_state(migration) == Some(SlotState::Fenced)
             && let Some(moving) = self.moves.remove(&migration)
         {
             self.owned.insert_all(&moving.slots);
@@ -221,24 +226,24 @@ impl Ownership {
     /// The target discards the staged slots. If they are not staged, this migration can no longer stage them.
     pub fn discard(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
         self.record_migration(migration, slots);
-        self.transition(migration, Standing::Staged, Standing::Discarding)
-            || self.transition(migration, Standing::Sealed, Standing::Discarding)
+        self.transition(migration, SlotState::Staged, SlotState::Discarding)
+            || self.transition(migration, SlotState::Sealed, SlotState::Discarding)
     }
 
     /// All entries of the dropped or discarded slots are gone.
     pub fn freed(&mut self, migration: MigrationId) {
-        if let Some(Standing::Dropping | Standing::Discarding) = self.standing(migration) {
+        if let Some(SlotState::Dropping | SlotState::Discarding) = self.slot_state(migration) {
             self.moves.remove(&migration);
         }
     }
 
     /// True if the slots are in state `to` afterwards.
-    fn transition(&mut self, migration: MigrationId, from: Standing, to: Standing) -> bool {
+    fn transition(&mut self, migration: MigrationId, from: SlotState, to: SlotState) -> bool {
         let Some(moving) = self.moves.get_mut(&migration) else { return false };
-        if moving.standing == from {
-            moving.standing = to;
+        if moving.slot_state == from {
+            moving.slot_state = to;
         }
-        moving.standing == to
+        moving.slot_state == to
     }
 
     pub fn digest(&self) -> u64 {
@@ -256,12 +261,12 @@ impl Ownership {
         for (migration, moving) in &self.moves {
             put_varint(out, migration.0);
             moving.slots.encode(out);
-            out.put_u8(match moving.standing {
-                Standing::Fenced => 1,
-                Standing::Staged => 2,
-                Standing::Sealed => 3,
-                Standing::Dropping => 4,
-                Standing::Discarding => 5,
+            out.put_u8(match moving.slot_state {
+                SlotState::Fenced => 1,
+                SlotState::Staged => 2,
+                SlotState::Sealed => 3,
+                SlotState::Dropping => 4,
+                SlotState::Discarding => 5,
             });
         }
         let mut runs: Vec<(Slot, Slot, SlotHistory)> = Vec::new();
@@ -293,19 +298,19 @@ impl Ownership {
         for _ in 0..get_varint(input, WHAT)? {
             let migration = MigrationId(get_varint(input, WHAT)?);
             let slots = SlotSet::decode(input)?;
-            let standing = match get_u8(input, WHAT)? {
-                1 => Standing::Fenced,
-                2 => Standing::Staged,
-                3 => Standing::Sealed,
-                4 => Standing::Dropping,
-                5 => Standing::Discarding,
+            let slot_state = match get_u8(input, WHAT)? {
+                1 => SlotState::Fenced,
+                2 => SlotState::Staged,
+                3 => SlotState::Sealed,
+                4 => SlotState::Dropping,
+                5 => SlotState::Discarding,
                 tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
             };
-            if seen.meets(&slots) {
+            if seen.intersects(&slots) {
                 return Err(malformed());
             }
             seen.insert_all(&slots);
-            ownership.moves.insert(migration, MigratingSlots { slots, standing });
+            ownership.moves.insert(migration, MigratingSlots { slots, slot_state });
         }
         for _ in 0..get_varint(input, WHAT)? {
             let (first, last) = (get_varint(input, WHAT)?, get_varint(input, WHAT)?);

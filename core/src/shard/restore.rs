@@ -12,7 +12,7 @@ use super::removals::Removals;
 use super::retry_memory::RetryMemory;
 use super::snapshot_record::{Chunk, EntryRecord, Header, Record, get_record};
 use super::staging::Staging;
-use crate::types::limits::{KEY_BYTES_MAX, VERSION_TAKEN_MAX};
+use crate::types::limits::{KEY_BYTES_MAX, VERSION_IMPORTED_MAX};
 use crate::types::wire::Error;
 use crate::types::{MigrationId, SlotSet};
 
@@ -145,7 +145,7 @@ impl PartialMachine {
             && self.keyspace.bytes() == header.bytes
             && self.retries.len() as u64 == header.sessions
             && self.stagings.len() as u64 == header.stagings;
-        let version_in_range = header.version <= VERSION_TAKEN_MAX;
+        let version_in_range = header.version <= VERSION_IMPORTED_MAX;
         if !(distinct && in_range && counted && version_in_range) {
             return Err(Error::Malformed { what: "snapshot totals" });
         }

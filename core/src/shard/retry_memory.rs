@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::digest::fold;
 use super::session::{RetryStatus, Session, Slots};
 use super::sessions::{Sessions, WriteStamp};
-use crate::testing::mutant::{Safeguard, taken_out};
+use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::limits::AGE_STEP_MS_MAX;
 use crate::types::slot_set::SlotSet;
 use crate::types::{IdempotencyKey, Origin, Reply};
@@ -44,7 +44,7 @@ impl RetryMemory {
 
     /// Ages the group after a log entry advanced log time.
     pub fn advance_age(&mut self, log_time_grew_ms: u64) {
-        if taken_out(Safeguard::RetryBeforeExpiry) {
+        if is_disabled(Safeguard::RetryBeforeExpiry) {
             self.age_ms = self.age_ms.saturating_add(log_time_grew_ms);
             return self.trim();
         }

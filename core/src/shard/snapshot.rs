@@ -16,7 +16,7 @@ use super::removals::Removals;
 use super::session::Session;
 use super::snapshot_record::{ChunkWriter, Header};
 use super::staging::Staging;
-use crate::testing::mutant::{Safeguard, taken_out};
+use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::{MigrationId, Origin};
 
 /// Slab ids looked at in one chunk: bounds the time of a chunk when the slab has many holes.
@@ -112,7 +112,7 @@ impl SnapshotWalk {
             sessions: 0,
         });
         let end = keyspace.ids_end();
-        let sessions = if taken_out(Safeguard::SnapshotReplies) { Vec::new() } else { sessions };
+        let sessions = if is_disabled(Safeguard::SnapshotReplies) { Vec::new() } else { sessions };
         SnapshotWalk {
             tag: header.tag(),
             header,

@@ -375,7 +375,7 @@ fn get_removals(input: &mut Bytes) -> Result<Removals, Error> {
 fn get_entry(input: &mut Bytes, shape: Shape) -> Result<EntryRecord, Error> {
     let tag = get_u8(input, "value kind")?;
     let kind =
-        ValueKind::of_tag(tag).ok_or(Error::Tag { what: "value kind", tag: u64::from(tag) })?;
+        ValueKind::from_tag(tag).ok_or(Error::Tag { what: "value kind", tag: u64::from(tag) })?;
     Ok(EntryRecord {
         kind,
         deadline_ms: get_u64(input, "deadline")?,

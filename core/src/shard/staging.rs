@@ -39,7 +39,7 @@ pub struct SealedStaging {
 
 /// Converts a deadline from the source's log time to the target's: the time left at the fence counts from the seal.
 /// An entry that had expired at the source is expired at the target.
-pub fn here(then_ms: u64, manifest: &Manifest, sealed_ms: u64) -> u64 {
+pub fn to_target_time(then_ms: u64, manifest: &Manifest, sealed_ms: u64) -> u64 {
     match then_ms {
         NEVER => NEVER,
         then_ms if then_ms <= manifest.log_time_ms => 0,
@@ -165,7 +165,7 @@ impl Staging {
         let Some((manifest, sealed_ms)) = self.sealed else { return };
         for staged in self.entries.values_mut().flatten().filter(|staged| staged.entry.is_lock()) {
             let deadline_ms = staged.entry.deadline_ms;
-            if here(deadline_ms, &manifest, sealed_ms) > before_ms {
+            if to_target_time(deadline_ms, &manifest, sealed_ms) > before_ms {
                 self.digest = self.digest.wrapping_sub(of_entry(&staged.entry));
                 staged.entry =
                     staged.entry.clone().with_deadline(deadline_ms.saturating_add(guessed_ms));

@@ -1,5 +1,5 @@
 //! Safeguards that a test can disable, to show that the failure they prevent then happens. The switch exists only with
-//! the feature `testing`, and only `take_out` sets it.
+//! the feature `testing`, and only `disable` sets it.
 
 /// A safeguard that a test can disable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,7 +72,7 @@ pub enum Safeguard {
 
 /// Always false without the feature `testing`.
 #[cfg(not(any(test, feature = "testing")))]
-pub const fn taken_out(_: Safeguard) -> bool {
+pub const fn is_disabled(_: Safeguard) -> bool {
     false
 }
 
@@ -84,8 +84,8 @@ pub const fn fails_early(_: crate::types::ids::NodeId) -> bool {
 
 #[cfg(any(test, feature = "testing"))]
 pub use switched::{
-    EARLY_FAILURES_MAX, FailsEarly, TakenOut, early_failures, fail_early, fails_early, take_out,
-    taken_out,
+    DisabledGuard, EARLY_FAILURES_MAX, FailsEarly, disable, early_failures, fail_early,
+    fails_early, is_disabled,
 };
 
 #[cfg(any(test, feature = "testing"))]
@@ -144,22 +144,22 @@ mod switched {
 
     /// Enables the safeguard again when dropped.
     #[derive(Debug)]
-    pub struct TakenOut(Safeguard);
+    pub struct DisabledGuard(Safeguard);
 
-    impl Drop for TakenOut {
+    impl Drop for DisabledGuard {
         fn drop(&mut self) {
             OUT.set(OUT.get() & !bit(self.0));
         }
     }
 
     /// Disables one safeguard on this thread until the guard is dropped.
-    pub fn take_out(which: Safeguard) -> TakenOut {
+    pub fn disable(which: Safeguard) -> DisabledGuard {
         OUT.set(OUT.get() | bit(which));
-        TakenOut(which)
+        DisabledGuard(which)
     }
 
     /// Whether a test has disabled the safeguard on this thread.
-    pub fn taken_out(which: Safeguard) -> bool {
+    pub fn is_disabled(which: Safeguard) -> bool {
         OUT.get() & bit(which) != 0
     }
 }

@@ -54,7 +54,7 @@ pub struct RateMeter {
 
 impl RateMeter {
     /// Records a message that left at `other_us` of the other clock and arrived at `own_us` of the local one.
-    pub fn see(&mut self, own_us: u64, other_us: u64) {
+    pub fn record(&mut self, own_us: u64, other_us: u64) {
         let sample = RateSample { own_us, other_us };
         match self.buckets.back_mut() {
             // Also one that was handled after a later one.
@@ -140,7 +140,7 @@ mod tests {
         for n in 0..messages {
             let sent_us = n * 150_000;
             own_us = (sent_us + late_us(n)) * own_ppm / EVEN_PPM;
-            meter.see(own_us, 77_000_000 + sent_us);
+            meter.record(own_us, 77_000_000 + sent_us);
         }
         own_us
     }
@@ -153,7 +153,7 @@ mod tests {
         meter.begin();
         for n in 1..=20 {
             let own_us = began_us + n * 150_000;
-            meter.see(own_us, n * 300_000);
+            meter.record(own_us, n * 300_000);
             assert_eq!(meter.is_current(), meter.rate_ppm(own_us) == Some(2 * EVEN_PPM), "{n}");
         }
         assert!(meter.is_current());
@@ -179,7 +179,7 @@ mod tests {
         let sent_us = 77_000_000 + 60 * 150_000;
         let rates = (0..40).map(|n| {
             let own_us = at + n * 75_000;
-            meter.see(own_us, sent_us + n * 150_000);
+            meter.record(own_us, sent_us + n * 150_000);
             (own_us - at, meter.rate_ppm(own_us).unwrap())
         });
         let late: Vec<_> =
@@ -193,7 +193,7 @@ mod tests {
         let at = feed(&mut meter, 800_000, 40, |_| 0);
         meter.begin();
         // Its clock began elsewhere; the first message alone says nothing.
-        meter.see(at + 1, 5);
+        meter.record(at + 1, 5);
         assert_eq!(meter.rate_ppm(at + 1), Some(1_250_000));
     }
 
@@ -225,7 +225,7 @@ mod tests {
         fn any_numbers_are_taken(samples in proptest::collection::vec(any::<(u64, u64)>(), 0..60)) {
             let mut meter = RateMeter::default();
             for (own_us, other_us) in samples {
-                meter.see(own_us, other_us);
+                meter.record(own_us, other_us);
                 let bound = age_bound_ms(1_000, meter.rate_ppm(own_us).unwrap_or(EVEN_PPM));
                 prop_assert!(bound >= 1_002);
                 prop_assert!(meter.buckets.len() <= BUCKETS_MAX);

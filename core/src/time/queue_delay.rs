@@ -7,7 +7,7 @@
 //! - an operation that has waited for more than twice the target is refused when it is taken, so
 //!   that the time goes to callers that still wait;
 //! - no more is let in than is served within one and a half targets at the present pace
-//!   ([`QueueDelay::room`]), so that the rest is refused at once instead of late.
+//!   ([`QueueDelay::capacity`]), so that the rest is refused at once instead of late.
 //!
 //! The overload ends when the queue is short (an operation served sooner than the target, or none left) and nothing
 //! was refused for an interval; then everything is admitted again. A short queue alone proves nothing while
@@ -15,7 +15,7 @@
 //! too long. Pure: time is an argument, in microseconds of any monotonic clock.
 
 /// Operations that may be queued at any service rate: so few are no overload.
-const ROOM_MIN: u64 = 16;
+const CAPACITY_MIN: u64 = 16;
 
 /// CoDel's parameters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ impl DelayLimits {
 /// The decision on a dequeued operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
-pub enum Verdict {
+pub enum QueueVerdict {
     Serve,
     /// It has waited too long in a standing queue.
     Refuse,
@@ -59,7 +59,7 @@ pub struct QueueDelay {
     /// The queue was empty meanwhile: the count measures the arrival rate, not the service rate.
     window_emptied: bool,
     /// Operations served within one and a half targets, as last measured.
-    room: Option<u64>,
+    capacity: Option<u64>,
 }
 
 impl QueueDelay {
@@ -72,19 +72,19 @@ impl QueueDelay {
             window_from_us: 0,
             window_served: 0,
             window_emptied: false,
-            room: None,
+            capacity: None,
         }
     }
 
     /// `operations` were taken together at `now_us`, after `waited_us` in the queue.
-    pub fn take(&mut self, now_us: u64, waited_us: u64, operations: usize) -> Verdict {
+    pub fn take(&mut self, now_us: u64, waited_us: u64, operations: usize) -> QueueVerdict {
         if waited_us < self.limits.target_us {
             self.on_short_queue(now_us);
         } else {
             match self.above_since_us {
                 None => {
                     self.above_since_us = Some(now_us);
-                    self.room = None;
+                    self.capacity = None;
                     self.measure_from(now_us);
                 }
                 Some(since_us) if !self.overloaded => {
@@ -99,14 +99,14 @@ impl QueueDelay {
         }
         if self.overloaded && waited_us > self.limits.refused_us() {
             self.refused(now_us);
-            return Verdict::Refuse;
+            return QueueVerdict::Refuse;
         }
         self.measure(now_us, operations);
         assert!(!self.overloaded || self.above_since_us.is_some(), "overload has a beginning");
-        Verdict::Serve
+        QueueVerdict::Serve
     }
 
-    /// Records that an operation was not admitted because the queue was at its [`QueueDelay::room`].
+    /// Records that an operation was not admitted because the queue was at its [`QueueDelay::capacity`].
     pub fn refused(&mut self, now_us: u64) {
         self.refused_at_us = now_us;
     }
@@ -129,9 +129,9 @@ impl QueueDelay {
     }
 
     /// Operations that may be in the queue; `usize::MAX` unless it is overloaded.
-    pub fn room(&self) -> usize {
-        match self.room {
-            Some(room) if self.overloaded => usize::try_from(room).unwrap_or(usize::MAX),
+    pub fn capacity(&self) -> usize {
+        match self.capacity {
+            Some(capacity) if self.overloaded => usize::try_from(capacity).unwrap_or(usize::MAX),
             _ => usize::MAX,
         }
     }
@@ -164,8 +164,8 @@ impl QueueDelay {
             return;
         }
         let within_us = u128::from(self.limits.target_us) * 3 / 2;
-        let room = u128::from(self.window_served) * within_us / u128::from(took_us);
-        self.room = Some(u64::try_from(room).unwrap_or(u64::MAX).max(ROOM_MIN));
+        let capacity = u128::from(self.window_served) * within_us / u128::from(took_us);
+        self.capacity = Some(u64::try_from(capacity).unwrap_or(u64::MAX).max(CAPACITY_MIN));
         self.measure_from(now_us);
     }
 }
@@ -216,7 +216,7 @@ mod tests {
             let mut next_arrival = self.now_us;
             while self.now_us < end {
                 while next_arrival <= self.now_us {
-                    if self.queue.len() < self.delay.room() {
+                    if self.queue.len() < self.delay.capacity() {
                         self.queue.push_back(next_arrival);
                     } else {
                         self.refused_early += 1;
@@ -238,11 +238,11 @@ mod tests {
             };
             let waited = self.now_us - queued;
             match self.delay.take(self.now_us, waited, 1) {
-                Verdict::Serve => {
+                QueueVerdict::Serve => {
                     self.served.push((self.now_us, waited));
                     self.now_us += self.cost_us;
                 }
-                Verdict::Refuse => self.refused_late += 1,
+                QueueVerdict::Refuse => self.refused_late += 1,
             }
             if self.queue.is_empty() {
                 self.delay.emptied(self.now_us);
@@ -293,7 +293,7 @@ mod tests {
         let refused = server.refused_early - early + server.refused_late - late;
         assert!(refused <= 2 * TARGET / (2 * MS), "{refused} refused after the overload");
         assert!(!server.delay.overloaded());
-        assert_eq!(server.delay.room(), usize::MAX);
+        assert_eq!(server.delay.capacity(), usize::MAX);
         assert!(server.longest_wait(over + 2 * TARGET) < TARGET);
     }
 
@@ -314,10 +314,10 @@ mod tests {
         let mut delay = QueueDelay::new(limits());
         // Everything waited for a second, for example for an election, and is then taken at once.
         for i in 0..10_000 {
-            assert_eq!(delay.take(1_000 * MS + i, 1_000 * MS, 1), Verdict::Serve);
+            assert_eq!(delay.take(1_000 * MS + i, 1_000 * MS, 1), QueueVerdict::Serve);
         }
         delay.emptied(1_010 * MS);
-        assert_eq!(delay.take(2_000 * MS, TARGET, 1), Verdict::Serve);
+        assert_eq!(delay.take(2_000 * MS, TARGET, 1), QueueVerdict::Serve);
         assert!(!delay.overloaded());
     }
 
@@ -328,11 +328,11 @@ mod tests {
         for i in 0..100u64 {
             let _ = delay.take(i * 10 * MS, TARGET + MS, 50);
         }
-        assert!((140..=170).contains(&delay.room()), "{}", delay.room());
+        assert!((140..=170).contains(&delay.capacity()), "{}", delay.capacity());
         // The server is now ten times slower.
         for i in 0..20u64 {
             let _ = delay.take((1_000 + i * 100) * MS, TARGET + MS, 50);
         }
-        assert_eq!(delay.room(), ROOM_MIN as usize);
+        assert_eq!(delay.capacity(), CAPACITY_MIN as usize);
     }
 }

@@ -25,7 +25,7 @@ pub struct CallerRequestId {
 
 impl From<RequestId> for CallerRequestId {
     fn from(id: RequestId) -> Self {
-        CallerRequestId { id, sent: Sent::Unsaid }
+        CallerRequestId { id, sent: Sent::Unspecified }
     }
 }
 
@@ -40,7 +40,7 @@ pub enum Sent {
     },
     /// The caller does not say. Treated as a retry within the lifetime of a request id (`SESSION_IDLE_MS_MAX`).
     #[default]
-    Unsaid,
+    Unspecified,
 }
 
 impl Sent {
@@ -51,7 +51,7 @@ impl Sent {
         match self {
             Sent::First => Sent::Before { ms: later_ms },
             Sent::Before { ms } => Sent::Before { ms: ms.saturating_add(later_ms) },
-            Sent::Unsaid => Sent::Unsaid,
+            Sent::Unspecified => Sent::Unspecified,
         }
     }
 
@@ -63,7 +63,7 @@ impl Sent {
                 Some(ms.saturating_mul(AGE_RATE_MAX).saturating_add(AGE_ON_THE_WAY_MS_MAX))
             }
             // A session that was dropped as idle was last used longer ago than this.
-            Sent::Unsaid => Some(SESSION_IDLE_MS_MAX - 1),
+            Sent::Unspecified => Some(SESSION_IDLE_MS_MAX - 1),
         }
     }
 }
@@ -106,6 +106,6 @@ mod tests {
         assert_eq!(Sent::Before { ms: 0 }.age_ms_max(), Some(120_000));
         assert_eq!(Sent::Before { ms: 1_500 }.age_ms_max(), Some(123_000));
         assert_eq!(Sent::Before { ms: u64::MAX }.age_ms_max(), Some(u64::MAX));
-        assert_eq!(Sent::Unsaid.age_ms_max(), Some(599_999));
+        assert_eq!(Sent::Unspecified.age_ms_max(), Some(599_999));
     }
 }

@@ -9,12 +9,16 @@ pub use raftcache_common::limits::{
 
 /// Longest key, bytes.
 pub const KEY_BYTES_MAX: usize = 4 * 1024;
+/// Bits of the versions that one epoch of them has.
+pub const VERSION_EPOCH_BITS: u32 = 50;
+/// The last epoch of versions.
+pub const VERSION_EPOCH_MAX: u32 = (1 << (u64::BITS - VERSION_EPOCH_BITS)) - 1;
 /// Longest time to live: ten years, milliseconds.
 pub const TTL_MS_MAX: u64 = 10 * 365 * 24 * 3_600 * 1_000;
 /// Default logical bytes a shard may hold.
 pub const SHARD_BYTES_MAX_DEFAULT: u64 = 160 * 1024 * 1024;
 /// Largest quota of a shard, as a multiple of its initial quota.
-pub const QUOTA_TIMES_MAX: u64 = 4;
+pub const QUOTA_FACTOR_MAX: u64 = 4;
 /// Smallest logical bytes a shard may be given.
 pub const SHARD_BYTES_MAX_FLOOR: u64 = 1024 * 1024;
 
@@ -46,9 +50,9 @@ pub const LOCKS_BYTES_SHARE: u64 = 4;
 /// Names the exhausted resource when a shard has too many locks.
 pub const WHAT_LOCKS: &str = "locks of the shard";
 /// Longest wait for another caller's fill, milliseconds.
-pub const LEASE_WAIT_MS_MAX: u64 = 60_000;
+pub const FILL_WAIT_MS_MAX: u64 = 60_000;
 /// Largest `GetOrFill::beta_milli`.
-pub const LEASE_BETA_MILLI_MAX: u32 = 100_000;
+pub const FILL_BETA_MILLI_MAX: u32 = 100_000;
 /// Names the exhausted resource when too many fill tokens are outstanding.
 pub const WHAT_FILL_TOKENS: &str = "fill tokens of the shard";
 /// Names the exhausted resource when the keys being filled are too long in total.
@@ -166,7 +170,7 @@ pub const LOST_REPORTED_MAX: usize = 4 * SHARDS_MAX as usize;
 
 /// The highest version that a group accepts from a migration or a backup. It leaves 2^49 writes, which no group
 /// reaches; see `shard::machine::versions_from`.
-pub const VERSION_TAKEN_MAX: u64 = u64::MAX - (1 << 49);
+pub const VERSION_IMPORTED_MAX: u64 = u64::MAX - (1 << 49);
 
 const _: () = assert!(BATCH_WORK_BYTES_MAX <= TRANSACTION_WORK_BYTES_MAX);
 // A single operation is never refused for the large values that it touches.
@@ -202,5 +206,5 @@ const _: () = assert!(SHARD_BYTES_MAX_FLOOR <= SHARD_BYTES_MAX_DEFAULT);
 // The largest entry fits beside the locks, together with the space that eviction keeps free.
 const _: () = assert!(LOCKS_BYTES_SHARE >= 4);
 const _: () = assert!(2 * FORWARD_WAITING_MAX <= PEER_QUEUE_MAX);
-const _: () = assert!(LEASE_WAIT_MS_MAX <= DEADLINE_MS_MAX);
+const _: () = assert!(FILL_WAIT_MS_MAX <= DEADLINE_MS_MAX);
 const _: () = assert!(SHARDS_MAX as u32 <= super::ids::SLOTS as u32);

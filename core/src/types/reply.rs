@@ -48,9 +48,9 @@ pub enum Reply {
         current: Option<Box<Found>>,
     },
     /// The key was deleted; carries its last value.
-    Taken(Box<Found>),
+    DeletedWithValue(Box<Found>),
     /// `GetExpire` took effect; carries the value with its new time to live.
-    Got(Box<Found>),
+    ExpiresWithValue(Box<Found>),
     /// `Expire` took effect and did not delete the key.
     Expires {
         /// Version the key has now.
@@ -122,7 +122,7 @@ impl Reply {
             Reply::Swapped { old: found, .. } | Reply::NotSwapped { current: found } => {
                 found.as_deref().map_or(0, of)
             }
-            Reply::Taken(found) | Reply::Got(found) => of(found),
+            Reply::DeletedWithValue(found) | Reply::ExpiresWithValue(found) => of(found),
             Reply::Float { text, .. } => text.len(),
             Reply::Transaction(replies) => {
                 replies.iter().map(|reply| STEP_REPLY_BYTES + reply.payload_bytes()).sum()
@@ -157,8 +157,8 @@ impl Reply {
         match self {
             Reply::Swapped { old: Some(found), .. }
             | Reply::NotSwapped { current: Some(found) }
-            | Reply::Taken(found)
-            | Reply::Got(found) => detach(found),
+            | Reply::DeletedWithValue(found)
+            | Reply::ExpiresWithValue(found) => detach(found),
             Reply::Read(answer) => {
                 if let Answer::Value(Some(found)) = answer.as_mut() {
                     detach(found);
@@ -218,7 +218,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// True if the same write, under the same request id, may be applied later.
-    pub fn may_pass_later(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Refusal::NotOwner { .. } | Refusal::Locks { .. } | Refusal::NoWallTime => true,
             Refusal::TooLarge { .. }

@@ -27,7 +27,9 @@ pub fn put_reply(out: &mut BytesMut, reply: &Reply) {
             put_found(out, old.as_deref());
         }
         Reply::NotSwapped { current } => put_found(out, current.as_deref()),
-        Reply::Taken(found) | Reply::Got(found) => put_found(out, Some(found)),
+        Reply::DeletedWithValue(found) | Reply::ExpiresWithValue(found) => {
+            put_found(out, Some(found))
+        }
         Reply::Expires { version, deadline } | Reply::Locked { token: version, deadline } => {
             wire::put_varint(out, version.0);
             put_deadline(out, *deadline);
@@ -80,8 +82,8 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::ReplyTooLarge { .. }) => 14,
         Reply::Swapped { .. } => 15,
         Reply::NotSwapped { .. } => 16,
-        Reply::Taken(_) => 17,
-        Reply::Got(_) => 18,
+        Reply::DeletedWithValue(_) => 17,
+        Reply::ExpiresWithValue(_) => 18,
         Reply::Expires { .. } => 19,
         Reply::Integer { .. } => 20,
         Reply::Float { .. } => 21,
@@ -175,8 +177,8 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
         }),
         15 => Reply::Swapped { version: version(input)?, old: get_found(input)?.map(Box::new) },
         16 => Reply::NotSwapped { current: get_found(input)?.map(Box::new) },
-        17 => Reply::Taken(Box::new(get_some(input)?)),
-        18 => Reply::Got(Box::new(get_some(input)?)),
+        17 => Reply::DeletedWithValue(Box::new(get_some(input)?)),
+        18 => Reply::ExpiresWithValue(Box::new(get_some(input)?)),
         19 => Reply::Expires { version: version(input)?, deadline: get_deadline(input)? },
         20 => Reply::Integer {
             version: version(input)?,
@@ -259,7 +261,7 @@ fn get_some(input: &mut Bytes) -> Result<Found, Error> {
 fn get_kind(input: &mut Bytes) -> Result<Option<ValueKind>, Error> {
     match wire::get_u8(input, WHAT)? {
         0 => Ok(None),
-        tag => match ValueKind::of_tag(tag - 1) {
+        tag => match ValueKind::from_tag(tag - 1) {
             Some(kind) => Ok(Some(kind)),
             None => Err(Error::Tag { what: WHAT, tag: tag.into() }),
         },

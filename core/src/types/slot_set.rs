@@ -66,12 +66,12 @@ impl SlotSet {
     }
 
     /// Whether the sets have a slot in common.
-    pub fn meets(&self, other: &SlotSet) -> bool {
+    pub fn intersects(&self, other: &SlotSet) -> bool {
         self.words.iter().zip(other.words.iter()).any(|(here, there)| here & there != 0)
     }
 
     /// The slots that are in both sets.
-    pub fn common(&self, other: &SlotSet) -> SlotSet {
+    pub fn intersection(&self, other: &SlotSet) -> SlotSet {
         let mut common = self.clone();
         common.words.iter_mut().zip(other.words.iter()).for_each(|(here, there)| *here &= there);
         common
@@ -267,7 +267,7 @@ mod tests {
             };
             let (mut both, mut rest) = (set(&here), set(&here));
             prop_assert_eq!(both.contains_all(&set(&there)), there.is_subset(&here));
-            prop_assert_eq!(both.meets(&set(&there)), !there.is_disjoint(&here));
+            prop_assert_eq!(both.intersects(&set(&there)), !there.is_disjoint(&here));
             both.insert_all(&set(&there));
             rest.remove_all(&set(&there));
             prop_assert_eq!(both, set(&(&here | &there)));

@@ -160,7 +160,7 @@ impl BackupDirectory {
     }
 
     fn of(dir: &Path, manifest: BackupManifest) -> Self {
-        let files = Arc::new(SnapshotFiles::untouched(Arc::new(RealDisk), dir));
+        let files = Arc::new(SnapshotFiles::open_as_is(Arc::new(RealDisk), dir));
         BackupDirectory { dir: dir.to_owned(), files, manifest, lock: None }
     }
 
@@ -181,7 +181,7 @@ impl BackupDirectory {
         let of_shard = |part: &&BackupPart| part.shard == shard;
         let number = self.manifest.parts.iter().filter(of_shard).count() as u64 + 1;
         let key = key(shard, number);
-        Ok((number, self.files.begin(key, self.files.life(key), "backup")?))
+        Ok((number, self.files.begin(key, self.files.epoch(key), "backup")?))
     }
 
     /// Commits a part's file and adds the part to the manifest.

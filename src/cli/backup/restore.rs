@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use raftcache_core::shard::machine::{ExportedEntry, Machine, Portion};
+use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, Machine};
 use raftcache_core::types::ValueKind;
 use raftcache_core::types::slot::slot_of;
 use serde::Serialize;
@@ -25,7 +25,7 @@ use crate::cli::target::{Target, refused};
 use crate::front::http::page::StatusPage;
 use crate::pb;
 use crate::runtime::clock::{Clock as _, SystemClock, now};
-use crate::service::no_room;
+use crate::service::capacity_error;
 
 /// Deadline of one request. The node retries within it, and then says which entries are left.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ const STALLED_MAX: Duration = Duration::from_secs(300);
 /// Pause after a request that left entries unfinished.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The entries of one request; a larger value goes alone.
-const BATCH: Portion = Portion { writes_max: 512, bytes_max: 256 * 1024 };
+const BATCH: ExportLimits = ExportLimits { writes_max: 512, bytes_max: 256 * 1024 };
 /// Requests in flight.
 const IN_FLIGHT_MAX: usize = 8;
 
@@ -150,7 +150,7 @@ pub async fn run_restore(
         false => fit::check_backup(&node, &directory, &inventory).await?,
     };
     if let Some(shortage) = &before.shortage {
-        return Err(Error::Usage(format!("{} (not restored)", no_room(shortage))).into());
+        return Err(Error::Usage(format!("{} (not restored)", capacity_error(shortage))).into());
     }
     // The first change to the cluster. Every check comes before it.
     let raise = target.request(pb::VersionsRaiseRequest { above: inventory.version.0 });
@@ -258,7 +258,7 @@ async fn send(
 
 /// The keys of a part that are still alive, the next to be evicted first.
 pub(super) fn batches(part: &BackupPart, machine: &Machine) -> impl Iterator<Item = Entries> {
-    let mut places = machine.places_by_age().into_iter().peekable();
+    let mut places = machine.ids_in_eviction_order().into_iter().peekable();
     let batches = std::iter::from_fn(move || {
         places.peek()?;
         let at_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);

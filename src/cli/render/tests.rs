@@ -4,7 +4,7 @@ use raftcache_core::types::{Generation, ReplicaId, RoutingEpoch, ShardId};
 
 use super::*;
 use crate::front::http::page::TableSummary;
-use crate::service::{NodeStatus, Stops};
+use crate::service::{NodeStatus, ShutdownPhase};
 
 fn replica(shard: u16, replica: u64, role: &str, term: u64, applied: u64) -> ReplicaStatus {
     ReplicaStatus {
@@ -36,7 +36,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         node: NodeId(node),
         version: "0.1.0".to_owned(),
         ready,
-        stops: Stops::No,
+        stops: ShutdownPhase::No,
         not_ready_because: if ready { vec![] } else { vec!["replica 1 catches up".to_owned()] },
         warnings: Vec::new(),
         durability: "wal".to_owned(),

@@ -186,7 +186,7 @@ fn a_log_filter_does_not_switch_the_log_off_by_mistake() {
     for (written, filter, warnings) in [
         ("warning", "warn", 0),
         ("NOTICE", "info", 0),
-        ("info , crate::raft = Warning\r", "info,crate::raft=warn", 0),
+        ("info , raftcache::raft = Warning\r", "info,raftcache::raft=warn", 0),
         ("INFO,raft_engine,[request{trace=1}]", "INFO,raft_engine,[request{trace=1}]", 0),
         ("raftcache=debug", "raftcache=debug", 0),
         ("off", "off", 0),

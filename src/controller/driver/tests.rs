@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raftcache_core::cluster::machine::EndReplacement;
-use raftcache_core::cluster::membership::{Replacement, Step};
+use raftcache_core::cluster::membership::{MembershipStep, Replacement};
 use raftcache_core::cluster::reconcile::StartReplica;
 use raftcache_core::cluster::table::{NodeInfo, Replacing, ReplicaPlacement, ShardPlacement};
 use raftcache_core::codec::cluster_record;
@@ -44,7 +44,7 @@ struct Host {
     /// Left on the disk by replicas that do not run.
     left: Mutex<BTreeSet<LogKey>>,
     /// What the next steps of replacements come to; without any the replica does not lead.
-    steps: Mutex<BTreeMap<LogKey, VecDeque<Step>>>,
+    steps: Mutex<BTreeMap<LogKey, VecDeque<MembershipStep>>>,
     replaced: Mutex<Vec<(LogKey, Replacement)>>,
     /// Voters in the logs of replicas.
     found: Mutex<BTreeMap<LogKey, Vec<BTreeSet<ReplicaId>>>>,
@@ -128,7 +128,7 @@ impl ReplicaHost for Host {
         key: LogKey,
         replacement: Replacement,
         _deadline: Instant,
-    ) -> BoxFuture<'_, Result<Step, members::Error>> {
+    ) -> BoxFuture<'_, Result<MembershipStep, members::Error>> {
         let mut steps = self.steps.lock();
         let step = steps.get_mut(&key).and_then(VecDeque::pop_front);
         self.replaced.lock().push((key, replacement));
@@ -139,7 +139,7 @@ impl ReplicaHost for Host {
         std::future::ready(self.found.lock().get(&key).cloned()).boxed()
     }
 
-    fn leads_on(&self) -> Duration {
+    fn stale_leader_max(&self) -> Duration {
         LEADS_ON
     }
 
@@ -203,8 +203,8 @@ impl Rig {
         Rig { controller, host, cancel, task }
     }
 
-    fn stand(&self, standing: Standing) {
-        self.controller.inner.standing.send_replace(standing);
+    fn stand(&self, join_state: JoinState) {
+        self.controller.inner.join_state.send_replace(join_state);
     }
 
     fn publish(&self, epoch: u64) {
@@ -224,7 +224,7 @@ fn both() -> BTreeSet<LogKey> {
 #[tokio::test(start_paused = true)]
 async fn runs_what_is_placed_here_and_initializes_its_own() {
     let rig = Rig::new(Host { failures: Mutex::new(3), ..Host::default() });
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     rig.publish(1);
     rig.host.wait(|host| *host.running.lock() == both()).await;
     rig.host.wait(|host| !host.initialized.lock().is_empty()).await;
@@ -246,7 +246,7 @@ async fn runs_what_is_placed_here_and_initializes_its_own() {
 #[tokio::test(start_paused = true)]
 async fn a_new_generation_waits_for_the_leader_of_the_old_one_to_give_up() {
     let rig = Rig::new(Host::default());
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     let mut table = table(1);
     table.shards.get_mut(&ShardId(0)).unwrap().generation = Generation(2);
     let began = now();
@@ -262,7 +262,7 @@ async fn starts_nothing_before_the_table_speaks_of_this_life() {
     rig.publish(4);
     tokio::time::sleep(BALANCE_EVERY * 2).await;
     assert!(rig.host.running().is_empty(), "not registered");
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(5) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(5) });
     tokio::time::sleep(BALANCE_EVERY * 2).await;
     assert!(rig.host.running().is_empty(), "the table is older than the registration");
     rig.publish(5);
@@ -273,10 +273,10 @@ async fn starts_nothing_before_the_table_speaks_of_this_life() {
 #[tokio::test(start_paused = true)]
 async fn a_lost_store_stops_everything() {
     let rig = Rig::new(Host::default());
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     rig.publish(1);
     rig.host.wait(|host| *host.running.lock() == both()).await;
-    rig.stand(Standing::StoreLost { known: 1, why: String::new() });
+    rig.stand(JoinState::StoreLost { known: 1, why: String::new() });
     rig.host.wait(|host| host.running.lock().is_empty()).await;
     let asked = rig.host.asked.borrow().clone();
     assert!(asked.contains(&"stop 11 of shard 0".to_owned()), "{asked:?}");
@@ -286,7 +286,7 @@ async fn a_lost_store_stops_everything() {
 #[tokio::test(start_paused = true)]
 async fn a_replica_taken_off_this_node_is_stopped_and_set_aside() {
     let rig = Rig::new(Host::default());
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     rig.publish(1);
     rig.host.wait(|host| *host.running.lock() == both()).await;
     let mut moved = table(2);
@@ -302,7 +302,7 @@ async fn a_replica_taken_off_this_node_is_stopped_and_set_aside() {
 async fn a_replica_whose_log_is_lost_is_not_tried_again() {
     let log_lost = Mutex::new(BTreeSet::from([key(1, 11)]));
     let rig = Rig::new(Host { log_lost, ..Host::default() });
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     rig.publish(1);
     rig.host.wait(|host| host.running.lock().contains(&key(2, 14))).await;
     tokio::time::sleep(BALANCE_EVERY * 5).await;
@@ -327,7 +327,7 @@ async fn a_log_that_is_found_lost_later_is_reported_by_its_id() {
     });
     let log_lost = Mutex::new(BTreeSet::from([key(1, 11)]));
     let rig = Rig::among(peers, Host { log_lost, ..Host::default() });
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     rig.publish(1);
     rig.host.wait(|host| host.running.lock().contains(&key(2, 14))).await;
     tokio::time::sleep(BALANCE_EVERY * 5).await;
@@ -348,13 +348,16 @@ async fn a_replacement_goes_on_step_by_step_and_its_end_is_told() {
         let done = ClusterReply::Done { epoch: RoutingEpoch(2) };
         Some(Ok(encode(&ControlAnswer::Reply(cluster_record::encode_reply(&done)))))
     });
-    let steps =
-        VecDeque::from([Step::Wait("the learner"), Step::HandOver, Step::Done { joined: true }]);
+    let steps = VecDeque::from([
+        MembershipStep::Wait("the learner"),
+        MembershipStep::HandOver,
+        MembershipStep::Done { joined: true },
+    ]);
     let rig = Rig::among(
         peers,
         Host { steps: Mutex::new([(key(1, 11), steps)].into()), ..Host::default() },
     );
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     let mut table = table(1);
     let joins = ReplicaPlacement { replica: ReplicaId(20), node: NodeId(1) };
     let replacing = Replacing::new(joins, ReplicaId(12));
@@ -378,7 +381,7 @@ async fn a_replacement_goes_on_step_by_step_and_its_end_is_told() {
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_the_cluster_counts_as_lost_is_stopped_and_keeps_its_log() {
     let rig = Rig::new(Host::default());
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     rig.publish(1);
     rig.host.wait(|host| *host.running.lock() == both()).await;
     let lost = BTreeSet::from([ReplicaId(14)]);
@@ -395,7 +398,7 @@ async fn what_abandoned_replicas_left_is_set_aside_and_what_is_lost_but_placed_h
     let left = Mutex::new(BTreeSet::from([key(1, 5), key(2, 14), key(9, 77)]));
     let log_lost = Mutex::new(BTreeSet::from([key(2, 14)]));
     let rig = Rig::new(Host { left, log_lost, ..Host::default() });
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     tokio::time::sleep(BALANCE_EVERY * 2).await;
     assert_eq!(rig.host.left.lock().len(), 3, "without a table nothing is known");
     rig.publish(1);
@@ -409,7 +412,7 @@ async fn what_abandoned_replicas_left_is_set_aside_and_what_is_lost_but_placed_h
 #[tokio::test(start_paused = true)]
 async fn a_start_under_way_is_brought_to_its_end_and_no_other_begins() {
     let rig = Rig::new(Host { start_takes: Duration::from_secs(3), ..Host::default() });
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     rig.publish(1);
     rig.host.wait(|host| !host.running.lock().is_empty()).await;
     let host = Arc::clone(&rig.host);
@@ -426,7 +429,7 @@ async fn a_start_under_way_is_brought_to_its_end_and_no_other_begins() {
 #[tokio::test(start_paused = true)]
 async fn nothing_starts_while_the_disk_does_not_let_it() {
     let rig = Rig::new(Host { stalled: Mutex::new(true), ..Host::default() });
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     rig.publish(1);
     tokio::time::sleep(BALANCE_EVERY * 5).await;
     assert!(rig.host.asked.borrow().is_empty());
@@ -440,7 +443,7 @@ async fn a_stable_leadership_goes_back_to_the_preferred_replica() {
     let rig = Rig::new(Host::default());
     let led = Leadership { term: 3, caught_up: vec![ReplicaId(13)], unheard: Vec::new() };
     rig.host.leading.lock().insert(key(2, 14), led);
-    rig.stand(Standing::Registered { epoch: RoutingEpoch(1) });
+    rig.stand(JoinState::Registered { epoch: RoutingEpoch(1) });
     rig.publish(1);
     let start = now();
     rig.host.wait(|host| !host.handed_over.lock().is_empty()).await;

@@ -101,7 +101,7 @@ impl transport::Transport for Peers {
 struct NoHost;
 
 impl ControllerHost for NoHost {
-    fn last(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>> {
+    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>> {
         std::future::ready(founder).boxed()
     }
 
@@ -272,11 +272,11 @@ type Script0 = Option<Result<Bytes, transport::Error>>;
 async fn a_late_node_joins_registers_and_follows_the_table() {
     let peers = Peers::new(|to, kind, payload| formed(to, kind, &payload, &DONE));
     let controller = controller(Arc::clone(&peers), false);
-    let (mut standing, mut tables) = (controller.standing(), controller.table());
+    let (mut join_state, mut tables) = (controller.join_state(), controller.table());
     let cancel = controller.inner.cancel.clone();
     let running = task::spawn("controller", controller.clone().run());
-    let registered = Standing::Registered { epoch: RoutingEpoch(7) };
-    standing.wait_for(|standing| *standing == registered).await.unwrap();
+    let registered = JoinState::Registered { epoch: RoutingEpoch(7) };
+    join_state.wait_for(|join_state| *join_state == registered).await.unwrap();
     tables.wait_for(|table| table.epoch == RoutingEpoch(8)).await.unwrap();
     assert_eq!(controller.inner.founders.load().unwrap(), Some(founders()));
     let addresses = peers.addresses.lock().clone();
@@ -306,14 +306,14 @@ fn elsewhere(silent: u64) -> Arc<Peers> {
 #[tokio::test(start_paused = true)]
 async fn a_node_whose_seeds_all_belong_to_another_cluster_is_refused() {
     let controller = controller(elsewhere(9), true);
-    let mut standing = controller.standing();
+    let mut join_state = controller.join_state();
     let cancel = controller.inner.cancel.clone();
     let running = task::spawn("controller", controller.clone().run());
-    let refused = |standing: &Standing| match standing {
-        Standing::Refused { problem } => Some(problem.clone()),
+    let refused = |join_state: &JoinState| match join_state {
+        JoinState::Refused { problem } => Some(problem.clone()),
         _ => None,
     };
-    let found = standing.wait_for(|standing| refused(standing).is_some());
+    let found = join_state.wait_for(|join_state| refused(join_state).is_some());
     let found = tokio::time::timeout(Duration::from_secs(20), found).await;
     let problem = refused(&found.expect("refused in time").unwrap()).unwrap();
     let other = Founders::of(vec![Founder { node: NodeId(1), store_id: 4 }]).unwrap();
@@ -330,14 +330,14 @@ async fn an_old_copy_of_a_data_directory_is_refused() {
     let superseded = ClusterReply::Superseded { incarnation: 7 };
     let peers = Peers::new(move |to, kind, payload| formed(to, kind, &payload, &superseded));
     let controller = controller(peers, false);
-    let mut standing = controller.standing();
+    let mut join_state = controller.join_state();
     let cancel = controller.inner.cancel.clone();
     let running = task::spawn("controller", controller.run());
-    let refused = |standing: &Standing| match standing {
-        Standing::Refused { problem } => problem.contains("start 7 of node 9"),
+    let refused = |join_state: &JoinState| match join_state {
+        JoinState::Refused { problem } => problem.contains("start 7 of node 9"),
         _ => false,
     };
-    standing.wait_for(refused).await.unwrap();
+    join_state.wait_for(refused).await.unwrap();
     cancel.cancel();
     running.await.unwrap();
 }
@@ -349,7 +349,7 @@ async fn a_seed_that_keeps_silent_leaves_hope_and_the_wait_names_all() {
     let running = task::spawn("controller", controller.clone().run());
     tokio::time::sleep(Duration::from_secs(60)).await;
     let waiting_for = controller.waiting_for().expect("it waits");
-    assert!(matches!(&*controller.standing().borrow(), Standing::Joining { .. }));
+    assert!(matches!(&*controller.join_state().borrow(), JoinState::Joining { .. }));
     for named in ["the controller's leader", "\"2\"] do not answer", "seed 1 is node 1 of another"]
     {
         assert!(waiting_for.contains(named), "{named} in {waiting_for}");
@@ -384,11 +384,11 @@ async fn a_node_with_another_store_only_follows() {
     let conflict = ClusterReply::StoreConflict { known: 5, why: why.clone() };
     let peers = Peers::new(move |to, kind, payload| formed(to, kind, &payload, &conflict));
     let controller = controller(peers, false);
-    let (mut standing, mut tables) = (controller.standing(), controller.table());
+    let (mut join_state, mut tables) = (controller.join_state(), controller.table());
     let cancel = controller.inner.cancel.clone();
     let running = task::spawn("controller", controller.run());
-    let lost = Standing::StoreLost { known: 5, why };
-    standing.wait_for(|standing| *standing == lost).await.unwrap();
+    let lost = JoinState::StoreLost { known: 5, why };
+    join_state.wait_for(|join_state| *join_state == lost).await.unwrap();
     tables.wait_for(|table| table.epoch == RoutingEpoch(8)).await.unwrap();
     cancel.cancel();
     running.await.unwrap();

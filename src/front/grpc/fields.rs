@@ -98,7 +98,7 @@ pub(super) fn request_id(id: Option<pb::RequestId>) -> Result<Option<CallerReque
     use pb::request_id::Sent as Wire;
     let Some(message) = id else { return Ok(None) };
     let sent = match message.sent {
-        None => Sent::Unsaid,
+        None => Sent::Unspecified,
         Some(Wire::First(true)) => Sent::First,
         Some(Wire::First(false)) => return Err(invalid("request_id.first", "must be true")),
         Some(Wire::SentBeforeMs(ms)) => Sent::Before { ms },

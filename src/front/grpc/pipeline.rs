@@ -98,12 +98,16 @@ struct Weight {
 }
 
 fn returns_value(request: &pb::PipelineRequest) -> bool {
-    use pb::pipeline_request::Operation as Asked;
+    use pb::pipeline_request::Operation as PipelineOperation;
     match &request.operation {
-        Some(Asked::Get(_) | Asked::GetRange(_) | Asked::GetOrFill(_)) => true,
-        Some(Asked::Set(set)) => set.return_old,
-        Some(Asked::Delete(delete)) => delete.return_old,
-        Some(Asked::Expire(expire)) => expire.return_value,
+        Some(
+            PipelineOperation::Get(_)
+            | PipelineOperation::GetRange(_)
+            | PipelineOperation::GetOrFill(_),
+        ) => true,
+        Some(PipelineOperation::Set(set)) => set.return_old,
+        Some(PipelineOperation::Delete(delete)) => delete.return_old,
+        Some(PipelineOperation::Expire(expire)) => expire.return_value,
         _ => false,
     }
 }

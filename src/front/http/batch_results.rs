@@ -101,7 +101,9 @@ fn written<'a>(verb: Verb, reply: &'a Reply, ok: Success<'a>) -> Option<Success<
             old: Some(old.as_deref().and_then(entry)),
             ..ok
         },
-        Reply::Taken(found) if verb == Verb::GetDelete => Success { old: Some(entry(found)), ..ok },
+        Reply::DeletedWithValue(found) if verb == Verb::GetDelete => {
+            Success { old: Some(entry(found)), ..ok }
+        }
         _ => return None,
     })
 }

@@ -14,7 +14,7 @@ use raftcache_core::types::Error;
 use serde::Deserialize;
 use tokio::time::timeout_at;
 
-use super::problem::{Oddity, Problem};
+use super::problem::{Problem, ProblemKind};
 use crate::front::front_limits::ClientLimits;
 use crate::front::validate::invalid;
 use crate::metrics::Metrics;
@@ -91,7 +91,7 @@ impl Bodies {
     ) -> Result<Bytes, Problem> {
         if headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
             let detail = "Content-Encoding is not supported; send the body as it is";
-            return Err(Oddity::UnsupportedMediaType.problem(detail));
+            return Err(ProblemKind::UnsupportedMediaType.problem(detail));
         }
         if content_length(headers).is_some_and(|length| length > bytes_max as u64) {
             self.skip(&mut body).await;
@@ -143,7 +143,7 @@ impl Bodies {
                 self.refused_slow.inc();
                 let (piece, whole) = (self.piece, self.whole);
                 let detail = format!("each piece within {piece:?}, and all of it within {whole:?}");
-                return Err(Oddity::BodyTooSlow.problem(detail));
+                return Err(ProblemKind::BodyTooSlow.problem(detail));
             };
             match frame {
                 None => return Ok(None),
@@ -152,14 +152,14 @@ impl Bodies {
                     // Trailers mean nothing here.
                     Ok(_) | Err(_) => {}
                 },
-                Some(Err(error)) => return Err(Oddity::BodyBroken.problem(error.to_string())),
+                Some(Err(error)) => return Err(ProblemKind::BodyBroken.problem(error.to_string())),
             }
         }
     }
 
     fn too_large(&self, bytes_max: usize) -> Problem {
         self.refused_large.inc();
-        Oddity::BodyTooLarge.problem(format!("at most {bytes_max} bytes are allowed here"))
+        ProblemKind::BodyTooLarge.problem(format!("at most {bytes_max} bytes are allowed here"))
     }
 }
 
@@ -182,7 +182,7 @@ pub(super) fn media_type(headers: &HeaderMap) -> Option<&str> {
 
 /// A body that must be JSON.
 pub(super) fn not_json() -> Problem {
-    Oddity::UnsupportedMediaType.problem("Content-Type must be application/json")
+    ProblemKind::UnsupportedMediaType.problem("Content-Type must be application/json")
 }
 
 /// A JSON body whose members may all be optional: no body, of whatever type, stands for `{}`.

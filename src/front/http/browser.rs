@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use raftcache_core::cluster::table::RoutingTable;
 
 use super::http_options::HttpOptions;
-use super::problem::{Oddity, Problem};
+use super::problem::{Problem, ProblemKind};
 
 /// Fetch Metadata (<https://www.w3.org/TR/fetch-metadata/>). Browsers send it over HTTPS and to loopback only.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -58,7 +58,7 @@ impl BrowserPolicy {
         let text = |name: HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or(""));
         let host = text(header::HOST).unwrap_or("");
         if !self.is_ours(host, table) {
-            return Err(Oddity::Forbidden.problem(format!(
+            return Err(ProblemKind::Forbidden.problem(format!(
                 "a browser may not use the host name \"{}\"; use an IP address, or add the name to \
                  http.allowed_hosts",
                 quoted(headers.get(header::HOST))
@@ -84,7 +84,7 @@ impl BrowserPolicy {
             Some(origin) => ("Origin", Some(origin)),
             None => ("Sec-Fetch-Site", headers.get(SEC_FETCH_SITE)),
         };
-        Err(Oddity::Forbidden.problem(format!(
+        Err(ProblemKind::Forbidden.problem(format!(
             "a web page of another origin may not use this server ({name}: {})",
             quoted(value)
         )))

@@ -71,10 +71,10 @@ impl<S: Execute> Http<S> {
         let written = serde_json::to_writer(&mut length, body);
         let taken = match must {
             true => {
-                head.budget.hold(length.0);
+                head.budget.force_reserve(length.0);
                 Ok(())
             }
-            false => head.budget.take(length.0),
+            false => head.budget.reserve(length.0),
         };
         taken.map_err(|error| self.problem(&error))?;
         let mut text = Vec::with_capacity(length.0);

@@ -62,7 +62,7 @@ pub(super) fn request_id(
 
 fn sent(headers: &HeaderMap) -> Result<Sent, Error> {
     let mut given = headers.get_all(AGE).iter();
-    let Some(age) = given.next() else { return Ok(Sent::Unsaid) };
+    let Some(age) = given.next() else { return Ok(Sent::Unspecified) };
     if given.next().is_some() {
         return Err(invalid(AGE, "is given twice"));
     }
@@ -134,7 +134,7 @@ mod tests {
             }
             request_id(&headers, &increment("k", 1)).map(|named| named.unwrap().sent)
         };
-        assert_eq!(of(&[]).unwrap(), Sent::Unsaid);
+        assert_eq!(of(&[]).unwrap(), Sent::Unspecified);
         assert_eq!(of(&["0"]).unwrap(), Sent::First);
         assert_eq!(of(&["1.5"]).unwrap(), Sent::Before { ms: 1_500 });
         assert_eq!(of(&["0.0001"]).unwrap(), Sent::Before { ms: 1 });

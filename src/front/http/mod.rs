@@ -42,7 +42,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 
 use self::handler::Http;
-use self::problem::{Oddity, Problem};
+use self::problem::{Problem, ProblemKind};
 use super::FrontLimits;
 use crate::metrics::Metrics;
 use crate::service::Admin;
@@ -99,10 +99,10 @@ async fn openapi() -> Response {
 
 async fn no_such_path(uri: Uri) -> Problem {
     let path: String = uri.path().chars().take(200).collect();
-    Oddity::NoSuchPath.problem(format!("{path} is no path of this server; see /openapi.json"))
+    ProblemKind::NoSuchPath.problem(format!("{path} is no path of this server; see /openapi.json"))
 }
 
 async fn method_not_allowed(method: Method, uri: Uri) -> Problem {
     let path: String = uri.path().chars().take(200).collect();
-    Oddity::MethodNotAllowed.problem(format!("{method} is not allowed for {path}"))
+    ProblemKind::MethodNotAllowed.problem(format!("{method} is not allowed for {path}"))
 }

@@ -19,7 +19,7 @@ use crate::service::{Execute, NodeStatus};
 /// The process lives: its runtime makes progress. Says nothing of the cluster.
 pub(super) async fn health<S: Execute>(State(http): Shared<S>) -> Response {
     let status = http.front.service.status();
-    let (code, page) = liveness(&status, watchdog::standstill());
+    let (code, page) = liveness(&status, watchdog::current_stall());
     (code, Json(page)).into_response()
 }
 

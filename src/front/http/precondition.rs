@@ -7,7 +7,7 @@
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use raftcache_core::types::{Condition, Error, Version};
 
-use super::problem::{Oddity, Problem};
+use super::problem::{Problem, ProblemKind};
 use crate::front::validate::invalid;
 
 /// Ends the tag of the bytes alone.
@@ -91,7 +91,7 @@ pub(super) enum Precondition {
 
 /// A condition that no key can meet.
 pub(super) fn never_matches() -> Problem {
-    Oddity::PreconditionFailed.problem("If-Match: no version has such a tag")
+    ProblemKind::PreconditionFailed.problem("If-Match: no version has such a tag")
 }
 
 /// The condition of a PUT or an increment.
@@ -137,7 +137,7 @@ pub(super) fn of_unversioned(method: &Method, headers: &HeaderMap) -> Result<(),
     } else {
         return Ok(());
     };
-    Err(Oddity::PreconditionFailed.problem(format!(
+    Err(ProblemKind::PreconditionFailed.problem(format!(
         "{name}: only a single key has a version; a batch takes if_version and watches"
     )))
 }

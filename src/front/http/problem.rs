@@ -33,7 +33,7 @@ fn kind_of(reason: &str) -> String {
 
 /// An error that the HTTP front end raises itself, before or after the call to the service. Nothing was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Oddity {
+pub enum ProblemKind {
     /// Nothing is served at the path.
     NoSuchPath,
     /// The path does not take this method.
@@ -54,45 +54,47 @@ pub enum Oddity {
     Forbidden,
 }
 
-impl Oddity {
-    pub const ALL: [Oddity; 9] = [
-        Oddity::NoSuchPath,
-        Oddity::MethodNotAllowed,
-        Oddity::NotFound,
-        Oddity::PreconditionFailed,
-        Oddity::BodyTooSlow,
-        Oddity::BodyTooLarge,
-        Oddity::BodyBroken,
-        Oddity::UnsupportedMediaType,
-        Oddity::Forbidden,
+impl ProblemKind {
+    pub const ALL: [ProblemKind; 9] = [
+        ProblemKind::NoSuchPath,
+        ProblemKind::MethodNotAllowed,
+        ProblemKind::NotFound,
+        ProblemKind::PreconditionFailed,
+        ProblemKind::BodyTooSlow,
+        ProblemKind::BodyTooLarge,
+        ProblemKind::BodyBroken,
+        ProblemKind::UnsupportedMediaType,
+        ProblemKind::Forbidden,
     ];
 
     /// The stable name (distinct from every `Reason::name`), status and title.
     pub fn info(self) -> (&'static str, StatusCode, &'static str) {
         match self {
-            Oddity::NoSuchPath => ("no_such_path", StatusCode::NOT_FOUND, "No such path"),
-            Oddity::MethodNotAllowed => {
+            ProblemKind::NoSuchPath => ("no_such_path", StatusCode::NOT_FOUND, "No such path"),
+            ProblemKind::MethodNotAllowed => {
                 ("method_not_allowed", StatusCode::METHOD_NOT_ALLOWED, "Method not allowed")
             }
-            Oddity::NotFound => ("not_found", StatusCode::NOT_FOUND, "The key is absent"),
-            Oddity::PreconditionFailed => (
+            ProblemKind::NotFound => ("not_found", StatusCode::NOT_FOUND, "The key is absent"),
+            ProblemKind::PreconditionFailed => (
                 "precondition_failed",
                 StatusCode::PRECONDITION_FAILED,
                 "A condition does not hold",
             ),
-            Oddity::BodyTooSlow => {
+            ProblemKind::BodyTooSlow => {
                 ("body_too_slow", StatusCode::REQUEST_TIMEOUT, "The body did not come in time")
             }
-            Oddity::BodyTooLarge => {
+            ProblemKind::BodyTooLarge => {
                 ("body_too_large", StatusCode::PAYLOAD_TOO_LARGE, "The body is too large")
             }
-            Oddity::BodyBroken => ("body_broken", StatusCode::BAD_REQUEST, "The body broke off"),
-            Oddity::UnsupportedMediaType => (
+            ProblemKind::BodyBroken => {
+                ("body_broken", StatusCode::BAD_REQUEST, "The body broke off")
+            }
+            ProblemKind::UnsupportedMediaType => (
                 "unsupported_media_type",
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "The body is of a type that is not understood",
             ),
-            Oddity::Forbidden => {
+            ProblemKind::Forbidden => {
                 ("forbidden", StatusCode::FORBIDDEN, "Web pages may not use this server")
             }
         }
@@ -107,7 +109,7 @@ impl Oddity {
             detail: detail.into(),
             reason,
             outcome: Outcome::Rejected.name(),
-            retryable: self == Oddity::BodyTooSlow,
+            retryable: self == ProblemKind::BodyTooSlow,
             field: None,
             retry_after_ms: None,
             leader: None,
@@ -191,13 +193,13 @@ impl Problem {
             Some(version) => format!("the key has version {}", version.0),
             None => "the key is absent".to_owned(),
         };
-        let problem = Oddity::PreconditionFailed.problem(format!("{what}: {now}"));
+        let problem = ProblemKind::PreconditionFailed.problem(format!("{what}: {now}"));
         Problem { current_version: current, ..problem }
     }
 
     /// The key is absent.
     pub fn absent() -> Self {
-        Oddity::NotFound.problem("there is no such key")
+        ProblemKind::NotFound.problem("there is no such key")
     }
 
     /// Whole seconds for `Retry-After`, rounded up.
@@ -221,7 +223,7 @@ impl IntoResponse for Problem {
         if let Some(seconds) = self.retry_after_seconds() {
             headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }
-        if self.reason == Oddity::BodyTooSlow.info().0 {
+        if self.reason == ProblemKind::BodyTooSlow.info().0 {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         with_nosniff(response)

@@ -85,7 +85,7 @@ pub fn of_base64(field: &'static str, text: &str) -> Result<Bytes, Error> {
 
 /// A stored value as JSON renders it.
 #[derive(Debug)]
-pub enum Shown<'a> {
+pub enum JsonValue<'a> {
     /// It reads as JSON.
     Json(&'a RawValue),
     /// Other text.
@@ -94,12 +94,12 @@ pub enum Shown<'a> {
     Bytes(&'a [u8]),
 }
 
-impl<'a> Shown<'a> {
+impl<'a> JsonValue<'a> {
     /// Of bytes that are kept.
     pub fn of(data: &'a [u8]) -> Self {
         match std::str::from_utf8(data) {
-            Ok(text) => as_json(text).map_or(Shown::Text(text), Shown::Json),
-            Err(_) => Shown::Bytes(data),
+            Ok(text) => as_json(text).map_or(JsonValue::Text(text), JsonValue::Json),
+            Err(_) => JsonValue::Bytes(data),
         }
     }
 }
@@ -127,10 +127,10 @@ pub(super) enum OfText<'a> {
 
 impl<'a> Entry<'a> {
     pub(super) fn of(found: &'a Found) -> Self {
-        let (value, value_base64) = match Shown::of(&found.value.data) {
-            Shown::Json(json) => (Some(OfText::Json(json)), None),
-            Shown::Text(text) => (Some(OfText::Text(text)), None),
-            Shown::Bytes(bytes) => (None, Some(Base64(bytes))),
+        let (value, value_base64) = match JsonValue::of(&found.value.data) {
+            JsonValue::Json(json) => (Some(OfText::Json(json)), None),
+            JsonValue::Text(text) => (Some(OfText::Text(text)), None),
+            JsonValue::Bytes(bytes) => (None, Some(Base64(bytes))),
         };
         Entry { value, value_base64, version: found.version.into(), ttl: found.ttl_ms.map(OfMs) }
     }
@@ -188,10 +188,10 @@ mod tests {
     }
 
     fn shown(data: &[u8]) -> String {
-        match Shown::of(data) {
-            Shown::Json(json) => json.get().to_owned(),
-            Shown::Text(text) => serde_json::to_string(text).unwrap(),
-            Shown::Bytes(bytes) => format!("base64 {}", STANDARD.encode(bytes)),
+        match JsonValue::of(data) {
+            JsonValue::Json(json) => json.get().to_owned(),
+            JsonValue::Text(text) => serde_json::to_string(text).unwrap(),
+            JsonValue::Bytes(bytes) => format!("base64 {}", STANDARD.encode(bytes)),
         }
     }
 
@@ -245,7 +245,7 @@ mod tests {
         assert!(error.to_string().contains(&format!("deeper than {JSON_DEPTH_MAX}")), "{error}");
         // Set by another front end it is text.
         let deep = nested(JSON_DEPTH_MAX + 1);
-        assert!(matches!(Shown::of(deep.as_bytes()), Shown::Text(_)));
+        assert!(matches!(JsonValue::of(deep.as_bytes()), JsonValue::Text(_)));
         assert!(!too_deep(&format!("\"{}\\\"[\"", "[".repeat(500))), "brackets in a string");
     }
 

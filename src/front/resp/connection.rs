@@ -118,7 +118,7 @@ impl<S: Execute> RespConnection<S> {
                     self.set_busy(false);
                 }
                 self.wire.shrink_input();
-                let partial = !(self.parser.is_between() && self.wire.input.is_empty());
+                let partial = !(self.parser.is_between_requests() && self.wire.input.is_empty());
                 self.activity.set_partial_request(partial);
                 let next = self.wire.next(output_bytes_max);
                 match closing.run_until_cancelled(next).await.transpose()? {
@@ -224,7 +224,7 @@ impl<S: Execute> RespConnection<S> {
             if let Some(broken) = broken {
                 return Ok(Exit::Refused(broken.reply()));
             }
-            let between = self.parser.is_between() && self.wire.input.is_empty();
+            let between = self.parser.is_between_requests() && self.wire.input.is_empty();
             if silent && notified && between {
                 return Ok(Exit::Stopped);
             }
@@ -290,9 +290,9 @@ impl<S: Execute> RespConnection<S> {
         let closing = self.session.registration.client.closing.clone();
         loop {
             let within = self.hold();
-            let has_budget = within && self.activity.replies().has_room();
+            let has_budget = within && self.activity.replies().has_capacity();
             let waiting = self.wire.output.len();
-            if waiting == 0 && !within && !self.parser.is_between() {
+            if waiting == 0 && !within && !self.parser.is_between_requests() {
                 return Ok(Some(self.refuse()));
             }
             if waiting <= output_bytes_max && (has_budget || waiting == 0) {
@@ -334,7 +334,7 @@ impl<S: Execute> RespConnection<S> {
             arguments,
             queued,
             output,
-            output_capacity: wire.output.room(),
+            output_capacity: wire.output.held_bytes(),
         });
         self.share.hold(input + arguments + queued + self.batch_bytes)
     }

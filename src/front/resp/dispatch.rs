@@ -27,7 +27,7 @@ pub(super) fn dispatch<S: Execute>(
     resp.clients.commands.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     session.command = "";
     let args = match request {
-        Parsed::Words(args) => args,
+        Parsed::Arguments(args) => args,
         Parsed::Refused(refusal) => {
             resp.metrics.refused.with_label_values(&["resp_command"]).inc();
             return refuse(session, over_limit(&resp.front.limits, &refusal));
@@ -129,19 +129,19 @@ fn refuse_malformed(session: &mut Session, args: &[Bytes], error: RespValue) -> 
 fn over_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
     let (of_command, of_data) = (&limits.resp.command, &limits.commands);
     RespValue::error(match refusal {
-        OverLimit::Words { count } => {
+        OverLimit::ArgumentCount { count } => {
             let max = of_command.arguments_max;
             format!(
                 "ERR command: has {count} words; at most {max} are allowed (resp.command.arguments_max)"
             )
         }
-        OverLimit::Together => {
+        OverLimit::RequestSize => {
             let max = of_command.request_max;
             format!(
                 "ERR command: has more bytes than the {max} that are allowed (resp.command.request_max)"
             )
         }
-        OverLimit::Word { command, at, bytes } => {
+        OverLimit::ArgumentSize { command, at, bytes } => {
             let command = command_table::find(command).filter(|_| *at > 0);
             let has_keys = command.is_some_and(|c| c.first_key > 0 || c.counts_keys());
             let (field, max, key) = match command {

@@ -12,7 +12,7 @@ use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{Command, Error, ShardAnswer, TransactionStep};
 
 use super::pending::missing_result;
-use crate::reply_budget::{ANSWER_OVERHEAD_BYTES, is_left_out};
+use crate::reply_budget::{ANSWER_OVERHEAD_BYTES, is_over_budget};
 
 type StepResult = Result<ShardAnswer, Error>;
 
@@ -68,7 +68,7 @@ impl StepBatch {
             let fits = indices.len() + count <= limits.transaction_operations_max
                 && bytes + more <= limits.transaction_size_max;
             let begun = count < command.len();
-            let returns_value = undone().any(|at| self.steps[at].shown_key().is_some());
+            let returns_value = undone().any(|at| self.steps[at].returned_key().is_some());
             if !indices.is_empty()
                 && (begun || !fits || returns_value && value_replies >= value_replies_max)
             {
@@ -130,7 +130,7 @@ impl StepBatch {
     /// was executed and either of them writes; its error stands then. That happens when a value grew after its
     /// budget was reserved.
     fn can_retry(&self, part: &Part, results: &[StepResult], i: usize) -> bool {
-        let left_out = |result: &StepResult| result.as_ref().is_err_and(is_left_out);
+        let left_out = |result: &StepResult| result.as_ref().is_err_and(is_over_budget);
         let Some(step) = part.indices.get(i).map(|at| &self.steps[*at]) else { return false };
         let writes = |step: &TransactionStep| matches!(step, TransactionStep::Write(_));
         let depends = |other: &TransactionStep| {
@@ -229,7 +229,7 @@ mod tests {
         let mut work = work(&[1, 3, 1]);
         let part = work.next_part(&Limits::default(), usize::MAX).unwrap();
         let results = vec![found(), found(), left_out(), found(), found()];
-        assert!(work.record(&part, results).is_some_and(|error| is_left_out(&error)));
+        assert!(work.record(&part, results).is_some_and(|error| is_over_budget(&error)));
         assert_eq!(work.take_first().map(|results| results.len()), Some(1));
         assert!(work.take_first().is_none() && work.held_bytes() == 0);
         let part = work.next_part(&Limits::default(), 1).unwrap();

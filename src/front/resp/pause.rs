@@ -129,7 +129,7 @@ impl Pause {
 /// The command of a request, and whether it writes, or will once it is executed; `None` if no pause concerns it:
 /// it is refused in any case, or ends the pause.
 fn kind(session: &Session, request: &Parsed) -> Option<(&'static str, bool)> {
-    let Parsed::Words(args) = request else { return None };
+    let Parsed::Arguments(args) = request else { return None };
     let command = command_table::resolve(args)?.ok()?;
     let writes = match command.name {
         "client|unpause" => return None,
@@ -148,7 +148,7 @@ mod tests {
     use crate::front::resp::tests::{front, session};
 
     fn request(line: &'static str) -> Parsed {
-        Parsed::Words(line.split(' ').map(|word| word.as_bytes().into()).collect())
+        Parsed::Arguments(line.split(' ').map(|word| word.as_bytes().into()).collect())
     }
 
     #[tokio::test(start_paused = true)]

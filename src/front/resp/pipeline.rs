@@ -27,7 +27,7 @@ use super::transaction::{self, Exec};
 use super::{dispatch, server};
 use crate::front::front_end::Call;
 use crate::front::socket::activity::Activity;
-use crate::reply_budget::{Held, ReplyBudget, is_left_out};
+use crate::reply_budget::{HeldReplyBytes, ReplyBudget, is_over_budget};
 use crate::runtime::clock::{Instant, now};
 use crate::service::{Execute, Multi, Operation, Response};
 
@@ -46,7 +46,7 @@ pub(super) struct Pipeline<'a, S, O> {
     /// Commands whose replies are not encoded yet.
     queue: VecDeque<QueuedReply>,
     /// Charges the results that wait for earlier ones. Once they are encoded, the sink counts them.
-    held: Option<Held>,
+    held: Option<HeldReplyBytes>,
 }
 
 /// The reply to a dispatched command, not yet encoded.
@@ -91,7 +91,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
                 self.flush().await;
             }
             let yields = std::mem::take(&mut self.session.yields);
-            let has_budget = self.activity.is_none_or(|activity| activity.replies().has_room());
+            let has_budget = self.activity.is_none_or(|activity| activity.replies().has_capacity());
             if yields || self.sink.len() > output_bytes_max || !(has_budget || self.sink.len() == 0)
             {
                 break;
@@ -141,7 +141,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
     /// The reply budget of one request. Each request has its own, so work that outlives its deadline releases only
     /// its own reservation.
     fn reply_budget(&self, bytes_max: usize) -> ReplyBudget {
-        let budget = self.activity.map(|activity| activity.replies().room(bytes_max).waiting());
+        let budget = self.activity.map(|activity| activity.replies().budget(bytes_max).waiting());
         budget.unwrap_or_default()
     }
 
@@ -295,7 +295,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             }
         }
         if let Some(held) = &self.held {
-            held.settle(work.held_bytes());
+            held.resize(work.held_bytes());
         }
     }
 
@@ -330,7 +330,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         if self.sink.len() > 0 {
             let (again, deadline) = (operation.clone(), self.call().deadline);
             match self.execute_until(operation, deadline, &budget).await {
-                Err(error) if is_left_out(&error) => {
+                Err(error) if is_over_budget(&error) => {
                     self.drain(0).await;
                 }
                 done => return done,

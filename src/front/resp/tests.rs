@@ -141,7 +141,7 @@ pub(super) async fn ask(resp: &Resp<Noting>, session: &mut Session, lines: &[&st
     let words = |line: &&str| -> Vec<Bytes> {
         line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
     };
-    let mut requests: VecDeque<Parsed> = lines.iter().map(words).map(Parsed::Words).collect();
+    let mut requests: VecDeque<Parsed> = lines.iter().map(words).map(Parsed::Arguments).collect();
     let mut text = Vec::new();
     while !requests.is_empty() {
         let mut output = Output::default();

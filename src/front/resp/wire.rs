@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::reply_sink::ReplySink;
 use crate::front::socket::connection::Connection;
-use crate::reply_budget::Held;
+use crate::reply_budget::HeldReplyBytes;
 
 /// Smallest read buffer, for a connection with little traffic.
 const READ_BYTES_MIN: usize = 4 * 1024;
@@ -31,7 +31,7 @@ pub(super) struct Wire {
     /// Not yet written.
     pub(super) output: Output,
     /// Charges `output` to the node's reply budget.
-    held: Held,
+    held: HeldReplyBytes,
     /// A write failed while a command was executing: the client is gone.
     failed: Option<io::Error>,
     /// Something was written since the last flush.
@@ -155,7 +155,7 @@ impl Wire {
     /// Ready when nothing waits to be written.
     fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
         let written = self.poll_write_output(cx);
-        self.held.settle(self.output.len());
+        self.held.resize(self.output.len());
         written
     }
 
@@ -210,7 +210,7 @@ impl ReplySink for Wire {
 
     fn put(&mut self, value: RespValue, protocol: Protocol) {
         self.output.put(value, protocol);
-        self.held.settle(self.output.len());
+        self.held.resize(self.output.len());
     }
 
     async fn write_during<F: Future + Send>(&mut self, work: F) -> F::Output

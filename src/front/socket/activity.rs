@@ -14,7 +14,7 @@ use futures_util::task::AtomicWaker;
 use raftcache_core::types::Error;
 
 use crate::front::front_limits::ClientLimits;
-use crate::reply_budget::Share;
+use crate::reply_budget::ConnectionReplyBudget;
 use crate::runtime::clock::{Instant, now};
 
 /// Bytes of an HTTP/2 connection preface (24) and the first frame header (9), RFC 9113, section 3.4. A client that
@@ -101,7 +101,7 @@ pub struct Activity {
     /// Last time a request began or ended.
     used_us: AtomicU64,
     /// The connection's share of the reply budget.
-    replies: Arc<Share>,
+    replies: Arc<ConnectionReplyBudget>,
     /// Operations in flight; more than requests where streams carry many.
     operations: AtomicUsize,
     /// Answers, or pieces of them, that wait to be taken.
@@ -117,7 +117,11 @@ pub struct Activity {
 impl Activity {
     /// Of a connection accepted now, with at most `operations_max` operations in flight, whose replies
     /// are counted in `replies`.
-    pub fn new(timeouts: ConnTimeouts, operations_max: usize, replies: Arc<Share>) -> Self {
+    pub fn new(
+        timeouts: ConnTimeouts,
+        operations_max: usize,
+        replies: Arc<ConnectionReplyBudget>,
+    ) -> Self {
         Activity {
             accepted: now(),
             timeouts,
@@ -238,7 +242,7 @@ impl Activity {
     }
 
     /// The connection's share of the reply budget.
-    pub fn replies(&self) -> &Arc<Share> {
+    pub fn replies(&self) -> &Arc<ConnectionReplyBudget> {
         &self.replies
     }
 
@@ -313,14 +317,14 @@ mod tests {
 
     use super::*;
     use crate::metrics::Metrics;
-    use crate::reply_budget::Replies;
+    use crate::reply_budget::NodeReplyBudget;
 
     const S: u64 = 1_000_000;
 
     fn activity(greeting_bytes: Option<usize>) -> Activity {
         let limits =
             ClientLimits { stall_timeout: Duration::from_secs(20), ..ClientLimits::default() };
-        let replies = Replies::new(usize::MAX, usize::MAX, &Metrics::new());
+        let replies = NodeReplyBudget::new(usize::MAX, usize::MAX, &Metrics::new());
         Activity::new(ConnTimeouts::new(&limits, greeting_bytes), 2, replies.share())
     }
 

@@ -133,14 +133,14 @@ mod tests {
     use super::*;
     use crate::front::socket::activity::ConnTimeouts;
     use crate::metrics::Metrics;
-    use crate::reply_budget::Replies;
+    use crate::reply_budget::NodeReplyBudget;
 
     fn address(last: u8) -> IpAddr {
         IpAddr::from([10, 0, 0, last])
     }
 
     fn activity() -> Arc<Activity> {
-        let replies = Replies::new(usize::MAX, usize::MAX, &Metrics::new());
+        let replies = NodeReplyBudget::new(usize::MAX, usize::MAX, &Metrics::new());
         let timeouts = ConnTimeouts::keeping_quiet(&ClientLimits::default());
         Arc::new(Activity::new(timeouts, 1, replies.share()))
     }

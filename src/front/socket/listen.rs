@@ -20,7 +20,7 @@ use super::limiter::{ConnectionLimiter, ConnectionPermit, Full};
 use super::tracking::ConnectionHandle;
 use crate::front::front_limits::ClientLimits;
 use crate::metrics::Metrics;
-use crate::reply_budget::Replies;
+use crate::reply_budget::NodeReplyBudget;
 
 /// What the kernel holds of replies for one client: by itself it takes up to 4 MiB, which no budget counts and a
 /// container pays for. Enough for 500 MB/s with a round trip of a millisecond.
@@ -43,7 +43,7 @@ pub struct Listener {
     /// See [`Listener::keeping_quiet`].
     keeps_quiet: bool,
     limiter: Arc<ConnectionLimiter>,
-    replies: Arc<Replies>,
+    replies: Arc<NodeReplyBudget>,
     open: IntGauge,
     closed: IntCounterVec,
     refused: IntCounter,
@@ -70,7 +70,7 @@ impl Listener {
             timeouts: ConnTimeouts::new(&limits, greeting_bytes),
             keeps_quiet: false,
             limiter: Arc::default(),
-            replies: Replies::new(
+            replies: NodeReplyBudget::new(
                 limits.replies_size_max,
                 limits.connection_replies_size_max,
                 metrics,

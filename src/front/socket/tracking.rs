@@ -14,7 +14,7 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use super::activity::Activity;
-use crate::reply_budget::{Held, ReplyBudget};
+use crate::reply_budget::{HeldReplyBytes, ReplyBudget};
 
 /// The connection that a request came on; an extension of each request.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ pub struct TrackedBody<B> {
 /// Unsent bytes with their charge to the reply budget.
 struct CountedBytes {
     bytes: Bytes,
-    _held: Held,
+    _held: HeldReplyBytes,
 }
 
 impl AsRef<[u8]> for CountedBytes {
@@ -64,7 +64,7 @@ impl AsRef<[u8]> for CountedBytes {
 }
 
 /// Wraps `bytes` so that `held` is released when the last of them is written or dropped.
-fn counted(bytes: Bytes, held: Held) -> Bytes {
+fn counted(bytes: Bytes, held: HeldReplyBytes) -> Bytes {
     Bytes::from_owner(CountedBytes { bytes, _held: held })
 }
 
@@ -181,7 +181,7 @@ pub async fn track_request(
     mut request: axum::extract::Request,
     next: Next,
 ) -> axum::response::Response {
-    let budget = handle.0.replies().room(usize::MAX);
+    let budget = handle.0.replies().budget(usize::MAX);
     request.extensions_mut().insert(budget.clone());
     let request_guard = RequestGuard::begin(handle.0);
     let answer = next.run(request).await;
@@ -194,12 +194,12 @@ pub async fn track_request(
 mod tests {
     use super::*;
     use crate::metrics::Metrics;
-    use crate::reply_budget::Replies;
+    use crate::reply_budget::NodeReplyBudget;
 
     #[test]
     fn what_is_on_the_way_is_counted_until_its_last_byte_is_gone() {
-        let share = Replies::new(1 << 20, 1 << 20, &Metrics::new()).share();
-        let whole = || share.room(1 << 20).take((1 << 20) - 1_024);
+        let share = NodeReplyBudget::new(1 << 20, 1 << 20, &Metrics::new()).share();
+        let whole = || share.budget(1 << 20).reserve((1 << 20) - 1_024);
         let mut bytes = counted(Bytes::from_static(b"answer"), share.hold(2_048));
         let first = bytes.split_to(3);
         drop(bytes);

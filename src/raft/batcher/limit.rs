@@ -239,7 +239,7 @@ impl LimitGate {
         }
         let hold = *self.hold.get_or_insert_with(|| Hold { until: now() + HOLD_MAX, quota });
         let of_node = |unit: &QueuedUnit| {
-            !unit.writes.iter().any(|write| write.command.kind().is_of_clients())
+            !unit.writes.iter().any(|write| write.command.kind().is_client_operation())
         };
         match backlog.iter().position(of_node).and_then(|at| backlog.remove(at)) {
             Some(unit) => {

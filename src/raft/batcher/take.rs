@@ -47,7 +47,7 @@ impl Batcher {
         if self.backlog.is_empty() && self.rx.is_empty() {
             self.delay.emptied();
         }
-        self.capacity.store(self.delay.room(), Ordering::Relaxed);
+        self.capacity.store(self.delay.capacity(), Ordering::Relaxed);
         (writes, bytes, callers)
     }
 
@@ -72,7 +72,7 @@ impl Batcher {
             refuse(next, error.clone());
         }
         self.delay.emptied();
-        self.capacity.store(self.delay.room(), Ordering::Relaxed);
+        self.capacity.store(self.delay.capacity(), Ordering::Relaxed);
     }
 
     /// How many units of the backlog may share an entry, by the work of applying it.

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Error, NodeId, ReplicaId};
 use tokio::time::timeout_at;
 
@@ -78,7 +78,7 @@ impl<M: StateMachine> Replica<M> {
     /// Whether a majority says by `until` that it has voted for no later leader.
     async fn is_confirmed(&self, until: Instant) -> bool {
         let Some(vote) = self.own_vote() else { return false };
-        if taken_out(Safeguard::ReadsConfirmed) {
+        if is_disabled(Safeguard::ReadsConfirmed) {
             return true;
         }
         let voters = self.voters();
@@ -145,7 +145,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Answers a leader that asks whether it still is one.
     pub(super) fn confirms(&self, leader: &Vote) -> Bytes {
-        let holds = match taken_out(Safeguard::ConfirmedByVote) {
+        let holds = match is_disabled(Safeguard::ConfirmedByVote) {
             true => self.leader().is_some_and(|seen| seen.term == leader.leader_id.term),
             false => self.inner.log.holds_vote(leader),
         };

@@ -67,7 +67,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Tells the replica whether the node's clock is wrong; to be called again about once a second. A leader
     /// hands over if somebody wants to lead, and goes on if nobody does.
-    pub async fn see_clock(&self, is_wrong: bool, deadline: Instant) {
+    pub async fn set_clock_wrong(&self, is_wrong: bool, deadline: Instant) {
         let was_wrong = self.inner.pressure.wrong_clock.swap(is_wrong, Ordering::AcqRel);
         if !was_wrong && !is_wrong {
             return;
@@ -122,8 +122,9 @@ impl<M: StateMachine> Replica<M> {
             silent_ms >= LEADERLESS_TIMEOUTS * millis(self.inner.settings.election_max);
         let is_intact = !self.is_shortened();
         let needed = self.inner.pressure.needed.load(Ordering::Acquire);
-        let may =
-            is_intact && !self.keeps_still() && (!self.is_reluctant() || is_leaderless || needed);
+        let may = is_intact
+            && !self.in_restart_guard()
+            && (!self.is_reluctant() || is_leaderless || needed);
         self.inner.raft.runtime_config().elect(may);
     }
 

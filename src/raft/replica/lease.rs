@@ -12,7 +12,7 @@
 
 use std::sync::atomic::Ordering;
 
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 
 use super::{Replica, StateMachine};
 use crate::raft::settings;
@@ -32,7 +32,7 @@ impl<M: StateMachine> Replica<M> {
         let age = inner.context.quorum_age(term)?;
         let holds = age < settings::lease(inner.context.promise())
             && (inner.handed_over.load(Ordering::Acquire) < term
-                || taken_out(Safeguard::LeaseEnds))
+                || is_disabled(Safeguard::LeaseEnds))
             && self.votes();
         holds.then_some(term)
     }

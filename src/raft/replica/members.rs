@@ -12,8 +12,10 @@ use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, Membership};
-use raftcache_core::cluster::membership::{LogPosition, Members, Replacement, Seen, Step};
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::cluster::membership::{
+    LeaderView, LogPosition, Members, MembershipStep, Replacement,
+};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::{LogKey, Outcome, ReplicaId};
 
@@ -165,7 +167,7 @@ impl<M: StateMachine> Replica<M> {
         let nodes: BTreeMap<ReplicaId, ReplicaNode> =
             members.nodes.iter().map(|(id, node)| (*id, ReplicaNode { node: *node })).collect();
         let mut voters = members.voters.clone();
-        if taken_out(Safeguard::NewMajority)
+        if is_disabled(Safeguard::NewMajority)
             && let [_, new] = &mut voters[..]
         {
             new.retain(|id| *id == self.inner.key.replica);
@@ -201,13 +203,13 @@ impl<M: StateMachine> Replica<M> {
         &self,
         replacement: &Replacement,
         deadline: Instant,
-    ) -> Result<Step, Error> {
+    ) -> Result<MembershipStep, Error> {
         let seen = self.configuration()?;
         let joins = replacement.joins.map(|joins| joins.replica);
         let mut unheard = self.unheard();
         unheard.retain(|id| seen.members.is_voter(*id) && Some(*id) != replacement.leaves);
         let no_successor = self.successor(None).is_none();
-        let step = replacement.next(&Seen {
+        let step = replacement.next(&LeaderView {
             members: &seen.members,
             committed: seen.settled,
             leader: self.inner.key.replica,
@@ -218,7 +220,7 @@ impl<M: StateMachine> Replica<M> {
                 && joins.is_some_and(|joins| !self.inner.context.is_reluctant(joins)),
         });
         match &step {
-            Step::Append(members) => {
+            MembershipStep::Append(members) => {
                 self.change_members(&seen, members, deadline).await?;
                 reached(match members.voters.len() {
                     1 if members.voters == seen.members.voters => Probe::LearnerAdded,
@@ -226,13 +228,15 @@ impl<M: StateMachine> Replica<M> {
                     _ => Probe::VotersJoint,
                 });
             }
-            Step::HandOver if no_successor => return Ok(Step::Wait("a voter that wants to lead")),
-            Step::HandOver => {
+            MembershipStep::HandOver if no_successor => {
+                return Ok(MembershipStep::Wait("a voter that wants to lead"));
+            }
+            MembershipStep::HandOver => {
                 let handed = self.hand_over(deadline).await;
                 handed.map_err(|error| Error::Refused(error.to_string()))?;
             }
             // The members that were seen are those of the group only if this replica led it then.
-            Step::Done { .. } => {
+            MembershipStep::Done { .. } => {
                 let led = self.confirm(deadline).await;
                 led.map_err(|error| Error::Refused(error.to_string()))?;
                 // A change that was given up may have come after all.
@@ -240,7 +244,7 @@ impl<M: StateMachine> Replica<M> {
                     return Err(Error::Refused("the members changed meanwhile".to_owned()));
                 }
             }
-            Step::Wait(_) | Step::Confirm { .. } => {}
+            MembershipStep::Wait(_) | MembershipStep::Confirm { .. } => {}
         }
         Ok(step)
     }

@@ -45,7 +45,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// `Stopping` once the replica was stopped, or is about to be: a replica that differs from its leader must serve no
     /// reads.
-    pub fn check_runs(&self) -> Result<(), Error> {
+    pub fn check_running(&self) -> Result<(), Error> {
         if self.inner.cancel.is_cancelled() || self.is_shortened() {
             return Err(Reason::Stopping.into());
         }
@@ -115,7 +115,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// True during the restart guard: the replica neither votes nor takes over.
-    pub fn keeps_still(&self) -> bool {
+    pub fn in_restart_guard(&self) -> bool {
         self.inner.guard_until.is_some_and(|until| now() < until)
     }
 

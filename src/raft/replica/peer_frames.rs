@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{NodeId, ReplicaId, wire};
 
 use super::members::BEHIND_MAX;
@@ -98,7 +98,7 @@ impl<M: StateMachine> Replica<M> {
         let bytes_max = compactor::follower_max(settings.snapshot_log_size, self.live_bytes());
         let can_shrink = || {
             log.committed().is_some_and(|id| id.index > log.purged_index())
-                || taken_out(Safeguard::UncommittedLog)
+                || is_disabled(Safeguard::UncommittedLog)
         };
         if held < bytes_max || !can_shrink() {
             return Ok(());
@@ -188,7 +188,7 @@ impl<M: StateMachine> Replica<M> {
 /// Checks that a frame is for this replica, not for another one of the group that lived here.
 fn take_target(mut payload: Bytes, own: ReplicaId) -> Result<Bytes, PeerRefusal> {
     let target = wire::get_u64(&mut payload, "target replica").map_err(refuse)?;
-    if target != own.0 && !taken_out(Safeguard::TargetReplica) {
+    if target != own.0 && !is_disabled(Safeguard::TargetReplica) {
         return Err(PeerRefusal(format!("{} does not run here, {own} does", ReplicaId(target))));
     }
     Ok(payload)

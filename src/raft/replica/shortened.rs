@@ -8,7 +8,7 @@
 
 use std::sync::atomic::Ordering;
 
-use raftcache_core::testing::mutant::{Safeguard, taken_out};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 
 use super::{Replica, StateMachine};
@@ -34,7 +34,7 @@ impl<M: StateMachine> Replica<M> {
     /// before the append is handled.
     pub(super) fn lacks(&self, vote: &Vote, acknowledged: Option<LogId>) -> bool {
         let inner = &self.inner;
-        if taken_out(Safeguard::ShortenedLog) {
+        if is_disabled(Safeguard::ShortenedLog) {
             return false;
         }
         if self.is_shortened() {
@@ -58,7 +58,7 @@ impl<M: StateMachine> Replica<M> {
             "{WHAT_SHORTENED} (last entry {}, acknowledged {acknowledged})",
             inner.log.last_index()
         );
-        inner.lost.tell(inner.key, LostReplica { node: inner.node, why });
+        inner.lost.report(inner.key, LostReplica { node: inner.node, why });
         true
     }
 }

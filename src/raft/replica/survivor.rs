@@ -21,7 +21,7 @@ use crate::storage::wal::Wal;
 ///
 /// # Errors
 /// If the disk fails or the data is damaged.
-pub fn left_by<M: StateMachine>(
+pub fn recover_machine<M: StateMachine>(
     key: LogKey,
     files: &SnapshotFiles,
     wal: Option<&dyn Wal>,
@@ -65,7 +65,7 @@ fn apply_behind<M: StateMachine>(
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Writes a snapshot of a replica whose log is in memory, with the state that `left_by` would recover. Call it
+    /// Writes a snapshot of a replica whose log is in memory, with the state that `recover_machine` would recover. Call it
     /// after the replica has shut down and is unreachable; it may be retried.
     ///
     /// # Errors
@@ -90,7 +90,7 @@ impl<M: StateMachine> Replica<M> {
                 state.machine.snapshot_begin();
                 SnapshotMeta { last_log_id, last_membership: state.membership.clone() }
             };
-            let mut writer = files.begin(key, files.life(key), "left behind")?;
+            let mut writer = files.begin(key, files.epoch(key), "left behind")?;
             loop {
                 let chunk = machine.write().machine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES);
                 let Some(chunk) = chunk else { break };

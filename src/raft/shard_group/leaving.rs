@@ -3,8 +3,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use raftcache_core::shard::machine::{Behind, Machine};
-use raftcache_core::shard::outgoing::Rest;
+use raftcache_core::shard::machine::{Machine, MigrationLag};
+use raftcache_core::shard::outgoing::FinalDelta;
 use raftcache_core::shard::session::Slots;
 use raftcache_core::types::{Error, MigrationId, Part, Reason, SlotSet, Write};
 use tokio::time::timeout_at;
@@ -64,7 +64,7 @@ impl ShardGroup {
         deadline: Instant,
     ) -> Result<(), Error> {
         let waits = |bound: &ChangedBound| {
-            let behind = self.inner.replica.with_machine(|machine| machine.behind(bound.migration));
+            let behind = self.inner.replica.with_machine(|machine| machine.lag(bound.migration));
             behind.is_some_and(|behind| Some(behind.changed_bytes) > bound.bytes)
                 && writes.iter().any(|write| Slots::of(&write.command).are_in(&bound.slots))
         };
@@ -79,7 +79,7 @@ impl ShardGroup {
 
     /// Whether slots of a migration are still on their way here.
     pub fn is_moving(&self, migration: MigrationId) -> bool {
-        let standing = |machine: &Machine| machine.ownership().standing(migration);
+        let standing = |machine: &Machine| machine.ownership().slot_state(migration);
         self.inner.replica.with_machine(standing).is_some()
     }
 
@@ -117,13 +117,13 @@ impl Leaving {
     }
 
     /// How much was not sent yet; `None` as for `next_parts`.
-    pub fn behind(&self) -> Option<Behind> {
-        self.group.inner.replica.with_machine(|machine| machine.behind(self.migration))
+    pub fn behind(&self) -> Option<MigrationLag> {
+        self.group.inner.replica.with_machine(|machine| machine.lag(self.migration))
     }
 
     /// The data still unsent when the slots were fenced, and the number of the next part; `None` as for `next_parts`.
-    pub fn take_rest(&self) -> Option<(Rest, u32)> {
-        let take = |machine: &mut Machine| machine.take_rest(self.migration);
+    pub fn take_final_delta(&self) -> Option<(FinalDelta, u32)> {
+        let take = |machine: &mut Machine| machine.take_final_delta(self.migration);
         Some((self.group.inner.replica.with_machine_mut(take)?, self.next))
     }
 }

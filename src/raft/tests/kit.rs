@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use raftcache_core::codec::forward::{Left, Operations, Request, Response, Results};
+use raftcache_core::codec::forward::{Deferred, Operations, Request, Response, Results};
 use raftcache_core::shard::machine::MachineConfig;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{
@@ -74,7 +74,9 @@ async fn serve_reads(group: &ShardGroup, payload: Bytes) -> Result<Bytes, PeerRe
     let Request { epoch, operations, .. } = Request::decode(payload).expect("a request");
     let Operations::Reads { consistency, queries } = operations else { panic!("only reads") };
     let results = match group.read(queries, consistency, soon()).await {
-        Ok((answers, freshness)) => Results::Reads { answers, freshness, left: Left::default() },
+        Ok((answers, freshness)) => {
+            Results::Reads { answers, freshness, deferred: Deferred::default() }
+        }
         Err(error) => Results::Failed(error),
     };
     Ok(Response { epoch, results }.encode())

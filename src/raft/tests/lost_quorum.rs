@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftcache_core::testing::mutant::{Safeguard, take_out};
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, Error, Expiry, Outcome};
 
 use super::kit::{Cluster, get, put, set};
@@ -142,7 +142,7 @@ async fn an_election_is_no_lost_quorum() {
 
 #[tokio::test(start_paused = true)]
 async fn without_the_voters_a_long_election_passes_for_a_lost_quorum() {
-    let _out = take_out(Safeguard::VotersHeard);
+    let _out = disable(Safeguard::VotersHeard);
     assert!(no_quorum_in_an_election(1, LONG).await);
 }
 

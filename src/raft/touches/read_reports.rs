@@ -73,7 +73,7 @@ impl ReadReports {
                 epoch: RoutingEpoch::default(),
                 batch: 0,
                 deadline_ms: millis(IDLE_INTERVAL),
-                room_bytes: 0,
+                reply_budget_bytes: 0,
                 operations: Operations::Reads { consistency: Consistency::Stale, queries },
                 traces: Vec::new(),
             };

@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use prometheus::{Histogram, IntCounter};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::codec::forward::{Left, Operations, Request, Response};
+use raftcache_core::codec::forward::{Deferred, Operations, Request, Response};
 use raftcache_core::codec::log_record::write_bytes;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
@@ -52,7 +52,7 @@ pub(super) struct Outgoing {
     /// The peer served the operation, but its answer did not fit the frame.
     pub(super) served: bool,
     /// The budget that the answer is charged to.
-    pub(super) room: ReplyBudget,
+    pub(super) budget: ReplyBudget,
     /// Reserved for a value that did not fit an earlier frame, at its length then.
     pub(super) reservation: Option<Reservation>,
     pub(super) reply: oneshot::Sender<Result<ShardAnswer, Error>>,
@@ -92,10 +92,10 @@ impl Outgoing {
         drop(self.reservation.take());
         let bytes = answer.payload_bytes();
         let taken = match &answer {
-            ShardAnswer::Read { .. } => self.room.take(bytes),
+            ShardAnswer::Read { .. } => self.budget.reserve(bytes),
             ShardAnswer::Written(_) | ShardAnswer::Fill(_) => {
                 if bytes > 0 {
-                    self.room.hold(bytes);
+                    self.budget.force_reserve(bytes);
                 }
                 Ok(())
             }
@@ -116,10 +116,10 @@ impl Outgoing {
         }
         // A write that may have been applied must not be reported as rejected.
         if matches!(&self.operation, ShardOp::Write(write) if may_be_applied(write)) {
-            self.reservation = Some(Reservation::hold(&self.room, bytes));
+            self.reservation = Some(Reservation::forced(&self.budget, bytes));
             return Some(self);
         }
-        match Reservation::take(&self.room, bytes) {
+        match Reservation::new(&self.budget, bytes) {
             Ok(reservation) => self.reservation = Some(reservation),
             Err(error) => {
                 let error = keep_unknown(&self, error);
@@ -289,7 +289,7 @@ impl Lanes {
         let lane = self.lanes.entry(id).or_insert_with(|| Lane::new(links));
         if lane.queued.len() >= queue_max {
             refuse(outgoing, Error::exhausted("forward queue", queue_max));
-        } else if lane.queued.len() >= lane.delay.room() {
+        } else if lane.queued.len() >= lane.delay.capacity() {
             lane.delay.refused();
             refuse(outgoing, lane.delay.refusal());
         } else {
@@ -335,7 +335,7 @@ impl Lanes {
             self.lanes.get_mut(&id).expect("a lane lives while one of its frames is in flight");
         lane.in_flight -= 1;
         let mut sent = sent.into_iter();
-        let (answers, left) = match answers {
+        let (answers, deferred) = match answers {
             Ok(answers) => answers,
             Err(error) => {
                 for outgoing in sent {
@@ -345,10 +345,10 @@ impl Lanes {
                 return;
             }
         };
-        let count = answers.len() + left.bytes.len();
+        let count = answers.len() + deferred.bytes.len();
         let total_bytes: usize = answers.iter().map(ShardAnswer::payload_bytes).sum();
         let total_bytes =
-            left.bytes.iter().fold(total_bytes as u64, |sum, bytes| sum.saturating_add(*bytes));
+            deferred.bytes.iter().fold(total_bytes as u64, |sum, bytes| sum.saturating_add(*bytes));
         let average = usize::try_from(total_bytes).unwrap_or(usize::MAX) / count.max(1);
         lane.answer_bytes = average.max(lane.answer_bytes - lane.answer_bytes / 8);
         // In this order: a zip asks its first side first, and must not take an operation for which there is
@@ -356,9 +356,11 @@ impl Lanes {
         for (answer, outgoing) in answers.into_iter().zip(sent.by_ref()) {
             outgoing.answer_with(answer);
         }
-        let again = sent.zip(left.bytes).enumerate();
+        let again = sent.zip(deferred.bytes).enumerate();
         let again: Vec<Outgoing> = again
-            .filter_map(|(at, (outgoing, bytes))| outgoing.defer(bytes, (at as u64) < left.done))
+            .filter_map(|(at, (outgoing, bytes))| {
+                outgoing.defer(bytes, (at as u64) < deferred.done)
+            })
             .collect();
         // Writes keep their order, and a short read that stood behind a long one goes first.
         let (long, first): (Vec<_>, Vec<_>) =
@@ -378,7 +380,7 @@ impl Lanes {
         shard: ShardId,
         asked: usize,
         answer: Result<Bytes, transport::Error>,
-    ) -> Result<(Vec<ShardAnswer>, Left), Error> {
+    ) -> Result<(Vec<ShardAnswer>, Deferred), Error> {
         let bytes = answer.map_err(|error| match error {
             transport::Error::Unreachable { .. } | transport::Error::Refused { .. } => {
                 tracing::debug!(to = %self.to, %error, "not delivered");
@@ -389,14 +391,14 @@ impl Lanes {
         let response =
             Response::decode(bytes).map_err(|error| lost(consistency, error.to_string()))?;
         (self.links.learn_epoch)(response.epoch);
-        let (answers, left) = response.results.into_answers()?;
+        let (answers, deferred) = response.results.into_answers()?;
         let fits = |answer: &ShardAnswer| match answer {
             ShardAnswer::Written(_) => consistency.is_none(),
             ShardAnswer::Read { .. } => consistency.is_some(),
             ShardAnswer::Fill(_) => false,
         };
-        match answers.len() + left.bytes.len() == asked && answers.iter().all(fits) {
-            true => Ok((answers, left)),
+        match answers.len() + deferred.bytes.len() == asked && answers.iter().all(fits) {
+            true => Ok((answers, deferred)),
             false => Err(lost(consistency, "an odd answer".to_owned())),
         }
     }
@@ -465,7 +467,7 @@ fn send(
         epoch: links.table.borrow().epoch,
         batch,
         deadline_ms: left_ms(deadline),
-        room_bytes: ANSWERS_FREE_BYTES.saturating_add(long_bytes) as u64,
+        reply_budget_bytes: ANSWERS_FREE_BYTES.saturating_add(long_bytes) as u64,
         operations: Operations::of(sent.iter().map(|outgoing| outgoing.operation.clone()))
             .expect("a frame has operations"),
         traces: sent.iter().map(|outgoing| outgoing.trace).filter(|id| *id != 0).collect(),

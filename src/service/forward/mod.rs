@@ -84,7 +84,7 @@ impl Forwarder {
             trace: caller.trace,
             claim: claimed,
             served: false,
-            room: caller.room.clone(),
+            budget: caller.budget.clone(),
             reservation: None,
             reply,
         };
@@ -142,20 +142,20 @@ impl Forwarder {
         ask: GetOrFill,
         caller: &Caller,
     ) -> Result<ShardAnswer, Error> {
-        let mut reservation = Reservation::take(&caller.room, 0)?;
+        let mut reservation = Reservation::new(&caller.budget, 0)?;
         loop {
             let bytes_max = ANSWERS_FREE_BYTES + reservation.bytes();
             match self.call_within(to, at, ask.clone(), caller, bytes_max).await? {
                 Ok(fill_answer) => {
                     drop(reservation);
-                    values::fill_answer(&caller.room, &fill_answer)?;
+                    values::fill_answer(&caller.budget, &fill_answer)?;
                     let mut answer = ShardAnswer::Fill(fill_answer);
                     answer.detach();
                     return Ok(answer);
                 }
                 Err(bytes) => {
                     drop(reservation);
-                    reservation = Reservation::take(&caller.room, bytes)?;
+                    reservation = Reservation::new(&caller.budget, bytes)?;
                 }
             }
         }
@@ -180,8 +180,8 @@ impl Forwarder {
             epoch: links.table.borrow().epoch,
             batch: links.batches.fetch_add(1, Ordering::Relaxed),
             deadline_ms: left_ms(deadline),
-            room_bytes: bytes_max as u64,
-            operations: Operations::Lease(ask),
+            reply_budget_bytes: bytes_max as u64,
+            operations: Operations::GetOrFill(ask),
             traces: if trace == 0 { Vec::new() } else { vec![trace] },
         };
         links.forwarded.inc();
@@ -203,7 +203,7 @@ impl Forwarder {
         (links.learn_epoch)(response.epoch);
         match response.results {
             Results::Fill(fill_answer) => Ok(Ok(fill_answer)),
-            Results::FillLeft(bytes) => Ok(Err(usize::try_from(bytes).unwrap_or(usize::MAX))),
+            Results::FillDeferred(bytes) => Ok(Err(usize::try_from(bytes).unwrap_or(usize::MAX))),
             Results::Failed(error) => Err(error),
             Results::Writes { .. } | Results::Reads { .. } => {
                 Err(failed("an odd answer".to_owned()))

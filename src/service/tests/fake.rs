@@ -292,7 +292,7 @@ impl Cluster {
             registry.insert(GROUP, FakeGroup { node, shard: Arc::clone(&self.shard) });
         }
         self.epochs.insert(node, epoch_seen.subscribe());
-        let service = Service::new(Parts {
+        let service = Service::new(ServiceParts {
             node,
             options,
             registry,
@@ -360,7 +360,7 @@ pub(crate) fn set(key: &str, ms: u64) -> Request {
         arrived: now(),
         deadline: now() + Duration::from_millis(ms),
         trace: 0,
-        room: ReplyBudget::default(),
+        budget: ReplyBudget::default(),
     }
 }
 
@@ -375,6 +375,6 @@ pub(crate) fn get(key: &str, consistency: Consistency, ms: u64) -> Request {
         arrived: now(),
         deadline: now() + Duration::from_millis(ms),
         trace: 0,
-        room: ReplyBudget::default(),
+        budget: ReplyBudget::default(),
     }
 }

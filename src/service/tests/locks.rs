@@ -20,7 +20,7 @@ fn request(operation: Operation, ms: u64) -> Request {
         arrived: now(),
         deadline,
         trace: 0,
-        room: ReplyBudget::default(),
+        budget: ReplyBudget::default(),
     }
 }
 
@@ -150,11 +150,11 @@ async fn what_is_out_of_bounds_is_refused_by_name() {
         ("token", write(Command::Fill(Fill { token: 0, ..fill() }))),
         ("soft_ttl", write(Command::Fill(Fill { soft_ms: Some(0), ..fill() }))),
         ("expiry", write(Command::Fill(Fill { expiry: Expiry::Keep, ..fill() }))),
-        ("wait", Operation::Shard(ShardOp::GetOrFill(ask(LEASE_WAIT_MS_MAX + 1)))),
+        ("wait", Operation::Shard(ShardOp::GetOrFill(ask(FILL_WAIT_MS_MAX + 1)))),
         (
             "beta",
             Operation::Shard(ShardOp::GetOrFill(GetOrFill {
-                beta_milli: LEASE_BETA_MILLI_MAX + 1,
+                beta_milli: FILL_BETA_MILLI_MAX + 1,
                 ..ask(0)
             })),
         ),

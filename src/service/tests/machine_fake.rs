@@ -131,7 +131,7 @@ impl Pair {
             registry.insert(GroupId::of_shard(shard), group.clone());
             let (sender, table) = watch::channel(Arc::new(table_of_two()));
             let metrics = Metrics::new();
-            let service = Service::new(Parts {
+            let service = Service::new(ServiceParts {
                 options: options.clone(),
                 transport: Arc::new(Wire { node, net: Arc::clone(&net) }),
                 ..standalone(node, registry, table, Arc::clone(&metrics))
@@ -165,9 +165,9 @@ impl Pair {
         &self,
         node: usize,
         operation: Operation,
-        room: &ReplyBudget,
+        budget: &ReplyBudget,
     ) -> Result<Response, Error> {
-        self.ask_named(node, operation, None, room).await
+        self.ask_named(node, operation, None, budget).await
     }
 
     /// Both.
@@ -176,11 +176,11 @@ impl Pair {
         node: usize,
         operation: Operation,
         request_id: Option<CallerRequestId>,
-        room: &ReplyBudget,
+        budget: &ReplyBudget,
     ) -> Result<Response, Error> {
         let (arrived, deadline) = (now(), now() + Duration::from_secs(5));
-        let room = room.clone();
-        let request = Request { operation, request_id, arrived, deadline, trace: 0, room };
+        let budget = budget.clone();
+        let request = Request { operation, request_id, arrived, deadline, trace: 0, budget };
         self.nodes[node].execute(request).await
     }
 
@@ -204,18 +204,18 @@ impl Pair {
         log(target, MigrationStep::Begin);
         source.machine.follow(migration, slots.clone());
         let mut number = 0;
-        while source.machine.behind(migration).is_some_and(|behind| behind.unread) {
+        while source.machine.lag(migration).is_some_and(|behind| behind.unread) {
             let parts = source.machine.next_parts(migration, number).expect("it is followed");
             number += parts.len() as u32;
             parts.into_iter().for_each(|part| log(target, MigrationStep::Stage(part)));
         }
         log(source, MigrationStep::Fence);
-        let rest = source.machine.take_rest(migration).expect("it is fenced");
+        let rest = source.machine.take_final_delta(migration).expect("it is fenced");
         let (parts, manifest) = rest.into_parts(number);
         parts.into_iter().for_each(|part| log(target, MigrationStep::Stage(part)));
         log(target, MigrationStep::Seal(manifest));
         log(target, MigrationStep::Own);
-        while source.machine.ownership().standing(migration).is_some() {
+        while source.machine.ownership().slot_state(migration).is_some() {
             log(source, MigrationStep::Drop);
         }
         drop(both);

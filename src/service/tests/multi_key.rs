@@ -214,7 +214,8 @@ async fn old_values_larger_than_a_frame_come_in_several() {
         pair.ask(1, Operation::from(Command::GetDelete(Delete { key, condition })))
     };
     for taken in join_all(keys.iter().map(take)).await {
-        let Ok(Response::Shard(ShardAnswer::Written(Reply::Taken(found)))) = taken else {
+        let Ok(Response::Shard(ShardAnswer::Written(Reply::DeletedWithValue(found)))) = taken
+        else {
             panic!("{taken:?}")
         };
         assert_eq!(found.value.data.len(), 1 << 20);

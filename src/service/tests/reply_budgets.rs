@@ -7,7 +7,7 @@ use raftcache_core::types::*;
 
 use super::machine_fake::*;
 use crate::metrics::Metrics;
-use crate::reply_budget::{Replies, Share, is_left_out};
+use crate::reply_budget::{ConnectionReplyBudget, NodeReplyBudget, is_over_budget};
 use crate::service::*;
 
 const MIB: usize = 1 << 20;
@@ -27,8 +27,8 @@ fn take(key: &str) -> Command {
     Command::GetDelete(Delete { key, condition })
 }
 
-fn share(connection_bytes_max: usize) -> Arc<Share> {
-    Replies::new(usize::MAX, connection_bytes_max, &Metrics::new()).share()
+fn share(connection_bytes_max: usize) -> Arc<ConnectionReplyBudget> {
+    NodeReplyBudget::new(usize::MAX, connection_bytes_max, &Metrics::new()).share()
 }
 
 fn shown(result: &Result<ShardAnswer, Error>) -> usize {
@@ -44,15 +44,15 @@ async fn reads_answer_what_has_room_and_say_what_was_left_out() {
     }
     for node in [0, 1] {
         let share = share(64 * MIB);
-        let room = share.room(3 * MIB + MIB / 2);
+        let budget = share.budget(3 * MIB + MIB / 2);
         let steps = (0..6).map(|at| read(&format!("{{t}}{at}"))).collect();
         let multi = Operation::Multi(Multi { steps, ..Multi::default() });
-        let Response::Multi(results) = pair.ask_in(node, multi, &room).await.unwrap() else {
+        let Response::Multi(results) = pair.ask_in(node, multi, &budget).await.unwrap() else {
             panic!("several were asked")
         };
         assert_eq!(results.iter().map(shown).sum::<usize>(), 3 * MIB, "node {node}");
-        assert!(results.iter().flat_map(|result| result.as_ref().err()).all(is_left_out));
-        assert!((3 * MIB..4 * MIB).contains(&room.bytes()), "{}", room.bytes());
+        assert!(results.iter().flat_map(|result| result.as_ref().err()).all(is_over_budget));
+        assert!((3 * MIB..4 * MIB).contains(&budget.bytes()), "{}", budget.bytes());
     }
 }
 
@@ -64,9 +64,9 @@ async fn a_write_that_answers_a_value_is_not_begun_without_room_for_it() {
     let share = share(MIB + MIB / 2);
     for node in [0, 1] {
         let held = share.hold(MIB);
-        let room = share.room(usize::MAX);
-        let error = pair.ask_in(node, take("k").into(), &room).await.unwrap_err();
-        assert!(is_left_out(&error) && error.outcome() == Outcome::Rejected, "{error}");
+        let budget = share.budget(usize::MAX);
+        let error = pair.ask_in(node, take("k").into(), &budget).await.unwrap_err();
+        assert!(is_over_budget(&error) && error.outcome() == Outcome::Rejected, "{error}");
         assert_eq!(pair.writes(), writes, "nothing was proposed");
         // Who may have sent it before gets its reply, whatever that weighs (INV-5).
         drop(held);
@@ -74,14 +74,14 @@ async fn a_write_that_answers_a_value_is_not_begun_without_room_for_it() {
     let held = share.hold(MIB);
     let id = Some(RequestId { session: 5, sequence: 1 }.into());
     for node in [1, 0] {
-        let room = share.room(usize::MAX);
-        let taken = pair.ask_named(node, take("k").into(), id, &room).await.unwrap();
+        let budget = share.budget(usize::MAX);
+        let taken = pair.ask_named(node, take("k").into(), id, &budget).await.unwrap();
         assert_eq!(taken.payload_bytes(), MIB);
-        assert!(room.bytes() > MIB, "it is counted");
+        assert!(budget.bytes() > MIB, "it is counted");
     }
     assert_eq!(pair.writes(), writes + 2);
     drop(held);
-    share.room(1).admit().expect("all was given back");
+    share.budget(1).admit().expect("all was given back");
 }
 
 /// What answers more than an entry may, becomes several; what is atomic is refused before it is begun.

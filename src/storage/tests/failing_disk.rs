@@ -94,7 +94,7 @@ async fn a_full_disk_stalls_and_heals_and_only_what_was_acknowledged_is_claimed(
     assert!(why.contains("999 bytes left") && why.contains("wal.reserve (1000B)"), "{why}");
     rig.files.set_free_bytes(Some(1000));
     rig.heal().unwrap();
-    rig.storage.health.healed();
+    rig.storage.health.mark_recovered();
     assert_eq!(rig.storage.health.stall(), None);
 
     let found = rig.wal().open(log).unwrap();
@@ -179,9 +179,9 @@ fn a_directory_that_was_replaced_is_not_taken_for_this_store() {
 
 fn snapshot(
     files: &SnapshotFiles,
-    life: crate::storage::snapshot_files::Life,
+    epoch: crate::storage::snapshot_files::SnapshotEpoch,
 ) -> Result<(), Error> {
-    let mut writer = files.begin(key(1, 1), life, "test")?;
+    let mut writer = files.begin(key(1, 1), epoch, "test")?;
     writer.append_chunk(Bytes::from_static(b"chunk"))?;
     writer.commit(Bytes::from_static(b"meta"))
 }
@@ -190,13 +190,13 @@ fn snapshot(
 fn a_snapshot_that_cannot_be_written_leaves_nothing_and_the_last_one_stays() {
     let disk = SimFiles::new(1);
     let files = SnapshotFiles::new(Arc::clone(&disk) as Arc<dyn Disk>, "/s").unwrap();
-    let life = files.enter(key(1, 1));
-    snapshot(&files, life).unwrap();
-    let mut writer = files.begin(key(1, 1), life, "test").unwrap();
+    let epoch = files.next_epoch(key(1, 1));
+    snapshot(&files, epoch).unwrap();
+    let mut writer = files.begin(key(1, 1), epoch, "test").unwrap();
     disk.set_failing(Some(ErrorKind::StorageFull));
     assert!(writer.append_chunk(Bytes::from_static(b"more")).is_err());
     drop(writer);
-    assert!(files.begin(key(1, 1), life, "test").is_err());
+    assert!(files.begin(key(1, 1), epoch, "test").is_err());
     assert_eq!(disk.paths(), [Path::new("/s/g1-r1.snap")]);
     disk.set_failing(None);
     assert!(files.current(key(1, 1)).unwrap().is_some());
@@ -207,9 +207,9 @@ fn a_snapshot_that_cannot_be_written_leaves_nothing_and_the_last_one_stays() {
 fn what_an_earlier_life_wrote_late_is_not_committed_and_what_is_removed_stays_away() {
     let disk = SimFiles::new(1);
     let files = SnapshotFiles::new(Arc::clone(&disk) as Arc<dyn Disk>, "/s").unwrap();
-    let first = files.enter(key(1, 1));
+    let first = files.next_epoch(key(1, 1));
     let late = files.begin(key(1, 1), first, "late").unwrap();
-    let second = files.enter(key(1, 1));
+    let second = files.next_epoch(key(1, 1));
     assert!(matches!(late.commit(Bytes::new()), Err(Error::Stopped(_))));
     snapshot(&files, second).unwrap();
     let late = files.begin(key(1, 1), second, "late").unwrap();

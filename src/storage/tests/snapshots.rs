@@ -21,7 +21,7 @@ fn simulated(files: &Arc<SimFiles>) -> Arc<dyn Disk> {
 }
 
 fn write(files: &SnapshotFiles, name: &str, chunks: &[&[u8]], meta: &'static [u8]) {
-    let mut writer = files.begin(key(1, 2), files.life(key(1, 2)), name).unwrap();
+    let mut writer = files.begin(key(1, 2), files.epoch(key(1, 2)), name).unwrap();
     for chunk in chunks {
         writer.append_chunk(Bytes::copy_from_slice(chunk)).unwrap();
     }
@@ -49,7 +49,7 @@ fn round_trips(disk: Arc<dyn Disk>, dir: &Path) {
     assert_eq!(files.current(key(1, 2)).unwrap().unwrap().name, "two");
     assert_eq!(files.keys().unwrap(), [key(1, 2)]);
     // Two at a time, one abandoned.
-    let mut abandoned = files.begin(key(1, 2), files.life(key(1, 2)), "three").unwrap();
+    let mut abandoned = files.begin(key(1, 2), files.epoch(key(1, 2)), "three").unwrap();
     abandoned.append_chunk(Bytes::from_static(b"y")).unwrap();
     write(&files, "four", &[], b"");
     drop(abandoned);
@@ -58,7 +58,7 @@ fn round_trips(disk: Arc<dyn Disk>, dir: &Path) {
     assert!(read(current).unwrap().is_empty());
     assert_eq!(disk.list(dir).unwrap(), ["g1-r2.snap"]);
     // What a process left behind is removed by the next.
-    std::mem::forget(files.begin(key(1, 2), files.life(key(1, 2)), "five").unwrap());
+    std::mem::forget(files.begin(key(1, 2), files.epoch(key(1, 2)), "five").unwrap());
     assert_eq!(disk.list(dir).unwrap().len(), 2);
     let files = SnapshotFiles::new(Arc::clone(&disk), dir).unwrap();
     assert_eq!(disk.list(dir).unwrap(), ["g1-r2.snap"]);
@@ -74,7 +74,7 @@ fn a_snapshot_is_synced_in_steps_unless_the_directory_is_not_synced() {
         let disk = SimFiles::new(1);
         let files = SnapshotFiles::new(simulated(&disk), DIR).unwrap();
         let files = if sync { files } else { files.without_sync() };
-        let mut writer = files.begin(key(1, 2), files.life(key(1, 2)), "large").unwrap();
+        let mut writer = files.begin(key(1, 2), files.epoch(key(1, 2)), "large").unwrap();
         let chunks = vec![Bytes::from(vec![7; 256 << 10]); 64];
         let mut peak = 0;
         for chunk in &chunks {
@@ -176,7 +176,7 @@ fn a_committed_snapshot_survives_a_crash_and_an_unfinished_one_leaves_the_old() 
         let disk = SimFiles::new(seed);
         let files = SnapshotFiles::new(simulated(&disk), DIR).unwrap();
         write(&files, "one", &CHUNKS, b"meta");
-        let mut writer = files.begin(key(1, 2), files.life(key(1, 2)), "two").unwrap();
+        let mut writer = files.begin(key(1, 2), files.epoch(key(1, 2)), "two").unwrap();
         writer.append_chunk(Bytes::from_static(b"z")).unwrap();
         disk.crash();
         assert!(writer.append_chunk(Bytes::from_static(b"z")).is_err());
@@ -196,23 +196,23 @@ fn a_store_keeps_its_name_counts_its_starts_and_knows_how_it_stopped() {
     };
     let first = start("boot-1", 7 << 70);
     assert_eq!((first.store_id, first.incarnation), (7 << 70, 1));
-    assert!(first.previous.is_none() && !first.loss_unnoted());
+    assert!(first.previous.is_none() && !first.loss_pending());
     let second = start("boot-1", 8);
     assert_eq!((second.store_id, second.incarnation), (7 << 70, 2));
-    assert!(!second.loss_unnoted(), "only the process crashed");
+    assert!(!second.loss_pending(), "only the process crashed");
     disk.crash();
     let third = start("boot-2", 8);
     assert_eq!((third.store_id, third.incarnation), (7 << 70, 3));
-    assert!(third.loss_unnoted(), "the system went down under it");
+    assert!(third.loss_pending(), "the system went down under it");
     let fourth = start("boot-2", 8);
-    assert!(fourth.loss_unnoted(), "a life that could not note it does not make it good");
+    assert!(fourth.loss_pending(), "a life that could not note it does not make it good");
     fourth.mark_clean().unwrap();
     let fifth = start("boot-2", 8);
-    assert!(fifth.loss_unnoted(), "nor does a clean stop");
-    fifth.loss_noted().unwrap();
+    assert!(fifth.loss_pending(), "nor does a clean stop");
+    fifth.clear_pending_loss().unwrap();
     fifth.mark_clean().unwrap();
     let sixth = start("boot-3", 8);
-    assert!(sixth.previous.as_ref().unwrap().clean && !sixth.loss_unnoted());
+    assert!(sixth.previous.as_ref().unwrap().clean && !sixth.loss_pending());
     let again = |node| Identity::start(simulated(&disk), Path::new("/d"), node, None, true, || 9);
     let error = again(NodeId(2)).unwrap_err().to_string();
     assert!(error.contains("/d belongs to node 1, but this is node 2"), "{error}");

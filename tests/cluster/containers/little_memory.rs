@@ -48,6 +48,7 @@ async fn ask(resp: &str) -> Option<TcpStream> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_container_with_little_memory_lives() {
+    let _turn = crate::half_a_turn().await;
     if skipped() {
         return;
     }

@@ -33,6 +33,7 @@ fn skipped() -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_containers_survive_a_kill_and_keep_their_data() {
+    let _turn = crate::half_a_turn().await;
     if skipped() {
         return;
     }

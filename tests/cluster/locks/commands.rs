@@ -5,7 +5,7 @@
 use raftcache::pb;
 use raftcache::pb::batch_operation::Operation as Part;
 use raftcache::pb::batch_result::Result as Done;
-use raftcache::pb::pipeline_request::Operation as Asked;
+use raftcache::pb::pipeline_request::Operation as PipelineOperation;
 use raftcache::pb::pipeline_response::Result as Answered;
 use raftcache_test_support::client::{Client, client};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
@@ -194,11 +194,13 @@ async fn pipeline(client: &mut Client) {
     let lock = message!(LockRequest, lock_request, "pl", owner: owner, ttl: seconds(60));
     let beta = f32::NAN;
     let asked = [
-        Asked::Increment(message!(IncrementRequest, increment_request, "pn", delta: 3)),
-        Asked::Inspect(message!(InspectRequest, inspect_request, "absent")),
-        Asked::Lock(lock),
-        Asked::GetOrFill(message!(GetOrFillRequest, get_or_fill_request, "missing")),
-        Asked::GetOrFill(message!(GetOrFillRequest, get_or_fill_request, "missing", beta: beta)),
+        PipelineOperation::Increment(message!(IncrementRequest, increment_request, "pn", delta: 3)),
+        PipelineOperation::Inspect(message!(InspectRequest, inspect_request, "absent")),
+        PipelineOperation::Lock(lock),
+        PipelineOperation::GetOrFill(message!(GetOrFillRequest, get_or_fill_request, "missing")),
+        PipelineOperation::GetOrFill(
+            message!(GetOrFillRequest, get_or_fill_request, "missing", beta: beta),
+        ),
     ];
     let requests = asked.into_iter().zip(0..).map(|(operation, id)| pb::PipelineRequest {
         id,

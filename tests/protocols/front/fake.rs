@@ -14,7 +14,7 @@ use raftcache::pb::cache_service_client::CacheServiceClient;
 use raftcache::reply_budget::ReplyBudget;
 use raftcache::runtime::clock::now;
 use raftcache::service::{
-    Admin, Execute, NodeStatus, Operation, ReplicaStatus, Request, Response, Stops,
+    Admin, Execute, NodeStatus, Operation, ReplicaStatus, Request, Response, ShutdownPhase,
 };
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{
@@ -171,14 +171,14 @@ impl Execute for Fake {
     async fn execute(&self, request: Request) -> Result<Response, Error> {
         let left = request.deadline.saturating_duration_since(now());
         // What is kept here takes no room.
-        let (room, request) =
-            (request.room.clone(), Request { room: ReplyBudget::default(), ..request });
+        let (budget, request) =
+            (request.budget.clone(), Request { budget: ReplyBudget::default(), ..request });
         self.seen.lock().push((request.clone(), left));
         let running = self.running.fetch_add(1, Ordering::SeqCst) + 1;
         self.running_peak.fetch_max(running, Ordering::SeqCst);
         let result = self.run(request).await;
         self.running.fetch_sub(1, Ordering::SeqCst);
-        result.and_then(|answer| room.take(answer.payload_bytes()).map(|()| answer))
+        result.and_then(|answer| budget.reserve(answer.payload_bytes()).map(|()| answer))
     }
 
     fn status(&self) -> NodeStatus {
@@ -209,7 +209,7 @@ impl Execute for Fake {
             node: NodeId(1),
             version: "0.1.0".to_owned(),
             ready,
-            stops: Stops::No,
+            stops: ShutdownPhase::No,
             not_ready_because: if ready { vec![] } else { vec!["forming".to_owned()] },
             warnings: Vec::new(),
             durability: "memory".to_owned(),

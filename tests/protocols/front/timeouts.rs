@@ -11,7 +11,7 @@ use raftcache::front::grpc::error_status;
 use raftcache::front::socket::activity::{Activity, ConnTimeouts};
 use raftcache::metrics::Metrics;
 use raftcache::pb;
-use raftcache::reply_budget::Replies;
+use raftcache::reply_budget::NodeReplyBudget;
 use raftcache::runtime::clock::now;
 use raftcache_core::types::{OperationKind, Reason};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -161,7 +161,7 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
     let (fake, metrics) = (Fake::new(), Metrics::new());
     let limits = FrontLimits::default();
     let front = FrontEnd::new(Arc::clone(&fake), limits, &metrics);
-    let share = Replies::new(64 << 20, 1_000, &metrics).share();
+    let share = NodeReplyBudget::new(64 << 20, 1_000, &metrics).share();
     let activity = Activity::new(ConnTimeouts::new(&limits.clients, None), 8, Arc::clone(&share));
     let run = async || {
         let set = pb::SetRequest {
@@ -172,7 +172,7 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
         let deadline = now() + Duration::from_secs(60);
         let call = Call { arrived: now(), deadline, trace: None, activity: Some(&activity) };
         let checked = set.check(&limits).map(|(operation, id)| (operation.into(), id));
-        front.run(OperationKind::Set, checked, call, &share.room(usize::MAX)).await
+        front.run(OperationKind::Set, checked, call, &share.budget(usize::MAX)).await
     };
     let held = share.hold(1_000);
     let error = run().await.unwrap_err();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raftcache::config::{Config, Durability};
-use raftcache::node::serve::{Served, start};
+use raftcache::node::serve::{RunningNode, start};
 use raftcache::pb::admin_service_client::AdminServiceClient;
 use raftcache::pb::cache_service_client::CacheServiceClient;
 use raftcache::runtime::clock::now;
@@ -19,7 +19,7 @@ pub struct OneNode {
     pub http: Caller,
     pub grpc: CacheServiceClient<Channel>,
     pub admin: AdminServiceClient<Channel>,
-    served: Served,
+    served: RunningNode,
     _dir: tempfile::TempDir,
 }
 

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use parking_lot::Mutex;
 use raftcache::front::http::OPENAPI;
-use raftcache::front::http::problem::{Oddity, status_of};
+use raftcache::front::http::problem::{ProblemKind, status_of};
 use raftcache_core::types::Reason;
 use serde_json::{Map, Value};
 
@@ -209,8 +209,8 @@ fn every_problem_has_its_place_in_the_document() {
         is(reason.name(), status_of(&reason).as_u16(), &outcome, reason.retryable());
         assert!(Reason::retryable(&reason) || status_of(&reason) != 429, "429 says: try again");
     }
-    for oddity in Oddity::ALL {
-        let problem = oddity.problem("");
+    for problem_kind in ProblemKind::ALL {
+        let problem = problem_kind.problem("");
         is(problem.reason, problem.status, problem.outcome, problem.retryable);
     }
     assert_eq!(names.len(), listed.len(), "none that does not exist");

@@ -3,7 +3,7 @@
 //! line is for readers.
 //!
 //! Only addresses are exchanged. A command of grpcurl is sent as grpcurl sends it, by reflection. A target of
-//! make must exist; what it does has tests of its own. `tests/cluster/application.rs` does what is marked
+//! make must exist; what it does has tests of its own. `tests/protocols/application.rs` does what is marked
 //! `<!-- application -->`.
 
 use std::path::Path;

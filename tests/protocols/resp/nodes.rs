@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raftcache::config::{Config, Listen, Node};
 use raftcache::controller::Cluster;
-use raftcache::node::serve::{self, Served};
+use raftcache::node::serve::{self, RunningNode};
 use raftcache::runtime::clock::now;
 use raftcache::service::Execute;
 use raftcache_core::types::{NodeId, SLOTS, ShardId, Slot};
@@ -17,7 +17,7 @@ use crate::resp::client::Client;
 const FORMS: Duration = Duration::from_secs(180);
 
 pub struct Nodes {
-    pub served: Vec<Served>,
+    pub served: Vec<RunningNode>,
     /// Where Redis clients reach them.
     pub resp: Vec<String>,
     _dir: tempfile::TempDir,
@@ -115,6 +115,7 @@ impl Nodes {
     }
 
     pub async fn stop(self) {
-        futures_util::future::join_all(self.served.into_iter().map(Served::stop_with_all)).await;
+        futures_util::future::join_all(self.served.into_iter().map(RunningNode::stop_with_all))
+            .await;
     }
 }

@@ -11,7 +11,9 @@ use raftcache::metrics::Metrics;
 use raftcache::runtime::clock::now;
 use raftcache::runtime::watch;
 use raftcache::service::testing::{MachineGroup, MachineGroupOptions, standalone};
-use raftcache::service::{Admin, Execute, NodeStatus, Parts, Registry, Request, Response, Service};
+use raftcache::service::{
+    Admin, Execute, NodeStatus, Registry, Request, Response, Service, ServiceParts,
+};
 use raftcache_client::{Client, Options};
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{
@@ -64,7 +66,7 @@ impl World {
         }
         let table = watch::Sender::new(Arc::default());
         let parts = standalone(NodeId(1), registry, table.subscribe(), Metrics::new());
-        let service = Service::new(Parts { epoch_seen: Arc::default(), ..parts });
+        let service = Service::new(ServiceParts { epoch_seen: Arc::default(), ..parts });
         World { groups, service, leader: AtomicU64::new(1), table }
     }
 

@@ -1,7 +1,7 @@
 //! What a group replicates of the slots that it serves: the product's own `core::ownership`.
 
 use bytes::BytesMut;
-use raftcache_core::shard::ownership::{Ownership, Standing};
+use raftcache_core::shard::ownership::{Ownership, SlotState};
 use raftcache_core::types::MigrationId;
 
 use crate::slots_model::controller::{SlotBits, bits_of, set_of};
@@ -47,8 +47,8 @@ impl Owner {
     }
 
     /// Where a migration stands here.
-    pub fn standing(&self, migration: u8) -> Option<Standing> {
-        self.ownership.standing(MigrationId(migration.into()))
+    pub fn slot_state(&self, migration: u8) -> Option<SlotState> {
+        self.ownership.slot_state(MigrationId(migration.into()))
     }
 
     /// Whether no slot is on its way.
@@ -58,22 +58,22 @@ impl Owner {
 
     /// Whether a flush is refused (`core/src/shard/machine/commands/group.rs`).
     pub fn is_fenced(&self) -> bool {
-        self.ownership.moves().any(|(_, standing)| standing == Standing::Fenced)
+        self.ownership.moves().any(|(_, slot_state)| slot_state == SlotState::Fenced)
     }
 
     /// The first call has the source forget the slots, the next one has forgotten all of them: with many keys it
     /// takes several.
     fn drop_slots(&mut self, migration: MigrationId) {
-        let leaves = |standing| matches!(standing, Standing::Fenced | Standing::Dropping);
+        let leaves = |slot_state| matches!(slot_state, SlotState::Fenced | SlotState::Dropping);
         let mut moves = self.ownership.moves();
         let migration = match self.without {
             Some(Safeguard::DropOfItsMigration) => {
-                moves.find(|(_, standing)| leaves(*standing)).map_or(migration, |(id, _)| id)
+                moves.find(|(_, slot_state)| leaves(*slot_state)).map_or(migration, |(id, _)| id)
             }
             _ => migration,
         };
         drop(moves);
-        if self.ownership.standing(migration) == Some(Standing::Dropping) {
+        if self.ownership.slot_state(migration) == Some(SlotState::Dropping) {
             self.ownership.freed(migration);
         }
         self.ownership.drop_fenced(migration);

@@ -2,7 +2,7 @@
 //! expect.
 
 use raftcache_core::shard::keyspace::NEVER;
-use raftcache_core::shard::staging::here;
+use raftcache_core::shard::staging::to_target_time;
 use raftcache_core::types::Manifest;
 
 use crate::slots_model::controller::{SLOTS, SlotBits};
@@ -175,7 +175,7 @@ impl Entry {
         let manifest =
             Manifest { parts: 0, keys: 0, digest: 0, log_time_ms, version, ages_ms: [0; 3] };
         let then = if self.ends == 0 { NEVER } else { self.ends.into() };
-        let ends = match here(then, &manifest, sealed.into()) {
+        let ends = match to_target_time(then, &manifest, sealed.into()) {
             NEVER => 0,
             // Log time is never less than 1.
             ends => (ends as u8).max(1),

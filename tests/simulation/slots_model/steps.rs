@@ -1,7 +1,7 @@
 //! What each step changes. Where the product's code cannot be called, this says which function it follows.
 
 use raftcache_core::shard::machine::versions_from;
-use raftcache_core::shard::ownership::Standing;
+use raftcache_core::shard::ownership::SlotState;
 
 use crate::slots_model::controller::{SLOTS, SlotBits, View};
 use crate::slots_model::machines::Number;
@@ -108,8 +108,8 @@ impl Moves {
         let transfer = *state.transfer(migration);
         let (source, target) = (transfer.from, 1 - transfer.from);
         let at = if step.is_of_source() { source } else { target };
-        let before = self.owner(state, at).standing(migration);
-        if step == owner::Step::Seal && before == Some(Standing::Staged) {
+        let before = self.owner(state, at).slot_state(migration);
+        if step == owner::Step::Seal && before == Some(SlotState::Staged) {
             let is_whole = self.seal(state, migration);
             if !is_whole {
                 return;
@@ -125,7 +125,7 @@ impl Moves {
             }
             owner::Step::Seal => state.transfer_mut(migration).sealed |= done,
             owner::Step::Own => {
-                if before == Some(Standing::Sealed) {
+                if before == Some(SlotState::Sealed) {
                     self.take_in(state, target, migration);
                 }
                 let transfer = state.transfer_mut(migration);
@@ -206,7 +206,7 @@ impl Moves {
         let (source, target) = (transfer.from, 1 - transfer.from);
         let unsent = transfer.slots & !transfer.sent;
         let next = if unsent == 0 { transfer.changed } else { unsent };
-        let takes = self.owner(state, target).standing(migration) == Some(Standing::Staged);
+        let takes = self.owner(state, target).slot_state(migration) == Some(SlotState::Staged);
         let Some(slot) = slots_of(next).next().filter(|_| takes) else { return };
         let entry = state.groups[source].entries[slot];
         state.groups[target].stagings[usize::from(migration) - 1].entries[slot] = entry;

@@ -9,7 +9,7 @@ use raftcache::front::{FrontHandle, FrontLimits};
 use raftcache::metrics::Metrics;
 use raftcache::runtime::watch;
 use raftcache::service::testing::{MachineGroup, MachineGroupOptions, standalone};
-use raftcache::service::{Parts, Registry, ReplicaStatus, Service, StatusSource};
+use raftcache::service::{Registry, ReplicaStatus, Service, ServiceParts, StatusSource};
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{Generation, GroupId, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId};
 use tokio::net::TcpListener;
@@ -81,7 +81,7 @@ fn service(metrics: &Arc<Metrics>) -> Service<MachineGroup> {
     // The sender may go: the table stays as it is.
     let (_, table) = watch::channel(Arc::new(table()));
     let parts = standalone(NODE, registry, table, Arc::clone(metrics));
-    Service::new(Parts { status: Arc::new(ShardStatus(group)), ..parts })
+    Service::new(ServiceParts { status: Arc::new(ShardStatus(group)), ..parts })
 }
 
 /// Our front end, open until it is dropped.

@@ -42,7 +42,7 @@ impl AlarmKind {
         }
     }
 
-    pub fn of_tag(tag: u8) -> Option<Self> {
+    pub fn from_tag(tag: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.tag() == tag)
     }
 

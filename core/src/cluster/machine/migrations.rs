@@ -10,9 +10,8 @@ use super::{ClusterMachine, ClusterReply};
 use crate::cluster::placement::best_node;
 use crate::cluster::ring;
 use crate::cluster::table::{Migration, Phase, RoutingTable, ShardPlacement, owners_of_runs};
-use crate::shard::machine::VERSION_EPOCH_MAX;
 use crate::testing::probe::{Probe, reached};
-use crate::types::limits::{MIGRATIONS_MAX, SHARDS_MAX};
+use crate::types::limits::{MIGRATIONS_MAX, SHARDS_MAX, VERSION_EPOCH_MAX};
 use crate::types::{Generation, MigrationId, NodeId, ShardId, Slot, SlotSet};
 
 /// The leader of a shard starts to migrate slots to another shard. A repeat changes nothing, and its reply says whether
@@ -224,7 +223,7 @@ impl ClusterMachine {
         if from == to || slots.is_empty() || !slots.iter().all(goes) {
             return invalid("slots: they are not to go there".to_owned());
         }
-        if table.migrations.values().any(|known| known.slots.meets(&slots)) {
+        if table.migrations.values().any(|known| known.slots.intersects(&slots)) {
             return invalid("slots: some are on their way".to_owned());
         }
         if table.migrations.len() >= MIGRATIONS_MAX {
@@ -257,7 +256,7 @@ impl ClusterMachine {
         };
         if running.phase != Phase::Running {
             let agrees = commit == (running.phase == Phase::Committed);
-            return (!agrees).then_some(ClusterReply::Otherwise { epoch: table.epoch });
+            return (!agrees).then_some(ClusterReply::AlreadyDecided { epoch: table.epoch });
         }
         if !commit {
             self.abort(migration);

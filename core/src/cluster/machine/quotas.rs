@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::table::{RoutingTable, ShardPlacement};
-use crate::types::limits::QUOTA_TIMES_MAX;
+use crate::types::limits::QUOTA_FACTOR_MAX;
 use crate::types::{Generation, NodeId, ShardId};
 
 /// The leader of a shard reports the limit in its log and the group's demand.
@@ -67,7 +67,7 @@ impl ClusterMachine {
     pub(super) fn share_memory(&mut self) {
         let table = &mut self.state.table;
         table.reduce_quotas();
-        let (step, largest) = (table.quota_step(), QUOTA_TIMES_MAX * table.formed.bytes_max);
+        let (step, largest) = (table.quota_step(), QUOTA_FACTOR_MAX * table.formed.bytes_max);
         let want = |(shard, placement): (&ShardId, &ShardPlacement)| {
             let quota = placement.quota;
             let may = quota.wants && quota.is_in_force() && quota.bytes_max + step <= largest;

@@ -133,7 +133,7 @@ fn replies() -> Vec<ClusterReply> {
         ClusterReply::StoreRetired,
         ClusterReply::OtherCluster { cluster_id: 3 },
         ClusterReply::Invalid { problem: "no".to_owned() },
-        ClusterReply::Otherwise { epoch: RoutingEpoch(4) },
+        ClusterReply::AlreadyDecided { epoch: RoutingEpoch(4) },
     ]
 }
 

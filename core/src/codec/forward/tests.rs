@@ -112,7 +112,7 @@ fn golden_bytes() {
         epoch: RoutingEpoch(300),
         batch: 2,
         deadline_ms: 1000,
-        room_bytes: 9,
+        reply_budget_bytes: 9,
         operations: Operations::Reads {
             consistency: Consistency::Bounded { staleness_ms_max: 7 },
             queries: vec![Query::Get(Get { key: Bytes::from_static(b"ab") })],
@@ -123,12 +123,12 @@ fn golden_bytes() {
     let followed = Request { traces: vec![0x0102 << 64 | 3], ..reads };
     let traces = "0101030000000000000002010000000000 00".replace(' ', "");
     assert_eq!(hex(&followed.encode()), format!("01ac0202e8070902030701026162{traces}"));
-    let results = Results::Writes { replies: replies(), left: Left::default() };
+    let results = Results::Writes { replies: replies(), deferred: Deferred::default() };
     let response = Response { epoch: RoutingEpoch(1), results };
     let golden = "01010109010102ffffffffffffffffff010304050206070308040509 00";
     assert_eq!(hex(&response.encode()), golden.replace(' ', ""));
-    let left = Left { bytes: vec![300, 5], done: 1 };
-    let results = Results::Writes { replies: vec![Reply::Done], left: left.clone() };
+    let deferred = Deferred { bytes: vec![300, 5], done: 1 };
+    let results = Results::Writes { replies: vec![Reply::Done], deferred: deferred.clone() };
     let response = Response { epoch: RoutingEpoch(1), results };
     assert_eq!(hex(&response.encode()), "01010101 06 02 ac0205 01".replace(' ', ""));
     let value = Value { data: Bytes::from_static(b"v"), kind: ValueKind::Text };
@@ -137,13 +137,13 @@ fn golden_bytes() {
     let results = Results::Reads {
         answers: vec![Answer::Value(None), Answer::Value(Some(some.clone()))],
         freshness,
-        left,
+        deferred,
     };
     let response = Response { epoch: RoutingEpoch(1), results };
     let golden = "0101020102030402000209010501 76 02 ac0205 01";
     assert_eq!(hex(&response.encode()), golden.replace(' ', ""));
     let answers = vec![Answer::Value(Some(some)), Answer::Size(7)];
-    let results = Results::Reads { answers, freshness, left: Left::default() };
+    let results = Results::Reads { answers, freshness, deferred: Deferred::default() };
     let response = Response { epoch: RoutingEpoch(1), results };
     assert_eq!(hex(&response.encode()), "010104010203040201020901050176 0407 00".replace(' ', ""));
     let mixed = vec![
@@ -161,7 +161,7 @@ fn golden_bytes() {
         epoch: RoutingEpoch(1),
         batch: 2,
         deadline_ms: 3,
-        room_bytes: 9,
+        reply_budget_bytes: 9,
         operations: writes,
         traces: Vec::new(),
     };
@@ -225,8 +225,8 @@ fn golden_bytes_of_leases() {
         epoch: RoutingEpoch(1),
         batch: 2,
         deadline_ms: 3,
-        room_bytes: 9,
-        operations: Operations::Lease(ask),
+        reply_budget_bytes: 9,
+        operations: Operations::GetOrFill(ask),
         traces: Vec::new(),
     };
     assert_eq!(hex(&request.encode()), "01010203090401 6bac0201e807".replace(' ', ""));
@@ -241,8 +241,8 @@ fn golden_bytes_of_leases() {
         let response = Response { epoch: RoutingEpoch(1), results };
         assert_eq!(hex(&response.encode()), golden.replace(' ', ""), "{response:?}");
     }
-    let left = Response { epoch: RoutingEpoch(1), results: Results::FillLeft(300) };
-    assert_eq!(hex(&left.encode()), "010106ac02");
+    let deferred = Response { epoch: RoutingEpoch(1), results: Results::FillDeferred(300) };
+    assert_eq!(hex(&deferred.encode()), "010106ac02");
 }
 
 fn fill_answer() -> Vec<FillAnswer> {
@@ -296,7 +296,7 @@ fn operations() -> impl Strategy<Value = Operations> {
     let queries = proptest::collection::vec(query, 1..20);
     let lease =
         (key(), any::<(u64, bool, u32)>()).prop_map(|(key, (wait_ms, stale_ok, beta_milli))| {
-            Operations::Lease(GetOrFill { key, wait_ms, stale_ok, beta_milli })
+            Operations::GetOrFill(GetOrFill { key, wait_ms, stale_ok, beta_milli })
         });
     prop_oneof![
         lease,
@@ -306,9 +306,9 @@ fn operations() -> impl Strategy<Value = Operations> {
     ]
 }
 
-fn left() -> impl Strategy<Value = Left> {
+fn deferred() -> impl Strategy<Value = Deferred> {
     proptest::collection::vec(any::<u64>(), 0..3)
-        .prop_map(|bytes| Left { done: bytes.len().saturating_sub(1) as u64, bytes })
+        .prop_map(|bytes| Deferred { done: bytes.len().saturating_sub(1) as u64, bytes })
 }
 
 fn results() -> impl Strategy<Value = Results> {
@@ -321,15 +321,15 @@ fn results() -> impl Strategy<Value = Results> {
     let found = proptest::collection::vec(proptest::option::of(found), 0..10);
     let reply = (0..replies().len()).prop_map(|index| replies()[index].clone());
     prop_oneof![
-        (proptest::collection::vec(reply, 0..20), left())
-            .prop_map(|(replies, left)| Results::Writes { replies, left }),
-        any::<u64>().prop_map(Results::FillLeft),
-        (found, any::<(u64, u64, u64, u64)>(), left()).prop_map(
-            |(found, (term, index, age_ms, version), left)| {
+        (proptest::collection::vec(reply, 0..20), deferred())
+            .prop_map(|(replies, deferred)| Results::Writes { replies, deferred }),
+        any::<u64>().prop_map(Results::FillDeferred),
+        (found, any::<(u64, u64, u64, u64)>(), deferred()).prop_map(
+            |(found, (term, index, age_ms, version), deferred)| {
                 let answers = found.into_iter().map(Answer::Value).collect();
                 let version = Version(version);
                 let freshness = Freshness { term, index, age_ms, version };
-                Results::Reads { answers, freshness, left }
+                Results::Reads { answers, freshness, deferred }
             }
         ),
         (0..fill_answer().len())
@@ -341,12 +341,12 @@ fn results() -> impl Strategy<Value = Results> {
 proptest! {
     #[test]
     fn requests_round_trip_and_no_prefix_decodes(
-        operations in operations(), epoch: u64, (batch, deadline_ms, room_bytes) in any::<(u64, u64, u64)>(), cut: usize,
+        operations in operations(), epoch: u64, (batch, deadline_ms, reply_budget_bytes) in any::<(u64, u64, u64)>(), cut: usize,
         traces in proptest::collection::vec(any::<u128>(), 0..3),
     ) {
         let epoch = RoutingEpoch(epoch);
         let request = Request {
-            epoch, batch, deadline_ms, room_bytes, operations, traces: Vec::new(),
+            epoch, batch, deadline_ms, reply_budget_bytes, operations, traces: Vec::new(),
         };
         let bytes = request.encode();
         prop_assert!(Request::decode(bytes.slice(..cut % bytes.len())).is_err());

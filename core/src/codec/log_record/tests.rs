@@ -150,7 +150,7 @@ fn any_write() -> impl Strategy<Value = Write> {
         1 => Just(Command::Tick),
         1 => limit,
         1 => Just(Command::Flush(Flush::all())),
-        1 => (0..=VERSION_TAKEN_MAX).prop_map(|above| {
+        1 => (0..=VERSION_IMPORTED_MAX).prop_map(|above| {
             Command::RaiseVersions(RaiseVersions { above: Version(above) })
         }),
     ];

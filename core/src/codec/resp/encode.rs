@@ -51,7 +51,7 @@ impl Output {
     }
 
     /// Bytes of memory held: pending output plus the spare capacity of the open buffer.
-    pub fn room(&self) -> usize {
+    pub fn held_bytes(&self) -> usize {
         self.bytes + self.tail.capacity() - self.tail.len()
     }
 

@@ -43,7 +43,7 @@ section! {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Parsed {
     /// The arguments of a command, starting with its name; never empty.
-    Words(Vec<Bytes>),
+    Arguments(Vec<Bytes>),
     /// A command that exceeds a raftcache limit; its arguments were dropped.
     Refused(OverLimit),
 }
@@ -52,7 +52,7 @@ impl Parsed {
     /// Bytes of the arguments.
     pub fn bytes(&self) -> usize {
         match self {
-            Parsed::Words(words) => words.iter().map(Bytes::len).sum(),
+            Parsed::Arguments(words) => words.iter().map(Bytes::len).sum(),
             Parsed::Refused(_) => 0,
         }
     }
@@ -62,9 +62,9 @@ impl Parsed {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OverLimit {
     /// More arguments than `arguments_max`.
-    Words { count: usize },
+    ArgumentCount { count: usize },
     /// One argument is longer than `bulk_max`.
-    Word {
+    ArgumentSize {
         /// A prefix of the command's name; empty if the name itself is too long.
         command: Bytes,
         /// Index of the argument; 0 is the name.
@@ -72,7 +72,7 @@ pub enum OverLimit {
         bytes: usize,
     },
     /// The arguments together exceed `request_max`.
-    Together,
+    RequestSize,
 }
 
 /// The client violates the protocol. The parser cannot find the next request, so the connection is closed. The texts
@@ -158,7 +158,7 @@ impl Parser {
     }
 
     /// Whether the parser is between requests, with no array partly read.
-    pub fn is_between(&self) -> bool {
+    pub fn is_between_requests(&self) -> bool {
         self.missing == 0
     }
 
@@ -197,7 +197,7 @@ impl Parser {
             let count = usize::try_from(count).ok().filter(|count| *count <= ARGUMENTS_MAX);
             let count = count.ok_or(ProtocolError::ArgumentCount)?;
             if count > self.limits.arguments_max {
-                self.refuse(OverLimit::Words { count });
+                self.refuse(OverLimit::ArgumentCount { count });
             }
             self.missing = count;
         }
@@ -239,7 +239,7 @@ impl Parser {
         self.bytes = 0;
         Ok(Some(match self.refused.take() {
             Some(refusal) => Parsed::Refused(refusal),
-            None => Parsed::Words(std::mem::take(&mut self.arguments)),
+            None => Parsed::Arguments(std::mem::take(&mut self.arguments)),
         }))
     }
 
@@ -276,9 +276,13 @@ impl Parser {
         if length > self.limits.bulk_max {
             let name = self.arguments.first().map_or(&[][..], |name| name);
             let command = Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
-            self.refuse(OverLimit::Word { command, at: self.arguments.len(), bytes: length });
+            self.refuse(OverLimit::ArgumentSize {
+                command,
+                at: self.arguments.len(),
+                bytes: length,
+            });
         } else if self.bytes > self.limits.request_max {
-            self.refuse(OverLimit::Together);
+            self.refuse(OverLimit::RequestSize);
         } else {
             self.length = Some(length);
         }
@@ -326,9 +330,9 @@ impl Parser {
     fn inline_request(&self, words: Vec<Bytes>) -> Parsed {
         match words.len() {
             count if count > self.limits.arguments_max => {
-                Parsed::Refused(OverLimit::Words { count })
+                Parsed::Refused(OverLimit::ArgumentCount { count })
             }
-            _ => Parsed::Words(words),
+            _ => Parsed::Arguments(words),
         }
     }
 }

@@ -24,7 +24,7 @@ pub struct ExportedEntry {
 
 /// The size of one export batch; it holds at least one entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Portion {
+pub struct ExportLimits {
     /// Most entries.
     pub writes_max: usize,
     /// Most bytes of keys and values.
@@ -33,7 +33,7 @@ pub struct Portion {
 
 impl Machine {
     /// The slab ids in eviction order, next victim first. Locks are not included.
-    pub fn places_by_age(&self) -> Vec<EntryId> {
+    pub fn ids_in_eviction_order(&self) -> Vec<EntryId> {
         let mut places: Vec<EntryId> = self.order.by_recency().map(|(id, _)| id).collect();
         places.reverse();
         places
@@ -69,7 +69,7 @@ impl Machine {
         places: &mut Peekable<impl Iterator<Item = EntryId>>,
         at_ms: u64,
         taken_ms: u64,
-        portion: Portion,
+        portion: ExportLimits,
     ) -> Vec<ExportedEntry> {
         let (mut writes, mut bytes) = (Vec::new(), 0);
         while let Some(entry) = places.peek().map(|id| self.keyspace.peek(*id)) {
@@ -148,7 +148,7 @@ mod tests {
             ClockUpdate { wall_offset_ms: Some(OFFSET_MS.cast_signed()), ..ClockUpdate::default() };
         let batch = Batch { stamp_ms: 1_000, clock, writes, ..Batch::default() };
         machine.apply(&batch, &mut Vec::new());
-        let portion = Portion { writes_max: 9, bytes_max: 1_000 };
+        let portion = ExportLimits { writes_max: 9, bytes_max: 1_000 };
         let entries = machine.export(&mut (0..machine.places()).peekable(), 9_000, 7, portion);
         let times = entries.iter().map(|e| (e.expire_at_ms, e.stale_at_ms, e.cost_ms));
         let expected = [(Some(YEAR_2100_MS), None, 0), (None, Some(OFFSET_MS + 1_500), 70)];
@@ -175,7 +175,7 @@ mod tests {
         let writes: Vec<Write> = writes.into_iter().map(Write::from).collect();
         let batch = Batch { stamp_ms: 1_000, writes, ..Batch::default() };
         machine.apply(&batch, &mut Vec::new());
-        let all = |portion: Portion| {
+        let all = |portion: ExportLimits| {
             let mut places = (0..machine.places()).peekable();
             let mut portions = Vec::new();
             while places.peek().is_some() {
@@ -190,7 +190,7 @@ mod tests {
         let a = ("a".to_owned(), None);
         let large = ("large".to_owned(), Some(52_000));
         let b = ("b".to_owned(), None);
-        let portion = |writes_max, bytes_max| Portion { writes_max, bytes_max };
+        let portion = |writes_max, bytes_max| ExportLimits { writes_max, bytes_max };
         assert_eq!(all(portion(9, 1_000)), [vec![a.clone(), large.clone(), b.clone()]]);
         assert_eq!(all(portion(2, 1_000)), [vec![a.clone(), large.clone()], vec![b.clone()]]);
         assert_eq!(all(portion(9, 3)), [vec![a], vec![large], vec![b]], "one is more than that");

@@ -4,8 +4,8 @@
 use super::Machine;
 use crate::shard::eviction::Eviction;
 use crate::shard::keyspace::{Entry, EntryId, slot_of_position, slot_position, slot_position_last};
-pub use crate::shard::outgoing::Behind;
-use crate::shard::outgoing::{OutgoingMigration, PartWriter, Rest};
+pub use crate::shard::outgoing::MigrationLag;
+use crate::shard::outgoing::{FinalDelta, OutgoingMigration, PartWriter};
 use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};
 
 impl Machine {
@@ -20,8 +20,8 @@ impl Machine {
     }
 
     /// `None` if the migration is not tracked.
-    pub fn behind(&self, migration: MigrationId) -> Option<Behind> {
-        self.outgoing.as_ref().filter(|out| out.migration == migration).map(|out| out.behind())
+    pub fn lag(&self, migration: MigrationId) -> Option<MigrationLag> {
+        self.outgoing.as_ref().filter(|out| out.migration == migration).map(|out| out.lag())
     }
 
     /// Reads the unread positions, and after those the changed ones. Returns one part, or several if one position
@@ -90,7 +90,7 @@ impl Machine {
         let Some(mut outgoing) = self.outgoing.take_if(|out| out.migration == migration) else {
             return;
         };
-        if outgoing.next.is_none() && outgoing.rest.is_none() {
+        if outgoing.next.is_none() && outgoing.final_delta.is_none() {
             let owned = |(entry, mark): (&Entry, u64)| (entry.clone(), mark);
             let changed = std::iter::from_fn(|| outgoing.pop_changed());
             let changed = changed.map(|at| (at, self.at(at).map(owned).collect())).collect();
@@ -104,15 +104,15 @@ impl Machine {
                 ages_ms: self.retries.forgotten(),
             };
             let sessions = self.sessions_to_send(migration, &outgoing.slots);
-            outgoing.rest = Some(Rest { changed, sessions, manifest });
+            outgoing.final_delta = Some(FinalDelta { changed, sessions, manifest });
         }
         self.outgoing = Some(outgoing);
     }
 
     /// Takes the unsent data of slots that were fenced while they were tracked.
-    pub fn take_rest(&mut self, migration: MigrationId) -> Option<Rest> {
+    pub fn take_final_delta(&mut self, migration: MigrationId) -> Option<FinalDelta> {
         let outgoing = self.outgoing.as_mut().filter(|out| out.migration == migration)?;
-        outgoing.rest.take()
+        outgoing.final_delta.take()
     }
 
     pub(super) fn on_insert(&mut self, entry: &Entry) {

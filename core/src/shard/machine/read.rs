@@ -32,7 +32,7 @@ pub struct Due(pub u64);
 
 /// How far log time may lag the leader's clock before a TTL query needs a tick. Log time stands still while nothing
 /// is written, and a TTL is reported by log time so that it never rises when another replica leads.
-pub const SHOWN_BEHIND_MS_MAX: u64 = 500;
+pub const TTL_LAG_MS_MAX: u64 = 500;
 
 /// Bytes from `start` to `end`, both included, of a value: `Query::GetRange`.
 fn byte_range(len: usize, start: i64, end: i64) -> Range<usize> {
@@ -116,7 +116,7 @@ impl Machine {
             }
             Query::Inspect(Inspect { key }) => {
                 let entry = self.lookup(key, leader_now_ms)?;
-                let behind = leader_now_ms > self.log_time_ms.saturating_add(SHOWN_BEHIND_MS_MAX);
+                let behind = leader_now_ms > self.log_time_ms.saturating_add(TTL_LAG_MS_MAX);
                 if behind && entry.is_some_and(|entry| entry.deadline_ms != NEVER) {
                     return Err(Due(leader_now_ms));
                 }

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use super::Machine;
-use crate::shard::ownership::Standing;
+use crate::shard::ownership::SlotState;
 use crate::shard::session::{Session, Slots};
 use crate::shard::staging::StagedSession;
 use crate::types::{Command, MigrationId, Origin, Slot, SlotSet, Write};
@@ -128,7 +128,7 @@ impl Machine {
         let ages = self.retries.ages();
         let came = Horizons::since(ages.age_ms, ages.inherited_forgotten_ms);
         // The next write may make sealed slots owned.
-        match self.ownership.moves().any(|(_, standing)| standing == Standing::Sealed) {
+        match self.ownership.moves().any(|(_, slot_state)| slot_state == SlotState::Sealed) {
             true => came.min(Horizons::since(ages.age_ms, [1, 1])),
             false => came,
         }
@@ -154,8 +154,8 @@ impl Machine {
                 self.ownership.moving(migration).is_some_and(|slots| slots.contains(slot))
             };
             let is_served = match self.ownership.moves().find(|(migration, _)| holds(*migration)) {
-                Some((migration, Standing::Sealed)) => return self.sealed_horizons(migration),
-                Some((_, standing)) => standing == Standing::Fenced,
+                Some((migration, SlotState::Sealed)) => return self.sealed_horizons(migration),
+                Some((_, slot_state)) => slot_state == SlotState::Fenced,
                 None => self.ownership.owned().contains(slot),
             };
             // A request for a slot that is not served is refused as `NotOwner`, and the owner decides.

@@ -110,7 +110,7 @@ impl Machine {
             Command::SetRange(range) => with(range.offset.min(VALUE_BYTES_MAX as u64) as usize),
             Command::IncrementFloat(_) => with(FLOAT_BYTES_MAX),
             Command::Migrate(_) => 0,
-            _ if command.may_add() => with(EXTRA_BYTES_MAX),
+            _ if command.may_increase_size() => with(EXTRA_BYTES_MAX),
             _ => 0,
         }
     }

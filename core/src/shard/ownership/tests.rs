@@ -25,7 +25,7 @@ fn slots_go_over_step_by_step() {
     source.unfence(id(1), &moving);
     assert_eq!(source.owned(), &slots(&[3]), "it is committed: there is no way back");
     source.freed(id(1));
-    assert_eq!(source.standing(id(1)), None);
+    assert_eq!(source.slot_state(id(1)), None);
     assert!(source.begin(id(2), &moving), "it may come back by a later one");
 }
 
@@ -41,7 +41,7 @@ fn what_was_aborted_cannot_begin_any_more() {
     assert!(!source.fence(id(4), &moving));
     assert!(source.fence(id(5), &moving));
     source.unfence(id(4), &moving);
-    assert_eq!(source.standing(id(5)), Some(Standing::Fenced), "another one's fence stays");
+    assert_eq!(source.slot_state(id(5)), Some(SlotState::Fenced), "another one's fence stays");
     source.unfence(id(5), &moving);
     assert_eq!(source.owned(), &moving);
 }
@@ -90,7 +90,7 @@ fn slots_that_come_were_not_there() {
     let mut ownership = Ownership::guessed();
     let (came, late) = (slots(&[1, 2]), slots(&[2, 3]));
     assert!(ownership.begin(id(4), &came) && ownership.seal(id(4)));
-    assert!(!ownership.owned().meets(&came));
+    assert!(!ownership.owned().intersects(&came));
     assert!(ownership.own(id(4), &came, 9) && ownership.owned().contains_all(&came));
     assert!(!ownership.begin(id(3), &late), "an earlier one does not begin");
     assert!(ownership.owned().contains_all(&late));

@@ -149,7 +149,7 @@ fn a_snapshot_keeps_its_state_while_sessions_are_used() {
 
 fn heavy(bytes: usize) -> Reply {
     let value = Value { data: vec![b'v'; bytes].into(), kind: ValueKind::Bytes };
-    Reply::Taken(Box::new(Found { value, version: Version(1), ttl_ms: None }))
+    Reply::DeletedWithValue(Box::new(Found { value, version: Version(1), ttl_ms: None }))
 }
 
 /// INV-8, INV-6: values are remembered up to a bound; the retry of what was forgotten is told so, and
@@ -189,7 +189,12 @@ fn a_small_value_keeps_nothing_else_alive() {
     let value = Value { data: buffer.slice(..10), kind: ValueKind::Bytes };
     let found = Found { value, version: Version(1), ttl_ms: None };
     let mut sessions = Sessions::new(1);
-    sessions.remember(&idempotency_key(1, 1), slots(), &Reply::Taken(Box::new(found)), now(1, 0));
+    sessions.remember(
+        &idempotency_key(1, 1),
+        slots(),
+        &Reply::DeletedWithValue(Box::new(found)),
+        now(1, 0),
+    );
     assert!(buffer.is_unique());
 }
 

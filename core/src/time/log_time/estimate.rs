@@ -69,7 +69,7 @@ impl Estimate {
 
     /// Follows the leader. The estimate is at least the leader's time, and at most the band ahead of it. A
     /// long-delayed append neither holds an estimate back nor begins one.
-    pub fn hear(&mut self, boot_us: u64, leader: LeaderTime) {
+    pub fn on_leader_time(&mut self, boot_us: u64, leader: LeaderTime) {
         let LeaderTime { term, time_us, band_us, age_us } = leader;
         let Some(mut chain) = self.chain else {
             if age_us <= band_us.saturating_mul(2) {
@@ -100,7 +100,7 @@ impl Estimate {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{MS, Pace, SECOND};
+    use super::super::{HeartbeatPace, MS, SECOND};
     use super::*;
 
     const BAND: u64 = 250 * MS + 1;
@@ -113,9 +113,9 @@ mod tests {
     fn a_chain_begins_at_the_leaders_time_and_not_after_it() {
         let mut estimate = Estimate::default();
         assert_eq!(estimate.at(5), None);
-        estimate.hear(1_000, told(1, 10 * SECOND, u64::MAX));
+        estimate.on_leader_time(1_000, told(1, 10 * SECOND, u64::MAX));
         assert_eq!(estimate.at(1_000), None, "not what may be a minute old");
-        estimate.hear(1_000, told(1, 70 * SECOND, 200 * MS));
+        estimate.on_leader_time(1_000, told(1, 70 * SECOND, 200 * MS));
         assert_eq!(estimate.at(1_000), Some(70 * SECOND));
         assert_eq!(estimate.at(1_000 + SECOND), Some(71 * SECOND));
     }
@@ -123,43 +123,46 @@ mod tests {
     #[test]
     fn it_is_raised_to_the_leaders_time_and_held_to_the_band() {
         let mut estimate = Estimate::default();
-        estimate.hear(0, told(1, 0, 0));
-        estimate.hear(SECOND, told(1, 5 * SECOND, 0));
+        estimate.on_leader_time(0, told(1, 0, 0));
+        estimate.on_leader_time(SECOND, told(1, 5 * SECOND, 0));
         assert_eq!(estimate.at(SECOND), Some(5 * SECOND), "behind: raised");
-        estimate.hear(3 * SECOND, told(1, 6_900 * MS, 0));
+        estimate.on_leader_time(3 * SECOND, told(1, 6_900 * MS, 0));
         assert_eq!(estimate.at(3 * SECOND), Some(6_994 * MS), "a slow append: its own");
-        estimate.hear(60 * SECOND, told(1, 8 * SECOND, 0));
+        estimate.on_leader_time(60 * SECOND, told(1, 8 * SECOND, 0));
         assert_eq!(estimate.at(60 * SECOND), Some(8 * SECOND + BAND), "ahead: held");
     }
 
     #[test]
     fn an_append_that_was_long_on_its_way_costs_at_most_the_band() {
         let mut estimate = Estimate::default();
-        estimate.hear(0, told(1, 0, 0));
-        estimate.hear(60 * SECOND, told(1, 100 * MS, 60 * SECOND));
+        estimate.on_leader_time(0, told(1, 0, 0));
+        estimate.on_leader_time(60 * SECOND, told(1, 100 * MS, 60 * SECOND));
         assert_eq!(estimate.at(60 * SECOND), Some(59_820 * MS));
-        estimate.hear(60 * SECOND, told(2, 200 * MS, 60 * SECOND));
+        estimate.on_leader_time(60 * SECOND, told(2, 200 * MS, 60 * SECOND));
         assert_eq!(estimate.at(60 * SECOND), Some(59_820 * MS - BAND));
     }
 
     #[test]
     fn it_follows_a_new_leader_back_and_the_old_one_no_more() {
         let mut estimate = Estimate::default();
-        estimate.hear(0, told(1, 0, 0));
-        estimate.hear(SECOND, told(2, 940 * MS, 0));
+        estimate.on_leader_time(0, told(1, 0, 0));
+        estimate.on_leader_time(SECOND, told(2, 940 * MS, 0));
         assert_eq!(estimate.at(SECOND), Some(940 * MS));
-        estimate.hear(SECOND, told(1, SECOND, 0));
+        estimate.on_leader_time(SECOND, told(1, SECOND, 0));
         assert_eq!(estimate.at(SECOND), Some(940 * MS));
     }
 
     #[test]
     fn it_loses_no_time_under_leaders_that_send_its_own_answers_back() {
-        let pace = Pace { beat_us: 150 * MS, round_trip_us: 333 };
+        let pace = HeartbeatPace { beat_us: 150 * MS, round_trip_us: 333 };
         assert_eq!(pace.band_to_send_us(), BAND);
         let (mut estimate, mut answered_us) = (Estimate::default(), 0);
         for beat in 0..1_000 {
             let echo = told(1 + beat / 100, answered_us, pace.beat_us);
-            estimate.hear(beat * pace.beat_us, LeaderTime { band_us: pace.band_us(), ..echo });
+            estimate.on_leader_time(
+                beat * pace.beat_us,
+                LeaderTime { band_us: pace.band_us(), ..echo },
+            );
             answered_us = estimate.at(beat * pace.beat_us).expect("a chain");
             assert_eq!(answered_us, beat * pace.beat_us);
         }
@@ -170,7 +173,7 @@ mod tests {
         let mut estimate = Estimate::default();
         for beat in 0..1_000 {
             let (boot_us, time_us) = (beat * 150_150, beat * 149_700);
-            estimate.hear(boot_us, told(1, time_us, 0));
+            estimate.on_leader_time(boot_us, told(1, time_us, 0));
             assert_eq!(estimate.at(boot_us), Some(time_us));
         }
     }

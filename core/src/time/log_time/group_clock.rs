@@ -6,12 +6,12 @@ use super::discipline::{Discipline, Slew, SlewedClock};
 use super::estimate::{Estimate, LeaderTime};
 use super::majority::{ClockSample, LeaderView, MajorityEstimate, Opening};
 use super::rate_check::RateCheck;
-use super::{MS, Pace};
+use super::{HeartbeatPace, MS};
 use crate::types::ReplicaId;
 
 /// The inputs of the leader's clock at one moment.
 #[derive(Clone, Copy, Debug)]
-pub struct Leading<'a> {
+pub struct LeaderContext<'a> {
     /// The node's boot clock.
     pub boot_us: u64,
     /// This replica.
@@ -25,10 +25,10 @@ pub struct Leading<'a> {
     /// The cluster's wall clock now, microseconds since the Unix epoch; `None` if no majority agrees.
     pub wall_us: Option<i64>,
     /// Bounds the age of the followers' answers.
-    pub pace: Pace,
+    pub pace: HeartbeatPace,
 }
 
-impl Leading<'_> {
+impl LeaderContext<'_> {
     /// Log time by the cluster's wall clock, if that and the wall offset are known.
     fn by_wall_us(&self) -> Option<u64> {
         let by_wall_us = self.wall_us?.saturating_sub(self.wall_offset_ms?.saturating_mul(1_000));
@@ -38,12 +38,12 @@ impl Leading<'_> {
 
 /// Log time at the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Reading {
+pub struct ClockReading {
     /// The time that stamps entries and that reads compare deadlines with, microseconds.
     pub now_us: u64,
     /// Whether appends may carry `now_us`. False until the uncounted time is in the log: a chain that began with it
     /// would hide it from the next leader.
-    pub may_tell: bool,
+    pub may_send: bool,
     /// Entries carry this until one of this term is applied.
     pub opening: Opening,
 }
@@ -100,10 +100,10 @@ impl GroupClock {
     }
 
     /// An append carried the leader's log time. It is ignored if this replica has led that term or a later one.
-    pub fn hear(&mut self, boot_us: u64, leader: LeaderTime) {
+    pub fn on_leader_time(&mut self, boot_us: u64, leader: LeaderTime) {
         if self.leads.as_ref().is_none_or(|led| led.term < leader.term) {
             self.leads = None;
-            self.estimate.hear(boot_us, leader);
+            self.estimate.on_leader_time(boot_us, leader);
         }
     }
 
@@ -120,7 +120,7 @@ impl GroupClock {
 
     /// Log time now, for the leader of `term`. `None` while it must not stamp entries: no majority has answered in
     /// this term, or recently, so nothing checks its clock.
-    pub fn read(&mut self, term: u64, context: &Leading<'_>) -> Option<Reading> {
+    pub fn read(&mut self, term: u64, context: &LeaderContext<'_>) -> Option<ClockReading> {
         let (boot_us, own_us) = (context.boot_us, self.estimate.at(context.boot_us));
         let mut view = LeaderView {
             boot_us,
@@ -149,9 +149,10 @@ impl GroupClock {
         let time_us = running.clock.at(boot_us);
         running.clock.set_slew(boot_us, Slew::towards(view.by_wall_us, time_us));
         running.last_read_us = view.log_time_us.max(time_us);
-        let may_tell = led.opened || running.opening == Opening::default();
-        let reading = Reading { now_us: running.last_read_us, may_tell, opening: running.opening };
-        if may_tell {
+        let may_send = led.opened || running.opening == Opening::default();
+        let reading =
+            ClockReading { now_us: running.last_read_us, may_send, opening: running.opening };
+        if may_send {
             self.estimate.set(term, boot_us, reading.now_us);
         }
         Some(reading)
@@ -162,8 +163,8 @@ impl GroupClock {
     pub fn new_wall_offset(
         &mut self,
         term: u64,
-        context: &Leading<'_>,
-        reading: &Reading,
+        context: &LeaderContext<'_>,
+        reading: &ClockReading,
     ) -> Option<NewWallOffset> {
         let discipline = &mut self.term(term)?.running.as_mut()?.discipline;
         let (boot_us, wall_us) = (context.boot_us, context.wall_us);
@@ -195,15 +196,15 @@ mod tests {
     use super::super::{SECOND, WALL_MARGIN_US};
     use super::*;
 
-    fn context<'a>(halves: &'a [BTreeSet<ReplicaId>], boot_us: u64) -> Leading<'a> {
-        Leading {
+    fn context<'a>(halves: &'a [BTreeSet<ReplicaId>], boot_us: u64) -> LeaderContext<'a> {
+        LeaderContext {
             boot_us,
             own: ReplicaId(1),
             halves,
             log_time_ms: 0,
             wall_offset_ms: None,
             wall_us: None,
-            pace: Pace { beat_us: 150 * MS, round_trip_us: MS },
+            pace: HeartbeatPace { beat_us: 150 * MS, round_trip_us: MS },
         }
     }
 
@@ -223,13 +224,13 @@ mod tests {
         let first = clock.read(1, &context(&halves, SECOND)).expect("a new group");
         assert_eq!((first.now_us, first.opening.wall_offset_unknown), (0, true));
         let later = clock.read(1, &context(&halves, 11 * SECOND)).expect("open");
-        assert_eq!((later.now_us, later.may_tell), (10 * SECOND, false));
+        assert_eq!((later.now_us, later.may_send), (10 * SECOND, false));
         clock.opened(1, 11 * SECOND);
         let opened = clock.read(1, &context(&halves, 11 * SECOND)).expect("open");
-        assert!(opened.may_tell, "the log says that it began");
+        assert!(opened.may_send, "the log says that it began");
 
         let mut restarted = GroupClock::default();
-        let found = |boot_us| Leading { log_time_ms: 70_000, ..context(&halves, boot_us) };
+        let found = |boot_us| LeaderContext { log_time_ms: 70_000, ..context(&halves, boot_us) };
         assert_eq!(restarted.read(2, &found(SECOND)), None, "a wall may still be found");
         let first = restarted.read(2, &found(2 * SECOND)).expect("waited");
         assert_eq!((first.now_us, first.opening.wall_offset_unknown), (70 * SECOND, true));
@@ -240,7 +241,7 @@ mod tests {
     #[test]
     fn what_nobody_counted_is_no_chain_before_the_log_says_so() {
         let halves = [(1..=3).map(ReplicaId).collect::<BTreeSet<_>>()];
-        let known = |boot_us: u64| Leading {
+        let known = |boot_us: u64| LeaderContext {
             log_time_ms: 1_000,
             wall_offset_ms: Some(0),
             wall_us: Some((3_601 * SECOND + WALL_MARGIN_US + boot_us).cast_signed()),
@@ -250,14 +251,14 @@ mod tests {
         first.answered(1, ReplicaId(2), sample(None, (0, 0)));
         first.answered(1, ReplicaId(3), sample(None, (0, 0)));
         let reading = first.read(1, &known(0)).expect("all answered");
-        assert_eq!((reading.now_us, reading.may_tell), (3_601 * SECOND, false));
+        assert_eq!((reading.now_us, reading.may_send), (3_601 * SECOND, false));
         assert_eq!(reading.opening.counted_us, Some(SECOND));
         assert_eq!(first.estimate_us(0), None, "it is no chain");
         // Followers that answer so still count, and time goes on.
         first.answered(1, ReplicaId(2), sample(None, (200 * MS, 200 * MS)));
         let later = first.read(1, &known(200 * MS)).expect("a majority answers");
         assert_eq!((later.now_us / MS, later.opening), (3_601_200, reading.opening));
-        let leading = Leading { own: ReplicaId(2), ..known(SECOND) };
+        let leading = LeaderContext { own: ReplicaId(2), ..known(SECOND) };
         second.answered(2, ReplicaId(1), sample(first.estimate_us(SECOND), (SECOND, SECOND)));
         second.answered(2, ReplicaId(3), sample(None, (SECOND, SECOND)));
         let next = second.read(2, &leading).expect("all answered");
@@ -270,10 +271,10 @@ mod tests {
     fn a_leader_that_hears_nobody_counts_on_and_stamps_nothing() {
         let halves = [(1..=3).map(ReplicaId).collect::<BTreeSet<_>>()];
         let mut clock = GroupClock::default();
-        clock.hear(0, told(1, 100 * SECOND));
+        clock.on_leader_time(0, told(1, 100 * SECOND));
         clock.answered(2, ReplicaId(2), sample(Some(100 * SECOND), (0, 0)));
         let begun = clock.read(2, &context(&halves, 0)).expect("two agree");
-        assert_eq!((begun.now_us, begun.may_tell), (100 * SECOND, true));
+        assert_eq!((begun.now_us, begun.may_send), (100 * SECOND, true));
         let late = clock.read(2, &context(&halves, 450 * MS)).expect("open");
         assert_eq!(late.now_us, 100_450 * MS, "it does not stand still while it stamps");
         assert_eq!(clock.read(2, &context(&halves, 60 * SECOND)), None, "nobody answers");
@@ -284,7 +285,7 @@ mod tests {
         let healed = clock.read(2, &context(&halves, 60 * SECOND)).expect("open");
         assert_eq!(healed.now_us, 160 * SECOND);
         assert_eq!(clock.read(1, &context(&halves, 60 * SECOND)), None, "an earlier term");
-        clock.hear(60 * SECOND, told(1, 170 * SECOND));
+        clock.on_leader_time(60 * SECOND, told(1, 170 * SECOND));
         assert_eq!(clock.read(2, &context(&halves, 60 * SECOND)), Some(healed), "it leads on");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Pace, WAIT_US, WALL_MARGIN_US, majority_of};
+use super::{HeartbeatPace, WAIT_US, WALL_MARGIN_US, majority_of};
 use crate::types::ReplicaId;
 
 /// The leader's inputs for comparing clocks.
@@ -19,7 +19,7 @@ pub struct LeaderView<'a> {
     /// Log time by the cluster's wall clock, if that and the wall offset are known.
     pub by_wall_us: Option<u64>,
     /// Bounds the age of the followers' answers.
-    pub pace: Pace,
+    pub pace: HeartbeatPace,
 }
 
 /// A follower's clocks, as its answer to an append shows them.
@@ -187,7 +187,7 @@ mod tests {
     use super::super::{MS, SECOND};
     use super::*;
 
-    const PACE: Pace = Pace { beat_us: 150 * MS, round_trip_us: MS };
+    const PACE: HeartbeatPace = HeartbeatPace { beat_us: 150 * MS, round_trip_us: MS };
 
     fn voters(ids: &[u64]) -> BTreeSet<ReplicaId> {
         ids.iter().map(|id| ReplicaId(*id)).collect()

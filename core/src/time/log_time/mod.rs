@@ -28,10 +28,10 @@ mod tests;
 mod wall;
 
 pub use estimate::LeaderTime;
-pub use group_clock::{GroupClock, Leading, NewWallOffset, Reading};
+pub use group_clock::{ClockReading, GroupClock, LeaderContext, NewWallOffset};
 pub use majority::{ClockSample, Opening};
-pub use pace::{Pace, RoundTrips};
-pub use peer_clocks::{Own, PeerClocks, Pong};
+pub use pace::{HeartbeatPace, RoundTrips};
+pub use peer_clocks::{OwnClocks, PeerClocks, Pong};
 pub use report::Deviation;
 
 /// Microseconds of a millisecond.

@@ -14,7 +14,7 @@ pub struct RoundTrips {
 }
 
 impl RoundTrips {
-    pub fn heard(&mut self, round_trip_us: u64) {
+    pub fn record(&mut self, round_trip_us: u64) {
         if self.recent_us.len() == KEPT {
             self.recent_us.pop_front();
         }
@@ -29,14 +29,14 @@ impl RoundTrips {
 
 /// The heartbeat interval and the round trip of appends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Pace {
+pub struct HeartbeatPace {
     /// Time between two heartbeats.
     pub beat_us: u64,
     /// From an append to its answer: the shortest recent one.
     pub round_trip_us: u64,
 }
 
-impl Pace {
+impl HeartbeatPace {
     /// How far an estimate may be from the leader's log time while both clocks are healthy: a heartbeat and two
     /// round trips.
     pub fn band_us(&self) -> u64 {
@@ -71,19 +71,19 @@ mod tests {
     #[test]
     fn the_band_covers_how_old_what_a_leader_sends_may_be() {
         let band_ms = |beat_ms: u64, round_trip_ms: u64| {
-            let pace = Pace { beat_us: beat_ms * MS, round_trip_us: round_trip_ms * MS };
+            let pace = HeartbeatPace { beat_us: beat_ms * MS, round_trip_us: round_trip_ms * MS };
             pace.band_us() / MS
         };
         assert_eq!(band_ms(150, 1), 250);
         assert_eq!(band_ms(150, 200), 625);
         assert_eq!(band_ms(150, 400), 1_000);
         assert_eq!(band_ms(150, 2_000), 1_000);
-        let mut heard = RoundTrips::default();
-        (1..=20).for_each(|stalled| heard.heard(stalled * SECOND));
-        heard.heard(MS);
-        (1..=15).for_each(|stalled| heard.heard(stalled * SECOND));
-        assert_eq!(heard.shortest_us(), Some(MS));
-        let far = Pace { beat_us: 150 * MS, round_trip_us: 9_000 * MS };
+        let mut record = RoundTrips::default();
+        (1..=20).for_each(|stalled| record.record(stalled * SECOND));
+        record.record(MS);
+        (1..=15).for_each(|stalled| record.record(stalled * SECOND));
+        assert_eq!(record.shortest_us(), Some(MS));
+        let far = HeartbeatPace { beat_us: 150 * MS, round_trip_us: 9_000 * MS };
         assert_eq!(far.fresh_us(), 1_225 * MS, "a stall is no round trip");
         assert_eq!(band_ms(1_000, 1), 1_502, "a cluster with a slow heartbeat");
     }

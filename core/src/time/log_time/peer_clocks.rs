@@ -19,7 +19,7 @@ pub struct Pong {
 
 /// This node's clocks and how many nodes are configured, itself included.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Own {
+pub struct OwnClocks {
     pub boot_us: u64,
     /// Microseconds since the Unix epoch.
     pub wall_us: i64,
@@ -55,19 +55,19 @@ impl PeerClocks {
 
     /// The cluster's wall clock now (see `ClusterWall::now_us`). `None` if this node's clock runs at a wrong rate:
     /// it cannot extrapolate from its last measurements.
-    pub fn wall_us(&self, own: Own) -> Option<i64> {
+    pub fn wall_us(&self, own: OwnClocks) -> Option<i64> {
         let rate = self.rates.deviation(own.boot_us, own.nodes);
         self.measured_wall_us(own).filter(|_| rate.is_none())
     }
 
     /// As `wall_us`, also if this node's clock runs at a wrong rate. The error then grows with the time since the
     /// last answers.
-    pub fn measured_wall_us(&self, own: Own) -> Option<i64> {
+    pub fn measured_wall_us(&self, own: OwnClocks) -> Option<i64> {
         self.walls.now_us(own.boot_us, own.wall_us, own.nodes)
     }
 
     /// How this node's clock is wrong, if a majority says so.
-    pub fn deviation(&self, own: Own) -> Option<Deviation> {
+    pub fn deviation(&self, own: OwnClocks) -> Option<Deviation> {
         let rate = self.rates.deviation(own.boot_us, own.nodes);
         rate.or_else(|| wall_deviation(own.wall_us, self.measured_wall_us(own)))
     }
@@ -92,7 +92,7 @@ mod tests {
                 clocks.measured(NodeId(peer), pong);
             }
         }
-        let own = Own { boot_us: 19 * SECOND, wall_us: WALL, nodes: 3 };
+        let own = OwnClocks { boot_us: 19 * SECOND, wall_us: WALL, nodes: 3 };
         assert_eq!(clocks.wall_us(own), None);
         assert_eq!(clocks.deviation(own), Some(Deviation::Rate { faster_ppm: -500_000 }));
     }
@@ -104,7 +104,7 @@ mod tests {
             let pong = Pong { boot_us: SECOND, round_trip_us: 0, peer_boot_us: 5, wall_us: WALL };
             clocks.measured(NodeId(peer), pong);
         }
-        let own = Own { boot_us: SECOND, wall_us: WALL + 3_600_000_000, nodes: 3 };
+        let own = OwnClocks { boot_us: SECOND, wall_us: WALL + 3_600_000_000, nodes: 3 };
         assert_eq!(clocks.wall_us(own), Some(WALL));
         assert_eq!(clocks.deviation(own), Some(Deviation::Wall { ahead_ms: 3_600_000 }));
     }

@@ -195,7 +195,7 @@ impl RateCheck {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Pace, SECOND};
+    use super::super::{HeartbeatPace, SECOND};
     use super::*;
 
     /// The leader of three voters, whose log time and boot clock both began at 0.
@@ -234,7 +234,7 @@ mod tests {
                 halves: &self.halves,
                 log_time_us: self.read_us,
                 by_wall_us: self.by_wall_us,
-                pace: Pace { beat_us: 150 * MS, round_trip_us: MS },
+                pace: HeartbeatPace { beat_us: 150 * MS, round_trip_us: MS },
             };
             let time_us = view.boot_us.saturating_add_signed(self.check.correction);
             self.read_us = time_us.saturating_add_signed(self.check.check(&view, time_us)?);

@@ -201,7 +201,7 @@ impl ValueKind {
         }
     }
 
-    pub fn of_tag(tag: u8) -> Option<Self> {
+    pub fn from_tag(tag: u8) -> Option<Self> {
         match tag {
             0 => Some(ValueKind::Bytes),
             1 => Some(ValueKind::Text),
@@ -218,7 +218,7 @@ impl Value {
 
     pub(super) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let tag = get_u8(input, "value kind")?;
-        let kind = ValueKind::of_tag(tag);
+        let kind = ValueKind::from_tag(tag);
         let kind = kind.ok_or(wire::Error::Tag { what: "value kind", tag: u64::from(tag) })?;
         Ok(Value { data: get_bounded(input, "value", VALUE_BYTES_MAX)?, kind })
     }

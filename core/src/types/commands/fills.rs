@@ -8,7 +8,7 @@ use super::fields::{
     CacheSettings, Expiry, Limits, Value, get_bool, get_key, get_option, invalid, put_key,
     put_option,
 };
-use crate::types::limits::{LEASE_BETA_MILLI_MAX, LEASE_WAIT_MS_MAX};
+use crate::types::limits::{FILL_BETA_MILLI_MAX, FILL_WAIT_MS_MAX};
 use crate::types::reply_record::{get_found, put_found};
 use crate::types::wire::{self, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{Error, Found, Version};
@@ -146,11 +146,11 @@ impl GetOrFill {
     /// `InvalidArgument` with the field and its limit.
     pub fn check(&self, limits: &Limits) -> Result<(), Error> {
         limits.check_key(&self.key)?;
-        if self.wait_ms > LEASE_WAIT_MS_MAX {
-            return invalid("wait", format!("{} ms, at most {LEASE_WAIT_MS_MAX}", self.wait_ms));
+        if self.wait_ms > FILL_WAIT_MS_MAX {
+            return invalid("wait", format!("{} ms, at most {FILL_WAIT_MS_MAX}", self.wait_ms));
         }
-        if self.beta_milli > LEASE_BETA_MILLI_MAX {
-            let max = LEASE_BETA_MILLI_MAX / 1_000;
+        if self.beta_milli > FILL_BETA_MILLI_MAX {
+            let max = FILL_BETA_MILLI_MAX / 1_000;
             return invalid("beta", format!("{} thousandths, at most {max}", self.beta_milli));
         }
         Ok(())

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::body::{CommandBody, OVERHEAD_BYTES};
-use crate::types::limits::VERSION_TAKEN_MAX;
+use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::{self, get_varint, put_varint};
 use crate::types::{SlotSet, Version};
 
@@ -59,7 +59,7 @@ impl CommandBody for RaiseVersions {
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         const WHAT: &str = "version";
         match get_varint(input, WHAT)? {
-            above if above <= VERSION_TAKEN_MAX => Ok(RaiseVersions { above: Version(above) }),
+            above if above <= VERSION_IMPORTED_MAX => Ok(RaiseVersions { above: Version(above) }),
             _ => Err(wire::Error::Malformed { what: WHAT }),
         }
     }
@@ -95,7 +95,7 @@ mod tests {
             RaiseVersions { above: Version(above) }.encode(&mut bytes);
             RaiseVersions::decode(&mut bytes.freeze())
         };
-        assert!(raised(VERSION_TAKEN_MAX).is_ok());
-        assert!(raised(VERSION_TAKEN_MAX + 1).is_err() && raised(u64::MAX).is_err());
+        assert!(raised(VERSION_IMPORTED_MAX).is_ok());
+        assert!(raised(VERSION_IMPORTED_MAX + 1).is_err() && raised(u64::MAX).is_err());
     }
 }

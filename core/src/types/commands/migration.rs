@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{get_bounded, put_bounded};
-use crate::types::limits::{MIGRATION_POSITIONS_MAX, TRANSACTION_BYTES_MAX, VERSION_TAKEN_MAX};
+use crate::types::limits::{MIGRATION_POSITIONS_MAX, TRANSACTION_BYTES_MAX, VERSION_IMPORTED_MAX};
 use crate::types::wire::{self, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{MigrationId, RoutingEpoch, SlotSet};
 
@@ -142,7 +142,7 @@ impl Manifest {
             version: next()?,
             ages_ms: [next()?, next()?, next()?],
         };
-        let is_sound = manifest.version <= VERSION_TAKEN_MAX;
+        let is_sound = manifest.version <= VERSION_IMPORTED_MAX;
         is_sound.then_some(manifest).ok_or(wire::Error::Malformed { what: WHAT })
     }
 }

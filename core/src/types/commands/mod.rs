@@ -98,7 +98,7 @@ macro_rules! commands {
             }
 
             /// The key whose value is returned, if any. For a transaction, ask its steps.
-            pub fn shown_key(&self) -> Option<&Bytes> {
+            pub fn returned_key(&self) -> Option<&Bytes> {
                 let returns = match self {
                     $($enum::$name(_) => Returns::$returns,)+
                     $($($enum::$unit => Returns::Outcome,)+)?
@@ -262,7 +262,7 @@ impl Command {
     }
 
     /// Whether the command may increase the shard's size.
-    pub fn may_add(&self) -> bool {
+    pub fn may_increase_size(&self) -> bool {
         match self {
             Command::Delete(_)
             | Command::GetDelete(_)
@@ -279,7 +279,7 @@ impl Command {
                 matches!(migrate.step, MigrationStep::Begin | MigrationStep::Stage(_))
             }
             Command::Transaction(transaction) => {
-                transaction.steps.iter().any(TransactionStep::may_add)
+                transaction.steps.iter().any(TransactionStep::may_increase_size)
             }
             Command::Set(_)
             | Command::GetSet(_)
@@ -366,7 +366,7 @@ kinds! {
 
 impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
-    pub fn is_of_clients(self) -> bool {
+    pub fn is_client_operation(self) -> bool {
         use OperationKind::{Migrate, RaiseVersions, SetLimit, Tick};
         !matches!(self, Tick | SetLimit | Migrate | RaiseVersions)
     }

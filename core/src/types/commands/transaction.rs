@@ -136,15 +136,15 @@ impl TransactionStep {
     }
 
     /// Whether the step may increase the shard's size.
-    pub fn may_add(&self) -> bool {
-        matches!(self, TransactionStep::Write(command) if command.may_add())
+    pub fn may_increase_size(&self) -> bool {
+        matches!(self, TransactionStep::Write(command) if command.may_increase_size())
     }
 
     /// The key whose value is returned, if any.
-    pub fn shown_key(&self) -> Option<&Bytes> {
+    pub fn returned_key(&self) -> Option<&Bytes> {
         match self {
-            TransactionStep::Write(command) => command.shown_key(),
-            TransactionStep::Read(query) => query.shown_key(),
+            TransactionStep::Write(command) => command.returned_key(),
+            TransactionStep::Read(query) => query.returned_key(),
         }
     }
 

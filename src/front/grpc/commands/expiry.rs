@@ -45,12 +45,12 @@ impl ShardRequest for pb::ExpireRequest {
             Reply::Deleted { version } => {
                 pb::ExpireResponse { deleted: true, version: version.0, ..applied }
             }
-            Reply::Got(found) => pb::ExpireResponse {
+            Reply::ExpiresWithValue(found) => pb::ExpireResponse {
                 version: found.version.0,
                 value: Some(entry(*found)),
                 ..applied
             },
-            Reply::Taken(found) => pb::ExpireResponse {
+            Reply::DeletedWithValue(found) => pb::ExpireResponse {
                 deleted: true,
                 version: found.version.0,
                 value: Some(entry(*found)),

@@ -1,6 +1,6 @@
 //! Keys that one caller fills while the others wait.
 
-use raftcache_core::types::limits::{LEASE_BETA_MILLI_MAX, LEASE_WAIT_MS_MAX};
+use raftcache_core::types::limits::{FILL_BETA_MILLI_MAX, FILL_WAIT_MS_MAX};
 use raftcache_core::types::{
     Command, Error, Expiry, Fill, FillAnswer, GetOrFill, OperationKind, ShardAnswer, ShardOp,
 };
@@ -22,11 +22,11 @@ impl ShardRequest for pb::GetOrFillRequest {
         let key = key_of!(limits, get_or_fill_request, self.key_form);
         let wait = self.wait.map(|wait| duration("wait", wait)).transpose()?;
         let wait_ms = wait.map_or(0, validate::millis_up);
-        if wait_ms > LEASE_WAIT_MS_MAX {
-            let problem = format!("is {wait_ms} ms; at most {LEASE_WAIT_MS_MAX} are allowed");
+        if wait_ms > FILL_WAIT_MS_MAX {
+            let problem = format!("is {wait_ms} ms; at most {FILL_WAIT_MS_MAX} are allowed");
             return Err(invalid("wait", problem));
         }
-        let beta_max = LEASE_BETA_MILLI_MAX as f32 / 1_000.0;
+        let beta_max = FILL_BETA_MILLI_MAX as f32 / 1_000.0;
         if !(0.0..=beta_max).contains(&self.beta) {
             let problem = format!("is {}; 0 to {beta_max} are allowed", self.beta);
             return Err(invalid("beta", problem));

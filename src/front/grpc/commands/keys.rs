@@ -72,7 +72,7 @@ impl ShardRequest for pb::DeleteRequest {
             Reply::Deleted { version } => {
                 pb::DeleteResponse { found: true, applied: true, version: version.0, old: None }
             }
-            Reply::Taken(found) => pb::DeleteResponse {
+            Reply::DeletedWithValue(found) => pb::DeleteResponse {
                 found: true,
                 applied: true,
                 version: found.version.0,

@@ -9,7 +9,7 @@ pub mod scan;
 mod strings;
 pub mod transaction;
 
-pub use pb::pipeline_request::Operation as Asked;
+pub use pb::pipeline_request::Operation as PipelineOperation;
 pub use pb::pipeline_response::Result as PipelineResult;
 use raftcache_core::types::{CallerRequestId, Error, OperationKind, ShardAnswer, ShardOp};
 
@@ -43,9 +43,9 @@ pub type CheckedOne = Result<(ShardOp, Option<CallerRequestId>), Error>;
 pub type Renderer = fn(ShardAnswer) -> Result<PipelineResult, Error>;
 
 macro_rules! read {
-    ($limits:ident, $asked:ident: $($name:ident($message:ident) => $answered:ident,)+) => {
-        match $asked {
-            $(Asked::$name(message) => {
+    ($limits:ident, $operation:ident: $($name:ident($message:ident) => $answered:ident,)+) => {
+        match $operation {
+            $(PipelineOperation::$name(message) => {
                 let render: Renderer =
                     |answer| pb::$message::response(answer).map(PipelineResult::$answered);
                 (message.kind(), message.check($limits), render)
@@ -55,9 +55,12 @@ macro_rules! read {
 }
 
 /// Validates one operation of a pipeline or batch. Returns its kind, the operation and its renderer.
-pub fn read(limits: &FrontLimits, asked: Asked) -> (OperationKind, CheckedOne, Renderer) {
+pub fn read(
+    limits: &FrontLimits,
+    operation: PipelineOperation,
+) -> (OperationKind, CheckedOne, Renderer) {
     read! {
-        limits, asked:
+        limits, operation:
         Get(GetRequest) => Get,
         Set(SetRequest) => Set,
         Delete(DeleteRequest) => Delete,
@@ -77,9 +80,9 @@ pub fn read(limits: &FrontLimits, asked: Asked) -> (OperationKind, CheckedOne, R
 }
 
 macro_rules! same {
-    ($from:expr, $asked:ident => $to:ident: $($variant:ident),+) => {
+    ($from:expr, $operation:ident => $to:ident: $($variant:ident),+) => {
         match $from {
-            $($asked::$variant(message) => Some($to::$variant(message)),)+
+            $($operation::$variant(message) => Some($to::$variant(message)),)+
             #[allow(unreachable_patterns, reason = "one side may have no others")]
             _ => None,
         }
@@ -87,10 +90,10 @@ macro_rules! same {
 }
 
 /// Converts a batch operation to a pipeline operation.
-pub fn of_batch(operation: pb::batch_operation::Operation) -> Option<Asked> {
+pub fn of_batch(operation: pb::batch_operation::Operation) -> Option<PipelineOperation> {
     use pb::batch_operation::Operation as Wire;
     same!(
-        operation, Wire => Asked: Get, Set, Delete, Expire, Increment, IncrementFloat, Append,
+        operation, Wire => PipelineOperation: Get, Set, Delete, Expire, Increment, IncrementFloat, Append,
         GetRange, SetRange, Inspect, Lock, Renew, Unlock
     )
 }

@@ -5,7 +5,9 @@ use raftcache_core::types::{
     Consistency, Error, Get, Query, Reply, ShardAnswer, ShardOp, TransactionStep, Version, Watch,
 };
 
-use super::{Asked, PipelineResult, Renderer, ShardRequest as _, of_batch, read, to_batch};
+use super::{
+    PipelineOperation, PipelineResult, Renderer, ShardRequest as _, of_batch, read, to_batch,
+};
 use crate::front::FrontLimits;
 use crate::front::front_end::Checked;
 use crate::front::grpc::error_status;
@@ -18,8 +20,11 @@ use crate::service::{Multi, Operation, Response};
 pub type CheckedMany = (Checked, Vec<Renderer>);
 
 /// One operation of a batch as a step.
-fn step(limits: &FrontLimits, asked: Asked) -> Result<(TransactionStep, Renderer), Error> {
-    let (_, checked, render) = read(limits, asked);
+fn step(
+    limits: &FrontLimits,
+    operation: PipelineOperation,
+) -> Result<(TransactionStep, Renderer), Error> {
+    let (_, checked, render) = read(limits, operation);
     let (operation, request_id) = checked?;
     if request_id.is_some() {
         return Err(invalid("request_id", "is given to the whole request, not to a part of it"));
@@ -44,10 +49,10 @@ pub fn batch(limits: &FrontLimits, request: pb::BatchRequest) -> Result<CheckedM
     };
     let mut renderers = Vec::with_capacity(request.operations.len());
     for operation in request.operations {
-        let asked = operation.operation.and_then(of_batch).ok_or_else(|| {
+        let operation = operation.operation.and_then(of_batch).ok_or_else(|| {
             invalid("operations", "has one that is missing or of an unknown kind")
         })?;
-        let (step, render) = step(limits, asked)?;
+        let (step, render) = step(limits, operation)?;
         multi.steps.push(step);
         renderers.push(render);
     }
@@ -72,7 +77,7 @@ pub fn multi_set(limits: &FrontLimits, request: pb::MultiSetRequest) -> Result<C
     let mut multi = Multi { atomic: request.atomic, ..Multi::default() };
     let mut renderers = Vec::with_capacity(request.entries.len());
     for set in request.entries {
-        let (step, render) = step(limits, Asked::Set(set))?;
+        let (step, render) = step(limits, PipelineOperation::Set(set))?;
         multi.steps.push(step);
         renderers.push(render);
     }

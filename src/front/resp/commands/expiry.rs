@@ -252,13 +252,19 @@ mod tests {
     fn values_are_shown() {
         let previous_value = || Box::new(found("v"));
         assert_eq!(
-            rendered(&["getdel", "k"], Reply::Taken(previous_value())),
+            rendered(&["getdel", "k"], Reply::DeletedWithValue(previous_value())),
             RespValue::text("v")
         );
         assert_eq!(rendered(&["getdel", "k"], Reply::NotFound), RespValue::Null);
         let get_ex = &["getex", "k", "ex", "1"];
-        assert_eq!(rendered(get_ex, Reply::Got(previous_value())), RespValue::text("v"));
-        assert_eq!(rendered(get_ex, Reply::Taken(previous_value())), RespValue::text("v"));
+        assert_eq!(
+            rendered(get_ex, Reply::ExpiresWithValue(previous_value())),
+            RespValue::text("v")
+        );
+        assert_eq!(
+            rendered(get_ex, Reply::DeletedWithValue(previous_value())),
+            RespValue::text("v")
+        );
         let swapped = Reply::Swapped { version: Version(1), old: None };
         assert_eq!(rendered(&["getset", "k", "v"], swapped), RespValue::Null);
     }

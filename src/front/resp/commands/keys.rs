@@ -346,9 +346,9 @@ mod tests {
             assert_eq!(error(words), "ERR wrong number of arguments for 'delex' command");
         }
         let words = &["delifeq", "k", "v"];
-        assert_eq!(reply(words, Reply::Deleted { version: Version(1) }), RespValue::Integer(1));
+        assert_eq!(rendered(words, Reply::Deleted { version: Version(1) }), RespValue::Integer(1));
         for kept in [Reply::NotFound, Reply::ConditionFailed { current: Some(Version(1)) }] {
-            assert_eq!(reply(words, kept), RespValue::Integer(0));
+            assert_eq!(rendered(words, kept), RespValue::Integer(0));
         }
     }
 
@@ -397,13 +397,13 @@ mod tests {
             (Reply::Set { version, created: false }, Reply::ConditionFailed { current: None });
         let (rename, nx) = (&["rename", "a", "b"], &["renamenx", "a", "b"]);
         let copy = &["copy", "a", "b"];
-        assert_eq!(reply(rename, set.clone()), RespValue::OK);
-        assert_eq!(reply(nx, set.clone()), RespValue::Integer(1));
-        assert_eq!(reply(copy, set), RespValue::Integer(1));
-        assert_eq!(reply(nx, failed.clone()), RespValue::Integer(0));
-        assert_eq!(reply(copy, failed), RespValue::Integer(0));
-        assert_eq!(reply(rename, Reply::NotFound), RespValue::error("ERR no such key"));
-        assert_eq!(reply(copy, Reply::NotFound), RespValue::Integer(0));
+        assert_eq!(rendered(rename, set.clone()), RespValue::OK);
+        assert_eq!(rendered(nx, set.clone()), RespValue::Integer(1));
+        assert_eq!(rendered(copy, set), RespValue::Integer(1));
+        assert_eq!(rendered(nx, failed.clone()), RespValue::Integer(0));
+        assert_eq!(rendered(copy, failed), RespValue::Integer(0));
+        assert_eq!(rendered(rename, Reply::NotFound), RespValue::error("ERR no such key"));
+        assert_eq!(rendered(copy, Reply::NotFound), RespValue::Integer(0));
     }
 
     #[test]

@@ -142,7 +142,9 @@ pub fn found(
 /// The key's value before the write, or null.
 pub fn previous_value(result: Result<ShardAnswer, Error>) -> RespValue {
     answer(result, |answer| match answer {
-        ShardAnswer::Written(Reply::Taken(found) | Reply::Got(found)) => Some(bulk(Some(found))),
+        ShardAnswer::Written(Reply::DeletedWithValue(found) | Reply::ExpiresWithValue(found)) => {
+            Some(bulk(Some(found)))
+        }
         ShardAnswer::Written(Reply::NotFound) => Some(RespValue::Null),
         _ => None,
     })

@@ -43,11 +43,12 @@ fn steps_from_an_old_shard() -> Vec<MigrationStep> {
     (0..SESSION_IDLE_MS_MAX / 1_000).for_each(|_| apply(&mut source, Vec::new()));
     let (migration, mut parts) = (MigrationId(2), Vec::new());
     source.follow(migration, slots());
-    while source.behind(migration).unwrap().unread {
+    while source.lag(migration).unwrap().unread {
         parts.extend(source.next_parts(migration, parts.len() as u32).unwrap());
     }
     apply(&mut source, vec![step(2, MigrationStep::Fence)]);
-    let (last, manifest) = source.take_rest(migration).unwrap().into_parts(parts.len() as u32);
+    let (last, manifest) =
+        source.take_final_delta(migration).unwrap().into_parts(parts.len() as u32);
     let mut steps = vec![MigrationStep::Begin];
     steps.extend(parts.into_iter().chain(last).map(MigrationStep::Stage));
     steps.extend([MigrationStep::Seal(manifest), MigrationStep::Own]);
@@ -70,7 +71,8 @@ async fn new_shard() -> (Cluster, ShardGroup) {
 #[tokio::test(start_paused = true)]
 async fn requests_that_fill_several_entries_are_all_applied() {
     let (_cluster, leader) = new_shard().await;
-    let writes = (1..=8).map(|session| leader.write(vec![request(session, Sent::Unsaid)], soon()));
+    let writes =
+        (1..=8).map(|session| leader.write(vec![request(session, Sent::Unspecified)], soon()));
     for replies in join_all(writes).await {
         assert!(matches!(replies.as_deref(), Ok([Reply::Set { .. }])), "{replies:?}");
     }
@@ -79,7 +81,9 @@ async fn requests_that_fill_several_entries_are_all_applied() {
 /// INV-6. Nothing is committed, so the outcome shows which writes were proposed.
 #[tokio::test(start_paused = true)]
 async fn a_request_whose_age_is_lowered_is_not_proposed_behind_an_entry_in_flight() {
-    for (sent, expected) in [(Sent::First, Outcome::Unknown), (Sent::Unsaid, Outcome::Rejected)] {
+    for (sent, expected) in
+        [(Sent::First, Outcome::Unknown), (Sent::Unspecified, Outcome::Rejected)]
+    {
         let (cluster, leader) = new_shard().await;
         cluster.isolate(leader.leader().unwrap());
         let (first, second) = tokio::join!(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftcache_core::testing::mutant::{Safeguard, take_out};
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::NodeId;
 
 use crate::raft::tests::kit::{Cluster, Options, Tapped, put, soon};
@@ -52,7 +52,7 @@ async fn a_follower_that_comes_back_disturbs_nobody() {
 
 #[tokio::test(start_paused = true)]
 async fn without_pre_votes_that_are_asked_for_the_term_grows() {
-    let _out = take_out(Safeguard::PreVote);
+    let _out = disable(Safeguard::PreVote);
     for seed in SEEDS {
         let cluster = seeded(seed).await;
         let (_, _, before, after) = cut_off_follower(&cluster).await;
@@ -83,7 +83,7 @@ async fn leadership_is_handed_over_without_an_election_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn without_the_request_an_election_timeout_passes() {
-    let _out = take_out(Safeguard::TransferLeader);
+    let _out = disable(Safeguard::TransferLeader);
     for seed in SEEDS {
         let took = hand_over_time(seed).await;
         assert!(took > Duration::from_millis(700), "took {took:?} (seed {seed})");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftcache_core::testing::mutant::{Safeguard, take_out};
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, Reason};
 
 use crate::raft::tests::kit::{Cluster, Options, get, put};
@@ -48,7 +48,7 @@ async fn a_follower_that_restarted_claims_no_age_of_its_earlier_life() {
 
 #[tokio::test(start_paused = true)]
 async fn without_the_life_in_the_echo_it_claims_to_be_fresh() {
-    let _out = take_out(Safeguard::EchoOfThisLife);
+    let _out = disable(Safeguard::EchoOfThisLife);
     let served = served_after_a_restart(1).await;
     assert!(served > Duration::from_secs(5), "served for {served:?}; if not, it is not needed");
 }

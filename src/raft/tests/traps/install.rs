@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache_core::testing::mutant::{Safeguard, take_out};
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{LogKey, NodeId, ReplicaId};
 
 use crate::raft::replica::StartError;
@@ -72,13 +72,13 @@ async fn power_lost_after_a_snapshot_was_published_bricks_no_replica() {
 #[tokio::test(start_paused = true)]
 async fn a_log_that_contradicts_the_snapshot_beside_it_is_dropped() {
     // As an engine leaves it that lost the cut of the log with the power.
-    let _out = take_out(Safeguard::TruncateFirst);
+    let _out = disable(Safeguard::TruncateFirst);
     crash_after(1, Duration::ZERO).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_both_the_replica_cannot_start() {
-    let _out = take_out(Safeguard::FollowSnapshot);
+    let _out = disable(Safeguard::FollowSnapshot);
     let started = crash_after(1, Duration::ZERO).await;
     assert!(
         matches!(started, Err(StartError::Recovery(_))),

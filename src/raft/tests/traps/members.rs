@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftcache_core::cluster::membership::{Replacement, Step};
+use raftcache_core::cluster::membership::{MembershipStep, Replacement};
 use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::types::{Consistency, NodeId, Outcome, ReplicaId};
 use tokio::task::JoinHandle;
@@ -41,15 +41,15 @@ async fn four(seed: u64) -> Cluster {
 }
 
 /// The next step at whichever node leads. The controller always says that the replacement stands.
-async fn step(cluster: &Cluster, change: &Replacement) -> Result<Step, Error> {
+async fn step(cluster: &Cluster, change: &Replacement) -> Result<MembershipStep, Error> {
     let (_, leader) = cluster.leader(&[]).await;
     confirmed(&leader, *change).await
 }
 
-async fn confirmed(leader: &ShardGroup, mut change: Replacement) -> Result<Step, Error> {
+async fn confirmed(leader: &ShardGroup, mut change: Replacement) -> Result<MembershipStep, Error> {
     loop {
         match leader.replica().replace(&change, soon()).await {
-            Ok(Step::Confirm { term }) => change.confirmed = Some(term),
+            Ok(MembershipStep::Confirm { term }) => change.confirmed = Some(term),
             step => return step,
         }
     }
@@ -60,9 +60,12 @@ async fn drive(cluster: &Cluster, change: &Replacement) -> usize {
     let (deadline, mut entries) = (now() + Duration::from_secs(120), 0);
     loop {
         match step(cluster, change).await {
-            Ok(Step::Done { .. }) => return entries,
-            Ok(Step::Append(_)) => entries += 1,
-            Ok(Step::Wait(_) | Step::HandOver | Step::Confirm { .. }) | Err(_) => {}
+            Ok(MembershipStep::Done { .. }) => return entries,
+            Ok(MembershipStep::Append(_)) => entries += 1,
+            Ok(
+                MembershipStep::Wait(_) | MembershipStep::HandOver | MembershipStep::Confirm { .. },
+            )
+            | Err(_) => {}
         }
         assert!(now() < deadline, "not done in time (seed {})", cluster.options.seed);
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -143,7 +146,7 @@ async fn each_step_may_be_the_last_of_its_leader() {
             let change = replacement(NodeId(3));
             let mut entries = 0;
             while entries < last {
-                if let Ok(Step::Append(_)) = step(&cluster, &change).await {
+                if let Ok(MembershipStep::Append(_)) = step(&cluster, &change).await {
                     entries += 1;
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -165,12 +168,15 @@ async fn each_step_may_be_the_last_of_its_leader() {
 async fn one_that_does_not_answer_never_votes() {
     let cluster = four(7).await;
     let change = replacement(NodeId(3));
-    assert!(matches!(step(&cluster, &change).await, Ok(Step::Append(_))), "it is a learner");
+    assert!(
+        matches!(step(&cluster, &change).await, Ok(MembershipStep::Append(_))),
+        "it is a learner"
+    );
     cluster.isolate(FOUR);
     // The time is the subject here: it answered before, and is silent for longer than an election.
     tokio::time::sleep(Duration::from_secs(5)).await;
     for _ in 0..50 {
-        assert!(matches!(step(&cluster, &change).await, Ok(Step::Wait(_))));
+        assert!(matches!(step(&cluster, &change).await, Ok(MembershipStep::Wait(_))));
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     cluster.network.heal();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache_core::testing::mutant::{Safeguard, take_out};
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{
     Command, Consistency, Error, Expiry, Outcome, Reason, Reply, SetLimit, Write,
 };
@@ -66,7 +66,7 @@ async fn without_an_answer_an_entry_is_applied_and_not_known() {
     let cluster = Cluster::with(Options::default()).await;
     let (_, group) = cluster.leader(&[]).await;
     put(&group, "k", "1").await.unwrap();
-    let out = take_out(Safeguard::ApplyAnswer);
+    let out = disable(Safeguard::ApplyAnswer);
     let error = put(&group, "k", "2").await.expect_err("nobody answered it");
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     drop(out);
@@ -145,7 +145,7 @@ async fn a_deadline_is_before_or_after_the_proposal_and_never_wrong() {
 
 #[tokio::test(start_paused = true)]
 async fn without_an_unknown_outcome_a_deadline_would_lie() {
-    let _out = take_out(Safeguard::UnknownAfterPropose);
+    let _out = disable(Safeguard::UnknownAfterPropose);
     let mut lies = 0;
     for seed in 1..=3u64 {
         let (cluster, ended) = deadlines(seed).await;

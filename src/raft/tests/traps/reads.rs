@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftcache_core::codec::log_record::encode_batch;
-use raftcache_core::testing::mutant::{Safeguard, take_out};
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Batch, Command, Consistency};
 
 use crate::raft::frame_codec::decode_append;
@@ -52,7 +52,7 @@ async fn a_leader_that_was_replaced_answers_no_read() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_majority_a_leader_reads_what_is_stale() {
-    let _out = take_out(Safeguard::ReadsConfirmed);
+    let _out = disable(Safeguard::ReadsConfirmed);
     for seed in SEEDS {
         assert!(reads_when_cut_off(seed, Consistency::Quorum).await, "seed {seed}");
     }
@@ -88,7 +88,7 @@ async fn a_lease_ends_when_the_leadership_is_handed_over() {
 
 #[tokio::test(start_paused = true)]
 async fn without_an_end_at_the_hand_over_a_lease_is_stale() {
-    let _out = take_out(Safeguard::LeaseEnds);
+    let _out = disable(Safeguard::LeaseEnds);
     let mut stale = 0;
     for seed in SEEDS {
         stale += u64::from(leased_after_hand_over(seed).await);

@@ -14,7 +14,7 @@ use openraft::{EntryPayload, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{
-    EARLY_FAILURES_MAX, Safeguard, early_failures, fail_early, take_out,
+    EARLY_FAILURES_MAX, Safeguard, disable, early_failures, fail_early,
 };
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 
@@ -226,7 +226,7 @@ async fn a_follower_that_never_answers_does_not_hang_replication() {
 
 #[tokio::test(start_paused = true)]
 async fn without_timeouts_of_its_own_a_stream_hangs() {
-    let _out = take_out(Safeguard::AppendTimeout);
+    let _out = disable(Safeguard::AppendTimeout);
     let mut hung = 0;
     for seed in 1..5 {
         hung += u64::from(!silent_follower_recovers(seed, Duration::from_secs(30)).await);
@@ -274,7 +274,7 @@ async fn without_the_check_a_replica_votes_under_the_id_of_another() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     let refusal = follower.handle(leader, FrameKind::Vote, ballot.clone()).await;
     assert!(refusal.is_err(), "a vote asked of replica 9");
-    let _out = take_out(Safeguard::TargetReplica);
+    let _out = disable(Safeguard::TargetReplica);
     let answer = follower.handle(leader, FrameKind::Vote, ballot).await.expect("an answer");
     let answer: VoteResponse<TypeConfig> = decode(&answer, "vote response").unwrap();
     assert!(answer.vote_granted, "it voted in the name of replica 9: {answer:?}");

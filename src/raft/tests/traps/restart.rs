@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_core::codec::log_record::encode_batch;
 use raftcache_core::shard::machine::Lookup;
-use raftcache_core::testing::mutant::{Safeguard, take_out};
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Batch, Consistency, Error, Expiry, NodeId};
 
 use crate::raft::replica::StartError;
@@ -141,7 +141,7 @@ async fn a_voter_that_restarts_keeps_the_lease_it_forgot() {
 
 #[tokio::test(start_paused = true)]
 async fn without_the_guard_lease_reads_go_stale() {
-    let _out = take_out(Safeguard::RestartGuard);
+    let _out = disable(Safeguard::RestartGuard);
     let mut stale = 0;
     for seed in SEEDS {
         stale += u64::from(restart_inside_the_lease(seed).await.is_some());

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use raftcache_core::testing::mutant::{Safeguard, take_out};
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, LogKey, NodeId, Reason, ReplicaId};
 
 use crate::raft::frame_codec::{addressed, encode};
@@ -46,7 +46,7 @@ async fn copied(cluster: &mut Cluster) -> (NodeId, NodeId, NodeId, DiskCopy) {
 /// The same, and the follower is started again on the copy. Leader, follower, and the third.
 async fn restored(cluster: &mut Cluster) -> (NodeId, NodeId, NodeId) {
     let (leader, follower, third, copy) = copied(cluster).await;
-    cluster.nodes[&follower].disk.put_back(copy);
+    cluster.nodes[&follower].disk.restore(copy);
     cluster.start_node(follower, true).await.unwrap();
     (leader, follower, third)
 }
@@ -130,7 +130,7 @@ async fn a_leader_that_led_before_remembers_what_was_acknowledged_to_it() {
     put(&successor, "between", "1").await.unwrap();
     successor.replica().hand_over_to(Some(ReplicaId(leader.0)), soon()).await.unwrap();
     cluster.leader(&[third]).await;
-    cluster.nodes[&follower].disk.put_back(copy);
+    cluster.nodes[&follower].disk.restore(copy);
     cluster.start_node(follower, true).await.unwrap();
     let lost = cluster.groups[&follower].replica().clone();
     cluster.until("it is found out", |_| lost.is_shortened()).await;
@@ -158,7 +158,7 @@ async fn a_follower_that_restarts_with_its_whole_log_is_not_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn without_the_check_a_replica_on_an_old_copy_stops_its_leader() {
-    let _out = take_out(Safeguard::ShortenedLog);
+    let _out = disable(Safeguard::ShortenedLog);
     let mut cluster = durable(1).await;
     let (leader, ..) = restored(&mut cluster).await;
     // openraft asserts in debug builds; in release builds it counts entries that are not there.

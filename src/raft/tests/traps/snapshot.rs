@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raftcache_core::testing::mutant::{Safeguard, take_out};
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
 use raftcache_core::types::{Expiry, FillAnswer, GetOrFill, NodeId, ReplicaId};
 
@@ -255,7 +255,7 @@ async fn a_snapshot_of_a_deposed_leader_ends_no_fill_token() {
 
 #[tokio::test(start_paused = true)]
 async fn without_waiting_for_the_install_a_late_snapshot_makes_two_callers_fill() {
-    let _out = take_out(Safeguard::TakeOverLast);
+    let _out = disable(Safeguard::TakeOverLast);
     let second = second_miss_after_a_late_snapshot().await;
     assert!(matches!(second, FillAnswer::Fill { .. }), "{second:?}");
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use raftcache::front::FrontLimits;
 use raftcache::front::front_end::Checked;
-use raftcache::front::grpc::commands::{self, Asked, scan, transaction};
+use raftcache::front::grpc::commands::{self, PipelineOperation, scan, transaction};
 use raftcache::pb;
 use raftcache::service::Operation;
 use raftcache_core::types::{Command, Error, ShardOp};
@@ -45,7 +45,7 @@ macro_rules! keyed {
     }};
 }
 
-fn sets() -> [Asked; 2] {
+fn sets() -> [PipelineOperation; 2] {
     use pb::set_request::{Expiry, KeyForm, ValueForm};
     let condition = |kind| Some(pb::Condition { kind: Some(kind) });
     let full = pb::SetRequest {
@@ -63,11 +63,11 @@ fn sets() -> [Asked; 2] {
         condition: condition(pb::condition::Kind::IfValueBytes(key())),
         ..Default::default()
     };
-    [Asked::Set(full), Asked::Set(other)]
+    [PipelineOperation::Set(full), PipelineOperation::Set(other)]
 }
 
 /// One operation of each kind.
-fn operations() -> Vec<Asked> {
+fn operations() -> Vec<PipelineOperation> {
     let condition = Some(pb::Condition { kind: Some(pb::condition::Kind::IfPresent(true)) });
     let owner = || Bytes::from_static(b"owner");
     let get = keyed!(
@@ -114,20 +114,23 @@ fn operations() -> Vec<Asked> {
         }
     );
     let others = [
-        Asked::Get(get),
-        Asked::Delete(delete),
-        Asked::Expire(expire),
-        Asked::Increment(add),
-        Asked::IncrementFloat(add_float),
-        Asked::Append(append),
-        Asked::GetRange(keyed!(GetRangeRequest, get_range_request { start: -3, end: 9 })),
-        Asked::SetRange(set_range),
-        Asked::Inspect(keyed!(InspectRequest, inspect_request {})),
-        Asked::Lock(lock),
-        Asked::Renew(renew),
-        Asked::Unlock(unlock),
-        Asked::GetOrFill(lease),
-        Asked::Fill(fill),
+        PipelineOperation::Get(get),
+        PipelineOperation::Delete(delete),
+        PipelineOperation::Expire(expire),
+        PipelineOperation::Increment(add),
+        PipelineOperation::IncrementFloat(add_float),
+        PipelineOperation::Append(append),
+        PipelineOperation::GetRange(keyed!(
+            GetRangeRequest,
+            get_range_request { start: -3, end: 9 }
+        )),
+        PipelineOperation::SetRange(set_range),
+        PipelineOperation::Inspect(keyed!(InspectRequest, inspect_request {})),
+        PipelineOperation::Lock(lock),
+        PipelineOperation::Renew(renew),
+        PipelineOperation::Unlock(unlock),
+        PipelineOperation::GetOrFill(lease),
+        PipelineOperation::Fill(fill),
     ];
     sets().into_iter().chain(others).collect()
 }
@@ -175,19 +178,21 @@ pub fn operations_alone() -> Target {
     })
 }
 
-fn batched(asked: Asked) -> Option<pb::BatchOperation> {
+fn batched(asked: PipelineOperation) -> Option<pb::BatchOperation> {
     use pb::batch_operation::Operation as Wire;
     let operation = match asked {
-        Asked::Set(set) => Wire::Set(pb::SetRequest { request_id: None, ..set }),
-        Asked::Get(get) => {
+        PipelineOperation::Set(set) => Wire::Set(pb::SetRequest { request_id: None, ..set }),
+        PipelineOperation::Get(get) => {
             let consistency = pb::Consistency::default().into();
             Wire::Get(pb::GetRequest { consistency, max_staleness: None, ..get })
         }
-        Asked::Delete(delete) => Wire::Delete(pb::DeleteRequest { request_id: None, ..delete }),
-        Asked::Append(append) => Wire::Append(append),
-        Asked::GetRange(get_range) => Wire::GetRange(get_range),
-        Asked::Inspect(inspect) => Wire::Inspect(inspect),
-        Asked::Lock(lock) => Wire::Lock(lock),
+        PipelineOperation::Delete(delete) => {
+            Wire::Delete(pb::DeleteRequest { request_id: None, ..delete })
+        }
+        PipelineOperation::Append(append) => Wire::Append(append),
+        PipelineOperation::GetRange(get_range) => Wire::GetRange(get_range),
+        PipelineOperation::Inspect(inspect) => Wire::Inspect(inspect),
+        PipelineOperation::Lock(lock) => Wire::Lock(lock),
         _ => return None,
     };
     Some(pb::BatchOperation { operation: Some(operation) })
@@ -212,7 +217,7 @@ pub fn many() -> Target {
     let keys = vec![pb::Key { key_form: Some(pb::key::KeyForm::KeyBytes(key())) }; 3];
     let get = pb::MultiGetRequest { keys, ..Default::default() };
     let sets = sets().map(|asked| match asked {
-        Asked::Set(set) => pb::SetRequest { request_id: None, ..set },
+        PipelineOperation::Set(set) => pb::SetRequest { request_id: None, ..set },
         _ => unreachable!("sets"),
     });
     let set = pb::MultiSetRequest { entries: sets.to_vec(), ..Default::default() };

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use raftcache::front::FrontLimits;
 use raftcache::front::http::router;
-use raftcache::front::http::value::{Shown, of_json};
+use raftcache::front::http::value::{JsonValue, of_json};
 use raftcache::metrics::Metrics;
 use raftcache::service::{Admin, Execute, NodeStatus, Operation, Request, Response};
 use raftcache_core::cluster::table::RoutingTable;
@@ -148,15 +148,15 @@ pub fn json_values() -> Target {
     ];
     Target::new(sound, |input| {
         let Ok(json) = serde_json::from_slice::<&serde_json::value::RawValue>(input) else {
-            let _ = Shown::of(input);
+            let _ = JsonValue::of(input);
             return false;
         };
         let Ok(kept) = of_json(json) else { return false };
         let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
-        match Shown::of(&kept.data) {
-            Shown::Json(back) => assert_eq!(parse(back.get()), parse(json.get())),
-            Shown::Text(back) => assert_eq!(Some(back.into()), parse(json.get())),
-            Shown::Bytes(back) => panic!("{back:?} was JSON"),
+        match JsonValue::of(&kept.data) {
+            JsonValue::Json(back) => assert_eq!(parse(back.get()), parse(json.get())),
+            JsonValue::Text(back) => assert_eq!(Some(back.into()), parse(json.get())),
+            JsonValue::Bytes(back) => panic!("{back:?} was JSON"),
         }
         true
     })

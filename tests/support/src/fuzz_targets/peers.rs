@@ -37,7 +37,7 @@ pub fn forward_frames() -> Target {
             epoch,
             batch: 1,
             deadline_ms: 5_000,
-            room_bytes: 1 << 20,
+            reply_budget_bytes: 1 << 20,
             operations,
             traces,
         };
@@ -58,12 +58,15 @@ pub fn forward_frames() -> Target {
         asks(forward::Operations::Writes(writes())),
         asks(reads(Consistency::Bounded { staleness_ms_max: 300 })),
         asks(reads(Consistency::Stale)),
-        asks(forward::Operations::Lease(lease)),
-        answers(forward::Results::Writes { replies: replies(), left: forward::Left::default() }),
+        asks(forward::Operations::GetOrFill(lease)),
+        answers(forward::Results::Writes {
+            replies: replies(),
+            deferred: forward::Deferred::default(),
+        }),
         answers(forward::Results::Reads {
             answers: read,
             freshness: Freshness::default(),
-            left: forward::Left::not_begun(vec![300]),
+            deferred: forward::Deferred::not_started(vec![300]),
         }),
     ];
     sound.extend(

@@ -18,7 +18,7 @@ fn parse(input: &[u8], step: usize) -> All {
         loop {
             match parser.next(&mut held) {
                 Ok(Some(request)) => {
-                    if let Parsed::Words(words) = &request {
+                    if let Parsed::Arguments(words) = &request {
                         assert!(!words.is_empty() && words.len() <= LIMITS.arguments_max);
                     }
                     assert!(request.bytes() <= LIMITS.request_max.max(LIMITS.inline_max));

@@ -160,7 +160,7 @@ pub fn commands() -> Target {
         let (mut parser, mut held) = (Parser::new(LIMITS), BytesMut::from(input));
         let mut requests = Vec::new();
         while let Ok(Some(request)) = parser.next(&mut held) {
-            if let Parsed::Words(words) = request {
+            if let Parsed::Arguments(words) = request {
                 requests.push(words);
             }
             if requests.len() == REQUESTS_MAX {

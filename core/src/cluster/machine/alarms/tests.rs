@@ -211,9 +211,9 @@ fn bytes_are_golden() {
         let bytes = postcard::to_stdvec(&alarms).unwrap();
         assert_eq!(bytes, [1, 1, 1, tag - 1, 2, 3, 4, 1, 5, 6, 7, 8, 9]);
         assert_eq!(postcard::from_bytes::<Alarms>(&bytes), Ok(alarms));
-        assert_eq!((kind.tag(), AlarmKind::of_tag(tag)), (tag, Some(kind)));
+        assert_eq!((kind.tag(), AlarmKind::from_tag(tag)), (tag, Some(kind)));
         let json = serde_json::to_value(alarm(kind)).unwrap();
         assert_eq!(json["kind"], kind.name());
     }
-    assert_eq!(AlarmKind::of_tag(4), None);
+    assert_eq!(AlarmKind::from_tag(4), None);
 }

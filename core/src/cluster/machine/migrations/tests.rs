@@ -128,7 +128,7 @@ fn the_first_decision_stands() {
     ));
     cluster.done(decide(first, false));
     cluster.done(decide(first, false));
-    let otherwise = ClusterReply::Otherwise { epoch: cluster.machine.table().epoch };
+    let otherwise = ClusterReply::AlreadyDecided { epoch: cluster.machine.table().epoch };
     assert_eq!(cluster.apply(decide(first, true)), otherwise);
     assert_eq!(cluster.machine.table().slots, before);
     end(&mut cluster, first);
@@ -139,7 +139,7 @@ fn the_first_decision_stands() {
     cluster.done(decide(second, true));
     cluster.done(decide(second, true));
     let otherwise = cluster.apply(decide(second, false));
-    assert!(matches!(otherwise, ClusterReply::Otherwise { .. }));
+    assert!(matches!(otherwise, ClusterReply::AlreadyDecided { .. }));
     assert_ne!(cluster.machine.table().slots, before);
     cluster.done(change(ChangeShards::Stop));
     end(&mut cluster, second);
@@ -183,7 +183,7 @@ fn a_new_generation_aborts_what_was_not_decided() {
     let source = &table.shards[&from];
     assert_eq!((source.generation, &source.genesis.slots), (Generation(2), &table.owned_by(from)));
     assert_eq!(source.genesis.version_epoch, 1);
-    let otherwise = ClusterReply::Otherwise { epoch: table.epoch };
+    let otherwise = ClusterReply::AlreadyDecided { epoch: table.epoch };
     assert_eq!(cluster.apply(decide(undecided, true)), otherwise);
     assert_eq!(cluster.machine.table().slots, table.slots);
 }
@@ -201,7 +201,7 @@ fn slots_go_to_others_while_one_does_not_answer() {
     let source = EndMigration { migration: first, shard: ShardId(0) };
     cluster.done(ClusterCommand::EndMigration(source));
     let (other, slots) = next(&cluster).unwrap();
-    assert!(other != to && !slots.meets(&among));
+    assert!(other != to && !slots.intersects(&among));
     end(&mut cluster, first);
     assert_eq!(next(&cluster), Some((to, among)));
 }

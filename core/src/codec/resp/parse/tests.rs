@@ -24,7 +24,7 @@ fn parse(bytes: &[u8], step: usize) -> All {
 
 fn requests(of: &[&[&str]]) -> Vec<Parsed> {
     let owned = |word: &&str| Bytes::copy_from_slice(word.as_bytes());
-    of.iter().map(|request| Parsed::Words(request.iter().map(owned).collect())).collect()
+    of.iter().map(|request| Parsed::Arguments(request.iter().map(owned).collect())).collect()
 }
 
 #[test]
@@ -69,17 +69,17 @@ fn a_request_past_a_limit_is_passed_over_and_the_next_is_served() {
     let word = |bytes: usize| format!("${bytes}\r\n{}\r\n", "x".repeat(bytes));
     let command = Bytes::from_static(b"SET");
     let cases = [
-        (format!("*9\r\n{}", word(3).repeat(9)), OverLimit::Words { count: 9 }),
-        ("a b c d e f g h i\r\n".to_owned(), OverLimit::Words { count: 9 }),
+        (format!("*9\r\n{}", word(3).repeat(9)), OverLimit::ArgumentCount { count: 9 }),
+        ("a b c d e f g h i\r\n".to_owned(), OverLimit::ArgumentCount { count: 9 }),
         (
             format!("*4\r\n$3\r\nSET\r\n{}{}{}", word(1), word(65), word(64)),
-            OverLimit::Word { command, at: 2, bytes: 65 },
+            OverLimit::ArgumentSize { command, at: 2, bytes: 65 },
         ),
         (
             format!("*1\r\n{}", word(100_000)),
-            OverLimit::Word { command: Bytes::new(), at: 0, bytes: 100_000 },
+            OverLimit::ArgumentSize { command: Bytes::new(), at: 0, bytes: 100_000 },
         ),
-        (format!("*3\r\n{}{}", word(60), word(41).repeat(2)), OverLimit::Together),
+        (format!("*3\r\n{}{}", word(60), word(41).repeat(2)), OverLimit::RequestSize),
     ];
     for (bytes, refusal) in cases {
         let bytes = format!("PING\r\n{bytes}*1\r\n$4\r\nECHO\r\n");
@@ -104,7 +104,7 @@ fn what_is_passed_over_is_not_held() {
     }
     input.extend_from_slice(b"\r\nPING\r\n");
     let command = Bytes::from_static(b"GET");
-    let refusal = OverLimit::Word { command, at: 1, bytes: 1 << 29 };
+    let refusal = OverLimit::ArgumentSize { command, at: 1, bytes: 1 << 29 };
     assert_eq!(parser.next(&mut input), Ok(Some(Parsed::Refused(refusal))));
     assert_eq!(parser.next(&mut input), Ok(requests(&[&["PING"]]).pop()));
     assert!(input.capacity() < 4 << 20, "{}", input.capacity());
@@ -147,7 +147,7 @@ proptest! {
         }
         let expected =
             all.into_iter().map(|r| r.into_iter().map(Bytes::from).collect());
-        let expected: Vec<Parsed> = expected.map(Parsed::Words).collect();
+        let expected: Vec<Parsed> = expected.map(Parsed::Arguments).collect();
         prop_assert_eq!(parse(&bytes, step), Ok(expected));
     }
 

@@ -28,8 +28,8 @@ impl Machine {
     pub(super) fn get_expire(&mut self, expire: &Expire, version: u64) -> Reply {
         match self.change_deadline(expire, version) {
             Err(reply) => reply,
-            Ok(ExpireOutcome::Deleted(found)) => Reply::Taken(Box::new(found)),
-            Ok(ExpireOutcome::Alive(id)) => Reply::Got(Box::new(self.found(id))),
+            Ok(ExpireOutcome::Deleted(found)) => Reply::DeletedWithValue(Box::new(found)),
+            Ok(ExpireOutcome::Alive(id)) => Reply::ExpiresWithValue(Box::new(self.found(id))),
         }
     }
 
@@ -154,7 +154,9 @@ mod tests {
         run(&mut machine, put("k", "v"));
         let (key, condition) = ("k".into(), ExpireCondition::Always);
         let get_past = Command::GetExpire(Expire { key, expiry: Expiry::AtMs(1), condition });
-        let Reply::Taken(taken) = run(&mut machine, get_past) else { panic!("it was present") };
+        let Reply::DeletedWithValue(taken) = run(&mut machine, get_past) else {
+            panic!("it was present")
+        };
         assert_eq!((&taken.value.data[..], taken.ttl_ms), (&b"v"[..], None));
         assert_eq!(get(&machine, "k"), None);
     }
@@ -209,6 +211,6 @@ mod tests {
         run(&mut machine, put("k", "v"));
         let reply = run(&mut machine, command);
         let expected = found("v", version(&machine, "k"), Some(9));
-        assert_eq!(reply, Reply::Got(Box::new(expected)));
+        assert_eq!(reply, Reply::ExpiresWithValue(Box::new(expected)));
     }
 }

@@ -1,7 +1,7 @@
 //! Commands on a whole group: its limit, its versions, and flush.
 //!
 //! Dropping 64 MiB of entries takes tens of milliseconds. So a flush only moves the entries aside, and the caller
-//! drops them outside apply (`Machine::take_dropped`). A running snapshot continues in the entries that were moved
+//! drops them outside apply (`Machine::take_garbage`). A running snapshot continues in the entries that were moved
 //! aside: with its pre-images, they are the state at the snapshot's point.
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::shard::eviction::Lru;
 use crate::shard::expiry::Deadlines;
 use crate::shard::keyspace::{EntryId, Keyspace, slot_position, slot_position_last};
 use crate::shard::machine::Machine;
-use crate::shard::ownership::Standing;
+use crate::shard::ownership::SlotState;
 use crate::shard::snapshot::WalkSource;
 use crate::shard::staging::Staging;
 use crate::types::{Flush, RaiseVersions, Reply, SetLimit, SlotSet};
@@ -35,7 +35,8 @@ impl Machine {
     ///
     /// Refused while other slots are fenced: their entries would have to be kept key by key.
     pub(super) fn flush(&mut self, flush: &Flush, version: u64) -> Reply {
-        let is_fenced = self.ownership.moves().any(|(_, standing)| standing == Standing::Fenced);
+        let is_fenced =
+            self.ownership.moves().any(|(_, slot_state)| slot_state == SlotState::Fenced);
         if !self.ownership.owned().contains_all(&flush.slots) || is_fenced {
             return Reply::Refused(self.not_owner());
         }
@@ -102,7 +103,7 @@ impl Machine {
     }
 
     /// Takes the data that flushes left to drop. Call it after each apply, and drop the result off the write path.
-    pub fn take_dropped(&mut self) -> Garbage {
+    pub fn take_garbage(&mut self) -> Garbage {
         std::mem::take(&mut self.garbage)
     }
 }
@@ -125,8 +126,8 @@ mod tests {
         let stats = machine.stats();
         assert_eq!((stats.keys, stats.bytes, stats.log_time_ms), (0, 0, TIME_MS));
         assert_ne!(machine.digest(), empty, "the ticks of the order go on");
-        assert!(!machine.take_dropped().is_empty());
-        assert!(machine.take_dropped().is_empty());
+        assert!(!machine.take_garbage().is_empty());
+        assert!(machine.take_garbage().is_empty());
         run(&mut machine, put("k1", "w"));
         assert_eq!(get(&machine, "k1").map(|f| f.value), Some(text("w")));
         assert_eq!(machine.keys_by_recency().count(), 1);
@@ -164,6 +165,6 @@ mod tests {
         assert_eq!(restored.digest(), digest);
         assert_eq!(restored.stats().keys, 300);
         assert_eq!(machine.stats().keys, 1);
-        assert_eq!(machine.take_dropped().sources.len(), 2, "both are given back");
+        assert_eq!(machine.take_garbage().sources.len(), 2, "both are given back");
     }
 }

@@ -47,7 +47,7 @@ impl Machine {
         match (id, found) {
             (Some(id), Some(found)) => {
                 self.remove(id);
-                Reply::Taken(found)
+                Reply::DeletedWithValue(found)
             }
             _ => Reply::NotFound,
         }
@@ -122,7 +122,7 @@ mod tests {
         let other = take(Condition::IfVersion(Version(1)));
         assert_eq!(run(&mut machine, other), Reply::NotSwapped { current: Some(held.clone()) });
         let same = take(Condition::IfVersion(held.version));
-        assert_eq!(run(&mut machine, same), Reply::Taken(held));
+        assert_eq!(run(&mut machine, same), Reply::DeletedWithValue(held));
         assert_eq!(get(&machine, "k"), None);
         let gone = take(Condition::IfPresent);
         assert_eq!(run(&mut machine, gone), Reply::NotSwapped { current: None });

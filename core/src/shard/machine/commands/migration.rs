@@ -6,10 +6,10 @@ use crate::shard::keyspace::{
     Entry, EntryId, EntryParts, Refill, Shape, slot_position, slot_position_last,
 };
 use crate::shard::machine::Machine;
-use crate::shard::ownership::Standing;
-use crate::shard::staging::{DecodedPart, SealedStaging, StagedEntry, Staging, here};
+use crate::shard::ownership::SlotState;
+use crate::shard::staging::{DecodedPart, SealedStaging, StagedEntry, Staging, to_target_time};
 use crate::testing::probe::{Probe, reached};
-use crate::types::limits::QUOTA_TIMES_MAX;
+use crate::types::limits::QUOTA_FACTOR_MAX;
 use crate::types::{Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
 
 /// Entries that one `Drop` step removes from slots that have left.
@@ -60,7 +60,7 @@ impl Machine {
 
     /// Parts are accepted in order, each once, as long as they fit.
     fn stage(&mut self, migration: MigrationId, part: &Part) -> bool {
-        if self.ownership.standing(migration) != Some(Standing::Staged) {
+        if self.ownership.slot_state(migration) != Some(SlotState::Staged) {
             return false;
         }
         let staged: u64 = self.stagings.values().map(|staging| staging.bytes()).sum();
@@ -74,7 +74,7 @@ impl Machine {
         let too_large = decoded.entries().any(|entry| entry.bytes() > entry_max);
         let locks: u64 = decoded.entries().filter(|e| e.is_lock()).map(Entry::bytes).sum();
         // As much as a shard may hold: one slot can hold all of another shard's data.
-        let staged_max = self.first_bytes_max.saturating_mul(QUOTA_TIMES_MAX);
+        let staged_max = self.first_bytes_max.saturating_mul(QUOTA_FACTOR_MAX);
         if too_large || staged + incoming > staged_max || self.exceeds_lock_budget(locks) {
             return false;
         }
@@ -115,7 +115,7 @@ impl Machine {
 
     /// Moves the staged entries into the keyspace and serves them. Linear in the keys; values are not copied.
     fn own(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
-        if self.ownership.standing(migration) != Some(Standing::Sealed) {
+        if self.ownership.slot_state(migration) != Some(SlotState::Sealed) {
             return self.ownership.own(migration, slots, 0);
         }
         let staging = self.stagings.remove(&migration).map(Arc::unwrap_or_clone);
@@ -126,14 +126,14 @@ impl Machine {
         let owned = self.ownership.own(migration, slots, self.version);
         assert!(owned, "sealed slots are owned next");
         reached(Probe::SlotsCame);
-        let here = |then_ms| here(then_ms, &manifest, sealed_ms);
+        let to_target_time = |then_ms| to_target_time(then_ms, &manifest, sealed_ms);
         // Callers see how long ago a value became stale, so that age is preserved.
         let stale_at = |then_ms: u64| match manifest.log_time_ms.checked_sub(then_ms) {
             Some(ago_ms) => sealed_ms.saturating_sub(ago_ms),
-            None => here(then_ms),
+            None => to_target_time(then_ms),
         };
         for StagedEntry { entry, .. } in entries {
-            let deadline_ms = here(entry.deadline_ms);
+            let deadline_ms = to_target_time(entry.deadline_ms);
             if deadline_ms <= self.log_time_ms {
                 self.expirations += 1;
                 continue;
@@ -166,7 +166,7 @@ impl Machine {
 
     /// Removes some entries of slots that have left. The slots become absent when no entry remains.
     fn free(&mut self, migration: MigrationId) {
-        if self.ownership.standing(migration) != Some(Standing::Dropping) {
+        if self.ownership.slot_state(migration) != Some(SlotState::Dropping) {
             return;
         }
         let Some(slots) = self.ownership.moving(migration) else { return };

@@ -95,7 +95,7 @@ impl Machine {
     /// Upper bound of the value bytes in a step's reply.
     fn reply_value_bytes(&self, step: &TransactionStep) -> usize {
         let found =
-            step.shown_key().and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
+            step.returned_key().and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
         found.map_or(0, |id| self.keyspace.get(id).value_len())
     }
 }

@@ -83,11 +83,11 @@ impl Move {
         let (migration, mut parts) = (MigrationId(self.migration), Vec::new());
         self.done(target, MigrationStep::Begin);
         source.follow(migration, self.slots());
-        while source.behind(migration).expect("it is followed").unread {
+        while source.lag(migration).expect("it is followed").unread {
             parts.extend(source.next_parts(migration, parts.len() as u32).expect("it is followed"));
         }
         self.done(source, MigrationStep::Fence);
-        let mut rest = source.take_rest(migration).expect("it is fenced");
+        let mut rest = source.take_final_delta(migration).expect("it is fenced");
         if !with_marker {
             rest.sessions.remove(0);
         }
@@ -112,12 +112,13 @@ const FIRST: Move = Move { migration: 1, key: "k" };
 fn a_new_shard_applies_a_fresh_request_and_refuses_a_forgotten_one() {
     let (mut source, mut target) = (old_shard(), shard(SlotSet::empty()));
     FIRST.run(&mut source, &mut target);
-    let unlimited = at(target.log_time_ms(), vec![request("k", 2, Origin::Caller, Sent::Unsaid)]);
+    let unlimited =
+        at(target.log_time_ms(), vec![request("k", 2, Origin::Caller, Sent::Unspecified)]);
     assert_eq!(apply(&mut target, &unlimited), [EXPIRED], "apply alone cannot tell");
     target = restored(&mut target);
     for (session, seconds) in [(2, 0), (3, 258), (4, 400)] {
         pass_seconds(&mut target, seconds);
-        let fresh = request("k", session, Origin::Caller, Sent::Unsaid);
+        let fresh = request("k", session, Origin::Caller, Sent::Unspecified);
         let first = propose(&mut target, fresh.clone());
         assert!(matches!(first, Reply::Set { .. }), "{first:?} after {seconds} s");
         assert_eq!(propose(&mut target, fresh), first, "a retry gets the first reply");
@@ -135,7 +136,7 @@ fn the_horizon_goes_on_from_one_new_shard_to_the_next() {
         (old_shard(), shard(SlotSet::empty()), shard(SlotSet::empty()));
     FIRST.run(&mut first, &mut second);
     Move { migration: 2, key: "k" }.run(&mut second, &mut third);
-    assert!(is_applied(&mut third, "k", 2, Sent::Unsaid));
+    assert!(is_applied(&mut third, "k", 2, Sent::Unspecified));
     assert!(!is_applied(&mut third, "k", 1, Sent::Before { ms: SESSION_IDLE_MS_MAX }), "INV-6");
     assert_eq!(third.retries.sessions_of_nodes().count(), 1, "no marker is sent on");
 }
@@ -145,7 +146,7 @@ fn a_slot_on_its_way_is_refused_as_not_owned_and_served_right_after() {
     let (mut source, mut target) = (old_shard(), shard(SlotSet::empty()));
     for next in [FIRST, Move { migration: 2, key: "other" }] {
         let fresh =
-            request(next.key, u128::from(next.migration) + 10, Origin::Caller, Sent::Unsaid);
+            request(next.key, u128::from(next.migration) + 10, Origin::Caller, Sent::Unspecified);
         let not_owner = |reply| matches!(reply, Reply::Refused(Refusal::NotOwner { .. }));
         assert!(not_owner(propose(&mut target, fresh.clone())));
         next.seal(&mut source, &mut target, true);
@@ -161,7 +162,7 @@ fn a_slot_on_its_way_is_refused_as_not_owned_and_served_right_after() {
 fn each_part_of_a_request_is_applied_once_on_a_new_shard() {
     let (mut source, mut target) = (old_shard(), shard(SlotSet::empty()));
     let part = |key, part| {
-        let write = request(key, 2, Origin::Caller, Sent::Unsaid);
+        let write = request(key, 2, Origin::Caller, Sent::Unspecified);
         Write {
             request_id: write
                 .request_id
@@ -194,9 +195,9 @@ fn what_the_source_forgot_lately_is_refused_for_its_slots_alone() {
         let second = Move { migration: 2, key: "k" };
         second.seal(&mut busy, &mut target, with_marker);
         second.done(&mut target, MigrationStep::Own);
-        assert!(!is_applied(&mut target, "k", 1, Sent::Unsaid), "with marker: {with_marker}");
-        assert!(is_applied(&mut target, "other", 2, Sent::Unsaid));
-        assert!(is_applied(&mut target, "own", 3, Sent::Unsaid));
+        assert!(!is_applied(&mut target, "k", 1, Sent::Unspecified), "with marker: {with_marker}");
+        assert!(is_applied(&mut target, "other", 2, Sent::Unspecified));
+        assert!(is_applied(&mut target, "own", 3, Sent::Unspecified));
     }
 }
 
@@ -208,7 +209,7 @@ fn what_the_target_forgot_is_refused() {
     for session in 2..=SESSIONS_MAX as u128 + 2 {
         assert!(is_applied(&mut target, "k", session, Sent::First));
     }
-    assert!(!is_applied(&mut target, "k", 2, Sent::Unsaid));
+    assert!(!is_applied(&mut target, "k", 2, Sent::Unspecified));
 }
 
 fn restored(machine: &mut Machine) -> Machine {

@@ -136,14 +136,14 @@ fn callers_cannot_push_out_the_nodes() {
     assert_eq!(sum(&replies[1]), 2, "the same id of somebody else");
     let (mut session, mut index) = (2, 3);
     while session <= SESSIONS_MAX as u128 + 1_000 {
-        let keyed = (0..1_000).map(|n| caller(session + n, Sent::Unsaid)).collect();
+        let keyed = (0..1_000).map(|n| caller(session + n, Sent::Unspecified)).collect();
         apply(&mut machine, &at(1_000 + index, keyed));
         (session, index) = (session + 1_000, index + 1);
     }
     assert_eq!(machine.stats().sessions as usize, SESSIONS_MAX + 1);
     assert!(machine.stats().session_bytes as usize <= SESSIONS_BYTES_MAX);
     assert_eq!(apply(&mut machine, &at(2_000, vec![again(1)])), replies[..1]);
-    let retries = [Sent::Unsaid, Sent::Before { ms: 5 }].map(|sent| caller(1, sent));
+    let retries = [Sent::Unspecified, Sent::Before { ms: 5 }].map(|sent| caller(1, sent));
     let retried = apply(&mut machine, &at(2_000, retries.to_vec()));
     assert_eq!(retried, [unknown(), unknown()]);
     let new = apply(&mut machine, &at(2_000, vec![caller(u128::MAX, Sent::First)]));
@@ -208,8 +208,13 @@ fn a_snapshot_has_what_is_remembered_and_forgotten() {
     let mut restored = restorer.finish().expect("whole");
     assert_eq!(restored.digest(), machine.digest());
     let late = add(idempotency_key(1, 1, Origin::Node, Sent::Before { ms: SESSION_IDLE_MS_MAX }));
-    let writes =
-        vec![part(0, Sent::Unsaid), key("other", 4), part(1, Sent::Unsaid), late, first(9)];
+    let writes = vec![
+        part(0, Sent::Unspecified),
+        key("other", 4),
+        part(1, Sent::Unspecified),
+        late,
+        first(9),
+    ];
     let replies = apply(&mut machine, &at(stamp_ms, writes.clone()));
     assert_eq!(apply(&mut restored, &at(stamp_ms, writes)), replies);
     assert!(matches!(replies[..2], [Reply::Integer { .. }, Reply::Set { .. }]), "{replies:?}");

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::present::Present;
 use super::state::{Entry, Op, State};
 use crate::time::log_time::{
-    ClockSample, GroupClock, LeaderTime, Leading, MS, Opening, Own, Pace, PeerClocks, Pong,
-    Reading, RoundTrips, SECOND, majority_of,
+    ClockReading, ClockSample, GroupClock, HeartbeatPace, LeaderContext, LeaderTime, MS, Opening,
+    OwnClocks, PeerClocks, Pong, RoundTrips, SECOND, majority_of,
 };
 use crate::types::{NodeId, ReplicaId};
 
@@ -282,7 +282,7 @@ impl World {
     pub fn cluster_wall(&self, at: usize) -> Option<i64> {
         let node = &self.nodes[at];
         let nodes = self.nodes.len();
-        node.peers.wall_us(Own { boot_us: node.boot(), wall_us: node.wall(), nodes })
+        node.peers.wall_us(OwnClocks { boot_us: node.boot(), wall_us: node.wall(), nodes })
     }
 
     fn ping(&mut self, at: usize) {
@@ -338,8 +338,10 @@ impl World {
                 if let Some(told_us) = told_us {
                     let said = echo.filter(|(starts, _)| *starts == node.starts);
                     let age_us = said.map_or(u64::MAX, |(_, at)| boot_us.saturating_sub(at));
-                    node.clock
-                        .hear(boot_us, LeaderTime { term, time_us: told_us, band_us, age_us });
+                    node.clock.on_leader_time(
+                        boot_us,
+                        LeaderTime { term, time_us: told_us, band_us, age_us },
+                    );
                 }
                 let (estimate_us, echo) = (node.clock.estimate_us(boot_us), (node.starts, boot_us));
                 self.send(to, from, Message::Answer { term, seq, estimate_us, echo, sent_us });
@@ -349,7 +351,7 @@ impl World {
                 if self.leader != Some(to) || term != self.term || sent_us > boot_us {
                     return;
                 }
-                node.round_trips.entry(from).or_default().heard(boot_us - sent_us);
+                node.round_trips.entry(from).or_default().record(boot_us - sent_us);
                 node.echoes.insert(from, echo);
                 let replica = ReplicaId(from as u64);
                 let (life, elapsed_ms, asked_us, answered_us) =
@@ -372,17 +374,17 @@ impl World {
         }
     }
 
-    fn pace(&self, leader: usize, follower: Option<usize>) -> Pace {
+    fn pace(&self, leader: usize, follower: Option<usize>) -> HeartbeatPace {
         let known = &self.nodes[leader].round_trips;
         let mut all: Vec<u64> = known.values().filter_map(RoundTrips::shortest_us).collect();
         all.sort_unstable();
         let nearest = all.get(majority_of(self.nodes.len()) - 2).copied();
         let round_trip_us = follower.and_then(|to| known.get(&to)?.shortest_us()).or(nearest);
-        Pace { beat_us: BEAT_US, round_trip_us: round_trip_us.unwrap_or(0) }
+        HeartbeatPace { beat_us: BEAT_US, round_trip_us: round_trip_us.unwrap_or(0) }
     }
 
     fn append(&mut self, leader: usize) {
-        let told_us = self.read().filter(|reading| reading.may_tell).map(|reading| reading.now_us);
+        let told_us = self.read().filter(|reading| reading.may_send).map(|reading| reading.now_us);
         let node = &mut self.nodes[leader];
         let sent_us = node.boot();
         node.beat_at_us = sent_us + BEAT_US;
@@ -397,7 +399,7 @@ impl World {
     }
 
     /// What the leader reads, if there is one that may stamp.
-    pub fn read(&mut self) -> Option<Reading> {
+    pub fn read(&mut self) -> Option<ClockReading> {
         let leader = self.leader.filter(|leader| self.up(*leader))?;
         let (log_time_ms, wall_offset_ms) = self.history[self.nodes[leader].applied];
         if self.rule == Rule::LeadersWall {
@@ -405,7 +407,7 @@ impl World {
             let wall_us = u64::try_from(node.wall()).unwrap_or(0);
             let now_ms = node.present.now_ms(self.term, node.boot(), wall_us, log_time_ms);
             let opening = Opening::default();
-            return Some(Reading { now_us: now_ms * MS, may_tell: false, opening });
+            return Some(ClockReading { now_us: now_ms * MS, may_send: false, opening });
         }
         self.with_leading(leader, (log_time_ms, wall_offset_ms), |clock, term, around| {
             clock.read(term, around)
@@ -416,9 +418,9 @@ impl World {
         &mut self,
         leader: usize,
         (log_time_ms, wall_offset_ms): (u64, Option<i64>),
-        then: impl FnOnce(&mut GroupClock, u64, &Leading<'_>) -> T,
+        then: impl FnOnce(&mut GroupClock, u64, &LeaderContext<'_>) -> T,
     ) -> T {
-        let around = Leading {
+        let around = LeaderContext {
             boot_us: self.nodes[leader].boot(),
             own: ReplicaId(leader as u64),
             halves: std::slice::from_ref(&self.voters),

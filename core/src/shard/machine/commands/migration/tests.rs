@@ -74,7 +74,7 @@ impl Pair {
     }
 
     fn send_all(&mut self) {
-        while self.source.behind(MIGRATION).expect("it is followed").unread {
+        while self.source.lag(MIGRATION).expect("it is followed").unread {
             self.send();
         }
     }
@@ -83,7 +83,7 @@ impl Pair {
     fn finish(&mut self) -> Reply {
         self.send_all();
         assert_eq!(self.ask_source(MigrationStep::Fence), Reply::Done);
-        let rest = self.source.take_rest(MIGRATION).expect("it is fenced and followed");
+        let rest = self.source.take_final_delta(MIGRATION).expect("it is fenced and followed");
         let (parts, manifest) = rest.into_parts(self.parts);
         for part in parts {
             assert_eq!(self.ask_target(MigrationStep::Stage(part)), Reply::Done);
@@ -93,7 +93,7 @@ impl Pair {
 
     fn commit(&mut self) {
         assert_eq!(self.ask_target(MigrationStep::Own), Reply::Done);
-        while self.source.ownership().standing(MIGRATION).is_some() {
+        while self.source.ownership().slot_state(MIGRATION).is_some() {
             assert_eq!(self.ask_source(MigrationStep::Drop), Reply::Done);
         }
     }
@@ -184,7 +184,7 @@ fn an_aborted_migration_leaves_everything_where_it_was() {
     assert_eq!(pair.ask_source(MigrationStep::Unfence), Reply::Done);
     assert_eq!(pair.ask_target(MigrationStep::Discard), Reply::Done);
     assert!(!refused(&mut pair.source) && refused(&mut pair.target));
-    assert_eq!((pair.target.stats().keys, pair.target.take_dropped().is_empty()), (0, false));
+    assert_eq!((pair.target.stats().keys, pair.target.take_garbage().is_empty()), (0, false));
     let late = pair.ask_target(MigrationStep::Begin);
     assert_eq!(late, Reply::ConditionFailed { current: None }, "it cannot begin again");
 }
@@ -198,7 +198,7 @@ fn what_is_not_whole_is_not_sealed() {
     pair.send_all();
     apply(&mut pair.source, &at(1_000, vec![put("k", "w")]));
     assert_eq!(pair.ask_source(MigrationStep::Fence), Reply::Done);
-    let rest = pair.source.take_rest(MIGRATION).expect("it is fenced and followed");
+    let rest = pair.source.take_final_delta(MIGRATION).expect("it is fenced and followed");
     let (parts, manifest) = rest.into_parts(pair.parts);
     let refused = Reply::ConditionFailed { current: None };
     assert_eq!(pair.ask_target(MigrationStep::Seal(manifest)), refused, "a part is missing");
@@ -299,7 +299,7 @@ fn a_flush_goes_on_through_a_migration() {
     assert_eq!(pair.ask_source(MigrationStep::Fence), Reply::Done);
     let refused = apply(&mut pair.source, &at(1_000, all()));
     assert!(matches!(refused[..], [Reply::Refused(Refusal::NotOwner { .. })]), "{refused:?}");
-    let rest = pair.source.take_rest(MIGRATION).expect("it is fenced and followed");
+    let rest = pair.source.take_final_delta(MIGRATION).expect("it is fenced and followed");
     let (parts, manifest) = rest.into_parts(pair.parts);
     for part in parts {
         assert_eq!(pair.ask_target(MigrationStep::Stage(part)), Reply::Done);

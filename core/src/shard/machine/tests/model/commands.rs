@@ -329,7 +329,7 @@ impl Model {
         self.note(&delete.key, version);
         let Some(old) = old else { return Reply::NotFound };
         self.forget(&delete.key);
-        if get { Reply::Taken(old) } else { Reply::Deleted { version: old.version } }
+        if get { Reply::DeletedWithValue(old) } else { Reply::Deleted { version: old.version } }
     }
 
     fn copy(&mut self, copy: &CopyKey, version: u64, rename: bool) -> Reply {
@@ -380,7 +380,7 @@ impl Model {
             self.forget(&expire.key);
             self.note(&expire.key, version);
             return match get {
-                true => Reply::Taken(Box::new(old)),
+                true => Reply::DeletedWithValue(Box::new(old)),
                 false => Reply::Deleted { version: old.version },
             };
         }
@@ -393,7 +393,7 @@ impl Model {
         self.entries.insert(expire.key.to_vec(), entry);
         self.promote(&expire.key);
         match get {
-            true => Reply::Got(Box::new(now)),
+            true => Reply::ExpiresWithValue(Box::new(now)),
             false => Reply::Expires { version: Version(version), deadline },
         }
     }

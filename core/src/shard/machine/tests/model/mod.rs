@@ -192,7 +192,7 @@ impl Model {
             return Reply::Refused(Refusal::SessionExpired);
         }
         let reply = self.execute(&write.command, version);
-        if !matches!(&reply, Reply::Refused(refusal) if refusal.may_pass_later()) {
+        if !matches!(&reply, Reply::Refused(refusal) if refusal.is_transient()) {
             self.replies.entry(name(idempotency_key)).or_default().push((
                 idempotency_key.part,
                 slots,

@@ -4,7 +4,7 @@ use raftcache_core::types::RoutingEpoch;
 
 /// How far this node has joined its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum JoinState {
     /// The cluster is not formed, or not found.
     Forming { waiting_for: String },
     /// The cluster is known; this node is not registered yet.
@@ -25,13 +25,13 @@ pub enum Standing {
     Refused { problem: String },
 }
 
-impl Standing {
+impl JoinState {
     pub fn is_registered(&self) -> bool {
-        matches!(self, Standing::Registered { .. })
+        matches!(self, JoinState::Registered { .. })
     }
 
     /// Whether no later event can change the state.
     pub(super) fn is_final(&self) -> bool {
-        matches!(self, Standing::Failed { .. } | Standing::Refused { .. })
+        matches!(self, JoinState::Failed { .. } | JoinState::Refused { .. })
     }
 }
