@@ -1,4 +1,4 @@
-//! What the answers of operations have in common.
+//! Types that the results of all operations share.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::error::Failure;
 use crate::pb;
 
-/// A value: what was set as text is read as text.
+/// A cached value. A value that was set as text is read as text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Value {
     /// UTF-8.
@@ -17,7 +17,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// The bytes, of text as well.
+    /// The value as bytes, also if it is text.
     pub fn as_bytes(&self) -> &[u8] {
         match self {
             Value::Text(text) => text.as_bytes(),
@@ -25,7 +25,7 @@ impl Value {
         }
     }
 
-    /// The text; `None` of bytes that are not UTF-8.
+    /// The value as text; `None` if it is not UTF-8.
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Value::Text(text) => Some(text),
@@ -72,24 +72,24 @@ impl From<&[u8]> for Value {
     }
 }
 
-/// A key that is there.
+/// A cache entry that a read found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
-    /// Its value.
+    /// The stored value.
     pub value: Value,
-    /// Its version, for conditions.
+    /// The entry's version, for conditional writes.
     pub version: u64,
-    /// Time until it ends; none if it never does.
+    /// Remaining time to live; `None` if the key never expires.
     pub ttl: Option<Duration>,
 }
 
-/// A length of time that a node told; nothing if it is negative.
+/// Converts a duration from the wire; zero if it is negative.
 pub(super) fn duration(ttl: pb::Ttl) -> Duration {
     let seconds = u64::try_from(ttl.seconds).unwrap_or(0);
     Duration::new(seconds, u32::try_from(ttl.nanos).unwrap_or(0).min(999_999_999))
 }
 
-/// A value with its form, of whichever message.
+/// Extracts the text or binary value of a message.
 macro_rules! value_of {
     ($module:ident, $form:expr) => {
         $form.map(|form| match form {
@@ -101,7 +101,7 @@ macro_rules! value_of {
 pub(super) use value_of;
 
 impl Found {
-    /// What an answer carries beside what it is about.
+    /// Converts an entry from the wire.
     pub(super) fn of(entry: pb::Entry) -> Result<Found, Failure> {
         let value = value_of!(entry, entry.value_form);
         let value = value.ok_or_else(|| Failure::bad_answer("an entry without a value"))?;
@@ -113,7 +113,7 @@ impl Found {
     }
 }
 
-/// A time on the wire, where 0 is none.
+/// Converts a timestamp from the wire, where 0 means none.
 pub(super) fn at_ms(at_ms: u64) -> Option<u64> {
     (at_ms != 0).then_some(at_ms)
 }

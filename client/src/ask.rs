@@ -1,4 +1,4 @@
-//! What a node is asked for and what it answers, on a shared stream (`lane`) or in a call of its own.
+//! Requests to a node and their replies, on a shared stream (`lane`) or in a unary call.
 
 use std::time::Duration;
 
@@ -14,41 +14,35 @@ use crate::pb::pipeline_request::Operation;
 use crate::pb::pipeline_response::Result as Reply;
 use crate::shared::clock::{Instant, now};
 
-/// What a node is asked for.
+/// A request to a node.
 #[derive(Clone, Debug)]
 pub(super) enum Ask {
     /// An operation on one key.
     One(Operation),
     /// Several operations.
     Batch(pb::BatchRequest),
-    /// Some of all keys.
+    /// One page of a scan.
     Scan(pb::ScanRequest),
-    /// How many keys there are.
     Size(pb::SizeRequest),
-    /// To remove all keys.
     Flush(pb::FlushRequest),
 }
 
-/// What it answers.
+/// A node's reply.
 #[derive(Clone, Debug)]
 pub(super) enum Answer {
     /// To an operation on one key; never a failure.
     One(Reply),
-    /// To several.
     Batch(pb::BatchResponse),
-    /// Some keys.
     Scan(pb::ScanResponse),
-    /// How many.
     Size(pb::SizeResponse),
-    /// Done.
     Flush(pb::FlushResponse),
 }
 
-/// An answer, and the epoch of the routing table of who gave it.
+/// A reply, and the routing epoch of the node that sent it.
 pub(super) type Answered = (Answer, u64);
 
 impl Ask {
-    /// Length of its message.
+    /// Encoded length of the request.
     pub fn bytes(&self) -> usize {
         match self {
             Ask::One(operation) => operation.encoded_len(),
@@ -58,7 +52,7 @@ impl Ask {
         }
     }
 
-    /// It goes again, for the first time so long ago.
+    /// Marks the request as a retry that was first sent `time` ago.
     pub fn sent_before(&mut self, time: Duration) {
         if let Some(id) = self.request_id() {
             let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).saturating_add(1);
@@ -76,12 +70,12 @@ impl Ask {
         id.as_mut()
     }
 
-    /// Whether it waits at the node for another caller.
+    /// Whether the request blocks at the node until another caller fills the key.
     pub fn waits(&self) -> bool {
         matches!(self, Ask::One(Operation::GetOrFill(ask)) if ask.wait.is_some())
     }
 
-    /// An operation that waits at the node waits this long from now on; the others never do.
+    /// Sets the remaining wait of a blocking request. Other requests ignore it.
     pub fn wait(&mut self, left: Duration) {
         if let Ask::One(Operation::GetOrFill(ask)) = self {
             ask.wait = (!left.is_zero()).then(|| ttl(left));
@@ -89,7 +83,7 @@ impl Ask {
     }
 }
 
-/// A call of its own, until `until` at most.
+/// Sends a unary call with the deadline `until`.
 pub(super) async fn call(
     mut client: CacheServiceClient<Channel>,
     ask: Ask,
@@ -118,8 +112,7 @@ pub(super) async fn call(
     }
 }
 
-/// Each line is an operation of one key: its call, its answer, and whether it changes anything: then it has
-/// a request id.
+/// Each line is a single-key operation: its call, its reply, and whether it writes and so has a request id.
 macro_rules! operations {
     (
         writes { $($write:ident: $write_call:ident -> $written:ident,)+ }

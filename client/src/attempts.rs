@@ -1,5 +1,4 @@
-//! What one operation has gone through so far, and what follows from it. Pure: the retry rules of
-//! the client stand here and nowhere else (INV-5, INV-6).
+//! The client's retry rules, without IO. They are defined only here (INV-5, INV-6).
 
 use std::time::Duration;
 
@@ -12,14 +11,14 @@ use crate::shared::backoff::Backoff;
 /// busy loop.
 const HINTS_IN_A_ROW_MAX: u32 = 3;
 
-/// So many answers `no_quorum` are taken for a node's own trouble, and their `retry_after` is not waited for: a
-/// minority of five replicas.
+/// Up to this many `no_quorum` errors, a minority of five replicas, are blamed on the node, and their `retry_after` is
+/// ignored.
 const CUT_OFF_MAX: u32 = 2;
 
 /// What to do after an attempt that failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Next {
-    /// This is the answer.
+    /// Give up with this error.
     Answer(Error),
     /// Try at this node now: its id and address.
     Follow(u64, String),
@@ -27,7 +26,7 @@ pub(super) enum Next {
     Pause(Duration),
 }
 
-/// See the module's text.
+/// The retry state of one operation.
 #[derive(Debug)]
 pub(super) struct Attempts {
     write: bool,
@@ -44,7 +43,6 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    /// None made yet.
     pub fn new(write: bool, options: &Options) -> Self {
         Attempts {
             write,
@@ -63,8 +61,7 @@ impl Attempts {
         self.made
     }
 
-    /// What becomes of a part of the operation that failed in this attempt for good, while the rest may
-    /// go on. As for the whole: what was unknown once stays so.
+    /// The error of a step that failed permanently while the others may be retried. An unknown outcome stays unknown.
     pub fn final_error(&self, failure: Failure, write: bool) -> Error {
         let lost = self.unknown.is_some() || failure.outcome == Outcome::Unknown;
         Error {
@@ -77,7 +74,7 @@ impl Attempts {
         }
     }
 
-    /// An attempt failed; `random` is of 0 to 1.
+    /// Records a failed attempt and decides what follows; `random` is in 0 to 1.
     pub fn failed(&mut self, failure: Failure, random: f64) -> Next {
         self.made += 1;
         if self.write && self.unknown.is_none() && failure.outcome == Outcome::Unknown {
@@ -103,13 +100,13 @@ impl Attempts {
         next.unwrap_or_else(|| Next::Answer(self.error(None)))
     }
 
-    /// What the node asked for is the least, and is spread upwards.
+    /// The node's `retry_after` is the minimum; jitter only lengthens it.
     fn pause(&mut self, asked: Option<Duration>, random: f64) -> Duration {
         let own = self.backoff.spread(random);
         asked.map_or(own, |asked| own.max(asked.mul_f64(1.0 + random / 4.0)))
     }
 
-    /// There is no time for another attempt.
+    /// The error when the deadline leaves no time for another attempt.
     pub fn out_of_time(&self) -> Error {
         self.error(Some("the deadline passed"))
     }

@@ -1,5 +1,4 @@
-//! Several operations as one request. Each family adds its own operations; `batches` takes them through
-//! their attempts.
+//! Builds a batch. Each command family adds its own operations; `batches` sends and retries them.
 
 use bytes::Bytes;
 use raftcache_common::slot::{Slot, slot_of};
@@ -9,16 +8,15 @@ use super::requests::{Consistency, Only};
 use crate::pb;
 use crate::pb::batch_operation::Operation;
 
-/// One operation of several.
+/// One operation of a batch.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
     pub slot: Slot,
     pub operation: Operation,
-    /// It changes something.
     pub writes: bool,
 }
 
-/// Operations to be asked for together, in order. The answers come in the same order.
+/// A list of operations to send together. The results come in the same order.
 ///
 /// ```no_run
 /// # use raftcache_client::{Batch, Client, Done};
@@ -41,22 +39,22 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Nothing yet.
+    /// Creates an empty batch.
     pub fn new() -> Self {
         Batch::default()
     }
 
-    /// How many operations there are.
+    /// The number of operations.
     pub fn len(&self) -> usize {
         self.steps.len()
     }
 
-    /// Whether there are none.
+    /// Whether the batch has no operations.
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// How fresh reads are of shards that nothing is written to; all others are linearizable.
+    /// Sets the consistency of reads on shards that the batch does not write to. All other reads are linearizable.
     pub fn consistency(&mut self, consistency: Consistency) -> &mut Self {
         self.consistency = consistency;
         self
@@ -92,14 +90,14 @@ impl Batch {
     }
 }
 
-/// What must hold of a key for a transaction to be done at all. The version of a lock is its token: a
-/// watch on a lock is a fence (`docs/guide/locks.md`).
+/// A precondition of a transaction on one key. The version of a lock is its token, so a watch on a lock is a fence
+/// (`docs/guide/locks.md`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Watch {
     pub(super) key: Bytes,
     version: u64,
     absent_since: u64,
-    /// Instead of the others, if there is one.
+    /// If set, replaces the other conditions.
     only: Only,
 }
 
@@ -109,18 +107,18 @@ impl Watch {
         Watch { key: messages::key(key), version, absent_since: 0, only: Only::Always }
     }
 
-    /// The key must have been absent ever since a read that answered this `state_version`. It may fail
-    /// although nothing happened to the key, when another one was removed.
+    /// The key must have been absent since the read that returned this `state_version`. The watch may also fail because
+    /// another key was removed.
     pub fn absent_since(key: impl AsRef<[u8]>, state_version: u64) -> Self {
         Watch { absent_since: state_version, ..Watch::new(key, 0) }
     }
 
-    /// The key must be there, with any value.
+    /// The key must exist, with any value.
     pub fn present(key: impl AsRef<[u8]>) -> Self {
         Watch { only: Only::IfPresent, ..Watch::new(key, 0) }
     }
 
-    /// The key must be there, with exactly these bytes.
+    /// The key must exist, with exactly this value.
     pub fn value(key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Self {
         Watch { only: Only::IfValue(value.into()), ..Watch::new(key, 0) }
     }

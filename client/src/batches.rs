@@ -1,14 +1,12 @@
-//! The way of several operations through their attempts.
+//! Splits, sends and retries batches.
 //!
-//! The client splits a batch by shard, and each part goes to the leader of its shard under a request
-//! id of its own. A node could split it as well; but then one lost answer would leave everything
-//! unknown, one node would carry what three can, and every part but its own would be forwarded. In
-//! this way what becomes of one shard says nothing of the others.
+//! The client splits a batch by shard, and sends each part to its shard's leader under its own request id. If a node
+//! split it, one lost reply would leave every outcome unknown, one node would carry all the load, and every part but
+//! its own would be forwarded.
 //!
-//! A part stays what it was in all its attempts, also if slots move meanwhile: a shard answers a
-//! request id with what it did under it first. What is told of an operation once stands; an operation
-//! that failed for now is tried again together with its part, and those that were applied get their
-//! first answers (INV-6).
+//! A part is the same in all its attempts, even if slots migrate meanwhile: a shard replays its first reply to a
+//! request id. A final result never changes. A step with a retryable failure is retried with its whole part, and steps
+//! that were applied get their remembered replies (INV-6).
 
 use std::collections::BTreeMap;
 
@@ -28,17 +26,17 @@ use super::messages;
 use super::requests::{Consistency, GetOptions};
 use crate::{Outcome, pb};
 
-/// Parts of one batch that are under way at once.
+/// Most parts of one batch in flight at once.
 const PARTS_TOGETHER_MAX: usize = 64;
 
 type Outcomes = Vec<Result<Done, Error>>;
 
-/// Whether there was no room for the answer to an operation in that to its request.
+/// Whether the result was left out because the reply would have been too large.
 fn is_left_out(outcome: &Result<Done, Error>) -> bool {
     outcome.as_ref().is_err_and(|error| error.reason == "reply_too_large")
 }
 
-/// What is known so far of the operations of one part, in order.
+/// The results so far of one part's steps, in order.
 struct Known<'a> {
     steps: Vec<&'a Step>,
     results: Vec<Option<Result<Done, Error>>>,
@@ -54,8 +52,7 @@ impl<'a> Known<'a> {
         self.steps.iter().any(|step| step.writes)
     }
 
-    /// Takes the results of a transaction, all of which are final: a shard that is asked again under the
-    /// same request id answers the same.
+    /// Records the results of a transaction. All are final: a retry under the same request id gets the same reply.
     fn take_all(
         &mut self,
         results: Vec<pb::BatchResult>,
@@ -71,8 +68,7 @@ impl<'a> Known<'a> {
         Ok(())
     }
 
-    /// Takes the results of an attempt that say how an operation ended. If others are to be tried
-    /// again, why.
+    /// Records the final results of an attempt. Returns the failure if other steps must be retried.
     fn take(&mut self, results: Vec<pb::BatchResult>, before: &Attempts) -> Result<(), Failure> {
         if results.len() != self.steps.len() {
             return Err(Failure::bad_answer("other results than operations"));
@@ -101,7 +97,7 @@ impl<'a> Known<'a> {
         again.map_or(Ok(()), Err)
     }
 
-    /// What became of each, where `failed` is what became of those of which nothing was told.
+    /// The result of each step. Steps without a result get `failed`.
     fn end(self, failed: Option<&Error>) -> Outcomes {
         let nothing = Error::rejected("bad_answer", "nothing was told of the operation");
         let end = |(step, result): (&Step, Option<_>)| {
@@ -128,9 +124,8 @@ fn message(steps: &[&Step], consistency: Consistency) -> pb::BatchRequest {
 }
 
 impl Client {
-    /// Does several operations, each with a result of its own, in order. They are split by shard: those
-    /// of one shard are done in order and, if there is a write among them, at one moment; different
-    /// shards go on at the same time, and one that fails says nothing of the others.
+    /// Runs a batch and returns one result for each operation, in order. The batch is split by shard. Operations of one
+    /// shard run in order, and atomically if one of them writes. Shards run concurrently and fail independently.
     pub async fn batch(&self, batch: &Batch) -> Vec<Result<Done, Error>> {
         let table = self.inner.router.table();
         let mut parts: BTreeMap<Option<u16>, Vec<usize>> = BTreeMap::new();
@@ -154,8 +149,8 @@ impl Client {
         ended.into_iter().map(|(_, result)| result).collect()
     }
 
-    /// Operations of one shard. Nodes answer no more at once than clients take that nobody has set: reads that
-    /// were left out for it are asked for again, each at its own moment as before.
+    /// Runs the steps of one shard. A node caps its reply at gRPC's default message size, so reads that were left out
+    /// are sent again, in a later request.
     async fn whole_part(&self, steps: Vec<&Step>, consistency: Consistency) -> Outcomes {
         let mut outcomes = self.part(steps.clone(), consistency).await;
         if steps.iter().any(|step| step.writes) {
@@ -165,7 +160,7 @@ impl Client {
         loop {
             let left: Vec<usize> =
                 (0..steps.len()).filter(|at| is_left_out(&outcomes[*at])).collect();
-            // What has no room although nothing else is asked for never will.
+            // A result that does not fit a reply by itself never will.
             if left.is_empty() || left.len() == asked {
                 break;
             }
@@ -203,8 +198,8 @@ impl Client {
         known.end(ended.err().as_ref())
     }
 
-    /// Does several operations of one shard as one transaction, or, if a watch does not hold, none. All
-    /// keys, those of the watches as well, must belong to one shard: give them one `{hash tag}`.
+    /// Runs a batch as one transaction, or not at all if a watch fails. All keys, including watched ones, must belong
+    /// to one shard: give them one `{hash tag}`.
     ///
     /// # Errors
     /// As [`Client::set`]; `cross_shard` if the keys belong to several shards.
@@ -234,7 +229,7 @@ impl Client {
         Ok(aborted.unwrap_or_else(|| Transacted::Done(known.end(None))))
     }
 
-    /// Reads many keys, each at its own moment.
+    /// Reads many keys. The results are not one snapshot.
     pub async fn multi_get<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -243,7 +238,7 @@ impl Client {
         reads.into_iter().map(|read| Ok(read?.found)).collect()
     }
 
-    /// The same, as fresh as asked for.
+    /// As [`Client::multi_get`], with the given consistency.
     pub async fn multi_get_with<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,

@@ -1,5 +1,4 @@
-//! Leaves a node alone for a while that does not answer (the circuit breaker of Nygard, "Release
-//! It!", 2007). Pure: time is an argument.
+//! A circuit breaker for nodes that do not answer (Nygard, "Release It!", 2007). Time is an argument.
 
 use std::time::Duration;
 
@@ -13,24 +12,24 @@ const DOUBLINGS_MAX: u32 = 4;
 pub(super) struct Breaker {
     failures_max: u32,
     open: Duration,
-    /// In a row.
+    /// Consecutive failures.
     failures: u32,
     /// Times it opened since the last success.
     opened: u32,
-    /// Nobody may try before.
+    /// No attempt is allowed before this time.
     until: Option<Instant>,
-    /// A single attempt is under way, the first after the breaker was open.
+    /// Half-open: a single probe is in flight.
     probing: bool,
 }
 
 impl Breaker {
-    /// Closed; opens after so many failures in a row, for so long at first.
+    /// A closed breaker. It opens after `failures_max` consecutive failures, at first for `open`.
     pub fn new(failures_max: u32, open: Duration) -> Self {
         Breaker { failures_max, open, failures: 0, opened: 0, until: None, probing: false }
     }
 
-    /// Whether an attempt may be made now. Once the time is over a single one may, and the next only
-    /// after as long again, unless it succeeded.
+    /// Whether an attempt is allowed now. After the open time one probe is; unless it succeeds, the next waits as long
+    /// again.
     pub fn allows(&mut self, now: Instant) -> bool {
         match self.until {
             None => true,
@@ -43,18 +42,18 @@ impl Breaker {
         }
     }
 
-    /// Whether every attempt may be made: it is neither open nor waits for a single one.
+    /// Whether the breaker is neither open nor half-open.
     pub fn is_closed(&self) -> bool {
         self.until.is_none()
     }
 
-    /// The node answered, whatever it said.
+    /// Records a reply, even an error.
     pub fn answered(&mut self) {
         (self.failures, self.opened, self.until) = (0, 0, None);
         self.probing = false;
     }
 
-    /// It did not. True if that opened the breaker.
+    /// Records a missing reply. True if that opened the breaker.
     pub fn silent(&mut self, now: Instant) -> bool {
         self.failures = self.failures.saturating_add(1);
         let over = self.probing || self.until.is_none_or(|at| at <= now);
@@ -67,7 +66,7 @@ impl Breaker {
         opens
     }
 
-    /// Nobody listens there: there is no point in finding out again and again.
+    /// Records a failure to connect, which opens the breaker at once.
     pub fn unreachable(&mut self, now: Instant) -> bool {
         self.failures = self.failures.max(self.failures_max - 1);
         self.silent(now)

@@ -1,4 +1,4 @@
-//! The client, and the way of one operation through its attempts.
+//! The client and its retry loop.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,22 +36,22 @@ pub struct Client {
     pub(super) deadline: Duration,
 }
 
-/// What a client has done so far.
+/// A client's counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stats {
-    /// Attempts sent, or tried to.
+    /// Attempts, including those that could not be sent.
     pub attempts: u64,
-    /// Those of them that followed one that failed.
+    /// Attempts that followed a failed one.
     pub retries: u64,
-    /// Reads that were asked for at a second node.
+    /// Hedged reads: those also sent to a second node.
     pub hedges: u64,
-    /// Times the routing table was looked at.
+    /// Refreshes of the routing table.
     pub refreshes: u64,
     /// Version of the routing table; 0 if the cluster has not formed yet.
     pub epoch: u64,
 }
 
-/// What is to be done.
+/// A request and how to route it.
 #[derive(Clone, Debug)]
 pub(super) struct Task {
     pub ask: Ask,
@@ -66,19 +66,17 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// A read.
     pub fn read(ask: Ask, slot: Slot, consistency: Consistency) -> Task {
         let any = consistency.any();
         Task { ask, slot, write: false, any, hedge: true, wait: Duration::ZERO }
     }
 
-    /// A write. It is never asked for twice at once.
+    /// A write, which is never hedged.
     pub fn write(ask: Ask, slot: Slot) -> Task {
         Task { ask, slot, write: true, any: false, hedge: false, wait: Duration::ZERO }
     }
 
-    /// Waits at the node from now on as long as is left of its wait, since `started`, and of all the
-    /// time there is, but for an eighth in which the answer can come back. How long.
+    /// Sets and returns the remaining wait at the node. An eighth of the time to the deadline is kept for the reply.
     fn wait_left(&mut self, started: Instant, ends: Instant) -> Duration {
         let now = now();
         let time = ends.saturating_duration_since(now);
@@ -88,7 +86,7 @@ impl Task {
     }
 }
 
-/// Longest message of a request: what nodes take, less what goes around it in a stream.
+/// Largest request: the nodes' message limit, less the envelope on a stream.
 const REQUEST_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 256;
 
 /// Longest deadline of an operation; also keeps any number from overflowing the clock.
@@ -101,11 +99,11 @@ impl Client {
         &self.inner.router
     }
 
-    /// Learns the routing table from a seed. A cluster that has not formed yet is no error;
-    /// operations wait for it until their deadline.
+    /// Fetches the routing table from a seed. If the cluster has not formed yet, operations wait for it until their
+    /// deadline.
     ///
     /// # Errors
-    /// If an option makes no sense, or no seed answers: each is asked once.
+    /// If an option is invalid, or no seed answers. Each seed is tried once.
     pub async fn connect(options: Options) -> Result<Client, Error> {
         options.check().map_err(|problem| Error::rejected("invalid_argument", problem))?;
         let router = Router::new(options.clone())?;
@@ -122,13 +120,13 @@ impl Client {
         Ok(Client { inner: Arc::new(inner), deadline })
     }
 
-    /// The same client with another deadline for each operation, attempts and pauses together.
+    /// A clone with another deadline for each operation, including retries and backoff.
     #[must_use]
     pub fn within(&self, deadline: Duration) -> Client {
         Client { deadline, ..self.clone() }
     }
 
-    /// What was done so far, by all clones.
+    /// The counters of this client and all its clones.
     pub fn stats(&self) -> Stats {
         let counts = &self.inner.router.counts;
         let load = |count: &std::sync::atomic::AtomicU64| count.load(Ordering::Relaxed);
@@ -141,8 +139,7 @@ impl Client {
         }
     }
 
-    /// Takes an operation through its attempts; `read` makes of an answer what the caller wants, and
-    /// may find that the operation has to be tried again. It is told what was gone through before.
+    /// Runs an operation with retries. `read` converts a reply, given the attempts so far, and may ask for a retry.
     pub(super) async fn run<T>(
         &self,
         mut task: Task,
@@ -151,7 +148,7 @@ impl Client {
         let Inner { options, router, .. } = &*self.inner;
         let bytes = task.ask.bytes();
         if bytes > REQUEST_BYTES_MAX {
-            // A node ends the stream of everybody at a message that is too long for it.
+            // An oversized message would make the node close the stream that all callers share.
             let problem =
                 format!("the request has {bytes} bytes; at most {REQUEST_BYTES_MAX} are allowed");
             return Err(Error::rejected("too_large", problem));
@@ -173,7 +170,7 @@ impl Client {
                     if attempts.made() > 0 {
                         task.ask.sent_before(started.elapsed());
                     }
-                    // A node that waits as it was told is not silent.
+                    // A requested wait does not count as a time-out of the node.
                     let wait = task.wait_left(started, ends);
                     let until = ends.min(now() + options.attempt + wait);
                     let answer = self.hedged(choice, &task, until, attempts.made()).await;

@@ -1,4 +1,4 @@
-//! What became of operations that were asked for together.
+//! The results of batches and transactions.
 
 use super::commands::counters::{Counted, Summed};
 use super::commands::expiry::Expired;
@@ -9,28 +9,28 @@ use super::error::Failure;
 use crate::pb;
 use crate::pb::batch_result::Result as Reply;
 
-/// What became of one operation of several.
+/// The result of one operation of a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Done {
-    /// Of a set.
+    /// The result of a set.
     Set(Written),
-    /// Of a read of a value or of a part of it.
+    /// The result of a get or a range read.
     Get(Read),
-    /// Of a delete.
+    /// The result of a delete.
     Delete(Deleted),
-    /// Of a change of when a key ends.
+    /// The result of an expire, persist or touch.
     Expire(Expired),
-    /// Of an increment.
+    /// The result of an integer increment.
     Increment(Counted),
-    /// Of an increment of a decimal number.
+    /// The result of a decimal increment.
     IncrementFloat(Summed),
-    /// Of an append or a write of a part.
+    /// The result of an append or a range write.
     Length(Length),
-    /// Of an inspection.
+    /// The result of an inspect.
     Inspect(Inspected),
-    /// Of a lock or a renewal.
+    /// The result of a lock or a renewal.
     Lock(Locked),
-    /// Of an unlock.
+    /// The result of an unlock.
     Unlock(Unlocked),
 }
 
@@ -53,16 +53,16 @@ impl Done {
     }
 }
 
-/// What became of a transaction.
+/// The result of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Transacted {
-    /// It was done. An operation that failed changed nothing; the others took effect all the same.
+    /// The transaction ran. An operation that failed changed nothing; the others still took effect.
     Done(Vec<Result<Done, super::Error>>),
     /// A watch did not hold, and nothing was done.
     Aborted {
-        /// Which of the watches, from 0.
+        /// Index of the failed watch, from 0.
         watch: usize,
-        /// The version its key has; 0 if it is absent.
+        /// The watched key's current version; 0 if it is absent.
         version: u64,
     },
 }

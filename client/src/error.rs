@@ -1,4 +1,4 @@
-//! What a caller is told of an operation that failed, and what one attempt of it failed with.
+//! The error of an operation, and the failure of one attempt.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use crate::{Outcome, pb};
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{reason}: {message} ({})", self.words())]
 pub struct Error {
-    /// Whether it may have been applied, now or later (INV-5). A failed read never was.
+    /// Whether the operation may have been applied, now or later (INV-5). A failed read never was.
     pub outcome: Outcome,
     /// Short stable name: one of `docs/reference/errors.md`, or `deadline`, `unreachable`, `lost`,
     /// `bad_answer` or `too_many_in_flight` of the client itself.
     pub reason: String,
-    /// In words.
+    /// A description for people.
     pub message: String,
     /// Field of the request that is at fault, if one is.
     pub field: String,
-    /// When it makes sense to try again, if a node said so.
+    /// How long to wait before a retry, if a node gave a hint.
     pub retry_after: Option<Duration>,
     /// Attempts that were made.
     pub attempts: u32,
@@ -48,10 +48,10 @@ impl Error {
     }
 }
 
-/// What one attempt failed with.
+/// The failure of one attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// Of this attempt alone.
+    /// The outcome of this attempt alone.
     pub outcome: Outcome,
     /// As in [`Error`].
     pub reason: String,
@@ -61,13 +61,13 @@ pub struct Failure {
     pub field: String,
     /// As in [`Error`].
     pub retry_after: Option<Duration>,
-    /// The same can succeed later, or elsewhere.
+    /// The same request can succeed later, or at another node.
     pub retryable: bool,
-    /// Who leads, by node id and address, if the answering node knew.
+    /// The leader's node id and address, if the answering node knew them.
     pub leader: Option<(u64, String)>,
     /// No answer came: the connection, or the node, is at fault.
     pub silent: bool,
-    /// Nobody was asked: it says nothing of the node.
+    /// The request was never sent, so the failure says nothing about the node.
     pub unasked: bool,
 }
 
@@ -95,34 +95,32 @@ impl Failure {
         }
     }
 
-    /// The stream ended before the operation was on it: the next attempt opens another, to the same
-    /// node as well.
+    /// The stream closed before the operation was sent. The next attempt opens a new one, possibly to the same node.
     pub fn ended() -> Self {
         let lost = Failure::silent(false, "the stream has ended");
         Failure { silent: false, unasked: true, ..lost }
     }
 
-    /// The time was over before the operation was handed to the connection.
+    /// The deadline passed before the operation was handed to the connection.
     pub fn too_late(message: impl Into<String>) -> Self {
         let lost = Failure::silent(false, message);
         Failure { silent: false, unasked: true, ..lost }
     }
 
-    /// An answer that is none. It came from a node, so something may have been done.
+    /// A malformed reply. It came from a node, so the operation may have been applied.
     pub fn bad_answer(message: impl Into<String>) -> Self {
         let lost = Failure::silent(true, message);
         Failure { reason: "bad_answer".to_owned(), retryable: false, silent: false, ..lost }
     }
 
-    /// The client has more in flight than it takes; nothing was sent.
+    /// The client's in-flight limit is reached; nothing was sent.
     pub fn too_many(message: impl Into<String>) -> Self {
         let lost = Failure::silent(false, message);
         let reason = "too_many_in_flight".to_owned();
         Failure { reason, silent: false, unasked: true, ..lost }
     }
 
-    /// Whether another attempt may succeed. That the time was over before anything was proposed is
-    /// the end of the attempt as the node saw it, not of the operation.
+    /// Whether a retry may succeed. A time-out before the proposal ends only the attempt, not the operation.
     pub fn again(&self) -> bool {
         self.retryable || self.reason == "deadline_before_propose"
     }
@@ -132,15 +130,15 @@ impl Failure {
         self.reason == "no_quorum"
     }
 
-    /// The node may lead no more: it is silent or cut off, or it has let the time of an attempt pass, as one does that is
-    /// cut off and does not know yet.
+    /// Whether the node may have lost leadership: it is silent, has no quorum, or timed out, as a partitioned leader
+    /// does before it notices.
     pub fn raises_doubt(&self) -> bool {
         let waited =
             ["no_leader", "read_failed", "deadline_before_propose", "deadline_after_propose"];
         self.silent || self.is_cut_off() || waited.contains(&self.reason.as_str())
     }
 
-    /// A node's word.
+    /// A failure that a node reported.
     pub fn told(message: String, detail: pb::ErrorDetail) -> Self {
         use pb::error_detail::Outcome as Wire;
         // What is not surely rejected is unknown.

@@ -1,5 +1,4 @@
-//! One attempt, and for reads a second one beside it when the first is slow: the tail at scale (Dean
-//! and Barroso, 2013).
+//! Hedged reads: a second attempt runs beside a slow first one (Dean and Barroso, "The Tail at Scale", 2013).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -37,19 +36,17 @@ async fn attempt(
     }
 }
 
-/// Hears an attempt out that nobody waits for any more.
+/// Lets an attempt that lost to its hedge finish in the background.
 ///
-/// The hedge was faster; that alone says nothing against the first node, as the time before a hedge
-/// is far shorter than a node may take. Nor may its silence be forgotten: a node that hangs would
-/// stay the first choice of every read, and cost each of them that time. So the attempt goes on
-/// until its own time is over, and the node's breaker hears what it would have heard without a
-/// hedge: an answer, however late, or one silence. As many are heard out at once as open a breaker;
-/// more would tell nothing new, and a crowd of reads must not leave a crowd of tasks.
+/// Losing says nothing against the first node, because the hedge delay is far shorter than its time-out. But a hung
+/// node must be noticed, or it stays the first choice and delays every read. So the attempt runs until its own
+/// time-out, and the breaker records the result. At most `breaker_failures` such attempts run at once: more would add
+/// nothing, and tasks must be bounded.
 fn hear_out(node: &Arc<Node>, attempt: Attempt) {
     let Ok(place) = Arc::clone(&node.heard_out).try_acquire_owned() else { return };
     task::spawn("client abandoned attempt", async move {
         let _place = place;
-        // Whoever wanted the answer has another; `attempt` has noted how it ended.
+        // The caller has its reply already; `attempt` updates the breaker.
         drop(attempt.await);
     });
 }
@@ -57,9 +54,8 @@ fn hear_out(node: &Arc<Node>, attempt: Attempt) {
 impl Client {
     /// One attempt, `made` after the first, at two nodes if it may be hedged and the first is slow.
     ///
-    /// The second is another node than the first and in good standing: a read asked for twice is a
-    /// guess, for which no half-open breaker spends its single try. Without such a node there is no
-    /// second.
+    /// The hedge goes to another node whose breaker is closed: it must not spend the single probe of a half-open
+    /// breaker. Without such a node there is no hedge.
     pub(super) async fn hedged(
         &self,
         choice: &Choice,

@@ -34,14 +34,14 @@ struct Job {
     reply: oneshot::Sender<Reply>,
 }
 
-/// Who waits for which reply.
+/// The callers that wait for replies.
 #[derive(Debug, Default)]
 struct Waiting {
     replies: HashMap<u64, oneshot::Sender<Reply>>,
     next_id: u64,
     /// The stream has ended; nothing may be sent any more.
     ended: bool,
-    /// The requests' side, while it waits for room.
+    /// Wakes the request stream when it is below the in-flight limit again.
     full: Option<Waker>,
 }
 
@@ -52,7 +52,7 @@ struct Shared {
     in_flight_max: usize,
 }
 
-/// See the module's text.
+/// A shared `Pipeline` stream.
 #[derive(Debug)]
 pub(super) struct Lane {
     jobs: mpsc::Sender<Job>,
@@ -98,7 +98,7 @@ impl Lane {
         }
         match tokio::time::timeout_at(until, answer).await {
             Ok(Ok(reply)) => reply,
-            // Dropped without a word: the stream's own side went away.
+            // The sender was dropped: the stream is gone.
             Ok(Err(_)) => Err(Failure::silent(claim.is_sent(), "the stream broke")),
             Err(_) if claim.give_up() => {
                 Err(Failure::too_late("its time was over before it was sent"))
@@ -121,7 +121,7 @@ async fn read(mut replies: Streaming<pb::PipelineResponse>, shared: Arc<Shared>)
                     room.wake();
                 }
                 if let Some(caller) = caller {
-                    // Who gave up does not mind.
+                    // The caller may have given up.
                     drop(caller.send(Ok(reply)));
                 }
             }
@@ -146,7 +146,7 @@ async fn read(mut replies: Streaming<pb::PipelineResponse>, shared: Arc<Shared>)
 struct Requests {
     queue: mpsc::Receiver<Job>,
     shared: Arc<Shared>,
-    /// Whether the queue was let fill up since it was last empty.
+    /// Whether the task has yielded since the queue was last empty.
     stepped_back: bool,
 }
 
@@ -214,7 +214,7 @@ impl Stream for Requests {
     }
 }
 
-/// As the wire has it.
+/// Converts a duration for the wire.
 pub(super) fn ttl(time: Duration) -> pb::Ttl {
     let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let nanos = i32::try_from(time.subsec_nanos()).expect("less than a second fits");

@@ -1,13 +1,12 @@
 //! The Rust client of raftcache, a strongly consistent, sharded cache.
 //!
-//! [`Client`] learns the routing table and sends each operation straight to the leader of its shard, so
-//! that no node forwards it. It follows the hints of nodes that know better, asks for a newer table
-//! when an answer carries a newer epoch, and tries another node when one does not answer.
+//! [`Client`] fetches the routing table and sends each operation straight to its shard's leader, so that no node
+//! forwards it. It follows leader hints, refreshes the table when a reply carries a newer epoch, and tries another node
+//! when one does not answer.
 //!
-//! Every write carries a request id (session and sequence), so however often it is tried, it is
-//! applied once and gets its first answer. An operation that fails in the end says whether it was
-//! surely not applied or may have been ([`Error::outcome`]): once an attempt got lost, no later refusal
-//! makes it `Rejected`.
+//! Every write carries a request id (session and sequence), so a retried write is applied once and gets its first
+//! reply. [`Error::outcome`] says whether a failed operation may have been applied. Once a reply was lost, no later
+//! refusal makes the outcome `Rejected`.
 //!
 //! ```no_run
 //! use raftcache_client::{Client, Error, Options};
@@ -26,12 +25,10 @@
 //! # }
 //! ```
 //!
-//! It needs a runtime of tokio. [`Options`] has the deadline, the number of attempts and the rest of what
-//! can be set. What a program may want that the client does not do, it can ask a node for by the
-//! messages of the protocol itself: [`pb`].
+//! The client needs a tokio runtime. [`Options`] sets the deadline, the retries and the connections. For calls that the
+//! client lacks, use the generated gRPC types in [`pb`].
 //!
-//! The rules of trying again are in `attempts`, the stream that callers share in `lane`, what is known of
-//! the cluster in `table` and `router`.
+//! In the source, `attempts` has the retry rules, `lane` the shared stream, and `table` and `router` the routing.
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 

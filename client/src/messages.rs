@@ -1,5 +1,4 @@
-//! What the messages of operations have in common. They have no request id here: alone and in a batch they
-//! are the same.
+//! Helpers that build requests. The request id is added later, so a message also serves in a batch.
 
 use bytes::Bytes;
 
@@ -33,7 +32,7 @@ pub(super) fn key(key: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(key.as_ref())
 }
 
-/// As the wire has it: the kind, and the age for a bounded one.
+/// Converts a consistency for the wire: its kind, and the staleness bound if it has one.
 pub(super) fn consistency(consistency: Consistency) -> (i32, Option<pb::Ttl>) {
     let (kind, age) = match consistency {
         Consistency::Linearizable => (pb::Consistency::Linearizable, None),

@@ -1,4 +1,4 @@
-//! One node: its connections, and whether it is left alone.
+//! One node: its connections and its circuit breaker.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,21 +25,21 @@ use crate::{Outcome, pb};
 const KEEPALIVE: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Largest answer, bytes: what the reads of one request may show, and the last of them beyond it.
+/// Largest reply, bytes: the limit for the reads of one request, plus the last read, which may exceed it.
 const ANSWER_BYTES_MAX: usize = 2 * READS_REPLY_BYTES_MAX;
 
 #[derive(Debug)]
 struct Connection {
     client: CacheServiceClient<Channel>,
-    /// Not async: looked at.
+    /// Not async: held for a clone.
     lane: Mutex<Option<Arc<Lane>>>,
     /// Async: held while a stream is opened, so that one caller does it and the others wait.
     opening: tokio::sync::Mutex<()>,
-    /// Places for calls that wait at the node, as many as the stream has for the others.
+    /// Permits for blocking calls, as many as the stream has for other operations.
     waiting: Semaphore,
 }
 
-/// See the module's text.
+/// The connections to one node.
 #[derive(Debug)]
 pub struct Node {
     /// `host:port`.
@@ -50,7 +50,7 @@ pub struct Node {
     turn: AtomicUsize,
     /// Not async: held for a comparison.
     breaker: Mutex<Breaker>,
-    /// Places for attempts that are heard out; see `hedge`.
+    /// Permits for attempts that finish in the background; see `hedge`.
     pub heard_out: Arc<Semaphore>,
 }
 
@@ -89,12 +89,12 @@ impl Node {
         self.breaker.lock().allows(now())
     }
 
-    /// Whether nothing speaks against the node; spends no try, unlike [`Node::allows`].
+    /// Whether the breaker is closed. Unlike [`Node::allows`], this spends no probe.
     pub fn in_good_standing(&self) -> bool {
         self.breaker.lock().is_closed()
     }
 
-    /// Takes note of how a call ended. True if the node is left alone from now on.
+    /// Records the result of a call. True if that opened the breaker.
     fn note(&self, failure: Option<&Failure>) -> bool {
         let mut breaker = self.breaker.lock();
         match failure {
@@ -119,8 +119,7 @@ impl Node {
     /// One attempt of an operation.
     pub(crate) async fn call(&self, ask: Ask, until: Instant) -> Result<Answered, Failure> {
         let connection = self.connection();
-        // One that waits at the node would take a place on the stream all that time, and many of them
-        // all places: each goes as a call of its own.
+        // Blocking requests could occupy the whole stream, so each goes as a unary call.
         let waits = ask.waits();
         let result = match ask {
             Ask::One(operation) if self.call_mode == CallMode::Pipeline && !waits => {
@@ -158,8 +157,7 @@ impl Node {
 
 impl Connection {
     async fn unary(&self, ask: Ask, until: Instant) -> Result<Answered, Failure> {
-        // Servers take so many calls on one connection; the next would wait for its turn unseen, and
-        // its node would seem silent.
+        // Servers limit the calls on one connection. One more would queue unseen, and the node would seem silent.
         let _place = if ask.waits() {
             let full = |_| Failure::too_many("as many wait for fills as may on one connection");
             Some(self.waiting.try_acquire().map_err(full)?)
@@ -184,7 +182,7 @@ impl Connection {
         }
     }
 
-    /// The stream, opened if there is none that lives.
+    /// Returns the stream, and opens one if none is alive.
     async fn lane(&self, until: Instant, in_flight_max: usize) -> Result<Arc<Lane>, Failure> {
         let living = || self.lane.lock().clone().filter(|lane| lane.lives());
         if let Some(lane) = living() {

@@ -1,58 +1,57 @@
-//! How a client behaves.
+//! Client settings.
 
 use std::time::Duration;
 
 use raftcache_common::limits;
 
-/// A table is never left unasked for longer.
+/// Longest interval between refreshes of the routing table.
 const REFRESH_EVERY_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-/// Over which calls of a node operations travel.
+/// Which gRPC calls carry the operations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CallMode {
-    /// One `Pipeline` stream a connection, shared by all callers: two to four times the operations
-    /// of unary calls, as neither side pays for a stream of HTTP/2 an operation.
+    /// One `Pipeline` stream per connection, shared by all callers. It has two to four times the throughput of unary
+    /// calls, which each open an HTTP/2 stream.
     Pipeline,
-    /// One unary call an operation, as any gRPC client does it.
+    /// One unary call per operation.
     Unary,
 }
 
-/// Settings of a [`Client`](super::Client). `Options::new` gives those that fit most.
+/// Settings of a [`Client`](super::Client). `Options::new` gives the defaults.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// gRPC addresses, `host:port`, of some nodes; one that answers is enough.
     pub seeds: Vec<String>,
-    /// How long an operation may take, attempts and pauses together.
+    /// How long an operation may take, including retries and backoff.
     pub deadline: Duration,
-    /// How long one attempt may take before another node is asked: a node that stands still must
-    /// not cost the whole deadline.
+    /// Time-out of one attempt, so that a hung node does not use up the whole deadline.
     pub attempt: Duration,
-    /// Attempts of one operation, at least 1.
+    /// Most attempts of one operation, at least 1.
     pub attempts_max: u32,
-    /// First pause before another attempt; it doubles, and half of each is drawn at random.
+    /// First backoff before a retry. It doubles each time, and half of it is jitter.
     pub pause_min: Duration,
-    /// Longest pause that the client takes by itself; a node may ask for a longer one.
+    /// Longest backoff, unless a node asks for a longer one.
     pub pause_max: Duration,
     /// Connections to each node, 1 to 64.
     pub connections: usize,
-    /// Operations in flight on one connection, and as many more may wait for their turn. Beside them
-    /// as many reads that wait at the node for another caller's fill.
+    /// Most operations in flight on one connection. As many again may queue, and as many again may block at the node
+    /// for another caller's fill.
     pub in_flight_max: usize,
-    /// Ask a second node for a read that has no answer after this long, and take what comes first;
-    /// never, if none. Writes are never asked for twice at once.
+    /// Sends a read to a second node if it has no reply after this long, and takes the first reply. `None` turns
+    /// hedging off. Writes are never hedged.
     pub hedge_after: Option<Duration>,
-    /// How often the routing table is fetched without a reason to: leaders move without a new epoch.
+    /// Interval of the periodic refresh of the routing table. Leaders can change without a new epoch.
     pub refresh_every: Duration,
-    /// Failures of connections in a row after which a node is left alone for a while.
+    /// Consecutive connection failures that open a node's circuit breaker.
     pub breaker_failures: u32,
-    /// How long it is left alone the first time; it doubles, up to sixteen times this.
+    /// How long the breaker stays open the first time. The time doubles, up to sixteen times this.
     pub breaker_open: Duration,
-    /// Over which calls.
+    /// Whether operations travel on streams or as unary calls.
     pub call_mode: CallMode,
 }
 
 impl Options {
-    /// The settings that fit most, over these seeds.
+    /// The default settings, with these seeds.
     pub fn new(seeds: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Options {
             seeds: seeds.into_iter().map(Into::into).collect(),
@@ -71,7 +70,7 @@ impl Options {
         }
     }
 
-    /// Names the setting that makes no sense.
+    /// Names the first invalid setting.
     pub(super) fn check(&self) -> Result<(), String> {
         let longest = Duration::from_millis(limits::DEADLINE_MS_MAX);
         if self.seeds.is_empty() {

@@ -18,10 +18,10 @@ pub struct RpcStatus {
     /// gRPC status code.
     #[prost(int32, tag = "1")]
     pub code: i32,
-    /// For developers.
+    /// The error message, for developers.
     #[prost(string, tag = "2")]
     pub message: String,
-    /// For programs.
+    /// The error details, for programs.
     #[prost(message, repeated, tag = "3")]
     pub details: Vec<Any>,
 }

@@ -1,4 +1,4 @@
-//! What operations may be asked for besides key and value.
+//! Options of operations.
 
 use std::time::Duration;
 
@@ -6,21 +6,21 @@ use bytes::Bytes;
 
 use crate::pb;
 
-/// Which state a read must show.
+/// How fresh a read must be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Consistency {
-    /// Every write that was acknowledged before the call: as `Quorum`, unless the cluster was formed to do it as
-    /// `Lease`.
+    /// Sees every write that was acknowledged before the call. Works as `Quorum`, or as `Lease` if the cluster was
+    /// formed with lease reads.
     #[default]
     Linearizable,
-    /// The same, confirmed by a majority of the replicas for this read.
+    /// Linearizable: a majority of the replicas confirms the leader for this read.
     Quorum,
-    /// The same by the leader's lease, which asks nobody: right as long as no clock runs a quarter faster than
-    /// another, and no machine is paused with its clocks.
+    /// Linearizable by the leader's lease, without a round trip. Correct as long as no clock runs 25% faster than
+    /// another, and no machine is paused together with its clocks.
     Lease,
-    /// Of any replica that is not older than this.
+    /// Reads from any replica whose state is at most this old.
     Bounded(Duration),
-    /// Of any replica.
+    /// Reads from any replica, however stale.
     Stale,
 }
 
@@ -31,26 +31,26 @@ impl Consistency {
     }
 }
 
-/// How to read.
+/// Options of a get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct GetOptions {
-    /// Which state.
+    /// How fresh the read must be.
     pub consistency: Consistency,
 }
 
-/// What must hold when a write is applied; an expired key is absent.
+/// The condition of a write, checked when it is applied. An expired key is absent.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Only {
-    /// Nothing.
+    /// No condition.
     #[default]
     Always,
     /// The key is absent.
     IfAbsent,
-    /// The key is there.
+    /// The key exists.
     IfPresent,
     /// The key has this version (compare-and-set).
     IfVersion(u64),
-    /// The key is there and its value has exactly these bytes.
+    /// The key exists and has exactly this value.
     IfValue(Bytes),
     /// The key is absent, or its value has other bytes.
     IfNotValue(Bytes),
@@ -81,27 +81,27 @@ pub enum Expiry {
     After(Duration),
     /// At this time, milliseconds since the Unix epoch.
     AtMs(u64),
-    /// When the value before would have ended.
+    /// Keeps the key's current expiry.
     Keep,
 }
 
-/// How to set.
+/// Options of a set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SetOptions {
-    /// What must hold.
+    /// The condition of the write.
     pub only: Only,
-    /// When it ends.
+    /// When the value expires.
     pub expiry: Expiry,
 }
 
-/// How to delete.
+/// Options of a delete.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DeleteOptions {
-    /// What must hold.
+    /// The condition of the delete.
     pub only: Only,
 }
 
-/// A time at which a key ends.
+/// When a key expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ends {
     /// This long after the write is applied; the nodes count in milliseconds, rounded up.
@@ -110,43 +110,43 @@ pub enum Ends {
     AtMs(u64),
 }
 
-/// What must hold of the deadline that a key has; none counts as later than any.
+/// A condition on a key's current expiry. No expiry counts as later than any time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum When {
-    /// Nothing.
+    /// No condition.
     #[default]
     Always,
-    /// It has none.
+    /// The key has no expiry.
     IfNone,
-    /// It has one.
+    /// The key has an expiry.
     IfSome,
-    /// The new one is later.
+    /// The new expiry is later than the current one.
     IfLater,
-    /// The new one is earlier.
+    /// The new expiry is earlier than the current one.
     IfEarlier,
-    /// It has one, and the new one is earlier.
+    /// The key has an expiry, and the new one is earlier.
     IfSomeAndEarlier,
 }
 
-/// How to change when a key ends.
+/// Options of an expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ExpireOptions {
-    /// What must hold.
+    /// The condition on the current expiry.
     pub when: When,
-    /// Answer the value.
+    /// Whether to return the value.
     pub return_value: bool,
 }
 
-/// How to read a key that one caller fills for all.
+/// Options of a get-or-fill.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct GetOrFillOptions {
-    /// How long to wait for another caller's fill, at most a minute; not at all, if zero. It is a
-    /// part of the deadline of the operation, which ends the wait if it is less.
+    /// How long to wait for another caller's fill, at most a minute; zero does not wait. The operation's deadline also
+    /// ends the wait.
     pub wait: Duration,
-    /// A stale value will do while another caller fills the key.
+    /// Whether to accept a stale value while another caller fills the key.
     pub stale_ok: bool,
-    /// How early a fresh value may be asked to be filled again, in multiples of the time it took to
-    /// work out: 1 is right for most, 0 is never, at most 100.
+    /// How early a fresh value may be refreshed, in multiples of the time it took to compute: 1 suits most uses, 0 is
+    /// never, at most 100.
     pub beta: f32,
 }
 
@@ -156,25 +156,25 @@ impl Default for GetOrFillOptions {
     }
 }
 
-/// How to fill a key.
+/// Options of a fill.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FillOptions {
     /// When the value expires; never, if none is given.
     pub ends: Option<Ends>,
-    /// The value is stale this long after it is applied: one caller is asked to fill it again, the
-    /// others may be served it until it ends. Never, if none is given.
+    /// Soft TTL. After it, one caller is asked to refresh the value, and the others may get the stale value until it
+    /// expires. `None` means never stale.
     pub soft: Option<Duration>,
-    /// How long it took to work out: what early refreshes go by.
+    /// How long the value took to compute; early refreshes use it.
     pub cost: Duration,
 }
 
-/// How to walk over all keys.
+/// Options of a scan.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ScanOptions {
     /// Glob that keys must match (`*`, `?`, `[a-z]`); every key, if none is given.
     pub pattern: Option<Bytes>,
     /// Keys to look at in a shard for one page, at most 4096; 0 leaves it to the node (10).
     pub count: u32,
-    /// Which state.
+    /// How fresh the scan must be.
     pub consistency: Consistency,
 }

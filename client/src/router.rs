@@ -1,4 +1,4 @@
-//! Which node to ask next, and how the client learns of it.
+//! Chooses the node for each attempt, and refreshes the routing table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use super::table::Table;
 use crate::pb;
 use crate::shared::clock::now;
 
-/// Least time between two looks at the routing table, however many ask for one.
+/// Least time between two refreshes of the routing table.
 const REFRESH_PAUSE: Duration = Duration::from_millis(20);
 /// Nodes that are remembered by address; past it those that left the table are forgotten.
 const NODES_MAX: usize = 1024;
 
-/// What a client has done; for measurements and tests.
+/// A client's counters; for measurements and tests.
 #[derive(Debug, Default)]
 pub struct Counts {
     pub attempts: AtomicU64,
@@ -46,13 +46,13 @@ impl Choice {
     }
 }
 
-/// See the module's text.
+/// The routing table and the connections to its nodes.
 #[derive(Debug)]
 pub struct Router {
     options: Options,
-    /// Not async: cloned out of.
+    /// Not async: held for a clone.
     table: RwLock<Arc<Table>>,
-    /// By address. Not async: looked up in.
+    /// By address. Not async: held for a look-up.
     nodes: Mutex<BTreeMap<String, Arc<Node>>>,
     turn: AtomicUsize,
     /// Newest epoch that any answer carried.
@@ -89,13 +89,13 @@ impl Router {
         self.turn.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Goes on by so many turns.
+    /// Advances the round-robin counter.
     #[cfg(feature = "testing")]
     pub fn take_turns(&self, turns: usize) {
         self.turn.fetch_add(turns, Ordering::Relaxed);
     }
 
-    /// The node at an address; `None` if that is none.
+    /// The node at an address; `None` if the address is invalid.
     fn at(&self, address: &str, table: &Table) -> Option<Arc<Node>> {
         let mut nodes = self.nodes.lock();
         if let Some(node) = nodes.get(address) {
@@ -120,8 +120,8 @@ impl Router {
         node.allows().then_some(Choice { node, id: Some(id) })
     }
 
-    /// Where to send an operation on a slot: the leader, or any replica if `any` will do, and not
-    /// again to one of `avoid` if there is another. `None` if every node is left alone now.
+    /// Picks the node for a slot: the leader, or any replica if `any`. Nodes in `avoid` come last. `None` if every
+    /// breaker is open.
     pub fn pick(&self, slot: Slot, any: bool, avoid: &[Arc<Node>]) -> Option<Choice> {
         let table = self.table();
         // Only reads of any replica, and those who do not know a leader, take turns.
@@ -153,9 +153,8 @@ impl Router {
         last.filter(|choice| choice.node.allows())
     }
 
-    /// Where to ask for a read a second time while `first` is silent: another node of the table that
-    /// nothing speaks against. `None` if there is none, or if `first` was asked as a seed: by its
-    /// address alone it may be any node of the table.
+    /// Picks the node for a hedge: another one of the table, whose breaker is closed. `None` if there is none, or if
+    /// `first` is a seed, which may be any node of the table.
     pub fn other(&self, slot: Slot, any: bool, first: &Choice) -> Option<Choice> {
         let asked = first.id?;
         let table = self.table();
@@ -179,7 +178,7 @@ impl Router {
         }
     }
 
-    /// An attempt failed at a node: what is believed of the leader may be wrong.
+    /// Records a failed attempt: the cached leader may be wrong.
     pub fn failed(&self, slot: Slot, choice: &Choice, failure: &Failure) {
         if failure.leader.as_ref().is_some_and(|(_, address)| !address.is_empty()) {
             // The hint is followed, and newer than what another node may believe.
@@ -195,11 +194,10 @@ impl Router {
         self.stale.notify_one();
     }
 
-    /// Asks one node for the table and takes what is newer. Fails if the node is behind what other
-    /// nodes are known to know, whatever was taken of it.
+    /// Fetches the table from one node and keeps what is newer. Fails if that node is behind the newest epoch seen.
     async fn refresh_from(&self, node: &Node) -> Result<(), Failure> {
         let table = self.table();
-        // Before it is asked: what others say meanwhile is nothing it could know.
+        // Loaded before the call: the node cannot be expected to know epochs seen later.
         let seen = self.epoch_seen.load(Ordering::Relaxed);
         let until = now() + self.options.attempt;
         let response = node.routing(table.epoch, until).await?;
@@ -264,8 +262,7 @@ impl Router {
                 Err(failure) => failed = failure,
             }
         }
-        // Nobody who answers knows that epoch (any more). The next answer that carries it is a reason
-        // to look again, which it is not while it counts as seen.
+        // No reachable node has that epoch. Forget it, so that the next reply with it triggers a refresh.
         let newest = self.table().epoch;
         let given_up =
             self.epoch_seen.compare_exchange(seen, newest, Ordering::Relaxed, Ordering::Relaxed);

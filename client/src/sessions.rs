@@ -72,7 +72,7 @@ pub(super) struct Ticket<'a> {
 }
 
 impl Sessions {
-    /// A request id that nobody had before; `None` if too many are in flight.
+    /// A new request id; `None` if too many are in flight.
     pub fn take(&self) -> Option<Ticket<'_>> {
         let mut sessions = self.sessions.lock();
         let found = sessions.iter_mut().enumerate().find_map(|(at, session)| {
@@ -93,7 +93,7 @@ impl Sessions {
 }
 
 impl Ticket<'_> {
-    /// As nodes read it, of what is sent for the first time.
+    /// The id for the wire, marked as a first attempt.
     pub fn id(&self) -> pb::RequestId {
         let sent = Some(pb::request_id::Sent::First(true));
         pb::RequestId { session: self.name.clone(), sequence: self.sequence, sent }

@@ -1,4 +1,4 @@
-//! The routing table as a client holds it: pure.
+//! The client's copy of the routing table, without IO.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,8 +33,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// Reads a whole table; `None`, with the reason, if it makes no sense: what came from the network
-    /// is not trusted.
+    /// Parses and validates a whole table, or says why it is invalid.
     pub fn read(response: pb::RoutingResponse) -> Result<Table, &'static str> {
         let mut table =
             Table { epoch: response.epoch, cluster: response.cluster_id, ..Table::default() };
@@ -76,8 +75,7 @@ impl Table {
         response.cluster_id != self.cluster || response.epoch > self.epoch
     }
 
-    /// Takes the leaders of an answer about this very table. A node that does not know changes
-    /// nothing.
+    /// Updates the leaders from a reply of the same epoch. An unknown leader changes nothing.
     pub fn take_leaders(&self, shards: &[pb::RoutingShard]) {
         for told in shards.iter().filter(|shard| shard.leader != 0) {
             if let Some(at) = self.ids.get(&told.shard_id) {

@@ -1,4 +1,4 @@
-//! Values that are numbers.
+//! Counter commands.
 
 use bytes::Bytes;
 use raftcache_common::slot::slot_of;
@@ -12,10 +12,10 @@ use crate::pb;
 use crate::pb::batch_operation::Operation as Part;
 use crate::pb::pipeline_request::Operation;
 
-/// What a number has become.
+/// The result of an integer increment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Counted {
-    /// The sum.
+    /// The value after the increment.
     pub value: i64,
     /// Version the key has now.
     pub version: u64,
@@ -27,10 +27,10 @@ impl Counted {
     }
 }
 
-/// What a decimal number has become.
+/// The result of a decimal increment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Summed {
-    /// The sum, as the value has it.
+    /// The value after the increment, as it is stored.
     pub value: String,
     /// Version the key has now.
     pub version: u64,
@@ -51,7 +51,7 @@ fn increment_float(key: Bytes, delta: String) -> pb::IncrementFloatRequest {
 }
 
 impl Client {
-    /// Adds to a whole number of 64 bits; a key that is not there counts from 0.
+    /// Adds to a 64-bit integer. An absent key counts from 0.
     ///
     /// # Errors
     /// As [`Client::set`]; `not_integer` and `overflow` if the value or the sum is no such number.

@@ -1,4 +1,4 @@
-//! When keys end.
+//! Expiry commands.
 
 use bytes::Bytes;
 use raftcache_common::slot::slot_of;
@@ -16,19 +16,19 @@ use crate::pb::expire_request::Expiry;
 use crate::pb::pipeline_request::Operation;
 use crate::requests::{Ends, ExpireOptions, When};
 
-/// What became of a change of a key's end.
+/// The result of changing a key's expiry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expired {
-    /// The key was there.
+    /// The key existed.
     pub found: bool,
-    /// It took effect; false if the key was absent or the condition did not hold.
+    /// The change took effect; false if the key was absent or the condition did not hold.
     pub applied: bool,
-    /// The time had come already, and the key is gone.
+    /// The expiry time was in the past, so the key was deleted.
     pub deleted: bool,
     /// Version of the key now, or as it was when it was deleted; 0 if it was absent.
     pub version: u64,
-    /// When it ends now, milliseconds since the Unix epoch; none if never, or if the value was asked
-    /// for, which says it itself.
+    /// The new expiry time, milliseconds since the Unix epoch. `None` if the key never expires, or if `value` was
+    /// requested, which carries the TTL.
     pub ends_at_ms: Option<u64>,
     /// The value, if it was asked for and the change took effect.
     pub value: Option<Found>,
@@ -47,7 +47,7 @@ impl Expired {
     }
 }
 
-/// When a key ends: at a time, never (`persist`), or as it is (`touch`).
+/// Builds the request for `expire`, `persist` or `touch`.
 fn expire(
     key: Bytes,
     expiry: pb::expire_request::Expiry,
@@ -67,7 +67,7 @@ fn expire(
     pb::ExpireRequest { return_value: options.return_value, ..request }
 }
 
-/// A time as `expire` takes it.
+/// Converts an expiry time for the wire.
 fn expiry_of(ends: Ends) -> pb::expire_request::Expiry {
     match ends {
         Ends::After(time) => pb::expire_request::Expiry::Ttl(ttl(time)),
@@ -76,7 +76,7 @@ fn expiry_of(ends: Ends) -> pb::expire_request::Expiry {
 }
 
 impl Client {
-    /// Sets when a key ends. A time that has passed deletes it.
+    /// Sets when a key expires. A time in the past deletes the key.
     ///
     /// # Errors
     /// As [`Client::set`].
@@ -84,8 +84,8 @@ impl Client {
         self.expire_with(key, ends, ExpireOptions::default()).await
     }
 
-    /// Sets when a key ends if a condition holds, and answers its value if asked to. A condition that
-    /// does not hold is an answer and no error.
+    /// Sets when a key expires if a condition holds, and optionally returns its value. A failed condition is not an
+    /// error.
     ///
     /// # Errors
     /// As [`Client::set`].
@@ -98,7 +98,7 @@ impl Client {
         self.change_end(key, expiry_of(ends), options).await
     }
 
-    /// Lets a key live for ever. Applied if it is there, also if it had no end.
+    /// Removes a key's expiry. Counts as applied if the key exists, even if it had no expiry.
     ///
     /// # Errors
     /// As [`Client::set`].
@@ -106,7 +106,7 @@ impl Client {
         self.change_end(key, Expiry::Persist(true), ExpireOptions::default()).await
     }
 
-    /// Makes a key the most recent one: among the last to be evicted.
+    /// Marks a key as recently used, so that it is among the last to be evicted.
     ///
     /// # Errors
     /// As [`Client::set`].

@@ -1,4 +1,4 @@
-//! Keys that one caller fills while the others wait. `docs/guide/locks.md` tells what is promised.
+//! Stampede protection: one caller fills a key while the others wait. See `docs/guide/locks.md`.
 
 use std::time::Duration;
 
@@ -18,28 +18,28 @@ use crate::pb::pipeline_request::Operation;
 use crate::pb::pipeline_response::Result as Reply;
 use crate::requests::{Ends, FillOptions, GetOrFillOptions};
 
-/// A value, or who is to work it out.
+/// The result of [`Client::get_or_fill`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FillAnswer {
-    /// The value.
+    /// A cache hit.
     Hit(Found),
     /// A stale value; another caller fills the key.
     Stale {
-        /// What it was.
+        /// The stale entry.
         found: Found,
         /// How long it has been stale.
         stale_for: Duration,
     },
-    /// The caller is to work the value out and [`Client::fill`] it.
+    /// The caller must compute the value and store it with [`Client::fill`].
     Fill {
-        /// Under this token.
+        /// The fill token.
         token: u64,
-        /// How long the token is good.
+        /// How long the token is valid.
         good_for: Duration,
-        /// What is there still.
+        /// The entry that is still cached, if any.
         found: Option<Found>,
     },
-    /// Another caller fills the key, and the wait is over. Ask again.
+    /// Another caller is filling the key, and the wait timed out. Try again.
     Busy,
 }
 
@@ -86,9 +86,8 @@ fn fill(key: Bytes, token: u64, value: Value, options: FillOptions) -> pb::FillR
 }
 
 impl Client {
-    /// Reads a key, or gets the one right to fill it, or waits for who has it. Changes no data. If the
-    /// answer with the right gets lost, nobody fills the key until the token's time is over; the next
-    /// attempt waits with the others.
+    /// Reads a key, gets its fill token, or waits for the token's holder. Changes no data. If the reply with the token
+    /// is lost, nobody fills the key until the token expires; a retry waits like any other caller.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -100,8 +99,8 @@ impl Client {
         let key = messages::key(key);
         let (slot, wait) = (slot_of(&key), options.wait);
         let ask = Ask::One(Operation::GetOrFill(get_or_fill(key, options)));
-        // As a write it goes to the leader and to nobody else beside: two who ask for one caller would
-        // wait for each other. But nothing is applied.
+        // Routed like a write, to the leader and never hedged: two requests of one caller would wait for each other.
+        // But nothing is applied.
         let task = Task { write: false, wait, ..Task::write(ask, slot) };
         let read = |answer, _: &_| match answer {
             Answer::One(Reply::GetOrFill(reply)) => FillAnswer::of(reply),
@@ -113,8 +112,8 @@ impl Client {
     /// Sets a key under the token of [`Client::get_or_fill`].
     ///
     /// # Errors
-    /// As [`Client::set`]; `outdated_token` if anything happened to the key since, or the token's time
-    /// is over: ask again.
+    /// As [`Client::set`]; `outdated_token` if the key has changed or the token has expired. Call
+    /// [`Client::get_or_fill`] again then.
     pub async fn fill(
         &self,
         key: impl AsRef<[u8]>,

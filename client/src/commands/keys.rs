@@ -1,4 +1,4 @@
-//! Keys, whatever they hold.
+//! Commands for keys of any kind.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use crate::pb::batch_operation::Operation as Part;
 use crate::pb::pipeline_request::Operation;
 use crate::requests::{DeleteOptions, GetOptions, Only};
 
-/// What became of a delete.
+/// The result of a delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Deleted {
-    /// The key was there.
+    /// The key existed.
     pub found: bool,
     /// This call deleted it.
     pub applied: bool,
@@ -33,12 +33,12 @@ impl Deleted {
     }
 }
 
-/// What became of a delete, and what the key was.
+/// The result of a delete, with the previous entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Taken {
-    /// As of any delete.
+    /// The result of the delete.
     pub deleted: Deleted,
-    /// What the key was, if it was not absent; if the condition did not hold, what it is.
+    /// The previous entry, if any; the current one if the condition did not hold.
     pub old: Option<Found>,
 }
 
@@ -49,29 +49,29 @@ impl Taken {
     }
 }
 
-/// All of a key but its value.
+/// A key's metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct About {
-    /// Its version, for conditions; of a lock, its token.
+    /// The version, for conditional writes. For a lock, its fencing token.
     pub version: u64,
-    /// Bytes of its value.
+    /// Length of the value, bytes.
     pub value_length: u64,
-    /// It was set as text.
+    /// The value was set as text.
     pub text: bool,
-    /// Time until it ends; none if it never does.
+    /// Remaining time to live; `None` if the key never expires.
     pub ttl: Option<Duration>,
-    /// When it ends, milliseconds since the Unix epoch; none if it never does.
+    /// Expiry time, milliseconds since the Unix epoch; `None` if the key never expires.
     pub ends_at_ms: Option<u64>,
 }
 
-/// What an inspection showed, and of which state.
+/// A key's metadata, and the freshness of the read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Inspected {
-    /// The key, if it is there.
+    /// The metadata, if the key exists.
     pub found: Option<About>,
-    /// Term and index of the last log entry of the state shown.
+    /// Term of the last log entry that the read reflects.
     pub term: u64,
-    /// See `term`.
+    /// Index of the last log entry that the read reflects.
     pub index: u64,
     /// Upper bound of the age of the state; zero if it is the newest.
     pub age: Duration,
@@ -105,7 +105,7 @@ fn inspect(key: Bytes, options: GetOptions) -> pb::InspectRequest {
 }
 
 impl Client {
-    /// All of a key but its value: its version, its length, when it ends.
+    /// Reads a key's version, length and expiry, without its value.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -113,7 +113,7 @@ impl Client {
         Ok(self.inspect_with(key, GetOptions::default()).await?.found)
     }
 
-    /// The same, as fresh as asked for.
+    /// As [`Client::inspect`], with the given consistency.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -163,7 +163,7 @@ impl Client {
         self.write(slot, ask, reply!(Delete, "a delete", Deleted::of)).await
     }
 
-    /// Deletes a key and answers what it was.
+    /// Deletes a key and returns its previous entry.
     ///
     /// # Errors
     /// As [`Client::set`].

@@ -1,4 +1,4 @@
-//! Locks with fencing tokens. `docs/guide/locks.md` tells what they promise.
+//! Locks with fencing tokens. See `docs/guide/locks.md` for the guarantees.
 
 use std::time::Duration;
 
@@ -16,24 +16,24 @@ use crate::pb;
 use crate::pb::batch_operation::Operation as Part;
 use crate::pb::pipeline_request::Operation;
 
-/// Who has a lock.
+/// The result of acquiring or renewing a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Locked {
-    /// The caller.
+    /// The caller holds the lock.
     Held {
         /// The fencing token: it grows with every new holder, and stays while one renews.
         token: u64,
-        /// When the lock ends, milliseconds since the Unix epoch by the cluster's clock.
+        /// When the lock expires, milliseconds since the Unix epoch by the cluster's clock.
         ends_at_ms: u64,
     },
-    /// Somebody else.
+    /// Another owner holds the lock.
     ByOther {
-        /// Their token.
+        /// The holder's fencing token.
         token: u64,
-        /// How long they have it yet; of a renewal, not told.
+        /// The lock's remaining time to live; `None` after a renewal.
         left: Option<Duration>,
     },
-    /// Nobody (any more): what a renewal is told that came too late.
+    /// Nobody holds the lock: the renewal came too late.
     Free,
 }
 
@@ -56,12 +56,12 @@ impl Locked {
     }
 }
 
-/// What became of an unlock.
+/// The result of an unlock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unlocked {
-    /// The lock was the caller's and is free; false if it was not (any more).
+    /// The caller held the lock, and it is now free.
     pub unlocked: bool,
-    /// The token of who has it, if somebody else does.
+    /// The holder's fencing token, if another owner holds the lock.
     pub by_other: Option<u64>,
 }
 
@@ -88,10 +88,10 @@ fn unlock(key: Bytes, owner: &[u8], token: u64) -> pb::UnlockRequest {
 }
 
 impl Client {
-    /// Takes a lock for so long, or holds it for longer if `owner` has it: 1 to 64 bytes of the
-    /// caller's own for as long as it lives. Not being given it is an answer and no error; there is
-    /// no queue. What the lock protects should check the token: a holder that stands still for longer
-    /// than its lock does not know that it has ended.
+    /// Acquires a lock for the given time, or extends it if `owner` holds it. `owner` is 1 to 64 bytes, unique to the
+    /// caller for its lifetime. A lock held by another owner is not an error, and there is no queue. The protected
+    /// resource should check the fencing token: a holder that pauses past the expiry does not know that it lost the
+    /// lock.
     ///
     /// # Errors
     /// As [`Client::set`]; `wrong_kind` if the key holds a value.
@@ -107,7 +107,7 @@ impl Client {
         self.write(slot, ask, reply!(Lock, "a lock", Locked::of)).await
     }
 
-    /// Holds a lock for so long from now on.
+    /// Renews a lock, so that it expires after the given time from now.
     ///
     /// # Errors
     /// As [`Client::lock`].
@@ -124,7 +124,7 @@ impl Client {
         self.write(slot, ask, reply!(Lock, "a renewal", Locked::of)).await
     }
 
-    /// Gives a lock back.
+    /// Releases a lock.
     ///
     /// # Errors
     /// As [`Client::lock`].

@@ -1,4 +1,4 @@
-//! What a client can ask for, by family: the message of each operation, what it answers, and the call.
+//! The commands by family: each operation's request, result and method.
 
 pub(super) mod counters;
 pub(super) mod expiry;
@@ -19,7 +19,7 @@ use crate::pb;
 use crate::pb::pipeline_request::Operation;
 use crate::pb::pipeline_response::Result as Reply;
 
-/// An answer of another kind than was asked for.
+/// The failure for a reply of the wrong kind.
 pub(crate) fn other_answer<T>(asked: &str) -> Result<T, Failure> {
     Err(Failure::bad_answer(format!("another answer than that of {asked}")))
 }
@@ -68,7 +68,7 @@ impl Client {
         self.run(task, read).await
     }
 
-    /// A request id; given back when the operation has ended.
+    /// Takes a request id, which is released when the operation ends.
     pub(crate) fn ticket(&self) -> Result<Ticket<'_>, Error> {
         let full = || Error::rejected("too_many_in_flight", "too many writes are in flight");
         self.inner.sessions.take().ok_or_else(full)

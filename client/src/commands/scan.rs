@@ -1,4 +1,4 @@
-//! What is about all keys.
+//! Commands over the whole keyspace.
 
 use bytes::Bytes;
 use raftcache_common::slot::{SLOTS, Slot};
@@ -10,19 +10,19 @@ use crate::error::Error;
 use crate::requests::{Consistency, ScanOptions};
 use crate::{messages, pb};
 
-/// Any node gathers what all shards say: each is asked as often as it has replicas.
+/// A random slot: any node can fan the request out, so this spreads the load.
 fn anywhere() -> Slot {
     Slot(rand::random_range(0..SLOTS))
 }
 
 impl Task {
-    /// About all keys: any node will do. It is work for every shard, so it is asked for once.
+    /// A keyspace request, for any node. It loads every shard, so it is never hedged.
     fn of_all_keys(ask: Ask, write: bool) -> Task {
         Task { write, any: true, ..Task::write(ask, anywhere()) }
     }
 }
 
-/// A walk over all keys, page by page.
+/// A scan of all keys, page by page.
 #[derive(Clone, Debug)]
 pub struct Scan {
     client: Client,
@@ -32,8 +32,8 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// The next keys; none at the end. A page may be empty although there are more. After an error the
-    /// same page can be asked for again.
+    /// The next page of keys; `None` at the end. A page may be empty although more follow. After an error, call again
+    /// for the same page.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -59,10 +59,10 @@ impl Scan {
         Ok(Some(page.keys))
     }
 
-    /// Every key that is left, in memory.
+    /// Collects all remaining keys in memory.
     ///
     /// # Errors
-    /// As [`Scan::page`]. What was found so far is lost then.
+    /// As [`Scan::page`]. The keys collected so far are lost.
     pub async fn all(mut self) -> Result<Vec<Bytes>, Error> {
         let mut keys = Vec::new();
         while let Some(page) = self.page().await? {
@@ -73,13 +73,13 @@ impl Scan {
 }
 
 impl Client {
-    /// Walks over all keys. Complete for keys that exist from the first page to the last; a key may
-    /// be found twice after slots have moved.
+    /// Starts a scan. It returns every key that exists from the first page to the last. A key may appear twice after a
+    /// slot migration.
     pub fn scan(&self, options: ScanOptions) -> Scan {
         Scan { client: self.clone(), options, cursor: 0, ended: false }
     }
 
-    /// How many keys are alive, each shard at its own moment.
+    /// Counts the unexpired keys. The count is not one snapshot across shards.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -93,7 +93,7 @@ impl Client {
         self.run(Task::of_all_keys(ask, false), read).await
     }
 
-    /// Removes every key, locks as well, each shard at its own moment.
+    /// Removes every key, including locks. Not atomic across shards.
     ///
     /// # Errors
     /// As [`Client::set`]. Some shards may be empty then and others not.

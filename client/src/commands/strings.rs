@@ -1,4 +1,4 @@
-//! Values as a whole or in part.
+//! String commands: whole values and byte ranges.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::pb::batch_operation::Operation as Part;
 use crate::pb::pipeline_request::Operation;
 use crate::requests::{Expiry, GetOptions, Only, SetOptions};
 
-/// What became of a set.
+/// The result of a set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Written {
     /// The write took effect; false if its condition did not hold.
@@ -32,12 +32,12 @@ impl Written {
     }
 }
 
-/// What became of a set, and what the key was.
+/// The result of a set, with the previous entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Swapped {
-    /// As of any set.
+    /// The result of the set.
     pub written: Written,
-    /// What the key was, if it was not absent; if the condition did not hold, what it is.
+    /// The previous entry, if any; the current one if the condition did not hold.
     pub old: Option<Found>,
 }
 
@@ -48,14 +48,14 @@ impl Swapped {
     }
 }
 
-/// What a read showed, and of which state.
+/// The result of a read, and its freshness.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Read {
-    /// The key, if it is there.
+    /// The entry, if the key exists.
     pub found: Option<Found>,
-    /// Term and index of the last log entry of the state shown.
+    /// Term of the last log entry that the read reflects.
     pub term: u64,
-    /// See `term`.
+    /// Index of the last log entry that the read reflects.
     pub index: u64,
     /// Upper bound of the age of the state; zero if it is the newest.
     pub age: Duration,
@@ -79,12 +79,12 @@ impl Read {
     }
 }
 
-/// How long a value has become.
+/// The result of an append or a range write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Length {
-    /// Bytes of the value.
+    /// New length of the value, bytes.
     pub length: u64,
-    /// Version the key has now; 0 if it is absent: nothing was put over nothing.
+    /// The key's version; 0 if an empty range write left it absent.
     pub version: u64,
 }
 
@@ -137,7 +137,7 @@ impl Client {
         Ok(self.get_with(key, GetOptions::default()).await?.found)
     }
 
-    /// Reads a key, as fresh as asked for.
+    /// Reads a key with the given consistency.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -152,8 +152,8 @@ impl Client {
         self.read(slot, operation, options, reply!(Get, "a read", Read::of)).await
     }
 
-    /// Reads a part of a value: from the byte `start` to the byte `end`, which belongs to it. Negative
-    /// ones count from the end: -1 is the last.
+    /// Reads the bytes `start` to `end` of a value, inclusive. Negative offsets count from the end: -1 is the last
+    /// byte.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -166,7 +166,7 @@ impl Client {
         Ok(self.get_range_with(key, start, end, GetOptions::default()).await?.found)
     }
 
-    /// The same, as fresh as asked for.
+    /// As [`Client::get_range`], with the given consistency.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -186,7 +186,7 @@ impl Client {
     /// Sets a key.
     ///
     /// # Errors
-    /// With the outcome: surely not applied, or perhaps.
+    /// If the write is rejected or its deadline passes. [`Error::outcome`] says whether it may have been applied.
     pub async fn set(
         &self,
         key: impl AsRef<[u8]>,
@@ -195,8 +195,7 @@ impl Client {
         self.set_with(key, value, SetOptions::default()).await
     }
 
-    /// Sets a key if a condition holds, with a time to live if one is given. A condition that does
-    /// not hold is an answer and no error.
+    /// Sets a key with a condition and an expiry. A failed condition is not an error.
     ///
     /// # Errors
     /// As [`Client::set`].
@@ -212,7 +211,7 @@ impl Client {
         self.write(slot, ask, reply!(Set, "a set", Written::of)).await
     }
 
-    /// Sets a key and answers what it was.
+    /// Sets a key and returns its previous entry.
     ///
     /// # Errors
     /// As [`Client::set`].
@@ -243,7 +242,7 @@ impl Client {
         self.set_with(key, value, options).await
     }
 
-    /// Puts bytes behind a value; an absent key is set to them.
+    /// Appends bytes to a value. An absent key is created.
     ///
     /// # Errors
     /// As [`Client::set`].
@@ -258,7 +257,7 @@ impl Client {
         self.write(slot, ask, reply!(Length, "an append", Length::of)).await
     }
 
-    /// Puts bytes over a part of a value, which grows with zero bytes where it is too short.
+    /// Overwrites a part of a value. A value that is too short is padded with zero bytes.
     ///
     /// # Errors
     /// As [`Client::set`].

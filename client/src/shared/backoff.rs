@@ -14,7 +14,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// None taken yet.
+    /// A backoff that starts at `first`.
     pub const fn new(first: Duration, longest: Duration) -> Self {
         Backoff { first, longest, taken: 0 }
     }

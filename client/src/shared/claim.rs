@@ -1,4 +1,4 @@
-//! Who decides what becomes of a queued request: the task that sends it on, or the caller that gives up.
+//! Settles the race for a queued request between the task that sends it and the caller that gives up.
 //!
 //! Its tests are in the workspace's `tests/simulation/interleavings.rs`.
 

@@ -1,4 +1,4 @@
-//! Messages of gRPC to bytes and back, as `tonic_prost` does it, but for the size of the buffer.
+//! A gRPC codec like that of `tonic_prost`, with buffers of the exact size.
 
 use std::marker::PhantomData;
 
@@ -36,7 +36,7 @@ where
     }
 }
 
-/// The half that encodes.
+/// The encoder of [`ExactCodec`].
 #[derive(Clone, Copy, Debug)]
 pub struct ExactEncoder<T>(PhantomData<T>);
 

@@ -20,11 +20,11 @@ use super::yield_once::YieldOnce;
 /// A write of this many bytes has gathered enough.
 const ENOUGH_BYTES: usize = 16 * 1024;
 
-/// See the module's text.
+/// A TCP socket that coalesces writes.
 #[derive(Debug)]
 pub struct Corked {
     socket: TcpStream,
-    /// Once since the last flush.
+    /// Yields once after each flush.
     step: YieldOnce,
 }
 

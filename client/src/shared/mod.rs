@@ -1,5 +1,5 @@
-//! What nodes and the load generator have in common with the client. The server's own modules export it
-//! again. Programs that use a cluster need none of it, and it may change with every version.
+//! Code that the client shares with the server and the load generator. Applications need none of it, and it may change
+//! in any version.
 
 pub mod backoff;
 pub mod claim;

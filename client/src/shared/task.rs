@@ -1,6 +1,5 @@
-//! The one spawn helper: a panic in a task is logged and counted, never silent. And whose threads are
-//! whose: `raftcache dev` runs several nodes in one process, each on a runtime of its own, so that every
-//! line of the log can name its node, also those of libraries.
+//! The one spawn helper: a panic in a task is logged and counted. The module also tags threads with their node.
+//! `raftcache dev` runs several nodes in one process, each on its own runtime, and every log line must name its node.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -17,7 +16,7 @@ use tokio::task::JoinHandle;
 thread_local! {
     static NODE: Cell<Option<u64>> = const { Cell::new(None) };
 }
-/// Of the whole process, where it is one node: also of threads that libraries start.
+/// The node of a single-node process; also covers threads that libraries start.
 static ONLY_NODE: OnceLock<u64> = OnceLock::new();
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
@@ -37,7 +36,7 @@ pub fn only_node(node: u64) {
     let _first = ONLY_NODE.set(node).is_ok();
 }
 
-/// `work` for a thread that is about to be started by this one: it works for the same node.
+/// Wraps `work` so that a new thread inherits this thread's node.
 pub fn inherit<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let node = node();
     move || {

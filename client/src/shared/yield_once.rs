@@ -21,7 +21,7 @@ impl YieldOnce {
         Poll::Pending
     }
 
-    /// What was gathered has left: the next time yields anew.
+    /// Resets the state, so that the next poll yields again.
     pub fn again(&mut self) {
         self.made = false;
     }
