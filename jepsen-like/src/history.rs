@@ -78,7 +78,6 @@ pub struct Operation {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
-    /// What.
     pub fault: String,
     /// To whom.
     pub target: String,
@@ -126,7 +125,6 @@ pub enum Error {
     Read {
         /// From 1.
         line: usize,
-        /// Why.
         source: std::io::Error,
     },
     /// A line is not what the format says.

@@ -69,7 +69,6 @@ pub struct Ended {
     pub history: History,
     /// A verdict for each workload.
     pub judgements: Vec<Judgement>,
-    /// The file.
     pub path: PathBuf,
 }
 

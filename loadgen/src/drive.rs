@@ -1,5 +1,4 @@
-//! One caller, or one connection that takes several operations at once: closed loop, or at the pace
-//! that all share.
+//! Drives one caller or one pipelined connection, in a closed loop or at the shared rate.
 
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ const GRACE: Duration = Duration::from_millis(50);
 /// Between two attempts to connect anew.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What became of an operation.
+/// The outcome of an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// It was answered; a read found its key.
@@ -26,7 +25,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Of a write, or of a read that tells whether it found its key.
+    /// Converts the result of a write, or of a read that says whether it hit.
     pub fn of<E: ToString>(answer: Result<bool, E>) -> Outcome {
         match answer {
             Ok(true) => Outcome::Done,
@@ -36,21 +35,20 @@ impl Outcome {
     }
 }
 
-/// An answer: to the operation in this slot, and what it was.
+/// An operation's slot and outcome.
 pub type Answered = (usize, Outcome);
 
 /// A connection that carries operations, or a caller of a shared one.
 pub trait Lane: Send {
-    /// Puts an operation under way; the slot is free.
+    /// Starts an operation in a free slot.
     fn start(&mut self, slot: usize, op: Op) -> impl Future<Output = anyhow::Result<()>> + Send;
 
-    /// Sends what was put under way, if that was not done before.
+    /// Sends the operations that are still buffered.
     fn flush(&mut self) -> impl Future<Output = anyhow::Result<()>> + Send {
         std::future::ready(Ok(()))
     }
 
-    /// Waits for an answer to an operation under way. If the wait is broken off, nothing is lost,
-    /// unless there is only one slot: then only the end of the run breaks it off.
+    /// Waits for the next reply. Cancel-safe, except with a single slot, where only the end of the run cancels it.
     fn next(&mut self) -> impl Future<Output = anyhow::Result<Answered>> + Send;
 
     /// An answer that is there already.
@@ -58,7 +56,7 @@ pub trait Lane: Send {
         Ok(None)
     }
 
-    /// Connects anew after an error; what was under way gets no answer any more.
+    /// Reconnects after an error. Operations in flight get no reply.
     fn reopen(&mut self) -> impl Future<Output = anyhow::Result<()>> + Send {
         std::future::ready(Ok(()))
     }
@@ -70,7 +68,7 @@ pub trait Call: Send {
     fn call(&mut self, op: Op) -> impl Future<Output = Outcome> + Send;
 }
 
-/// See [`Call`].
+/// Adapts a [`Call`] to a lane.
 #[derive(Debug)]
 pub struct Single<C> {
     caller: C,
@@ -154,7 +152,7 @@ impl Driver<'_> {
         }
         while !self.shared.is_over() {
             tokio::time::sleep(RECONNECT_PAUSE).await;
-            // Who hangs does not even refuse.
+            // A hung server does not even refuse the connection.
             let opened = tokio::time::timeout_at(self.shared.give_up_at, lane.reopen()).await;
             if matches!(opened, Ok(Ok(()))) {
                 return true;

@@ -1,4 +1,4 @@
-//! What a target says of how safe an answer of its is, and what follows for a comparison.
+//! The replication and durability that a target reports, and their effect on a comparison.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use super::options::{System, Target, Via};
 /// How long a question may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who has a write before it is acknowledged.
+/// How many processes have a write before it is acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Copies {
     /// One process.
     One,
-    /// One process; so many others get it later, or never.
+    /// One process, with this many asynchronous replicas.
     OneThen(u64),
     /// A majority of so many.
     MajorityOf(u64),
-    /// It does not say.
+    /// The target does not report it.
     Unknown,
 }
 
@@ -39,7 +39,7 @@ impl fmt::Display for Copies {
     }
 }
 
-/// What has become of a write before it is acknowledged.
+/// How durable a write is when it is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
     /// It is in memory.
@@ -48,12 +48,11 @@ pub enum Durability {
     FlushedLater,
     /// It is flushed to the disk.
     Flushed,
-    /// It does not say.
+    /// The target does not report it.
     Unknown,
 }
 
 impl Durability {
-    /// In a word.
     pub fn name(self) -> &'static str {
         match self {
             Durability::Memory => "memory",
@@ -64,16 +63,13 @@ impl Durability {
     }
 }
 
-/// What a target says of itself.
+/// A target's version and guarantees.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Facts {
-    /// Of the program.
     pub version: String,
-    /// See [`Copies`].
     pub copies: Copies,
-    /// See [`Durability`].
     pub durability: Durability,
-    /// What else must be known to read its figures.
+    /// Caveats for reading the target's figures.
     pub notes: Vec<String>,
 }
 
@@ -84,7 +80,7 @@ impl Facts {
     }
 }
 
-/// Asks a target. What it does not tell is unknown, and why is a note.
+/// Queries a target. Facts that it does not report are unknown, and a note says why.
 pub async fn ask(target: &Target) -> Facts {
     let addr = target.addrs.first().map_or("", String::as_str);
     let asked = match (target.system, target.via) {
@@ -214,7 +210,7 @@ fn redis_answers(
     }
 }
 
-/// What must be said before figures of these are put side by side.
+/// Warnings about differences that make a comparison unfair.
 pub fn warnings(facts: &[(String, &Facts)]) -> Vec<String> {
     let mut warnings = Vec::new();
     let list = |show: &dyn Fn(&Facts) -> String| {

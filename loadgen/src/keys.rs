@@ -1,4 +1,4 @@
-//! Which key comes next.
+//! Key distributions.
 
 use std::convert::Infallible;
 use std::str::FromStr;

@@ -108,7 +108,7 @@ async fn one(target: &Target, options: &Options) -> anyhow::Result<Run> {
     Ok(run)
 }
 
-/// What was due while measuring and nobody could send.
+/// Operations that were due while measuring and were never sent.
 fn unsent(shared: &Shared, options: &Options) -> u64 {
     let (Some(pace), Some(rate)) = (&shared.pace, options.rate) else { return 0 };
     pace.left().min((rate * options.duration.as_secs_f64()).round() as u64)
@@ -121,7 +121,7 @@ enum Work {
     Fill,
 }
 
-/// Connections and slots on each to fill keys in through a call_mode.
+/// The connections, and slots on each, that preload keys through `via`.
 fn fillers(options: &Options, via: Via) -> (usize, usize) {
     match via {
         Via::Pipeline | Via::Resp | Via::RespCluster => (options.connections.min(4), FILL_DEPTH),
@@ -226,7 +226,7 @@ impl<'a> Crew<'a> {
         Ok(Crew { options, work, shared, timer, lanes: 0, workers: Vec::new() })
     }
 
-    /// Connections are there: time begins now. Nobody works yet.
+    /// Starts the clock, once the connections are open and before any worker runs.
     fn begin(&mut self) {
         assert!(self.workers.is_empty(), "time begins before the work");
         self.shared = Arc::new(Shared::new(self.options, DRAIN).with_timer(self.timer.take()));

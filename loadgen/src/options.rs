@@ -1,4 +1,4 @@
-//! What is asked for.
+//! The options of a benchmark.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -35,9 +35,8 @@ macro_rules! names {
 }
 
 names! {
-    /// Which program.
+    /// The system under test.
     System {
-        /// This one.
         Raftcache = "raftcache",
         /// One Redis, or what speaks like it.
         Redis = "redis",
@@ -68,19 +67,17 @@ names! {
     }
 }
 
-/// Whom to put load on.
+/// A system to put load on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Target {
-    /// Which program.
     pub system: System,
-    /// Through which call_mode.
     pub via: Via,
     /// Addresses, `host:port`, used in turns.
     pub addrs: Vec<String>,
 }
 
 impl Target {
-    /// The call_mode that is taken unless another is asked for.
+    /// The default protocol of a system.
     pub fn via_default(system: System) -> Via {
         match system {
             System::Raftcache | System::Etcd => Via::Unary,
@@ -89,7 +86,7 @@ impl Target {
         }
     }
 
-    /// Program and call_mode.
+    /// The system and protocol, for reports.
     pub fn name(&self) -> String {
         match self.system {
             System::Raftcache => format!("raftcache/{}", self.via.name()),
@@ -115,9 +112,7 @@ impl FromStr for Target {
 /// Bytes of values: one size, or any of a range, each as often as the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sizes {
-    /// Smallest.
     pub min: usize,
-    /// Largest.
     pub max: usize,
 }
 
@@ -157,9 +152,8 @@ pub struct Options {
     pub callers: usize,
     /// Connections, over all addresses. HTTP takes one a caller.
     pub connections: usize,
-    /// Keys.
+    /// Number of keys.
     pub keys: u64,
-    /// How they are chosen.
     pub distribution: Distribution,
     /// Bytes of a value.
     pub sizes: Sizes,
@@ -179,7 +173,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Names the option that makes no sense.
+    /// Names the first invalid option.
     pub fn check(&self) -> anyhow::Result<()> {
         for target in &self.targets {
             let fits = match target.system {

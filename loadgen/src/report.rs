@@ -1,4 +1,4 @@
-//! What was measured.
+//! The results of a benchmark.
 
 use std::fmt;
 use std::time::Duration;
@@ -24,9 +24,7 @@ pub struct Sample {
 /// Result of one run.
 #[derive(Debug)]
 pub struct Run {
-    /// Whom.
     pub target: Target,
-    /// What it says of itself.
     pub facts: Facts,
     /// Time measured.
     pub elapsed: Duration,
@@ -38,7 +36,7 @@ pub struct Run {
     pub missed: u64,
     /// Failed operations.
     pub errors: u64,
-    /// Operations that were due and never sent, because too many were under way.
+    /// Operations that were due and never sent, because too many were in flight.
     pub unsent: u64,
     /// One of the failures.
     pub example: Option<String>,
@@ -87,7 +85,7 @@ impl Run {
         json!({
             "target": self.target.system.name(),
             "via": self.target.via.name(),
-            // The name this had before there were others.
+            // An older name, kept for existing readers.
             "mode": self.target.via.name(),
             "version": self.facts.version,
             "copies": self.facts.copies.to_string(),
@@ -121,7 +119,6 @@ impl Run {
 /// Results of the same load on one target or several.
 #[derive(Debug)]
 pub struct Report {
-    /// The load.
     pub options: Options,
     /// In the order in which they were measured.
     pub runs: Vec<Run>,
@@ -164,7 +161,7 @@ impl Report {
     }
 }
 
-/// Share of operations that may find nothing before it is told.
+/// Share of misses above which the report warns.
 const MISSED_PERCENT_MAX: f64 = 0.1;
 
 const HEAD: [&str; 13] = [

@@ -1,4 +1,4 @@
-//! What the callers share, and what each counts.
+//! The state that callers share, and their counters.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,8 +10,8 @@ use super::drive::Outcome;
 use super::options::Options;
 use super::timer::Timer;
 
-/// In a closed loop: who has waited so long for an answer when the run ends has got none. A hang would
-/// not be seen at all otherwise, because what is never answered is never measured.
+/// In a closed loop, an operation that has waited this long when the run ends counts as failed. Otherwise a hang would
+/// never be measured.
 const HUNG: Duration = Duration::from_secs(1);
 
 /// Longest latency told apart, microseconds.
@@ -31,7 +31,6 @@ pub struct Tally {
 }
 
 impl Default for Tally {
-    /// Nothing counted.
     fn default() -> Self {
         let latencies = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3)
             .expect("the bounds are constants that fit");
@@ -65,7 +64,7 @@ impl Pace {
         (number < self.count).then(|| self.start + after)
     }
 
-    /// Those that nobody took.
+    /// How many due operations no caller took.
     pub fn left(&self) -> u64 {
         self.count.saturating_sub(self.taken.load(Ordering::Relaxed))
     }
@@ -119,7 +118,7 @@ impl Shared {
         }
     }
 
-    /// Everyone stops.
+    /// Stops all callers.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }

@@ -14,9 +14,7 @@ const KEY_DIGITS_MIN: usize = 12;
 /// One operation. A read has no value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Op {
-    /// The key.
     pub key: Bytes,
-    /// What to set it to.
     pub value: Option<Bytes>,
 }
 
@@ -72,7 +70,6 @@ impl Workload {
         self.text.slice(..min + more)
     }
 
-    /// The next one.
     pub fn draw(&mut self) -> Op {
         let key = key(self.keys.next(&mut self.random));
         let read = self.random.unit() < self.reads;

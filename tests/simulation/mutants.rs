@@ -153,7 +153,6 @@ pub const MUTANTS: [Mutant; 18] = [
 ];
 
 impl Bug {
-    /// Its row.
     pub fn mutant(self) -> Option<&'static Mutant> {
         MUTANTS.iter().find(|mutant| mutant.bug == self)
     }

@@ -51,7 +51,6 @@ pub struct Violation {
 /// What became of a workload.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Judgement {
-    /// Which.
     pub workload: Kind,
     /// See [`Verdict`].
     pub verdict: Verdict,

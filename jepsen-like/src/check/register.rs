@@ -68,7 +68,6 @@ impl Key {
     }
 }
 
-/// The model.
 #[derive(Clone, Debug)]
 pub struct Register;
 

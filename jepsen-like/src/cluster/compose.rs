@@ -39,7 +39,6 @@ impl Container {
     }
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Compose {
     project: String,

@@ -55,7 +55,6 @@ const PAGE: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(100);
 
 impl Cluster {
-    /// Its nodes.
     pub fn nodes(&self) -> Vec<Node> {
         match self {
             Cluster::Processes(processes) => processes.nodes(),

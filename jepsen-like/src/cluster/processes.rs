@@ -119,7 +119,6 @@ fn flip_bits(path: &Path, random: &mut SmallRng) -> std::io::Result<()> {
     Ok(())
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Processes {
     shape: Shape,
@@ -205,7 +204,6 @@ impl Processes {
         Ok(processes)
     }
 
-    /// Its nodes.
     pub fn nodes(&self) -> Vec<Node> {
         let members = self.members.iter().filter(|member| !member.spare);
         members.map(|member| member.node.clone()).collect()

@@ -38,7 +38,6 @@ fn text(raw: &str) -> String {
     out
 }
 
-/// The page.
 pub fn page(history: &History, judgements: &[Judgement]) -> String {
     let (numbers, verdict) = (Numbers::new(history), overall(judgements));
     let mut out = format!(

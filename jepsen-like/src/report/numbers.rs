@@ -96,7 +96,6 @@ fn ended(operation: &Operation) -> u64 {
 }
 
 impl Numbers {
-    /// Counts.
     pub fn new(history: &History) -> Numbers {
         let ends = history.operations.iter().map(ended);
         let end_us =

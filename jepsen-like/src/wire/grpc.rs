@@ -10,7 +10,6 @@ use raftcache_client::{
 
 use super::{Answered, Command, Failure, Reply, beginning};
 
-/// See the module's text.
 #[derive(Clone, Debug)]
 pub struct Grpc(pub Client);
 

@@ -45,7 +45,6 @@ pub fn check(history: &History) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(Kind::Append, step)?, cycles::check))
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     keys: Keys,

@@ -20,7 +20,6 @@ pub fn check(history: &History, search: &Search) -> Result<Verdict, Error> {
 /// Keys of a batch.
 const TOGETHER: usize = 4;
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     keys: Keys,

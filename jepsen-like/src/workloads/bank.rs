@@ -116,7 +116,6 @@ fn sums(steps: &[Timed<Step>]) -> Finding {
     Finding::Fine
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     keys: Keys,

@@ -96,7 +96,6 @@ fn of_key(steps: &[Timed<Step>]) -> Finding {
     Finding::Fine
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     name: String,

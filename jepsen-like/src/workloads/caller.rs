@@ -105,7 +105,6 @@ pub struct Caller {
     pub process: u32,
     /// From 0, within the workload.
     pub number: usize,
-    /// Its connection.
     pub wire: Wire,
     /// For what only gRPC has.
     pub client: Client,

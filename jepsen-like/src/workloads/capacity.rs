@@ -103,7 +103,6 @@ pub fn tags(table: &Table) -> anyhow::Result<[String; 2]> {
     Ok([tag(0)?, tag(1)?])
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     /// Those of the tags come first.

@@ -116,7 +116,6 @@ fn missing(steps: &[Timed<Step>], made: &BTreeMap<i64, &Timed<Step>>) -> Finding
     Finding::Fine
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     keys: Keys,

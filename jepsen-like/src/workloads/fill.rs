@@ -116,7 +116,6 @@ fn fresh(steps: &[Timed<Step>]) -> Finding {
     Finding::Fine
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     keys: Keys,

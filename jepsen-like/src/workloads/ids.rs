@@ -53,7 +53,6 @@ fn of_key(steps: &[Timed<Option<bool>>]) -> Finding {
     }
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     name: String,

@@ -43,7 +43,6 @@ pub fn check(history: &History, search: &Search) -> Result<Verdict, Error> {
     Ok(judge(&keys, |steps| register::check(steps, search)))
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     keys: Keys,

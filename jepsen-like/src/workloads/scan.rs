@@ -44,7 +44,6 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<Step>> {
     })
 }
 
-/// See the module's text.
 ///
 /// # Errors
 /// As [`History::by_key`].
@@ -86,7 +85,6 @@ fn of_group(steps: &[Timed<Step>]) -> Finding {
     Finding::Fine
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     groups: Keys,

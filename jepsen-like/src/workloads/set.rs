@@ -105,7 +105,6 @@ fn explain(
 /// Attempts of one add.
 const ATTEMPTS: usize = 8;
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     keys: Keys,

@@ -121,7 +121,6 @@ fn times(steps: &[Timed<Step>]) -> Finding {
     Finding::Fine
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Clients {
     keys: Keys,

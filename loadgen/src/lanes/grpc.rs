@@ -1,4 +1,4 @@
-//! raftcache's gRPC call_mode: unary calls, and `Pipeline` streams.
+//! raftcache over gRPC: unary calls, and `Pipeline` streams.
 
 use anyhow::Context;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;

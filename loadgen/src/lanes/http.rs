@@ -40,7 +40,6 @@ pub async fn page(addr: &str, path: &str) -> anyhow::Result<Bytes> {
 }
 
 impl Http {
-    /// Connects.
     pub async fn open(addr: &str) -> anyhow::Result<Http> {
         Ok(Http { sender: Some(Http::connect(addr).await?), host: addr.to_owned() })
     }
@@ -72,7 +71,7 @@ impl Http {
         let response = sender.send_request(request).await?;
         let code = response.status();
         response.into_body().collect().await?;
-        // Sound again: whatever went wrong would have left none.
+        // Keep the connection only after a success.
         self.sender = Some(sender);
         Ok(code)
     }

@@ -4,7 +4,6 @@ use super::resp_connection::{Connection, outcome};
 use crate::drive::{Answered, Lane};
 use crate::workload::Op;
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Resp {
     connection: Connection,
@@ -12,7 +11,6 @@ pub struct Resp {
 }
 
 impl Resp {
-    /// Connects.
     pub async fn open(addr: &str) -> anyhow::Result<Resp> {
         Ok(Resp { connection: Connection::open(addr).await?, addr: addr.to_owned() })
     }

@@ -16,7 +16,6 @@ use crate::workload::Op;
 /// How long a node may take to tell the slots.
 const LEARN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct RespCluster {
     nodes: Vec<(String, Connection)>,
@@ -24,7 +23,7 @@ pub struct RespCluster {
     slots: Vec<usize>,
     /// The node whose replies are looked at first: each in turn.
     turn: usize,
-    /// Whom to ask for the slots.
+    /// Nodes to ask for the slot map.
     seeds: Vec<String>,
     /// A node has said that a slot is elsewhere.
     moved: bool,
@@ -91,7 +90,7 @@ impl RespCluster {
         let asked: Vec<String> = self.seeds.iter().cloned().chain(known).collect();
         let mut failed = anyhow::anyhow!("nobody to ask for the slots");
         for addr in asked {
-            // Who hangs is not waited for: another may answer.
+            // Do not wait for a hung node: another may answer.
             match tokio::time::timeout(LEARN_TIMEOUT, self.learn_from(&addr)).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(error)) => failed = error,

@@ -19,7 +19,6 @@ use crate::workload::{DIGITS_MAX, decimal};
 /// Room for what one read may bring, bytes.
 const READ_BYTES: usize = 16 * 1024;
 
-/// See the module's text.
 #[derive(Debug)]
 pub struct Connection {
     socket: TcpStream,
@@ -30,7 +29,6 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects.
     pub async fn open(addr: &str) -> anyhow::Result<Connection> {
         let socket = TcpStream::connect(authority(addr)?).await;
         let socket = socket.with_context(|| format!("cannot reach {addr}"))?;
@@ -77,7 +75,7 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// Takes what has come.
+    /// Reads the bytes that have arrived.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<anyhow::Result<()>> {
         let mut room = [MaybeUninit::<u8>::uninit(); READ_BYTES];
         let mut room = ReadBuf::uninit(&mut room);

@@ -5,7 +5,6 @@ use raftcache_client::Client;
 use crate::drive::{Call, Outcome};
 use crate::workload::Op;
 
-/// A caller.
 #[derive(Debug)]
 pub struct Smart(pub Client);
 

@@ -1,4 +1,4 @@
-//! `GET /admin/nodes`: nodes and what they hold. What is done with them is in `admin_orders`.
+//! `GET /admin/nodes` lists the nodes and their replicas. `admin_orders` changes them.
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};

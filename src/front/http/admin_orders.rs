@@ -1,5 +1,5 @@
-//! What operators order (`front::orders`): `POST /admin/nodes`, `/admin/leaders`, `/admin/rebalance`,
-//! `/admin/slots`, `/admin/controller/recover`, `/admin/shards/recover` and `/admin/check`.
+//! Operator commands (`front::orders`): `POST /admin/nodes`, `/admin/leaders`, `/admin/rebalance`, `/admin/slots`,
+//! `/admin/controller/recover`, `/admin/shards/recover` and `/admin/check`.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};

@@ -1,4 +1,4 @@
-//! One operation of a batch: JSON to a step.
+//! Parses one operation of a batch from JSON into a step.
 
 use bytes::Bytes;
 use raftcache_core::types::limits::FLOAT_BYTES_MAX;
@@ -81,7 +81,7 @@ impl Verb {
 }
 
 impl BatchOperation<'_> {
-    /// The step, and what it does.
+    /// Returns the verb and the step.
     ///
     /// # Errors
     /// If a member is missing, malformed, out of place or past a limit.

@@ -1,4 +1,4 @@
-//! Bodies of requests: bounded in bytes and time, one by one and all together (INV-8).
+//! Reads request bodies within limits of size and time, for each body and in total (INV-8).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

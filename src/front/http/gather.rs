@@ -1,4 +1,4 @@
-//! Makes the status of the cluster from the pages of its nodes, and fetches pages over HTTP.
+//! Fetches the nodes' status pages and merges them into the cluster's status.
 
 use std::time::Duration;
 
@@ -47,8 +47,7 @@ impl ClusterStatus {
     }
 }
 
-/// Asks every other node of the table on one node's page for its own, by `ask`. Those that fail are
-/// reported within.
+/// Fetches the status of every other node in one node's table, with `ask`. Failures are reported in the result.
 pub async fn gather_from<F: Future<Output = anyhow::Result<StatusPage>>>(
     first: StatusPage,
     ask: impl Fn(NodeSummary) -> F,

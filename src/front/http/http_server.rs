@@ -32,9 +32,9 @@ pub fn serve_http<S: Admin>(
     serve_http_with(&HttpOptions::default(), listener, service, limits, metrics, cancel)
 }
 
-/// Serves `/cache` and the pages for operators on `listener` until `cancel` is cancelled. Then each connection ends
-/// behind its next answer, which says so, or once it was silent for `shutdown.quiet`: HTTP/1.1 has no other way
-/// to tell a client that what it is just sending will not be served (RFC 9112, section 9.6).
+/// Serves `/cache` and the admin pages on `listener` until `cancel` is cancelled. Then each connection closes after its
+/// next response, which announces that, or after `shutdown.quiet` of idleness. HTTP/1.1 has no other way to tell a
+/// client that a request in transit will not be served (RFC 9112, section 9.6).
 pub fn serve_http_with<S: Admin>(
     options: &HttpOptions,
     listener: TcpListener,

@@ -1,5 +1,4 @@
-//! The JSON of `GET /ready`, and that of `GET /status`: what a node knows of itself, and the routing
-//! table in short.
+//! The JSON bodies of `GET /ready`, `GET /status` and the admin routes.
 
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::Alarm;
@@ -27,7 +26,7 @@ pub struct StatusPage {
 pub struct ReadyPage {
     /// The node takes requests.
     pub ready: bool,
-    /// Why it does not; empty if it does.
+    /// Why the node is not ready; empty if it is.
     pub not_ready_because: Vec<String>,
     /// What an operator should know although it takes requests.
     #[serde(default)]
@@ -75,7 +74,7 @@ pub struct NodeSummary {
     /// Replicas of shards that it holds, those that join included.
     #[serde(default)]
     pub holds: usize,
-    /// It holds a replica of the controller, or one joins there.
+    /// The node has a controller replica, or one is joining.
     #[serde(default)]
     pub controller: bool,
     #[serde(default)]
@@ -91,10 +90,10 @@ pub enum NodeState {
     Member,
     /// An operator drains it: its replicas go to other nodes.
     Draining,
-    /// An operator works on it: it keeps its replicas, leads no shard and gets nothing.
+    /// The node keeps its replicas, leads no shard and gets no new replica.
     Maintenance,
-    /// It has not answered for long, or its data directory was given up: others take over what it holds, if there
-    /// are enough.
+    /// The node has long been unreachable, or its data directory was given up. Its replicas move to other nodes, if
+    /// there are enough.
     Silent,
 }
 
@@ -162,9 +161,9 @@ pub struct MigrationSummary {
 pub struct MoveSummary {
     /// Its shard; null for the controller.
     pub shard: Option<ShardId>,
-    /// The node that holds it.
+    /// The source node.
     pub from: NodeId,
-    /// The node that will.
+    /// The target node.
     pub to: NodeId,
     /// Its logical bytes, if they are known.
     pub bytes: Option<u64>,
@@ -226,7 +225,6 @@ pub struct ShardSummary {
     pub generation: Generation,
     /// Slots it owns.
     pub slots: usize,
-    /// Its replicas.
     pub replicas: Vec<ReplicaPlacement>,
 }
 

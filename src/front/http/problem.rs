@@ -1,8 +1,7 @@
 //! Errors as problem details (RFC 9457): `application/problem+json` with our own members beside.
 //!
-//! 500 and 504 are given where the outcome is `Unknown`, and nowhere else: of every other error it is
-//! sure that nothing was applied. So a proxy may send a 503 on to another node, and must not do so
-//! with a 504.
+//! 500 and 504 mean that the outcome is `Unknown`. After any other error nothing was applied. So a proxy may retry a
+//! 503 on another node, but must not retry a 504.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Lengths of time as seconds with fractions, in and out.
+//! Parses and renders durations as fractional seconds.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
 //! Values as JSON, and JSON as values.
 //!
-//! A JSON string is kept as its text, so that the other front ends see what a person would expect, and any
-//! other JSON as it was written. On the way back what reads as JSON is JSON and other text is a string.
-//! So that a string comes back as a string although it reads as JSON (`"5"`), such a string is kept
-//! with its quotes. What is not UTF-8 is shown in base64.
+//! A JSON string is stored as its text, so that the other front ends see plain text. Other JSON is stored as written.
+//! On a read, text that parses as JSON is returned as JSON, and other text as a string. A string that would parse as
+//! JSON (`"5"`) is therefore stored with its quotes. Bytes that are not UTF-8 are returned in base64.
 
 use std::borrow::Cow;
 
@@ -20,7 +19,7 @@ use super::json_version::VersionMembers;
 use super::seconds::OfMs;
 use crate::front::validate::invalid;
 
-/// Whether arrays and objects stand within each other deeper than they may. `text` is JSON.
+/// Whether the JSON `text` is nested deeper than the limit.
 pub fn too_deep(text: &str) -> bool {
     let (mut depth, mut quoted, mut escaped) = (0_usize, false, false);
     for byte in text.bytes() {
@@ -53,7 +52,7 @@ fn as_json(text: &str) -> Option<&RawValue> {
     (json.get().len() == text.len() && !too_deep(text)).then_some(json)
 }
 
-/// JSON as it is kept.
+/// Converts JSON to its stored form.
 ///
 /// # Errors
 /// If it is nested too deep.
@@ -95,7 +94,7 @@ pub enum JsonValue<'a> {
 }
 
 impl<'a> JsonValue<'a> {
-    /// Of bytes that are kept.
+    /// Classifies stored bytes.
     pub fn of(data: &'a [u8]) -> Self {
         match std::str::from_utf8(data) {
             Ok(text) => as_json(text).map_or(JsonValue::Text(text), JsonValue::Json),

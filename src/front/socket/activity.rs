@@ -33,7 +33,7 @@ pub struct ConnTimeouts {
 }
 
 impl ConnTimeouts {
-    /// As the limits say; a front end whose protocol has a preface says how long that is.
+    /// The time-outs from `limits`. `greeting_bytes` is the length of the protocol's preface, if it has one.
     pub fn new(limits: &ClientLimits, greeting_bytes: Option<usize>) -> Self {
         ConnTimeouts {
             handshake_us: us(limits.handshake_timeout.duration()),
@@ -147,7 +147,7 @@ impl Activity {
             .unwrap_or(u64::MAX)
     }
 
-    /// The moment that is so far after the connection was accepted.
+    /// The instant `us` microseconds after the connection was accepted.
     pub fn at(&self, us: u64) -> Instant {
         // Saturating: what is further away than a century is never.
         let far = Duration::from_secs(100 * 365 * 24 * 3_600);
@@ -168,7 +168,7 @@ impl Activity {
         (at_us, self.timeouts.stall_us)
     }
 
-    /// When something was last read: what is found in it has come in by then.
+    /// The time of the last read, by which all buffered requests had arrived.
     pub fn read_at(&self) -> Instant {
         self.at(self.read_us.load(Ordering::Relaxed))
     }
@@ -191,21 +191,21 @@ impl Activity {
         self.greeted.store(true, Ordering::Relaxed);
     }
 
-    /// Its answer was handed over, or nobody wants it any more.
+    /// The response was handed over, or the request was cancelled.
     pub(in crate::front) fn request_ended(&self) {
         self.used_us.store(self.now_us(), Ordering::Relaxed);
         let before = self.requests.fetch_sub(1, Ordering::Relaxed);
         assert!(before > 0, "a request ended that had not begun");
     }
 
-    /// A piece of an answer waits to be taken.
+    /// A response frame is waiting for the client.
     pub(super) fn offered(&self) {
         if self.offered.fetch_add(1, Ordering::Relaxed) == 0 {
             self.taken_us.store(self.now_us(), Ordering::Relaxed);
         }
     }
 
-    /// It was taken.
+    /// The client took a frame.
     pub(super) fn taken(&self) {
         self.taken_us.store(self.now_us(), Ordering::Relaxed);
         let before = self.offered.fetch_sub(1, Ordering::Relaxed);

@@ -52,9 +52,9 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Wraps `socket`; `protocol` names it in metrics. `greeting_bytes` is the length of what every
-    /// client of the protocol says first, if it has that. When `cancel` is cancelled, connections
-    /// that have not said anything yet are closed: the server would wait for their first request.
+    /// Wraps `socket`; `protocol` names it in metrics. `greeting_bytes` is the length of the protocol's preface, if it
+    /// has one. When `cancel` is cancelled, connections that have sent nothing are closed: the server would wait for
+    /// their first request.
     pub fn new(
         socket: TcpListener,
         protocol: &'static str,

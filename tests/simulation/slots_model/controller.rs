@@ -90,7 +90,6 @@ pub struct View {
 /// It takes long to apply a command, and all tests come to the same states.
 pub static CONTROLLERS: LazyLock<Machines<Controller>> = LazyLock::new(Machines::default);
 
-/// See the module's text.
 #[derive(Clone)]
 pub struct Controller {
     machine: ClusterMachine,

@@ -73,7 +73,6 @@ pub enum Action {
     Flush(usize, SlotBits),
 }
 
-/// See the module's text.
 pub struct Moves {
     pub bounds: Bounds,
     pub without: Option<Safeguard>,

@@ -1,4 +1,4 @@
-//! What a group replicates of the slots that it serves: the product's own `core::ownership`.
+//! What a group replicates of the slots that it serves: the product's own `ownership` module.
 
 use bytes::BytesMut;
 use raftcache_core::shard::ownership::{Ownership, SlotState};
@@ -29,7 +29,6 @@ impl Step {
     }
 }
 
-/// See the module's text.
 #[derive(Clone)]
 pub struct Owner {
     ownership: Ownership,

@@ -15,7 +15,6 @@ pub type Version = u16;
 /// How far the log time of each group is ahead of the time that has passed.
 const AHEAD: [u8; 2] = [4, 1];
 
-/// See the module's text.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct State {
     pub controller: Number,

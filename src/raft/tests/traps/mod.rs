@@ -1,5 +1,5 @@
-//! A test for each trap of the design (section 3). Where a safeguard can be taken out, its
-//! test also runs without it and demands that the violation is seen.
+//! A test for each known pitfall of running Raft. Where a safeguard can be disabled, its test also runs without it and
+//! expects the violation.
 
 mod digest;
 mod disk;

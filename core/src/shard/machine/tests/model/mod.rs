@@ -35,7 +35,6 @@ impl ModelEntry {
     }
 }
 
-/// The model.
 pub struct Model {
     pub log_time_ms: u64,
     version: u64,
