@@ -15,13 +15,13 @@ pub struct Exemption {
 
 /// All of them.
 pub const EXEMPTIONS: [Exemption; 9] = [
-    Exemption { row: "times pass between two servers", matches: times_pass },
-    Exemption { row: "The order of the keys is another", matches: order_of_keys },
+    Exemption { row: "can differ by milliseconds", matches: times_pass },
+    Exemption { row: "sorted by bytes", matches: order_of_keys },
     Exemption { row: "any key", matches: random_key },
     Exemption { row: "Cursors are other numbers", matches: cursor },
     Exemption { row: "depends on the bytes of the value", matches: encoding_by_bytes },
     Exemption { row: "always 1", matches: refcount },
-    Exemption { row: "an error where the key is there", matches: idle_time },
+    Exemption { row: "an error if the key exists", matches: idle_time },
     Exemption { row: "logical bytes", matches: memory_usage },
     Exemption { row: "bytes that are not UTF-8", matches: error_bytes },
 ];
