@@ -24,16 +24,17 @@ if (( $# > 0 )); then
   run "$@" | tee "$output/1"
   status=${PIPESTATUS[0]}
 else
-  tier=()
+  tier=() second=(--test cluster --test memory)
   case "${TIER:-quick}" in
     all) ;;
     quick)
+      # Little is left of the second lane, and these tests mostly wait too.
+      second+=(--test protocols)
       export SEEDS="${SEEDS:-10}"
       while read -r name; do tier+=(--skip "$name"); done < <(grep -vE '^(#|$)' tests/long-tier)
       ;;
     *) echo "TIER is $TIER; it must be quick or all" >&2; exit 2 ;;
   esac
-  second=(--test cluster --test memory)
   first=(--lib --bins --examples)
   for file in tests/*/main.rs jepsen-like/tests/*/main.rs; do
     name="$(basename "$(dirname "$file")")"

@@ -17,7 +17,7 @@ section! {
         seeds: Vec<String> = Vec::new();
         /// Nodes to wait for before the cluster forms.
         expected_nodes: u16 = 3, 1..=64;
-        /// Shards the keyspace is split into: about two a node are cheapest. The number stays.
+        /// Initial number of shards: about two a node are cheapest.
         shards: u16 = limits::SHARDS_DEFAULT, 1..=limits::SHARDS_MAX;
         /// Replicas of each shard: 1, 3 or 5, at most `expected_nodes`.
         replicas: u16 = 3, 1..=5;

@@ -33,6 +33,8 @@ pub struct MachineGroupOptions {
     pub yields: bool,
     /// Writes are kept in [`MachineGroupState::writes`].
     pub records: bool,
+    /// Another caller always holds the fill token, and nobody waits for it.
+    pub fills_busy: bool,
 }
 
 impl Default for MachineGroupOptions {
@@ -44,6 +46,7 @@ impl Default for MachineGroupOptions {
             wall_clock: true,
             yields: false,
             records: false,
+            fills_busy: false,
         }
     }
 }
@@ -54,6 +57,7 @@ pub struct MachineGroup {
     pub state: Arc<Mutex<MachineGroupState>>,
     leader: NodeId,
     yields: bool,
+    fills_busy: bool,
     /// Wakes callers that wait for a fill.
     written: Arc<watch::Sender<()>>,
 }
@@ -78,7 +82,15 @@ pub struct MachineGroupState {
 
 impl MachineGroup {
     pub fn new(options: MachineGroupOptions) -> Self {
-        let MachineGroupOptions { leader, owned, bytes_max, wall_clock, yields, records } = options;
+        let MachineGroupOptions {
+            leader,
+            owned,
+            bytes_max,
+            wall_clock,
+            yields,
+            records,
+            fills_busy,
+        } = options;
         let machine = Machine::new(MachineConfig {
             bytes_max,
             hash_seed: 7,
@@ -96,7 +108,13 @@ impl MachineGroup {
             wall_clock,
             records,
         };
-        MachineGroup { state: Arc::new(Mutex::new(state)), leader, yields, written: Arc::default() }
+        MachineGroup {
+            state: Arc::new(Mutex::new(state)),
+            leader,
+            yields,
+            fills_busy,
+            written: Arc::default(),
+        }
     }
 }
 
@@ -168,6 +186,9 @@ impl LocalGroup for MachineGroup {
     }
 
     async fn get_or_fill(&self, ask: &GetOrFill, deadline: Instant) -> Result<FillAnswer, Error> {
+        if self.fills_busy {
+            return Ok(FillAnswer::Busy);
+        }
         let until = deadline.min(now() + Duration::from_millis(ask.wait_ms));
         let mut written = self.written.subscribe();
         self.state.lock().fill_requests.push(ask.clone());

@@ -125,6 +125,7 @@ impl Pair {
                 wall_clock: false,
                 yields: true,
                 records: true,
+                fills_busy: true,
                 ..MachineGroupOptions::default()
             });
             let registry = Registry::default();
