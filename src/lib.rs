@@ -32,7 +32,7 @@
 //! ([`raft::shard_group::ShardGroup`]) makes one Raft entry of all that is queued
 //! ([`raftcache_core::types::Batch`]) and proposes it ([`raft::replica::Replica`]). The entry is appended and
 //! flushed here and at the followers ([`storage::wal::Wal`]); once a majority has it, every replica
-//! applies it to its state machine ([`raft::machine::StateMachine`]), and the reply goes back up.
+//! applies it to its state machine ([`raft::state_machine::StateMachine`]), and the reply goes back up.
 //!
 //! The read path is the same as far as the group; instead of an entry, a Get waits for one read barrier with
 //! every other read that was queued before the barrier began.

@@ -16,8 +16,8 @@ use tokio::time::timeout_at;
 
 use super::handle::{Controller, ShardsRead, internal};
 use crate::raft::cluster_machine::ClusterStateMachine;
-use crate::raft::machine::Applied;
 use crate::raft::replica::Replica;
+use crate::raft::state_machine::Applied;
 use crate::runtime::clock::{Instant, now};
 
 /// A no-op barrier: when it is applied, so is every entry that was proposed before it.

@@ -201,8 +201,7 @@ impl Node {
             cancel.clone(),
         )
         .context("cannot read who founded the cluster")?;
-        // Set once, right here.
-        let _ = host.table.set(controller.table());
+        let _ = host.table.set(controller.table()); // Both are set once, here.
         let _ = host.join_state.set(controller.join_state());
         let (stops, move_alarm) = (Arc::new(Mutex::new(ShutdownPhase::No)), MoveAlarm::default());
         let epoch_seen = Arc::new(watch::Sender::new(RoutingEpoch(0)));
@@ -232,8 +231,7 @@ impl Node {
             controller: controller.clone(),
             host: Arc::clone(&host),
         });
-        let replicas: Arc<dyn ReplicaHost> = host.clone();
-        let driver = Driver::new(controller.clone(), replicas);
+        let driver = Driver::new(controller.clone(), host.clone() as Arc<dyn ReplicaHost>);
         let driver = task::spawn("driver", driver.run(driver_cancel.clone()));
         let mut guards = spawn_guards(&host, &controller, config, &driver_cancel);
         let limit = memory_guard::limit(config.memory.process_max);

@@ -14,8 +14,8 @@ use crate::controller::balance::Leadership;
 use crate::controller::{ControllerHost, HostError, ReplicaHost};
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::lost_replicas::LostReplica;
-use crate::raft::machine::StateMachine;
 use crate::raft::replica::{Replica, StartError, members};
+use crate::raft::state_machine::StateMachine;
 use crate::runtime::clock::Instant;
 
 /// A follower that lacks no more entries than this may be handed the leadership.

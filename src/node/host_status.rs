@@ -15,9 +15,9 @@ use super::clock_guard::describe;
 use super::host::Host;
 use crate::controller::JoinState;
 use crate::raft::lost_replicas::LostReplica;
-use crate::raft::machine::StateMachine;
 use crate::raft::quorum::{Quorum, QuorumState};
 use crate::raft::replica::Replica;
+use crate::raft::state_machine::StateMachine;
 use crate::service::{ReplicaStatus, StatusSource};
 
 /// A group may lack a leader for this multiple of the no-quorum limit: enough for an election with one split vote.

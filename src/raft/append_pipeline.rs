@@ -11,8 +11,8 @@ use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 
 use super::entry_codec::entry_bytes;
-use super::machine::StateMachine;
 use super::network::{PeerNetwork, Rpc};
+use super::state_machine::StateMachine;
 use super::types::{LogId, TypeConfig};
 use crate::runtime::clock::{Instant, now};
 

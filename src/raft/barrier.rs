@@ -11,9 +11,9 @@ use prometheus::Histogram;
 use raftcache_core::types::{Error, Reason};
 use tokio::sync::{Notify, oneshot};
 
-use super::machine::StateMachine;
 use super::replica::Replica;
 use super::settings::RaftSettings;
+use super::state_machine::StateMachine;
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, now};
 

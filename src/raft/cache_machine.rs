@@ -6,7 +6,7 @@ use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::types::wire;
 
-use super::machine::{Applied, Removed, Restorer, StateMachine};
+use super::state_machine::{Applied, Removed, Restorer, StateMachine};
 
 /// The bug that `Safeguard::LoggedTime` prevents: a replica applies an entry by its own clock.
 #[cfg(feature = "testing")]

@@ -8,7 +8,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record;
 use raftcache_core::types::wire;
 
-use super::machine::{Applied, Restorer, StateMachine};
+use super::state_machine::{Applied, Restorer, StateMachine};
 
 /// Decodes commands, applies them, encodes replies. Its state is small: a snapshot is one chunk,
 /// whatever size is asked for.

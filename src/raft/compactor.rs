@@ -10,9 +10,9 @@ use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
 
 use super::applied_machine::SharedMachine;
-use super::machine::StateMachine;
 use super::network::NetworkContext;
 use super::snapshot_build::BuildStatus;
+use super::state_machine::StateMachine;
 use super::state_store::StateStore;
 use super::types::TypeConfig;
 

@@ -34,13 +34,13 @@ use super::frame_codec::{
 use super::log_clock::LogClock;
 use super::log_store::LogStore;
 use super::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
-use super::machine::StateMachine;
 use super::quorum::{QuorumTracker, majority_time};
 use super::replica::members::BEHIND_MAX;
 use super::send_rate::SendRate;
 use super::settings::RaftSettings;
 use super::snapshot_data::{SnapshotData, SnapshotOf, stored_file};
 use super::snapshot_send::send_snapshot;
+use super::state_machine::StateMachine;
 use super::types::{LogId, ReplicaNode, TypeConfig, Vote, first_log_id, term_of};
 use crate::runtime::clock::{Instant, now};
 use crate::storage::snapshot_files::SnapshotFiles;

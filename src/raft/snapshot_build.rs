@@ -11,9 +11,9 @@ use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 
 use super::applied_machine::SharedMachine;
 use super::deferred_drop::drop_elsewhere;
-use super::machine::StateMachine;
 use super::snapshot_data::{SnapshotData, SnapshotOf, current_snapshot};
 use super::snapshot_meta::encode_meta;
+use super::state_machine::StateMachine;
 use super::types::{SnapshotMeta, TypeConfig};
 use crate::storage::health::Reporter;
 use crate::storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};

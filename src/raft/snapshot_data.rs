@@ -6,8 +6,8 @@ use std::sync::Arc;
 use openraft::storage::Snapshot;
 use raftcache_core::types::LogKey;
 
-use super::machine::StateMachine;
 use super::snapshot_meta::stored_meta;
+use super::state_machine::StateMachine;
 use super::types::{LogId, SnapshotMeta, TypeConfig};
 use crate::runtime::watch;
 use crate::storage::snapshot_files::{SnapshotFile, SnapshotFiles, SnapshotWriter};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raftcache_core::types::{LogKey, wire};
 
 use super::applied_machine::AppliedMachine;
-use super::machine::{Restorer, StateMachine};
+use super::state_machine::{Restorer, StateMachine};
 use super::types::LogId;
 use crate::storage::snapshot_files::{SnapshotEpoch, SnapshotFile, SnapshotFiles};
 

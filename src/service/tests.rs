@@ -7,7 +7,7 @@ pub(crate) mod locks;
 pub(crate) mod lost_quorum;
 pub(crate) mod machine_fake;
 pub(crate) mod multi_key;
-pub(crate) mod random;
+pub(crate) mod random_faults;
 pub(crate) mod reply_budgets;
 pub(crate) mod work;
 

@@ -424,7 +424,7 @@ fn every_decision_is_listed_once() {
 #[test]
 fn the_reader_understands_the_source() {
     let text = r##"
-use crate::{raft::machine, types::{Error, ids::NodeId}};
+use crate::{raft::state_machine, types::{Error, ids::NodeId}};
 /* crate::front is a comment { */
 fn short(a: [u8; 4]) -> &'static str { "crate::node { " }
 trait T { fn declared(&self); }

@@ -10,7 +10,7 @@ use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::{Error, Reason, ReplicaId};
 
 use super::{Replica, StateMachine, internal};
-use crate::raft::machine::Applied;
+use crate::raft::state_machine::Applied;
 use crate::raft::types::{Payload, TypeConfig};
 use crate::runtime::clock::{Instant, now};
 

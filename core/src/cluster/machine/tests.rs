@@ -1,4 +1,4 @@
-pub(crate) mod capacity;
+pub(crate) mod capacity_checks;
 pub(crate) mod moves;
 pub(crate) mod quota_policy;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raftcache_core::codec::log_record::encode_batch;
 use raftcache_core::types::{Batch, Consistency, Expiry, Reason};
 
-use crate::raft::machine::StateMachine;
+use crate::raft::state_machine::StateMachine;
 use crate::raft::tests::kit::{Cluster, Options, get, put, set};
 
 #[tokio::test(start_paused = true)]
