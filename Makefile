@@ -320,7 +320,7 @@ bench-compare: ## Measure beside etcd and Redis Cluster (as root: installs them)
 	exec python3 -m benches.compare --binary "$$binary" --rows compare $(BENCH_FLAGS)
 
 bench-instructions: ## Count the instructions of parse, apply, encode and look-up; wants valgrind
-	$(CARGO) test --workspace --locked --bench instructions
+	CARGO_INCREMENTAL=0 $(CARGO) test --workspace --locked --bench instructions
 
 bench-long: ## The same for the disk, tail latency, failover, many keys and snapshots
 	@$(BUILD)

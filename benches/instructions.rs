@@ -36,13 +36,13 @@ const PIECES: [Piece; 5] = [
         assert_eq!(std::iter::from_fn(|| parser.next(&mut input).ok()?).count(), KEYS);
     }),
     ("encode a set for the log", 852, |_, batch| drop(black_box(encode_batch(batch)))),
-    ("apply a set", 2_800, |machine, batch| machine.apply(batch, &mut Vec::new())),
-    ("look a key up", 501, |machine, batch| {
+    ("apply a set", 2_628, |machine, batch| machine.apply(batch, &mut Vec::new())),
+    ("look a key up", 584, |machine, batch| {
         for key in batch.writes.iter().filter_map(|write| write.command.key()) {
             black_box(machine.get(key, 0));
         }
     }),
-    ("encode a reply", 500, |_, _| {
+    ("encode a reply", 559, |_, _| {
         let mut output = Output::default();
         for _ in 0..KEYS {
             output.put(RespValue::Bulk(Bytes::from_static(VALUE)), Protocol::default());
@@ -95,8 +95,10 @@ fn main() -> anyhow::Result<()> {
             off.push(name);
         }
     }
-    if !cfg!(all(debug_assertions, target_arch = "x86_64")) {
-        println!("not compared: the numbers are of another profile or processor");
+    // An incremental build divides the code into other units, so other functions are inlined.
+    let is_incremental = option_env!("CARGO_INCREMENTAL") != Some("0");
+    if is_incremental || !cfg!(all(debug_assertions, target_arch = "x86_64")) {
+        println!("not compared: the numbers are those of `make bench-instructions` on x86-64");
         return Ok(());
     }
     ensure!(
