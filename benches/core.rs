@@ -16,6 +16,7 @@ use raftcache_core::codec::resp::parse::{Parser, RequestLimits};
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{Batch, Expiry, Write};
 use raftcache_test_support::shard::{Cluster, Plan, Random, set, within};
@@ -33,6 +34,7 @@ fn machine(bytes_max: u64) -> Machine {
         versions_from: 0,
         migrations_after: Default::default(),
         owned: SlotSet::all(),
+        level: Level::ONE,
     })
 }
 

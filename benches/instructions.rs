@@ -14,6 +14,7 @@ use raftcache_core::codec::resp::encode::{Output, Protocol};
 use raftcache_core::codec::resp::parse::{Parser, RequestLimits};
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{Batch, Expiry};
 use raftcache_test_support::shard;
@@ -60,6 +61,7 @@ fn work(piece: usize, rounds: usize) {
         versions_from: 0,
         migrations_after: Default::default(),
         owned: SlotSet::all(),
+        level: Level::ONE,
     });
     machine.apply(&batch, &mut Vec::new());
     (0..rounds).for_each(|_| PIECES[piece].2(&mut machine, &batch));

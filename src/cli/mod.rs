@@ -23,6 +23,7 @@ mod signals;
 pub mod status;
 mod store;
 pub mod target;
+mod upgrade;
 
 use std::io;
 use std::path::PathBuf;
@@ -73,6 +74,9 @@ enum Command {
     /// Recover the controller, the Raft group that holds the cluster state.
     #[command(subcommand)]
     Controller(controller::Command),
+    /// Show or raise the cluster's level during a rolling upgrade.
+    #[command(subcommand)]
+    Upgrade(upgrade::Command),
     /// Read a key. Exit code 1 if it is absent.
     Get(keys::GetArgs),
     /// Set a key. Exit code 1 if the condition does not hold.
@@ -126,6 +130,7 @@ impl Command {
             Command::Check(target) => check::run(target),
             Command::Backup(command) => backup::run(command),
             Command::Controller(command) => controller::run(command),
+            Command::Upgrade(command) => upgrade::run(command),
             Command::Get(args) => keys::get(args),
             Command::Set(args) => keys::set(args),
             Command::Del(args) => keys::del(args),

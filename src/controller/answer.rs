@@ -1,4 +1,4 @@
-//! Serves the controller's peer requests: hello, control, table.
+//! Serves the controller's peer requests: hello, control, table, level.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::transport::{FrameKind, PeerRefusal};
 const TABLE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl Controller {
-    /// Answers a peer's hello, control or table frame.
+    /// Answers a peer's hello, control, table or level frame.
     ///
     /// # Errors
     /// The frame is malformed, of another kind, or of another cluster.
@@ -41,8 +41,9 @@ impl Controller {
             FrameKind::Table => {
                 let request: TableRequest = decode(&payload, "table request")?;
                 self.saw_epoch(from, request.epoch);
-                Ok(encode(&self.on_table(request).await))
+                Ok(self.on_table(request).await.encode())
             }
+            FrameKind::Level => Ok(encode(&self.on_level(decode(&payload, "level request")?)?)),
             kind => Err(PeerRefusal(format!("{kind:?} is not for the controller"))),
         }
     }

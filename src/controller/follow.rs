@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::founders::Founders;
 use super::handle::Controller;
-use super::messages::{TableAnswer, TableRequest, decode, encode};
+use super::messages::{TableAnswer, TableRequest, encode};
 use super::timing::{BACKOFF, HELLO_TIMEOUT, POLL_INTERVAL};
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
@@ -204,8 +204,7 @@ impl Controller {
             self.inner.transport.call(peer, GroupId::CONTROLLER, FrameKind::Table, request, until);
         let answer = call.await.map_err(|error| error.to_string());
         let answer = answer.inspect_err(|error| tracing::debug!(error, "no table"))?;
-        let answer: TableAnswer =
-            decode(&answer, "table").map_err(|refusal| refusal.to_string())?;
+        let answer = TableAnswer::decode(&answer).map_err(|refusal| refusal.to_string())?;
         let Some(table) = answer.newer else { return Ok(false) };
         let ours = self.inner.formation.lock().settled().map(Founders::cluster_id);
         if !table.is_consistent() || Some(table.cluster_id) != ours {

@@ -1,12 +1,13 @@
 //! A node's handle to the controller, and the state that the other files of this module share.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use raftcache_core::cluster::machine::{Founder, Recover};
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
-use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
+use raftcache_core::types::{Error, Level, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
 use tokio::sync::{Notify, RwLock};
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +22,7 @@ use crate::raft::replica::Replica;
 use crate::runtime::clock::{Instant, SharedClock};
 use crate::runtime::log_limit::LogLimit;
 use crate::runtime::watch;
+use crate::storage::directory_level::DirectoryLevel;
 use crate::transport::SharedTransport;
 
 /// Attempts for each node with a controller replica before other nodes are tried.
@@ -41,6 +43,9 @@ pub struct ControllerSettings {
     pub seed: u64,
     /// Highest id of a replica that ever ran here. Tables of an abandoned controller have an older lineage.
     pub last_replica: ReplicaId,
+    /// The highest level of the node's build.
+    pub level_max: Level,
+    pub directory: Arc<dyn DirectoryLevel>,
     /// For timestamps shown to operators. No decision depends on it.
     pub clock: SharedClock,
 }
@@ -86,6 +91,8 @@ pub(super) struct Inner {
     pub(super) shard_orders: ShardOrders,
     /// Since when fetching the routing table fails, and why. Held briefly.
     pub(super) fetch_failure: Mutex<Option<(Instant, String)>>,
+    /// When last asked, every node had a build above the cluster's level.
+    pub(super) all_upgraded: AtomicBool,
 }
 
 /// The set of shards that a node read before it sends an order (see `shard_orders`).
@@ -142,6 +149,7 @@ impl Controller {
             foreign_warnings: LogLimit::new(WARN_EVERY),
             shard_orders: ShardOrders::default(),
             fetch_failure: Mutex::default(),
+            all_upgraded: AtomicBool::new(false),
             settings,
         };
         let controller = Controller { inner: Arc::new(inner) };

@@ -57,6 +57,14 @@ impl Controller {
                 }
                 self.propose_here(replica, command, until).await
             }
+            Ok(ClusterCommand::SetLevel(set)) => {
+                // Checked before it is logged too: an older build that has just joined could not read the entry.
+                let (_reads, table) = self.lock_shards(replica, until).await?;
+                match set.check(&table) {
+                    Ok(()) => self.propose_here(replica, command, until).await,
+                    Err(problem) => Ok(encode_reply(&ClusterReply::Invalid { problem })),
+                }
+            }
             Ok(ClusterCommand::StartMigration(_) | ClusterCommand::EndMigration(_)) => {
                 let shared = timeout_at(until, self.inner.shard_orders.reads.read()).await;
                 let _shared = shared.map_err(|_| Reason::DeadlineBeforePropose)?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Form, RegisterNode};
-use raftcache_core::types::ReplicaId;
+use raftcache_core::types::{Level, ReplicaId};
 use tokio::time::{sleep, timeout};
 
 use super::formation::{FormationStep, WaitReason};
@@ -42,6 +42,7 @@ impl Controller {
                 self.log_ignored_settings(),
                 self.log_alarms(),
                 self.repair_empty_shards(),
+                self.watch_builds(),
             )
         });
         self.inner.cancel.run_until_cancelled(work).await;
@@ -174,6 +175,7 @@ impl Controller {
     /// Returns false if the settings were refused: a retry cannot help.
     async fn propose_form(&self) -> bool {
         let Some(form) = self.form() else { return true };
+        let form = Form { level: self.raise_founders(&form.founders).await, ..form };
         match self.propose(&ClusterCommand::Form(form), now() + PROPOSE_TIMEOUT).await {
             Ok(ClusterReply::Done { epoch }) => {
                 tracing::info!(epoch = epoch.0, "the cluster is formed")
@@ -201,6 +203,18 @@ impl Controller {
             reads: settings.cluster.linearizable_reads,
             on_majority_loss: settings.cluster.on_majority_loss,
             seed: settings.seed,
+            level: Level::ONE,
+        })
+    }
+
+    fn registration(&self) -> ClusterCommand {
+        let settings = &self.inner.settings;
+        ClusterCommand::RegisterNode(RegisterNode {
+            node: self.node(),
+            info: settings.info.clone(),
+            incarnation: settings.incarnation,
+            lost: settings.lost.clone(),
+            level: settings.directory.level(),
         })
     }
 
@@ -217,15 +231,9 @@ impl Controller {
         if greeted.wait_for(|greeted| *greeted).await.is_err() {
             return;
         }
-        let command = ClusterCommand::RegisterNode(RegisterNode {
-            node: self.node(),
-            info: self.inner.settings.info.clone(),
-            incarnation: self.inner.settings.incarnation,
-            lost: self.inner.settings.lost.clone(),
-        });
         let (mut backoff, mut store_backoff, mut pause) = (BACKOFF, STORE_BACKOFF, Duration::ZERO);
         loop {
-            match self.propose(&command, now() + PROPOSE_TIMEOUT).await {
+            match self.propose(&self.registration(), now() + PROPOSE_TIMEOUT).await {
                 Ok(ClusterReply::Done { epoch }) => {
                     self.set_join_state(JoinState::Registered { epoch });
                     backoff.reset();
@@ -248,6 +256,20 @@ impl Controller {
                          node with an empty one",
                         self.node().0
                     ));
+                }
+                Ok(ClusterReply::LevelTooLow { needed })
+                    if needed > self.inner.settings.level_max =>
+                {
+                    let level_max = self.inner.settings.level_max;
+                    return self.refuse(format!(
+                        "the cluster is at {needed}, and this build has only {level_max}: upgrade the node"
+                    ));
+                }
+                Ok(ClusterReply::LevelTooLow { needed }) => {
+                    if let Err(problem) = self.raise_directory(needed) {
+                        self.set_join_state(joining(format!("the disk: {problem}")));
+                        sleep(backoff.pause()).await;
+                    }
                 }
                 Ok(ClusterReply::NotFormed) => {
                     let mut tables = self.table();

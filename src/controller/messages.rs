@@ -1,8 +1,9 @@
-//! The controller's peer messages: hello, control, table. A change needs a new peer protocol.
+//! The controller's peer messages: hello, control, table, level. A change belongs to a new level.
 
 use bytes::Bytes;
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
-use raftcache_core::types::{NodeId, RoutingEpoch};
+use raftcache_core::codec::table_record;
+use raftcache_core::types::{Level, NodeId, RoutingEpoch};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +62,35 @@ pub struct TableAnswer {
     pub newer: Option<RoutingTable>,
 }
 
+impl TableAnswer {
+    /// The message, with the table's fields of levels above 1.
+    pub fn encode(&self) -> Bytes {
+        table_record::encode(self, self.newer.as_ref())
+    }
+
+    /// Reads what `encode` wrote.
+    pub fn decode(bytes: &[u8]) -> Result<Self, PeerRefusal> {
+        let answer = table_record::decode::<Self>(bytes, "table", |answer| answer.newer.as_mut());
+        answer.map_err(|error| PeerRefusal(error.to_string()))
+    }
+}
+
+/// Asks a node for its highest level, and raises its data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LevelRequest {
+    /// The data directory that the sender means. A node with another one refuses.
+    pub store_id: u128,
+    /// The directory has at least this level before the node answers. Level 1 only asks.
+    pub raise_to: Level,
+}
+
+/// The response to a `LevelRequest`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LevelAnswer {
+    /// The highest level of the node's build.
+    pub level_max: Level,
+}
+
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
     postcard::to_stdvec(message).expect("plain data into a vector cannot fail").into()
 }
@@ -97,7 +127,7 @@ mod tests {
         Hello { node: NodeId(1), info, founders, epoch: RoutingEpoch(300), peers }
     }
 
-    /// A change of these bytes needs a new peer protocol.
+    /// These bytes belong to level 1.
     #[test]
     fn bytes_are_golden() {
         let without = Hello { founders: None, ..hello() };
@@ -118,12 +148,12 @@ mod tests {
         }
         let request = TableRequest { epoch: RoutingEpoch(3), wait_ms: 4 };
         assert_eq!(hex(&encode(&request)), "0304");
-        assert_eq!(hex(&encode(&TableAnswer { newer: None })), "00");
+        assert_eq!(hex(&TableAnswer { newer: None }.encode()), "00");
         let nodes = BTreeMap::from([(NodeId(1), hello().info)]);
         let newer = Some(RoutingTable { nodes, ..RoutingTable::default() });
         let table =
             "01 00000000000000 010103017001670168017a017201 0000 00000000 00000000 000000000000";
-        assert_eq!(hex(&encode(&TableAnswer { newer })), table.replace(' ', ""));
+        assert_eq!(hex(&TableAnswer { newer }.encode()), table.replace(' ', ""));
     }
 
     #[test]

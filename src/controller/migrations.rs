@@ -67,7 +67,7 @@ enum MigrationRole {
 }
 
 /// Shards that are led from here.
-fn led_shards(
+pub(super) fn led_shards(
     service: &Service<ShardGroup>,
 ) -> impl Iterator<Item = (ShardId, ShardGroup)> + use<> {
     let groups = service.registry().all().into_iter();
@@ -230,6 +230,11 @@ impl Migrations {
         (to, among): (ShardId, SlotSet),
         group: &ShardGroup,
     ) -> Result<(), Error> {
+        if group.replica().with_machine(Machine::level) > self.controller.table().borrow().level {
+            return Err(internal(
+                "the routing table does not show the shard's level yet".to_owned(),
+            ));
+        }
         let slots = group.portion(&among, KEYS_MAX, self.portion_bytes(from));
         let start = StartMigration { from, to, slots, driver: draw() };
         let command = ClusterCommand::StartMigration(start.clone());

@@ -27,9 +27,11 @@ pub mod quotas;
 mod recovery;
 mod replacements;
 pub mod settings;
+pub mod shard_levels;
 mod shard_orders;
 mod silence;
 mod timing;
+mod upgrade;
 mod waiting;
 
 pub use driver::Driver;

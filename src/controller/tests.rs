@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, AlarmKind, RaiseAlarm};
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, RegisterNode};
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable};
+use raftcache_core::types::Level;
 use raftcache_core::types::{Error, GroupId, LogKey, NodeId, Reason, ReplicaId, SLOTS, ShardId};
 use tokio_util::sync::CancellationToken;
 
@@ -340,6 +341,7 @@ async fn commands_find_the_next_leader_and_replicas_agree() {
         info: moved,
         incarnation: 1,
         lost: Vec::new(),
+        level: Level::ONE,
     });
     let controller = world.controller(other);
     let reply = controller.propose(&command, now() + Duration::from_secs(30)).await.unwrap();

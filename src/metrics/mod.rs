@@ -74,6 +74,12 @@ pub struct Metrics {
     pub node_ready: IntGauge,
     /// Other nodes that are connected.
     pub peers_connected: IntGauge,
+    /// The cluster's level.
+    pub cluster_level: IntGauge,
+    /// The highest level of this build.
+    pub build_level: IntGauge,
+    /// 1 if the upgrade could finish, and has not.
+    pub upgrade_pending: IntGauge,
     /// Logical bytes held, by shard.
     pub shard_bytes: IntGaugeVec,
     /// Cache entries held, by shard.
@@ -327,6 +333,9 @@ impl Metrics {
             controller: r.group("controller", &[]),
             node_ready: r.gauge("node_ready", "1 if this node serves requests for every shard"),
             peers_connected: r.gauge("peers_connected", "Other nodes that are connected"),
+            cluster_level: r.gauge("cluster_level", "The cluster's level"),
+            build_level: r.gauge("build_level", "The highest level of this node's build"),
+            upgrade_pending: r.gauge("upgrade_pending", "1 if raftcache upgrade finish is due"),
             shard_bytes: r.gauges("shard_bytes", "Logical bytes held", shard),
             shard_keys: r.gauges("shard_keys", "Cache entries held", shard),
             shard_generation: r.gauges(

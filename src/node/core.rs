@@ -25,6 +25,7 @@ use super::{
 use crate::config::Config;
 use crate::controller::{
     Controller, ControllerSettings, Driver, Migrations, MoveAlarm, Quotas, ReplicaHost,
+    shard_levels,
 };
 use crate::front::front_handle::Shutdown;
 use crate::metrics::Metrics;
@@ -35,8 +36,8 @@ use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::{task, watch};
 use crate::service::{
-    ClusterControl, Options, Registry, ReplicaStatus, Service, ServiceParts, ShutdownPhase,
-    StatusSource, Survivor, Verified,
+    ClusterControl, NodeLevels, Options, Registry, ReplicaStatus, Service, ServiceParts,
+    ShutdownPhase, StatusSource, Survivor, Verified,
 };
 use crate::storage::replicas_started::ReplicasStarted;
 use crate::storage::shortened_replicas::ShortenedReplicas;
@@ -89,7 +90,15 @@ impl StatusSource for NodeStatusSource {
         warnings.extend(self.move_stalled());
         let table = Arc::clone(&self.controller.table().borrow());
         warnings.extend(above_quota::warnings(&table, &self.host.registry));
+        let levels = self.levels();
+        if levels.upgrade_pending {
+            warnings.push(format!("all nodes are upgraded, and the cluster is still at {}: run raftcache upgrade finish", levels.level));
+        }
         warnings
+    }
+
+    fn levels(&self) -> NodeLevels {
+        self.controller.levels()
     }
 
     fn move_stalled(&self) -> Option<String> {
@@ -154,6 +163,14 @@ impl ClusterControl for NodeControl {
     ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
         let controller = self.controller.clone();
         async move { controller.recover(&gone, accept_data_loss, deadline).await }.boxed()
+    }
+
+    fn finish_upgrade(
+        &self,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.finish_upgrade(deadline).await }.boxed()
     }
 
     fn survivor(
@@ -343,18 +360,22 @@ impl Node {
     }
 }
 
-/// Moves slots and memory from shard to shard.
+/// Moves slots and memory from shard to shard, and raises their levels.
 fn balance_shards(
     controller: &Controller,
     service: &Service<ShardGroup>,
     move_alarm: MoveAlarm,
     cancel: &CancellationToken,
-) -> [JoinHandle<Option<()>>; 2] {
+) -> [JoinHandle<Option<()>>; 3] {
     let migrations = Migrations::new(controller.clone(), service.clone());
     let quotas = Quotas::new(controller.clone(), service.clone());
     [
         task::spawn("migrations", migrations.run(move_alarm, cancel.clone())),
         task::spawn("quotas", quotas.run(cancel.clone())),
+        task::spawn(
+            "levels",
+            shard_levels::run(controller.clone(), service.clone(), cancel.clone()),
+        ),
     ]
 }
 
@@ -499,6 +520,8 @@ fn controller_settings(
         last_replica: host.last_replica(),
         cluster: config.cluster.clone(),
         seed: environment.seed,
+        level_max: environment.level_max,
+        directory: Arc::clone(&environment.directory),
         clock: Arc::clone(&environment.clock),
     }
 }

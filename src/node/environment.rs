@@ -4,13 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
-use raftcache_core::types::{GroupId, NodeId};
+use raftcache_core::types::{GroupId, Level, NodeId};
 
 use super::memory_guard;
 use crate::config::{Config, Durability, WalEngine};
 use crate::controller::{FoundersFile, FoundersStore};
 use crate::metrics::Metrics;
 use crate::runtime::clock::{SharedClock, SystemClock};
+use crate::storage::directory_level::DirectoryLevel;
 use crate::storage::disk::{Disk, RealDisk};
 use crate::storage::health::{NodeStorage, StorageHealth};
 use crate::storage::identity::{self, DirLock, Identity, boot_id};
@@ -32,6 +33,9 @@ pub struct Environment {
     pub storage: Arc<NodeStorage>,
     /// Stores the cluster's founding members.
     pub founders: Arc<dyn FoundersStore>,
+    /// The highest level of this build. A simulated node may have an older one.
+    pub level_max: Level,
+    pub directory: Arc<dyn DirectoryLevel>,
     /// Random id of the data directory.
     pub store_id: u128,
     /// Starts of this store so far, this one included.
@@ -121,6 +125,8 @@ impl Environment {
             clock: Arc::new(SystemClock),
             storage: Arc::clone(&storage),
             founders: Arc::new(FoundersFile::new(dir)),
+            level_max: Level::MAX,
+            directory: identity.clone(),
             store_id: identity.store_id,
             incarnation: identity.incarnation,
             seed: rand::random(),

@@ -187,6 +187,7 @@ impl Host {
             owned: start.genesis.slots.clone(),
             versions_from: versions_from(start.genesis.version_epoch),
             migrations_after: start.genesis.migrations_after,
+            level: start.genesis.level,
         };
         let group = ShardGroup::start(key, self.node, machine, ran_before, deps).await;
         let group = group.map_err(|error| self.start_error(key, &error, &storage))?;

@@ -94,6 +94,8 @@ impl Host {
             owned: SlotSet::all(),
             versions_from: 0,
             migrations_after: Default::default(),
+            // No leader logs a command above its group's level, so the cluster's level admits the same commands.
+            level: self.table.get().map(|table| table.borrow().level).unwrap_or_default(),
         };
         let files = Arc::clone(&self.shard_files);
         let read = move || {

@@ -82,6 +82,7 @@ impl Restorer for ClusterRestorer {
 mod tests {
     use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Form, Founder};
     use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
+    use raftcache_core::types::Level;
     use raftcache_core::types::limits::SHARD_BYTES_MAX_FLOOR;
     use raftcache_core::types::{NodeId, RoutingEpoch};
 
@@ -98,6 +99,7 @@ mod tests {
             reads: LinearizableReads::Quorum,
             on_majority_loss: OnMajorityLoss::default(),
             seed: 3,
+            level: Level::ONE,
         }));
         cluster_record::encode_entry(1, command)
     }

@@ -10,6 +10,7 @@ use prometheus::IntCounterVec;
 use raftcache_core::shard::machine::{Due, Machine, MachineConfig, TTL_LAG_MS_MAX};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::Level;
 use raftcache_core::types::{
     Answer, Command, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply, Write,
 };
@@ -170,11 +171,23 @@ impl ShardGroup {
         }
         let term = self.check_leader()?;
         self.inner.replica.check_disk_pressure()?;
+        self.check_level(&writes)?;
         self.validate_fills(&mut writes, term);
         let count = writes.len();
         let replies = self.inner.queue.write(writes, deadline).await?;
         assert_eq!(replies.len(), count, "one reply for each write");
         Ok(replies)
+    }
+
+    /// Keeps commands above the group's level out of its log. The cluster has their level, so the group's is about to be
+    /// raised, and the caller retries.
+    fn check_level(&self, writes: &[Write]) -> Result<(), Error> {
+        let needed = writes.iter().map(|write| write.command.level()).max().unwrap_or_default();
+        if needed == Level::ONE || needed <= self.inner.replica.with_machine(Machine::level) {
+            return Ok(());
+        }
+        let detail = format!("{} has not reached {needed}", self.inner.replica.key().group);
+        Err(Reason::UpgradeWaits { detail }.into())
     }
 
     /// The term in which this replica leads.

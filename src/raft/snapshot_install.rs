@@ -84,6 +84,7 @@ pub(super) fn read_chunks<M: StateMachine>(
 mod tests {
     use raftcache_core::shard::machine::{Machine, MachineConfig};
     use raftcache_core::types::Batch;
+    use raftcache_core::types::Level;
     use raftcache_core::types::slot_set::SlotSet;
 
     use super::*;
@@ -109,6 +110,7 @@ mod tests {
             versions_from: 0,
             migrations_after: Default::default(),
             owned: SlotSet::all(),
+            level: Level::ONE,
         };
         let (early, mut late) = (Machine::new(config(1)), Machine::new(config(1)));
         let batch = Batch { stamp_ms: 5, ..Batch::default() };

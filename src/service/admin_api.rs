@@ -52,6 +52,15 @@ pub trait Admin: Execute {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
+    /// Raises the cluster to the highest level of this build. The table shows the shards that have yet to follow.
+    fn finish_upgrade(
+        &self,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Arc<RoutingTable>, Error>> + Send {
+        let _ = deadline;
+        std::future::ready(Err(Reason::NotReady.into()))
+    }
+
     /// Restores a shard's absent keys from a replica that was set aside on this node. A shard that waits for an
     /// operator first restarts empty.
     fn recover_shard(

@@ -4,9 +4,10 @@ use std::future::Future;
 
 use bytes::Bytes;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::commands::level_of;
 use raftcache_core::types::{
-    CallerRequestId, Command, Consistency, Error, GroupId, NodeId, OperationKind, Query, ReplicaId,
-    Reply, ShardAnswer, ShardId, ShardOp, TransactionStep, Watch,
+    CallerRequestId, Command, Consistency, Error, GroupId, Level, NodeId, OperationKind, Query,
+    ReplicaId, Reply, ShardAnswer, ShardId, ShardOp, TransactionStep, Watch,
 };
 use serde::{Deserialize, Serialize};
 
@@ -108,6 +109,18 @@ impl Operation {
         match self {
             Operation::Multi(multi) => multi.steps.len().max(1),
             _ => 1,
+        }
+    }
+
+    /// The lowest cluster level that has the operation.
+    pub fn level(&self) -> Level {
+        match self {
+            Operation::Shard(ShardOp::Write(write)) => write.command.level(),
+            Operation::Multi(multi) => level_of(&multi.watches, &multi.steps),
+            Operation::Shard(_)
+            | Operation::Scan(_)
+            | Operation::Size { .. }
+            | Operation::Flush => Level::ONE,
         }
     }
 
@@ -251,8 +264,24 @@ pub struct NodeStatus {
     /// Rate limit of snapshot transfers, bytes per second.
     #[serde(default)]
     pub snapshot_rate_max: u64,
+    #[serde(flatten)]
+    pub levels: NodeLevels,
     /// Replicas running here.
     pub replicas: Vec<ReplicaStatus>,
+}
+
+/// The levels that a node knows. A build of level 1 reports none, which gives the defaults.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeLevels {
+    /// The cluster's level, by the node's routing table.
+    pub level: Level,
+    /// The highest level of the node's build.
+    pub level_max: Level,
+    /// No build below this level starts on the node's data directory.
+    pub directory_level: Level,
+    /// Every node has a build above the cluster's level: `raftcache upgrade finish` is due.
+    pub upgrade_pending: bool,
 }
 
 /// How far a node's graceful shutdown has come.

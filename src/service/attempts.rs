@@ -110,6 +110,7 @@ impl Attempts {
             | Reason::NotReady
             | Reason::Stopping
             | Reason::ReadFailed { .. }
+            | Reason::UpgradeWaits { .. }
             // The serving node saw the deadline, by its own clock; ours decides.
             | Reason::DeadlineBeforePropose => RetryDecision::Pause,
             Reason::Lost { .. } | Reason::DeadlineAfterPropose if self.repeatable => RetryDecision::Pause,
@@ -187,6 +188,7 @@ impl Attempts {
             | Reason::NotReady
             | Reason::Stopping
             | Reason::StorageFailed { .. }
+            | Reason::UpgradeWaits { .. }
             | Reason::ReadFailed { .. } => last.clone(),
             _ => Reason::DeadlineBeforePropose.into(),
         }

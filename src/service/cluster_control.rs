@@ -46,6 +46,15 @@ pub trait ClusterControl: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
 
+    /// Raises the cluster to the highest level of this build; returns the resulting routing table.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if a node has an older build; `UpgradeWaits`; any error of the controller's group.
+    fn finish_upgrade(
+        &self,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
+
     /// Loads a replica of the shard that was set aside on this node, by default the latest.
     ///
     /// # Errors
@@ -83,6 +92,13 @@ impl ClusterControl for NoController {
         &self,
         _gone: BTreeSet<NodeId>,
         _accept_data_loss: bool,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+        std::future::ready(Err(Reason::NotReady.into())).boxed()
+    }
+
+    fn finish_upgrade(
+        &self,
         _deadline: Instant,
     ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()

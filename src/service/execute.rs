@@ -20,8 +20,8 @@ use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::{
-    Command, Consistency, Error, GroupId, NodeId, Query, Reason, Reply, RoutingEpoch, ShardId,
-    ShardOp, Version,
+    Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RoutingEpoch,
+    ShardId, ShardOp, Version,
 };
 
 use super::admin_api::Admin;
@@ -242,6 +242,10 @@ impl<G: LocalGroup> Admin for Service<G> {
         self.inner.control.recover(gone, accept_data_loss, deadline).await
     }
 
+    async fn finish_upgrade(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
+        self.inner.control.finish_upgrade(deadline).await
+    }
+
     async fn recover_shard(
         &self,
         recover: RecoverShard,
@@ -316,6 +320,11 @@ impl<G: LocalGroup> Inner<G> {
         stamp(limits, cache, &mut request.operation);
         choose_read_mode(shards.router.reads(), &mut request.operation);
         check(limits, &request.operation)?;
+        // Before it is forwarded: an older build could not decode it.
+        let needed = request.operation.level();
+        if needed > Level::ONE {
+            shards.router.table().level.allows(needed)?;
+        }
         if request.operation.may_increase_size() {
             self.admission.admit_growth()?;
         }

@@ -30,8 +30,8 @@ mod values;
 pub use admin_api::Admin;
 pub use admission::{Admission, AdmissionLimits, Permit};
 pub use api::{
-    Execute, Multi, NodeStatus, Operation, ReplicaStatus, Request, Response, ScanRequest,
-    ShutdownPhase, Verified,
+    Execute, Multi, NodeLevels, NodeStatus, Operation, ReplicaStatus, Request, Response,
+    ScanRequest, ShutdownPhase, Verified,
 };
 pub use cluster_control::{ClusterControl, NoController};
 pub use execute::{Service, ServiceParts};

@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{GroupId, NodeId};
 
-use super::api::{NodeStatus, ReplicaStatus, ShutdownPhase, Verified};
+use super::api::{NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified};
 use super::registry::Registry;
 
 /// The parts of the status that only higher layers know.
@@ -29,6 +29,10 @@ pub trait StatusSource: Send + Sync + 'static {
     /// Problems that need an operator, although the node serves.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    fn levels(&self) -> NodeLevels {
+        NodeLevels::default()
     }
 
     /// See `NodeStatus::move_stalled`.
@@ -121,6 +125,7 @@ pub(super) fn assemble(
         peers,
         peers_connected,
         snapshot_rate_max: source.snapshot_rate_max(),
+        levels: source.levels(),
         replicas: source.replicas(),
     }
 }

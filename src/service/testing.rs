@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{Due, Machine, MachineConfig};
+use raftcache_core::types::Level;
 use raftcache_core::types::{
     Answer, Batch, ClockUpdate, Command, Consistency, Error, FillAnswer, Freshness, Get, GetOrFill,
     GroupId, NodeId, Query, Reason, Reply, RoutingEpoch, SlotSet, Write,
@@ -97,6 +98,7 @@ impl MachineGroup {
             versions_from: 0,
             migrations_after: Default::default(),
             owned,
+            level: Level::ONE,
         });
         let state = MachineGroupState {
             machine,

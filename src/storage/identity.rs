@@ -7,17 +7,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use raftcache_core::types::wire::{get_bytes, get_u8, get_u64, put_bytes};
-use raftcache_core::types::{NodeId, wire};
+use raftcache_core::types::{Level, NodeId, wire};
 
+use super::directory_level::DirectoryLevel;
 use super::disk::{self, Disk};
 
-/// Format version of the whole directory. It also changes when the effect of a log entry changes, because a replica
-/// that replays old entries would differ from one that applied them earlier (INV-3).
-const FORMAT: u8 = 17;
+/// Format version of a directory at level 1. Each level has the next number, so that an older build refuses to start.
+const FORMAT_LEVEL_1: u8 = 17;
+/// The highest format that this build reads.
+const FORMAT: u8 = format_of(Level::MAX);
 const FILE: &str = "identity";
 /// Longest identity file, bytes.
 const BYTES_MAX: u64 = 4096;
+
+const fn format_of(level: Level) -> u8 {
+    FORMAT_LEVEL_1 + level.0 - 1
+}
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -104,6 +111,8 @@ pub fn boot_id() -> Option<String> {
 /// The contents of the identity file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IdentityFile {
+    /// The highest level of the records that the directory may hold.
+    pub level: Level,
     /// Random id of the store.
     pub store_id: u128,
     /// The node that owns the directory.
@@ -132,6 +141,8 @@ pub struct Identity {
     /// Writes were lost, and `ReplicasStarted` does not yet list the affected replicas. Survives restarts until it
     /// does.
     loss_pending: AtomicBool,
+    /// The level on disk. Held while the file is written, never across an await.
+    level: Mutex<Level>,
 }
 
 /// Bits of the state byte.
@@ -140,6 +151,7 @@ const UNFLUSHED: u8 = 2;
 const LOSS_PENDING: u8 = 4;
 
 pub(super) fn encode(
+    level: Level,
     store_id: u128,
     node: NodeId,
     incarnation: u64,
@@ -147,7 +159,7 @@ pub(super) fn encode(
     state: u8,
 ) -> Vec<u8> {
     let mut out = BytesMut::new();
-    out.put_u8(FORMAT);
+    out.put_u8(format_of(level));
     out.put_u64_le((store_id >> 64) as u64);
     out.put_u64_le(store_id as u64);
     out.put_u64_le(node.0);
@@ -160,7 +172,7 @@ pub(super) fn encode(
 pub(super) fn decode(bytes: Vec<u8>) -> Result<IdentityFile, wire::Error> {
     let mut input = unseal(bytes)?;
     let format = get_u8(&mut input, "format")?;
-    if format != FORMAT {
+    if !(FORMAT_LEVEL_1..=FORMAT).contains(&format) {
         return Err(wire::Error::Tag { what: "format", tag: format.into() });
     }
     let high = get_u64(&mut input, "store id")?;
@@ -178,7 +190,14 @@ pub(super) fn decode(bytes: Vec<u8>) -> Result<IdentityFile, wire::Error> {
         unflushed: state & UNFLUSHED != 0,
         loss_pending: state & LOSS_PENDING != 0,
     };
-    Ok(IdentityFile { store_id: u128::from(high) << 64 | u128::from(low), node, starts, previous })
+    let level = Level(format - FORMAT_LEVEL_1 + 1);
+    Ok(IdentityFile {
+        level,
+        store_id: u128::from(high) << 64 | u128::from(low),
+        node,
+        starts,
+        previous,
+    })
 }
 
 /// Reads the identity file of `dir` without changing anything; `None` if there is none.
@@ -221,9 +240,10 @@ impl Identity {
     ) -> Result<Self, Error> {
         disk.create_dir(dir)?;
         let path = dir.join(FILE);
-        let (store_id, starts, previous) = match read_as(disk.as_ref(), dir, node)? {
-            Some(found) => (found.store_id, found.starts, Some(found.previous)),
-            None => (draw(), 0, None),
+        let (level, store_id, starts, previous) = match read_as(disk.as_ref(), dir, node)? {
+            Some(found) => (found.level, found.store_id, found.starts, Some(found.previous)),
+            // A new directory may join a cluster of any level.
+            None => (Level::ONE, draw(), 0, None),
         };
         let incarnation = starts + 1;
         let lost = previous.as_ref().is_some_and(|p| {
@@ -240,12 +260,18 @@ impl Identity {
             boot_id,
             unflushed,
             loss_pending,
+            level: Mutex::new(level),
         };
         identity.write(false)?;
         Ok(identity)
     }
 
     fn write(&self, clean: bool) -> Result<(), Error> {
+        let level = self.level.lock();
+        self.write_at(*level, clean)
+    }
+
+    fn write_at(&self, level: Level, clean: bool) -> Result<(), Error> {
         let mut state = if clean { CLEAN } else { 0 };
         if self.unflushed {
             state |= UNFLUSHED;
@@ -254,7 +280,7 @@ impl Identity {
             state |= LOSS_PENDING;
         }
         let boot_id = self.boot_id.as_deref();
-        let bytes = encode(self.store_id, self.node, self.incarnation, boot_id, state);
+        let bytes = encode(level, self.store_id, self.node, self.incarnation, boot_id, state);
         Ok(disk::replace(self.disk.as_ref(), &self.path, &bytes)?)
     }
 
@@ -301,6 +327,21 @@ impl Identity {
     }
 }
 
+impl DirectoryLevel for Identity {
+    fn level(&self) -> Level {
+        *self.level.lock()
+    }
+
+    fn raise(&self, to: Level) -> io::Result<()> {
+        let mut level = self.level.lock();
+        if *level < to {
+            self.write_at(to, false).map_err(io::Error::other)?;
+            *level = to;
+        }
+        Ok(())
+    }
+}
+
 /// Keeps a second process out of a data directory until it is dropped.
 #[derive(Debug)]
 pub struct DirLock {
@@ -344,17 +385,18 @@ mod tests {
 
     use super::*;
 
-    /// A change of these bytes needs another `FORMAT`.
+    /// These bytes belong to level 1.
     #[test]
     fn golden_bytes() {
         let (store_id, state) = (0x0102 << 64 | 0x0304, UNFLUSHED | LOSS_PENDING);
-        let bytes = encode(store_id, NodeId(300), 5, Some("id"), state);
+        let bytes = encode(Level::ONE, store_id, NodeId(300), 5, Some("id"), state);
         let golden = "c8c91380 11 0201000000000000 0403000000000000 2c01000000000000 \
                       0500000000000000 06 026964";
         assert_eq!(hex(&bytes), golden.replace(' ', ""));
         let boot_id = Some("id".to_owned());
         let previous = PreviousRun { boot_id, clean: false, unflushed: true, loss_pending: true };
-        let found = IdentityFile { store_id, node: NodeId(300), starts: 5, previous };
+        let found =
+            IdentityFile { level: Level::ONE, store_id, node: NodeId(300), starts: 5, previous };
         assert_eq!(decode(bytes), Ok(found));
     }
 }

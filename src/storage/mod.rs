@@ -5,6 +5,7 @@
 //! `snapshot_files` and `identity`. `health` tracks whether the disk is writable, and `wal_slot` reopens a failed
 //! log.
 
+pub mod directory_level;
 pub mod disk;
 pub mod engine;
 pub mod engine_wal;

@@ -57,6 +57,8 @@ pub enum FrameKind {
     Clock = 11,
     /// Whether the sender still leads a group, by the receiver's vote.
     Confirm = 12,
+    /// Ask for a node's highest level, or raise its data directory's. A build of level 1 refuses it as unknown.
+    Level = 13,
 }
 
 impl FrameKind {
@@ -75,6 +77,7 @@ impl FrameKind {
             10 => FrameKind::Status,
             11 => FrameKind::Clock,
             12 => FrameKind::Confirm,
+            13 => FrameKind::Level,
             _ => return None,
         })
     }
@@ -137,7 +140,11 @@ pub enum Error {
 #[error("{0}")]
 pub struct PeerRefusal(pub String);
 
-/// Version of the peer protocol: of `frame` and of the payloads. Nodes with different versions refuse each other.
+/// How a refusal of an unknown `FrameKind` begins, in every build.
+pub const UNKNOWN_KIND: &str = "unknown frame kind";
+
+/// Version of the hello and of the frame header. Nodes with different versions refuse each other, so it never changes:
+/// new payloads belong to a level.
 pub const PROTOCOL_VERSION: u32 = 19;
 
 /// Serves the frames of peers. `handle` is called in the order frames arrive on a connection; the returned future

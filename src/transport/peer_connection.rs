@@ -16,6 +16,7 @@ use raftcache_core::types::{GroupId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::UNKNOWN_KIND;
 use super::frame::{Frame, Status};
 use super::frame_socket::FrameSocket;
 use super::transport_options::PeerOptions;
@@ -116,7 +117,7 @@ impl InboundConnection {
             }
             let (id, size_bytes) = (frame.id, frame.size_bytes());
             let Some(kind) = FrameKind::from_tag(frame.kind) else {
-                let refusal = PeerRefusal(format!("unknown frame kind {}", frame.kind));
+                let refusal = PeerRefusal(format!("{UNKNOWN_KIND} {}", frame.kind));
                 self.finish(id, Ok(Err(refusal)));
                 continue;
             };

@@ -22,6 +22,7 @@ use raftcache::runtime::sim_clock::SimClock;
 use raftcache::runtime::sim_process::SimProcess;
 use raftcache::runtime::task;
 use raftcache::service::{Execute, NodeStatus, ReplicaStatus, Service};
+use raftcache::storage::directory_level::{DirectoryLevel as _, MemoryLevel};
 use raftcache::storage::disk::{Disk, FileReader, FileWriter};
 use raftcache::storage::health::{NodeStorage, StorageHealth};
 use raftcache::storage::sim_files::{SimFiles, SimFilesBackup};
@@ -32,7 +33,7 @@ use raftcache::transport::sim::SimNetwork;
 use raftcache::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{Command, Generation, GroupId, NodeId, ShardId, Write};
+use raftcache_core::types::{Command, Generation, GroupId, Level, NodeId, ShardId, Write};
 use tokio_util::sync::CancellationToken;
 
 use crate::fills::Leading;
@@ -134,6 +135,9 @@ struct Store {
     control_disk: Arc<SimDisk>,
     files: Arc<SimFiles>,
     founders: Arc<MemoryFounders>,
+    directory: Arc<MemoryLevel>,
+    /// The highest level of the build that the next start runs.
+    build: Level,
     clock: Arc<SimClock>,
     incarnation: u64,
     /// Starts of the node, on whatever disks: no two lives draw the same random numbers.
@@ -192,6 +196,8 @@ impl Cluster {
                 control_disk,
                 files,
                 founders: Arc::default(),
+                directory: Arc::default(),
+                build: plan.first_build,
                 clock,
                 incarnation: 0,
                 lives: 0,
@@ -230,6 +236,11 @@ impl Cluster {
         self.life(id).expect("it runs").process.clone()
     }
 
+    /// The node runs a build of this level from its next start on, if its directory allows it.
+    pub fn install(&self, id: u64, build: Level) {
+        self.stores.lock().get_mut(&id).expect("a node of this cluster").build = build;
+    }
+
     /// Starts a node on what its last life left.
     pub async fn start(&self, id: u64) {
         let (environment, files_dead) = self.environment(id);
@@ -256,6 +267,8 @@ impl Cluster {
     fn environment(&self, id: u64) -> (Environment, Arc<AtomicBool>) {
         let mut stores = self.stores.lock();
         let store = stores.get_mut(&id).expect("a node of this cluster");
+        // As a real build, an older one does not start on a raised directory.
+        store.build = store.build.max(store.directory.level());
         store.incarnation += 1;
         store.lives += 1;
         let files_dead = Arc::new(AtomicBool::new(false));
@@ -285,6 +298,8 @@ impl Cluster {
             clock: store.clock.clone(),
             storage,
             founders: store.founders.clone(),
+            level_max: store.build,
+            directory: store.directory.clone(),
             store_id: store.store_id,
             incarnation: store.incarnation,
             seed: self.plan.seed,
@@ -360,7 +375,7 @@ impl Cluster {
         let store = stores.get_mut(&id).expect("a node of this cluster");
         (store.shard_disk, store.control_disk, store.files) = blank_disks(random, self.plan.bug);
         store.store_id = u128::from(random.bits()) << 64 | u128::from(id);
-        (store.founders, store.incarnation) = (Arc::default(), 0);
+        (store.founders, store.directory, store.incarnation) = (Arc::default(), Arc::default(), 0);
         drop(stores);
         self.lost.lock().insert(id);
     }

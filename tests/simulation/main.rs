@@ -37,6 +37,7 @@ mod slots;
 mod slots_model;
 mod steps;
 mod trace;
+mod upgrades;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};

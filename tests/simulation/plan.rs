@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raftcache::runtime::random::Random;
 use raftcache_core::cluster::table::LinearizableReads;
+use raftcache_core::types::Level;
 
 pub use crate::mutants::Bug;
 
@@ -14,6 +15,8 @@ pub use crate::mutants::Bug;
 pub struct Plan {
     pub seed: u64,
     pub bug: Bug,
+    /// The highest level of the build that the nodes start with.
+    pub first_build: Level,
     pub nodes: u64,
     /// So many nodes form the cluster. The others join it, and get no replica of the controller.
     pub founders_max: u64,
@@ -72,6 +75,7 @@ impl Plan {
         Plan {
             seed,
             bug,
+            first_build: Level::MAX,
             nodes: if three { 3 } else { nodes },
             founders_max: if matches!(seed % 50, 45 | 48) { 3 } else { 5 },
             shards: 2 + (random.bits() % 3) as u16,

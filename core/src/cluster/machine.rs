@@ -2,6 +2,7 @@
 
 mod controller_replicas;
 mod leaders;
+mod levels;
 mod losses;
 mod migrations;
 mod moves;
@@ -20,6 +21,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::alarms::{AckAlarms, RaiseAlarm};
 pub use self::leaders::TransferLeader;
+pub use self::levels::{ReportLevel, SetClusterLevel};
 pub use self::losses::ReportLost;
 pub use self::migrations::{ChangeShards, DecideMigration, EndMigration, StartMigration};
 pub use self::moves::{ChangeNode, NodeChange, ReportSilent};
@@ -32,20 +34,27 @@ use super::table::{
     Formed, Genesis, LinearizableReads, NO_STORE, NodeInfo, OnMajorityLoss, ReplicaPlacement,
     RoutingTable, ShardPlacement,
 };
+use crate::codec::table_record;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::limits::{CONTROLLER_REPLICAS_MAX, SHARD_BYTES_MAX_FLOOR, SHARDS_MAX};
-use crate::types::{Generation, NodeId, ReplicaId, RoutingEpoch, ShardId, wire};
+use crate::types::{Generation, Level, NodeId, ReplicaId, RoutingEpoch, ShardId, wire};
 
 pub mod alarms;
 
-/// Version of the snapshot's encoding.
-const SNAPSHOT_FORMAT: u8 = 12;
+/// Version of the snapshot's encoding at level 1.
+const SNAPSHOT_FORMAT_LEVEL_1: u8 = 12;
+/// Its version at `Level::MAX`. Each level has the next number.
+const SNAPSHOT_FORMAT: u8 = snapshot_format(Level::MAX);
 /// Largest node id, so that replica ids counted on from node ids never overflow.
 pub const NODE_ID_MAX: u64 = u32::MAX as u64;
 /// Most replicas of a shard.
 pub const SHARD_REPLICAS_MAX: u16 = 5;
 /// Nodes the registry holds before it refuses more.
 pub const NODES_MAX: usize = 256;
+
+const fn snapshot_format(level: Level) -> u8 {
+    SNAPSHOT_FORMAT_LEVEL_1 + level.0 - 1
+}
 
 /// A change of cluster state. Encoded by `codec::cluster_record`, append only.
 ///
@@ -94,6 +103,10 @@ pub enum ClusterCommand {
     EndMigration(EndMigration),
     /// A group needs more memory, or less.
     ReportQuota(ReportQuota),
+    /// An operator finishes an upgrade.
+    SetLevel(SetClusterLevel),
+    /// A shard's group has reached the cluster's level.
+    ReportLevel(ReportLevel),
 }
 
 /// An operator's request to a formed cluster.
@@ -150,6 +163,8 @@ pub struct RegisterNode {
     /// Shard replicas that ran on this node earlier and whose logs are gone, as in `ReportLost`. They are in the same
     /// entry so that no table shows the new incarnation with these replicas intact.
     pub lost: Vec<ReplicaId>,
+    /// The level of the node's data directory. A node below the cluster's level is refused.
+    pub level: Level,
 }
 
 /// First command of a cluster.
@@ -173,6 +188,8 @@ pub struct Form {
     pub on_majority_loss: OnMajorityLoss,
     /// Shards' hash seeds are drawn from it.
     pub seed: u64,
+    /// The cluster's first level. The data directories of all founders have reached it.
+    pub level: Level,
 }
 
 /// One of the controller's first voters. Its replica id is its node id.
@@ -221,6 +238,11 @@ pub enum ClusterReply {
     },
     /// The cluster was formed with another id.
     OtherCluster { cluster_id: u128 },
+    /// The node's data directory is below the cluster's level.
+    LevelTooLow {
+        /// The cluster's level.
+        needed: Level,
+    },
     /// The command breaks a limit.
     Invalid {
         /// Field and limit.
@@ -312,6 +334,8 @@ impl ClusterMachine {
             ClusterCommand::DecideMigration(decide) => self.decide_migration(decide),
             ClusterCommand::EndMigration(end) => self.end_migration(end),
             ClusterCommand::ReportQuota(report) => self.report_quota(report),
+            ClusterCommand::SetLevel(set) => self.set_level(&set),
+            ClusterCommand::ReportLevel(report) => self.report_level(report),
         };
         if refused.is_none() {
             self.place();
@@ -341,6 +365,7 @@ impl ClusterMachine {
         }
         let table = &mut self.state.table;
         table.cluster_id = form.cluster_id;
+        table.level = form.level;
         table.controller = form.founders.iter().map(Founder::placement).collect();
         let founders_max = form.founders.iter().map(|founder| founder.node.0).max();
         self.state.next_replica = founders_max.unwrap_or(0) + 1;
@@ -357,9 +382,12 @@ impl ClusterMachine {
     }
 
     fn register(&mut self, register: RegisterNode) -> Option<ClusterReply> {
-        let RegisterNode { node, info, incarnation, lost } = register;
+        let RegisterNode { node, info, incarnation, lost, level } = register;
         if self.state.table.cluster_id == 0 {
             return Some(ClusterReply::NotFormed);
+        }
+        if level < self.state.table.level {
+            return Some(ClusterReply::LevelTooLow { needed: self.state.table.level });
         }
         if !(1..=NODE_ID_MAX).contains(&node.0) {
             let problem = format!("node: {} is not in 1..={NODE_ID_MAX}", node.0);
@@ -417,7 +445,7 @@ impl ClusterMachine {
             let replicas = nodes.into_iter().map(|node| self.state.replica_on(node)).collect();
             let placement = ShardPlacement::new(Generation(1), formed.bytes_max, seed, replicas);
             let slots = self.state.table.owned_by(shard);
-            let genesis = Genesis { slots, ..Genesis::default() };
+            let genesis = Genesis { slots, level: self.state.table.level, ..Genesis::default() };
             self.state.table.shards.insert(shard, placement.with_genesis(genesis));
         }
     }
@@ -429,23 +457,23 @@ impl ClusterMachine {
 
     /// The whole state.
     pub fn encode_snapshot(&self) -> Bytes {
-        let encoded = postcard::to_stdvec(&(SNAPSHOT_FORMAT, &self.state));
-        encoded.expect("plain data into a vector cannot fail").into()
+        let table = &self.state.table;
+        table_record::encode(&(snapshot_format(table.level), &self.state), Some(table))
     }
 
     /// Reads what `encode_snapshot` wrote.
     pub fn decode_snapshot(bytes: &[u8]) -> Result<Self, wire::Error> {
         const WHAT: &str = "cluster snapshot";
         let (format, state) = bytes.split_first().ok_or(wire::Error::Short { what: WHAT })?;
-        if *format != SNAPSHOT_FORMAT {
+        if !(SNAPSHOT_FORMAT_LEVEL_1..=SNAPSHOT_FORMAT).contains(format) {
             return Err(wire::Error::Tag { what: WHAT, tag: u64::from(*format) });
         }
-        match postcard::take_from_bytes::<ClusterState>(state) {
-            Ok((state, [])) if state.table.is_consistent() => {
-                Ok(ClusterMachine { published: Arc::new(state.table.clone()), state })
-            }
-            Ok(_) | Err(_) => Err(wire::Error::Malformed { what: WHAT }),
+        let state =
+            table_record::decode::<ClusterState>(state, WHAT, |state| Some(&mut state.table))?;
+        if !state.table.is_consistent() || snapshot_format(state.table.level) != *format {
+            return Err(wire::Error::Malformed { what: WHAT });
         }
+        Ok(ClusterMachine { published: Arc::new(state.table.clone()), state })
     }
 }
 

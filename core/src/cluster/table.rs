@@ -8,11 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::machine::alarms::Alarms;
 use super::placement::Site;
 use crate::types::{
-    Generation, GroupId, MigrationId, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId, Slot,
+    Generation, GroupId, Level, MigrationId, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId, Slot,
     SlotSet,
 };
 
 /// What the controller publishes. Cheap to share behind an `Arc`.
+///
+/// Its serde form is the format of level 1. Fields of later levels are `serde(skip)`, and `codec::table_record` encodes
+/// them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RoutingTable {
     /// Grows with every change.
@@ -54,6 +57,9 @@ pub struct RoutingTable {
     pub formed: Formed,
     /// Unacknowledged alarms.
     pub alarms: Alarms,
+    /// The cluster's level. Invariant: only grows, and every registered node's data directory has at least this level.
+    #[serde(skip)]
+    pub level: Level,
 }
 
 /// Settings that are fixed when the cluster forms.
@@ -179,6 +185,9 @@ pub struct ShardPlacement {
     pub genesis: Genesis,
     /// Highest epoch of any version that a key of the group may have (`shard::machine::versions_from`).
     pub version_epoch: u32,
+    /// The level that the group is known to have reached. Invariant: at most the cluster's.
+    #[serde(skip)]
+    pub level: Level,
 }
 
 /// A shard's share of its nodes' memory, logical bytes: see `cluster::machine::quotas`.
@@ -220,6 +229,9 @@ pub struct Genesis {
     pub version_epoch: u32,
     /// The last migration that started earlier: none up to this one concerns this generation.
     pub migrations_after: MigrationId,
+    /// The level that the group begins with.
+    #[serde(skip)]
+    pub level: Level,
 }
 
 /// The replacement of a replica that is lost or must move. It is recorded before the group's voters change, so that the
@@ -265,13 +277,14 @@ impl ShardPlacement {
             leaves: false,
             genesis: Genesis::default(),
             version_epoch: 0,
+            level: Level::ONE,
         }
     }
 
     /// Sets the initial state.
     pub fn with_genesis(self, genesis: Genesis) -> Self {
-        let version_epoch = genesis.version_epoch;
-        ShardPlacement { genesis, version_epoch, ..self }
+        let (version_epoch, level) = (genesis.version_epoch, genesis.level);
+        ShardPlacement { genesis, version_epoch, level, ..self }
     }
 
     /// Replicas that may run: those placed, and the one that joins.

@@ -5,7 +5,7 @@
 //! A missing or unknown command, kind or part is an error, never a default: replicas of other builds would apply it
 //! differently (INV-3). An unknown field is skipped. It survives in forwarded commands and in log entries, which carry
 //! a command's bytes unchanged, but a snapshot holds only what was applied. So a field that changes the effect of a
-//! command needs a new peer protocol and a new data directory format, to exclude builds that do not know it.
+//! command may do so only from a level on, which excludes the builds that do not know it.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +15,13 @@ use prost::Message;
 use self::proto::change_shards::Change as ShardsChange;
 use self::proto::command::Change;
 use self::proto::reply::Outcome;
+use super::table_record;
 use crate::cluster::machine::alarms::{AckAlarms, AlarmKind, RaiseAlarm};
 use crate::cluster::machine::{
     BeginReplacement, ChangeNode, ChangeShards, ClusterCommand, ClusterReply, DecideMigration,
     EndMigration, EndReplacement, Form, Founder, NODES_MAX, NodeChange, Recover, RegisterNode,
-    ReportLost, ReportQuota, ReportSilent, ReportVoters, StartMigration, TransferLeader,
+    ReportLevel, ReportLost, ReportQuota, ReportSilent, ReportVoters, SetClusterLevel,
+    StartMigration, TransferLeader,
 };
 use crate::cluster::table::{
     LinearizableReads, NodeInfo, OnMajorityLoss, ReplicaPlacement, RoutingTable,
@@ -27,7 +29,7 @@ use crate::cluster::table::{
 use crate::types::limits::{ALARMS_MAX, CONTROLLER_REPLICAS_MAX, LOST_REPORTED_MAX};
 use crate::types::wire::{Error, finish};
 use crate::types::{
-    Generation, GroupId, MigrationId, NodeId, ReplicaId, RoutingEpoch, ShardId, SlotSet,
+    Generation, GroupId, Level, MigrationId, NodeId, ReplicaId, RoutingEpoch, ShardId, SlotSet,
 };
 
 /// Generated from `proto/cluster.proto`.
@@ -55,12 +57,7 @@ pub fn decode_entry(input: Bytes) -> Result<(u64, ClusterCommand), Error> {
 
 pub fn encode_command(command: &ClusterCommand) -> Bytes {
     let change = match command.clone() {
-        ClusterCommand::RegisterNode(register) => Change::RegisterNode(proto::RegisterNode {
-            node: register.node.0,
-            info: Some(info_message(register.info)),
-            incarnation: register.incarnation,
-            lost_replicas: register.lost.iter().map(|replica| replica.0).collect(),
-        }),
+        ClusterCommand::RegisterNode(register) => Change::RegisterNode(register_message(register)),
         ClusterCommand::Form(form) => Change::Form(form_message(&form)),
         ClusterCommand::ReportLost(report) => Change::ReportLost(proto::ReportLost {
             node: report.node.0,
@@ -111,12 +108,12 @@ pub fn encode_command(command: &ClusterCommand) -> Bytes {
             let shard = shard.0.into();
             Change::EndMigration(proto::EndMigration { migration: migration.0, shard })
         }
-        ClusterCommand::ReportQuota(report) => Change::ReportQuota(proto::ReportQuota {
+        ClusterCommand::ReportQuota(report) => Change::ReportQuota(quota_message(report)),
+        ClusterCommand::SetLevel(set) => Change::SetLevel(set_level_message(&set)),
+        ClusterCommand::ReportLevel(report) => Change::ReportLevel(proto::ReportLevel {
             shard: report.shard.0.into(),
             generation: report.generation.0,
-            bytes_max: report.bytes_max,
-            wants: report.wants,
-            spare: report.spare,
+            level: report.level.0.into(),
         }),
     };
     proto::Command { change: Some(change) }.encode_to_vec().into()
@@ -134,6 +131,7 @@ pub fn decode_command(input: Bytes) -> Result<ClusterCommand, Error> {
             info: info(register.info.ok_or(Error::Malformed { what: "info" })?)?,
             incarnation: register.incarnation,
             lost: replicas(&register.lost_replicas)?,
+            level: optional_level(register.level)?,
         }),
         Change::Form(message) => ClusterCommand::Form(form(&message)?),
         Change::ReportLost(report) => ClusterCommand::ReportLost(ReportLost {
@@ -186,6 +184,60 @@ pub fn decode_command(input: Bytes) -> Result<ClusterCommand, Error> {
             shard: ShardId(number(end.shard, "shard")?),
         }),
         Change::ReportQuota(report) => ClusterCommand::ReportQuota(report_quota(&report)?),
+        Change::SetLevel(set) => ClusterCommand::SetLevel(set_level(&set)?),
+        Change::ReportLevel(report) => ClusterCommand::ReportLevel(report_level(&report)?),
+    })
+}
+
+fn register_message(register: RegisterNode) -> proto::RegisterNode {
+    proto::RegisterNode {
+        node: register.node.0,
+        info: Some(info_message(register.info)),
+        incarnation: register.incarnation,
+        lost_replicas: register.lost.iter().map(|replica| replica.0).collect(),
+        level: optional_level_field(register.level),
+    }
+}
+
+fn quota_message(report: ReportQuota) -> proto::ReportQuota {
+    proto::ReportQuota {
+        shard: report.shard.0.into(),
+        generation: report.generation.0,
+        bytes_max: report.bytes_max,
+        wants: report.wants,
+        spare: report.spare,
+    }
+}
+
+/// A field that level 1 does not have is left out at level 1.
+fn optional_level_field(level: Level) -> u32 {
+    if level == Level::ONE { 0 } else { level.0.into() }
+}
+
+fn optional_level(field: u32) -> Result<Level, Error> {
+    if field == 0 { Ok(Level::ONE) } else { Level::decode(field.into()) }
+}
+
+fn set_level_message(set: &SetClusterLevel) -> proto::SetLevel {
+    let store = |(node, store_id): (&NodeId, &u128)| proto::Founder {
+        node: node.0,
+        store_id: id_bytes(*store_id),
+    };
+    proto::SetLevel { level: set.level.0.into(), stores: set.stores.iter().map(store).collect() }
+}
+
+fn set_level(message: &proto::SetLevel) -> Result<SetClusterLevel, Error> {
+    at_most(NODES_MAX, &message.stores, "stores")?;
+    let store = |store: &proto::Founder| Ok((NodeId(store.node), id(&store.store_id)?));
+    let stores = message.stores.iter().map(store).collect::<Result<_, Error>>()?;
+    Ok(SetClusterLevel { level: Level::decode(message.level.into())?, stores })
+}
+
+fn report_level(report: &proto::ReportLevel) -> Result<ReportLevel, Error> {
+    Ok(ReportLevel {
+        shard: ShardId(number(report.shard, "shard")?),
+        generation: Generation(report.generation),
+        level: Level::decode(report.level.into())?,
     })
 }
 
@@ -206,8 +258,7 @@ fn node_change_message(ChangeNode { node, change }: ChangeNode) -> proto::Change
 }
 
 fn recover_message(recover: &Recover) -> proto::Recover {
-    let table = postcard::to_stdvec(&recover.table);
-    let table = table.expect("plain data into a vector cannot fail").into();
+    let table = table_record::encode(&recover.table, Some(&recover.table));
     let gone = recover.gone.iter().map(|node| node.0).collect();
     proto::Recover { table, seed: recover.seed, gone }
 }
@@ -289,16 +340,14 @@ fn slots(mut bytes: Bytes) -> Result<SlotSet, Error> {
 }
 
 fn recover(message: proto::Recover) -> Result<Recover, Error> {
-    let table: RoutingTable = match postcard::take_from_bytes(&message.table) {
-        Ok((table, [])) => table,
-        Ok(_) | Err(_) => return Err(Error::Malformed { what: "table" }),
-    };
+    let table = table_record::decode::<RoutingTable>(&message.table, "table", |table| Some(table))?;
     at_most(NODES_MAX, &message.gone, "gone")?;
     let gone = message.gone.into_iter().map(NodeId).collect();
     Ok(Recover { table, seed: message.seed, gone })
 }
 
 pub fn encode_reply(reply: &ClusterReply) -> Bytes {
+    let mut level_needed = 0;
     let outcome = match reply {
         ClusterReply::Done { epoch } => Outcome::Done(epoch.0),
         ClusterReply::AlreadyDecided { epoch } => Outcome::Otherwise(epoch.0),
@@ -311,8 +360,14 @@ pub fn encode_reply(reply: &ClusterReply) -> Bytes {
         ClusterReply::Superseded { incarnation } => Outcome::Superseded(*incarnation),
         ClusterReply::OtherCluster { cluster_id } => Outcome::OtherCluster(id_bytes(*cluster_id)),
         ClusterReply::Invalid { problem } => Outcome::Invalid(problem.clone()),
+        ClusterReply::LevelTooLow { needed } => {
+            level_needed = needed.0.into();
+            Outcome::Invalid(format!(
+                "the cluster is at {needed}, and this node's build is older: upgrade the node"
+            ))
+        }
     };
-    proto::Reply { outcome: Some(outcome) }.encode_to_vec().into()
+    proto::Reply { outcome: Some(outcome), level_needed }.encode_to_vec().into()
 }
 
 pub fn decode_reply(input: Bytes) -> Result<ClusterReply, Error> {
@@ -328,6 +383,12 @@ pub fn decode_reply(input: Bytes) -> Result<ClusterReply, Error> {
         Outcome::StoreRetired(proto::Nothing {}) => ClusterReply::StoreRetired,
         Outcome::Superseded(incarnation) => ClusterReply::Superseded { incarnation },
         Outcome::OtherCluster(name) => ClusterReply::OtherCluster { cluster_id: id(&name)? },
+        Outcome::Invalid(_) if reply.level_needed > 0 => {
+            let needed = u8::try_from(reply.level_needed).map(Level);
+            ClusterReply::LevelTooLow {
+                needed: needed.map_err(|_| Error::Malformed { what: "level" })?,
+            }
+        }
         Outcome::Invalid(problem) => ClusterReply::Invalid { problem: text(problem, "problem")? },
     })
 }
@@ -375,6 +436,7 @@ fn form_message(form: &Form) -> proto::Form {
         lease_reads: form.reads == LinearizableReads::Lease,
         wait_on_majority_loss: form.on_majority_loss == OnMajorityLoss::Wait,
         seed: form.seed,
+        level: optional_level_field(form.level),
     }
 }
 
@@ -399,6 +461,7 @@ fn form(message: &proto::Form) -> Result<Form, Error> {
             false => OnMajorityLoss::Empty,
         },
         seed: message.seed,
+        level: optional_level(message.level)?,
     })
 }
 

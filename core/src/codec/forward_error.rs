@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::types::error::ReasonTag;
 use crate::types::wire::{self, Error};
-use crate::types::{Error as Failure, GroupId, NodeId, Reason, RoutingEpoch};
+use crate::types::{Error as Failure, GroupId, Level, NodeId, Reason, RoutingEpoch};
 
 /// Names that may stand in `Reason::InvalidArgument::field` and `Reason::ResourceExhausted::what`.
 /// They are static strings in memory and text on the wire; a peer's name that this version does
@@ -118,6 +118,7 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
         Reason::Lost { detail }
         | Reason::ReadFailed { detail }
         | Reason::Internal { detail }
+        | Reason::UpgradeWaits { detail }
         | Reason::StorageFailed { detail } => {
             wire::put_bytes(out, detail.as_bytes());
         }
@@ -128,6 +129,10 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
         Reason::TooLarge { bytes, bytes_max } | Reason::ReplyTooLarge { bytes, bytes_max } => {
             wire::put_varint(out, *bytes);
             wire::put_varint(out, *bytes_max);
+        }
+        Reason::LevelTooLow { needed, level } => {
+            wire::put_varint(out, needed.0.into());
+            wire::put_varint(out, level.0.into());
         }
         Reason::CrossShard { shards } => wire::put_varint(out, *shards),
         Reason::NotReady
@@ -197,6 +202,11 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
             let group = get_group(input)?;
             Reason::NoQuorum { group, silent_ms: wire::get_varint(input, WHAT)? }
         }
+        ReasonTag::LevelTooLow => Reason::LevelTooLow {
+            needed: Level::decode(number()?)?,
+            level: Level::decode(number()?)?,
+        },
+        ReasonTag::UpgradeWaits => Reason::UpgradeWaits { detail: get_text(input)? },
         ReasonTag::NoWallTime => Reason::NoWallTime,
         ReasonTag::NoReplica => {
             let node = NodeId(wire::get_varint(input, WHAT)?);

@@ -5,3 +5,4 @@ pub mod forward;
 mod forward_error;
 pub mod log_record;
 pub mod resp;
+pub mod table_record;

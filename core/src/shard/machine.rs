@@ -40,12 +40,13 @@ use super::staging::Staging;
 use super::watcher::SharedWatcher;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::testing::probe::{Probe, reached};
+use crate::types::commands::fields::value_digest;
 use crate::types::limits::{BATCH_WRITES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS};
 use crate::types::slot::{Slot, slot_of};
 use crate::types::slot_set::SlotSet;
 use crate::types::{
-    Batch, ClockUpdate, Command, Condition, Expiry, MigrationId, Refusal, Reply, Version, Write,
-    positions, wire,
+    Batch, ClockUpdate, Command, Condition, Expiry, Level, MigrationId, Refusal, Reply, Version,
+    Write, positions, wire,
 };
 
 /// Expired entries that one log entry reaps, besides two for each of its writes: faster than they can be added, and
@@ -70,6 +71,8 @@ pub struct MachineConfig {
     pub versions_from: u64,
     /// The group takes part in migrations after this one.
     pub migrations_after: MigrationId,
+    /// The level that the group begins with.
+    pub level: Level,
 }
 
 pub fn version_epoch(version: Version) -> u32 {
@@ -98,6 +101,8 @@ pub(super) struct RestoredParts {
 /// The state machine of a shard's group.
 #[derive(Debug)]
 pub struct Machine {
+    /// The rules and formats in force. Invariant: only grows, by `SetLevel`.
+    level: Level,
     bytes_max: u64,
     /// The group's initial limit. The largest value size follows from it, not from the current limit.
     first_bytes_max: u64,
@@ -138,6 +143,7 @@ impl Machine {
         let keyspace = Keyspace::new(config.hash_seed);
         let retries = RetryMemory::new(config.hash_seed);
         Machine {
+            level: config.level,
             bytes_max: config.bytes_max,
             first_bytes_max: config.bytes_max,
             ownership: Ownership::new(config.owned).after(config.migrations_after),
@@ -271,6 +277,10 @@ impl Machine {
     }
 
     fn write(&mut self, write: &Write, version: u64) -> Reply {
+        if self.level < Level::MAX && write.command.level() > self.level {
+            let (needed, level) = (write.command.level(), self.level);
+            return Reply::Refused(Refusal::LevelTooLow { needed, level });
+        }
         // Migration steps are idempotent, so their replies are not remembered. The sessions that they import get
         // later versions.
         let is_step = matches!(write.command, Command::Migrate(_));
@@ -297,6 +307,11 @@ impl Machine {
             self.retries.remember(idempotency_key, slots, &reply, version);
         }
         reply
+    }
+
+    /// The group's level at the last applied entry.
+    pub fn level(&self) -> Level {
+        self.level
     }
 
     /// The last version assigned: every later write gets a higher one.
@@ -388,6 +403,12 @@ fn condition_holds(condition: &Condition, current: Option<&Entry>) -> bool {
         Condition::IfVersion(version) => current.is_some_and(|e| e.version == version.0),
         Condition::IfValue(value) => current.is_some_and(|e| e.value_bytes() == value),
         Condition::IfNotValue(value) => current.is_none_or(|e| e.value_bytes() != value),
+        Condition::IfDigest(digest) => {
+            current.is_some_and(|e| value_digest(e.value_bytes()) == *digest)
+        }
+        Condition::IfNotDigest(digest) => {
+            current.is_none_or(|e| value_digest(e.value_bytes()) != *digest)
+        }
     }
 }
 

@@ -46,16 +46,16 @@ impl MachineRestorer {
     /// # Errors
     /// If it is damaged, out of order, or of another snapshot. The restorer cannot be used afterwards.
     pub fn push(&mut self, chunk: Bytes) -> Result<(), Error> {
-        let Chunk { tag, sequence, last, mut records } = Chunk::open(chunk)?;
+        let Chunk { level, tag, sequence, last, mut records } = Chunk::open(chunk)?;
         if self.complete || sequence != self.sequence {
             return Err(Error::Malformed { what: "snapshot chunk order" });
         }
         self.sequence += 1;
         let state = match &mut self.state {
             Some(state) => state,
-            none => none.insert(PartialMachine::new(Header::decode(&mut records)?, tag)),
+            none => none.insert(PartialMachine::new(Header::decode(&mut records, level)?, tag)),
         };
-        if tag != state.tag {
+        if tag != state.tag || level != state.header.level {
             return Err(Error::Malformed { what: "snapshot tag" });
         }
         while !records.is_empty() {
@@ -159,6 +159,7 @@ impl PartialMachine {
             owned: SlotSet::empty(),
             versions_from: header.version,
             migrations_after: MigrationId(0),
+            level: header.level,
         };
         let (time, digest) = ((header.log_time_ms, header.wall_offset_ms), header.digest);
         let parts = RestoredParts {

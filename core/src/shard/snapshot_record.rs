@@ -21,11 +21,13 @@ use super::staging::Staging;
 use crate::types::wire::{
     Error, get_bytes, get_u8, get_u32, get_u64, get_varint, put_bytes, put_varint,
 };
-use crate::types::{MigrationId, Origin, ValueKind};
+use crate::types::{Level, MigrationId, Origin, ValueKind};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"RCSN");
-/// Version of the layout: any change needs a new number.
-pub const FORMAT: u8 = 6;
+/// Version of the layout at level 1.
+const FORMAT_LEVEL_1: u8 = 6;
+/// Version of the layout at `Level::MAX`. Each level has the next number.
+pub const FORMAT: u8 = format_of(Level::MAX);
 const FRAME_BYTES: usize = 4 + 1 + 8 + 4 + 1;
 const CRC_BYTES: usize = 4;
 
@@ -41,9 +43,15 @@ const RECORD_STAGING: u8 = 6;
 /// A staged cache entry or session: the migration's id, then the usual record.
 const RECORD_STAGED: u8 = 7;
 
+const fn format_of(level: Level) -> u8 {
+    FORMAT_LEVEL_1 + level.0 - 1
+}
+
 /// The machine's scalar state, and the totals that a restore checks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Header {
+    /// The group's level. The format of each chunk states it.
+    pub level: Level,
     /// Log time, milliseconds.
     pub log_time_ms: u64,
     /// Wall time less log time, milliseconds, if the group knows it.
@@ -100,9 +108,10 @@ impl Header {
     }
 
     /// Reads a header off the front of chunk 0's records.
-    pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+    pub fn decode(input: &mut Bytes, level: Level) -> Result<Self, Error> {
         let what = "snapshot header";
         Ok(Header {
+            level,
             log_time_ms: get_u64(input, what)?,
             bytes_max: get_u64(input, what)?,
             hash_seed: get_u64(input, what)?,
@@ -157,7 +166,7 @@ impl ChunkWriter {
     pub fn new(tag: u64, sequence: u32, header: &Header) -> Self {
         let mut out = BytesMut::with_capacity(4096);
         out.put_u32_le(MAGIC);
-        out.put_u8(FORMAT);
+        out.put_u8(format_of(header.level));
         out.put_u64_le(tag);
         out.put_u32_le(sequence);
         out.put_u8(0);
@@ -242,6 +251,8 @@ pub fn put_session_record(out: &mut BytesMut, origin: Origin, id: u128, session:
 /// A chunk whose frame and checksum are valid.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chunk {
+    /// The level of the group that wrote it.
+    pub level: Level,
     /// Which snapshot it belongs to.
     pub tag: u64,
     /// Its number within the snapshot, from 0.
@@ -269,10 +280,11 @@ impl Chunk {
             return Err(Error::Malformed { what: "snapshot magic" });
         }
         let format = get_u8(&mut chunk, "snapshot format")?;
-        if format != FORMAT {
+        if !(FORMAT_LEVEL_1..=FORMAT).contains(&format) {
             return Err(Error::Tag { what: "snapshot format", tag: u64::from(format) });
         }
         Ok(Chunk {
+            level: Level(format - FORMAT_LEVEL_1 + 1),
             tag: get_u64(&mut chunk, "snapshot tag")?,
             sequence: get_u32(&mut chunk, "snapshot sequence")?,
             last: get_u8(&mut chunk, "snapshot last mark")? != 0,
@@ -404,6 +416,7 @@ mod tests {
             inherited_forgotten_ms: [11, 12],
         };
         Header {
+            level: Level::ONE,
             log_time_ms: 1,
             wall_offset_ms: Some(-2),
             bytes_max: 2,

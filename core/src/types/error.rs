@@ -7,6 +7,7 @@ use std::time::Duration;
 pub use raftcache_common::outcome::Outcome;
 
 use super::ids::{GroupId, NodeId, RoutingEpoch};
+use super::level::Level;
 
 /// Retry hint after a limit refused a request. The queue has moved on by then, and callers refused together do not
 /// return within one delay target.
@@ -391,6 +392,29 @@ reasons! {
         tag: 22, name: "cross_shard", outcome: Rejected, retryable: false,
         grpc: InvalidArgument, http: 422, title: "The keys belong to several shards",
         redis: Exact("CROSSSLOT Keys in request don't hash to the same slot"),
+    }
+
+    /// The request uses a feature of a level that the cluster has not reached.
+    #[error(
+        "the request needs {needed}, and the cluster is at {level}: upgrade all nodes, then run raftcache upgrade finish"
+    )]
+    LevelTooLow {
+        needed: Level = Level::TWO,
+        level: Level = Level::ONE,
+    } => {
+        tag: 28, name: "level_too_low", outcome: Rejected, retryable: false,
+        grpc: FailedPrecondition, http: 409, title: "The request needs a higher cluster level",
+        redis: Prefix("ERR"),
+    }
+
+    /// The cluster's level cannot be raised now, or a shard has not reached it yet.
+    #[error("the upgrade has to wait: {detail}")]
+    UpgradeWaits {
+        detail: String = "seen".to_owned(),
+    } => {
+        tag: 29, name: "upgrade_waits", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The upgrade has to wait",
+        redis: Prefix("TRYAGAIN"),
     }
 
     /// An internal error of this node; its log has the details.

@@ -5,6 +5,7 @@ pub mod deadline;
 pub mod error;
 pub mod idempotency;
 pub mod ids;
+pub mod level;
 pub mod limits;
 pub mod operation;
 pub mod reply;
@@ -17,8 +18,8 @@ pub mod wire;
 pub use commands::{
     Append, Command, Condition, CopyKey, Delete, Expire, ExpireCondition, Expiry, Fill, FillAnswer,
     Flush, Get, GetOrFill, GetRange, Increment, IncrementFloat, Inspect, Lock, Manifest, Migrate,
-    MigrationStep, OperationKind, Part, Query, RaiseVersions, Renew, Scan, Set, SetLimit, SetRange,
-    Size, Transaction, TransactionStep, Unlock, Value, ValueKind, Watch,
+    MigrationStep, OperationKind, Part, Query, RaiseVersions, Renew, Scan, Set, SetLevel, SetLimit,
+    SetRange, Size, Transaction, TransactionStep, Unlock, Value, ValueKind, Watch,
 };
 pub use deadline::Deadline;
 pub use error::{Error, Outcome, Reason};
@@ -27,6 +28,7 @@ pub use ids::{
     Generation, GroupId, LogKey, MigrationId, NodeId, ReplicaId, RequestId, RoutingEpoch, SLOTS,
     ShardId, Slot, Version,
 };
+pub use level::Level;
 pub use operation::{
     Batch, ClockUpdate, Consistency, Freshness, ShardAnswer, ShardOp, Write, positions,
 };

@@ -7,6 +7,7 @@ use super::commands::fields::{Value, ValueKind};
 use super::deadline::Deadline;
 use super::error::{Error, Reason};
 use super::ids::{RoutingEpoch, Version};
+use super::level::Level;
 use super::limits::{FIELD_WORK, WHAT_LOCKS};
 
 /// The result of one `Write`, decided at apply. Sessions remember it, so it has an encoding (`reply_record`).
@@ -208,6 +209,8 @@ pub enum Refusal {
     OutdatedToken,
     /// The expiry is a wall time, and the group does not know the wall time.
     NoWallTime,
+    /// The command belongs to a level that the group has not reached.
+    LevelTooLow { needed: Level, level: Level },
     /// The transaction would touch too many bytes of large values; no step was applied.
     TooMuchWork {
         /// Bytes it would touch.
@@ -220,7 +223,10 @@ impl Refusal {
     /// True if the same write, under the same request id, may be applied later.
     pub fn is_transient(&self) -> bool {
         match self {
-            Refusal::NotOwner { .. } | Refusal::Locks { .. } | Refusal::NoWallTime => true,
+            Refusal::NotOwner { .. }
+            | Refusal::Locks { .. }
+            | Refusal::NoWallTime
+            | Refusal::LevelTooLow { .. } => true,
             Refusal::TooLarge { .. }
             | Refusal::SessionExpired
             | Refusal::NotInteger
@@ -252,6 +258,7 @@ impl From<Refusal> for Error {
             Refusal::Locks { limit } => Reason::ResourceExhausted { what: WHAT_LOCKS, limit },
             Refusal::OutdatedToken => Reason::OutdatedToken,
             Refusal::NoWallTime => Reason::NoWallTime,
+            Refusal::LevelTooLow { needed, level } => Reason::LevelTooLow { needed, level },
             Refusal::TooMuchWork { bytes, bytes_max } => Reason::InvalidArgument {
                 field: FIELD_WORK,
                 problem: format!(

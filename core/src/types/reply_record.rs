@@ -1,6 +1,7 @@
 //! The encoding of replies and answers, used for remembered replies in snapshots, responses to peers and the digest.
 //! Tags are append only.
 
+use super::level::Level;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::types::limits::{SCAN_KEYS_MAX, TRANSACTION_OPERATIONS_MAX};
@@ -100,6 +101,7 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::TooMuchWork { .. }) => 32,
         Reply::Refused(Refusal::NoWallTime) => 33,
         Reply::Set { created: true, .. } => 34,
+        Reply::Refused(Refusal::LevelTooLow { .. }) => 35,
     }
 }
 
@@ -121,6 +123,10 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
         | Refusal::OutdatedToken
         | Refusal::NoWallTime => {}
         Refusal::Locks { limit } => wire::put_varint(out, *limit),
+        Refusal::LevelTooLow { needed, level } => {
+            wire::put_varint(out, needed.0.into());
+            wire::put_varint(out, level.0.into());
+        }
     }
 }
 
@@ -203,6 +209,10 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
         }),
         33 => Reply::Refused(Refusal::NoWallTime),
         34 => Reply::Set { version: version(input)?, created: true },
+        35 => Reply::Refused(Refusal::LevelTooLow {
+            needed: Level::decode(number(input)?)?,
+            level: Level::decode(number(input)?)?,
+        }),
         tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }

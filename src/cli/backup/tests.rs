@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use bytes::Bytes;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::shard::snapshot_record::{Chunk, Header};
+use raftcache_core::types::Level;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
 
@@ -33,6 +34,7 @@ fn machine(owned: SlotSet) -> Machine {
         owned,
         versions_from: 0,
         migrations_after: Default::default(),
+        level: Level::ONE,
     });
     let set = |n: u64| {
         let value = Value { data: Bytes::from("v"), kind: ValueKind::Text };

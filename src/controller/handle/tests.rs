@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, NODES_MAX};
 use raftcache_core::cluster::table::Formed;
 use raftcache_core::codec::cluster_record;
+use raftcache_core::types::Level;
 use raftcache_core::types::{GroupId, Outcome};
 
 use super::*;
@@ -174,6 +175,7 @@ fn command() -> ClusterCommand {
         info: info(9),
         incarnation: 1,
         lost: Vec::new(),
+        level: Level::ONE,
     })
 }
 

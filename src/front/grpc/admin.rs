@@ -18,6 +18,7 @@ use crate::front::http::page::{CheckPage, SlotsPage, StatusPage};
 use crate::front::orders::{
     Change, LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder, shard_id,
 };
+use crate::front::upgrade::{FinishOrder, UpgradePage};
 use crate::front::validate::invalid;
 use crate::pb;
 use crate::service::Admin;
@@ -134,6 +135,24 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
     ) -> Result<Response<pb::CheckResponse>, Status> {
         let json = self.json(Ok(CheckPage::of(&*self.front.service).await))?;
         Ok(self.answer(pb::CheckResponse { json }))
+    }
+
+    async fn upgrade_status(
+        &self,
+        request: Request<pb::UpgradeStatusRequest>,
+    ) -> Result<Response<pb::UpgradeStatusResponse>, Status> {
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(Ok(UpgradePage::of(&*self.front.service, deadline).await))?;
+        Ok(self.answer(pb::UpgradeStatusResponse { json }))
+    }
+
+    async fn upgrade_finish(
+        &self,
+        request: Request<pb::UpgradeFinishRequest>,
+    ) -> Result<Response<pb::UpgradeFinishResponse>, Status> {
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(FinishOrder {}.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::UpgradeFinishResponse { json }))
     }
 
     async fn controller_recover(

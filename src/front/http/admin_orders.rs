@@ -1,5 +1,5 @@
 //! Operator commands (`front::orders`): `POST /admin/nodes`, `/admin/leaders`, `/admin/rebalance`, `/admin/slots`,
-//! `/admin/controller/recover`, `/admin/shards/recover` and `/admin/check`.
+//! `/admin/controller/recover`, `/admin/shards/recover`, `/admin/upgrade/finish` and `/admin/check`.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -16,6 +16,7 @@ use super::request_head::RequestHead;
 use crate::front::orders::{
     LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder,
 };
+use crate::front::upgrade::FinishOrder;
 use crate::runtime::clock::Instant;
 use crate::service::{Admin, Execute};
 
@@ -41,6 +42,7 @@ orders! {
     recover: RecoverOrder;
     recover_shard: ShardOrder;
     change_slots: SlotsOrder;
+    finish_upgrade: FinishOrder;
 }
 
 pub(super) async fn check<S: Admin>(State(http): Shared<S>) -> Response {

@@ -1,4 +1,4 @@
-//! `GET /admin/cluster/status`: the whole cluster as its nodes see it.
+//! `GET /admin/cluster/status` and `GET /admin/upgrade`: the whole cluster as its nodes see it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,11 +8,13 @@ use axum::response::{IntoResponse, Response};
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::types::{Error, Generation, GroupId, NodeId, ReplicaId, RoutingEpoch, ShardId};
 use serde::Serialize;
+use tokio::sync::SemaphorePermit;
 
 use super::gather::{ClusterStatus, GATHERS_MAX, NodeReport, gather_from};
 use super::handler::{Http, Shared};
 use super::page::{NodeSummary, ShardSummary, StatusPage};
 use super::problem::Problem;
+use crate::front::upgrade::UpgradePage;
 use crate::runtime::clock::now;
 use crate::service::{Admin, ReplicaStatus};
 
@@ -89,13 +91,25 @@ pub(super) async fn page<S: Admin>(State(http): Shared<S>) -> Response {
     }
 }
 
+pub(super) async fn upgrade<S: Admin>(State(http): Shared<S>) -> Response {
+    let _permit = match http.admit_gather() {
+        Ok(permit) => permit,
+        Err(error) => return http.problem(&error).into_response(),
+    };
+    axum::Json(UpgradePage::of(&*http.front.service, now() + 2 * NODE_TIMEOUT).await)
+        .into_response()
+}
+
 impl<S: Admin> Http<S> {
-    async fn cluster_status(&self) -> Result<ClusterStatusPage, Problem> {
-        let Ok(_permit) = self.gathers.try_acquire() else {
+    fn admit_gather(&self) -> Result<SemaphorePermit<'_>, Error> {
+        self.gathers.try_acquire().map_err(|_| {
             self.refused_gathers.inc();
-            let error = Error::exhausted("callers of the cluster's status", GATHERS_MAX);
-            return Err(self.problem(&error));
-        };
+            Error::exhausted("callers of the cluster's status", GATHERS_MAX)
+        })
+    }
+
+    async fn cluster_status(&self) -> Result<ClusterStatusPage, Problem> {
+        let _permit = self.admit_gather().map_err(|error| self.problem(&error))?;
         let service = &self.front.service;
         let own = StatusPage::new(service.status(), &service.table());
         let answered_by = own.status.node;

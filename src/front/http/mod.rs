@@ -68,6 +68,8 @@ pub fn router<S: Admin>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metr
         .route("/admin/shards/recover", post(admin_orders::recover_shard::<S>))
         .route("/admin/slots", post(admin_orders::change_slots::<S>))
         .route("/admin/cluster/status", get(cluster_status::page::<S>))
+        .route("/admin/upgrade", get(cluster_status::upgrade::<S>))
+        .route("/admin/upgrade/finish", post(admin_orders::finish_upgrade::<S>))
         .route("/health", get(pages::health::<S>))
         .route("/live", get(pages::health::<S>))
         .route("/ready", get(pages::ready::<S>))

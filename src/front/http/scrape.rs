@@ -44,6 +44,9 @@ impl Scrape {
         metrics.node_ready.set(i64::from(status.ready));
         let connected = i64::try_from(status.peers_connected).unwrap_or(i64::MAX);
         metrics.peers_connected.set(connected);
+        metrics.cluster_level.set(status.levels.level.0.into());
+        metrics.build_level.set(status.levels.level_max.0.into());
+        metrics.upgrade_pending.set(status.levels.upgrade_pending.into());
         metrics.evictions.reset();
         metrics.expirations.reset();
         for replica in &status.replicas {

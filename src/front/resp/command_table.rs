@@ -199,6 +199,7 @@ pub const COMMANDS: &[Command] = commands! {
     "del" -2 ["write"] 1 -1 1 "generic" "Delete a key";
     "delex" -2 ["write", "fast"] 1 1 1 "string" "Delete a key, if its value is this one or another";
     "delifeq" 3 ["write", "fast"] 1 1 1 "string" "Delete a key if its value is this one";
+    "digest" 2 ["readonly", "fast"] 1 1 1 "string" "Get the digest of the value stored in a key";
     "discard" 1 ["noscript", "loading", "stale", "fast", "allow_busy"] 0 0 0 "transactions" "Discard all commands issued after MULTI";
     "echo" 2 ["loading", "stale", "fast"] 0 0 0 "connection" "Echo the given string";
     "exec" 1 ["noscript", "loading", "stale", "skip_slowlog"] 0 0 0 "transactions" "Execute all commands issued after MULTI";

@@ -4,10 +4,12 @@ use bytes::Bytes;
 use raftcache_core::codec::resp::parse::{OverLimit, Parsed};
 use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::Consistency;
+use raftcache_core::types::Level;
 use raftcache_core::types::units::time::millis;
 
 use super::action::Action;
 use super::command_table::{self, Command, printable};
+use super::error_reply::error_reply;
 use super::plan::{Context, Plan};
 use super::session::{Session, detach};
 use super::shared::Resp;
@@ -75,13 +77,21 @@ pub(super) fn call<S: Execute>(
 }
 
 /// The plan of a data command.
-fn planned<S>(
+fn planned<S: Execute>(
     resp: &Resp<S>,
     consistency: Consistency,
     args: &[Bytes],
 ) -> Option<Result<Plan, RespValue>> {
     let context = Context { limits: &resp.front.limits, now_ms: resp.clock.wall_ms(), consistency };
-    commands::plan(args, &context)
+    let plan = commands::plan(args, &context);
+    // Refused here, or the service would refuse every command that is joined with this one.
+    if let Some(Ok(plan)) = &plan
+        && plan.level() > Level::ONE
+        && let Err(error) = resp.front.table().level.allows(plan.level())
+    {
+        return Some(Err(error_reply(&error)));
+    }
+    plan
 }
 
 /// The consistency of a command's reads. A command flagged `write` is never stale, even when it only reads (`GETEX`

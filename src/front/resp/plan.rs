@@ -1,6 +1,8 @@
 //! The plan of a data command: its steps or operation, and how its reply is rendered.
 
 use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::Level;
+use raftcache_core::types::commands::level_of;
 use raftcache_core::types::{Consistency, Error, ShardAnswer, TransactionStep};
 
 use super::procedure::Procedure;
@@ -60,6 +62,15 @@ pub struct Context<'a> {
 }
 
 impl Plan {
+    /// The lowest cluster level that has the steps that may be joined with other commands.
+    pub fn level(&self) -> Level {
+        match self {
+            Plan::Step { step, .. } => step.level(),
+            Plan::Steps { steps, .. } => level_of(&[], steps),
+            Plan::Operation { .. } | Plan::Procedure(_) | Plan::Reply(_) => Level::ONE,
+        }
+    }
+
     pub fn one(
         step: TransactionStep,
         render: impl FnOnce(Result<ShardAnswer, Error>) -> RespValue + Send + 'static,

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use raftcache_core::codec::forward::{Deferred, Operations, Request, Response, Results};
 use raftcache_core::shard::machine::MachineConfig;
+use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{
     Answer, Command, Condition, Consistency, Error, Expiry, Get, GroupId, LogKey, NodeId, Query,
@@ -334,6 +335,7 @@ impl Cluster {
             versions_from: 0,
             migrations_after: Default::default(),
             owned: SlotSet::all(),
+            level: Level::ONE,
         };
         let key = LogKey { group: GROUP, replica: ReplicaId(node.0) };
         let group = ShardGroup::start(key, node, machine, ran_before, deps).await?;

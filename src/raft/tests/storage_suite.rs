@@ -5,6 +5,7 @@ use std::sync::Arc;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 
@@ -38,6 +39,7 @@ fn machine() -> Machine {
         versions_from: 0,
         migrations_after: Default::default(),
         owned: SlotSet::all(),
+        level: Level::ONE,
     })
 }
 

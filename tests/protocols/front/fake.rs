@@ -67,6 +67,9 @@ impl Entries {
             Condition::IfVersion(version) => self.current(key) == Some(version),
             Condition::IfValue(value) => self.data(key) == Some(&value),
             Condition::IfNotValue(value) => self.data(key) != Some(&value),
+            Condition::IfDigest(_) | Condition::IfNotDigest(_) => {
+                unreachable!("only RESP has digests")
+            }
         }
     }
 

@@ -82,6 +82,12 @@ pub async fn orders(node: &OneNode) {
     }
     http.post("/admin/rebalance", &json!({ "dry": true })).await.names("body");
 
+    let upgrade = http.get("/admin/upgrade").await.json();
+    assert_eq!((&upgrade["level"], &upgrade["finished"]), (&json!(2), &json!(true)), "{upgrade:#}");
+    assert_eq!(http.call("HEAD", "/admin/upgrade", &[], "").await.status, 200);
+    assert_eq!(http.post("/admin/upgrade/finish", &json!({})).await.json(), upgrade);
+    http.post("/admin/upgrade/finish", &json!({ "level": 3 })).await.names("body");
+
     let check = http.call("POST", "/admin/check", &[], "").await.json();
     let replicas = check["replicas"].as_array().unwrap();
     assert_eq!((replicas.len(), &check["node"]), (4, &json!(1)));

@@ -9,6 +9,7 @@ use raftcache_core::cluster::machine::{
 };
 use raftcache_core::cluster::ring;
 use raftcache_core::cluster::table::{Migration, NodeInfo, Phase, RoutingTable};
+use raftcache_core::types::Level;
 use raftcache_core::types::limits::SHARD_BYTES_MAX_FLOOR;
 use raftcache_core::types::{MigrationId, NodeId, ReplicaId, ShardId, Slot, SlotSet};
 
@@ -117,12 +118,13 @@ impl Controller {
             reads: Default::default(),
             on_majority_loss: Default::default(),
             seed: 1,
+            level: Level::ONE,
         };
         assert!(controller.log(ClusterCommand::Form(form)));
         for node in 1..=3 {
             let info = NodeInfo { store_id: node.into(), weight: 1, ..NodeInfo::default() };
             let (node, lost) = (NodeId(node), Vec::new());
-            let register = RegisterNode { node, info, incarnation: 1, lost };
+            let register = RegisterNode { node, info, incarnation: 1, lost, level: Level::ONE };
             assert!(controller.log(ClusterCommand::RegisterNode(register)));
         }
         assert!(controller.apply(&Step::Empty(0)));

@@ -28,6 +28,7 @@ use raftcache::transport::cluster_clock::ClusterClock;
 use raftcache::transport::sim::SimNetwork;
 use raftcache::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_core::shard::machine::MachineConfig;
+use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{
     Answer, Command, Condition, Consistency, Error, Expiry, Found, Get, GroupId, LogKey, NodeId,
@@ -139,6 +140,7 @@ impl Cluster {
             versions_from: 0,
             migrations_after: Default::default(),
             owned: SlotSet::all(),
+            level: Level::ONE,
         };
         let key = LogKey { group: GROUP, replica: ReplicaId(node.0) };
         let group = ShardGroup::start(key, node, machine, false, deps).await.unwrap();

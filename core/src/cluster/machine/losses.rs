@@ -153,7 +153,7 @@ impl ClusterMachine {
         let hash_seed = self.state.hash_seed();
         let table = &mut self.state.table;
         let (slots, migrations_after) = (table.owned_by(shard), table.last_migration);
-        let genesis = Genesis { slots, version_epoch, migrations_after };
+        let genesis = Genesis { slots, version_epoch, migrations_after, level: table.level };
         table.lost.retain(|replica| !old.contains(replica));
         table.alarms.majority_lost(shard, (before, generation), self.state.unix_ms);
         let placement = ShardPlacement::new(generation, bytes_max, hash_seed, replicas);

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::placement::best_node;
 use crate::cluster::ring;
-use crate::cluster::table::{Migration, Phase, RoutingTable, ShardPlacement, owners_of_runs};
+use crate::cluster::table::{
+    Genesis, Migration, Phase, RoutingTable, ShardPlacement, owners_of_runs,
+};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::{MIGRATIONS_MAX, SHARDS_MAX, VERSION_EPOCH_MAX};
 use crate::types::{Generation, MigrationId, NodeId, ShardId, Slot, SlotSet};
@@ -140,7 +142,8 @@ impl ClusterMachine {
         let (generation, seed) = (Generation(1), self.state.hash_seed());
         let placement = ShardPlacement::new(generation, formed.bytes_max, seed, replicas);
         let table = &mut self.state.table;
-        table.shards.insert(shard, placement);
+        let genesis = Genesis { level: table.level, ..Genesis::default() };
+        table.shards.insert(shard, placement.with_genesis(genesis));
         table.balance_leaders();
         shard
     }
@@ -235,6 +238,10 @@ impl ClusterMachine {
         let serves = |shard| table.shards.get(&shard).is_some_and(|placement| !placement.waits);
         if !serves(from) || !serves(to) {
             return invalid("shard: it waits for an operator".to_owned());
+        }
+        // Neither group may change its level during the migration.
+        if table.shards_below_level().any(|shard| shard == from || shard == to) {
+            return invalid("shard: it has not reached the cluster's level".to_owned());
         }
         table.last_migration.0 += 1;
         let migration = Migration::new(from, to, slots, driver);

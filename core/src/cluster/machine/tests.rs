@@ -35,13 +35,25 @@ pub(super) fn register(node: u64, incarnation: u64) -> ClusterCommand {
 pub(super) fn register_lost(node: u64, incarnation: u64, lost: &[ReplicaId]) -> ClusterCommand {
     let info = info(u128::from(node) * 11, "");
     let lost = lost.to_vec();
-    ClusterCommand::RegisterNode(RegisterNode { node: NodeId(node), info, incarnation, lost })
+    ClusterCommand::RegisterNode(RegisterNode {
+        node: NodeId(node),
+        info,
+        incarnation,
+        lost,
+        level: Level::ONE,
+    })
 }
 
 /// The node comes with a new data directory, at its address.
 pub(super) fn register_new(node: u64, directory: u128) -> ClusterCommand {
     let info = NodeInfo { store_id: 1_000 + directory, ..info(u128::from(node) * 11, "") };
-    let register = RegisterNode { node: NodeId(node), info, incarnation: 1, lost: Vec::new() };
+    let register = RegisterNode {
+        node: NodeId(node),
+        info,
+        incarnation: 1,
+        lost: Vec::new(),
+        level: Level::ONE,
+    };
     ClusterCommand::RegisterNode(register)
 }
 
@@ -73,6 +85,7 @@ fn form(founders: u64, shards: u16, replicas: u16) -> Form {
         reads: LinearizableReads::Quorum,
         on_majority_loss: OnMajorityLoss::default(),
         seed: 5,
+        level: Level::ONE,
     }
 }
 
@@ -177,6 +190,7 @@ fn another_store_under_a_known_node_id_is_refused() {
             info: info(1234, ""),
             incarnation,
             lost: Vec::new(),
+            level: Level::ONE,
         })
     };
     let refused = |reply| match reply {

@@ -24,6 +24,7 @@ fn commands() -> Vec<ClusterCommand> {
             info,
             incarnation: 4,
             lost: Vec::new(),
+            level: Level::ONE,
         }),
         ClusterCommand::Form(Form {
             cluster_id: 0x0a0b,
@@ -38,12 +39,14 @@ fn commands() -> Vec<ClusterCommand> {
             reads: LinearizableReads::Lease,
             on_majority_loss: OnMajorityLoss::Wait,
             seed: 0x1122_3344_5566_7788,
+            level: Level::ONE,
         }),
         ClusterCommand::RegisterNode(RegisterNode {
             node: NodeId(300),
             info: with_resp,
             incarnation: 4,
             lost: vec![ReplicaId(5), ReplicaId(300)],
+            level: Level::ONE,
         }),
         ClusterCommand::ReportLost(ReportLost {
             node: NodeId(300),

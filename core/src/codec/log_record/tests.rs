@@ -7,9 +7,10 @@ use crate::types::limits::*;
 use crate::types::wire::hex;
 use crate::types::{
     Append, ClockUpdate, Command, Condition, CopyKey, Delete, Expire, ExpireCondition, Expiry,
-    Fill, Flush, Get, GetRange, Increment, IncrementFloat, Inspect, Lock, Manifest, Migrate,
-    MigrationId, MigrationStep, Part, Query, RaiseVersions, Renew, RoutingEpoch, Set, SetLimit,
-    SetRange, Slot, Transaction, TransactionStep, Unlock, Value, ValueKind, Version, Watch,
+    Fill, Flush, Get, GetRange, Increment, IncrementFloat, Inspect, Level, Lock, Manifest, Migrate,
+    MigrationId, MigrationStep, Part, Query, RaiseVersions, Renew, RoutingEpoch, Set, SetLevel,
+    SetLimit, SetRange, Slot, Transaction, TransactionStep, Unlock, Value, ValueKind, Version,
+    Watch,
 };
 
 fn any_bytes() -> impl Strategy<Value = Bytes> {
@@ -34,6 +35,8 @@ fn any_condition() -> impl Strategy<Value = Condition> {
         any::<u64>().prop_map(|v| Condition::IfVersion(Version(v))),
         any_bytes().prop_map(Condition::IfValue),
         any_bytes().prop_map(Condition::IfNotValue),
+        any::<u64>().prop_map(Condition::IfDigest),
+        any::<u64>().prop_map(Condition::IfNotDigest),
     ]
 }
 
@@ -292,6 +295,7 @@ fn golden_bytes_of_later_commands() {
             "08016b0005",
         ),
         (Command::RaiseVersions(RaiseVersions { above: Version(300) }), "1fac02"),
+        (Command::SetLevel(SetLevel { level: Level::TWO }), "2002"),
         (increment(-2), "09016bfeffffffffffffff"),
         (Command::IncrementFloat(increment_float), "0a016b022e35"),
         (
@@ -405,6 +409,8 @@ fn golden_bytes_of_conditions_on_values() {
     check_golden(&[
         (Command::Delete(delete(Condition::IfValue(old()))), "02016b04036f6c64"),
         (Command::GetDelete(delete(Condition::IfNotValue(old()))), "06016b05036f6c64"),
+        (Command::GetDelete(delete(Condition::IfDigest(1))), "06016b060100000000000000"),
+        (Command::GetDelete(delete(Condition::IfNotDigest(1))), "06016b070100000000000000"),
     ]);
 }
 

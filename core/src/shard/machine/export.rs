@@ -107,6 +107,7 @@ impl Machine {
 mod tests {
     use super::*;
     use crate::shard::machine::MachineConfig;
+    use crate::types::Level;
     use crate::types::slot_set::SlotSet;
     use crate::types::{Batch, ClockUpdate, Command, Condition, Expiry, Fill, Lock, Set, Write};
 
@@ -126,6 +127,7 @@ mod tests {
             owned: SlotSet::all(),
             versions_from: 0,
             migrations_after: Default::default(),
+            level: Level::ONE,
         })
     }
 

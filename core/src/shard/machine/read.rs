@@ -9,6 +9,7 @@ use crate::shard::digest::fold;
 use crate::shard::eviction::Eviction;
 use crate::shard::keyspace::{Entry, EntryId, NEVER};
 use crate::shard::ownership::Ownership;
+use crate::types::Level;
 use crate::types::limits::LOCKS_BYTES_SHARE;
 use crate::types::slot::slot_of;
 use crate::types::{
@@ -233,7 +234,7 @@ impl Machine {
 
     /// Hash of the whole replicated state, recency order and sessions included (INV-3).
     pub fn digest(&self) -> u64 {
-        fold(&[
+        let of_level_1 = fold(&[
             self.content_digest,
             self.order_digest,
             self.retries.digest(),
@@ -248,7 +249,8 @@ impl Machine {
             self.version,
             self.ownership.digest(),
             self.stagings.iter().fold(0, |hash, (id, s)| fold(&[hash, id.0, s.digest()])),
-        ])
+        ]);
+        if self.level == Level::ONE { of_level_1 } else { fold(&[of_level_1, self.level.0.into()]) }
     }
 
     /// Hash of the recency order alone.

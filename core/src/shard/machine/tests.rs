@@ -1,5 +1,6 @@
 //! Property tests of the machine against the model, and of its snapshots against itself.
 
+mod level_change;
 pub(crate) mod model;
 pub(crate) mod recency;
 pub(crate) mod retries;
@@ -15,6 +16,7 @@ use super::tests::model::random::{any_log, owned};
 use super::{Lookup, Machine, MachineConfig};
 use crate::shard::keyspace::{Keyspace, logical_bytes};
 use crate::shard::restore::MachineRestorer;
+use crate::types::Level;
 use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;
 use crate::types::{
@@ -33,6 +35,7 @@ pub(crate) fn config(bytes_max: u64) -> MachineConfig {
         versions_from: 0,
         migrations_after: Default::default(),
         owned: SlotSet::all(),
+        level: Level::ONE,
     }
 }
 

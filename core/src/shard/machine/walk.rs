@@ -13,6 +13,7 @@ impl Machine {
     pub fn snapshot_begin(&mut self) {
         self.snapshot_end();
         let header = Header {
+            level: self.level,
             log_time_ms: self.log_time_ms,
             wall_offset_ms: self.wall_offset_ms,
             bytes_max: self.bytes_max,

@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::section;
+use crate::types::Level;
 use crate::types::limits::{
     KEY_BYTES_MAX, LOCKS_MAX, READS_REPLY_BYTES_MAX, SCAN_KEYS_MAX, TRANSACTION_BYTES_MAX,
     TRANSACTION_OPERATIONS_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
@@ -47,6 +48,11 @@ pub enum Expiry {
     KeepOrAfterMs(u64),
 }
 
+/// The digest of a value, as `DIGEST` of Redis 8.4 defines it: XXH3 with 64 bits and no seed.
+pub fn value_digest(value: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(value)
+}
+
 /// A precondition, checked at apply. An expired key counts as absent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Condition {
@@ -61,6 +67,10 @@ pub enum Condition {
     IfValue(Bytes),
     /// The key is absent, or its value has other bytes.
     IfNotValue(Bytes),
+    /// The key is present and its value has this [`value_digest`]. Level 2.
+    IfDigest(u64),
+    /// The key is absent, or its value has another digest. Level 2.
+    IfNotDigest(u64),
 }
 
 section! {
@@ -263,7 +273,22 @@ impl Condition {
             Condition::Always
             | Condition::IfAbsent
             | Condition::IfPresent
-            | Condition::IfVersion(_) => 0,
+            | Condition::IfVersion(_)
+            | Condition::IfDigest(_)
+            | Condition::IfNotDigest(_) => 0,
+        }
+    }
+
+    /// The lowest level that has this condition.
+    pub(super) fn level(&self) -> Level {
+        match self {
+            Condition::Always
+            | Condition::IfAbsent
+            | Condition::IfPresent
+            | Condition::IfVersion(_)
+            | Condition::IfValue(_)
+            | Condition::IfNotValue(_) => Level::ONE,
+            Condition::IfDigest(_) | Condition::IfNotDigest(_) => Level::TWO,
         }
     }
 
@@ -284,6 +309,14 @@ impl Condition {
                 out.put_u8(5);
                 put_bounded(out, value, VALUE_BYTES_MAX);
             }
+            Condition::IfDigest(digest) => {
+                out.put_u8(6);
+                out.put_u64_le(*digest);
+            }
+            Condition::IfNotDigest(digest) => {
+                out.put_u8(7);
+                out.put_u64_le(*digest);
+            }
         }
     }
 
@@ -296,6 +329,8 @@ impl Condition {
             3 => Condition::IfVersion(Version(get_varint(input, "version")?)),
             4 => Condition::IfValue(value(input)?),
             5 => Condition::IfNotValue(value(input)?),
+            6 => Condition::IfDigest(wire::get_u64(input, "digest")?),
+            7 => Condition::IfNotDigest(wire::get_u64(input, "digest")?),
             tag => return Err(wire::Error::Tag { what: "condition", tag: u64::from(tag) }),
         })
     }

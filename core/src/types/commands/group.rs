@@ -5,13 +5,19 @@ use bytes::{Bytes, BytesMut};
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::{self, get_varint, put_varint};
-use crate::types::{SlotSet, Version};
+use crate::types::{Level, SlotSet, Version};
 
 /// Change the byte limit of the group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetLimit {
     /// New limit in logical bytes.
     pub bytes_max: u64,
+}
+
+/// Raise the group's level. Proposed only after every node has a build and a data directory of that level.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SetLevel {
+    pub level: Level,
 }
 
 /// Raise the group's version counter before a backup with higher versions is restored.
@@ -44,6 +50,20 @@ impl CommandBody for SetLimit {
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         Ok(SetLimit { bytes_max: get_varint(input, "limit")? })
+    }
+}
+
+impl CommandBody for SetLevel {
+    fn key(&self) -> Option<&Bytes> {
+        None
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        put_varint(out, self.level.0.into());
+    }
+
+    fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+        Ok(SetLevel { level: Level::decode(get_varint(input, "level")?)? })
     }
 }
 

@@ -25,19 +25,19 @@ pub use counters::{Increment, IncrementFloat};
 pub use expiry::{Expire, ExpireCondition};
 pub use fields::{Condition, Expiry, Value, ValueKind};
 pub use fills::{Fill, FillAnswer, GetOrFill};
-pub use group::{Flush, RaiseVersions, SetLimit};
+pub use group::{Flush, RaiseVersions, SetLevel, SetLimit};
 pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use migration::{Manifest, Migrate, MigrationStep, Part};
 pub use scan::{Scan, Size, check_scan};
 pub use strings::{Append, Get, GetRange, Set, SetRange};
-pub use transaction::{Transaction, TransactionStep, Watch};
+pub use transaction::{Transaction, TransactionStep, Watch, level_of};
 
 use self::body::{CommandBody, OVERHEAD_BYTES};
 use self::fields::{CacheSettings, Limits, invalid};
 use self::transaction::TAG as TRANSACTION;
-use crate::types::Error;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
+use crate::types::{Error, Level};
 
 /// What a command returns, so that the size of its reply can be bounded in advance.
 enum Returns {
@@ -224,6 +224,8 @@ commands! {
         Migrate(Migrate) = 30, Outcome;
         /// Raise the group's version counter.
         RaiseVersions(RaiseVersions) = 31, Outcome;
+        /// Raise the group's level; the only way it ever changes.
+        SetLevel(SetLevel) = 32, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
@@ -261,6 +263,33 @@ impl Command {
         self.check_body(limits)
     }
 
+    /// The lowest level at which a group applies the command.
+    #[inline]
+    pub fn level(&self) -> Level {
+        match self {
+            Command::Set(set) | Command::GetSet(set) => set.condition.level(),
+            Command::Delete(delete) | Command::GetDelete(delete) => delete.condition.level(),
+            Command::Copy(copy) | Command::Rename(copy) => copy.condition.level(),
+            Command::Transaction(transaction) => level_of(&transaction.watches, &transaction.steps),
+            Command::Expire(_)
+            | Command::GetExpire(_)
+            | Command::Increment(_)
+            | Command::IncrementFloat(_)
+            | Command::Append(_)
+            | Command::SetRange(_)
+            | Command::Lock(_)
+            | Command::Renew(_)
+            | Command::Unlock(_)
+            | Command::Fill(_)
+            | Command::Flush(_)
+            | Command::Migrate(_)
+            | Command::SetLimit(_)
+            | Command::RaiseVersions(_)
+            | Command::SetLevel(_)
+            | Command::Tick => Level::ONE,
+        }
+    }
+
     /// Whether the command may increase the shard's size.
     pub fn may_increase_size(&self) -> bool {
         match self {
@@ -273,6 +302,7 @@ impl Command {
             | Command::Rename(_)
             | Command::SetLimit(_)
             | Command::RaiseVersions(_)
+            | Command::SetLevel(_)
             | Command::Tick
             | Command::Flush(_) => false,
             Command::Migrate(migrate) => {
@@ -362,12 +392,13 @@ kinds! {
     SetLimit = "set_limit",
     Migrate = "migrate",
     RaiseVersions = "raise_versions",
+    SetLevel = "set_level",
 }
 
 impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
-        use OperationKind::{Migrate, RaiseVersions, SetLimit, Tick};
-        !matches!(self, Tick | SetLimit | Migrate | RaiseVersions)
+        use OperationKind::{Migrate, RaiseVersions, SetLevel, SetLimit, Tick};
+        !matches!(self, Tick | SetLimit | Migrate | RaiseVersions | SetLevel)
     }
 }

@@ -5,6 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{Condition, Limits, get_key, put_key};
 use super::{Command, Query};
+use crate::types::Level;
 use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
 use crate::types::{Error, Version};
@@ -42,6 +43,12 @@ pub enum TransactionStep {
     Write(Command),
     /// A read of one key; it sees the steps before it.
     Read(Query),
+}
+
+/// The lowest level that has all these watches and steps.
+pub fn level_of(watches: &[Watch], steps: &[TransactionStep]) -> Level {
+    let watched = watches.iter().map(|watch| watch.condition.level());
+    watched.chain(steps.iter().map(TransactionStep::level)).max().unwrap_or(Level::ONE)
 }
 
 impl Watch {
@@ -132,6 +139,14 @@ impl TransactionStep {
         match self {
             TransactionStep::Write(command) => command.payload_bytes(),
             TransactionStep::Read(query) => query.payload_bytes(),
+        }
+    }
+
+    /// The lowest level that has this step.
+    pub fn level(&self) -> Level {
+        match self {
+            TransactionStep::Write(command) => command.level(),
+            TransactionStep::Read(_) => Level::ONE,
         }
     }
 

@@ -45,7 +45,7 @@ pub fn del(
     Ok(Plan::many(steps, move |results| render::count(results, count)))
 }
 
-/// `DELEX key [IFEQ value | IFNE value]`.
+/// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`.
 pub fn del_ex(
     command: &'static command_table::Command,
     args: &[Bytes],
@@ -54,8 +54,8 @@ pub fn del_ex(
     let condition = match &args[2..] {
         [] => Condition::Always,
         [keyword, value] => {
-            let condition = comparison(keyword)?.ok_or_else(|| RespValue::error(NO_COMPARISON))?;
-            condition(compared(value, context)?)
+            let condition = comparison(keyword).ok_or_else(|| RespValue::error(NO_COMPARISON))?;
+            condition(value, context)?
         }
         _ => return Err(command.wrong_arity()),
     };
@@ -341,7 +341,10 @@ mod tests {
         assert_eq!(condition(&["delex", "k", "ifne", ""]), Condition::IfNotValue("".into()));
         assert_eq!(condition(&["delifeq", "k", "v"]), Condition::IfValue("v".into()));
         assert_eq!(error(&["delex", "k", "nx", "v"]), NO_COMPARISON);
-        assert!(error(&["delex", "k", "ifdeq", "0"]).starts_with("ERR IFDEQ and IFDNE are not"));
+        assert_eq!(
+            condition(&["delex", "k", "ifdeq", "00000000000000Ff"]),
+            Condition::IfDigest(255)
+        );
         for words in [&["delex", "k", "ifeq"][..], &["delex", "k", "ifeq", "v", "x"]] {
             assert_eq!(error(words), "ERR wrong number of arguments for 'delex' command");
         }

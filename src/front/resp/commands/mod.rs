@@ -54,6 +54,7 @@ pub fn key_flags_of_call(name: &str, args: &[Bytes]) -> Option<&'static [&'stati
 fn of_name(name: &str) -> Option<Translation> {
     Some(match name {
         "get" => strings::get,
+        "digest" => strings::digest,
         "strlen" => strings::strlen,
         "getrange" | "substr" => strings::get_range,
         "append" => strings::append,

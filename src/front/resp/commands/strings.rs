@@ -4,6 +4,7 @@ use std::mem::discriminant;
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::commands::fields::value_digest;
 use raftcache_core::types::{
     Answer, Append, Command, Condition, Error, Expiry, GetRange, Query, Reason, Reply, Set,
     SetRange, ShardAnswer, TransactionStep, Watch,
@@ -22,8 +23,9 @@ use crate::service::{Multi, Operation, Response};
 /// `limits.value_max`.
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
-const NO_DIGESTS: &str = "ERR IFDEQ and IFDNE are not served: no digests are kept; compare values with \
-    IFEQ and IFNE";
+/// Characters of a digest: 64 bits in hexadecimal.
+const DIGEST_CHARS: usize = 16;
+const BAD_DIGEST: &str = "ERR must be exactly 16 hexadecimal characters";
 
 /// `GET key`.
 pub fn get(
@@ -32,6 +34,18 @@ pub fn get(
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
     Ok(Plan::one(steps::get(key(&args[1], context)?), render::value))
+}
+
+/// `DIGEST key`: the digest that `IFDEQ` and `IFDNE` compare with.
+pub fn digest(
+    _: &'static command_table::Command,
+    args: &[Bytes],
+    context: &Context<'_>,
+) -> Result<Plan, RespValue> {
+    Ok(Plan::one(steps::get(key(&args[1], context)?), |result| match render::value(result) {
+        RespValue::Bulk(value) => RespValue::Bulk(format!("{:016x}", value_digest(&value)).into()),
+        null_or_error => null_or_error,
+    }))
 }
 
 /// `STRLEN key`.
@@ -113,22 +127,29 @@ fn length(result: Result<ShardAnswer, Error>) -> RespValue {
     }
 }
 
-/// Makes a condition of the value to compare with.
-pub type Comparison = fn(Bytes) -> Condition;
+/// Makes a condition of the argument that follows its keyword.
+pub type Comparison = fn(&Bytes, &Context<'_>) -> Result<Condition, RespValue>;
 
-/// The comparison that `IFEQ` or `IFNE` selects. `None` for any other argument.
-///
-/// # Errors
-/// For `IFDEQ` and `IFDNE`, which compare digests of Redis's own.
-pub fn comparison(keyword: &[u8]) -> Result<Option<Comparison>, RespValue> {
-    match keyword {
-        keyword if is(keyword, "ifeq") => Ok(Some(Condition::IfValue)),
-        keyword if is(keyword, "ifne") => Ok(Some(Condition::IfNotValue)),
-        keyword if is(keyword, "ifdeq") || is(keyword, "ifdne") => {
-            Err(RespValue::error(NO_DIGESTS))
-        }
-        _ => Ok(None),
+/// The comparison that `IFEQ`, `IFNE`, `IFDEQ` or `IFDNE` selects. `None` for any other argument.
+pub fn comparison(keyword: &[u8]) -> Option<Comparison> {
+    if is(keyword, "ifeq") {
+        Some(|arg, context| compared(arg, context).map(Condition::IfValue))
+    } else if is(keyword, "ifne") {
+        Some(|arg, context| compared(arg, context).map(Condition::IfNotValue))
+    } else if is(keyword, "ifdeq") {
+        Some(|arg, _| parse_digest(arg).map(Condition::IfDigest))
+    } else if is(keyword, "ifdne") {
+        Some(|arg, _| parse_digest(arg).map(Condition::IfNotDigest))
+    } else {
+        None
     }
+}
+
+fn parse_digest(arg: &[u8]) -> Result<u64, RespValue> {
+    let next =
+        |digest: u64, byte: &u8| Some(digest << 4 | u64::from(char::from(*byte).to_digit(16)?));
+    let digest = (arg.len() == DIGEST_CHARS).then(|| arg.iter().try_fold(0, next));
+    digest.flatten().ok_or_else(|| RespValue::error(BAD_DIGEST))
 }
 
 /// A value to compare with, within the limits of the front end.
@@ -167,9 +188,9 @@ impl<'a> Options<'a> {
                     options.keep_ttl = true
                 }
                 keyword => {
-                    if let Some(condition) = comparison(keyword)? {
+                    if let Some(condition) = comparison(keyword) {
                         let value = rest.next().ok_or_else(syntax_error)?;
-                        options.only(condition(compared(value, context)?))?;
+                        options.only(condition(value, context)?)?;
                         continue;
                     }
                     let unit = Unit::of_option(keyword).ok_or_else(syntax_error)?;
@@ -208,12 +229,13 @@ pub fn key_flags_of_set(args: &[Bytes]) -> &'static [&'static str] {
     let mut rest = args.iter().skip(3);
     match rest.clone().any(|keyword| is(keyword, "get")) {
         true => &["RW", "access", "update"],
-        false if rest.any(|keyword| !matches!(comparison(keyword), Ok(None))) => &["RW", "update"],
+        false if rest.any(|keyword| comparison(keyword).is_some()) => &["RW", "update"],
         false => &["OW", "update"],
     }
 }
 
-/// `SET key value [NX | XX | IFEQ value | IFNE value] [GET] [EX | PX | EXAT | PXAT time | KEEPTTL]`.
+/// `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
+/// [EX | PX | EXAT | PXAT time | KEEPTTL]`.
 pub fn set(
     command: &'static command_table::Command,
     args: &[Bytes],
@@ -340,7 +362,10 @@ pub fn mset_ex(
         return Err(RespValue::error("ERR wrong number of key-value pairs"));
     };
     let options = Options::parse(rest, context)?;
-    let compares = matches!(options.condition, Condition::IfValue(_) | Condition::IfNotValue(_));
+    let compares = !matches!(
+        options.condition,
+        Condition::Always | Condition::IfAbsent | Condition::IfPresent
+    );
     if options.get || compares {
         return Err(syntax_error());
     }
@@ -455,8 +480,10 @@ mod tests {
         for words in syntax_error {
             assert_eq!(error(words), "ERR syntax error", "{words:?}");
         }
-        for word in ["ifdeq", "IFDNE"] {
-            assert_eq!(error(&["set", "k", "v", word, "0123456789abcdef"]), NO_DIGESTS);
+        for digest in
+            ["", "123456789abcdef", "0123456789abcdef0", "+123456789abcdef", "0123456789abcdeg"]
+        {
+            assert_eq!(error(&["set", "k", "v", "IFDNE", digest]), BAD_DIGEST);
         }
         let long = "ERR condition: has 1048577 bytes; at most 1048576 are allowed";
         assert_eq!(error_of(&[b"set", b"k", b"v", b"ifeq", &vec![0; (1 << 20) + 1]]), long);

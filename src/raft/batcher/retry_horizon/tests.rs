@@ -1,5 +1,6 @@
 use futures_util::future::join_all;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::types::Level;
 use raftcache_core::types::limits::SESSION_IDLE_MS_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
@@ -34,6 +35,7 @@ fn steps_from_an_old_shard() -> Vec<MigrationStep> {
         versions_from: 0,
         migrations_after: MigrationId::default(),
         owned: SlotSet::all(),
+        level: Level::ONE,
     });
     let apply = |source: &mut Machine, writes| {
         let batch = Batch { stamp_ms: source.log_time_ms() + 1_000, writes, ..Batch::default() };

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 use tokio_util::sync::CancellationToken;
@@ -57,6 +58,7 @@ fn machine() -> Machine {
         versions_from: 0,
         migrations_after: Default::default(),
         owned,
+        level: Level::ONE,
     })
 }
 

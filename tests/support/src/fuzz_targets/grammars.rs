@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use raftcache_core::shard::glob::matches;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{
     Batch, Command, Condition, Expiry, IncrementFloat, Reply, Set, Value, ValueKind, Write,
@@ -41,6 +42,7 @@ pub fn decimals() -> Target {
         versions_from: 0,
         migrations_after: Default::default(),
         owned,
+        level: Level::ONE,
     });
     let key = Bytes::from_static(b"n");
     let mut index = 0;

@@ -17,6 +17,7 @@ use raftcache_core::cluster::table::{
     LinearizableReads, NodeInfo, OnMajorityLoss, ReplicaPlacement,
 };
 use raftcache_core::codec::{cluster_record, forward};
+use raftcache_core::types::Level;
 use raftcache_core::types::reply_record::{get_answer, get_found, get_reply, put_reply};
 use raftcache_core::types::{
     Answer, Consistency, FillAnswer, Freshness, GetOrFill, NodeId, ReplicaId, Reply, RoutingEpoch,
@@ -119,7 +120,8 @@ fn info() -> NodeInfo {
 
 fn cluster_commands() -> [ClusterCommand; 6] {
     let node = NodeId(300);
-    let register = RegisterNode { node, info: info(), incarnation: 2, lost: Vec::new() };
+    let register =
+        RegisterNode { node, info: info(), incarnation: 2, lost: Vec::new(), level: Level::ONE };
     let form = Form {
         cluster_id: u128::MAX / 5,
         founders: vec![Founder { node, store_id: 9 }],
@@ -130,6 +132,7 @@ fn cluster_commands() -> [ClusterCommand; 6] {
         reads: LinearizableReads::Lease,
         on_majority_loss: OnMajorityLoss::default(),
         seed: 7,
+        level: Level::ONE,
     };
     let report = ReportLost { node, incarnation: 2, replicas: vec![ReplicaId(300)] };
     let replica = ReplicaPlacement { replica: ReplicaId(300), node };

@@ -5,13 +5,14 @@ use raftcache::storage::fuzzing;
 use raftcache_core::codec::log_record;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{
     Answer, Append, Batch, ClockUpdate, Command, Condition, CopyKey, Deadline, Delete, Expire,
     ExpireCondition, Expiry, Fill, Flush, Found, Get, GetRange, IdempotencyKey, Increment,
     IncrementFloat, Inspect, Lock, Origin, Query, RaiseVersions, Renew, Reply, RequestId, Scan,
-    Set, SetLimit, SetRange, Size, Slot, Transaction, TransactionStep, Unlock, Value, ValueKind,
-    Version, Watch, Write,
+    Set, SetLevel, SetLimit, SetRange, Size, Slot, Transaction, TransactionStep, Unlock, Value,
+    ValueKind, Version, Watch, Write,
 };
 
 use super::Target;
@@ -63,6 +64,8 @@ fn commands() -> Vec<Command> {
         Command::Tick,
         Command::SetLimit(SetLimit { bytes_max: 1 << 20 }),
         Command::RaiseVersions(RaiseVersions { above: Version(300) }),
+        Command::SetLevel(SetLevel { level: Level::TWO }),
+        Command::GetDelete(delete(Condition::IfDigest(7))),
         Command::GetSet(set("key")),
         Command::GetDelete(delete(Condition::IfNotValue(same()))),
         Command::Expire(expire(Expiry::AtMs(1_700_000_000_000))),
@@ -175,6 +178,7 @@ pub fn applied_batches() -> Target {
         versions_from: 0,
         migrations_after: Default::default(),
         owned: SlotSet::all(),
+        level: Level::ONE,
     };
     let one_by_one = writes().into_iter().map(|write| Batch { writes: vec![write], ..batch() });
     let sound = one_by_one.map(|batch| log_record::encode_batch(&batch));
@@ -206,6 +210,7 @@ pub fn snapshots() -> Target {
         versions_from: 0,
         migrations_after: Default::default(),
         owned,
+        level: Level::ONE,
     });
     let mut many: Vec<Write> = (0..20_u8)
         .map(|n| {

@@ -1,4 +1,4 @@
-//! Commands on a whole group: its limit, its versions, and flush.
+//! Commands on a whole group: its limit, its level, its versions, and flush.
 //!
 //! Dropping 64 MiB of entries takes tens of milliseconds. So a flush only moves the entries aside, and the caller
 //! drops them outside apply (`Machine::take_garbage`). A running snapshot continues in the entries that were moved
@@ -13,7 +13,7 @@ use crate::shard::machine::Machine;
 use crate::shard::ownership::SlotState;
 use crate::shard::snapshot::WalkSource;
 use crate::shard::staging::Staging;
-use crate::types::{Flush, RaiseVersions, Reply, SetLimit, SlotSet};
+use crate::types::{Flush, RaiseVersions, Reply, SetLevel, SetLimit, SlotSet};
 
 /// Data that is no longer needed and takes long to drop.
 #[derive(Debug, Default)]
@@ -86,6 +86,12 @@ impl Machine {
         self.bytes_max = limit.bytes_max.max(least);
         // Locks stay: no more are granted until they fit.
         while self.keyspace.bytes() > self.bytes_max && self.evict_one() {}
+        Reply::Done
+    }
+
+    /// A level never goes down, so a repeat changes nothing.
+    pub(super) fn set_level(&mut self, set: &SetLevel) -> Reply {
+        self.level = self.level.max(set.level);
         Reply::Done
     }
 

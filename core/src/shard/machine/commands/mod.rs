@@ -45,6 +45,7 @@ impl Machine {
                 Reply::Done
             }
             Command::SetLimit(limit) => self.set_limit(limit),
+            Command::SetLevel(set) => self.set_level(set),
             Command::RaiseVersions(raise) => self.raise_versions(raise),
             Command::Flush(flush) => self.flush(flush, version),
             Command::Migrate(migrate) => self.migrate(migrate),
@@ -80,6 +81,7 @@ impl Machine {
             | Command::Tick
             | Command::SetLimit(_)
             | Command::RaiseVersions(_)
+            | Command::SetLevel(_)
             | Command::Flush(_)
             | Command::Migrate(_) => {}
         }

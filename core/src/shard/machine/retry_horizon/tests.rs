@@ -2,6 +2,7 @@ use super::*;
 use crate::shard::machine::MachineConfig;
 use crate::shard::machine::tests::{SEED, apply, at, put};
 use crate::shard::restore::MachineRestorer;
+use crate::types::Level;
 use crate::types::limits::{SESSION_IDLE_MS_MAX, SESSIONS_MAX};
 use crate::types::slot::slot_of;
 use crate::types::{
@@ -12,7 +13,14 @@ const EXPIRED: Reply = Reply::Refused(Refusal::SessionExpired);
 
 fn shard(owned: SlotSet) -> Machine {
     let (bytes_max, hash_seed, migrations_after) = (4 << 20, SEED, MigrationId::default());
-    Machine::new(MachineConfig { bytes_max, hash_seed, versions_from: 0, migrations_after, owned })
+    Machine::new(MachineConfig {
+        bytes_max,
+        hash_seed,
+        versions_from: 0,
+        migrations_after,
+        owned,
+        level: Level::ONE,
+    })
 }
 
 /// As a leader proposes it, 1 ms after the entry before.

@@ -7,6 +7,7 @@ use crate::shard::machine::tests::model::random::{any_write, key};
 use crate::shard::machine::tests::{SEED, apply, at, put, set, write};
 use crate::shard::machine::{Lookup, MachineConfig};
 use crate::shard::restore::MachineRestorer;
+use crate::types::Level;
 use crate::types::slot::slot_of;
 use crate::types::{
     Answer, Batch, ClockUpdate, Command, Condition, Expiry, Flush, IdempotencyKey, Lock, Query,
@@ -31,6 +32,7 @@ fn machine(owned: SlotSet) -> Machine {
         versions_from: 0,
         migrations_after: Default::default(),
         owned,
+        level: Level::ONE,
     })
 }
 
@@ -325,6 +327,7 @@ fn a_position_may_hold_more_than_a_part() {
             owned,
             versions_from,
             migrations_after: Default::default(),
+            level: Level::ONE,
         })
     };
     (pair.source, pair.target) = (config(SlotSet::all()), config(SlotSet::empty()));

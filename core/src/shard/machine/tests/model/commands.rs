@@ -74,6 +74,7 @@ impl Model {
                 Reply::Done
             }
             Command::SetLimit(limit) => self.set_limit(limit),
+            Command::SetLevel(_) => unreachable!("the model has level 1"),
             Command::RaiseVersions(raise) => self.raise_versions(raise),
             Command::Flush(flush) => self.flush(flush, version),
             other => self.of_locks(other, version),
@@ -255,6 +256,9 @@ impl Model {
             Condition::IfVersion(version) => current == Some(*version),
             Condition::IfValue(value) => data == Some(value),
             Condition::IfNotValue(value) => data != Some(value),
+            Condition::IfDigest(_) | Condition::IfNotDigest(_) => {
+                unreachable!("the model has level 1")
+            }
         }
     }
 

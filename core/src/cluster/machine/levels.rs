@@ -1,0 +1,84 @@
+//! Raising the cluster's level (docs/adr/0018-levels.md).
+
+use std::collections::BTreeMap;
+
+use super::{ClusterMachine, ClusterReply};
+use crate::cluster::table::{NO_STORE, RoutingTable};
+use crate::types::{Generation, Level, NodeId, ShardId};
+
+/// Raises the cluster's level.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SetClusterLevel {
+    pub level: Level,
+    /// The data directories that have durably reached the level, so that no older build starts on them.
+    pub stores: BTreeMap<NodeId, u128>,
+}
+
+/// A shard's group has logged `SetLevel`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReportLevel {
+    pub shard: ShardId,
+    pub generation: Generation,
+    pub level: Level,
+}
+
+impl SetClusterLevel {
+    /// Checks that the level may be raised in the cluster that `table` describes. The error says why not.
+    pub fn check(&self, table: &RoutingTable) -> Result<(), String> {
+        if self.level <= table.level {
+            Ok(())
+        } else if table.moves_slots() {
+            Err("slots are moving; see raftcache migrations".to_owned())
+        } else if self.stores != table.stores() {
+            Err("a node joined, left or got a new data directory meanwhile".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl ClusterMachine {
+    pub(super) fn set_level(&mut self, set: &SetClusterLevel) -> Option<ClusterReply> {
+        let table = &mut self.state.table;
+        if table.cluster_id == 0 {
+            return Some(ClusterReply::NotFormed);
+        }
+        if let Err(problem) = set.check(table) {
+            return Some(ClusterReply::Invalid { problem });
+        }
+        table.level = table.level.max(set.level);
+        None
+    }
+
+    /// A report about another generation changes nothing: that group is gone.
+    pub(super) fn report_level(&mut self, report: ReportLevel) -> Option<ClusterReply> {
+        let table = &mut self.state.table;
+        let placement = table.shards.get_mut(&report.shard);
+        if let Some(placement) = placement.filter(|of| of.generation == report.generation) {
+            placement.level = placement.level.max(report.level.min(table.level));
+        }
+        None
+    }
+}
+
+impl RoutingTable {
+    /// The data directory of each node that has one.
+    pub fn stores(&self) -> BTreeMap<NodeId, u128> {
+        let all = self.nodes.iter().map(|(node, info)| (*node, info.store_id));
+        all.filter(|(_, store_id)| *store_id != NO_STORE).collect()
+    }
+
+    /// Whether a migration is unfinished, or slots have yet to move.
+    pub fn moves_slots(&self) -> bool {
+        !self.migrations.is_empty() || !self.target.is_empty()
+    }
+
+    /// Shards whose groups have not reached the cluster's level.
+    pub fn shards_below_level(&self) -> impl Iterator<Item = ShardId> + '_ {
+        let below = self.shards.iter().filter(|(_, placement)| placement.level < self.level);
+        below.map(|(shard, _)| *shard)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,129 @@
+//! `raftcache upgrade status|finish`: shows and raises the cluster's level.
+
+use std::io::{IsTerminal as _, Write, stderr, stdin, stdout};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use raftcache_core::types::Level;
+use tokio::time::sleep;
+
+use super::target::{Admin, Target, TargetArgs, json, refused};
+use super::{block_on, exit, render};
+use crate::front::http::page::StatusPage;
+use crate::front::upgrade::{NodeBuild, UpgradePage};
+use crate::pb;
+use crate::runtime::clock::now;
+
+/// How long `finish` waits for the shards to follow the cluster's level.
+const SHARDS_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const NO_WAY_BACK: &str = "there is no way back: after finish, older builds do not start on these data \
+    directories and cannot join this cluster";
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Command {
+    /// Show each node's build and highest level, the cluster's level, and what is missing.
+    Status(TargetArgs),
+    /// Raise the cluster's level after all nodes are upgraded. There is no way back. Safe to interrupt and repeat.
+    Finish(FinishArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct FinishArgs {
+    /// Do not ask for confirmation; required without a terminal
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Status(target) => block_on(run_status(&target.into(), &mut stdout())),
+        Command::Finish(FinishArgs { yes, target }) => {
+            confirm(yes)?;
+            block_on(run_finish(&target.into(), &mut stdout()))
+        }
+    }
+}
+
+fn confirm(yes: bool) -> anyhow::Result<()> {
+    if !yes && !stdin().is_terminal() {
+        return Err(exit::Error::Usage(format!("{NO_WAY_BACK}; confirm with --yes")).into());
+    }
+    writeln!(stderr(), "warning: {NO_WAY_BACK}")?;
+    if yes {
+        return Ok(());
+    }
+    write!(stderr(), "Finish the upgrade? [y/N] ")?;
+    let mut answer = String::new();
+    stdin().read_line(&mut answer)?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(exit::Error::Usage("not confirmed; nothing was changed".to_owned()).into()),
+    }
+}
+
+/// A node whose build has the upgrade calls.
+async fn connect(target: &Target) -> anyhow::Result<Admin> {
+    let fits = |page: &StatusPage| match page.status.levels.level_max > Level::ONE {
+        true => Ok(()),
+        false => Err("has a build of level 1; give the address of an upgraded node"),
+    };
+    Ok(target.diagnose(target.first_node(fits)).await?.0)
+}
+
+async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let answer =
+        connect(target).await?.upgrade_status(target.request(pb::UpgradeStatusRequest {})).await;
+    let answer = answer.map_err(|status| exit::Error::Unavailable(status.message().to_owned()))?;
+    target.show(&json(&answer.into_inner().json)?, text, out)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn run_finish(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let (mut admin, until) = (connect(target).await?, now() + SHARDS_TIMEOUT);
+    loop {
+        let answer = admin.upgrade_finish(target.request(pb::UpgradeFinishRequest {})).await;
+        let answer = answer.map_err(|status| refused(&status, "finished"))?;
+        let page: UpgradePage = json(&answer.into_inner().json)?;
+        if page.finished {
+            target.show(&page, text, out)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        if now() >= until {
+            let (level, missing) = (page.level, page.missing.join("; "));
+            let problem = format!(
+                "the cluster is at {level}, but {missing}. The rest follows without another finish"
+            );
+            return Err(exit::Error::Unavailable(problem).into());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn text(page: &UpgradePage) -> String {
+    let number = |level: Option<Level>| level.map_or("?".to_owned(), |level| level.0.to_string());
+    let row = |node: &NodeBuild| {
+        let version = node.version.clone().unwrap_or_else(|| "?".to_owned());
+        let note = node.error.clone().unwrap_or_default();
+        vec![
+            node.node.0.to_string(),
+            version,
+            number(node.level_max),
+            number(node.directory_level),
+            note,
+        ]
+    };
+    let head = ["NODE", "VERSION", "HIGHEST LEVEL", "DIRECTORY LEVEL", "NOTE"];
+    let mut text = render::aligned(&head, page.nodes.iter().map(row).collect());
+    text += &format!("\nthe cluster is at {}\n", page.level);
+    for missing in &page.missing {
+        text += &format!("missing for {}: {missing}\n", page.target_level);
+    }
+    if !page.finished && page.missing.is_empty() {
+        text += &format!("ready for {}: run raftcache upgrade finish\n", page.target_level);
+    }
+    text
+}

@@ -1,0 +1,72 @@
+//! Raises the groups that this node leads to the cluster's level.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use raftcache_core::cluster::machine::{ClusterCommand, ReportLevel};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::{Command, Error, SetLevel, ShardId, Write};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::handle::Controller;
+use super::migrations::led_shards;
+use super::timing::{POLL_INTERVAL, REPORT_TIMEOUT};
+use crate::raft::shard_group::ShardGroup;
+use crate::runtime::clock::now;
+use crate::service::Service;
+
+/// Runs until cancelled.
+pub async fn run(controller: Controller, service: Service<ShardGroup>, cancel: CancellationToken) {
+    let mut tables = controller.table();
+    let work = async {
+        loop {
+            let table = Arc::clone(&tables.borrow_and_update());
+            let raises = led_shards(&service).map(async |(shard, group)| {
+                if let Err(error) = raise(&controller, &table, shard, &group).await {
+                    tracing::debug!(shard = shard.0, %error, "cannot raise the level; will retry");
+                }
+            });
+            join_all(raises).await;
+            // A forced controller may have started from a table that did not show the upgrade.
+            let may_have_forgotten =
+                table.lineage() > 0 && table.level < controller.levels().level_max;
+            let has_work = may_have_forgotten || table.shards_below_level().next().is_some();
+            tokio::select! {
+                biased;
+                changed = tables.changed() => if changed.is_err() { return },
+                () = sleep(POLL_INTERVAL), if has_work => {}
+            }
+        }
+    };
+    cancel.run_until_cancelled(Box::pin(work)).await;
+}
+
+async fn raise(
+    controller: &Controller,
+    table: &RoutingTable,
+    shard: ShardId,
+    group: &ShardGroup,
+) -> Result<(), Error> {
+    let (level, replica) = (table.level, group.replica().key().replica);
+    // The table may show another generation.
+    let placement = table.shards.get(&shard);
+    let Some(placement) = placement.filter(|of| of.all().any(|placed| placed.replica == replica))
+    else {
+        return Ok(());
+    };
+    if table.lineage() > 0 && group.replica().with_machine(Machine::level) > level {
+        return controller.finish_upgrade(now() + REPORT_TIMEOUT).await.map(drop);
+    }
+    if placement.level < level {
+        group
+            .write(vec![Write::from(Command::SetLevel(SetLevel { level }))], now() + REPORT_TIMEOUT)
+            .await?;
+        let report = ReportLevel { shard, generation: placement.generation, level };
+        controller
+            .propose_for_epoch(ClusterCommand::ReportLevel(report), now() + REPORT_TIMEOUT)
+            .await?;
+    }
+    Ok(())
+}
