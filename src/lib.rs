@@ -54,4 +54,6 @@ pub mod storage;
 pub mod telemetry;
 pub mod transport;
 
+/// The old path of the crate `raftcache-client`. New programs depend on that crate.
+pub use raftcache_client as client;
 pub use raftcache_client::pb;

@@ -75,7 +75,7 @@ impl Node {
         };
         Ok(Arc::new(Node {
             address: address.to_owned(),
-            call_mode: options.call_mode,
+            call_mode: options.effective_call_mode(),
             in_flight_max: options.in_flight_max,
             connections: (0..options.connections).map(connection).collect(),
             turn: AtomicUsize::new(0),

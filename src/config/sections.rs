@@ -16,6 +16,7 @@ use crate::front::front_handle::Shutdown;
 use crate::front::front_limits::ClientLimits;
 use crate::front::http::http_options::HttpOptions;
 use crate::front::resp::resp_options::RespOptions;
+use crate::metrics::legacy::MetricsOptions;
 use crate::raft::settings::RaftSettings;
 use crate::runtime::watchdog;
 use crate::service::{AdmissionLimits, ForwardLimits};
@@ -52,6 +53,7 @@ pub struct Config {
     pub resp: RespOptions,
     /// Memory limit and memory verification.
     pub memory: Memory,
+    pub metrics: MetricsOptions,
     pub runtime: Runtime,
     pub shutdown: Shutdown,
     pub log: Log,

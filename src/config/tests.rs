@@ -294,6 +294,7 @@ fn old_defaults_are_the_present_ones() {
         "http.allowed_hosts",
         "memory.process_max",
         "memory.verify_every",
+        "metrics.legacy_names",
         "raft.snapshot_rate_max",
         "shutdown.heal_timeout",
         "shutdown.quiet",

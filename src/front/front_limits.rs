@@ -13,6 +13,7 @@ use raftcache_core::types::units::{size, time};
 use super::front_handle::Shutdown;
 use super::resp::resp_options::RespOptions;
 use super::socket::timeout::QuietTimeout;
+use crate::metrics::legacy::MetricsOptions;
 
 /// The sections of the configuration that the front ends read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -21,6 +22,7 @@ pub struct FrontLimits {
     pub clients: ClientLimits,
     pub resp: RespOptions,
     pub shutdown: Shutdown,
+    pub metrics: MetricsOptions,
 }
 
 section! {

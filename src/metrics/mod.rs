@@ -2,6 +2,7 @@
 //! `docs/reference/metrics.md` lists them for operators.
 
 pub mod budgets;
+pub mod legacy;
 pub mod process;
 
 use std::sync::Arc;

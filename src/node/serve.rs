@@ -70,6 +70,7 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
         clients: config.clients,
         resp: config.resp,
         shutdown: config.shutdown,
+        metrics: config.metrics,
     };
     let grpc = serve_grpc(grpc, Arc::clone(&service), front, &metrics, fronts_cancel.clone());
     let http = serve_http_with(

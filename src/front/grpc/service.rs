@@ -1,6 +1,6 @@
 //! The gRPC front end: `cache.CacheService`.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use raftcache_core::cluster::table::RoutingTable;
@@ -243,6 +243,17 @@ impl<S: Execute> pb::cache_service_server::CacheService for CacheGrpc<S> {
         &self,
         request: Request<pb::GetOrFillRequest>,
     ) -> Result<Response<pb::GetOrFillResponse>, Status> {
+        self.one(request).await
+    }
+
+    async fn get_or_lease(
+        &self,
+        request: Request<pb::GetOrFillRequest>,
+    ) -> Result<Response<pb::GetOrFillResponse>, Status> {
+        static WARNED: Once = Once::new();
+        WARNED.call_once(|| {
+            tracing::warn!("the gRPC method GetOrLease is deprecated: use GetOrFill")
+        });
         self.one(request).await
     }
 

@@ -35,7 +35,7 @@ impl<S: Execute> Http<S> {
     pub(super) fn new(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metrics>) -> Self {
         Http {
             front: FrontEnd::new(service, limits, metrics),
-            scrape: Scrape::new(Arc::clone(metrics)),
+            scrape: Scrape::new(Arc::clone(metrics), limits.metrics),
             bodies: Bodies::new(&limits.clients, metrics),
             gathers: Semaphore::new(GATHERS_MAX),
             refused_gathers: metrics.refused.with_label_values(&["cluster_status"]),

@@ -9,6 +9,7 @@ use raftcache_core::cluster::machine::alarms::AlarmKind;
 use raftcache_core::cluster::table::RoutingTable;
 
 use crate::metrics::Metrics;
+use crate::metrics::legacy::{self, MetricsOptions};
 use crate::runtime::task;
 use crate::service::{NodeStatus, ReplicaStatus};
 
@@ -18,11 +19,12 @@ pub struct Scrape {
     /// Held while gauges are refreshed and rendered, so that no scrape sees another's half-done
     /// work. Std-like: nothing awaits under it.
     metrics: Mutex<Arc<Metrics>>,
+    options: MetricsOptions,
 }
 
 impl Scrape {
-    pub fn new(metrics: Arc<Metrics>) -> Self {
-        Scrape { metrics: Mutex::new(metrics) }
+    pub fn new(metrics: Arc<Metrics>, options: MetricsOptions) -> Self {
+        Scrape { metrics: Mutex::new(metrics), options }
     }
 
     /// The metrics in the text format of Prometheus, with `status` in the gauges of replicas and
@@ -55,7 +57,11 @@ impl Scrape {
         refresh_cluster(&metrics, table);
         let stalled = metrics.alarms_active.with_label_values(&["move_stalled"]);
         stalled.set(i64::from(status.move_stalled.is_some()));
-        TextEncoder::new().encode_to_string(&metrics.gather())
+        let mut families = metrics.gather();
+        if self.options.legacy_names {
+            legacy::add_names(&mut families);
+        }
+        TextEncoder::new().encode_to_string(&families)
     }
 }
 

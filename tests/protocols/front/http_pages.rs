@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 use crate::front::fake::{FrontEnds, eventually};
 
-async fn page(fronts: &FrontEnds, path: &str) -> (u16, String) {
+pub(super) async fn page(fronts: &FrontEnds, path: &str) -> (u16, String) {
     let addr = fronts.http_addr.to_string();
     let (code, body) = gather::http_get(&addr, path, Duration::from_secs(60)).await.unwrap();
     (code, String::from_utf8(body.to_vec()).unwrap())

@@ -4,6 +4,7 @@ mod client;
 mod errors;
 mod fake;
 mod http_pages;
+mod old_names;
 mod pipeline;
 mod quiet;
 mod reflection;
