@@ -166,7 +166,7 @@ fn key_of(operation: &Operation) -> Option<&Bytes> {
     match operation {
         Operation::Shard(ShardOp::Write(write)) => write.command.key(),
         Operation::Shard(ShardOp::Read { query, .. }) => query.key(),
-        Operation::GetOrFill(ask) => Some(&ask.key),
+        Operation::Shard(ShardOp::GetOrFill(ask)) => Some(&ask.key),
         _ => None,
     }
 }
