@@ -87,7 +87,8 @@ async fn metrics_count_requests_connections_and_show_shards() {
         for name in ["cache_hits_total", "cache_misses_total", "cache_sets_total"] {
             assert!(sample(&text, &format!("{prefix}{name}")).is_some(), "{prefix}{name}");
         }
-        let open = format!(r#"{prefix}active_connections{{protocol="grpc"}}"#);
+        let old = if prefix.is_empty() { r#"door="grpc","# } else { "" };
+        let open = format!(r#"{prefix}active_connections{{{old}protocol="grpc"}}"#);
         assert_eq!(sample(&text, &open), Some(1.0));
     }
     let version = format!(r#"raftcache_build_info{{version="{}"}}"#, env!("CARGO_PKG_VERSION"));
