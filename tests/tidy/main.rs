@@ -2,4 +2,5 @@
 
 mod code;
 mod docs;
+mod offered;
 mod source;

@@ -3,10 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-/// Root of the repository.
-pub fn repository() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-}
+pub use raftcache_test_support::repository;
 
 /// Every Rust file of the crates, sorted by path.
 pub fn sources() -> Vec<Source> {
@@ -21,7 +18,7 @@ pub fn sources() -> Vec<Source> {
         .iter()
         .map(|path| {
             let text = std::fs::read_to_string(path).expect("source file");
-            let relative = path.strip_prefix(&root).expect("below the root");
+            let relative = path.strip_prefix(root).expect("below the root");
             Source::new(relative.to_str().expect("path is UTF-8"), &text)
         })
         .collect()

@@ -138,7 +138,7 @@ impl JsonClient {
     }
 
     /// The file of `symbol` and everything it imports.
-    async fn pool(&self, symbol: &str) -> Result<DescriptorPool, Status> {
+    pub async fn pool(&self, symbol: &str) -> Result<DescriptorPool, Status> {
         let mut files: Vec<FileDescriptorProto> = Vec::new();
         let mut wanted = vec![Question::FileOfSymbol(symbol.to_owned())];
         while let Some(question) = wanted.pop() {
