@@ -6,3 +6,6 @@ mod forward_error;
 pub mod log_record;
 pub mod resp;
 pub mod table_record;
+
+#[cfg(test)]
+mod tests;
