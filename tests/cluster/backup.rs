@@ -27,7 +27,7 @@ const TTL: Duration = Duration::from_secs(3_000);
 /// Shards before and after.
 const SHARDS: (u16, u16) = (4, 7);
 /// Further ahead than the longest time to live.
-const YEAR_2100_MS: u64 = 4_102_444_800_000;
+pub const YEAR_2100_MS: u64 = 4_102_444_800_000;
 /// Flags of a node that gives new keys a time to live.
 pub const DEFAULT_TTL: &[&str] = &["--set", "cache.default_ttl=1h"];
 
@@ -109,7 +109,7 @@ fn compare(before: &[Found], after: &[Found], passed: Duration) {
     }
 }
 
-fn verify(dir: &Path) -> Output {
+pub fn verify(dir: &Path) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
     command.args(["backup", "verify"]).arg(dir).output().unwrap()
 }

@@ -13,6 +13,7 @@ mod disk;
 mod formation;
 mod health;
 mod kill;
+mod level1;
 mod load;
 mod locks;
 mod logs;
