@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache_client::Locked;
+use raftcache_client::{GetOptions, Locked};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 use xxhash_rust::xxh3::xxh3_64;
@@ -108,16 +108,26 @@ async fn check_directory(cluster: &ProcessCluster) {
         assert!(matches!(own, Locked::Held { .. }), "{key}: {own:?}");
     }
     check_keys(cluster).await;
-    let shards = shards(cluster).await;
-    assert!(shards.len() == 2 && shards.iter().all(|(keys, _)| *keys > 0), "{shards:?}");
+    let shards = key_counts(cluster).await;
+    assert!(shards.len() == 2 && shards.iter().all(|keys| *keys > 0), "{shards:?}");
 }
 
-/// The number of keys and the digest of each shard.
-async fn shards(cluster: &ProcessCluster) -> Vec<(u64, String)> {
+/// The number of keys in each shard.
+async fn key_counts(cluster: &ProcessCluster) -> Vec<u64> {
     let mut replicas = cluster.status(0).await.status.replicas;
     replicas.retain(|replica| replica.group.shard().is_some());
     replicas.sort_by_key(|replica| replica.group);
-    replicas.iter().map(|replica| (replica.keys, replica.digest.clone())).collect()
+    replicas.iter().map(|replica| replica.keys).collect()
+}
+
+/// The version of each key. Digests cannot be compared across a restart: they cover log time, which the restart advances.
+async fn versions(cluster: &ProcessCluster) -> Vec<u64> {
+    let (client, mut versions) = (connect(cluster).await, Vec::new());
+    for key in (0..KEYS).map(|n| format!("key{n}")).chain(["upgraded".to_owned()]) {
+        let read = client.get_with(&key, GetOptions::default()).await.unwrap();
+        versions.push(read.found.expect(&key).version);
+    }
+    versions
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -150,12 +160,12 @@ async fn a_log_of_both_levels_is_replayed_after_the_upgrade() {
     assert!(refused.contains("raftcache upgrade finish"), "{refused}");
     raftcache(&cluster, 0, &["upgrade", "finish", "--yes"]);
     assert_eq!(redis::<String>(&cluster, &set).unwrap(), "OK");
-    let before = shards(&cluster).await;
+    let before = (versions(&cluster).await, key_counts(&cluster).await);
 
     cluster.kill(0);
     cluster.launch(0);
     cluster.ready(0).await;
-    assert_eq!(shards(&cluster).await, before);
+    assert_eq!((versions(&cluster).await, key_counts(&cluster).await), before);
     assert_eq!(redis::<String>(&cluster, &["GET", "upgraded"]).unwrap(), "yes");
     check_directory(&cluster).await;
 }
