@@ -9,6 +9,7 @@ mod config;
 pub mod controller;
 mod dev;
 pub mod exit;
+mod format3;
 pub mod keys;
 mod manual;
 pub mod node;

@@ -1,4 +1,4 @@
-//! `raftcache store`: inspects a data directory.
+//! `raftcache store`: inspects or exports data directories.
 
 use std::io::{Write, stdout};
 use std::path::PathBuf;
@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
+use super::format3;
 use crate::node::store_list::StoreList;
 
 #[derive(Debug, clap::Args)]
@@ -25,17 +26,36 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Write a backup from the stopped data directories of a cluster of format 3. Changes nothing in them.
+    ///
+    /// The logs are copied to TMPDIR while the command runs. Load the result with `raftcache backup restore`.
+    Export {
+        /// Data directories of the nodes. They must hold a majority of the replicas of every shard
+        #[arg(long, value_name = "DIR,...", value_delimiter = ',', required = true)]
+        data_dir: Vec<PathBuf>,
+        /// Directory of the backup; absent or empty
+        #[arg(long, value_name = "DIR")]
+        to: PathBuf,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
 }
 
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Command::List { data_dir, json } = args.command;
-    let list = StoreList::read(&data_dir)?;
     let mut out = stdout().lock();
-    if json {
-        serde_json::to_writer(&mut out, &list)?;
-        writeln!(out)?;
-    } else {
-        list.write(&mut out)?;
+    match args.command {
+        Command::List { data_dir, json: true } => write_json(&StoreList::read(&data_dir)?, out)?,
+        Command::List { data_dir, json: false } => StoreList::read(&data_dir)?.write(&mut out)?,
+        Command::Export { data_dir, to, json } => {
+            let exported = format3::export(&data_dir, &to)?;
+            if json { write_json(&exported, out)? } else { exported.write(&mut out)? }
+        }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn write_json(result: &impl serde::Serialize, mut out: impl Write) -> anyhow::Result<()> {
+    serde_json::to_writer(&mut out, result)?;
+    Ok(writeln!(out)?)
 }

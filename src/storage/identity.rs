@@ -45,7 +45,8 @@ pub enum Error {
     /// A build with another format version wrote the directory.
     #[error(
         "{path} has format {format}; this build needs {expected} and would apply the log \
-         differently. Start with the build that wrote it, or with an empty data directory"
+         differently. Start with the build that wrote it, or with an empty data directory{}",
+        if *.format == 3 { ". To keep its keys, stop all nodes and run `raftcache store export`" } else { "" }
     )]
     Format { path: PathBuf, format: u64, expected: u8 },
 }

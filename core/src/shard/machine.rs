@@ -18,9 +18,7 @@ mod work;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use commands::Garbage;
-#[cfg(test)]
-pub(super) use commands::decimal_sum;
+pub use commands::{Garbage, decimal_sum};
 pub use export::{ExportLimits, ExportedEntry};
 pub use outgoing::MigrationLag;
 pub use read::{Due, Lookup, MachineStats, TTL_LAG_MS_MAX};

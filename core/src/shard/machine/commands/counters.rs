@@ -84,7 +84,7 @@ impl Machine {
 }
 
 /// Adds two decimal numbers given as text.
-pub(crate) fn sum(value: &[u8], delta: &[u8]) -> Result<String, Refusal> {
+pub fn sum(value: &[u8], delta: &[u8]) -> Result<String, Refusal> {
     let parse = |text: &[u8]| {
         let short = text.len() <= FLOAT_BYTES_MAX;
         short.then(|| ParsedFloat::parse(text)).flatten().ok_or(Refusal::NotFloat)

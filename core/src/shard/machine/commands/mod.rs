@@ -12,8 +12,7 @@ mod migration;
 mod strings;
 mod transaction;
 
-#[cfg(test)]
-pub(in crate::shard) use counters::sum as decimal_sum;
+pub use counters::sum as decimal_sum;
 pub use group::Garbage;
 
 use super::work::ApplyWork;
