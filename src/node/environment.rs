@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use raftcache_core::types::{GroupId, Level, NodeId};
 
-use super::memory_guard;
+use super::{memory_guard, newer_data};
 use crate::config::{Config, Durability, WalEngine};
 use crate::controller::{FoundersFile, FoundersStore};
 use crate::metrics::Metrics;
@@ -84,28 +84,27 @@ impl Environment {
         let (node, unflushed) = (NodeId(config.node.id), config.durability == Durability::WalAsync);
         // Checked before any write, so that a refused directory stays unchanged.
         identity::read_as(disk.as_ref(), dir, node)?;
-        if config.durability == Durability::Memory {
-            let held = logs_held(&disk, dir)?;
-            check_discard(config, held)?;
-        }
+        newer_data::check_files(&disk, dir)?;
+        let metrics = Metrics::new();
+        // One engine a node: the controller's log is on the same one as the shards'.
+        let inspect = |name, mode| LogStoreAtStart::inspect(config, name, mode, &metrics);
+        let control = inspect("controller", FlushMode::Always)?;
+        let shards = match config.durability {
+            Durability::Memory => {
+                check_discard(config, logs_held(&disk, dir)?)?;
+                None
+            }
+            Durability::Wal => Some(inspect(SHARD_LOGS, FlushMode::Always)?),
+            Durability::WalAsync => {
+                Some(inspect(SHARD_LOGS, FlushMode::Every(config.wal.flush_interval))?)
+            }
+        };
         let boot = boot_id();
         let identity =
             Identity::start(Arc::clone(&disk), dir, node, boot, unflushed, rand::random)?;
-        let metrics = Metrics::new();
         let health = StorageHealth::new(Arc::clone(&metrics), unflushed);
-        // One engine a node: the controller's log is on the same one as the shards'.
-        let engine = config.wal.engine;
-        let open = |name, mode| open_slot(engine, name, dir, &health, &metrics, mode);
-        let control = open("controller", FlushMode::Always)?;
-        let mode = match config.durability {
-            Durability::Memory => None,
-            Durability::Wal => Some(FlushMode::Always),
-            Durability::WalAsync => Some(FlushMode::Every(config.wal.flush_interval)),
-        };
-        let shard_wal = match mode {
-            Some(mode) => Some(open(SHARD_LOGS, mode)?),
-            None => None,
-        };
+        let control = control.into_slot(dir, &health)?;
+        let shard_wal = shards.map(|store| store.into_slot(dir, &health)).transpose()?;
         set_aside::prune(dir, config.wal.set_aside_stores_max)
             .context("cannot delete the oldest of what was set aside")?;
         let transport = TcpTransport::new(node, Arc::clone(&metrics), config.peer.clone());
@@ -176,20 +175,52 @@ fn check_discard(config: &Config, held: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens the log store `name` in `dir`, with a closure that reopens it.
-fn open_slot(
+/// A log store that holds nothing of a newer build. It is not yet created or set aside.
+struct LogStoreAtStart {
     engine: WalEngine,
     name: &'static str,
-    dir: &Path,
-    health: &Arc<StorageHealth>,
-    metrics: &Arc<Metrics>,
     mode: FlushMode,
-) -> anyhow::Result<Arc<WalSlot>> {
-    let path = dir.join(name);
-    let opened = open_wal(engine, dir, name, metrics, mode)?;
-    let metrics = Arc::clone(metrics);
-    let again = move || open_engine(engine, &path, &metrics, mode);
-    Ok(WalSlot::new(name, opened, health, Box::new(again)))
+    metrics: Arc<Metrics>,
+    /// `None` if the store does not exist yet.
+    opened: Option<Result<Arc<dyn Wal>, wal::Error>>,
+}
+
+impl LogStoreAtStart {
+    /// Opens the store `name` if it exists. Fails only if a newer build wrote to it.
+    fn inspect(
+        config: &Config,
+        name: &'static str,
+        mode: FlushMode,
+        metrics: &Arc<Metrics>,
+    ) -> anyhow::Result<Self> {
+        let (engine, path) = (config.wal.engine, config.node.data_dir.join(name));
+        let opened = path.exists().then(|| open_engine(engine, &path, metrics, mode));
+        if let Some(opened) = &opened {
+            newer_data::check_store(&path, opened)?;
+        }
+        Ok(LogStoreAtStart { engine, name, mode, metrics: Arc::clone(metrics), opened })
+    }
+
+    /// Takes the store into use. A damaged one is moved aside: the replicas it held must not run under their
+    /// old ids, and will not, because their logs are gone. One of another engine is refused.
+    fn into_slot(self, dir: &Path, health: &Arc<StorageHealth>) -> anyhow::Result<Arc<WalSlot>> {
+        let LogStoreAtStart { engine, name, mode, metrics, opened } = self;
+        let (path, reopened) = (dir.join(name), dir.join(name));
+        let open = move || open_engine(engine, &reopened, &metrics, mode);
+        let wal = match opened.unwrap_or_else(&open) {
+            Ok(wal) => wal,
+            Err(error) if error.is_damage() => {
+                let moved = set_aside::set_aside(dir, &[name], set_aside::SetAsideReason::Damaged)
+                    .with_context(|| format!("cannot move {} aside", path.display()))?;
+                tracing::error!(%error, moved_to = %moved.display(), "write-ahead log is damaged");
+                open()?
+            }
+            Err(error) => {
+                return Err(error).with_context(|| format!("cannot open {}", path.display()));
+            }
+        };
+        Ok(WalSlot::new(name, wal, health, Box::new(open)))
+    }
 }
 
 fn open_engine(
@@ -202,29 +233,6 @@ fn open_engine(
         WalEngine::Sled => SledWal::open(dir, Arc::clone(metrics), mode)?,
         WalEngine::RaftEngine => RaftEngineWal::open(dir, Arc::clone(metrics), mode)?,
     })
-}
-
-/// Opens a log store. A damaged one is moved aside: the replicas it held must not run under their
-/// old ids, and will not, because their logs are gone. One of another engine is refused.
-fn open_wal(
-    engine: WalEngine,
-    dir: &Path,
-    name: &str,
-    metrics: &Arc<Metrics>,
-    mode: FlushMode,
-) -> anyhow::Result<Arc<dyn Wal>> {
-    let path = dir.join(name);
-    let open = || open_engine(engine, &path, metrics, mode);
-    match open() {
-        Ok(wal) => Ok(wal),
-        Err(error) if error.is_damage() => {
-            let moved = set_aside::set_aside(dir, &[name], set_aside::SetAsideReason::Damaged)
-                .with_context(|| format!("cannot move {} aside", path.display()))?;
-            tracing::error!(%error, moved_to = %moved.display(), "write-ahead log is damaged");
-            Ok(open()?)
-        }
-        Err(error) => Err(error).with_context(|| format!("cannot open {}", path.display())),
-    }
 }
 
 #[cfg(test)]

@@ -258,6 +258,7 @@ fn error_kind(error: &identity::Error) -> std::io::ErrorKind {
         identity::Error::Io(error) => error.kind(),
         identity::Error::InUse(_)
         | identity::Error::Damaged { .. }
+        | identity::Error::Newer { .. }
         | identity::Error::OtherNode { .. }
         | identity::Error::Format { .. } => std::io::ErrorKind::InvalidData,
     }

@@ -18,6 +18,7 @@ mod leader_log;
 mod leftovers;
 mod memory_check;
 mod memory_guard;
+mod newer_data;
 pub mod open_files;
 mod quorum_guard;
 pub mod serve;

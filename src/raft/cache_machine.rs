@@ -1,7 +1,7 @@
 //! The cache's machine behind a shard's group: decode, apply, snapshot.
 
 use bytes::Bytes;
-use raftcache_core::codec::log_record::decode_batch;
+use raftcache_core::codec::log_record::{check_batch_format, decode_batch};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::types::wire;
@@ -34,6 +34,10 @@ impl StateMachine for Machine {
         Machine::apply(self, &batch, &mut replies);
         assert_eq!(replies.len(), batch.writes.len(), "one reply for each write");
         Ok(Applied::Replies(replies))
+    }
+
+    fn check_format(payload: &Bytes) -> Result<(), wire::Newer> {
+        wire::only_newer(check_batch_format(payload))
     }
 
     fn snapshot_begin(&mut self) {

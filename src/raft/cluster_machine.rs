@@ -38,6 +38,10 @@ impl StateMachine for ClusterStateMachine {
         Ok(Applied::Opaque(cluster_record::encode_reply(&reply)))
     }
 
+    fn check_format(payload: &Bytes) -> Result<(), wire::Newer> {
+        wire::only_newer(cluster_record::decode_entry(payload.clone()))
+    }
+
     fn snapshot_begin(&mut self) {
         self.walk = Some(self.machine.encode_snapshot());
     }

@@ -7,6 +7,7 @@ use openraft::EntryPayload;
 use raftcache_core::types::wire::{Error, get_u8};
 use raftcache_core::types::{ReplicaId, wire};
 
+use super::message_record::{decode, encode};
 use super::types::{Entry, LogId, Payload, Vote, log_id, term_of};
 
 const BLANK: u8 = 0;
@@ -19,10 +20,7 @@ pub fn payload_parts(entry: &Entry) -> (u8, Bytes) {
     match &entry.payload {
         EntryPayload::Blank => (BLANK, Bytes::new()),
         EntryPayload::Normal(payload) => (NORMAL, payload.0.clone()),
-        EntryPayload::Membership(membership) => {
-            let bytes = postcard::to_stdvec(membership).expect("a membership is plain data");
-            (MEMBERSHIP, bytes.into())
-        }
+        EntryPayload::Membership(membership) => (MEMBERSHIP, encode(membership)),
     }
 }
 
@@ -58,10 +56,11 @@ pub fn decode_parts(id: LogId, tag: u8, bytes: Bytes) -> Result<Entry, Error> {
             EntryPayload::Blank
         }
         NORMAL => EntryPayload::Normal(Payload(bytes)),
-        MEMBERSHIP => EntryPayload::Membership(
-            postcard::from_bytes(&bytes).map_err(|_| Error::Malformed { what: "membership" })?,
-        ),
-        tag => return Err(Error::Tag { what: "entry", tag: tag.into() }),
+        MEMBERSHIP => EntryPayload::Membership(decode(&bytes, "membership")?),
+        tag => {
+            let (found, max) = (tag.into(), MEMBERSHIP.into());
+            return Err(wire::Newer { what: "log entry", found, max }.into());
+        }
     };
     Ok(Entry { log_id: id, payload })
 }

@@ -1,17 +1,16 @@
-//! Raft calls as peer frames. Append frames are hand-written, the rare ones use postcard.
+//! Raft calls as peer frames. Append frames are hand-written, the rare ones are in `message_record`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use raftcache_core::types::limits::APPEND_BYTES_MAX;
 use raftcache_core::types::wire::Error;
 use raftcache_core::types::{ReplicaId, wire};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use super::entry_codec::{
     decode_entry, get_log_id, get_log_id_option, get_vote, payload_parts, put_log_id,
     put_log_id_option, put_vote,
 };
+pub use super::message_record::{decode, encode};
 use super::types::{Entry, LogId, TypeConfig, term_of};
 use crate::transport::Pieces;
 
@@ -272,16 +271,6 @@ pub fn decode_append_response(
     Ok((response, AnswerExtras { clock, estimate_us, promise_ms, reluctant, shortened }))
 }
 
-/// Encodes any Raft message other than an append, with postcard.
-pub fn encode<T: Serialize>(message: &T) -> Bytes {
-    postcard::to_stdvec(message).expect("Raft messages are plain data").into()
-}
-
-/// The inverse of `encode`; `what` names the message in errors.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, Error> {
-    postcard::from_bytes(bytes).map_err(|_| Error::Malformed { what })
-}
-
 #[cfg(test)]
 mod tests {
     use openraft::EntryPayload;
@@ -394,8 +383,7 @@ mod tests {
         assert!(decode_append_response(Bytes::from(odd)).is_err(), "a flag nobody knows");
     }
 
-    /// What openraft's own types are in postcard changes with openraft, which then needs another
-    /// `PROTOCOL_VERSION` as well.
+    /// A change of these bytes needs another `PROTOCOL_VERSION`.
     #[test]
     fn golden_bytes() {
         let (vote, last) = (Vote::new_committed(4, ReplicaId(2)), Some(log_id(3, 300)));

@@ -9,8 +9,6 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use raftcache_core::types::{NodeId, ReplicaId};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use super::entry_codec::{
     decode_entry, decode_log_id, decode_vote, encode_log_id, encode_vote, put_payload,
@@ -19,13 +17,13 @@ use super::frame_codec::{
     AnswerExtras, AppendExtras, LeaderLogTime, LifeClock, decode, decode_append,
     decode_append_response, encode, encode_append, encode_append_response,
 };
-use super::snapshot_meta::{StoredMeta, encode_meta};
+use super::message_record::Recorded;
+use super::snapshot_meta::encode_meta;
 use super::snapshot_send::{SnapshotFrame, decode_frame, encode_frame};
 use super::types::{
-    Entry, Payload, ReplicaNode, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id,
+    Entry, Membership, Payload, ReplicaNode, SnapshotMeta, StoredMembership, TypeConfig, Vote,
+    log_id,
 };
-
-type Membership = openraft::Membership<ReplicaId, ReplicaNode>;
 
 /// Bytes of the address before an append.
 const ADDRESS_BYTES: usize = 8;
@@ -114,7 +112,7 @@ fn round_trips<T>(
     true
 }
 
-fn rare<T: Serialize + DeserializeOwned>(body: &Bytes) -> bool {
+fn rare<T: Recorded>(body: &Bytes) -> bool {
     let get = |bytes: Bytes| decode::<T>(&bytes, "a rare message").ok();
     round_trips(get(body.clone()), |message| encode(message), get)
 }
@@ -160,7 +158,7 @@ pub fn take(input: &[u8]) -> bool {
             let get = |bytes| decode_log_id(bytes).ok();
             round_trips(get(body), encode_log_id, get)
         }
-        _ => rare::<StoredMeta>(&body),
+        _ => rare::<SnapshotMeta>(&body),
     }
 }
 

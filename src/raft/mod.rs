@@ -22,6 +22,7 @@ mod log_clock;
 mod log_state;
 mod log_store;
 pub mod lost_replicas;
+mod message_record;
 mod network;
 mod ordered_watch;
 pub mod quorum;
@@ -38,6 +39,7 @@ mod snapshot_receive;
 mod snapshot_send;
 pub mod state_machine;
 mod state_store;
+pub mod stored_formats;
 mod touches;
 mod types;
 

@@ -4,26 +4,20 @@ use std::io;
 
 use bytes::Bytes;
 use raftcache_core::types::LogKey;
-use serde::{Deserialize, Serialize};
 
+use super::message_record::{decode, encode};
 use super::types::SnapshotMeta;
 use crate::storage::snapshot_files::SnapshotFile;
 
-/// Snapshot metadata as stored in the file.
-#[derive(Serialize, Deserialize)]
-pub struct StoredMeta(pub SnapshotMeta);
-
 /// Metadata as stored in the file and sent ahead of the chunks.
 pub fn encode_meta(meta: &SnapshotMeta) -> Bytes {
-    postcard::to_stdvec(&StoredMeta(meta.clone())).expect("metadata is plain data").into()
+    encode(meta)
 }
 
 /// The metadata in a snapshot file.
 pub(super) fn stored_meta(key: LogKey, file: &SnapshotFile) -> Result<SnapshotMeta, io::Error> {
-    let meta = postcard::from_bytes(&file.meta);
-    let StoredMeta(meta) = meta
-        .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, format!("replica {key}: {e}")))?;
-    Ok(meta)
+    decode(&file.meta, "snapshot metadata")
+        .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, format!("replica {key}: {e}")))
 }
 
 #[cfg(test)]
@@ -36,7 +30,7 @@ mod tests {
     use super::*;
     use crate::raft::types::{ReplicaNode, StoredMembership, log_id};
 
-    /// openraft's own types in postcard. A change needs a new format of data directories
+    /// A change needs a new format of data directories
     /// (`storage::identity`) and a new peer protocol.
     #[test]
     fn the_bytes_of_metadata_are_golden() {

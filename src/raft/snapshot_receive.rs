@@ -12,11 +12,11 @@ use tokio::sync::Mutex;
 
 use super::applied_machine::SharedMachine;
 use super::deferred_drop::drop_elsewhere;
-use super::frame_codec::encode;
+use super::frame_codec::{decode, encode};
 use super::log_store::LogStore;
 use super::snapshot_data::{SnapshotData, SnapshotOf};
 use super::snapshot_install::{follows, log_time_grows};
-use super::snapshot_meta::{StoredMeta, encode_meta};
+use super::snapshot_meta::encode_meta;
 use super::snapshot_send::{SnapshotFrame, decode_frame};
 use super::state_machine::{Restorer, StateMachine};
 use super::state_store::StateStore;
@@ -29,7 +29,7 @@ struct Incoming<M: StateMachine> {
     id: u64,
     next: u64,
     vote: Vote,
-    meta: StoredMeta,
+    meta: SnapshotMeta,
     restorer: M::Restorer,
     writer: SnapshotWriter,
 }
@@ -115,7 +115,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
     }
 
     async fn begin(&self, id: u64, vote: Vote, meta: &[u8]) -> Result<Incoming<M>, PeerRefusal> {
-        let meta = postcard::from_bytes(meta).map_err(refuse)?;
+        let meta = decode(meta, "snapshot metadata").map_err(refuse)?;
         let (files, key, life) = (Arc::clone(&self.files), self.key, self.life);
         let begun = self.files.offload(move || files.begin(key, life, "received")).await;
         let writer = begun.map_err(|error| self.not_written(&error))?;
@@ -170,14 +170,14 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         if is_disabled(Safeguard::TakeOverLast) {
             machine.take_over(&self.machine.read().machine);
         }
-        self.check_grows(&transfer.meta.0, &transfer.vote, machine.as_ref())?;
+        self.check_grows(&transfer.meta, &transfer.vote, machine.as_ref())?;
         // All writes that need disk space come before the call to openraft, which stops the replica for good if an
         // install fails.
-        let (mut writer, meta) = (transfer.writer, encode_meta(&transfer.meta.0));
+        let (mut writer, meta) = (transfer.writer, encode_meta(&transfer.meta));
         let sealed = self.files.offload(move || writer.seal(meta).map(|()| writer)).await;
         let writer = sealed.map_err(|error| self.not_written(&error))?;
         let snapshot = SnapshotOf::<M> {
-            meta: transfer.meta.0,
+            meta: transfer.meta,
             snapshot: SnapshotData::Received { writer: Box::new(writer), machine },
         };
         self.installs.store(true, Ordering::Release);

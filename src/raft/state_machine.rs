@@ -32,6 +32,11 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// that passed its checksum cannot be decoded): the replica stops.
     fn apply(&mut self, index: u64, payload: Bytes) -> Result<Applied, wire::Error>;
 
+    /// Fails if a newer build wrote the payload of an entry. Such an entry must not enter the log.
+    fn check_format(_payload: &Bytes) -> Result<(), wire::Newer> {
+        Ok(())
+    }
+
     /// Starts a point-in-time walk of the present state, while later entries are applied.
     /// At most one walk is under way; beginning another abandons the first.
     fn snapshot_begin(&mut self);

@@ -103,7 +103,7 @@ fn read_manifests<E: Engine>(
             return Err(damaged(format!("manifest {batch} follows a missing one")));
         }
         let manifest = record::decode_manifest(&record::manifest_key(batch), &value)
-            .map_err(|e| damaged(format!("manifest {batch}: {e}")))?;
+            .map_err(|e| e.of_value(None, &format!("manifest {batch}"), damaged))?;
         if batch.is_multiple_of(WAL_MANIFEST_FULL_EVERY) {
             complete = true;
             expected.clear();

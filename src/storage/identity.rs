@@ -36,6 +36,9 @@ pub enum Error {
     /// A file is damaged: set the directory aside and rejoin as a new store.
     #[error("{path} is damaged: {detail}")]
     Damaged { path: PathBuf, detail: String },
+    /// A newer build wrote a file other than the identity.
+    #[error("{path}: {newer}")]
+    Newer { path: PathBuf, newer: wire::Newer },
     /// The directory belongs to another node.
     #[error(
         "data directory {dir} belongs to node {owner}, but this is node {node}: give each node a \
@@ -61,6 +64,14 @@ impl Error {
             }
             error => Error::Damaged { path, detail: error.to_string() },
         }
+    }
+}
+
+/// The error for a small file other than the identity that does not decode.
+pub(super) fn undecodable(path: &Path, error: wire::Error) -> Error {
+    match error {
+        wire::Error::Newer(newer) => Error::Newer { path: path.to_owned(), newer },
+        error => Error::Damaged { path: path.to_owned(), detail: error.to_string() },
     }
 }
 

@@ -232,7 +232,7 @@ impl Replay {
         match stored {
             LogPart::Head(value) => {
                 let head = record::decode_head(&record::log_key(log), value)
-                    .map_err(|e| damaged(format!("head: {e}")))?;
+                    .map_err(|e| e.of_value(Some(log), "head", damaged))?;
                 if head.first_seq == 0 {
                     return Err(damaged("head: sequence number 0".to_owned()));
                 }
@@ -246,7 +246,7 @@ impl Replay {
                     return Err(damaged(format!("record {expected} missing, {seq} found")));
                 }
                 let ops = record::decode_record(&record::record_key(log, seq), value)
-                    .map_err(|e| damaged(format!("record {seq}: {e}")))?;
+                    .map_err(|e| e.of_value(Some(log), &format!("record {seq}"), damaged))?;
                 self.state.push_record(&ops, value);
                 for op in ops {
                     self.image.apply(op).map_err(|e| damaged(format!("record {seq}: {e}")))?;

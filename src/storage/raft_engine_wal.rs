@@ -271,8 +271,8 @@ impl Engine for RaftEngine {
         let directory = match engine.get(META, directory::KEY) {
             None => Directory::default(),
             Some(value) => Directory::decode(&value).map_err(|e| {
-                let detail = format!("directory of the logs: {e}");
-                Error::DamagedStore { path: path.to_owned(), detail }
+                let damaged = |detail| Error::DamagedStore { path: path.to_owned(), detail };
+                e.of_value(None, "directory of the logs", damaged)
             })?,
         };
         Ok(RaftEngine {
@@ -320,8 +320,9 @@ impl Engine for RaftEngine {
         let Some(region) = self.directory.lock().get(log) else { return Ok(()) };
         let mut first = 1;
         if let Some(value) = self.engine.get(region, HEAD) {
-            let head = record::decode_head(&record::log_key(log), &value)
-                .map_err(|e| Error::Damaged { log, detail: format!("head: {e}") })?;
+            let head = record::decode_head(&record::log_key(log), &value).map_err(|e| {
+                e.of_value(Some(log), "head", |detail| Error::Damaged { log, detail })
+            })?;
             first = head.first_seq;
             visit(LogPart::Head(&value))?;
         }

@@ -11,7 +11,7 @@ use raftcache_core::types::wire::{get_u8, get_varint, put_varint};
 use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
 
 use super::disk::{self, Disk};
-use super::identity::{Error, seal, unseal};
+use super::identity::{Error, seal, undecodable, unseal};
 
 const FORMAT: u8 = 3;
 const FILE: &str = "replicas";
@@ -84,10 +84,7 @@ pub(super) fn encode(sets: &Sets) -> Vec<u8> {
 
 pub(super) fn decode(bytes: Vec<u8>) -> Result<Sets, wire::Error> {
     let mut input = unseal(bytes)?;
-    let format = get_u8(&mut input, "format")?;
-    if format != FORMAT {
-        return Err(wire::Error::Tag { what: "format", tag: format.into() });
-    }
+    wire::check_format("the file", get_u8(&mut input, "format")?, FORMAT..=FORMAT)?;
     let started = get_keys(&mut input)?;
     let lost = get_keys(&mut input)?;
     let mut set_aside = Vec::new();
@@ -114,8 +111,7 @@ impl ReplicasStarted {
         let path = dir.join(FILE);
         let sets = match disk::read_small(disk.as_ref(), &path, BYTES_MAX)? {
             None => Sets::default(),
-            Some(bytes) => decode(bytes)
-                .map_err(|e| Error::Damaged { path: path.clone(), detail: e.to_string() })?,
+            Some(bytes) => decode(bytes).map_err(|e| undecodable(&path, e))?,
         };
         Ok(ReplicasStarted { disk, path, sets })
     }

@@ -10,7 +10,7 @@ use raftcache_core::types::wire::get_u8;
 use raftcache_core::types::{LogKey, wire};
 
 use super::disk::{self, Disk};
-use super::identity::{Error, seal, unseal};
+use super::identity::{Error, seal, undecodable, unseal};
 use super::replicas_started::{get_keys, put_keys};
 
 const FORMAT: u8 = 1;
@@ -35,10 +35,7 @@ pub(super) fn encode(keys: &BTreeSet<LogKey>) -> Vec<u8> {
 
 pub(super) fn decode(bytes: Vec<u8>) -> Result<BTreeSet<LogKey>, wire::Error> {
     let mut input = unseal(bytes)?;
-    match get_u8(&mut input, "format")? {
-        FORMAT => {}
-        tag => return Err(wire::Error::Tag { what: "format", tag: tag.into() }),
-    }
+    wire::check_format("the file", get_u8(&mut input, "format")?, FORMAT..=FORMAT)?;
     let keys = get_keys(&mut input)?;
     wire::finish(&input, "shortened replicas")?;
     Ok(keys)
@@ -50,8 +47,7 @@ impl ShortenedReplicas {
         let path = dir.join(FILE);
         let keys = match disk::read_small(disk.as_ref(), &path, BYTES_MAX)? {
             None => BTreeSet::new(),
-            Some(bytes) => decode(bytes)
-                .map_err(|e| Error::Damaged { path: path.clone(), detail: e.to_string() })?,
+            Some(bytes) => decode(bytes).map_err(|e| undecodable(&path, e))?,
         };
         Ok(ShortenedReplicas { disk, path, keys })
     }

@@ -23,6 +23,9 @@ pub enum Error {
     /// The file is damaged: discard it and fetch the state from the leader.
     #[error("snapshot file {path} is damaged: {detail}")]
     Damaged { path: PathBuf, detail: String },
+    /// A newer build wrote the file. Not damage.
+    #[error("snapshot file {path}: {newer}")]
+    Newer { path: PathBuf, newer: wire::Newer },
     /// A chunk, or the meta, is longer than a file may hold.
     #[error("snapshot chunk of {bytes} bytes, more than {bytes_max}")]
     TooLarge { bytes: usize, bytes_max: usize },
@@ -42,7 +45,9 @@ impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         match error {
             Error::Io(error) => error,
-            damaged @ Error::Damaged { .. } => io::Error::new(io::ErrorKind::InvalidData, damaged),
+            unread @ (Error::Damaged { .. } | Error::Newer { .. }) => {
+                io::Error::new(io::ErrorKind::InvalidData, unread)
+            }
             large @ Error::TooLarge { .. } => io::Error::new(io::ErrorKind::InvalidInput, large),
             stopped @ Error::Stopped(_) => io::Error::new(io::ErrorKind::Interrupted, stopped),
         }
@@ -110,7 +115,8 @@ impl SnapshotFiles {
         self
     }
 
-    fn path(&self, key: LogKey) -> PathBuf {
+    /// The path of the current snapshot of `key`.
+    pub fn path(&self, key: LogKey) -> PathBuf {
         self.dir.join(format!("{}.snap", key.file_stem()))
     }
 
@@ -238,8 +244,19 @@ pub struct SnapshotFile {
 impl SnapshotFile {
     fn open(key: LogKey, path: PathBuf, mut file: Box<dyn FileReader>) -> Result<Self, Error> {
         let damaged = |detail: String| Error::Damaged { path: path.clone(), detail };
-        let wire = |error: wire::Error| damaged(error.to_string());
+        let wire = |error: wire::Error| match error {
+            wire::Error::Newer(newer) => Error::Newer { path: path.clone(), newer },
+            error => damaged(error.to_string()),
+        };
         let len = file.len()?;
+        // The header comes first: its checksum covers the format, and a newer format may end differently.
+        if len < (format::FRAME_HEAD_BYTES + format::MAGIC.len()) as u64 {
+            return Err(damaged(format!("{len} bytes are too few")));
+        }
+        let (payload, chain) =
+            read_frame(file.as_mut(), Kind::Header, 0, len).map_err(|e| e.at(&path))?;
+        let offset = (format::FRAME_HEAD_BYTES + payload.len()) as u64;
+        let (found, name) = format::decode_header(payload).map_err(wire)?;
         let trailer_offset = len
             .checked_sub(format::TRAILER_BYTES as u64)
             .ok_or_else(|| damaged(format!("{len} bytes are too few")))?;
@@ -247,7 +264,9 @@ impl SnapshotFile {
         file.seek(trailer_offset)?;
         file.read_exact(&mut trailer)?;
         let end_offset = format::decode_trailer(trailer).map_err(wire)?;
-        if end_offset.saturating_add(format::FRAME_HEAD_BYTES as u64) > trailer_offset {
+        if end_offset < offset
+            || end_offset.saturating_add(format::FRAME_HEAD_BYTES as u64) > trailer_offset
+        {
             return Err(damaged("trailer points outside".to_owned()));
         }
         file.seek(end_offset)?;
@@ -263,11 +282,7 @@ impl SnapshotFile {
             return Err(damaged("bytes between end and trailer".to_owned()));
         }
         let end = format::decode_end(payload).map_err(wire)?;
-        file.seek(0)?;
-        let (payload, chain) =
-            read_frame(file.as_mut(), Kind::Header, 0, end_offset).map_err(|e| e.at(&path))?;
-        let offset = (format::FRAME_HEAD_BYTES + payload.len()) as u64;
-        let (found, name) = format::decode_header(payload).map_err(wire)?;
+        file.seek(offset)?;
         if found != key {
             return Err(damaged(format!("belongs to {found}")));
         }

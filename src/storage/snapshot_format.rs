@@ -12,6 +12,8 @@
 //! The checksum of a header or chunk continues that of the previous frame, so that a missing, duplicated or moved
 //! frame is detected; that of the end frame begins with the log key, so that the meta can be trusted before the
 //! chunks are read.
+//!
+//! Every later format must begin with such a header frame and magic, so that this build can tell it from damage.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raftcache_core::types::wire::{get_bytes, get_u32, get_u64, get_varint, put_bytes, put_varint};
@@ -109,9 +111,11 @@ pub(super) fn encode_header(key: LogKey, name: &str) -> Bytes {
 }
 
 pub(super) fn decode_header(mut input: Bytes) -> Result<(LogKey, String), wire::Error> {
-    if input.len() < MAGIC.len() || input.split_to(MAGIC.len())[..] != MAGIC {
+    let [name @ .., format] = MAGIC;
+    if input.len() < MAGIC.len() || input.split_to(name.len())[..] != name {
         return Err(wire::Error::Malformed { what: "magic" });
     }
+    wire::check_format("the file", input.get_u8(), format..=format)?;
     let group = u32::try_from(get_varint(&mut input, "group")?)
         .map_err(|_| wire::Error::Malformed { what: "group" })?;
     let replica = ReplicaId(get_varint(&mut input, "replica")?);

@@ -16,7 +16,7 @@ use raftcache_core::types::wire::{get_bytes, get_u8, get_varint, put_bytes, put_
 use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
 
 use super::log_image::LogImage;
-use super::wal::{LogRecord, WalOp};
+use super::wal::{self, LogRecord, WalOp};
 
 const FORMAT: u8 = 1;
 /// Bytes before a sealed body: checksum and format.
@@ -31,12 +31,30 @@ pub(super) const MANIFEST_PREFIX: [u8; 4] = [0xff; 4];
 pub(super) enum Error {
     #[error("checksum does not match")]
     Checksum,
-    #[error("format {0} is unknown")]
-    Format(u8),
     #[error("key of {0} bytes")]
     Key(usize),
     #[error(transparent)]
     Wire(#[from] wire::Error),
+}
+
+impl Error {
+    /// The store's error for the value `name` of `log`, if it has one: `Newer`, or else the result of `damaged`.
+    pub(super) fn of_value(
+        self,
+        log: Option<LogKey>,
+        name: &str,
+        damaged: impl FnOnce(String) -> wal::Error,
+    ) -> wal::Error {
+        match (self, log) {
+            (Error::Wire(wire::Error::Newer(newer)), None) => {
+                wal::Error::Newer { name: name.to_owned(), newer }
+            }
+            (Error::Wire(wire::Error::Newer(newer)), Some(log)) => {
+                wal::Error::Newer { name: format!("{name} of replica {log}"), newer }
+            }
+            (error, _) => damaged(format!("{name}: {error}")),
+        }
+    }
 }
 
 /// The state of a log at the point up to which its records are deleted.
@@ -123,10 +141,8 @@ pub(super) fn unseal(key: &[u8], value: &[u8]) -> Result<Bytes, Error> {
     if crc != crc32c::crc32c_append(crc32c::crc32c(key), &input) {
         return Err(Error::Checksum);
     }
-    match get_u8(&mut input, "format")? {
-        FORMAT => Ok(input),
-        other => Err(Error::Format(other)),
-    }
+    wire::check_format("the record", get_u8(&mut input, "format")?, FORMAT..=FORMAT)?;
+    Ok(input)
 }
 
 fn put_option(out: &mut Vec<u8>, bytes: Option<&Bytes>) {
@@ -220,6 +236,12 @@ impl Numbered {
         out.put_u64_le(number);
         put_sealed(&mut out, key, write_body);
         Numbered(out)
+    }
+
+    /// Takes bytes that a test has sealed.
+    #[cfg(test)]
+    pub(super) fn of_sealed(number: u64, sealed: &[u8]) -> Self {
+        Numbered([&number.to_le_bytes()[..], sealed].concat())
     }
 
     /// The sealed bytes alone.

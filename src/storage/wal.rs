@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache_core::types::LogKey;
+use raftcache_core::types::{LogKey, wire};
 
 /// Why a log could not be written or read.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -24,6 +24,9 @@ pub enum Error {
         path: PathBuf,
         detail: String,
     },
+    /// A newer build wrote the record `name`. Not damage: nothing may be set aside.
+    #[error("write-ahead log: {name}: {newer}")]
+    Newer { name: String, newer: wire::Newer },
     /// Another engine wrote the directory. Not damage: the operator chose the wrong one.
     #[error(
         "write-ahead log in {path} was written by engine {found}, not by {asked}: set wal.engine to \
@@ -49,9 +52,11 @@ impl Error {
     pub fn is_damage(&self) -> bool {
         match self {
             Error::Damaged { .. } | Error::DamagedStore { .. } => true,
-            Error::Io(_) | Error::OtherEngine { .. } | Error::Refused { .. } | Error::Closed => {
-                false
-            }
+            Error::Io(_)
+            | Error::Newer { .. }
+            | Error::OtherEngine { .. }
+            | Error::Refused { .. }
+            | Error::Closed => false,
         }
     }
 }

@@ -113,6 +113,7 @@ fn report_failure(reporter: &Reporter, error: &Error) {
         // These concern one replica, the configuration or a late caller, not the disk.
         Error::Damaged { .. }
         | Error::Refused { .. }
+        | Error::Newer { .. }
         | Error::OtherEngine { .. }
         | Error::Closed => {}
     }

@@ -228,7 +228,11 @@ pub(crate) fn other_cluster(who: &str, theirs: u128, ours: u128) -> String {
 /// The message about two nodes with different protocol versions.
 fn other_protocol((own, protocol): (NodeId, u32), theirs: &frame::Hello) -> String {
     let frame::Hello { protocol: other, node, .. } = theirs;
-    format!("{own} speaks peer protocol {protocol}, {} speaks {other}", NodeId(*node))
+    let peer = NodeId(*node);
+    let newer = if *other > protocol { peer } else { own };
+    format!(
+        "{own} speaks peer protocol {protocol}, {peer} speaks {other}: {newer} is a newer build"
+    )
 }
 
 #[cfg(test)]

@@ -465,9 +465,7 @@ impl ClusterMachine {
     pub fn decode_snapshot(bytes: &[u8]) -> Result<Self, wire::Error> {
         const WHAT: &str = "cluster snapshot";
         let (format, state) = bytes.split_first().ok_or(wire::Error::Short { what: WHAT })?;
-        if !(SNAPSHOT_FORMAT_LEVEL_1..=SNAPSHOT_FORMAT).contains(format) {
-            return Err(wire::Error::Tag { what: WHAT, tag: u64::from(*format) });
-        }
+        wire::check_format(WHAT, *format, SNAPSHOT_FORMAT_LEVEL_1..=SNAPSHOT_FORMAT)?;
         let state =
             table_record::decode::<ClusterState>(state, WHAT, |state| Some(&mut state.table))?;
         if !state.table.is_consistent() || snapshot_format(state.table.level) != *format {

@@ -27,7 +27,7 @@ use crate::cluster::table::{
     LinearizableReads, NodeInfo, OnMajorityLoss, ReplicaPlacement, RoutingTable,
 };
 use crate::types::limits::{ALARMS_MAX, CONTROLLER_REPLICAS_MAX, LOST_REPORTED_MAX};
-use crate::types::wire::{Error, finish};
+use crate::types::wire::{Error, Newer, finish, get_varint};
 use crate::types::{
     Generation, GroupId, Level, MigrationId, NodeId, ReplicaId, RoutingEpoch, ShardId, SlotSet,
 };
@@ -37,6 +37,8 @@ mod proto {
     include!(concat!(env!("OUT_DIR"), "/raftcache.cluster.v1.rs"));
 }
 
+/// The highest field number of `Command` in `proto/cluster.proto`. It serves as the format of a command.
+const COMMAND_FIELD_MAX: u64 = 21;
 /// Longest address or zone, bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 /// Longest command that is decoded, bytes: decoded lists take more memory than their encoding. The longest part of a
@@ -119,13 +121,24 @@ pub fn encode_command(command: &ClusterCommand) -> Bytes {
     proto::Command { change: Some(change) }.encode_to_vec().into()
 }
 
+/// The error for a well-formed message that holds no known command.
+fn unknown_command(mut input: Bytes, what: &'static str) -> Error {
+    // A protobuf field begins with its number, above three bits for its type.
+    match get_varint(&mut input, what).map(|key| key >> 3) {
+        Ok(found) if found > COMMAND_FIELD_MAX => {
+            Newer { what, found, max: COMMAND_FIELD_MAX }.into()
+        }
+        Ok(_) | Err(_) => Error::Malformed { what },
+    }
+}
+
 pub fn decode_command(input: Bytes) -> Result<ClusterCommand, Error> {
     const WHAT: &str = "cluster command";
     if input.len() > COMMAND_BYTES_MAX {
         return Err(Error::Malformed { what: WHAT });
     }
-    let command: proto::Command = decode(input, WHAT)?;
-    Ok(match command.change.ok_or(Error::Malformed { what: WHAT })? {
+    let command: proto::Command = decode(input.clone(), WHAT)?;
+    Ok(match command.change.ok_or_else(|| unknown_command(input, WHAT))? {
         Change::RegisterNode(register) => ClusterCommand::RegisterNode(RegisterNode {
             node: NodeId(register.node),
             info: info(register.info.ok_or(Error::Malformed { what: "info" })?)?,

@@ -383,10 +383,7 @@ pub fn reply_bytes(reply: &Reply) -> usize {
 }
 
 fn get_format(input: &mut Bytes) -> Result<(), Error> {
-    match wire::get_u8(input, "forward.format")? {
-        FORMAT => Ok(()),
-        tag => Err(Error::Tag { what: "forward.format", tag: tag.into() }),
-    }
+    wire::check_format("forwarded frame", wire::get_u8(input, "forward.format")?, FORMAT..=FORMAT)
 }
 
 fn get_list<T>(

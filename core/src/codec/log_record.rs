@@ -15,7 +15,9 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::types::limits::{BATCH_WRITES_MAX, TOUCHES_PENDING_MAX};
-use crate::types::wire::{Error, finish, get_u8, get_u32, get_u64, get_varint, put_varint};
+use crate::types::wire::{
+    Error, check_format, finish, get_u8, get_u32, get_u64, get_varint, put_varint,
+};
 use crate::types::{
     Batch, ClockUpdate, Command, IdempotencyKey, Origin, RequestId, Write, positions,
 };
@@ -74,7 +76,8 @@ pub fn encode_batch(batch: &Batch) -> Bytes {
 /// If the input is malformed, or a count or length exceeds its limit.
 pub fn decode_batch(mut bytes: Bytes) -> Result<Batch, Error> {
     let input = &mut bytes;
-    check_format(input, BATCH_FORMAT)?;
+    check_batch_format(input)?;
+    input.advance(1);
     let stamp_ms = get_varint(input, "stamp")?;
     let clock = get_clock(input)?;
     let count = get_count(input, "touches", TOUCHES_PENDING_MAX)?;
@@ -138,17 +141,23 @@ pub fn encode_writes(writes: &[Write]) -> Bytes {
 /// # Errors
 /// If the input is malformed, or a count or length exceeds its limit.
 pub fn decode_writes(mut bytes: Bytes) -> Result<Vec<Write>, Error> {
-    check_format(&mut bytes, WRITES_FORMAT)?;
+    check_format(
+        "list of writes",
+        get_u8(&mut bytes, "log format")?,
+        WRITES_FORMAT..=WRITES_FORMAT,
+    )?;
     let writes = get_writes(&mut bytes)?;
     finish(&bytes, "writes")?;
     Ok(writes)
 }
 
-fn check_format(input: &mut Bytes, format: u8) -> Result<(), Error> {
-    match get_u8(input, "log format")? {
-        found if found == format => Ok(()),
-        tag => Err(Error::Tag { what: "log format", tag: u64::from(tag) }),
-    }
+/// Checks only the format of an encoded batch.
+///
+/// # Errors
+/// If the batch is empty, or this build does not read its format.
+pub fn check_batch_format(batch: &[u8]) -> Result<(), Error> {
+    let format = batch.first().ok_or(Error::Short { what: "batch" })?;
+    check_format("batch", *format, BATCH_FORMAT..=BATCH_FORMAT)
 }
 
 fn get_count(input: &mut Bytes, what: &'static str, max: usize) -> Result<usize, Error> {

@@ -280,9 +280,7 @@ impl Chunk {
             return Err(Error::Malformed { what: "snapshot magic" });
         }
         let format = get_u8(&mut chunk, "snapshot format")?;
-        if !(FORMAT_LEVEL_1..=FORMAT).contains(&format) {
-            return Err(Error::Tag { what: "snapshot format", tag: u64::from(format) });
-        }
+        crate::types::wire::check_format("shard snapshot", format, FORMAT_LEVEL_1..=FORMAT)?;
         Ok(Chunk {
             level: Level(format - FORMAT_LEVEL_1 + 1),
             tag: get_u64(&mut chunk, "snapshot tag")?,

@@ -1,5 +1,7 @@
 //! Little-endian and varint primitives shared by the log record, the snapshot and the peer frames.
 
+use std::ops::RangeInclusive;
+
 use bytes::{Buf, BufMut, Bytes};
 
 /// Input that cannot be decoded. It comes from a disk or a peer, so decoding never panics. `what` names the field.
@@ -14,6 +16,34 @@ pub enum Error {
     /// A number out of range, or bytes left over.
     #[error("{what}: malformed")]
     Malformed { what: &'static str },
+    #[error(transparent)]
+    Newer(#[from] Newer),
+}
+
+/// A format above all that this build reads. This is not damage: the data must stay as it is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{what} has format {found}, but this build reads at most {max}: a newer build wrote it")]
+pub struct Newer {
+    pub what: &'static str,
+    pub found: u64,
+    pub max: u64,
+}
+
+/// Checks a format number: `Newer` above `known`, `Tag` below. Verify the checksum first, so that damage is not taken
+/// for a newer format.
+pub fn check_format(what: &'static str, found: u8, known: RangeInclusive<u8>) -> Result<(), Error> {
+    if found > *known.end() {
+        return Err(Newer { what, found: found.into(), max: (*known.end()).into() }.into());
+    }
+    if known.contains(&found) { Ok(()) } else { Err(Error::Tag { what, tag: found.into() }) }
+}
+
+/// Fails only if the decoder met a newer format. For checks that leave damage to a later reader.
+pub fn only_newer<T>(decoded: Result<T, Error>) -> Result<(), Newer> {
+    match decoded {
+        Err(Error::Newer(newer)) => Err(newer),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// Appends `value` as LEB128.
@@ -107,6 +137,15 @@ mod tests {
                 if get_bytes(&mut input, "b").is_err() { break; }
             }
         }
+    }
+
+    #[test]
+    fn only_a_format_above_the_known_ones_is_newer() {
+        let check = |found| check_format("file", found, 6..=7);
+        assert_eq!((check(6), check(7)), (Ok(()), Ok(())));
+        assert_eq!(check(5), Err(Error::Tag { what: "file", tag: 5 }));
+        assert_eq!(only_newer(check(5)), Ok(()));
+        assert_eq!(only_newer(check(8)), Err(Newer { what: "file", found: 8, max: 7 }));
     }
 
     #[test]

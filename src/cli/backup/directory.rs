@@ -10,14 +10,14 @@ use bytes::Bytes;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::shard::snapshot_record;
-use raftcache_core::types::{GroupId, LogKey, ReplicaId, ShardId, SlotSet, Version};
+use raftcache_core::types::{GroupId, LogKey, ReplicaId, ShardId, SlotSet, Version, wire};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::exit::Error;
 use crate::cli::render::utc;
 use crate::storage::disk::{Disk as _, RealDisk};
 use crate::storage::identity::DirLock;
-use crate::storage::snapshot_files::{SnapshotFiles, SnapshotWriter, is_unfinished_snapshot};
+use crate::storage::snapshot_files::{self, SnapshotFiles, SnapshotWriter, is_unfinished_snapshot};
 
 const MANIFEST: &str = "backup.json";
 /// The next manifest while it is written. Not `backup.tmp`, which may be the user's.
@@ -27,6 +27,8 @@ const IGNORED_NAMES: [&str; 6] =
     ["lost+found", "System Volume Information", "$RECYCLE.BIN", "#recycle", "@eaDir", "lock"];
 /// Version of the directory's layout.
 const FORMAT: u32 = 1;
+/// The oldest snapshot format in a released backup. Never raise it: every backup must restore.
+const SNAPSHOTS_MIN: u64 = 6;
 /// An older backup is not resumed: its first parts would be much older than the rest.
 const RESUME_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
@@ -285,21 +287,40 @@ fn read_manifest(dir: &Path) -> anyhow::Result<Option<BackupManifest>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text.map_err(|error| io_error("read", &path, &error))?,
     };
-    let manifest: BackupManifest = serde_json::from_str(&text)
-        .map_err(|error| Error::Usage(format!("{} is damaged: {error}", path.display())))?;
-    if manifest.format != FORMAT {
-        let text = format!("{} has format {}, not {FORMAT}", path.display(), manifest.format);
-        return Err(Error::Usage(text).into());
+    let damaged = |error| Error::Usage(format!("{} is damaged: {error}", path.display()));
+    // The formats come first: a newer manifest may have other fields.
+    let formats: Formats = serde_json::from_str(&text).map_err(damaged)?;
+    formats.check().map_err(|problem| Error::Usage(format!("{}: {problem}", path.display())))?;
+    Ok(Some(serde_json::from_str(&text).map_err(damaged)?))
+}
+
+/// The format numbers of a manifest.
+#[derive(Deserialize)]
+struct Formats {
+    format: u64,
+    snapshots: Option<u64>,
+}
+
+impl Formats {
+    fn check(&self) -> Result<(), String> {
+        let layout = ("the backup", self.format, 1, FORMAT.into());
+        let (min, max) = (SNAPSHOTS_MIN, snapshot_record::FORMAT.into());
+        let snapshots = self.snapshots.map(|found| ("each snapshot", found, min, max));
+        for (what, found, min, max) in std::iter::once(layout).chain(snapshots) {
+            if found > max {
+                return Err(wire::Newer { what, found, max }.to_string());
+            }
+            if found < min {
+                return Err(format!("{what} has format {found}, but the first release has {min}"));
+            }
+        }
+        Ok(())
     }
-    if manifest.snapshots != snapshot_record::FORMAT {
-        let text = format!(
-            "{} was written by raftcache {}: use that version",
-            path.display(),
-            manifest.program
-        );
-        return Err(Error::Usage(text).into());
-    }
-    Ok(Some(manifest))
+}
+
+/// Whether reading a part failed because a newer build wrote it.
+pub fn is_newer(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(snapshot_files::Error::Newer { .. }))
 }
 
 fn read_part(files: &SnapshotFiles, part: &BackupPart) -> anyhow::Result<Machine> {
@@ -308,7 +329,12 @@ fn read_part(files: &SnapshotFiles, part: &BackupPart) -> anyhow::Result<Machine
     let mut file = file.with_context(|| format!("{name} is missing"))?;
     let mut restorer = MachineRestorer::new();
     while let Some(chunk) = file.next_chunk()? {
-        restorer.push(chunk).with_context(|| format!("{name} is damaged"))?;
+        let pushed = restorer.push(chunk);
+        if let Err(wire::Error::Newer(newer)) = pushed {
+            let path = files.path(part.key());
+            return Err(snapshot_files::Error::Newer { path, newer }.into());
+        }
+        pushed.with_context(|| format!("{name} is damaged"))?;
     }
     let machine = restorer.finish().with_context(|| format!("{name} is damaged"))?;
     // The file is intact, but it may belong to another backup.

@@ -168,3 +168,30 @@ fn a_fresh_volume_is_empty_and_a_refused_directory_stays_as_it_is() {
     fs::remove_file(dir.path().join("notes.txt")).unwrap();
     BackupDirectory::begin(dir.path(), "cluster", 1).unwrap();
 }
+
+#[tokio::test]
+async fn a_newer_backup_is_refused_by_name_and_is_not_damaged() {
+    use crate::storage::tests::newer::{raise_snapshot_file, shard_chunk};
+
+    let assert_newer = |error: String, name: &str| {
+        let is_named = error.contains(name) && error.contains("has format 200");
+        assert!(is_named && error.ends_with("a newer build wrote it"), "{error}");
+        assert!(!error.contains("damaged"), "{error}");
+    };
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    backup(dir, &[0, 1], &SlotSet::all());
+    raise_snapshot_file(&dir.join("g2-r1.snap"));
+    assert_newer(inventory(dir).await.unwrap_err(), "g2-r1.snap");
+    let (_, mut writer) = BackupDirectory::open(dir).unwrap().begin_part(ShardId(0)).unwrap();
+    writer.append_chunk(shard_chunk(200)).unwrap();
+    writer.commit(bytes::Bytes::new()).unwrap();
+    let text = fs::read_to_string(dir.join("backup.json")).unwrap();
+    fs::write(dir.join("backup.json"), text.replacen("\"number\": 1", "\"number\": 2", 1)).unwrap();
+    assert_newer(inventory(dir).await.unwrap_err(), "g1-r2.snap");
+    assert_newer(run_verify(dir, &mut Vec::new()).await.unwrap_err().to_string(), "g1-r2.snap");
+    for manifest in [r#"{"format": 200}"#, r#"{"format": 1, "snapshots": 200}"#] {
+        fs::write(dir.join("backup.json"), manifest).unwrap();
+        assert_newer(BackupDirectory::open(dir).unwrap_err().to_string(), "backup.json");
+    }
+}

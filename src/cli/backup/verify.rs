@@ -11,8 +11,8 @@ use raftcache_core::types::units::size;
 use raftcache_core::types::{SLOTS, SlotSet, Version};
 
 use super::counts::KeyCounts;
-use super::directory::{BackupDirectory, BackupManifest, BackupPart};
-use crate::cli::exit::after_output;
+use super::directory::{BackupDirectory, BackupManifest, BackupPart, is_newer};
+use crate::cli::exit::{Error, after_output};
 use crate::cli::progress::Progress;
 use crate::cli::render::{aligned, utc};
 use crate::runtime::clock::{Clock as _, SystemClock};
@@ -49,7 +49,7 @@ impl Inventory {
             // The bar continues while `restore` writes the parts.
             let left = 2 * parts.len() + 1 - at;
             progress.show(left, format!("verifying part {at} of {}", parts.len()))?;
-            inventory.add_part(directory, part).await.map_err(damaged)?;
+            refuse_newer(inventory.add_part(directory, part).await)?.map_err(damaged)?;
         }
         Ok(inventory)
     }
@@ -79,6 +79,14 @@ impl Inventory {
     }
 }
 
+/// Fails if a newer build wrote the part, which is not damage. Any other result passes through.
+fn refuse_newer<T>(read: anyhow::Result<T>) -> Result<anyhow::Result<T>, Error> {
+    match read {
+        Err(error) if is_newer(&error) => Err(Error::Usage(error.to_string())),
+        read => Ok(read),
+    }
+}
+
 /// Checks that every slot is in exactly one part.
 fn check_coverage(manifest: &BackupManifest) -> anyhow::Result<()> {
     let mut missing = SlotSet::all();
@@ -94,12 +102,12 @@ fn check_coverage(manifest: &BackupManifest) -> anyhow::Result<()> {
 /// Reads all of a backup, and writes the state of each part. Exit code 1 if one is damaged or missing.
 ///
 /// # Errors
-/// If there is no finished backup.
+/// If there is no finished backup, or a newer build wrote it.
 pub async fn run_verify(dir: &Path, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let directory = BackupDirectory::open(dir)?;
     let (mut rows, mut intact, mut inventory) = (Vec::new(), true, Inventory::empty());
     for part in &directory.manifest().parts {
-        let counts = inventory.add_part(&directory, part).await;
+        let counts = refuse_newer(inventory.add_part(&directory, part).await)?;
         intact &= counts.is_ok();
         rows.push(row(part, counts));
     }

@@ -15,6 +15,7 @@ use crate::raft::entry_codec::decode_vote;
 use crate::raft::frame_codec::{
     AnswerExtras, decode, decode_append, encode, encode_append_response,
 };
+use crate::raft::stored_formats::check_entry;
 use crate::raft::types::{TypeConfig, first_log_id};
 use crate::runtime::clock::now;
 use crate::runtime::task;
@@ -111,6 +112,7 @@ impl<M: StateMachine> Replica<M> {
         let (began, arrived) = (now(), inner.freshness.arrived());
         let arrived_us = inner.context.clock.boot_us();
         let (request, extras) = decode_append(payload).map_err(refuse)?;
+        request.entries.iter().try_for_each(check_entry::<M>).map_err(refuse)?;
         if self.lacks(&request.vote, extras.acknowledged) {
             // Beside the flag the answer counts for nothing.
             let clock = inner.freshness.clock();

@@ -324,7 +324,7 @@ async fn another_protocol_or_another_node_is_refused() {
     let text = detail(call(&transport, "x").await);
     assert!(text.starts_with("unreachable: "), "{text}");
     let known = format!("node 1 speaks peer protocol {protocol}, node 2 speaks {PROTOCOL_VERSION}");
-    assert!(text.ends_with(&known), "{text}");
+    assert!(text.ends_with(&format!("{known}: node 1 is a newer build")), "{text}");
 
     let metrics = Metrics::new();
     let transport = TcpTransport::new(A, metrics, PeerOptions::default());

@@ -293,3 +293,13 @@ proptest! {
         let _ = decode_reply(bytes);
     }
 }
+
+#[test]
+fn the_command_after_the_last_is_newer() {
+    let (found, max) = (COMMAND_FIELD_MAX + 1, COMMAND_FIELD_MAX);
+    let mut command = BytesMut::new();
+    crate::types::wire::put_varint(&mut command, found << 3 | 2);
+    command.extend_from_slice(&[0]);
+    let newer = Newer { what: "cluster command", found, max };
+    assert_eq!(decode_command(command.freeze()), Err(newer.into()), "raise COMMAND_FIELD_MAX");
+}

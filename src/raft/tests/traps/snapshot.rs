@@ -9,8 +9,8 @@ use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
 use raftcache_core::types::{Expiry, FillAnswer, GetOrFill, NodeId, ReplicaId};
 
-use crate::raft::frame_codec::addressed;
-use crate::raft::snapshot_meta::{StoredMeta, encode_meta};
+use crate::raft::frame_codec::{addressed, decode};
+use crate::raft::snapshot_meta::encode_meta;
 use crate::raft::snapshot_send::{SnapshotFrame, decode_frame, encode_frame};
 use crate::raft::tests::kit::{Cluster, Options, Tapped, put, set, soon};
 use crate::raft::types::log_id;
@@ -191,7 +191,7 @@ async fn a_begin_from_beyond_its_leaders_term() {
     // openraft would panic: the replica would be gone.
     with_accident(8, |id, _, frame, payload| match frame {
         SnapshotFrame::Begin { vote, meta } => {
-            let StoredMeta(mut meta) = postcard::from_bytes(&meta).unwrap();
+            let mut meta: crate::raft::types::SnapshotMeta = decode(&meta, "metadata").unwrap();
             let index = meta.last_log_id.unwrap().index;
             meta.last_log_id = Some(log_id(vote.leader_id.term + 1, index));
             let replica = ReplicaId(u64::from_le_bytes(payload[..8].try_into().unwrap()));
@@ -258,4 +258,34 @@ async fn without_waiting_for_the_install_a_late_snapshot_makes_two_callers_fill(
     let _out = disable(Safeguard::TakeOverLast);
     let second = second_miss_after_a_late_snapshot().await;
     assert!(matches!(second, FillAnswer::Fill { .. }), "{second:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_newer_snapshot_or_entry_is_refused_by_name_and_the_replica_goes_on() {
+    use crate::raft::frame_codec::{AppendExtras, encode_append};
+    use crate::raft::types::{Entry, Payload, SnapshotMeta, Vote};
+
+    let cluster = Cluster::with(Options::default()).await;
+    let (leader, group) = cluster.leader(&[]).await;
+    let follower = cluster.groups[&cluster.others(leader)[0]].replica();
+    let (own, vote) = (follower.key().replica, Vote::new_committed(99, ReplicaId(leader.0)));
+    let frame = |sequence, frame| addressed(own, &encode_frame(7, sequence, &frame));
+    let begin = SnapshotFrame::Begin { vote, meta: encode_meta(&SnapshotMeta::default()) };
+    follower.handle(leader, FrameKind::Snapshot, frame(0, begin)).await.unwrap();
+    let chunk = frame(1, SnapshotFrame::Chunk(crate::storage::tests::newer::shard_chunk(200)));
+    let payload = openraft::EntryPayload::Normal(Payload(Bytes::from_static(&[200])));
+    let entries = vec![Entry { log_id: log_id(99, 0), payload }];
+    let request = openraft::raft::AppendEntriesRequest {
+        vote,
+        prev_log_id: None,
+        entries,
+        leader_commit: None,
+    };
+    let append = encode_append(own, &request, AppendExtras::default()).joined();
+    for (kind, payload) in [(FrameKind::Snapshot, chunk), (FrameKind::Append, append)] {
+        let why = follower.handle(leader, kind, payload).await.unwrap_err().0;
+        assert!(why.contains("has format 200") && why.ends_with("a newer build wrote it"), "{why}");
+    }
+    put(&group, "k", "v").await.unwrap();
+    cluster.wait_equal().await;
 }

@@ -1,0 +1,80 @@
+//! Refuses a data directory in which a newer build wrote anything. The checks run before the start is counted and
+//! before anything is set aside.
+//!
+//! They report no other error. The code that later uses a file meets its damage or I/O error again, and handles it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Context;
+use raftcache_core::codec::cluster_record;
+use raftcache_core::types::wire;
+
+use crate::controller::{FoundersFile, FoundersStore};
+use crate::raft::stored_formats::{check_first_chunk, check_record};
+use crate::storage::disk::Disk;
+use crate::storage::identity;
+use crate::storage::replicas_started::ReplicasStarted;
+use crate::storage::shortened_replicas::ShortenedReplicas;
+use crate::storage::snapshot_files::{self, SnapshotFiles};
+use crate::storage::wal::{self, Wal};
+
+/// Checks the small files and the snapshots of `dir`. Only reads.
+pub(super) fn check_files(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
+    let started = ReplicasStarted::read(Arc::clone(disk), dir).err();
+    let shortened = ShortenedReplicas::open(Arc::clone(disk), dir).err();
+    let mut errors = started.into_iter().chain(shortened);
+    if let Some(error) = errors.find(|error| matches!(error, identity::Error::Newer { .. })) {
+        return Err(error.into());
+    }
+    if let Ok(Some(command)) = FoundersFile::new(dir).load_recovery() {
+        wire::only_newer(cluster_record::decode_command(command))
+            .with_context(|| dir.join("recovery").display().to_string())?;
+    }
+    for name in ["controller-snapshots", "snapshots"] {
+        check_snapshots(&SnapshotFiles::open_as_is(Arc::clone(disk), dir.join(name)))?;
+    }
+    Ok(())
+}
+
+/// All chunks of a snapshot have one format, so the first is enough.
+fn check_snapshots(files: &SnapshotFiles) -> anyhow::Result<()> {
+    for key in files.keys().unwrap_or_default() {
+        match files.current(key).and_then(|file| file.map_or(Ok(None), |mut f| f.next_chunk())) {
+            Ok(Some(chunk)) => check_first_chunk(key, chunk)
+                .with_context(|| format!("snapshot file {}", files.path(key).display()))?,
+            Err(error @ snapshot_files::Error::Newer { .. }) => return Err(error.into()),
+            Ok(None) | Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Checks every record and entry of the log store in `path`, one log in memory at a time.
+pub(super) fn check_store(
+    path: &Path,
+    opened: &Result<Arc<dyn Wal>, wal::Error>,
+) -> anyhow::Result<()> {
+    let refusal = || format!("cannot open {}", path.display());
+    let store = match opened {
+        Ok(store) => store,
+        Err(error @ wal::Error::Newer { .. }) => return Err(error.clone()).with_context(refusal),
+        Err(_) => return Ok(()),
+    };
+    for key in store.keys().unwrap_or_default() {
+        let records = match store.read(key) {
+            Ok(log) => log.records,
+            Err(error @ wal::Error::Newer { .. }) => return Err(error).with_context(refusal),
+            Err(_) => continue,
+        };
+        for record in records {
+            let index = record.index;
+            check_record(key, record)
+                .with_context(|| format!("{}: entry {index} of replica {key}", refusal()))?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,43 @@
+//! Finds log entries and snapshots of a newer build before a replica starts on them. Damage is not reported here: the
+//! replica finds it when it starts.
+
+use bytes::Bytes;
+use openraft::EntryPayload;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::wire::{self, Newer};
+use raftcache_core::types::{GroupId, LogKey};
+
+use super::cluster_machine::ClusterStateMachine;
+use super::entry_codec::decode_parts;
+use super::state_machine::{Restorer, StateMachine};
+use super::types::{Entry, log_id};
+use crate::storage::wal::LogRecord;
+
+/// Fails if a newer build wrote the entry's payload.
+pub(super) fn check_entry<M: StateMachine>(entry: &Entry) -> Result<(), Newer> {
+    match &entry.payload {
+        EntryPayload::Normal(payload) => M::check_format(&payload.0),
+        EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
+    }
+}
+
+/// Fails if a newer build wrote this entry of the log `key`.
+pub fn check_record(key: LogKey, record: LogRecord) -> Result<(), Newer> {
+    match decode_parts(log_id(record.term, record.index), record.tag, record.payload) {
+        Ok(entry) if key.group == GroupId::CONTROLLER => check_entry::<ClusterStateMachine>(&entry),
+        Ok(entry) => check_entry::<Machine>(&entry),
+        undecoded => wire::only_newer(undecoded),
+    }
+}
+
+/// Fails if a newer build wrote the snapshot of `key` that begins with `chunk`.
+pub fn check_first_chunk(key: LogKey, chunk: Bytes) -> Result<(), Newer> {
+    fn check<M: StateMachine>(chunk: Bytes) -> Result<(), Newer> {
+        let mut restorer = M::Restorer::default();
+        wire::only_newer(restorer.push(chunk).and_then(|()| restorer.finish()))
+    }
+    match key.group == GroupId::CONTROLLER {
+        true => check::<ClusterStateMachine>(chunk),
+        false => check::<Machine>(chunk),
+    }
+}
