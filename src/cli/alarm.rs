@@ -9,8 +9,9 @@ use raftcache_core::types::limits::ALARMS_MAX;
 use raftcache_core::types::{Generation, NodeId, ReplicaId, ShardId};
 
 use super::target::{Target, TargetArgs, refused};
-use super::{block_on, exit, render};
+use super::{block_on, exit, http_addr, render};
 use crate::front::alarm_ack::Ack;
+use crate::front::http::gather::fetch;
 use crate::front::http::page::AlarmsPage;
 use crate::pb;
 
@@ -50,7 +51,12 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// If no node answers.
 pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let page = target.diagnose(target.page()).await?;
+    let page = match target.diagnose(target.page()).await {
+        Ok(page) => page,
+        Err(error) => fetch(http_addr::instead(target, error).await?, target.timeout)
+            .await
+            .map_err(|error| exit::Error::Unavailable(format!("{error:#}")))?,
+    };
     let page = AlarmsPage { alarms: page.table.alarms, move_stalled: page.status.move_stalled };
     let none = page.alarms.is_empty() && page.move_stalled.is_none();
     show(target, &page, out)?;
@@ -62,7 +68,14 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
 /// # Errors
 /// If no node can be reached, or the node refuses. The error says whether alarms may have been acknowledged.
 pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let mut admin = target.diagnose(target.admin()).await?;
+    let mut admin = match target.diagnose(target.admin()).await {
+        Ok(admin) => admin,
+        Err(error) => {
+            let addr = http_addr::instead(target, error).await?;
+            show(target, &http_addr::ack(addr, &ack, target.timeout).await?, out)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+    };
     let request = pb::AlarmAckRequest { ids: ack.ids, all: ack.all };
     let answer = admin
         .alarm_ack(target.request(request))

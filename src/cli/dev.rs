@@ -12,7 +12,7 @@ use raftcache_core::types::units::size;
 use super::exit::Error;
 use super::signals;
 use crate::config::dev_cluster::DevOptions;
-use crate::config::{Config, Durability, Log, Runtime};
+use crate::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, deprecated};
 use crate::node;
 
 #[derive(Debug, clap::Args)]
@@ -41,9 +41,12 @@ pub struct Args {
     /// Peer port of the first node; each further node adds 1
     #[arg(long, value_name = "PORT", default_value_t = 9001)]
     peer_port: u16,
-    /// Size limit of a shard
-    #[arg(long, value_name = "SIZE", value_parser = size::parse, default_value = "160MiB")]
-    shard_size_max: u64,
+    /// Size limit of a shard; the default is 160MiB
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    shard_size_max: Option<u64>,
+    /// Deprecated name of --shard-size-max
+    #[arg(long, value_name = "BYTES", value_parser = size::parse, hide = true)]
+    shard_bytes_max: Option<u64>,
     /// With durability memory, move existing logs to the subdirectory set-aside and start without them
     #[arg(long)]
     discard_logs: bool,
@@ -73,6 +76,18 @@ impl From<DurabilityArg> for Durability {
     }
 }
 
+/// The size limit of a shard, from the flag's current and old name.
+fn shard_size_max(new: Option<u64>, old: Option<u64>) -> Result<u64, Error> {
+    if let Some((new, old)) = new.zip(old).filter(|(new, old)| new != old) {
+        let ((old_flag, new_flag), new, old) =
+            (SHARD_BYTES_FLAG, size::print(new), size::print(old));
+        return Err(Error::Usage(format!(
+            "{old_flag} is {old}, but {new_flag} is the same setting and is {new}: keep only {new_flag}"
+        )));
+    }
+    Ok(new.or(old).unwrap_or(limits::SHARD_BYTES_MAX_DEFAULT))
+}
+
 /// Runs the cluster until a signal.
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let temporary = match &args.data_dir {
@@ -93,7 +108,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         http_port: args.http_port,
         resp_port: args.resp_port,
         peer_port: args.peer_port,
-        shard_size_max: args.shard_size_max,
+        shard_size_max: shard_size_max(args.shard_size_max, args.shard_bytes_max)?,
         discard_logs: args.discard_logs,
     };
     let configs = options.configs()?;
@@ -101,6 +116,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut log = Log { filter: args.log_filter, ..Log::default() };
     let mut warnings = log.normalize();
     warnings.extend(crate::config::ignored_by_dev());
+    let (old_flag, new_flag) = SHARD_BYTES_FLAG;
+    let instead = args.shard_bytes_max.map(|bytes| format!("{new_flag} {}", size::print(bytes)));
+    warnings.extend(instead.map(|instead| deprecated(old_flag, &instead)));
     crate::telemetry::init(&log).context("cannot set up logging")?;
     crate::telemetry::warn_of_settings(&warnings);
     crate::node::open_files::raise();
@@ -205,6 +223,14 @@ mod tests {
         let message = check_ports(&[config]).unwrap_err().to_string();
         assert!(message.contains("--grpc-port") && message.contains("--peer-port"), "{message}");
         assert!(!message.contains("--http-port"), "{message}");
+    }
+
+    #[test]
+    fn both_names_of_the_shard_size_must_agree() {
+        assert_eq!(shard_size_max(None, None).unwrap(), 160 << 20);
+        assert_eq!(shard_size_max(None, Some(1 << 20)).unwrap(), 1 << 20);
+        assert_eq!(shard_size_max(Some(1 << 20), Some(1 << 20)).unwrap(), 1 << 20);
+        assert!(shard_size_max(Some(2 << 20), Some(1 << 20)).is_err());
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub mod controller;
 mod dev;
 pub mod exit;
 mod format3;
+mod http_addr;
 pub mod keys;
 mod manual;
 pub mod node;

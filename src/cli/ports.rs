@@ -70,6 +70,11 @@ pub(super) async fn check(addrs: &[String], wanted: PortKind) -> Result<(), Erro
     wrong_port(addrs, &found, wanted).map_or(Ok(()), Err)
 }
 
+/// Whether an HTTP server answers at the address.
+pub(super) async fn is_http(addr: &str) -> bool {
+    matches!(port_at(addr).await, Ok(Some(PortKind::Http)))
+}
+
 fn wrong_port(
     addrs: &[String],
     found: &[io::Result<Option<PortKind>>],

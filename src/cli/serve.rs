@@ -54,6 +54,9 @@ pub struct Args {
     /// Size limit of a shard, for example 64MiB
     #[arg(long, value_name = "SIZE")]
     shard_size_max: Option<String>,
+    /// Deprecated name of --shard-size-max
+    #[arg(long, value_name = "BYTES", hide = true)]
+    shard_bytes_max: Option<String>,
     /// memory, wal or wal-async
     #[arg(long, value_name = "MODE")]
     durability: Option<String>,
@@ -93,6 +96,7 @@ impl Args {
             ("--shards", "cluster.shards", &self.shards),
             ("--replicas", "cluster.replicas", &self.replicas),
             ("--shard-size-max", "cluster.shard_size_max", &self.shard_size_max),
+            (config::SHARD_BYTES_FLAG.0, "cluster.shard_bytes_max", &self.shard_bytes_max),
             ("--durability", "durability", &self.durability),
             ("--log-format", "log.format", &self.log_format),
             ("--log-filter", "log.filter", &self.log_filter),

@@ -8,9 +8,9 @@ use futures_util::future::join_all;
 use raftcache_core::types::units::time;
 
 use super::target::{Target, TargetArgs, health as health_of, page};
-use super::{block_on, exit, render};
+use super::{block_on, exit, http_addr, render};
 use crate::config::parse_address;
-use crate::front::http::gather::{ClusterStatus, gather_from};
+use crate::front::http::gather::{ClusterStatus, fetch, gather_from};
 use crate::front::http::page::NodeSummary;
 use crate::pb::health_response::Status;
 
@@ -47,7 +47,15 @@ pub(super) fn health(args: HealthArgs) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// If no node answers.
 pub async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let status = cluster_status(target).await?;
+    let status = match cluster_status(target).await {
+        Ok(status) => status,
+        Err(error) => {
+            let first = fetch(http_addr::instead(target, error).await?, target.timeout).await?;
+            let ask =
+                |node: NodeSummary| async move { fetch(&node.http_addr, target.timeout).await };
+            gather_from(first, ask).await
+        }
+    };
     target.show(&status, render::cluster, out)?;
     Ok(if status.healthy() { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
 }
@@ -70,14 +78,22 @@ pub(super) async fn cluster_status(target: &Target) -> anyhow::Result<ClusterSta
 pub async fn run_health(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let asked = join_all(target.addrs.iter().map(|addr| health_of(addr, target.timeout)));
     let answers = async { asked.await.into_iter().collect::<anyhow::Result<Vec<_>>>() };
-    let mut ready = true;
-    for (addr, answer) in target.addrs.iter().zip(target.diagnose(answers).await?) {
+    let not_ready: Vec<Option<Vec<String>>> = match target.diagnose(answers).await {
+        Ok(answers) => answers
+            .into_iter()
+            .map(|answer| (answer.status() != Status::Serving).then_some(answer.not_ready_because))
+            .collect(),
+        Err(error) => {
+            let addr = http_addr::instead(target, error).await?;
+            vec![http_addr::not_ready(addr, target.timeout).await?]
+        }
+    };
+    let ready = not_ready.iter().all(Option::is_none);
+    for (addr, reasons) in target.addrs.iter().zip(not_ready) {
         let name = if target.addrs.len() > 1 { format!("{addr} ") } else { String::new() };
-        if answer.status() == Status::Serving {
-            writeln!(out, "{name}ready")?;
-        } else {
-            writeln!(out, "{name}not ready: {}", answer.not_ready_because.join("; "))?;
-            ready = false;
+        match reasons {
+            None => writeln!(out, "{name}ready")?,
+            Some(reasons) => writeln!(out, "{name}not ready: {}", reasons.join("; "))?,
         }
     }
     Ok(if ready { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })

@@ -2,13 +2,15 @@
 //! problems are reported at once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 
-use raftcache_core::types::units::{size, time};
+use raftcache_core::types::section::Section as _;
+use raftcache_core::types::units::size;
 use toml::{Table, Value};
 
-use super::keys::{Values, flat, read};
-use super::names::{closest, new_name};
+use super::keys::{Values, flat, plain, read};
+use super::names::{SHARD_BYTES_FLAG, closest, deprecated, new_name, retired, with_unit};
 use super::spelling::{self, readings};
 use super::variables::{self, VariableKind, variable};
 use super::{Config, Error, Problem, data_dir, short, toml_file};
@@ -71,7 +73,22 @@ impl ValueSource {
             ValueSource::File(_) | ValueSource::Flag(_) => key.to_owned(),
         }
     }
+
+    fn is_old_flag(&self) -> bool {
+        matches!(self, ValueSource::Flag(flag) if flag == SHARD_BYTES_FLAG.0)
+    }
 }
+
+/// A value that a source gave under a key's old or current name.
+struct Assignment {
+    /// The name that was written.
+    name: String,
+    value: Value,
+    origin: ValueSource,
+}
+
+/// The default of `raft.election_max` when the key was called `raft.election_ms_max`.
+const OLD_ELECTION_MAX: &str = "1500ms";
 
 /// Reads the file, the flags and the environment of this process.
 ///
@@ -104,18 +121,28 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
         reader.variable(name, value);
     }
     for Override { flag, key, value } in &sources.flags {
-        reader.set(&spelling::key(key), &readings(value), ValueSource::Flag(flag.clone()));
+        reader.assign(&spelling::key(key), &readings(value), ValueSource::Flag(flag.clone()));
     }
     if short_names {
         reader.reply_limit(&sources.env);
     }
-    let SourceReader { values, mut value_sources, unparsed, mut problems, mut ignored, defaults } =
-        reader;
+    reader.fit_old_keys();
+    let SourceReader {
+        values,
+        mut value_sources,
+        unparsed,
+        mut problems,
+        mut ignored,
+        defaults,
+        deprecations,
+        ..
+    } = reader;
     let is_given = |key: &str| value_sources.contains_key(key);
     ignored.extend(variables::ignored(&sources.env, &defaults, is_given));
     let mut config = read(values).expect("each of the values was read by itself");
     let mut warnings = config.normalize_addresses();
     warnings.extend(config.log.normalize());
+    warnings.extend(deprecations.into_values());
     // An env file with Windows line ends leaves one on every value.
     config.node.zone.truncate(config.node.zone.trim_end_matches(['\r', '\n']).len());
     // If the file is unreadable, the rules cannot be checked.
@@ -151,6 +178,10 @@ struct SourceReader {
     problems: Vec<Problem>,
     /// Variables that have no effect, and do not keep the node from starting.
     ignored: Vec<Problem>,
+    /// The latest assignment of each key.
+    assignments: BTreeMap<String, Assignment>,
+    /// One warning for each old name in use.
+    deprecations: BTreeMap<String, String>,
 }
 
 impl SourceReader {
@@ -172,7 +203,7 @@ impl SourceReader {
                 self.problems.push(Problem { key, problem, from: origin.to_string() });
                 continue;
             }
-            self.set(&key, &[value], origin.clone());
+            self.assign(&key, &[value], origin.clone());
         }
         true
     }
@@ -221,7 +252,7 @@ impl SourceReader {
     fn variable(&mut self, name: &str, value: &str) {
         match variables::meaning(name, value, &self.defaults) {
             VariableKind::Key(key) => {
-                self.set(&key, &readings(value), ValueSource::Variable(name.to_owned()))
+                self.assign(&key, &readings(value), ValueSource::Variable(name.to_owned()))
             }
             VariableKind::Misspelled(meant) => {
                 let problem = format!("is no setting; did you mean {meant}?");
@@ -229,6 +260,90 @@ impl SourceReader {
             }
             // `variables::ignored` warns of the unknown ones.
             VariableKind::Unknown | VariableKind::Foreign => {}
+        }
+    }
+
+    /// Sets a key by its current or its old name. Within the file, the environment or the flags, both names must agree.
+    fn assign(&mut self, name: &str, readings: &[Value], origin: ValueSource) {
+        if let Some(why) = retired(name) {
+            let warning = format!("{} has no effect any more: {why}", origin.spelled(name));
+            self.deprecations.insert(name.to_owned(), warning);
+            return;
+        }
+        let key = new_name(name).unwrap_or(name);
+        let readings = if key == name { readings.to_vec() } else { with_unit(name, readings) };
+        let problems_before = self.problems.len();
+        self.set(key, &readings, origin.clone());
+        if let Some(problem) = self.problems.get_mut(problems_before) {
+            if key != name {
+                problem.key = name.to_owned();
+            }
+            return;
+        }
+        // An empty section has no value.
+        let Some(value) = self.values.get(key).cloned() else { return };
+        if key != name {
+            let warning = if origin.is_old_flag() {
+                deprecated(SHARD_BYTES_FLAG.0, &format!("{} {}", SHARD_BYTES_FLAG.1, plain(&value)))
+            } else {
+                deprecated(&origin.spelled(name), &format!("{}={value}", origin.spelled(key)))
+            };
+            self.deprecations.insert(name.to_owned(), warning);
+        }
+        if let Some(other) = self.assignments.get(key)
+            && other.name != name
+            && discriminant(&other.origin) == discriminant(&origin)
+            && !spelling::same(key, &other.value, &value)
+        {
+            let problem = format!(
+                "is {}, but {} (from {}) is the same setting and is {}: keep only {}",
+                plain(&value),
+                origin.spelled(&other.name),
+                other.origin,
+                plain(&other.value),
+                origin.spelled(key)
+            );
+            self.problems.push(Problem {
+                key: origin.spelled(name),
+                problem,
+                from: origin.to_string(),
+            });
+        }
+        self.assignments
+            .insert(key.to_owned(), Assignment { name: name.to_owned(), value, origin });
+    }
+
+    /// Adjusts values that were valid under their old names and would break a rule of today.
+    fn fit_old_keys(&mut self) {
+        let config = read(self.values.clone()).expect("each of the values was read by itself");
+        let is_old = |key: &str| self.assignments.get(key).is_some_and(|it| it.name != key);
+        let is_default = |key: &str| !self.value_sources.contains_key(key);
+        let (size_key, replies_key) = ("cluster.shard_size_max", "clients.replies_size_max");
+        let mut changes: Vec<(&str, &str, Value)> = Vec::new();
+        if is_old("raft.election_min")
+            && is_default("raft.election_max")
+            && config.raft.election_min >= config.raft.election_max
+        {
+            changes.push(("raft.election_min", "raft.election_max", OLD_ELECTION_MAX.into()));
+        }
+        // The old key did not cover the Redis port, so it could be below that port's limit for one connection.
+        if is_old(replies_key) && config.clients.replies_size_max < config.resp.output_size_max {
+            changes.push((replies_key, "resp.output_size_max", self.values[replies_key].clone()));
+        }
+        // The old key had no upper bound.
+        let bounds = config.cluster.bounds();
+        if let Some(bound) = bounds.iter().find(|bound| bound.key == "shard_size_max")
+            && is_old(size_key)
+            && config.cluster.shard_size_max > bound.most.shard_size_max
+        {
+            changes.push((size_key, size_key, size::print(bound.most.shard_size_max).into()));
+        }
+        for (cause, key, value) in changes {
+            let Assignment { name, origin, .. } = &self.assignments[cause];
+            let warning = self.deprecations.entry(name.clone()).or_default();
+            warning.push_str(&format!("; to fit today's limits, the node uses {key}={value}"));
+            self.value_sources.insert(key.to_owned(), origin.clone());
+            self.values.insert(key.to_owned(), value);
         }
     }
 
@@ -255,17 +370,7 @@ impl SourceReader {
 
     fn unknown(&mut self, key: &str, readings: &[Value], origin: &ValueSource) {
         let is_section = self.defaults.keys().any(|known| known.starts_with(&format!("{key}.")));
-        let problem = if let Some(new) = new_name(key) {
-            // The old key names carried the unit, so their values were bare numbers.
-            let as_given = readings.iter().filter(|value| !spelling::is_number(value)).cloned();
-            let value = readings
-                .iter()
-                .flat_map(with_units)
-                .chain(as_given)
-                .find(|value| read(Values::from([(new.to_owned(), value.clone())])).is_ok());
-            let value = value.map_or(String::new(), |value| format!(": {value}"));
-            format!("is {} now{value}", origin.spelled(new))
-        } else if is_section {
+        let problem = if is_section {
             if readings.iter().any(|value| value.as_table().is_some_and(Table::is_empty)) {
                 return;
             }
@@ -284,12 +389,4 @@ impl SourceReader {
         };
         self.problems.push(Problem { key, problem, from });
     }
-}
-
-/// A number as it is, as milliseconds and as bytes.
-fn with_units(value: &Value) -> Vec<Value> {
-    let number = value.as_integer().and_then(|number| u64::try_from(number).ok());
-    let texts = number.map(|number| [time::print(time::ms(number)), size::print(number)]);
-    let texts = texts.into_iter().flatten().map(Value::String);
-    number.map(|_| value.clone()).into_iter().chain(texts).collect()
 }

@@ -28,6 +28,7 @@ mod variables;
 
 pub use addresses::parse_address;
 pub use load::{Loaded, Override, Sources, load, load_for_process};
+pub use names::{SHARD_BYTES_FLAG, deprecated};
 pub use rules::Problem;
 pub use sections::{
     Addresses, Config, Durability, Listen, Log, LogFormat, Node, Runtime, Wal, WalEngine,

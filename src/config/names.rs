@@ -1,6 +1,18 @@
-//! Renamed keys, and suggestions for misspelled ones.
+//! The names of earlier releases, which keep working with a warning, and suggestions for misspelled names.
 
-/// Old and new key names. Values that were milliseconds or bytes take a unit under the new name.
+use raftcache_core::types::units::{size, time};
+use toml::Value;
+
+use super::spelling::to_integer;
+
+/// Old and new flag of `serve` and `dev`.
+pub const SHARD_BYTES_FLAG: (&str, &str) = ("--shard-bytes-max", "--shard-size-max");
+
+/// Keys that are accepted and have no effect, each with the reason.
+const RETIRED: [(&str, &str); 1] =
+    [("raft.lease_reads", "a read that asks for consistency lease is always allowed")];
+
+/// Old and new key names. An old name with `_ms` or `bytes` takes a plain number of that unit.
 pub(super) const RENAMED: [(&str, &str); 66] = [
     ("cluster.shard_bytes_max", "cluster.shard_size_max"),
     ("limits.batch_bytes_max", "raft.batch_size_max"),
@@ -73,6 +85,26 @@ pub(super) const RENAMED: [(&str, &str); 66] = [
 /// The current name of a renamed key.
 pub(super) fn new_name(old: &str) -> Option<&'static str> {
     RENAMED.iter().find(|(name, _)| *name == old).map(|(_, new)| *new)
+}
+
+/// Why a key of an earlier release has no effect.
+pub(super) fn retired(key: &str) -> Option<&'static str> {
+    RETIRED.iter().find(|(name, _)| *name == key).map(|(_, why)| *why)
+}
+
+/// The readings of an old key's value, as the new key takes them: a plain number gets the unit of the old name.
+pub(super) fn with_unit(old: &str, readings: &[Value]) -> Vec<Value> {
+    let number = readings.iter().find_map(to_integer).and_then(|number| u64::try_from(number).ok());
+    match number {
+        Some(number) if old.contains("_ms") => vec![time::print(time::ms(number)).into()],
+        Some(number) if old.contains("bytes") => vec![size::print(number).into()],
+        _ => readings.to_vec(),
+    }
+}
+
+/// The warning for an old name. `new` is what to write instead.
+pub fn deprecated(old: &str, new: &str) -> String {
+    format!("{old} is deprecated; use {new}")
 }
 
 /// Whether the names are at most one edit apart.

@@ -51,7 +51,7 @@ pub(super) fn readings(text: &str) -> Vec<Value> {
 }
 
 /// `12`, `"12"`, `012`, `12.0`, and `1e+06`, which is what Helm makes of a million.
-fn to_integer(value: &Value) -> Option<i64> {
+pub(super) fn to_integer(value: &Value) -> Option<i64> {
     match value {
         Value::Integer(number) => Some(*number),
         Value::Float(number) => {
@@ -65,11 +65,6 @@ fn to_integer(value: &Value) -> Option<i64> {
         }
         _ => None,
     }
-}
-
-/// Whether the value is an integer without a unit, quoted or not.
-pub(super) fn is_number(value: &Value) -> bool {
-    to_integer(value).is_some()
 }
 
 /// Whether `key` can be read from `value`, and is within its bounds then.

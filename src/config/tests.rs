@@ -254,23 +254,63 @@ fn names_of_other_caches_without_a_counterpart_are_refused() {
 }
 
 #[test]
-fn old_names_are_refused_with_the_new_one_and_its_value() {
+fn old_names_work_with_one_warning_each_and_keep_their_precedence() {
     let toml =
-        "[raft]\nheartbeat_ms = 50\n[limits]\nvalue_bytes_max = 65536\ngroup_queue_max = 5000\n";
-    let variables = [
+        file("[raft]\nheartbeat_ms = 50\nelection_min = \"2s\"\n[wal]\nreserve_bytes = 100\n");
+    let mut environment = lone_node();
+    environment.extend(env(&[
         ("RAFTCACHE_RAFT__ELECTION_MS_MIN", "1000"),
-        ("RAFTCACHE_CLUSTER__SHARD_BYTES_MAX", "67108864"),
-        ("RAFTCACHE_WAL__RESERVE_BYTES", "much"),
-    ];
+        ("RAFTCACHE_CLUSTER__SHARD_SIZE_MAX", "1GiB"),
+    ]));
+    let flag = SHARD_BYTES_FLAG.0.to_owned();
+    let old_flag = Override { flag, ..set("cluster.shard_bytes_max", "67108864") };
+    let flags = vec![old_flag, set("raft.heartbeat", "20ms")];
+    let Loaded { config, warnings, .. } =
+        load(&Sources { file: Some(toml.path), env: environment, flags }).unwrap();
+    assert_eq!(config.raft.heartbeat, Duration::from_millis(20));
+    assert_eq!(config.raft.election_min, Duration::from_secs(1));
+    assert_eq!((config.cluster.shard_size_max, config.wal.reserve), (64 << 20, 100));
     let expected = [
-        "limits.group_queue_max is raft.queue_operations_max now: 5000 (from node.toml)",
-        "limits.value_bytes_max is limits.value_max now: \"64KiB\" (from node.toml)",
-        "raft.heartbeat_ms is raft.heartbeat now: \"50ms\" (from node.toml)",
-        "RAFTCACHE_RAFT__ELECTION_MS_MIN is RAFTCACHE_RAFT__ELECTION_MIN now: \"1s\"",
-        "RAFTCACHE_CLUSTER__SHARD_BYTES_MAX is RAFTCACHE_CLUSTER__SHARD_SIZE_MAX now: \"64MiB\"",
-        "RAFTCACHE_WAL__RESERVE_BYTES is RAFTCACHE_WAL__RESERVE now",
+        "--shard-bytes-max is deprecated; use --shard-size-max 64MiB",
+        "RAFTCACHE_RAFT__ELECTION_MS_MIN is deprecated; use RAFTCACHE_RAFT__ELECTION_MIN=\"1s\"",
+        "raft.heartbeat_ms is deprecated; use raft.heartbeat=\"50ms\"",
+        "wal.reserve_bytes is deprecated; use wal.reserve=\"100B\"",
     ];
-    assert_eq!(told(toml, &variables, vec![]), expected);
+    assert_eq!(warnings, expected);
+}
+
+#[test]
+fn both_names_in_one_source_must_agree() {
+    assert_eq!(told("[raft]\nheartbeat_ms = 50\nheartbeat = \"0.05s\"\n", &[], vec![]), [""; 0]);
+    let problem = "raft.heartbeat_ms is 50ms, but raft.heartbeat (from node.toml) is the same setting \
+                   and is 60ms: keep only raft.heartbeat (from node.toml)";
+    assert_eq!(told("[raft]\nheartbeat_ms = 50\nheartbeat = \"60ms\"\n", &[], vec![]), [problem]);
+    let bad = told("[wal]\nreserve_bytes = \"much\"\n", &[], vec![]);
+    assert!(bad.len() == 1 && bad[0].starts_with("wal.reserve_bytes is \"much\""), "{bad:?}");
+}
+
+#[test]
+fn the_printed_configuration_of_the_first_release_loads() {
+    let toml = file(include_str!("tests/first_release.toml"));
+    let Loaded { config, warnings, .. } =
+        load(&Sources { file: Some(toml.path), ..Sources::default() }).unwrap();
+    assert_eq!((config.cluster.shards, config.cluster.shard_size_max), (16, 64 << 20));
+    assert_eq!(config.raft.election_max, Duration::from_millis(1500));
+    assert_eq!(warnings.len(), RENAMED.len() + 1, "{warnings:?}");
+    assert!(warnings.iter().any(|line| line.starts_with("raft.lease_reads has no effect")));
+}
+
+#[test]
+fn values_that_only_the_old_rules_allowed_are_fitted() {
+    let Loaded { config, warnings, .. } = loaded(vec![
+        set("raft.election_ms_min", "1300"),
+        set("cluster.shard_bytes_max", &i64::MAX.to_string()),
+        set("limits.replies_bytes_max", "1048576"),
+        set("limits.connection_replies_bytes_max", "1048576"),
+    ]);
+    assert_eq!(config.raft.election_max, Duration::from_millis(1500));
+    assert_eq!((config.cluster.shard_size_max, config.resp.output_size_max), (1 << 40, 1 << 20));
+    assert_eq!(warnings.iter().filter(|line| line.contains("to fit")).count(), 3, "{warnings:?}");
 }
 
 /// Every key that had its unit in its name still has its value, and its name leads to the present one.
@@ -301,7 +341,7 @@ fn old_defaults_are_the_present_ones() {
     ];
     assert_eq!(old.len() + since.len(), now.len(), "a key that is new since stands here");
     for (name, new) in RENAMED {
-        let told = told("", &[], vec![set(name, &old[name].to_string())]);
+        let loaded = loaded(vec![set(name, &old[name].to_string())]);
         // For gRPC and HTTP, "auto" is the old default.
         let clients = Config::default().clients;
         let auto = |timeout| raftcache_core::types::units::time::print(timeout).into();
@@ -310,8 +350,8 @@ fn old_defaults_are_the_present_ones() {
             "clients.idle_timeout" => auto(clients.idle_timeout.duration()),
             _ => now[new].clone(),
         };
-        let from = "(from flag --set)";
-        assert_eq!(told, [format!("{name} is {new} now: {value} {from}")]);
+        assert_eq!(loaded.config.values()[new], value, "{name}");
+        assert_eq!(loaded.warnings, [format!("{name} is deprecated; use {new}={value}")]);
     }
 }
 
