@@ -79,11 +79,11 @@ fn config_check_says_ok_or_everything_that_is_wrong() {
     let output = check(lone, &[("RAFTCACHE_NODE__ID", "1")]);
     assert_eq!((output.status.code(), text(&output.stdout)), (Some(0), "OK\n".to_owned()));
 
-    let output = check("[raft]\nheartbeat_ms = 50\nelection_min = 300\n", &[]);
+    let output = check("[raft]\nheartbeat_ms = 5\nelection_min = 300\n", &[]);
     assert_eq!(output.status.code(), Some(2));
     assert!(output.stdout.is_empty());
     let said = text(&output.stderr);
-    for problem in ["raft.heartbeat now: \"50ms\"", "needs a unit, for example", "node.id"] {
+    for problem in ["raft.heartbeat is 5ms", "needs a unit, for example", "node.id"] {
         assert!(said.contains(problem), "{problem} in:\n{said}");
     }
 }
@@ -205,6 +205,21 @@ fn health_is_0_only_once_the_node_is_ready() {
     let (_node, _dir) = Node::start(&ports, &LONE);
     health_says(&grpc, 0, "ready\n");
     every_command_asks_it(&ports);
+    an_http_address_works_with_a_warning(&format!("127.0.0.1:{}", ports[1]));
+}
+
+fn an_http_address_works_with_a_warning(http: &str) {
+    for (command, result) in [
+        (&["health"][..], "ready\n"),
+        (&["status", "--json"], "\"ready\": true"),
+        (&["alarm", "list"], "no alarm is active\n"),
+        (&["alarm", "ack", "--all"], "no alarm is active\n"),
+    ] {
+        let output = raftcache(&[command, &["--addr", http]].concat(), &[]);
+        let (shown, said) = (text(&output.stdout), text(&output.stderr));
+        assert!(output.status.success() && shown.contains(result), "{command:?}: {shown}{said}");
+        assert!(said.lines().count() == 1 && said.contains("is deprecated; use"), "{said}");
+    }
 }
 
 /// What scripts see of one node.
@@ -231,6 +246,9 @@ fn every_command_asks_it(ports: &[u16]) {
     let ports = [(1, "HTTP"), (2, "other nodes"), (4, "Redis clients")];
     for (port, name) in ports {
         for command in [&["get", "n"][..], &["status"]] {
+            if (name, command[0]) == ("HTTP", "status") {
+                continue;
+            }
             let (code, _, said) = run(&[command, &["--addr", &at(port)]].concat());
             let is = format!("error: {} is a port for {name}; use the one for gRPC", at(port));
             assert!(said.starts_with(&is), "{said}");
