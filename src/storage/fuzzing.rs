@@ -4,6 +4,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use raftcache_core::types::Level;
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 
 use super::raft_engine_directory::{self as directory, Directory};
@@ -41,7 +42,7 @@ pub fn sound() -> Vec<Vec<u8>> {
         directory.encode()[4..].to_vec(),
         snapshot_format::encode_header(KEY, "cache").to_vec(),
         snapshot_format::encode_end(&end).to_vec(),
-        identity::encode(1 << 70, NodeId(7), 3, Some("boot"), 1)[4..].to_vec(),
+        identity::encode(Level::MAX, 1 << 70, NodeId(7), 3, Some("boot"), 1)[4..].to_vec(),
         replicas_started::encode(&sets)[4..].to_vec(),
         shortened_replicas::encode(&sets.lost)[4..].to_vec(),
     ];

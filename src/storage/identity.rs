@@ -45,13 +45,20 @@ pub enum Error {
          node.data_dir of its own, and keep its node.id"
     )]
     OtherNode { dir: PathBuf, owner: u64, node: u64 },
-    /// A build with another format version wrote the directory.
+    /// The directory's format is newer than this build, or older than level 1.
     #[error(
-        "{path} has format {format}; this build needs {expected} and would apply the log \
-         differently. Start with the build that wrote it, or with an empty data directory{}",
-        if *.format == 3 { ". To keep its keys, stop all nodes and run `raftcache store export`" } else { "" }
+        "{path} has format {format}, but this build reads {FORMAT_LEVEL_1} to {FORMAT}: {}",
+        remedy(*format)
     )]
-    Format { path: PathBuf, format: u64, expected: u8 },
+    Format { path: PathBuf, format: u64 },
+}
+
+fn remedy(format: u64) -> &'static str {
+    match format {
+        3 => "stop all nodes, and move the keys with `raftcache store export`",
+        _ if format > FORMAT.into() => "a newer build wrote it. Start that build",
+        _ => "start the build that wrote it, or use an empty data directory",
+    }
 }
 
 impl Error {
@@ -60,7 +67,7 @@ impl Error {
         let path = path.to_owned();
         match error {
             wire::Error::Tag { what: "format", tag } => {
-                Error::Format { path, format: tag, expected: FORMAT }
+                Error::Format { path, format: tag }
             }
             error => Error::Damaged { path, detail: error.to_string() },
         }

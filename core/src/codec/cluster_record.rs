@@ -38,7 +38,7 @@ mod proto {
 }
 
 /// The highest field number of `Command` in `proto/cluster.proto`. It serves as the format of a command.
-const COMMAND_FIELD_MAX: u64 = 21;
+const COMMAND_FIELD_MAX: u64 = 23;
 /// Longest address or zone, bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 /// Longest command that is decoded, bytes: decoded lists take more memory than their encoding. The longest part of a

@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::cluster_record::{decode_entry, encode_command, encode_entry, encode_reply};
 use super::log_record::{decode_batch, encode_batch};
+use crate::types::Level;
 use crate::cluster::machine::ClusterMachine;
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::shard::restore::MachineRestorer;
@@ -133,6 +134,7 @@ fn new_shard(mut config: Bytes) -> Machine {
         versions_from: config.get_u64_le(),
         owned: SlotSet::from_bytes(&config).unwrap(),
         migrations_after: MigrationId(0),
+        level: Level::ONE,
     })
 }
 

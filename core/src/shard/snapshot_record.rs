@@ -43,7 +43,8 @@ const RECORD_STAGING: u8 = 6;
 /// A staged cache entry or session: the migration's id, then the usual record.
 const RECORD_STAGED: u8 = 7;
 
-const fn format_of(level: Level) -> u8 {
+/// The version of the layout at a level.
+pub const fn format_of(level: Level) -> u8 {
     FORMAT_LEVEL_1 + level.0 - 1
 }
 

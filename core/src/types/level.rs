@@ -26,10 +26,9 @@ impl Level {
     /// # Errors
     /// If this build does not have that level.
     pub fn decode(number: u64) -> Result<Level, wire::Error> {
-        match u8::try_from(number).map(Level) {
-            Ok(level) if (Level::ONE..=Level::MAX).contains(&level) => Ok(level),
-            Ok(_) | Err(_) => Err(wire::Error::Tag { what: "level", tag: number }),
-        }
+        let number = u8::try_from(number).map_err(|_| wire::Error::Malformed { what: "level" })?;
+        wire::check_format("the level", number, Level::ONE.0..=Level::MAX.0)?;
+        Ok(Level(number))
     }
 
     /// Checks that a cluster at this level has a feature of level `needed`.

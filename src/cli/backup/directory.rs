@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use raftcache_core::types::Level;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::shard::snapshot_record;
@@ -37,7 +38,7 @@ const RESUME_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 pub struct BackupManifest {
     /// Layout of the directory.
     pub format: u32,
-    /// Layout of the snapshots in it.
+    /// The highest layout of the snapshots in it. A backup of a cluster at level 1 restores with a build of level 1.
     pub snapshots: u8,
     /// Version of the program that wrote it.
     pub program: String,
@@ -108,7 +109,7 @@ impl BackupDirectory {
         let lock = DirLock::acquire(dir).map_err(|error| Error::Unavailable(error.to_string()))?;
         let manifest = resumable(dir, cluster_id, unix_ms)?.unwrap_or_else(|| BackupManifest {
             format: FORMAT,
-            snapshots: snapshot_record::FORMAT,
+            snapshots: snapshot_record::format_of(Level::ONE),
             program: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: cluster_id.to_owned(),
             begun_unix_ms: unix_ms,
@@ -192,6 +193,10 @@ impl BackupDirectory {
     /// If the write fails.
     pub fn add(&mut self, part: BackupPart, writer: SnapshotWriter) -> anyhow::Result<()> {
         writer.commit(Bytes::new())?;
+        let first = self.files.current(part.key())?.map(|mut file| file.next_chunk()).transpose()?;
+        let first = first.flatten().with_context(|| format!("{} is missing", part.name()))?;
+        let format = snapshot_record::format_of(snapshot_record::Chunk::open(first)?.level);
+        self.manifest.snapshots = self.manifest.snapshots.max(format);
         self.manifest.parts.push(part);
         self.write_manifest()
     }

@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
+use raftcache_core::types::Level;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::types::{
     Batch, ClockUpdate, Command, Condition, Expiry, Fill, MigrationId, Reply, Set, ShardId, Version,
@@ -29,6 +30,7 @@ pub(super) fn write(
         // A restore raises the cluster's versions above these, so fencing tokens keep growing.
         versions_from: state.first_version(state.last_index + 1),
         migrations_after: MigrationId(0),
+        level: Level::ONE,
     });
     // Log time was wall time, so a key expires at the same moment as it would have.
     let clock = ClockUpdate { wall_offset_ms: Some(0), ..ClockUpdate::default() };

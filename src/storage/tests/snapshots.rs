@@ -228,7 +228,7 @@ fn a_store_keeps_its_name_counts_its_starts_and_knows_how_it_stopped() {
     };
     disk.corrupt(Path::new("/d/identity"), reseal).unwrap();
     let error = again(NodeId(1)).unwrap_err();
-    assert!(matches!(error, identity::Error::Format { format: 1, expected: 17, .. }), "{error}");
+    assert!(matches!(error, identity::Error::Format { format: 1, .. }), "{error}");
     assert!(error.to_string().contains("empty data directory"), "{error}");
 }
 
