@@ -117,7 +117,7 @@ fn signature(head: &str) -> String {
     let head = head.trim_start_matches("pub ");
     if !head.contains("fn ") {
         let is_constant = head.starts_with("const ") || head.starts_with("static ");
-        return head.split_once(" = ").filter(|_| is_constant).map_or(head, |it| it.0).to_owned();
+        return head.split_once(" =").filter(|_| is_constant).map_or(head, |it| it.0).to_owned();
     }
     let head = head.replace("(mut ", "(").replace(", mut ", ", ");
     let (parameters, bounds) = head.split_at(head.find(" where ").unwrap_or(head.len()));

@@ -140,6 +140,7 @@ fn metrics(page: &str, out: &mut Lines) {
         found.entry(metric.name).or_insert((metric.kind, metric.labels.into_iter().collect()));
     }
     for (name, (kind, labels)) in found {
-        out.insert(format!("metric {name} = {kind} {{{}}}", Vec::from_iter(labels).join(",")));
+        out.insert(format!("metric {name} = {kind}"));
+        out.extend(labels.iter().map(|label| format!("metric {name} label {label}")));
     }
 }

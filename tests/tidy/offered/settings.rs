@@ -19,7 +19,13 @@ struct Loader {
 }
 
 pub fn items() -> Lines {
-    let loader = Loader::new();
+    let mut loader = Loader::new();
+    // The default `auto` does not show that a key takes a duration.
+    for key in loader.values.keys().cloned().collect::<Vec<_>>() {
+        if plain(&loader.values[&key]) == "auto" && loader.choices(&key).is_empty() {
+            loader.values.insert(key, "10m".into());
+        }
+    }
     let mut out = Lines::new();
     for (key, value) in &loader.values {
         let (kind, text) = (kind(value), plain(value));
@@ -39,6 +45,9 @@ pub fn items() -> Lines {
         let names: Vec<&str> = literals.filter(|literal| is_name(literal)).collect();
         for pair in names.windows(2) {
             out.extend(loader.other_spelling(pair[0], pair[1]));
+            if pair[1].starts_with("RAFTCACHE_") {
+                out.extend(loader.other_spelling(pair[1], pair[0]));
+            }
         }
     }
     out
