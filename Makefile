@@ -33,8 +33,11 @@ WORKERS ?= $(shell echo $$(( ($$(nproc) + 2) / 3 )))
 # Name of the container image, and the binary that `make image` puts into it (empty: build one).
 IMAGE ?= raftcache:local
 BINARY ?=
-# test-partition, test-campaign and demo-membership take that binary too, and this raftcache-jepsen (empty: build one).
+# test-partition, test-campaign, test-upgrade and demo-membership take that binary too, and this raftcache-jepsen (empty: build one).
 JEPSEN ?=
+# The release that make test-upgrade starts from, and its server (empty: build it once, into a cache).
+OLD_COMMIT ?= c01588b
+OLD_BINARY ?=
 # The Compose that is there: v2, else v1.
 COMPOSE ?= $(shell if docker compose version > /dev/null 2>&1; then echo docker compose; else echo docker-compose; fi)
 # 1: `make down` removes the data too.
@@ -68,7 +71,7 @@ PROGRAMS = binary="$(BINARY)"; jepsen="$(JEPSEN)"; \
 # alive PID NODE: true if that process lives and is that node (a number may have been given anew).
 ALIVE = alive() { kill -0 "$$1" 2>/dev/null && [[ "$$(ps -p "$$1" -o args=)" == *"$(RUN_DIR)/node$$2.toml"* ]]; }
 
-.PHONY: help build package run run-local stop-local test test-all test-unit test-chaos test-seeds test-campaign mutants test-partition demo-membership fuzz fmt lint verify cover \
+.PHONY: help build package run run-local stop-local test test-all test-unit test-chaos test-seeds test-campaign mutants test-partition test-upgrade demo-membership fuzz fmt lint verify cover \
 	start-cluster stop-cluster image docker up down bench bench-instructions bench-load bench-table bench-compare bench-long profile
 
 help: ## Show this list
@@ -139,6 +142,14 @@ test-partition: ## Cut off, stop and kill nodes while clients work, then check w
 	trap '"$${make[@]}" down VOLUMES=1; docker image rm "$$COMPOSE_PROJECT_NAME:local" > /dev/null' EXIT
 	"$${make[@]}" image up BINARY="$$binary"
 	"$$jepsen" "$${run[@]}" --compose-project "$$COMPOSE_PROJECT_NAME"
+
+# Quickly built, like the old server.
+test-upgrade: PROFILE = dev
+test-upgrade: ## Upgrade a cluster of the last release while clients work and nodes fail: docs/internals/testing.md
+	@old="$(OLD_BINARY)"
+	if [[ -z "$$old" ]]; then old=$$(CARGO="$(CARGO)" tests/build-release.sh "$(OLD_COMMIT)"); fi
+	$(PROGRAMS)
+	OLD_BINARY="$$old" BINARY="$$binary" JEPSEN="$$jepsen" OUT="$(RUN_DIR)/upgrade" exec jepsen-like/upgrade.sh
 
 # Quickly built, as for test-partition.
 demo-membership: PROFILE = dev

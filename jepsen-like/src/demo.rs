@@ -145,6 +145,7 @@ pub async fn run(binary: PathBuf) -> anyhow::Result<ExitCode> {
     let durability = "wal".to_owned();
     let shape = Shape {
         binary,
+        old_binary: None,
         nodes: 3,
         spares: SPARES,
         shards: 6,

@@ -102,6 +102,9 @@ pub const FAILED: &str = "failed";
 /// The fact that says when clients stopped working, microseconds since the run began. Only the last reads follow.
 pub const WORK_UNTIL_US: &str = "work_until_us";
 
+/// The fact that says when an upgrade was finished, microseconds since the run began. Only its checks follow.
+pub const UPGRADED_US: &str = "upgraded_us";
+
 /// One line.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(untagged)]

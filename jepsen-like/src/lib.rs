@@ -5,6 +5,7 @@
 //! main.rs      arguments -> run, check, report
 //! run          starts clients and faults, heals, reads everything a last time
 //! nemesis      which fault comes when; nodes: how they come and go
+//! upgrade/     from an old release to the new build and the next level
 //! near_limit   fills a small cluster before the faults, and restores its backup after them
 //! demo         the same to look at
 //! cluster/     nodes as processes with a proxy between them, containers of Compose, or just addresses
@@ -31,5 +32,6 @@ pub mod nodes;
 pub mod report;
 pub mod run;
 mod shards;
+pub mod upgrade;
 pub mod wire;
 pub mod workloads;

@@ -14,13 +14,17 @@ use raftcache_jepsen::cluster::{Cluster, Compose, Node, Processes, Shape, Table}
 use raftcache_jepsen::foreign::Library;
 use raftcache_jepsen::history::History;
 use raftcache_jepsen::nemesis::Nemesis;
-use raftcache_jepsen::report::numbers::Numbers;
+use raftcache_jepsen::report::numbers::{Numbers, longest_wait_us};
 use raftcache_jepsen::run::{Ended, Plan, judge, run};
 use raftcache_jepsen::workloads::{Kind, capacity};
-use raftcache_jepsen::{binary, demo, nemesis, report};
+use raftcache_jepsen::{binary, demo, nemesis, report, upgrade};
 
 /// Faults that are told with their longest gap.
 const FAULTS_TOLD: usize = 12;
+/// Default of `--time`.
+const TIME: Duration = Duration::from_secs(60);
+/// The same for an upgrade, which ends by itself.
+const UPGRADE_TIME: Duration = Duration::from_secs(600);
 
 /// Tests a raftcache cluster under faults, and checks what its clients saw.
 ///
@@ -65,9 +69,10 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct RunArgs {
-    /// How long clients work, faults included.
-    #[arg(long, default_value = "60s", value_parser = duration)]
-    time: Duration,
+    /// How long clients work, faults included; by default 60s. The nemesis `upgrade` ends with its last step, and this is
+    /// its limit; by default 10m.
+    #[arg(long, value_parser = duration)]
+    time: Option<Duration>,
     /// What clients do: names with commas, or `all`. `capacity` is not among `all`: it goes alone, and fills a small cluster
     /// that is started here.
     #[arg(long, default_value = "all", value_parser = workloads)]
@@ -76,6 +81,7 @@ struct RunArgs {
     /// only --addr is given. `shards` (they come, are split and go) goes beside the others, on any cluster. On a cluster that
     /// is started here there are `slow` and `lossy` (links), `throttle` (a node gets a tenth of its time), `damage` (to the
     /// files of a node), `disk` (full), `slow-disk`, `clock` and, alone, `nodes` (they come, are drained, die, get new disks and go).
+    /// `upgrade` needs --old-binary, and goes alone or with `kill`, `partition` and `pause`.
     #[arg(long, value_parser = nemeses)]
     nemesis: Option<Several<Nemesis>>,
     /// How long a fault stands.
@@ -139,6 +145,9 @@ struct ClusterArgs {
     /// The server to start; by default the one beside this program, or what cargo builds.
     #[arg(long)]
     binary: Option<PathBuf>,
+    /// The server of an earlier release, for the nemesis `upgrade`: the nodes start on it.
+    #[arg(long)]
+    old_binary: Option<PathBuf>,
     /// Nodes to start.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
@@ -253,16 +262,51 @@ impl RunArgs {
         Ok(())
     }
 
+    fn check_upgrade(&self, nemeses: &[Nemesis]) -> Result<(), String> {
+        let ClusterArgs { addr, compose_project, old_binary, nodes, .. } = &self.cluster;
+        let fits = |kind: &Nemesis| *kind == Nemesis::Upgrade || upgrade::COMPANIONS.contains(kind);
+        if !nemeses.contains(&Nemesis::Upgrade) {
+            return match old_binary {
+                Some(_) => Err("--old-binary: goes only with --nemesis upgrade".to_owned()),
+                None => Ok(()),
+            };
+        }
+        if !addr.is_empty() || compose_project.is_some() {
+            return Err(
+                "--nemesis: upgrade goes only without --addr and --compose-project".to_owned()
+            );
+        }
+        if !nemeses.iter().all(fits) || self.at_once > 1 {
+            return Err(
+                "--nemesis: upgrade goes only with kill, partition and pause, one at a time"
+                    .to_owned(),
+            );
+        }
+        if *nodes < upgrade::NODES_MIN {
+            return Err(format!("--nodes: upgrade needs at least {}", upgrade::NODES_MIN));
+        }
+        if self.workload.0.contains(&Kind::Capacity) {
+            return Err("--workload: capacity does not go with the nemesis upgrade".to_owned());
+        }
+        match old_binary {
+            Some(path) if path.is_file() => Ok(()),
+            Some(path) => Err(format!("--old-binary: there is no file {}", path.display())),
+            None => Err("--nemesis: upgrade needs --old-binary".to_owned()),
+        }
+    }
+
     fn plan(&self) -> Result<Plan, String> {
         let nemeses = self.nemesis.clone();
         let usual = || self.cluster.takes_faults().then(|| Several(Nemesis::USUAL.to_vec()));
         let nemeses = nemeses.or_else(usual).map(|all| all.0).unwrap_or_default();
+        self.check_upgrade(&nemeses)?;
         self.check(&nemeses)?;
         if self.workload.0.contains(&Kind::Capacity) {
             self.check_capacity(&nemeses)?;
         }
+        let time = if nemeses.contains(&Nemesis::Upgrade) { UPGRADE_TIME } else { TIME };
         Ok(Plan {
-            time: self.time,
+            time: self.time.unwrap_or(time),
             workloads: self.workload.0.clone(),
             nemeses,
             fault: (self.fault, self.calm),
@@ -311,10 +355,12 @@ impl ClusterArgs {
         if let Some(nodes) = nodes {
             return Ok(Cluster::Addresses(nodes));
         }
+        let adds = nemeses.contains(&Nemesis::Nodes) || nemeses.contains(&Nemesis::Upgrade);
         let shape = Shape {
             binary: binary::find(self.binary.as_deref())?,
+            old_binary: self.old_binary.as_deref().map(Path::canonicalize).transpose()?,
             nodes: usize::from(self.nodes),
-            spares: if nemeses.contains(&Nemesis::Nodes) { demo::SPARES } else { 0 },
+            spares: if adds { demo::SPARES } else { 0 },
             shards: self.shards,
             shard_bytes: workloads.contains(&Kind::Capacity).then_some(capacity::SHARD_BYTES),
             durability: self.durability.clone(),
@@ -334,6 +380,7 @@ fn tell(history: &History, judgements: &[Judgement]) -> ExitCode {
     if let Some((shard, gap)) = gaps.max_by_key(|gap| gap.1) {
         println!("longest time without an answer: {:.2} s, shard {shard}", gap as f64 / 1e6);
     }
+    println!("longest wait of a client: {:.2} s", longest_wait_us(history) as f64 / 1e6);
     let mut faults: Vec<_> = history.faults.iter().zip(&numbers.faults).collect();
     faults.sort_by_key(|(_, gap)| Reverse(gap.length_us()));
     for (fault, gap) in faults.into_iter().take(FAULTS_TOLD) {
@@ -433,11 +480,37 @@ mod tests {
         assert!(rate("0").is_err() && rate("NaN").is_err() && rate("20").is_ok());
         let wrong = several::<Nemesis>("kill,rain").unwrap_err();
         let known = "kill, restart, pause, partition, slow, lossy, throttle, damage, disk, \
-                     slow-disk, clock, nodes, shards";
+                     slow-disk, clock, nodes, shards, upgrade";
         assert!(wrong.ends_with(&format!("there are {known}, all and none")), "{wrong}");
         let run =
             |args: &[&str]| Cli::try_parse_from([&["raftcache-jepsen", "run"], args].concat());
         assert!(run(&["--resp", "a:1"]).is_err());
+    }
+
+    #[test]
+    fn an_upgrade_needs_an_old_binary_and_processes() {
+        let old = std::env::current_exe().unwrap();
+        let plan = |args: &str| {
+            let args =
+                args.split(' ').map(|arg| if arg == "OLD" { old.to_str().unwrap() } else { arg });
+            let cli = Cli::parse_from(["raftcache-jepsen", "run"].into_iter().chain(args));
+            let Command::Run(args) = cli.command else { panic!("it is a run") };
+            args.plan()
+        };
+        assert_eq!(plan("--nemesis upgrade,kill --old-binary OLD").unwrap().time, UPGRADE_TIME);
+        assert!(!plan("--nemesis all").unwrap().nemeses.contains(&Nemesis::Upgrade));
+        for (args, why) in [
+            ("--nemesis upgrade", "needs --old-binary"),
+            ("--nemesis upgrade --old-binary no/such", "no file no/such"),
+            ("--old-binary OLD", "only with --nemesis upgrade"),
+            ("--nemesis upgrade --old-binary OLD --addr a:1", "only without --addr"),
+            ("--nemesis upgrade --old-binary OLD --compose-project p", "only without --addr"),
+            ("--nemesis upgrade,damage --old-binary OLD", "only with kill"),
+            ("--nemesis upgrade --old-binary OLD --nodes 2", "at least 3"),
+            ("--nemesis upgrade --old-binary OLD --workload capacity", "capacity"),
+        ] {
+            assert!(plan(args).unwrap_err().contains(why), "{args}");
+        }
     }
 
     #[test]

@@ -10,8 +10,8 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::cluster::{Cluster, Cuts, Damage, Impairment, SlowDisk};
 use crate::nodes::{STEPS, perform};
-use crate::shards;
 use crate::workloads::caller::Book;
+use crate::{shards, upgrade};
 
 /// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -42,6 +42,8 @@ pub enum Nemesis {
     Nodes,
     /// Shards come, are split and go, beside the other faults.
     Shards,
+    /// Nodes go from an old release to the new build, and the level is raised.
+    Upgrade,
 }
 
 impl Nemesis {
@@ -71,6 +73,7 @@ impl fmt::Display for Nemesis {
             Nemesis::Clock => "clock",
             Nemesis::Nodes => "nodes",
             Nemesis::Shards => "shards",
+            Nemesis::Upgrade => "upgrade",
         })
     }
 }
@@ -102,9 +105,17 @@ const RECOVERS: Duration = Duration::from_secs(60);
 
 /// Counts the faults that take nodes or shapes in order: drawn ones would leave some out.
 #[derive(Clone, Copy, Default)]
-struct Turns {
+pub(crate) struct Turns {
     restarts: usize,
     partitions: usize,
+}
+
+impl Turns {
+    /// The first is drawn, or short runs would never come to the last.
+    pub(crate) fn drawn(random: &mut SmallRng) -> Turns {
+        let mut first = || usize::from(random.random::<u16>());
+        Turns { restarts: first(), partitions: first() }
+    }
 }
 
 /// Which links are cut around the node `one` by the shape whose turn it is, and in words.
@@ -158,7 +169,7 @@ async fn throttle(cluster: &mut Cluster, at: usize, until: Instant) -> anyhow::R
 }
 
 /// A fault that has begun.
-struct Standing {
+pub(crate) struct Standing {
     kind: Nemesis,
     at: usize,
     /// To whom it was done, in words.
@@ -169,7 +180,7 @@ struct Standing {
 }
 
 /// Does a fault to a node. It blocks.
-fn begin(
+pub(crate) fn begin(
     cluster: &mut Cluster,
     (kind, at): (Nemesis, usize),
     random: &mut SmallRng,
@@ -209,14 +220,14 @@ fn begin(
             cluster.set_clock(at, off_s)?;
         }
         // It is done while it stands, and the others are told by themselves.
-        Nemesis::Throttle | Nemesis::Nodes | Nemesis::Shards => {}
+        Nemesis::Throttle | Nemesis::Nodes | Nemesis::Shards | Nemesis::Upgrade => {}
     }
     eprintln!("{:>6.1} s  {kind}: {target}", from_us as f64 / 1e6);
     Ok(Standing { kind, at, target, from_us, slow })
 }
 
 /// Lets faults stand for their time, undoes them, and notes them in the history.
-async fn stand(
+pub(crate) async fn stand(
     cluster: &mut Cluster,
     mut faults: Vec<Standing>,
     time: Duration,
@@ -277,6 +288,11 @@ pub async fn run(
     seed: u64,
     book: &Book,
 ) -> anyhow::Result<()> {
+    if kinds.contains(&Nemesis::Upgrade) {
+        let mut faults = of_nodes(kinds);
+        faults.retain(|kind| *kind != Nemesis::Upgrade);
+        return upgrade::run(cluster, faults, timing, seed, book).await;
+    }
     let nodes = cluster.nodes();
     let change = async {
         match kinds.contains(&Nemesis::Shards) {
@@ -297,9 +313,7 @@ async fn in_turn(
     book: &Book,
 ) -> anyhow::Result<()> {
     let mut random = SmallRng::seed_from_u64(seed);
-    // The first is drawn, or short runs would never come to the last.
-    let mut first = || usize::from(random.random::<u16>());
-    let mut turns = Turns { restarts: first(), partitions: first() };
+    let mut turns = Turns::drawn(&mut random);
     let mut steps = STEPS.iter().cycle();
     let mut missing = kinds.to_vec();
     for kind in kinds.iter().cycle() {

@@ -20,6 +20,7 @@ use crate::foreign::{Foreign, Library};
 use crate::history::{FAILED, Facts, History, Line, WORK_UNTIL_US};
 use crate::near_limit::{self, Pass};
 use crate::nemesis::{self, Nemesis, Timing};
+use crate::upgrade;
 use crate::wire::{Grpc, Http, Resp, Wire};
 use crate::workloads::caller::{Book, Pace};
 use crate::workloads::{Caller, Kind, capacity};
@@ -180,11 +181,13 @@ async fn work(
             kind.run(callers, (&name, &table), healed).await
         }));
     }
-    eprintln!("{processes} clients work for {:?}", plan.time);
+    eprintln!("{processes} clients work for up to {:?}", plan.time);
     let (fault, calm) = plan.fault;
     let timing = Timing { fault, calm, at_once: plan.at_once, ends };
     let faults = nemesis::run(cluster, &plan.nemeses, timing, plan.seed, book).await;
-    tokio::time::sleep_until(ends).await;
+    if !book.work_ended() {
+        tokio::time::sleep_until(ends).await;
+    }
     let whole = tokio::task::block_in_place(|| cluster.heal());
     let ready = cluster.ready(FORMS).await;
     eprintln!("last reads");
@@ -200,7 +203,11 @@ async fn work(
     let foreign =
         tokio::task::block_in_place(|| foreign.into_iter().try_for_each(|one| one.finish(book)));
     let alive = tokio::task::block_in_place(|| cluster.alive());
-    faults.and(whole).and(ready).and(alive).and(read.flatten()).and(foreign)
+    faults.and(whole).and(ready).and(alive).and(read.flatten()).and(foreign)?;
+    if plan.nemeses.contains(&Nemesis::Upgrade) {
+        upgrade::digests_agree(cluster).await?;
+    }
+    Ok(())
 }
 
 /// [`work`] in a cluster that is filled before, and whose backup is restored and read afterwards.

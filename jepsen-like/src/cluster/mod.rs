@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 pub use compose::Compose;
-pub use processes::{Damage, Processes, Shape};
+pub use processes::{Build, Damage, Processes, Shape};
 pub use proxy::Impairment;
 use raftcache_client::pb;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
@@ -259,6 +259,11 @@ impl Table {
     /// It grows with every change.
     pub fn epoch(&self) -> u64 {
         self.0.epoch
+    }
+
+    /// Shards that have slots.
+    pub fn shard_count(&self) -> usize {
+        BTreeSet::from_iter(self.0.slots.iter().map(|range| range.shard_id)).len()
     }
 
     /// The slot of a key.

@@ -1,5 +1,6 @@
 //! Nodes as processes of this machine. They are killed, and their files removed, when this is dropped.
 
+use std::fmt;
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::FileExt as _;
@@ -20,6 +21,8 @@ use super::{Cuts, Impairment, Node, SlowDisk};
 pub struct Shape {
     /// The server.
     pub binary: PathBuf,
+    /// The server of an earlier release, on which the first nodes start.
+    pub old_binary: Option<PathBuf>,
     /// Nodes.
     pub nodes: usize,
     /// Nodes that may come and go beside them.
@@ -34,9 +37,29 @@ pub struct Shape {
     pub own_clocks: bool,
 }
 
+/// Which of the two servers of a [`Shape`] a node runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Build {
+    /// [`Shape::old_binary`].
+    Old,
+    /// [`Shape::binary`].
+    New,
+}
+
+impl fmt::Display for Build {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Build::Old => "old",
+            Build::New => "new",
+        })
+    }
+}
+
 #[derive(Debug)]
 struct Member {
     node: Node,
+    /// It keeps it when it is started again.
+    build: Build,
     config: PathBuf,
     log: PathBuf,
     data: PathBuf,
@@ -196,7 +219,19 @@ impl Processes {
             // Also of a spare node that never starts: a log that cannot be read is a failure.
             std::fs::write(&log, "")?;
             let (child, still, full, spare) = (None, false, false, at >= shape.nodes);
-            members.push(Member { node, config, log, data, clock, child, still, full, spare });
+            let build = if shape.old_binary.is_some() { Build::Old } else { Build::New };
+            members.push(Member {
+                node,
+                build,
+                config,
+                log,
+                data,
+                clock,
+                child,
+                still,
+                full,
+                spare,
+            });
         }
         let mut processes = Processes { shape, members, proxy, dir };
         (0..processes.members.len()).try_for_each(|at| processes.set_clock(at, 0))?;
@@ -212,7 +247,9 @@ impl Processes {
     pub(super) fn describe(&self) -> String {
         let Shape { binary, durability, shards, .. } = &self.shape;
         let count = self.nodes().len();
-        format!("{count} processes of {}, {shards} shards, {durability}", binary.display())
+        let old = self.shape.old_binary.as_ref().map(|old| format!("{}, then ", old.display()));
+        let old = old.unwrap_or_default();
+        format!("{count} processes of {old}{}, {shards} shards, {durability}", binary.display())
     }
 
     /// What it was launched with.
@@ -229,6 +266,31 @@ impl Processes {
     /// Where the nodes' logs and data are.
     pub fn dir(&self) -> &Path {
         self.dir.path()
+    }
+
+    /// The node at this position, which may be a spare one.
+    pub fn node(&self, at: usize) -> &Node {
+        &self.members[at].node
+    }
+
+    /// Its data directory.
+    pub fn data(&self, at: usize) -> &Path {
+        &self.members[at].data
+    }
+
+    /// All that its processes have printed.
+    pub fn logged(&self, at: usize) -> anyhow::Result<String> {
+        self.members[at].logged()
+    }
+
+    /// How its process has ended, if it has. From then on the node counts as stopped.
+    pub fn exited(&mut self, at: usize) -> anyhow::Result<Option<ExitStatus>> {
+        let status = self.members[at].child.as_mut().map(Child::try_wait).transpose()?.flatten();
+        if status.is_some() {
+            self.members[at].child = None;
+            self.proxy.runs(at, None);
+        }
+        Ok(status)
     }
 
     /// Leaves logs and data where they are, for people.
@@ -287,7 +349,7 @@ impl Processes {
     }
 
     /// SIGTERM, and waits for the end, which must be a good one.
-    pub(super) fn stop(&mut self, at: usize) -> anyhow::Result<()> {
+    pub fn stop(&mut self, at: usize) -> anyhow::Result<()> {
         self.signal(at, Signal::TERM)?;
         let status = self.members[at].child.take().map(|mut child| child.wait()).transpose()?;
         self.proxy.runs(at, None);
@@ -302,8 +364,12 @@ impl Processes {
         let member = &mut self.members[at];
         ensure!(member.child.is_none(), "{} runs already", member.node.name);
         let log = File::options().create(true).append(true).open(&member.log)?;
+        let binary = match member.build {
+            Build::Old => self.shape.old_binary.as_ref().context("no --old-binary")?,
+            Build::New => &self.shape.binary,
+        };
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", SERVE]).arg(&self.shape.binary).args(["serve", "--config"]);
+        command.args(["-c", SERVE]).arg(binary).args(["serve", "--config"]);
         command.arg(&member.config).env_clear();
         if let Some(library) = faketime().filter(|_| self.shape.own_clocks) {
             command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", &member.clock);
@@ -315,17 +381,23 @@ impl Processes {
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()
-            .with_context(|| self.shape.binary.display().to_string())?;
+            .with_context(|| binary.display().to_string())?;
         self.proxy.runs(at, Some(child.id()));
         member.child = Some(child);
         member.full = false;
         Ok(())
     }
 
-    /// One more node, if there is a spare one; its position.
+    /// Starts a node that does not run, on this build from now on.
+    pub fn start_as(&mut self, at: usize, build: Build) -> anyhow::Result<()> {
+        self.members[at].build = build;
+        self.start(at)
+    }
+
+    /// One more node, of the new build, if there is a spare one; its position.
     pub fn add(&mut self) -> anyhow::Result<Option<usize>> {
         let Some(at) = self.members.iter().position(|member| member.spare) else { return Ok(None) };
-        self.start(at)?;
+        self.start_as(at, Build::New)?;
         self.members[at].spare = false;
         Ok(Some(at))
     }

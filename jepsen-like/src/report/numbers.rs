@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::history::{Fault, History, Operation, Outcome, Protocol, WORK_UNTIL_US};
+use crate::history::{Fault, History, Operation, Outcome, Protocol, UPGRADED_US, WORK_UNTIL_US};
 
 /// How operations ended.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -134,6 +134,21 @@ impl Numbers {
     }
 }
 
+/// The longest that a client waited, microseconds: for the end of one operation, or for any answer of a shard that
+/// refused its operations meanwhile. The last reads do not count, nor do the checks that follow an upgrade.
+pub fn longest_wait_us(history: &History) -> u64 {
+    let fact = |name| history.run.get(name).and_then(Value::as_u64);
+    let last_us = || history.operations.iter().map(ended).max().unwrap_or(0);
+    let until_us = fact(UPGRADED_US).or_else(|| fact(WORK_UNTIL_US)).unwrap_or_else(last_us);
+    let mut by_shard: BTreeMap<Option<u32>, Vec<&Operation>> = BTreeMap::new();
+    for operation in history.operations.iter().filter(|one| one.call_us < until_us) {
+        by_shard.entry(operation.shard).or_default().push(operation);
+    }
+    let calls = by_shard.values().flatten().map(|one| ended(one) - one.call_us);
+    let outages = by_shard.values().map(|all| longest_of(&gaps(all, until_us)).length_us());
+    calls.chain(outages).max().unwrap_or(0)
+}
+
 fn slices<'a>(
     operations: impl IntoIterator<Item = &'a Operation>,
     slice_us: u64,
@@ -226,6 +241,16 @@ mod tests {
         assert_eq!(first(&numbers.shards[&3].slices), (1, Some(10)));
         assert_eq!(first(&numbers.shards[&4].slices), (2, Some(900)));
         assert_eq!(first(&numbers.slices), (3, Some(900)));
+    }
+
+    #[test]
+    fn the_longest_wait_is_a_slow_call_or_an_outage_before_the_upgrade_is_finished() {
+        let slow = [(0, 700, true), (100, 110, true), (400, 410, true)];
+        assert_eq!(longest_wait_us(&history(&slow)), 700);
+        let mut refused = history(&[(0, 10, false), (800, 900, true), (2_000, 9_000, true)]);
+        assert_eq!(longest_wait_us(&refused), 7_000);
+        refused.run.insert(UPGRADED_US.to_owned(), 1_000.into());
+        assert_eq!(longest_wait_us(&refused), 900);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::Kind;
-use crate::history::{Fault, Line, Operation, Outcome};
+use crate::history::{Fault, Line, Operation, Outcome, WORK_UNTIL_US};
 use crate::wire::{Answered, Grpc, Wire};
 
 /// Writes a history as it happens, so that what is known survives whatever happens to the run.
@@ -23,6 +23,8 @@ pub struct Book {
     /// Held to write a line.
     output: Mutex<Output>,
     shard_of: ShardOf,
+    /// Clients stop before their time is over.
+    work_ended: AtomicBool,
 }
 
 type ShardOf = Box<dyn Fn(&str) -> Option<u32> + Send + Sync>;
@@ -45,7 +47,12 @@ impl Book {
         shard_of: impl Fn(&str) -> Option<u32> + Send + Sync + 'static,
     ) -> Book {
         let output = Mutex::new(Output { file: Box::new(file), failed: None });
-        Book { began: now(), output, shard_of: Box::new(shard_of) }
+        Book {
+            began: now(),
+            output,
+            shard_of: Box::new(shard_of),
+            work_ended: AtomicBool::new(false),
+        }
     }
 
     /// Microseconds since the run began.
@@ -72,6 +79,17 @@ impl Book {
     /// Notes something about the run as a whole.
     pub fn fact(&self, name: &str, value: impl Into<Value>) {
         self.write(&Line::Run { run: [(name.to_owned(), value.into())].into() });
+    }
+
+    /// Clients stop working now, although time is left. Only their last reads follow.
+    pub fn end_work(&self) {
+        self.work_ended.store(true, Ordering::Relaxed);
+        self.fact(WORK_UNTIL_US, self.now_us());
+    }
+
+    /// Whether [`Book::end_work`] was called.
+    pub fn work_ended(&self) -> bool {
+        self.work_ended.load(Ordering::Relaxed)
     }
 
     /// All is written.
@@ -179,7 +197,7 @@ impl Caller {
 
     /// Whether the time is over.
     pub fn is_over(&self) -> bool {
-        now() >= self.pace.ends
+        now() >= self.pace.ends || self.book.work_ended()
     }
 
     /// See [`Pace`].

@@ -1,0 +1,127 @@
+//! Raises the cluster's level, and checks a command of level 2 before and after.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, bail, ensure};
+use redis::{Connection, RedisResult, cmd};
+use serde_json::json;
+
+use super::{ANSWERS, Progress, SETTLES, wait_for};
+use crate::cluster::{Node, Processes, Table};
+use crate::wire::{order, page};
+
+/// What the refusal of a command of a higher level must name.
+const FINISH: &str = "raftcache upgrade finish";
+/// XXH3-64 of no bytes.
+const DIGEST_OF_EMPTY: &str = "2d06800538d394c2";
+/// Keys that are tried to find one for each shard: four for each slot.
+const KEYS_TRIED: u32 = 65_536;
+
+/// Each group has a level of its own, so each is asked.
+pub(super) fn key_of_each_shard(table: &Table) -> Vec<String> {
+    let mut keys = BTreeMap::new();
+    let mut missing = table.shard_count();
+    for key in (0..KEYS_TRIED).map(|number| format!("jepsen-level:{number}")) {
+        missing -= usize::from(keys.insert(table.shard_of(&key), key).is_none());
+        if missing == 0 {
+            break;
+        }
+    }
+    keys.into_values().collect()
+}
+
+fn finish_command(processes: &Processes, node: &Node) -> anyhow::Result<String> {
+    let args = ["upgrade", "finish", "--yes", "--addr", &node.grpc];
+    tokio::task::block_in_place(|| processes.command(&args, SETTLES))
+}
+
+/// While a node runs the old build, the command exits with 2.
+pub(super) fn finish_is_refused(processes: &Processes, node: &Node) -> anyhow::Result<()> {
+    match finish_command(processes, node) {
+        Ok(said) => bail!("`{FINISH}` succeeds although a node runs the old build: {said}"),
+        Err(error) if error.to_string().contains("exit status: 2:") => Ok(()),
+        Err(error) => Err(error.context("finish must be refused while a node runs the old build")),
+    }
+}
+
+/// One attempt. Any failure means that it is to be repeated.
+pub(super) async fn order_finish(node: &Node) -> Progress {
+    match order(&node.http, "/admin/upgrade/finish", json!({}), ANSWERS).await {
+        Ok(answer) if answer["finished"] == true => Progress::Reached,
+        Ok(answer) => Progress::NotYet(answer.to_string()),
+        Err(error) => Progress::NotYet(format!("{error:#}")),
+    }
+}
+
+/// Repeats the order until it is done. Then the command must agree, and so must every node.
+pub(super) async fn finish(processes: &Processes) -> anyhow::Result<()> {
+    let nodes = processes.nodes();
+    wait_for("finish", async || Ok(order_finish(&nodes[0]).await)).await?;
+    finish_command(processes, &nodes[1])?;
+    for node in &nodes {
+        let look = async || {
+            let (_, page) = page(&node.http, "/admin/upgrade", ANSWERS).await?;
+            let raised = page["finished"] == true && page["level"].as_u64() >= Some(2);
+            Ok(if raised { Progress::Reached } else { Progress::NotYet(page.to_string()) })
+        };
+        wait_for(&format!("level 2 at {}", node.name), look).await?;
+    }
+    Ok(())
+}
+
+/// Runs commands on a new connection. The inner error is that of the node or the connection.
+fn exchange<T>(
+    node: &Node,
+    commands: impl FnOnce(&mut Connection) -> RedisResult<T>,
+) -> anyhow::Result<RedisResult<T>> {
+    let address = node.resp.as_ref().context("a node without a Redis port")?;
+    let client = redis::Client::open(format!("redis://{address}/"))?;
+    Ok(tokio::task::block_in_place(|| {
+        let mut connection = client.get_connection_with_timeout(ANSWERS)?;
+        connection.set_read_timeout(Some(ANSWERS))?;
+        commands(&mut connection)
+    }))
+}
+
+/// Whether the key was empty, and has `value` now.
+fn set_if_empty(connection: &mut Connection, key: &str, value: &str) -> RedisResult<bool> {
+    let command = cmd("SET").arg(key).arg(value).arg("IFDEQ").arg(DIGEST_OF_EMPTY).take();
+    Ok(command.query::<Option<String>>(connection)?.is_some())
+}
+
+/// Every node refuses the command for every shard, and names the way out.
+pub(super) async fn command_is_refused(nodes: &[Node], keys: &[String]) -> anyhow::Result<()> {
+    for (node, key) in nodes.iter().flat_map(|node| keys.iter().map(move |key| (node, key))) {
+        let look = async || match exchange(node, |open| set_if_empty(open, key, "early"))? {
+            Ok(_) => bail!("{} runs SET {key} IFDEQ before finish", node.name),
+            Err(error) if error.to_string().contains(FINISH) => Ok(Progress::Reached),
+            Err(error) => Ok(Progress::NotYet(error.to_string())),
+        };
+        wait_for(&format!("an error of {} that names `{FINISH}`", node.name), look).await?;
+    }
+    Ok(())
+}
+
+/// Every node runs the command for every shard: it writes if the digest matches, and only then.
+pub(super) async fn command_works(nodes: &[Node], keys: &[String]) -> anyhow::Result<()> {
+    for (node, key) in nodes.iter().flat_map(|node| keys.iter().map(move |key| (node, key))) {
+        let commands = |open: &mut Connection| {
+            cmd("SET").arg(key).arg("").exec(open)?;
+            let set = (set_if_empty(open, key, "first")?, set_if_empty(open, key, "second")?);
+            Ok((set, cmd("GET").arg(key).query::<Option<String>>(open)?))
+        };
+        let look = async || match exchange(node, commands)? {
+            Ok((set, value)) => {
+                let right = set == (true, false) && value.as_deref() == Some("first");
+                ensure!(right, "{}: SET {key} IFDEQ twice gives {set:?} and {value:?}", node.name);
+                Ok(Progress::Reached)
+            }
+            Err(error) if error.to_string().contains(FINISH) => {
+                bail!("{} refuses SET {key} IFDEQ after finish: {error}", node.name)
+            }
+            Err(error) => Ok(Progress::NotYet(error.to_string())),
+        };
+        wait_for(&format!("SET IFDEQ at {}", node.name), look).await?;
+    }
+    Ok(())
+}
