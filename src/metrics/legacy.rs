@@ -120,6 +120,11 @@ const VALUES: &[(&str, &str, &str)] = &[
     ("limit", "shard_writes", "writes_queued_at_the_shard"),
 ];
 
+/// Each old name, and the metric that it is derived from. Also those that have no sample yet.
+pub fn sources() -> impl Iterator<Item = (&'static str, String)> {
+    NAMES.iter().map(|old| (old.name, format!("{PREFIX}_{}", old.source)))
+}
+
 /// Adds the old names to the result of [`Metrics::gather`](super::Metrics::gather).
 pub fn add_names(families: &mut Vec<MetricFamily>) {
     let old: Vec<MetricFamily> = NAMES.iter().filter_map(|old| old.derive(families)).collect();

@@ -66,9 +66,7 @@ impl Error {
     fn from_wire(path: &Path, error: wire::Error) -> Self {
         let path = path.to_owned();
         match error {
-            wire::Error::Tag { what: "format", tag } => {
-                Error::Format { path, format: tag }
-            }
+            wire::Error::Tag { what: "format", tag } => Error::Format { path, format: tag },
             error => Error::Damaged { path, detail: error.to_string() },
         }
     }

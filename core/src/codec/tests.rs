@@ -17,10 +17,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::cluster_record::{decode_entry, encode_command, encode_entry, encode_reply};
 use super::log_record::{decode_batch, encode_batch};
-use crate::types::Level;
 use crate::cluster::machine::ClusterMachine;
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::shard::restore::MachineRestorer;
+use crate::types::Level;
 use crate::types::reply_record::put_reply;
 use crate::types::{Command, MigrationId, SlotSet};
 

@@ -7,10 +7,10 @@ use std::{fs, io};
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use raftcache_core::types::Level;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::shard::snapshot_record;
+use raftcache_core::types::Level;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId, ShardId, SlotSet, Version, wire};
 use serde::{Deserialize, Serialize};
 
@@ -193,7 +193,8 @@ impl BackupDirectory {
     /// If the write fails.
     pub fn add(&mut self, part: BackupPart, writer: SnapshotWriter) -> anyhow::Result<()> {
         writer.commit(Bytes::new())?;
-        let first = self.files.current(part.key())?.map(|mut file| file.next_chunk()).transpose()?;
+        let first =
+            self.files.current(part.key())?.map(|mut file| file.next_chunk()).transpose()?;
         let first = first.flatten().with_context(|| format!("{} is missing", part.name()))?;
         let format = snapshot_record::format_of(snapshot_record::Chunk::open(first)?.level);
         self.manifest.snapshots = self.manifest.snapshots.max(format);

@@ -2,8 +2,8 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
-use raftcache_core::types::Level;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::types::Level;
 use raftcache_core::types::{
     Batch, ClockUpdate, Command, Condition, Expiry, Fill, MigrationId, Reply, Set, ShardId, Version,
 };

@@ -67,7 +67,7 @@ fn first_name(text: &str) -> &str {
 }
 
 fn public_name(head: &str) -> Option<&str> {
-    let keywords = ["async", "const", "enum", "fn", "static", "struct", "trait", "type"];
+    let keywords = ["async", "const", "enum", "fn", "mod", "static", "struct", "trait", "type"];
     let mut words = head.strip_prefix("pub ")?.split(' ');
     words.find(|word| !keywords.contains(word)).map(first_name)
 }

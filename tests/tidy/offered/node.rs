@@ -139,6 +139,10 @@ fn metrics(page: &str, out: &mut Lines) {
     for metric in Metrics::new().described() {
         found.entry(metric.name).or_insert((metric.kind, metric.labels.into_iter().collect()));
     }
+    for (old, source) in raftcache::metrics::legacy::sources() {
+        let described = found[&source].clone();
+        found.entry(old.to_owned()).or_insert(described);
+    }
     for (name, (kind, labels)) in found {
         out.insert(format!("metric {name} = {kind}"));
         out.extend(labels.iter().map(|label| format!("metric {name} label {label}")));
