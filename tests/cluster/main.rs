@@ -29,6 +29,7 @@ mod restored;
 mod rounds;
 mod smart_client;
 mod stop;
+mod store_export;
 mod trace;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
