@@ -24,9 +24,9 @@ type Expected = Vec<(String, String, i64)>;
 
 fn unpack(engine: &str) -> (TempDir, Expected) {
     let dir = tempfile::tempdir().unwrap();
-    let archive = format!("{}/tests/format3/{engine}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let archive = format!("{}/tests/format3/{engine}.tar.xz", env!("CARGO_MANIFEST_DIR"));
     let mut tar = Command::new("tar");
-    assert!(tar.args(["-xzf", &archive, "-C"]).arg(dir.path()).status().unwrap().success());
+    assert!(tar.args(["-xJf", &archive, "-C"]).arg(dir.path()).status().unwrap().success());
     let expected = fs::read(dir.path().join("expected.json")).unwrap();
     (dir, serde_json::from_slice(&expected).unwrap())
 }

@@ -2,7 +2,7 @@
 """Fills three nodes of commit 4a3c642 (directory format 3) and leaves node 1 behind the others.
 
 old_cluster.py OLD_BINARY --check NEW_BINARY   exports, restores and compares every key
-old_cluster.py OLD_BINARY --keys 200 --shards 2 --fixture tests/format3/sled.tar.gz
+old_cluster.py OLD_BINARY --keys 200 --shards 2 --fixture tests/format3/sled.tar.xz
 """
 
 import argparse
@@ -214,7 +214,7 @@ def main() -> None:
     parser.add_argument("old_binary")
     action = parser.add_mutually_exclusive_group(required=True)
     action.add_argument("--check", metavar="NEW_BINARY")
-    action.add_argument("--fixture", metavar="TAR_GZ")
+    action.add_argument("--fixture", metavar="TAR_XZ")
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--shards", type=int, default=4)
     parser.add_argument("--engine", choices=["sled", "raft-engine"], default="sled")
@@ -233,7 +233,7 @@ def main() -> None:
         else:
             rows = [(key.decode(), value.decode(), deadline) for key, (value, deadline) in sorted(contents.items())]
             (root / "old/expected.json").write_text(json.dumps(rows))
-            subprocess.run(["tar", "--sparse", "-czf", args.fixture, "-C", str(root / "old"), "."], check=True)
+            subprocess.run(["tar", "--sparse", "-cJf", args.fixture, "-C", str(root / "old"), "."], check=True)
 
 
 if __name__ == "__main__":
