@@ -447,7 +447,7 @@ mod tests {
         let ownership = &ownership[..ownership.len() - CRC_BYTES];
         assert_eq!(hex(ownership), "01090000100000", "slot 9, migration 16, and nothing else");
         let mut records = Chunk::open(bytes).expect("it was just written").records;
-        assert_eq!(Header::decode(&mut records), Ok(header()));
+        assert_eq!(Header::decode(&mut records, Level::ONE), Ok(header()));
         assert!(records.is_empty());
     }
 

@@ -202,7 +202,7 @@ async fn write_part(
     };
     let taken_unix_ms = SystemClock.wall_ms();
     let mut chunk = Chunk::open(bytes.clone()).with_context(damaged)?;
-    let header = Header::decode(&mut chunk.records).with_context(damaged)?;
+    let header = Header::decode(&mut chunk.records, chunk.level).with_context(damaged)?;
     let slots = header.ownership.owned().intersection(&directory.missing());
     if slots.is_empty() {
         return Ok(Err("the missing slots are moving".to_owned()));

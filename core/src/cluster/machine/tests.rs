@@ -373,6 +373,7 @@ fn the_bytes_of_a_snapshot_are_golden() {
     let slots = [Slot(34), Slot(35)].into_iter().collect();
     let migration = Migration::new(ShardId(32), ShardId(33), slots, 36);
     let table = RoutingTable {
+        level: Level::ONE,
         epoch: RoutingEpoch(5),
         cluster_id: 6,
         slots: vec![ShardId(7)],
