@@ -43,7 +43,9 @@ impl Controller {
                 self.saw_epoch(from, request.epoch);
                 Ok(self.on_table(request).await.encode())
             }
-            FrameKind::Level => Ok(encode(&self.on_level(decode(&payload, "level request")?)?)),
+            FrameKind::Level => {
+                Ok(encode(&self.on_level(decode(&payload, "level request")?).await?))
+            }
             kind => Err(PeerRefusal(format!("{kind:?} is not for the controller"))),
         }
     }

@@ -107,7 +107,7 @@ pub(super) struct ShardsRead {
 pub(super) struct ShardOrders {
     /// Held while this node runs an order: the leader keeps only one read for each node.
     pub(super) in_progress: tokio::sync::Mutex<()>,
-    /// On the leader. Shared by proposals about migrations, exclusive for those that depend on the set of shards.
+    /// On the leader. Shared by migrations and registrations, exclusive for proposals that depend on the shards or nodes.
     pub(super) reads: RwLock<BTreeMap<NodeId, ShardsRead>>,
 }
 

@@ -65,7 +65,11 @@ impl Controller {
                     Err(problem) => Ok(encode_reply(&ClusterReply::Invalid { problem })),
                 }
             }
-            Ok(ClusterCommand::StartMigration(_) | ClusterCommand::EndMigration(_)) => {
+            Ok(
+                ClusterCommand::StartMigration(_)
+                | ClusterCommand::EndMigration(_)
+                | ClusterCommand::RegisterNode(_),
+            ) => {
                 let shared = timeout_at(until, self.inner.shard_orders.reads.read()).await;
                 let _shared = shared.map_err(|_| Reason::DeadlineBeforePropose)?;
                 self.propose_here(replica, command, until).await
@@ -75,7 +79,7 @@ impl Controller {
     }
 
     /// Returns the table that reflects all earlier proposals. While the guard is held, no shard is created or removed,
-    /// and no migration starts or ends.
+    /// no migration starts or ends, and no node registers.
     ///
     /// # Errors
     /// Always `Rejected`: nothing was changed.

@@ -266,7 +266,7 @@ impl Controller {
                     ));
                 }
                 Ok(ClusterReply::LevelTooLow { needed }) => {
-                    if let Err(problem) = self.raise_directory(needed) {
+                    if let Err(problem) = self.raise_directory(needed).await {
                         self.set_join_state(joining(format!("the disk: {problem}")));
                         sleep(backoff.pause()).await;
                     }

@@ -32,6 +32,16 @@ pub async fn run(controller: Controller, service: Service<ShardGroup>, cancel: C
             // A forced controller may have started from a table that did not show the upgrade.
             let may_have_forgotten =
                 table.lineage() > 0 && table.level < controller.levels().level_max;
+            let is_above = |(_, group): (ShardId, ShardGroup)| {
+                group.replica().with_machine(Machine::level) > table.level
+            };
+            if may_have_forgotten
+                && led_shards(&service).any(is_above)
+                && let Err(error) = controller.finish_upgrade(now() + REPORT_TIMEOUT).await
+            {
+                tracing::info!(%error, "cannot finish the upgrade again; will retry");
+                sleep(REPORT_TIMEOUT).await;
+            }
             let has_work = may_have_forgotten || table.shards_below_level().next().is_some();
             tokio::select! {
                 biased;
@@ -56,9 +66,6 @@ async fn raise(
     else {
         return Ok(());
     };
-    if table.lineage() > 0 && group.replica().with_machine(Machine::level) > level {
-        return controller.finish_upgrade(now() + REPORT_TIMEOUT).await.map(drop);
-    }
     if placement.level < level {
         group
             .write(vec![Write::from(Command::SetLevel(SetLevel { level }))], now() + REPORT_TIMEOUT)

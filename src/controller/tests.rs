@@ -32,6 +32,7 @@ use crate::raft::state_machine::StateMachine;
 use crate::runtime::clock::now;
 use crate::runtime::sim_clock::SimClock;
 use crate::runtime::task;
+use crate::storage::directory_level::MemoryLevel;
 use crate::storage::health::Reporter;
 use crate::storage::sim_files::SimFiles;
 use crate::storage::sim_wal::{SimDisk, SimWal};
@@ -174,6 +175,8 @@ impl World {
                 shard_size_max: 1 << 20,
                 ..Cluster::default()
             },
+            level_max: Level::ONE,
+            directory: Arc::new(MemoryLevel::default()),
             seed: 5,
             clock: SimClock::new(1_700_000_000_000),
         };

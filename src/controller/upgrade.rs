@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_core::cluster::machine::alarms::AckAlarms;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Founder, SetClusterLevel};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, GroupId, Level, NodeId, Outcome, Reason};
 use tokio::time::{sleep, timeout_at};
 
 use super::handle::Controller;
-use super::leader::READ_SHARDS;
 use super::messages::{LevelAnswer, LevelRequest, decode, encode};
 use super::propose::epoch_of;
 use super::timing::{ATTEMPT_TIMEOUT, RETRY_PAUSE};
@@ -48,8 +48,9 @@ impl Controller {
     /// was changed. An `Unknown` error if data directories may have been raised.
     pub async fn finish_upgrade(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
         let level = self.inner.settings.level_max;
-        // The barrier also shows that the controller has a quorum, before any directory is raised.
-        let read = self.propose_for_table(READ_SHARDS, deadline).await;
+        // A no-op gives a current table, and shows that the controller has a quorum before any directory is raised.
+        let no_op = ClusterCommand::AckAlarms(AckAlarms::Ids(Vec::new()));
+        let read = self.propose_for_table(no_op, deadline).await;
         let table =
             read.map_err(|error| waits(format!("the controller does not answer ({error})")))?;
         if table.level < level {
@@ -145,7 +146,7 @@ impl Controller {
         until: Instant,
     ) -> Result<Level, String> {
         let answer = if node == self.node() {
-            self.on_level(request)
+            self.on_level(request).await
         } else {
             let transport = &self.inner.transport;
             match transport
@@ -164,7 +165,7 @@ impl Controller {
         answer.map(|answer| answer.level_max).map_err(|refusal| format!("{node}: {refusal}"))
     }
 
-    pub(super) fn on_level(&self, request: LevelRequest) -> Result<LevelAnswer, PeerRefusal> {
+    pub(super) async fn on_level(&self, request: LevelRequest) -> Result<LevelAnswer, PeerRefusal> {
         let settings = &self.inner.settings;
         if request.store_id != settings.info.store_id {
             return Err(PeerRefusal(
@@ -173,14 +174,13 @@ impl Controller {
         }
         if request.raise_to <= settings.level_max {
             // Persist, then reply: the sender relies on no older build starting here again.
-            self.raise_directory(request.raise_to).map_err(PeerRefusal)?;
+            self.raise_directory(request.raise_to).await.map_err(PeerRefusal)?;
         }
         Ok(LevelAnswer { level_max: settings.level_max })
     }
 
-    /// Blocks for one small file, once for each level.
-    pub(super) fn raise_directory(&self, level: Level) -> Result<(), String> {
-        let raised = self.inner.settings.directory.raise(level);
+    pub(super) async fn raise_directory(&self, level: Level) -> Result<(), String> {
+        let raised = Arc::clone(&self.inner.settings.directory).raise(level).await;
         raised.map_err(|error| format!("cannot raise the data directory to {level}: {error}"))
     }
 

@@ -96,9 +96,7 @@ impl UpgradePage {
                 Ok(_) | Err(_) => None,
             });
         }
-        if !is_raised && table.moves_slots() {
-            missing.push("slots are moving".to_owned());
-        }
+        missing.extend(table.upgrade_obstacle().filter(|_| !is_raised));
         missing.extend(
             table
                 .shards_below_level()

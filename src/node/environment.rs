@@ -85,13 +85,16 @@ impl Environment {
         // Checked before any write, so that a refused directory stays unchanged.
         identity::read_as(disk.as_ref(), dir, node)?;
         newer_data::check_files(&disk, dir)?;
+        let discarded =
+            if config.durability == Durability::Memory { logs_held(&disk, dir)? } else { 0 };
+        check_discard(config, discarded)?;
         let metrics = Metrics::new();
         // One engine a node: the controller's log is on the same one as the shards'.
         let inspect = |name, mode| LogStoreAtStart::inspect(config, name, mode, &metrics);
         let control = inspect("controller", FlushMode::Always)?;
         let shards = match config.durability {
             Durability::Memory => {
-                check_discard(config, logs_held(&disk, dir)?)?;
+                discard(dir, discarded)?;
                 None
             }
             Durability::Wal => Some(inspect(SHARD_LOGS, FlushMode::Always)?),
@@ -150,20 +153,25 @@ fn logs_held(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<usize> {
     Ok(shards.count() + known.set_aside().len())
 }
 
-/// Refuses durability `memory` if it would drop logs, unless the operator allows it. The logs are then set aside.
+/// Refuses durability `memory` if it would drop logs, unless the operator allows it.
 fn check_discard(config: &Config, held: usize) -> anyhow::Result<()> {
     let dir = &config.node.data_dir;
-    if held == 0 {
-        return Ok(());
-    }
     anyhow::ensure!(
-        config.wal.discard_logs,
+        held == 0 || config.wal.discard_logs,
         "node.data_dir {} holds the logs of {held} replicas, which durability memory would drop: \
          start with durability wal, or allow it by --discard-logs (wal.discard_logs), which moves \
          them to {}",
         dir.display(),
         dir.join("set-aside").display()
     );
+    Ok(())
+}
+
+/// Sets the logs of `held` replicas aside.
+fn discard(dir: &Path, held: usize) -> anyhow::Result<()> {
+    if held == 0 {
+        return Ok(());
+    }
     let moved =
         set_aside::set_aside(dir, &["snapshots", SHARD_LOGS], set_aside::SetAsideReason::Discarded)
             .with_context(|| format!("cannot move the logs in {} aside", dir.display()))?;

@@ -2,16 +2,18 @@
 
 use std::fmt::Debug;
 use std::io;
+use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use raftcache_core::types::Level;
 
 /// Keeps the level of a node's data directory.
 pub trait DirectoryLevel: Send + Sync + Debug + 'static {
-    /// The level on disk.
+    /// The level on disk. Never waits for the device.
     fn level(&self) -> Level;
 
-    /// Raises the level durably. A lower level changes nothing. Blocks on the device.
-    fn raise(&self, to: Level) -> io::Result<()>;
+    /// Raises the level durably. A lower level changes nothing.
+    fn raise(self: Arc<Self>, to: Level) -> BoxFuture<'static, io::Result<()>>;
 }
 
 /// Survives the restarts of a simulated node.
@@ -25,9 +27,9 @@ impl DirectoryLevel for MemoryLevel {
         *self.0.lock()
     }
 
-    fn raise(&self, to: Level) -> io::Result<()> {
+    fn raise(self: Arc<Self>, to: Level) -> BoxFuture<'static, io::Result<()>> {
         let mut level = self.0.lock();
         *level = to.max(*level);
-        Ok(())
+        Box::pin(std::future::ready(Ok(())))
     }
 }

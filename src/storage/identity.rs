@@ -4,9 +4,10 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raftcache_core::types::wire::{get_bytes, get_u8, get_u64, put_bytes};
 use raftcache_core::types::{Level, NodeId, wire};
@@ -158,8 +159,10 @@ pub struct Identity {
     /// Writes were lost, and `ReplicasStarted` does not yet list the affected replicas. Survives restarts until it
     /// does.
     loss_pending: AtomicBool,
-    /// The level on disk. Held while the file is written, never across an await.
-    level: Mutex<Level>,
+    /// The level on disk. Changed only under `writing`.
+    level: AtomicU8,
+    /// Held while the file is written, never across an await.
+    writing: Mutex<()>,
 }
 
 /// Bits of the state byte.
@@ -277,18 +280,21 @@ impl Identity {
             boot_id,
             unflushed,
             loss_pending,
-            level: Mutex::new(level),
+            level: AtomicU8::new(level.0),
+            writing: Mutex::new(()),
         };
         identity.write(false)?;
         Ok(identity)
     }
 
     fn write(&self, clean: bool) -> Result<(), Error> {
-        let level = self.level.lock();
-        self.write_at(*level, clean)
+        self.write_at(Level::ONE, clean)
     }
 
-    fn write_at(&self, level: Level, clean: bool) -> Result<(), Error> {
+    /// Writes the file, and raises its level to `least` if it is lower.
+    fn write_at(&self, least: Level, clean: bool) -> Result<(), Error> {
+        let _writing = self.writing.lock();
+        let level = self.level().max(least);
         let mut state = if clean { CLEAN } else { 0 };
         if self.unflushed {
             state |= UNFLUSHED;
@@ -298,7 +304,9 @@ impl Identity {
         }
         let boot_id = self.boot_id.as_deref();
         let bytes = encode(level, self.store_id, self.node, self.incarnation, boot_id, state);
-        Ok(disk::replace(self.disk.as_ref(), &self.path, &bytes)?)
+        disk::replace(self.disk.as_ref(), &self.path, &bytes)?;
+        self.level.store(level.0, Ordering::Release);
+        Ok(())
     }
 
     /// Checks that the directory still holds this store. An unmounted or replaced file system must not be mistaken
@@ -346,16 +354,17 @@ impl Identity {
 
 impl DirectoryLevel for Identity {
     fn level(&self) -> Level {
-        *self.level.lock()
+        Level(self.level.load(Ordering::Acquire))
     }
 
-    fn raise(&self, to: Level) -> io::Result<()> {
-        let mut level = self.level.lock();
-        if *level < to {
-            self.write_at(to, false).map_err(io::Error::other)?;
-            *level = to;
-        }
-        Ok(())
+    fn raise(self: Arc<Self>, to: Level) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async move {
+            if to <= self.level() {
+                return Ok(());
+            }
+            let disk = Arc::clone(&self.disk);
+            disk::offload(&disk, move || self.write_at(to, false).map_err(io::Error::other)).await
+        })
     }
 }
 

@@ -58,7 +58,7 @@ fn add_part(directory: &mut BackupDirectory, shard: u16, mut machine: Machine) -
     while let Some(bytes) = machine.snapshot_chunk(1_000) {
         let mut chunk = Chunk::open(bytes.clone()).unwrap();
         if chunk.sequence == 0 {
-            Header::decode(&mut chunk.records).unwrap();
+            Header::decode(&mut chunk.records, chunk.level).unwrap();
         }
         counts.add_records(chunk.records, &slots, machine.log_time_ms()).unwrap();
         writer.append_chunk(bytes).unwrap();

@@ -44,6 +44,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         move_stalled: None,
         peers_connected: 2,
         snapshot_rate_max: 0,
+        levels: Default::default(),
         replicas,
     };
     NodeReport { node: NodeId(node), status: Some(status), error: None }

@@ -21,6 +21,7 @@ use crate::controller::messages::{
 use crate::controller::timing::ATTEMPT_TIMEOUT;
 use crate::runtime::clock::now;
 use crate::runtime::task;
+use crate::storage::directory_level::MemoryLevel;
 use crate::transport::{self, FrameKind};
 
 /// What a scripted peer does with a frame; `None` keeps silent until the deadline.
@@ -144,6 +145,8 @@ fn settings(node: u64) -> ControllerSettings {
             shard_size_max: 1 << 20,
             ..Cluster::default()
         },
+        level_max: Level::ONE,
+        directory: Arc::new(MemoryLevel::default()),
         seed: 1,
         clock: crate::runtime::sim_clock::SimClock::new(0),
     }

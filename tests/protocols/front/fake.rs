@@ -221,6 +221,7 @@ impl Execute for Fake {
             move_stalled: None,
             peers_connected: 1,
             snapshot_rate_max: 0,
+            levels: Default::default(),
             replicas: vec![replica],
         }
     }

@@ -27,8 +27,8 @@ impl SetClusterLevel {
     pub fn check(&self, table: &RoutingTable) -> Result<(), String> {
         if self.level <= table.level {
             Ok(())
-        } else if table.moves_slots() {
-            Err("slots are moving; see raftcache migrations".to_owned())
+        } else if let Some(obstacle) = table.upgrade_obstacle() {
+            Err(obstacle)
         } else if self.stores != table.stores() {
             Err("a node joined, left or got a new data directory meanwhile".to_owned())
         } else {
@@ -68,9 +68,19 @@ impl RoutingTable {
         all.filter(|(_, store_id)| *store_id != NO_STORE).collect()
     }
 
-    /// Whether a migration is unfinished, or slots have yet to move.
-    pub fn moves_slots(&self) -> bool {
-        !self.migrations.is_empty() || !self.target.is_empty()
+    /// Why the level cannot be raised now, whatever builds the nodes have.
+    pub fn upgrade_obstacle(&self) -> Option<String> {
+        // After a forced controller, planned migrations may be waiting for the level that its table forgot.
+        let plans_moves = !self.target.is_empty() && self.lineage() == 0;
+        if plans_moves || !self.migrations.is_empty() {
+            return Some("slots are moving; see raftcache migrations".to_owned());
+        }
+        // A founder starts its replica of the controller before it registers, so only its directory keeps an older
+        // build out.
+        let mut voters =
+            self.controller.iter().filter(|placed| !self.lost.contains(&placed.replica));
+        let founder = voters.find(|placed| !self.nodes.contains_key(&placed.node))?;
+        Some(format!("{} founded the cluster and has not registered yet", founder.node))
     }
 
     /// Shards whose groups have not reached the cluster's level.

@@ -73,7 +73,7 @@ pub(super) fn raise(kind: AlarmKind, shard: u16, replica: u64) -> ClusterCommand
     ClusterCommand::RaiseAlarm(RaiseAlarm { kind, shard: ShardId(shard), replica })
 }
 
-fn form(founders: u64, shards: u16, replicas: u16) -> Form {
+pub(super) fn form(founders: u64, shards: u16, replicas: u16) -> Form {
     let founder = |node: u64| Founder { node: NodeId(node), store_id: u128::from(node) * 11 };
     Form {
         cluster_id: 99,

@@ -1,4 +1,4 @@
-use super::super::tests::{Cluster, placed_on, register, register_lost};
+use super::super::tests::{Cluster, form, placed_on, register, register_lost};
 use super::super::{ChangeShards, ClusterCommand, Recover, RegisterNode, StartMigration};
 use super::*;
 use crate::codec::cluster_record::{decode_command, decode_reply, encode_command, encode_reply};
@@ -50,6 +50,25 @@ fn the_level_is_raised_only_for_the_registered_stores_and_while_no_slots_move() 
     assert_eq!(table.level, Level::TWO);
     cluster.done(set_level(BTreeMap::new()));
     assert_eq!(cluster.machine.table(), table, "a repeat changes nothing");
+}
+
+#[test]
+fn the_level_waits_for_a_founder_that_has_not_registered() {
+    let mut cluster = Cluster::default();
+    cluster.done(ClusterCommand::Form(form(3, 2, 3)));
+    cluster.done(register(1, 1));
+    cluster.done(register(2, 1));
+    let stores = cluster.machine.table().stores();
+    assert!(problem(cluster.apply(set_level(stores))).contains("has not registered"));
+}
+
+#[test]
+fn planned_migrations_do_not_block_the_level_of_a_forced_controller() {
+    let mut cluster = Cluster::formed(3, 2);
+    cluster.done(ClusterCommand::ChangeShards(ChangeShards::Add { shards: 3 }));
+    let table = cluster.machine.table();
+    assert!(table.upgrade_obstacle().is_some());
+    assert_eq!(table.recovered(NodeId(1), 0).upgrade_obstacle(), None);
 }
 
 #[test]
