@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::target::{Admin, Target, TargetArgs, json, refused};
 use super::{block_on, exit, render};
 use crate::front::http::page::StatusPage;
-use crate::front::upgrade::{NodeBuild, UpgradePage};
+use crate::front::upgrade_page::{NodeBuild, UpgradePage};
 use crate::pb;
 use crate::runtime::clock::now;
 

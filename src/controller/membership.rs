@@ -207,6 +207,23 @@ impl Controller {
         })
     }
 
+    /// Raises the data directory to the cluster's level, or pauses if the disk fails. Returns false if this build is too
+    /// old to join.
+    async fn reach_level(&self, needed: Level, backoff: &mut Backoff) -> bool {
+        let level_max = self.inner.settings.level_max;
+        if needed > level_max {
+            self.refuse(format!(
+                "the cluster is at {needed}, and this build has only {level_max}: upgrade the node"
+            ));
+            return false;
+        }
+        if let Err(problem) = self.raise_directory(needed).await {
+            self.set_join_state(joining(format!("the disk: {problem}")));
+            sleep(backoff.pause()).await;
+        }
+        true
+    }
+
     fn registration(&self) -> ClusterCommand {
         let settings = &self.inner.settings;
         ClusterCommand::RegisterNode(RegisterNode {
@@ -257,18 +274,9 @@ impl Controller {
                         self.node().0
                     ));
                 }
-                Ok(ClusterReply::LevelTooLow { needed })
-                    if needed > self.inner.settings.level_max =>
-                {
-                    let level_max = self.inner.settings.level_max;
-                    return self.refuse(format!(
-                        "the cluster is at {needed}, and this build has only {level_max}: upgrade the node"
-                    ));
-                }
                 Ok(ClusterReply::LevelTooLow { needed }) => {
-                    if let Err(problem) = self.raise_directory(needed).await {
-                        self.set_join_state(joining(format!("the disk: {problem}")));
-                        sleep(backoff.pause()).await;
+                    if !self.reach_level(needed, &mut backoff).await {
+                        return;
                     }
                 }
                 Ok(ClusterReply::NotFormed) => {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
-use raftcache_core::codec::table_record;
+use raftcache_core::cluster::table_record;
 use raftcache_core::types::{Level, NodeId, RoutingEpoch};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

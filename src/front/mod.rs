@@ -12,7 +12,7 @@ pub mod http;
 pub mod orders;
 pub mod resp;
 pub mod socket;
-pub mod upgrade;
+pub mod upgrade_page;
 pub mod validate;
 
 pub use front_handle::FrontHandle;

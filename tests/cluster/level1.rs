@@ -155,9 +155,32 @@ async fn a_log_of_both_levels_is_replayed_after_the_upgrade() {
     let mut cluster = start_on("raft-engine", &["--set", "wal.engine=raft-engine"]).await;
     redis::<()>(&cluster, &["SET", "upgraded", "no"]).unwrap();
     let digest = format!("{:016x}", xxh3_64(b"no"));
+    assert_eq!(redis::<String>(&cluster, &["DIGEST", "upgraded"]).unwrap(), digest);
     let set = ["SET", "upgraded", "yes", "IFDEQ", &digest];
     let refused = redis::<String>(&cluster, &set).unwrap_err().to_string();
     assert!(refused.contains("raftcache upgrade finish"), "{refused}");
+    let mut stream = std::net::TcpStream::connect(&cluster.members[0].resp).unwrap();
+    stream.set_read_timeout(Some(FORMS)).unwrap();
+    let pipeline = format!("{}\r\nGET upgraded\r\nQUIT\r\n", set.join(" "));
+    stream.write_all(pipeline.as_bytes()).unwrap();
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).unwrap();
+    assert!(
+        replies.ends_with("finish\r\n$2\r\nno\r\n+OK\r\n"),
+        "only one command fails: {replies}"
+    );
+    let status = raftcache(&cluster, 0, &["upgrade", "status"]);
+    assert!(status.ends_with("ready for level 2: run raftcache upgrade finish\n"), "{status}");
+    until("the metric shows that finish is due", FORMS, async || {
+        cluster
+            .page(0, "/metrics")
+            .await
+            .1
+            .contains("\nraftcache_upgrade_pending 1\n")
+            .then_some(())
+    })
+    .await;
+    assert!(raftcache(&cluster, 0, &["status"]).contains("run raftcache upgrade finish"));
     raftcache(&cluster, 0, &["upgrade", "finish", "--yes"]);
     assert_eq!(redis::<String>(&cluster, &set).unwrap(), "OK");
     let before = (versions(&cluster).await, key_counts(&cluster).await);

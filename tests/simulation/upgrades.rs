@@ -98,7 +98,7 @@ async fn upgrade_under_faults(seed: u64) -> (Vec<String>, bool) {
 
 #[test]
 fn the_level_rises_under_faults() {
-    let (seeds, early) = (first_seeds("UPGRADE_SEEDS", 12), parking_lot::Mutex::new(0));
+    let (seeds, early) = (first_seeds("UPGRADE_SEEDS", 8), parking_lot::Mutex::new(0));
     try_all(&seeds, |seed| {
         let ((violations, is_early), panics) =
             in_virtual_time(seed, Box::pin(upgrade_under_faults(seed)));

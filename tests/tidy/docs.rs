@@ -224,7 +224,13 @@ fn every_error_is_documented_as_it_is() {
 
 #[test]
 fn every_configuration_key_is_documented_with_its_default_and_bounds() {
-    let rows = table(&read("docs/reference/configuration.md"));
+    let text = read("docs/reference/configuration.md");
+    let rows = table(
+        &text
+            .split("\n## ")
+            .filter(|section| !section.starts_with("Old names"))
+            .collect::<String>(),
+    );
     let (keys, ranges) = (Config::default().keys(), Config::ranges());
     for (key, default) in &keys {
         let row = rows.get(key).unwrap_or_else(|| panic!("{key} is missing"));

@@ -34,7 +34,7 @@ use super::table::{
     Formed, Genesis, LinearizableReads, NO_STORE, NodeInfo, OnMajorityLoss, ReplicaPlacement,
     RoutingTable, ShardPlacement,
 };
-use crate::codec::table_record;
+use super::table_record;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::limits::{CONTROLLER_REPLICAS_MAX, SHARD_BYTES_MAX_FLOOR, SHARDS_MAX};
 use crate::types::{Generation, Level, NodeId, ReplicaId, RoutingEpoch, ShardId, wire};

@@ -9,3 +9,4 @@ pub mod quota_policy;
 pub mod reconcile;
 pub mod ring;
 pub mod table;
+pub mod table_record;

@@ -14,7 +14,7 @@ use crate::types::{
 
 /// What the controller publishes. Cheap to share behind an `Arc`.
 ///
-/// Its serde form is the format of level 1. Fields of later levels are `serde(skip)`, and `codec::table_record` encodes
+/// Its serde form is the format of level 1. Fields of later levels are `serde(skip)`, and `cluster::table_record` encodes
 /// them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RoutingTable {

@@ -15,7 +15,6 @@ use prost::Message;
 use self::proto::change_shards::Change as ShardsChange;
 use self::proto::command::Change;
 use self::proto::reply::Outcome;
-use super::table_record;
 use crate::cluster::machine::alarms::{AckAlarms, AlarmKind, RaiseAlarm};
 use crate::cluster::machine::{
     BeginReplacement, ChangeNode, ChangeShards, ClusterCommand, ClusterReply, DecideMigration,
@@ -26,6 +25,7 @@ use crate::cluster::machine::{
 use crate::cluster::table::{
     LinearizableReads, NodeInfo, OnMajorityLoss, ReplicaPlacement, RoutingTable,
 };
+use crate::cluster::table_record;
 use crate::types::limits::{ALARMS_MAX, CONTROLLER_REPLICAS_MAX, LOST_REPORTED_MAX};
 use crate::types::wire::{Error, Newer, finish, get_varint};
 use crate::types::{

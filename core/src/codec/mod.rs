@@ -5,7 +5,6 @@ pub mod forward;
 mod forward_error;
 pub mod log_record;
 pub mod resp;
-pub mod table_record;
 
 #[cfg(test)]
 mod tests;

@@ -18,7 +18,7 @@ use crate::front::http::page::{CheckPage, SlotsPage, StatusPage};
 use crate::front::orders::{
     Change, LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder, shard_id,
 };
-use crate::front::upgrade::{FinishOrder, UpgradePage};
+use crate::front::upgrade_page::{FinishOrder, UpgradePage};
 use crate::front::validate::invalid;
 use crate::pb;
 use crate::service::Admin;

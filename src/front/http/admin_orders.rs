@@ -16,7 +16,7 @@ use super::request_head::RequestHead;
 use crate::front::orders::{
     LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder,
 };
-use crate::front::upgrade::FinishOrder;
+use crate::front::upgrade_page::FinishOrder;
 use crate::runtime::clock::Instant;
 use crate::service::{Admin, Execute};
 

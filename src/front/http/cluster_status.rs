@@ -14,7 +14,7 @@ use super::gather::{ClusterStatus, GATHERS_MAX, NodeReport, gather_from};
 use super::handler::{Http, Shared};
 use super::page::{NodeSummary, ShardSummary, StatusPage};
 use super::problem::Problem;
-use crate::front::upgrade::UpgradePage;
+use crate::front::upgrade_page::UpgradePage;
 use crate::runtime::clock::now;
 use crate::service::{Admin, ReplicaStatus};
 

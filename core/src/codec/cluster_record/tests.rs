@@ -7,6 +7,11 @@ use super::*;
 use crate::types::Slot;
 use crate::types::wire::{hex, put_bytes};
 
+fn register(info: NodeInfo, lost: Vec<ReplicaId>) -> ClusterCommand {
+    let (node, level) = (NodeId(300), Level::ONE);
+    ClusterCommand::RegisterNode(RegisterNode { node, info, incarnation: 4, lost, level })
+}
+
 fn commands() -> Vec<ClusterCommand> {
     let info = NodeInfo {
         store_id: 0x0102,
@@ -19,13 +24,7 @@ fn commands() -> Vec<ClusterCommand> {
     };
     let with_resp = NodeInfo { resp_addr: "r:4".to_owned(), ..info.clone() };
     [
-        ClusterCommand::RegisterNode(RegisterNode {
-            node: NodeId(300),
-            info,
-            incarnation: 4,
-            lost: Vec::new(),
-            level: Level::ONE,
-        }),
+        register(info, Vec::new()),
         ClusterCommand::Form(Form {
             cluster_id: 0x0a0b,
             founders: vec![
@@ -41,13 +40,7 @@ fn commands() -> Vec<ClusterCommand> {
             seed: 0x1122_3344_5566_7788,
             level: Level::ONE,
         }),
-        ClusterCommand::RegisterNode(RegisterNode {
-            node: NodeId(300),
-            info: with_resp,
-            incarnation: 4,
-            lost: vec![ReplicaId(5), ReplicaId(300)],
-            level: Level::ONE,
-        }),
+        register(with_resp, vec![ReplicaId(5), ReplicaId(300)]),
         ClusterCommand::ReportLost(ReportLost {
             node: NodeId(300),
             incarnation: 4,

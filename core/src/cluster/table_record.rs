@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::cluster::table::RoutingTable;
+use super::table::RoutingTable;
 use crate::types::Level;
 use crate::types::wire::{Error, finish, get_u8};
 
