@@ -64,9 +64,8 @@ pub(super) fn key_flags(command: &Command, at: usize) -> &'static [&'static str]
         "rename" => &["OW", "update"],
         "msetnx" | "setnx" | "renamenx" => &["OW", "insert"],
         "set" => &["RW", "access", "update", "variable_flags"],
-        "expiretime" | "get" | "getrange" | "mget" | "pexpiretime" | "pttl" | "substr" | "ttl" => {
-            &["RO", "access"]
-        }
+        "digest" | "expiretime" | "get" | "getrange" | "mget" | "pexpiretime" | "pttl"
+        | "substr" | "ttl" => &["RO", "access"],
         _ if command.flags.contains(&"write") => &["RW", "update"],
         _ => &["RO"],
     }
