@@ -301,7 +301,7 @@ pub enum ShutdownPhase {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ReplicaStatus {
     /// In JSON the shard that the group serves, null for the controller, and beside it the deprecated `group`.
-    #[serde(flatten, with = "shard_of_group")]
+    #[serde(flatten, with = "shard_and_group")]
     pub group: GroupId,
     pub replica: ReplicaId,
     /// "leader", "follower", "candidate", "learner" or "stopped". One without a quorum is no leader.
@@ -348,7 +348,7 @@ pub struct ReplicaStatus {
 /// The result of verifying one replica's memory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Verified {
-    /// Serialised as in `ReplicaStatus`.
+    /// In JSON the shard that the group serves, null for the controller.
     #[serde(rename = "shard", with = "shard_of_group")]
     pub group: GroupId,
     pub replica: ReplicaId,
@@ -362,6 +362,21 @@ pub struct Verified {
 
 /// Serialises a group as its shard id.
 mod shard_of_group {
+    use raftcache_core::types::{GroupId, ShardId};
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(group: &GroupId, to: S) -> Result<S::Ok, S::Error> {
+        group.shard().serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<GroupId, D::Error> {
+        let shard = Option::<ShardId>::deserialize(from)?;
+        Ok(shard.map_or(GroupId::CONTROLLER, GroupId::of_shard))
+    }
+}
+
+/// Serialises a group as two fields: its shard id, and the deprecated group id.
+mod shard_and_group {
     use raftcache_core::types::{GroupId, ShardId};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -28,8 +28,22 @@ async fn a_key_is_set_if_its_value_is_this_one_or_another() {
     for wrong in ["IFEQ", "IFEQ a NX", "XX IFEQ a", "IFNE a IFEQ a"] {
         assert_eq!(client.ask(&format!("SET k v {wrong}")).await, error(SYNTAX), "{wrong}");
     }
-    let digest = client.ask("SET k v IFDEQ 0011223344556677").await;
-    assert!(digest.text().starts_with("ERR IFDEQ and IFDNE are not served"), "{digest:?}");
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_is_set_or_deleted_by_its_digest() {
+    // As Redis 8.8 answers for `hello`.
+    const DIGEST: &str = "9555e8555c62dcfd";
+    let nodes = Nodes::one().await;
+    let mut client = nodes.client(0).await;
+    assert_eq!(client.ask("DIGEST k").await, Reply::Nil);
+    assert_eq!(client.ask(&format!("SET k hello IFDEQ {DIGEST}")).await, Reply::Nil);
+    assert_eq!(client.ask(&format!("SET k hello IFDNE {DIGEST}")).await.text(), "OK");
+    assert_eq!(client.ask("DIGEST k").await.text(), DIGEST);
+    assert_eq!(client.ask(&format!("SET k other IFDNE {DIGEST}")).await, Reply::Nil);
+    assert_eq!(client.ask(&format!("DELEX k IFDNE {DIGEST}")).await, Reply::Integer(0));
+    assert_eq!(client.ask(&format!("DELEX k IFDEQ {DIGEST}")).await, Reply::Integer(1));
     nodes.stop().await;
 }
 

@@ -8,8 +8,15 @@ use crate::resp_differential::redis::Redis;
 use crate::resp_differential::reply::Reply;
 
 /// Younger than Redis 7.0, or ours alone.
-const NOT_THERE: [&str; 6] =
-    ["client|no-touch", "client|redirect", "client|setinfo", "delex", "delifeq", "msetex"];
+const NOT_THERE: [&str; 7] = [
+    "client|no-touch",
+    "client|redirect",
+    "client|setinfo",
+    "delex",
+    "delifeq",
+    "digest",
+    "msetex",
+];
 
 fn sorted(reply: &Reply) -> Vec<String> {
     let mut words: Vec<String> =
