@@ -217,12 +217,14 @@ async fn a_move_that_is_cancelled_does_not_exit_with_0() {
     let cluster =
         ProcessCluster::start(Shape { nodes: 1, shards: 4, flags, ..Shape::new("memory") }).await;
     let client = connect(&cluster).await;
-    // Far more than is sent until the order is cancelled.
+    // Far more than is sent until the order is cancelled. It is in the last slot, which both orders have to move.
+    assert_eq!(raftcache_core::types::slot::slot_of(b"t11021").0, 16_383);
     for n in 0..30 {
-        client.set(format!("{{acme}}:{n}"), vec![b'v'; 1_000_000]).await.unwrap();
+        client.set(format!("{{t11021}}:{n}"), vec![b'v'; 1_000_000]).await.unwrap();
     }
     let shard = fullest(&cluster).await;
-    for command in ["remove", "split-hot"] {
+    // In this order: a cancelled removal may leave too few slots to split.
+    for command in ["split-hot", "remove"] {
         let output = std::thread::scope(|scope| {
             let waits = scope.spawn(|| ask(&cluster, 0, &["shard", command, &shard]));
             while !waits.is_finished() {
