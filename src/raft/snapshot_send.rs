@@ -170,7 +170,7 @@ impl Transfer {
 mod tests {
     use super::*;
 
-    /// A change of these bytes needs a new peer protocol.
+    /// These bytes belong to level 1.
     #[test]
     fn golden_bytes() {
         let (vote, meta) = (Vote::new_committed(4, ReplicaId(2)), Bytes::from_static(b"m"));

@@ -268,7 +268,7 @@ mod tests {
         nodes
     }
 
-    /// A change of these bytes needs a new peer protocol.
+    /// These bytes belong to level 1.
     #[tokio::test(start_paused = true)]
     async fn the_bytes_of_an_answer_are_golden() {
         let answer = ClusterClock::new(SimClock::new(WALL_MS)).answer();

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
     use crate::transport::{FrameKind, PROTOCOL_VERSION};
 
-    /// A change of these bytes needs a new protocol version.
+    /// These bytes belong to level 1.
     #[test]
     fn golden_bytes() {
         assert_eq!(PROTOCOL_VERSION, 19);

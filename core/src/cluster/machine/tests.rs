@@ -343,15 +343,16 @@ fn snapshots_round_trip_and_damage_is_an_error() {
         assert!(ClusterMachine::decode_snapshot(&bytes[..len]).is_err(), "cut at {len}");
     }
     let mut other = bytes.to_vec();
-    other[0] = SNAPSHOT_FORMAT - 1;
-    assert!(ClusterMachine::decode_snapshot(&other).is_err());
-    other[0] = SNAPSHOT_FORMAT;
+    for format in [SNAPSHOT_FORMAT_LEVEL_1 - 1, SNAPSHOT_FORMAT_LEVEL_1 + 1] {
+        other[0] = format;
+        assert!(ClusterMachine::decode_snapshot(&other).is_err());
+    }
+    other[0] = SNAPSHOT_FORMAT_LEVEL_1;
     other.push(0);
     assert!(ClusterMachine::decode_snapshot(&other).is_err());
 }
 
-/// A change of these bytes needs another `SNAPSHOT_FORMAT`, and a new peer protocol: nodes send each
-/// other the table in them.
+/// These bytes belong to level 1. Nodes also send each other the table in them.
 #[test]
 fn the_bytes_of_a_snapshot_are_golden() {
     let replica = ReplicaPlacement { replica: ReplicaId(300), node: NodeId(1) };

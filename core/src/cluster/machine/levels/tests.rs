@@ -101,7 +101,7 @@ fn slots_move_only_between_groups_at_the_level_of_the_cluster() {
 fn a_new_generation_begins_at_the_level_of_the_cluster() {
     let mut cluster = raised();
     let table = cluster.machine.table();
-    for node in [1, 2] {
+    for node in 1..=3 {
         cluster.done(at_level_2(register_lost(node, 2, &placed_on(&table, node))));
     }
     for placement in cluster.machine.table().shards.values() {
