@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(open().set_aside(), [aside(1, 600)]);
     }
 
-    /// A change of these bytes needs another `FORMAT`.
+    /// These bytes belong to level 1.
     #[test]
     fn golden_bytes() {
         let sets = Sets {

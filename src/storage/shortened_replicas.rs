@@ -83,7 +83,7 @@ mod tests {
     use super::*;
     use crate::storage::disk::RealDisk;
 
-    /// A change of these bytes needs another `FORMAT`.
+    /// These bytes belong to level 1.
     #[test]
     fn golden_bytes() {
         let key = |replica| LogKey { group: GroupId(1), replica: ReplicaId(replica) };

@@ -433,7 +433,7 @@ mod tests {
         }
     }
 
-    /// A change of these bytes needs another `FORMAT`.
+    /// These bytes belong to level 1.
     #[test]
     fn golden_bytes_of_a_header() {
         let writer = ChunkWriter::new(0x0102, 0, &header());
@@ -451,7 +451,7 @@ mod tests {
         assert!(records.is_empty());
     }
 
-    /// A change of these bytes needs another `FORMAT`. Sessions have a test of their own.
+    /// These bytes belong to level 1. Sessions have a test of their own.
     #[test]
     fn golden_bytes_of_records() {
         let keyspace = Keyspace::new(0);

@@ -133,7 +133,7 @@ fn replies() -> Vec<ClusterReply> {
     ]
 }
 
-/// A change of these bytes needs a new peer protocol and a new format of data directories.
+/// These bytes belong to level 1.
 #[test]
 fn bytes_are_golden() {
     let zeros = "0000000000000000000000000000";

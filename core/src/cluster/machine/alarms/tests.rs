@@ -192,7 +192,7 @@ fn alarms_that_cannot_be_are_not_taken_from_a_peer() {
     }
 }
 
-/// Nodes and snapshots carry them: a change needs another snapshot format, and a new peer protocol.
+/// Nodes and snapshots carry them: these bytes belong to level 1.
 #[test]
 fn bytes_are_golden() {
     let alarm = |kind| Alarm {
