@@ -13,10 +13,10 @@ use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_mai
 use raftcache_core::codec::log_record::{decode_batch, encode_batch};
 use raftcache_core::codec::resp::encode::{Output, Protocol};
 use raftcache_core::codec::resp::parse::{Parser, RequestLimits};
-use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::types::Level;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{Batch, Expiry, Write};
 use raftcache_test_support::shard::{Cluster, Plan, Random, set, within};

@@ -10,6 +10,8 @@ pub mod limits;
 pub mod operation;
 pub mod reply;
 pub mod reply_record;
+pub mod resp_value;
+pub mod script;
 pub mod section;
 pub mod slot_set;
 pub mod units;
@@ -34,4 +36,5 @@ pub use operation::{
 };
 pub use raftcache_common::slot;
 pub use reply::{Answer, Found, Keys, Meta, Refusal, Reply};
+pub use resp_value::RespValue;
 pub use slot_set::SlotSet;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::Consistency;
+use raftcache_core::types::RespValue;
 
 use super::plan::Plan;
 use super::session::Session;

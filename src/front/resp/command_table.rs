@@ -1,7 +1,7 @@
 //! The command table, as `COMMAND INFO` and `COMMAND DOCS` of Redis 7.0 report it.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 
 /// One command, or one subcommand of a container. See
 /// <https://redis.io/docs/latest/commands/command/>.

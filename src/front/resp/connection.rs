@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftcache_core::codec::resp::parse::{Parsed, Parser, ProtocolError};
-use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::Reason;
+use raftcache_core::types::RespValue;
 
 use super::action::Action;
 use super::budget::BufferShare;

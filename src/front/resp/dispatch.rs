@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::parse::{OverLimit, Parsed};
-use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::Consistency;
 use raftcache_core::types::Level;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::units::time::millis;
 
 use super::action::Action;

@@ -4,7 +4,7 @@
 //! the command may have taken effect; any other prefix means that it has not (INV-5). See
 //! `docs/reference/redis.md`.
 
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 pub use raftcache_core::types::error::NOT_INTEGER;
 use raftcache_core::types::error::RedisText;
 use raftcache_core::types::{Error, Reason};

@@ -1,6 +1,6 @@
 //! A reply that waits for the results of its command's steps.
 
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::{Error, Reason, ShardAnswer};
 
 use super::error_reply::error_reply;

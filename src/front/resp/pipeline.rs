@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::codec::resp::parse::Parsed;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::{Consistency, Error, Reason, ShardOp, TransactionStep};
 
 use super::action::Action;
@@ -381,7 +381,7 @@ fn is_long(value: &RespValue) -> bool {
         }
         RespValue::Map(items) => items.len() > 16,
         RespValue::Bulk(text) => text.len() > 4096,
-        RespValue::Verbatim(text) => text.len() > 4096,
+        RespValue::Verbatim(_, text) => text.len() > 4096,
         _ => false,
     }
 }

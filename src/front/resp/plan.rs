@@ -1,7 +1,7 @@
 //! The plan of a data command: its steps or operation, and how its reply is rendered.
 
-use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::Level;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::commands::level_of;
 use raftcache_core::types::{Consistency, Error, ShardAnswer, TransactionStep};
 

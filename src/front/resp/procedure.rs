@@ -1,8 +1,8 @@
 //! Commands that take several operations one after the other.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
+use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::SCAN_KEYS_MAX;
 use raftcache_core::types::{Consistency, Error, OperationKind, SLOTS, ShardAnswer, Slot};
 

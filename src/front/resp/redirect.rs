@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::ShardId;
 use raftcache_core::types::slot::slot_of;
 

@@ -1,7 +1,7 @@
 //! The output side of a connection, as the pipeline sees it.
 
 use raftcache_core::codec::resp::encode::Protocol;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use tokio_util::sync::CancellationToken;
 
 pub(super) trait ReplySink: Send {

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::{Consistency, Watch};
 
 use super::clients::Registration;

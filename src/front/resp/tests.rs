@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
 use raftcache_core::codec::resp::parse::Parsed;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::{
     Answer, Error, Freshness, NodeId, Query, Reason, Reply, ShardAnswer, ShardId, ShardOp,
     TransactionStep,

@@ -6,7 +6,7 @@
 //! the versions of later removals. All keys belong to one shard.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::{
     Answer, Consistency, Error, Inspect, Query, Reply, ShardAnswer, TransactionStep, Watch,
 };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio_util::sync::CancellationToken;
 

@@ -6,7 +6,7 @@ use std::io::IoSlice;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::value::RespValue;
+use crate::types::RespValue;
 
 /// A string of at least so many bytes is not copied.
 const SHARED_BYTES_MIN: usize = 2 * 1024;
@@ -125,6 +125,7 @@ impl Output {
     fn encode(&mut self, value: RespValue, resp3: bool, shared: &mut usize) {
         match value {
             RespValue::Simple(text) => self.line(b'+', text.as_bytes()),
+            RespValue::Status(text) => self.line(b'+', &text),
             RespValue::Error(text) => self.line(b'-', text.as_bytes()),
             RespValue::Integer(number) => self.number(b':', number),
             RespValue::Bulk(data) => self.bulk(data, shared),
@@ -134,6 +135,8 @@ impl Output {
             RespValue::NullArray => self.tail.put_slice(b"*-1\r\n"),
             RespValue::Double(number) if resp3 => self.line(b',', double(number).as_bytes()),
             RespValue::Double(number) => self.bulk(Bytes::from(double(number)), shared),
+            RespValue::BigNumber(digits) if resp3 => self.line(b'(', &digits),
+            RespValue::BigNumber(digits) => self.bulk(digits, shared),
             RespValue::Bool(truth) if resp3 => {
                 self.tail.put_slice(if truth { b"#t\r\n" } else { b"#f\r\n" });
             }
@@ -153,13 +156,14 @@ impl Output {
                     self.encode(value, resp3, shared);
                 }
             }
-            RespValue::Verbatim(text) if resp3 => {
+            RespValue::Verbatim(format, text) if resp3 => {
                 self.count(b'=', text.len() + 4);
-                self.tail.put_slice(b"txt:");
-                self.tail.put_slice(text.as_bytes());
+                self.tail.put_slice(&format);
+                self.tail.put_u8(b':');
+                self.tail.put_slice(&text);
                 self.tail.put_slice(b"\r\n");
             }
-            RespValue::Verbatim(text) => self.bulk(Bytes::from(text), shared),
+            RespValue::Verbatim(_, text) => self.bulk(text, shared),
         }
     }
 
@@ -289,7 +293,7 @@ mod tests {
         differ(RespValue::Map(pair()), "*2\r\n$1\r\nk\r\n$-1\r\n", "%1\r\n$1\r\nk\r\n_\r\n");
         differ(RespValue::Set(vec![RespValue::OK]), "*1\r\n+OK\r\n", "~1\r\n+OK\r\n");
         differ(RespValue::Push(vec![RespValue::OK]), "*1\r\n+OK\r\n", ">1\r\n+OK\r\n");
-        differ(RespValue::Verbatim("ab".to_owned()), "$2\r\nab\r\n", "=6\r\ntxt:ab\r\n");
+        differ(RespValue::verbatim("ab".to_owned()), "$2\r\nab\r\n", "=6\r\ntxt:ab\r\n");
     }
 
     #[test]
@@ -326,7 +330,7 @@ mod tests {
             Just(RespValue::NullArray),
             any::<bool>().prop_map(RespValue::Bool),
             (-1e15f64..1e15).prop_map(RespValue::Double),
-            "[a-z]{0,20}".prop_map(RespValue::Verbatim),
+            "[a-z]{0,20}".prop_map(RespValue::verbatim),
         ];
         leaf.prop_recursive(3, 24, 5, |inner| {
             prop_oneof![

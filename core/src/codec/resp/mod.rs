@@ -5,4 +5,3 @@
 pub mod encode;
 mod line;
 pub mod parse;
-pub mod value;

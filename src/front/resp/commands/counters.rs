@@ -1,7 +1,7 @@
 //! `INCR`, `DECR`, `INCRBY`, `DECRBY`, `INCRBYFLOAT`.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::FLOAT_BYTES_MAX;
 use raftcache_core::types::{
     Command, Error, Increment, IncrementFloat, Reply, ShardAnswer, TransactionStep,

@@ -1,7 +1,7 @@
 //! Expiry: the `EXPIRE` family, `PERSIST`, `GETEX` and the `TTL` family.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::{
     Command, Expire, ExpireCondition, Expiry, Meta, Reason, TransactionStep,
 };

@@ -1,8 +1,8 @@
 //! Commands for keys of any type: `EXISTS`, `DEL`, `GETDEL`, `TOUCH`, `RENAME`, `COPY`, `OBJECT`, `MEMORY USAGE`.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::shard::keyspace::logical_bytes;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::{
     Answer, Command, Condition, CopyKey, Delete, Error, GetRange, Query, Reply, ShardAnswer,
     TransactionStep,

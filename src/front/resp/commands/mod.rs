@@ -14,7 +14,7 @@ mod time;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 
 use super::command_table;
 use super::plan::{Context, Plan};

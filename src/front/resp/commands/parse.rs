@@ -1,7 +1,7 @@
 //! Argument parsers, with Redis's errors.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::{Value, ValueKind};
 
 use crate::front::resp::error_reply::{NOT_INTEGER, error_reply};

@@ -1,6 +1,6 @@
 //! Renders the results of steps as RESP replies.
 
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::{Answer, Error, Found, Meta, Outcome, Reply, ShardAnswer};
 
 use crate::front::resp::error_reply::{error_reply, partial_error_reply};

@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::commands::fields::value_digest;
 use raftcache_core::types::{
     Answer, Append, Command, Condition, Error, Expiry, GetRange, Query, Reason, Reply, Set,

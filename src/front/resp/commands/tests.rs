@@ -1,7 +1,7 @@
 //! What the tests of the commands share.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::{
     Answer, Consistency, Error, Found, Freshness, Reply, ShardAnswer, TransactionStep, Value,
     ValueKind, Version,

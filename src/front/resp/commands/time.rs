@@ -1,8 +1,8 @@
 //! Parses expiry arguments.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::types::Expiry;
+use raftcache_core::types::RespValue;
 
 use super::parse::{is, parse_i64};
 use crate::front::resp::error_reply::error_reply;

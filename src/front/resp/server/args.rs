@@ -1,7 +1,7 @@
 //! Argument parsers of the server commands.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 
 /// Parses an integer argument.
 ///

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 
 use super::args::{integer, is, syntax_error};
 use crate::front::resp::action::Action;
@@ -33,9 +33,9 @@ pub(super) fn run<S>(
         },
         ("client|setname", Some(name)) => set_name(session, name),
         ("client|setinfo", Some(what)) => set_info(session, what, args.get(3)),
-        ("client|info", _) => RespValue::Verbatim(session.registration.client.line()),
+        ("client|info", _) => RespValue::verbatim(session.registration.client.line()),
         ("client|list", _) => match list_filter(&args[2..]) {
-            Ok(filter) => RespValue::Verbatim(resp.clients.list(&filter)),
+            Ok(filter) => RespValue::verbatim(resp.clients.list(&filter)),
             Err(error) => error,
         },
         ("client|kill", Some(_)) => kill(resp, session, &args[2..]),

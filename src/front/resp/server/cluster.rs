@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
+use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::SCAN_KEYS_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
@@ -43,8 +43,8 @@ pub(super) fn run<S: Execute>(
     Action::Reply(match command.name {
         "cluster|slots" => map().slots(),
         "cluster|shards" => map().shards(),
-        "cluster|nodes" => RespValue::Verbatim(map().nodes()),
-        "cluster|info" => RespValue::Verbatim(map().info()),
+        "cluster|nodes" => RespValue::verbatim(map().nodes()),
+        "cluster|info" => RespValue::verbatim(map().info()),
         "cluster|myid" => RespValue::text(map().id(resp.node)),
         "cluster|keyslot" => {
             let key = args.get(2).map(|key| i64::from(slot_of(key).0));

@@ -1,8 +1,8 @@
 //! `COMMAND`: which commands there are, from the one table.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::shard::glob;
+use raftcache_core::types::RespValue;
 
 use super::access::{categories, key_flags, key_flags_of_call};
 use super::args::{is, syntax_error};

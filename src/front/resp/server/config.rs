@@ -2,8 +2,8 @@
 //! configuration.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
 use raftcache_core::shard::glob;
+use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::CONFIG_PATTERNS_MAX;
 
 use crate::front::resp::command_table::{Command, printable};

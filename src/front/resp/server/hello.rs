@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 
 use super::args::{integer, is, syntax_error};
 use super::client::set_name;

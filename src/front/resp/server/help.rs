@@ -1,6 +1,6 @@
 //! `HELP` of the containers, in the form of Redis 7.0, naming what is served here.
 
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 
 /// The lines before Redis's last ones. `None` for a container that answers its own.
 fn lines(container: &str) -> Option<&'static [&'static str]> {

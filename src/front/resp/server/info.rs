@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 
 use super::args::is;
 use super::hello::REDIS_VERSION;
@@ -60,7 +60,7 @@ pub(in crate::front::resp) fn info<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -
             text.push_str(&format!("{name}:{value}\r\n"));
         }
     }
-    RespValue::Verbatim(text)
+    RespValue::verbatim(text)
 }
 
 fn fields<S: Execute>(resp: &Resp<S>, section: &str, status: &NodeStatus) -> Fields {

@@ -13,7 +13,7 @@ mod time;
 
 use bytes::Bytes;
 pub(super) use info::info;
-use raftcache_core::codec::resp::value::RespValue;
+use raftcache_core::types::RespValue;
 
 use super::action::Action;
 use super::command_table::Command;

@@ -10,6 +10,8 @@ use bytes::Bytes;
 pub enum RespValue {
     /// A short text without line breaks: `+OK`.
     Simple(&'static str),
+    /// A script's status reply; encoded like `Simple`.
+    Status(Bytes),
     /// An error code and message, such as `ERR syntax error`, without the `-` and without line breaks.
     Error(String),
     Integer(i64),
@@ -19,6 +21,8 @@ pub enum RespValue {
     /// Null in place of an array (an aborted `EXEC`): `_` in RESP3, `*-1` in RESP2.
     NullArray,
     Double(f64),
+    /// Decimal digits: `(` in RESP3, a bulk string in RESP2.
+    BigNumber(Bytes),
     /// `#t` in RESP3, `:1` in RESP2.
     Bool(bool),
     Array(Vec<RespValue>),
@@ -26,8 +30,8 @@ pub enum RespValue {
     Set(Vec<RespValue>),
     /// An out-of-band message; an array in RESP2.
     Push(Vec<RespValue>),
-    /// Text for people (`=txt:` in RESP3, a bulk string in RESP2).
-    Verbatim(String),
+    /// Text for people and its format, such as `txt`: `=txt:` in RESP3, a bulk string in RESP2.
+    Verbatim([u8; 3], Bytes),
 }
 
 impl RespValue {
@@ -37,6 +41,11 @@ impl RespValue {
     /// An error; `text` includes the error code.
     pub fn error(text: impl Into<String>) -> Self {
         RespValue::Error(text.into())
+    }
+
+    /// Plain text for people.
+    pub fn verbatim(text: String) -> Self {
+        RespValue::Verbatim(*b"txt", text.into())
     }
 
     /// A bulk string of a text.

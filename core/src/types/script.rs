@@ -1,0 +1,139 @@
+//! The text of a Lua script, and the interface between a shard and the interpreter (docs/adr/0019-scripts.md).
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use super::RespValue;
+
+/// The SHA-1 of a script's text: its name in `EVALSHA`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ScriptSha(pub [u8; 20]);
+
+impl ScriptSha {
+    pub fn of(text: &[u8]) -> Self {
+        ScriptSha(sha1_smol::Sha1::from(text).digest().bytes())
+    }
+
+    /// Reads 40 hexadecimal digits, in either case.
+    pub fn parse(hex: &[u8]) -> Option<Self> {
+        let mut sha = [0; 20];
+        if hex.len() != 2 * sha.len() {
+            return None;
+        }
+        let digit = |digit: u8| char::from(digit).to_digit(16).map(|value| value as u8);
+        for (byte, pair) in sha.iter_mut().zip(hex.chunks_exact(2)) {
+            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+        }
+        Some(ScriptSha(sha))
+    }
+}
+
+/// 40 hexadecimal digits in lower case.
+impl fmt::Display for ScriptSha {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for ScriptSha {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// A script as its client sent it, with its shebang line if it has one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScriptSource {
+    /// Invariant: the SHA-1 of `text`.
+    pub sha: ScriptSha,
+    pub text: Bytes,
+}
+
+impl ScriptSource {
+    pub fn new(text: Bytes) -> Self {
+        ScriptSource { sha: ScriptSha::of(&text), text }
+    }
+}
+
+/// One run of a script.
+#[derive(Clone, Copy, Debug)]
+pub struct Invocation<'a> {
+    pub source: &'a ScriptSource,
+    /// `KEYS`.
+    pub keys: &'a [Bytes],
+    /// `ARGV`.
+    pub args: &'a [Bytes],
+    /// Called by `EVAL_RO` or `EVALSHA_RO`.
+    pub read_only: bool,
+    /// Memory that the script may allocate.
+    pub memory_bytes_max: usize,
+    /// Largest reply: the bytes of its strings, and `REPLY_ELEMENT_BYTES` for each element.
+    pub reply_bytes_max: usize,
+}
+
+/// Counted for each element of a script's reply, besides its string.
+pub const REPLY_ELEMENT_BYTES: usize = 16;
+
+/// Deepest nesting of a script's reply.
+pub const REPLY_DEPTH_MAX: usize = 128;
+
+/// The host ended the script. The script cannot catch this.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Halted;
+
+/// Why a script ended without a reply. Its writes are dropped.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Abort {
+    /// The host returned [`Halted`], and knows why.
+    Halted,
+    /// It needed more than `Invocation::memory_bytes_max`.
+    Memory,
+    /// Its reply exceeds `Invocation::reply_bytes_max`.
+    ReplySize,
+    /// A fault of the interpreter, not of the script.
+    Internal(String),
+}
+
+/// What a running script can reach.
+pub trait ScriptHost {
+    /// Runs a command; `args[0]` is its name. A command's error is a reply. With `read_only`, writes are errors.
+    ///
+    /// # Errors
+    /// The script must end now.
+    fn call(&mut self, args: &[Bytes], read_only: bool) -> Result<RespValue, Halted>;
+
+    /// Called often while a script computes. It may read a clock.
+    ///
+    /// # Errors
+    /// The script must end now.
+    fn poll(&mut self) -> Result<(), Halted>;
+}
+
+/// Runs scripts.
+pub trait Interpreter {
+    /// Runs a script to its reply. An error of the script is a reply, and its earlier writes stay, as in Redis.
+    ///
+    /// # Errors
+    /// The script met a limit, or the host ended it.
+    fn run(
+        &mut self,
+        invocation: Invocation<'_>,
+        host: &mut dyn ScriptHost,
+    ) -> Result<RespValue, Abort>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_has_the_name_that_redis_gives_it() {
+        let sha = ScriptSha::of(b"return 1");
+        let hex = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+        assert_eq!(sha.to_string(), hex);
+        assert_eq!(ScriptSha::parse(hex.to_uppercase().as_bytes()), Some(sha));
+        assert_eq!(ScriptSha::parse(&hex.as_bytes()[1..]), None);
+        assert_eq!(ScriptSha::parse(hex.replace('e', "g").as_bytes()), None);
+    }
+}
