@@ -8,6 +8,7 @@
 //! ```text
 //! codec                  log records, forwarded operations, the Redis protocol: bytes <-> types
 //! shard, cluster, time   a shard's state machine; the controller's state machine; log time
+//! redis                  the command table: a row and a function for each Redis command
 //! testing                probes and switches for known bugs; empty without the feature `testing`
 //! types                  ids, commands (the log format), replies, errors, limits
 //! ```
@@ -17,6 +18,7 @@
 
 pub mod cluster;
 pub mod codec;
+pub mod redis;
 pub mod shard;
 pub mod testing;
 pub mod time;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache_core::types::limits::PATTERN_BYTES_MAX;
-use raftcache_core::types::{Error, Reason, RequestId};
+pub use raftcache_core::types::validate::{invalid, pattern};
+use raftcache_core::types::{Error, RequestId, validate};
 
 use super::FrontLimits;
 
@@ -14,29 +14,14 @@ pub const EXPIRE_AT_MS_MAX: u64 = 253_402_300_799_999;
 /// Length of a session id.
 pub const SESSION_BYTES: usize = 16;
 
-/// The error for bad input.
-pub fn invalid(field: &'static str, problem: impl Into<String>) -> Error {
-    Reason::InvalidArgument { field, problem: problem.into() }.into()
-}
-
 /// A key: 1..=`limits.key_max` bytes.
 pub fn key(limits: &FrontLimits, key: Bytes) -> Result<Bytes, Error> {
-    let max = limits.commands.key_max;
-    match key.len() {
-        0 => Err(invalid("key", format!("is empty; 1 to {max} bytes are allowed"))),
-        n if n > max => Err(invalid("key", format!("has {n} bytes; at most {max} are allowed"))),
-        _ => Ok(key),
-    }
+    validate::key(&limits.commands, key)
 }
 
 /// Data of a value: at most `limits.value_max` bytes, none is allowed.
 pub fn value(limits: &FrontLimits, data: Bytes) -> Result<Bytes, Error> {
-    let max = limits.commands.value_max;
-    let n = data.len();
-    if n > max {
-        return Err(invalid("value", format!("has {n} bytes; at most {max} are allowed")));
-    }
-    Ok(data)
+    validate::value(&limits.commands, data)
 }
 
 /// A length of time that is not negative, from whole seconds and the nanoseconds beside them.
@@ -74,17 +59,6 @@ pub fn expire_at_ms(at_ms: u64) -> Result<u64, Error> {
         return Ok(at_ms);
     }
     Err(invalid("expire_at_ms", format!("is {at_ms}; 1 to {EXPIRE_AT_MS_MAX} are allowed")))
-}
-
-/// A glob pattern: at most [`PATTERN_BYTES_MAX`] bytes.
-pub fn pattern(pattern: &Bytes) -> Result<(), Error> {
-    match pattern.len() {
-        0..=PATTERN_BYTES_MAX => Ok(()),
-        n => {
-            let problem = format!("has {n} bytes; at most {PATTERN_BYTES_MAX} are allowed");
-            Err(invalid("pattern", problem))
-        }
-    }
 }
 
 /// A request id: a session of 16 bytes that are not all zero, and any sequence.

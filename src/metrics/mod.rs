@@ -124,6 +124,9 @@ pub struct Metrics {
     pub wall_time_unknown: IntGauge,
     /// Replies to reads that may lead to a fill, counted at the leader, by kind.
     pub fill_answers: IntCounterVec,
+    /// Runs of scripts at this node's leaders, by outcome.
+    pub scripts: IntCounterVec,
+    pub script_seconds: Histogram,
     /// Reads served by one read barrier.
     pub barrier_reads: Histogram,
     /// Touches attached to batches.
@@ -372,6 +375,13 @@ impl Metrics {
                 "Replies to reads that may lead to a fill, counted at the leader",
                 &["answer"],
             ),
+            scripts: r.counters(
+                "scripts_total",
+                "Runs of scripts, counted at the leader",
+                &["outcome"],
+            ),
+            script_seconds: r
+                .latency("script_duration_seconds", "Time that a script ran at the leader"),
             barrier_reads: r.sizes("read_barrier_reads", "Reads served by one barrier"),
             touches: r.counter("touches_total", "Touches attached to batches"),
             touch_bytes: r.counter("touch_bytes_total", "Bytes of touches in batches"),

@@ -8,6 +8,7 @@
 
 pub(super) mod limit;
 mod retry_horizon;
+mod scripts;
 mod take;
 
 use std::collections::VecDeque;
@@ -31,9 +32,12 @@ use raftcache_core::types::{
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::limit::{Decision, LimitGate, QuotaLink};
+use self::scripts::ScriptOrder;
+use self::take::Taken;
 use super::delay::{DelayWatch, refusal};
 use super::log_clock::Stamp;
 use super::replica::{Replica, WriteResult};
+use super::script_runner::ScriptRunner;
 use super::state_machine::Applied;
 use super::touches::Touches;
 use crate::metrics::Metrics;
@@ -63,6 +67,7 @@ struct QueuedUnit {
     bytes: usize,
     /// Logical bytes that the writes add to the shard at most, once `LimitGate` has looked at them.
     growth: u64,
+    has_scripts: bool,
     queued_at: Instant,
     /// Marked as sent when the unit is proposed.
     claim: Claim,
@@ -90,7 +95,17 @@ pub struct BatchQueue {
 
 impl BatchQueue {
     /// Queues writes as one unit and waits for their replies.
-    pub async fn write(&self, writes: Vec<Write>, deadline: Instant) -> UnitResult {
+    pub fn write(&self, writes: Vec<Write>, deadline: Instant) -> impl Future<Output = UnitResult> {
+        self.enqueue(writes, false, deadline)
+    }
+
+    /// As `write`; the caller says whether any of the writes has a script.
+    pub(super) async fn enqueue(
+        &self,
+        writes: Vec<Write>,
+        has_scripts: bool,
+        deadline: Instant,
+    ) -> UnitResult {
         if now() >= deadline {
             return Err(Reason::DeadlineBeforePropose.into());
         }
@@ -112,6 +127,7 @@ impl BatchQueue {
             positions: count,
             bytes,
             growth: 0,
+            has_scripts,
             queued_at,
             claim: claimed,
             reply,
@@ -179,8 +195,14 @@ fn is_tick(writes: &[Write]) -> bool {
     matches!(writes, [Write { command: Command::Tick, .. }])
 }
 
-/// Callers of one entry and how many replies each gets.
-type Callers = Vec<(usize, oneshot::Sender<UnitResult>)>;
+/// The callers of one entry.
+#[derive(Default)]
+struct Callers {
+    /// How many replies each gets.
+    waiting: Vec<(usize, oneshot::Sender<UnitResult>)>,
+    /// Set if the entry has scripts.
+    order: Option<ScriptOrder>,
+}
 
 /// The task behind a `BatchQueue`.
 pub struct Batcher {
@@ -201,6 +223,7 @@ pub struct Batcher {
     proposed_at: Instant,
     delay: DelayWatch,
     gate: LimitGate,
+    scripts: ScriptRunner,
     backlog: VecDeque<QueuedUnit>,
     in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Callers)>>,
     /// A panic dropped entries from `in_flight`, and no later one is applied yet.
@@ -210,8 +233,9 @@ pub struct Batcher {
 }
 
 impl Batcher {
-    pub fn new(
+    pub(super) fn new(
         replica: Replica<Machine>,
+        scripts: ScriptRunner,
         touches: Arc<Touches>,
         quota: Arc<QuotaLink>,
         metrics: Arc<Metrics>,
@@ -257,6 +281,7 @@ impl Batcher {
             proposed_at: now(),
             delay,
             gate,
+            scripts,
             backlog: VecDeque::new(),
             in_flight: FuturesOrdered::new(),
             has_untracked_entries: false,
@@ -335,6 +360,7 @@ impl Batcher {
             let replays = (applied_term != term).then_some(applied);
             let decision = self.gate.check(machine, replays, &mut self.backlog);
             let in_flight = self.in_flight.len();
+            let decision = scripts::wait_if_needed(decision, &self.backlog, in_flight, replays);
             retry_horizon::wait_if_needed(decision, machine, &self.backlog, in_flight, replays)
         })
     }
@@ -390,19 +416,28 @@ impl Batcher {
             Decision::Resize(bytes_max) => {
                 self.gate.on_resize(bytes_max);
                 let limit = Write::from(Command::SetLimit(SetLimit { bytes_max }));
-                self.propose(stamp, vec![limit], Vec::new(), Vec::new()).await;
+                self.propose(stamp, vec![limit], Vec::new(), Callers::default()).await;
             }
-            Decision::Propose(units) => {
-                let (mut writes, bytes, callers) = self.take_batch(units);
-                if !writes.is_empty() {
-                    self.limit_retry_ages(stamp.term, &mut writes);
-                    let touches = self.touches.take_for(writes.len(), bytes);
-                    self.propose(stamp, writes, touches, callers).await;
-                }
-            }
+            Decision::Propose(units) => self.propose_units(stamp, units).await,
             Decision::Wait | Decision::WaitUntil(_) | Decision::WaitForApply(_) => {}
         }
         true
+    }
+
+    async fn propose_units(&mut self, stamp: Stamp, units: usize) {
+        let Taken { mut writes, bytes, mut callers, has_scripts } = self.take_batch(units);
+        if writes.is_empty() {
+            return;
+        }
+        self.limit_retry_ages(stamp.term, &mut writes);
+        if has_scripts {
+            match Box::pin(self.run_scripts(&stamp, writes)).await {
+                Ok((results, order)) => (writes, callers.order) = (results, Some(order)),
+                Err(error) => return fail(callers, &error),
+            }
+        }
+        let touches = self.touches.take_for(writes.len(), bytes);
+        self.propose(stamp, writes, touches, callers).await;
     }
 
     /// Once a term, proposes the opening entry if one is needed. Until it is applied followers get no log time, and the
@@ -429,7 +464,7 @@ impl Batcher {
             && let Ok(Some(stamp)) = self.stamp()
         {
             let tick = Write { request_id: None, command: Command::Tick };
-            self.propose(stamp, vec![tick], Vec::new(), Vec::new()).await;
+            self.propose(stamp, vec![tick], Vec::new(), Callers::default()).await;
         }
     }
 
@@ -452,7 +487,7 @@ impl Batcher {
         if stats.bytes.saturating_mul(100) > stats.bytes_max.saturating_mul(NEARLY_FULL_PERCENT) {
             let Ok(Some(stamp)) = self.stamp() else { return };
             let touches = self.touches.take(TOUCHES_ALONE_MAX);
-            self.propose(stamp, Vec::new(), touches, Vec::new()).await;
+            self.propose(stamp, Vec::new(), touches, Callers::default()).await;
         }
     }
 
@@ -505,9 +540,12 @@ impl Batcher {
             self.replica.clock().opened(term);
         }
         match concluded {
-            Ok((_, Applied::Replies(replies))) => {
+            Ok((_, Applied::Replies(mut replies))) => {
+                if let Some(order) = &callers.order {
+                    replies = order.restore(replies);
+                }
                 let mut replies = replies.into_iter();
-                for (count, caller) in callers {
+                for (count, caller) in callers.waiting {
                     // A caller whose deadline passed is gone.
                     let _ = caller.send(Ok(replies.by_ref().take(count).collect()));
                 }
@@ -522,7 +560,7 @@ impl Batcher {
 }
 
 fn fail(callers: Callers, error: &Error) {
-    for (_, caller) in callers {
+    for (_, caller) in callers.waiting {
         // A caller whose deadline passed is gone.
         let _ = caller.send(Err(error.clone()));
     }

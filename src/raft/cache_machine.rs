@@ -26,12 +26,12 @@ fn stamped_by_own_clock(mut batch: raftcache_core::types::Batch) -> raftcache_co
 impl StateMachine for Machine {
     type Restorer = MachineRestorer;
 
-    fn apply(&mut self, _index: u64, payload: Bytes) -> Result<Applied, wire::Error> {
+    fn apply(&mut self, index: u64, payload: Bytes) -> Result<Applied, wire::Error> {
         let batch = decode_batch(payload)?;
         #[cfg(feature = "testing")]
         let batch = stamped_by_own_clock(batch);
         let mut replies = Vec::with_capacity(batch.writes.len());
-        Machine::apply(self, &batch, &mut replies);
+        self.apply_at(index, &batch, &mut replies);
         assert_eq!(replies.len(), batch.writes.len(), "one reply for each write");
         Ok(Applied::Replies(replies))
     }

@@ -28,6 +28,7 @@ mod ordered_watch;
 pub mod quorum;
 pub mod replica;
 pub mod runtime;
+mod script_runner;
 pub mod send_rate;
 pub mod settings;
 pub mod shard_group;

@@ -2,6 +2,7 @@
 
 mod fills;
 mod leaving;
+mod scripts;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +26,7 @@ pub use super::batcher::limit::{LimitPlan, QuotaLink};
 use super::batcher::{BatchQueue, Batcher};
 use super::fill_tokens::FillTokens;
 use super::replica::{Chunks, Replica, ReplicaDeps, StartError};
+use super::script_runner::{KillSwitch, ScriptRunner};
 use super::touches::{ReadReports, Touches};
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::task;
@@ -56,6 +58,7 @@ struct Inner {
     queue: BatchQueue,
     quota: Arc<QuotaLink>,
     throttle: Throttle,
+    kill_switch: Arc<KillSwitch>,
     barrier: Arc<Barrier>,
     touches: Arc<Touches>,
     read_reports: Arc<ReadReports>,
@@ -80,6 +83,7 @@ impl ShardGroup {
     ) -> Result<Self, StartError> {
         let (metrics, transport) = (Arc::clone(&deps.metrics), Arc::clone(&deps.transport));
         let fill_tokens = FillTokens::new(deps.settings.fills);
+        let is_simulated = deps.files.is_simulated();
         let mut machine = Machine::new(machine);
         machine.watch(fill_tokens.clone());
         // Boxed: about 20 kB, which every caller would carry.
@@ -87,8 +91,10 @@ impl ShardGroup {
         let replica = start.await?;
         let touches = Arc::new(Touches::default());
         let quota = Arc::new(QuotaLink::default());
+        let kill_switch = Arc::new(KillSwitch::default());
         let (queue, batcher) = Batcher::new(
             replica.clone(),
+            ScriptRunner::new(replica.clone(), Arc::clone(&kill_switch), is_simulated, &metrics),
             Arc::clone(&touches),
             Arc::clone(&quota),
             Arc::clone(&metrics),
@@ -118,6 +124,7 @@ impl ShardGroup {
             queue,
             quota,
             throttle: Throttle::default(),
+            kill_switch,
             barrier,
             touches,
             read_reports,
@@ -171,18 +178,22 @@ impl ShardGroup {
         }
         let term = self.check_leader()?;
         self.inner.replica.check_disk_pressure()?;
-        self.check_level(&writes)?;
+        let needed = writes.iter().map(|write| write.command.level()).max().unwrap_or_default();
+        self.check_level(needed)?;
         self.validate_fills(&mut writes, term);
         let count = writes.len();
-        let replies = self.inner.queue.write(writes, deadline).await?;
+        let replies = match needed {
+            Level::ONE => self.inner.queue.write(writes, deadline).await?,
+            // Boxed: every write would carry its size.
+            _ => Box::pin(self.write_with_scripts(writes, deadline)).await?,
+        };
         assert_eq!(replies.len(), count, "one reply for each write");
         Ok(replies)
     }
 
     /// Keeps commands above the group's level out of its log. The cluster has their level, so the group's is about to be
     /// raised, and the caller retries.
-    fn check_level(&self, writes: &[Write]) -> Result<(), Error> {
-        let needed = writes.iter().map(|write| write.command.level()).max().unwrap_or_default();
+    fn check_level(&self, needed: Level) -> Result<(), Error> {
         if needed == Level::ONE || needed <= self.inner.replica.with_machine(Machine::level) {
             return Ok(());
         }

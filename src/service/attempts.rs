@@ -111,6 +111,7 @@ impl Attempts {
             | Reason::Stopping
             | Reason::ReadFailed { .. }
             | Reason::UpgradeWaits { .. }
+            | Reason::ScriptNotRun
             // The serving node saw the deadline, by its own clock; ours decides.
             | Reason::DeadlineBeforePropose => RetryDecision::Pause,
             Reason::Lost { .. } | Reason::DeadlineAfterPropose if self.repeatable => RetryDecision::Pause,
@@ -189,6 +190,7 @@ impl Attempts {
             | Reason::Stopping
             | Reason::StorageFailed { .. }
             | Reason::UpgradeWaits { .. }
+            | Reason::ScriptNotRun
             | Reason::ReadFailed { .. } => last.clone(),
             _ => Reason::DeadlineBeforePropose.into(),
         }

@@ -19,7 +19,7 @@ pub(super) fn check(limits: &Limits, operation: &Operation) -> Result<(), Error>
         Operation::Shard(ShardOp::GetOrFill(ask)) => ask.check(limits),
         Operation::Multi(multi) => check_multi(limits, multi),
         Operation::Scan(scan) => check_scan(limits, scan.count, scan.pattern.as_ref()),
-        Operation::Size { .. } | Operation::Flush => Ok(()),
+        Operation::Size { .. } | Operation::Flush | Operation::KillScripts => Ok(()),
     }
 }
 
@@ -37,7 +37,8 @@ pub(super) fn stamp(limits: &Limits, cache: &CacheSettings, operation: &mut Oper
         Operation::Shard(ShardOp::Read { .. } | ShardOp::GetOrFill(_))
         | Operation::Scan(_)
         | Operation::Size { .. }
-        | Operation::Flush => {}
+        | Operation::Flush
+        | Operation::KillScripts => {}
     }
 }
 
@@ -51,7 +52,9 @@ pub(super) fn choose_read_mode(reads: LinearizableReads, operation: &mut Operati
         | Operation::Multi(Multi { consistency, .. })
         | Operation::Size { consistency } => consistency,
         Operation::Scan(scan) => &mut scan.consistency,
-        Operation::Shard(ShardOp::Write(_) | ShardOp::GetOrFill(_)) | Operation::Flush => return,
+        Operation::Shard(ShardOp::Write(_) | ShardOp::GetOrFill(_))
+        | Operation::Flush
+        | Operation::KillScripts => return,
     };
     if *consistency == Consistency::Linearizable {
         *consistency = Consistency::Lease;
@@ -69,7 +72,8 @@ fn check_query(limits: &Limits, query: &Query) -> Result<(), Error> {
 }
 
 fn check_multi(limits: &Limits, multi: &Multi) -> Result<(), Error> {
-    let operations = multi.steps.len().max(multi.watches.len());
+    let operations =
+        multi.steps.iter().map(TransactionStep::weight).sum::<usize>().max(multi.watches.len());
     let operations_max = limits.transaction_operations_max;
     if operations > operations_max {
         return invalid("operations", format!("are {operations}, at most {operations_max}"));

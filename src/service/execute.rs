@@ -21,7 +21,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::{
     Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RoutingEpoch,
-    ShardId, ShardOp, Version,
+    ShardId, ShardOp, Version, Write,
 };
 
 use super::admin_api::Admin;
@@ -332,10 +332,15 @@ impl<G: LocalGroup> Inner<G> {
         let Request { operation, request_id, deadline, trace, budget, .. } = request;
         let caller = Caller { request_id, part: 0, deadline, trace, budget };
         match operation {
+            Operation::Shard(ShardOp::Write(Write {
+                command: Command::Script(script), ..
+            })) if script.is_keyless => {
+                Box::pin(shards.keyless_script(script, caller)).await.map(Response::Shard)
+            }
             Operation::Shard(operation) => {
                 if let ShardOp::Write(write) = &operation
                     && let Err(error) =
-                        shards.one_shard(write.command.key(), write.command.target())
+                        shards.one_shard(write.command.key(), write.command.other_keys())
                 {
                     let first = Box::pin(shards.first_reply(&write.command, &caller)).await?;
                     return first.map(Response::Shard).ok_or(error);
@@ -346,6 +351,7 @@ impl<G: LocalGroup> Inner<G> {
             Operation::Multi(multi) => Box::pin(shards.multi(multi, caller)).await,
             Operation::Scan(scan) => Box::pin(shards.scan(scan, caller)).await,
             Operation::Size { consistency } => Box::pin(shards.size(consistency, caller)).await,
+            Operation::KillScripts => Box::pin(shards.kill_scripts(caller)).await,
             Operation::Flush => Box::pin(shards.flush(caller)).await,
         }
     }

@@ -18,6 +18,7 @@ mod multi;
 mod registry;
 mod request_ids;
 mod router;
+mod scripts;
 mod service_options;
 mod shard_recovery;
 mod shards;

@@ -14,6 +14,7 @@ use raftcache_core::types::{
 use super::api::{Multi, Response};
 use super::local_group::LocalGroup;
 use super::router::Route;
+use super::scripts::route_keyless;
 use super::shards::{Caller, Shards, Unit};
 use crate::reply_budget::is_over_budget;
 
@@ -31,7 +32,7 @@ impl<G: LocalGroup> Shards<G> {
         let count = steps.len();
         let mut results: Vec<Option<Result<ShardAnswer, Error>>> = vec![None; count];
         for (at, step) in steps.into_iter().enumerate() {
-            if let Err(error) = self.one_shard(step.key(), step.target()) {
+            if let Err(error) = self.one_shard(step.key(), step.other_keys()) {
                 results[at] = Some(Err(error));
                 continue;
             }
@@ -52,13 +53,15 @@ impl<G: LocalGroup> Shards<G> {
 
     async fn atomic(
         &self,
-        steps: Vec<TransactionStep>,
+        mut steps: Vec<TransactionStep>,
         watches: Vec<Watch>,
         caller: Caller,
         shard_of: impl Fn(Slot) -> ShardId,
     ) -> Result<Response, Error> {
+        route_keyless(&mut steps, &watches);
         let stepped = steps.iter().map(slot_of_step);
-        let targets = steps.iter().filter_map(TransactionStep::target).map(|key| Ok(slot_of(key)));
+        let targets =
+            steps.iter().flat_map(TransactionStep::other_keys).map(|key| Ok(slot_of(key)));
         let watched = watches.iter().map(|watch| Ok(slot_of(&watch.key)));
         let slots = stepped.chain(targets).chain(watched).collect::<Result<Vec<Slot>, Error>>()?;
         let shards: std::collections::BTreeSet<ShardId> =
@@ -187,7 +190,7 @@ impl<G: LocalGroup> Shards<G> {
         let table = self.router.table();
         let mut parts: BTreeMap<Option<ShardId>, Vec<(usize, TransactionStep)>> = BTreeMap::new();
         for (at, step) in part {
-            match self.one_shard(step.key(), step.target()).and_then(|()| slot_of_step(&step)) {
+            match self.one_shard(step.key(), step.other_keys()).and_then(|()| slot_of_step(&step)) {
                 Ok(slot) => parts.entry(table.owner(slot)).or_default().push((at, step)),
                 Err(error) => results.push((at, Err(error))),
             }

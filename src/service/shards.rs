@@ -406,13 +406,16 @@ impl<G: LocalGroup> Shards<G> {
         Ok(None)
     }
 
-    /// Refuses two keys of different shards. If a slot migrates later, the state machine refuses.
-    pub(super) fn one_shard(&self, key: Option<&Bytes>, to: Option<&Bytes>) -> Result<(), Error> {
-        let (Some(key), Some(to)) = (key, to) else { return Ok(()) };
+    /// Refuses keys of different shards. If a slot migrates later, the state machine refuses.
+    pub(super) fn one_shard(&self, key: Option<&Bytes>, others: &[Bytes]) -> Result<(), Error> {
+        if others.is_empty() {
+            return Ok(());
+        }
         let table = self.router.table();
-        match table.owner(slot_of(key)) == table.owner(slot_of(to)) {
-            true => Ok(()),
-            false => Err(Reason::CrossShard { shards: 2 }.into()),
+        let owners = key.into_iter().chain(others).map(|key| table.owner(slot_of(key)));
+        match owners.collect::<BTreeSet<_>>().len() as u64 {
+            1 => Ok(()),
+            shards => Err(Reason::CrossShard { shards }.into()),
         }
     }
 

@@ -125,6 +125,11 @@ impl SnapshotFiles {
         &self.disk
     }
 
+    /// Whether the disk is simulated. All work must then stay in one thread.
+    pub fn is_simulated(&self) -> bool {
+        self.disk.simulated()
+    }
+
     /// Runs blocking work on these files away from the runtime's workers (see `disk::offload`).
     pub async fn offload<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         super::disk::offload(&self.disk, work).await

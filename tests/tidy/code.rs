@@ -25,8 +25,15 @@ const LAYERS: [(&str, u32); 14] = [
 ];
 
 /// The same for the core crate. Its two state machines and its time do not know each other.
-const CORE_LAYERS: [(&str, u32); 6] =
-    [("types", 0), ("testing", 1), ("shard", 2), ("cluster", 2), ("time", 2), ("codec", 3)];
+const CORE_LAYERS: [(&str, u32); 7] = [
+    ("types", 0),
+    ("testing", 1),
+    ("redis", 2),
+    ("shard", 3),
+    ("cluster", 3),
+    ("time", 3),
+    ("codec", 4),
+];
 
 /// What nodes may use of the client's crate; the client itself is for the command line. That neither it nor
 /// the load generator uses the server, cargo sees to: the server depends on both.

@@ -367,6 +367,7 @@ pub fn answer_bytes(answer: &Answer) -> usize {
         | Answer::Meta(_)
         | Answer::Size(_)
         | Answer::WrongKind
+        | Answer::Resp(_)
         | Answer::NotOwner(_) => 0,
     };
     answer.payload_bytes() + 5 * keys + 64

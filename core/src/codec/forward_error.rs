@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::types::error::ReasonTag;
+use crate::types::reply_record::get_slot;
 use crate::types::wire::{self, Error};
 use crate::types::{Error as Failure, GroupId, Level, NodeId, Reason, RoutingEpoch};
 
@@ -119,6 +120,7 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
         | Reason::ReadFailed { detail }
         | Reason::Internal { detail }
         | Reason::UpgradeWaits { detail }
+        | Reason::ScriptStopped { detail }
         | Reason::StorageFailed { detail } => {
             wire::put_bytes(out, detail.as_bytes());
         }
@@ -135,7 +137,9 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
             wire::put_varint(out, level.0.into());
         }
         Reason::CrossShard { shards } => wire::put_varint(out, *shards),
+        Reason::ForeignKey { slot } => wire::put_varint(out, slot.0.into()),
         Reason::NotReady
+        | Reason::ScriptNotRun
         | Reason::Stopping
         | Reason::DeadlineBeforePropose
         | Reason::DeadlineAfterPropose
@@ -172,6 +176,9 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
             Reason::NotLeader { group, leader: (leader != 0).then_some(NodeId(leader)) }
         }
         ReasonTag::NotOwner => Reason::NotOwner { epoch: RoutingEpoch(number()?) },
+        ReasonTag::ScriptNotRun => Reason::ScriptNotRun,
+        ReasonTag::ForeignKey => Reason::ForeignKey { slot: get_slot(input)? },
+        ReasonTag::ScriptStopped => Reason::ScriptStopped { detail: get_text(input)? },
         ReasonTag::NoLeader => Reason::NoLeader { group: get_group(input)? },
         ReasonTag::NotReady => Reason::NotReady,
         ReasonTag::ResourceExhausted => {

@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use super::shape::{Refill, Shape};
 use super::snapshot_record::EntryRecord;
+pub use crate::types::limits::{ENTRY_OVERHEAD_BYTES, logical_bytes};
 use crate::types::slot::slot_of;
 use crate::types::{Slot, ValueKind};
 
@@ -25,9 +26,6 @@ pub const NEVER: u64 = u64::MAX;
 
 /// Bytes of key and value above which the work of changing an entry is counted.
 pub const LARGE_BYTES: usize = 16 * 1024;
-
-/// Logical bytes every entry costs besides its key and value.
-pub const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 /// Most slab ids that one call of `verify` looks at.
 const VERIFIED_MAX: EntryId = 1024;
@@ -137,12 +135,6 @@ pub struct EntryParts<'a> {
     pub deadline_ms: u64,
     /// Version of the write.
     pub version: u64,
-}
-
-/// Logical bytes of an entry whose key and value have `data_len` bytes together. The same on every
-/// replica, whatever its allocator does.
-pub fn logical_bytes(data_len: usize) -> u64 {
-    ENTRY_OVERHEAD_BYTES + (data_len as u64).next_multiple_of(16)
 }
 
 /// Bits of a position below the slot.

@@ -6,11 +6,15 @@
 mod commands;
 mod export;
 mod outgoing;
+mod overlay;
 mod prefetch;
 mod read;
 mod refill;
 mod retry_horizon;
 mod scan;
+mod script_host;
+mod script_results;
+mod scripts;
 mod store;
 mod walk;
 mod work;
@@ -23,6 +27,7 @@ pub use export::{ExportLimits, ExportedEntry};
 pub use outgoing::MigrationLag;
 pub use read::{Due, Lookup, MachineStats, TTL_LAG_MS_MAX};
 pub use refill::{Refillable, Refilled};
+pub use scripts::{ScriptBatch, ScriptOutcome, ScriptShell, ScriptsRun};
 
 use super::digest::{of_entry, of_mark};
 use super::eviction::{Eviction, Lru};
@@ -126,6 +131,8 @@ pub struct Machine {
     /// Flushed data that has not been dropped yet; not replicated.
     garbage: Garbage,
     touched: Vec<EntryId>,
+    /// While a call or the scripts of an entry are applied, the limit may be exceeded. False between commands.
+    evicts_later: bool,
     /// The outgoing migration, if this replica leads and sends one; not replicated.
     outgoing: Option<Box<OutgoingMigration>>,
     /// Notified of changes; not replicated.
@@ -159,6 +166,7 @@ impl Machine {
             walk: None,
             garbage: Garbage::default(),
             touched: Vec::new(),
+            evicts_later: false,
             outgoing: None,
             watcher: None,
             evictions: 0,
@@ -235,13 +243,18 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Applies a log entry: clock, touches, writes, then trimming of sessions. Pushes one reply for each write.
+    /// Applies an entry whose index is unknown, and which therefore has no results of scripts. See `apply_at`.
+    pub fn apply(&mut self, batch: &Batch, replies: &mut Vec<Reply>) {
+        self.apply_at(0, batch, replies);
+    }
+
+    /// Applies the log entry at `index`: clock, touches, scripts, writes, then trimming of sessions. Pushes one reply for each write.
     /// Each write gets the next version, and a transaction one for each step.
     ///
     /// # Panics
     /// If the batch has more than `BATCH_WRITES_MAX` writes, steps of transactions counted, which no
     /// encoder makes and no decoder lets through.
-    pub fn apply(&mut self, batch: &Batch, replies: &mut Vec<Reply>) {
+    pub fn apply_at(&mut self, index: u64, batch: &Batch, replies: &mut Vec<Reply>) {
         let positions = positions(&batch.writes);
         assert!(positions <= BATCH_WRITES_MAX, "a batch is bounded at both ends");
         self.advance_log_time(batch);
@@ -251,7 +264,8 @@ impl Machine {
         }
         self.prefetch_writes(&batch.writes);
         replies.reserve(batch.writes.len());
-        for write in &batch.writes {
+        let scripts = self.apply_scripts(index, &batch.writes, replies);
+        for write in &batch.writes[scripts..] {
             let version = self.version + 1;
             self.version += write.command.positions() as u64;
             replies.push(self.write(write, version));
@@ -330,10 +344,15 @@ impl Machine {
     fn too_large(&self, key: &[u8], value_len: usize) -> Option<Refusal> {
         // A command may ask for any length.
         let bytes = logical_bytes(key.len() + value_len.min(LENGTH_REPORTED_MAX));
-        let bytes_max = self.largest_entry().min(self.bytes_beside_locks());
+        let bytes_max = self.storable_bytes();
         let too_large =
             key.len() > KEY_BYTES_MAX || value_len > VALUE_BYTES_MAX || bytes > bytes_max;
         too_large.then_some(Refusal::TooLarge { bytes, bytes_max })
+    }
+
+    /// Logical bytes of the largest value that can be stored now.
+    fn storable_bytes(&self) -> u64 {
+        self.largest_entry().min(self.bytes_beside_locks())
     }
 
     /// Half of the limit at most, so that an insert always fits.

@@ -62,6 +62,12 @@ impl RetryMemory {
         self.of_mut(idempotency_key.origin).lookup(idempotency_key, slots, now)
     }
 
+    /// Whether `lookup` would call a write new.
+    pub fn is_new(&self, idempotency_key: &IdempotencyKey, slots: &Slots) -> bool {
+        self.of(idempotency_key.origin).peek(idempotency_key, slots, self.age_ms)
+            == RetryStatus::New
+    }
+
     /// Remembers the first reply to a write that `lookup` called new.
     pub fn remember(
         &mut self,

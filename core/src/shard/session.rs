@@ -6,7 +6,7 @@ use super::digest::fold;
 use crate::types::limits::{MIGRATION_REPLY_BYTES_MAX, SESSION_REPLIES_MAX};
 use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;
-use crate::types::{Command, Refusal, Reply, Slot, TransactionStep};
+use crate::types::{Command, Refusal, Reply, Slot};
 
 /// Logical bytes of a session beside its replies: the struct, and its places in the order of use and in the table
 /// of sessions.
@@ -26,15 +26,13 @@ impl Slots {
     pub fn of(command: &Command) -> Self {
         match command {
             Command::Transaction(transaction) => {
-                let watched = transaction.watches.iter().map(|watch| &watch.key);
-                let keys = transaction.steps.iter().filter_map(TransactionStep::key);
-                let targets = transaction.steps.iter().filter_map(TransactionStep::target);
-                Self::from_slots(watched.chain(keys).chain(targets).map(|key| slot_of(key)))
+                Self::from_slots(transaction.keys().map(|key| slot_of(key)))
             }
-            other => match (other.key(), other.target()) {
+            Command::ScriptResult(result) => Self::from_slots(result.slots.iter().copied()),
+            other => match (other.key(), other.other_keys()) {
                 (None, _) => Slots::All,
-                (Some(key), None) => Slots::One(slot_of(key)),
-                (Some(key), Some(to)) => Self::from_slots([slot_of(key), slot_of(to)].into_iter()),
+                (Some(key), []) => Slots::One(slot_of(key)),
+                (Some(_), _) => Self::from_slots(other.keys().map(|key| slot_of(key))),
             },
         }
     }
@@ -320,6 +318,7 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::TransactionStep;
     use crate::types::{Condition, CopyKey, Delete, Flush, Transaction, Version, Watch};
 
     fn slots(of: &[u16]) -> Slots {

@@ -102,6 +102,30 @@ impl Totals {
     }
 }
 
+/// The status of a write by its session, and by the ages up to which sessions were dropped here and at earlier owners.
+#[inline]
+fn status(
+    session: Option<&Session>,
+    idempotency_key: &IdempotencyKey,
+    slots: &Slots,
+    age_ms: u64,
+    (forgotten_ms, inherited_forgotten_ms): (u64, u64),
+) -> RetryStatus {
+    let born_ms = idempotency_key.age_ms_max.map(|ms| age_ms.saturating_sub(ms));
+    let born_before = |then_ms: u64| born_ms.is_some_and(|born_ms| born_ms < then_ms);
+    let seen = match session {
+        Some(session) => {
+            session.lookup(idempotency_key.id.sequence, idempotency_key.part, slots, born_ms)
+        }
+        None if born_before(forgotten_ms) => RetryStatus::Forgotten,
+        None => RetryStatus::New,
+    };
+    match seen {
+        RetryStatus::New if born_before(inherited_forgotten_ms) => RetryStatus::Forgotten,
+        seen => seen,
+    }
+}
+
 impl Sessions {
     /// `seed` is that of the group's key hash.
     pub fn new(seed: u64) -> Self {
@@ -162,26 +186,33 @@ impl Sessions {
         slots: &Slots,
         now: WriteStamp,
     ) -> RetryStatus {
-        let born_ms = idempotency_key.age_ms_max.map(|ms| now.age_ms.saturating_sub(ms));
         let id = idempotency_key.id.session;
-        let maybe_dropped_at_source =
-            born_ms.is_some_and(|born_ms| born_ms < self.inherited_forgotten_ms);
-        let Some(session) = self.sessions.get_mut(&id) else {
-            let dropped = born_ms.is_some_and(|born_ms| born_ms < self.forgotten_ms);
-            return if dropped || maybe_dropped_at_source {
-                RetryStatus::Forgotten
-            } else {
-                RetryStatus::New
-            };
-        };
-        let before = (session.digest(id), session.bytes());
-        let session = Arc::make_mut(session);
-        (session.used_version, session.used_age_ms) = (now.version, now.age_ms);
-        self.totals.changed(before, id, session);
-        match session.lookup(idempotency_key.id.sequence, idempotency_key.part, slots, born_ms) {
-            RetryStatus::New if maybe_dropped_at_source => RetryStatus::Forgotten,
-            seen => seen,
-        }
+        let forgotten_ms = (self.forgotten_ms, self.inherited_forgotten_ms);
+        let session = self.sessions.get_mut(&id).map(|session| {
+            let before = (session.digest(id), session.bytes());
+            let session = Arc::make_mut(session);
+            (session.used_version, session.used_age_ms) = (now.version, now.age_ms);
+            self.totals.changed(before, id, session);
+            &*session
+        });
+        status(session, idempotency_key, slots, now.age_ms, forgotten_ms)
+    }
+
+    /// As `lookup` at this age of the group, without a change.
+    pub fn peek(
+        &self,
+        idempotency_key: &IdempotencyKey,
+        slots: &Slots,
+        age_ms: u64,
+    ) -> RetryStatus {
+        let session = self.sessions.peek(&idempotency_key.id.session).map(|session| &**session);
+        status(
+            session,
+            idempotency_key,
+            slots,
+            age_ms,
+            (self.forgotten_ms, self.inherited_forgotten_ms),
+        )
     }
 
     /// Remembers the first reply to a write that `lookup` found new at `now`. The bounds on sessions may be

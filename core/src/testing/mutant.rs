@@ -68,6 +68,16 @@ pub enum Safeguard {
     NewMajority,
     /// An append is acknowledged after its flush.
     FlushFirst,
+    /// The results of scripts are applied only in the entry that follows the state which they ran on.
+    ScriptIndex,
+    /// The results of an entry's scripts are applied only if all their request ids are new.
+    ScriptIdsNew,
+    /// Nothing is evicted before the last script of an entry, or the end of a call.
+    EvictAfterScripts,
+    /// Scripts run when all earlier entries are applied.
+    ScriptsWait,
+    /// The reply of a script that wrote nothing is logged and remembered too.
+    ScriptReplyLogged,
 }
 
 /// Always false without the feature `testing`.

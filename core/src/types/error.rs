@@ -6,7 +6,7 @@ use std::time::Duration;
 
 pub use raftcache_common::outcome::Outcome;
 
-use super::ids::{GroupId, NodeId, RoutingEpoch};
+use super::ids::{GroupId, NodeId, RoutingEpoch, Slot};
 use super::level::Level;
 
 /// Retry hint after a limit refused a request. The queue has moved on by then, and callers refused together do not
@@ -415,6 +415,34 @@ reasons! {
         tag: 29, name: "upgrade_waits", outcome: Rejected, retryable: true,
         grpc: Unavailable, http: 503, title: "The upgrade has to wait",
         redis: Prefix("TRYAGAIN"),
+    }
+
+    /// The shard changed between the run of a script and its log entry, until the deadline.
+    #[error("the script was not run: its shard is busy with other scripts, or changed its leader")]
+    ScriptNotRun => {
+        tag: 30, name: "script_not_run", outcome: Rejected, retryable: true,
+        grpc: Unavailable, http: 503, title: "The script was not run",
+        redis: Prefix("TRYAGAIN"),
+    }
+
+    /// A script used a key of another shard. None of its writes was applied.
+    #[error("the script used a key of {slot}, which belongs to another shard; it had no effect; use a {{hash tag}}")]
+    ForeignKey {
+        slot: Slot = Slot(7),
+    } => {
+        tag: 31, name: "foreign_key", outcome: Rejected, retryable: false,
+        grpc: InvalidArgument, http: 422, title: "The script used a key of another shard",
+        redis: Prefix("CROSSSLOT"),
+    }
+
+    /// A script met a limit, or was killed. None of its writes was applied.
+    #[error("the script had no effect: {detail}")]
+    ScriptStopped {
+        detail: String = "seen".to_owned(),
+    } => {
+        tag: 32, name: "script_stopped", outcome: Rejected, retryable: false,
+        grpc: FailedPrecondition, http: 422, title: "The script was stopped",
+        redis: Prefix("ERR"),
     }
 
     /// An internal error of this node; its log has the details.

@@ -22,6 +22,15 @@ pub const QUOTA_FACTOR_MAX: u64 = 4;
 /// Smallest logical bytes a shard may be given.
 pub const SHARD_BYTES_MAX_FLOOR: u64 = 1024 * 1024;
 
+/// Logical bytes every entry costs besides its key and value.
+pub const ENTRY_OVERHEAD_BYTES: u64 = 64;
+
+/// Logical bytes of an entry whose key and value have `data_len` bytes together. The same on every
+/// replica, whatever its allocator does.
+pub fn logical_bytes(data_len: usize) -> u64 {
+    ENTRY_OVERHEAD_BYTES + (data_len as u64).next_multiple_of(16)
+}
+
 /// Operations in one transaction or multi-operation request.
 pub const TRANSACTION_OPERATIONS_MAX: usize = 1024;
 /// Bytes of keys and values of one transaction.
@@ -38,6 +47,15 @@ pub const SCAN_BYTES_MAX: usize = 1024 * 1024;
 pub const PATTERN_BYTES_MAX: usize = 1024;
 /// Patterns of one `CONFIG GET`: each is compared with every setting.
 pub const CONFIG_PATTERNS_MAX: usize = 64;
+
+/// Keys of one call or script.
+pub const CALL_KEYS_MAX: usize = 1024;
+/// Longest script, bytes.
+pub const SCRIPT_BYTES_MAX: usize = 512 * 1024;
+/// Ceiling of the writes of one script. Their bytes are limited by `TRANSACTION_BYTES_MAX`.
+pub const SCRIPT_WRITES_MAX: usize = 32 * 1024;
+/// A script that has run this long is busy, and `SCRIPT KILL` ends it. No further script joins its entry. Milliseconds.
+pub const SCRIPT_BUSY_MS: u64 = 50;
 
 /// Longest owner of a lock, bytes.
 pub const LOCK_OWNER_BYTES_MAX: usize = 64;
@@ -181,6 +199,14 @@ const UNIT_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + TRANSACTION_OPERATIONS_MAX
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < TRANSACTION_BYTES_MAX);
 const _: () = assert!(BATCH_BYTES_MAX + UNIT_BYTES_MAX < APPEND_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX + BATCH_BYTES_MAX + UNIT_BYTES_MAX < FRAME_BYTES_MAX);
+// An entry with scripts also has their results: a batch of them, and the largest.
+const _: () = assert!(
+    APPEND_BYTES_MAX
+        + 2 * (BATCH_BYTES_MAX + UNIT_BYTES_MAX)
+        + TRANSACTION_REPLY_BYTES_MAX
+        + 256 * 1024
+        < FRAME_BYTES_MAX
+);
 const _: () = assert!(TRANSACTION_OPERATIONS_MAX <= BATCH_WRITES_MAX);
 // The largest entry fits after a part that is almost full.
 const _: () =

@@ -1,6 +1,7 @@
 //! Ids, commands (the log format), replies, errors and limits.
 
 pub mod commands;
+pub mod database;
 pub mod deadline;
 pub mod error;
 pub mod idempotency;
@@ -8,21 +9,26 @@ pub mod ids;
 pub mod level;
 pub mod limits;
 pub mod operation;
+pub mod packed_resp;
 pub mod reply;
 pub mod reply_record;
+pub mod request;
 pub mod resp_value;
 pub mod script;
 pub mod section;
 pub mod slot_set;
 pub mod units;
+pub mod validate;
 pub mod wire;
 
 pub use commands::{
-    Append, Command, Condition, CopyKey, Delete, Expire, ExpireCondition, Expiry, Fill, FillAnswer,
-    Flush, Get, GetOrFill, GetRange, Increment, IncrementFloat, Inspect, Lock, Manifest, Migrate,
-    MigrationStep, OperationKind, Part, Query, RaiseVersions, Renew, Scan, Set, SetLevel, SetLimit,
-    SetRange, Size, Transaction, TransactionStep, Unlock, Value, ValueKind, Watch,
+    Append, Call, Command, Condition, CopyKey, Delete, Expire, ExpireCondition, Expiry, Fill,
+    FillAnswer, Flush, Get, GetOrFill, GetRange, Increment, IncrementFloat, Inspect, Lock,
+    Manifest, Migrate, MigrationStep, OperationKind, Part, Query, RaiseVersions, Renew, Scan,
+    Script, ScriptResult, Set, SetLevel, SetLimit, SetRange, Size, Transaction, TransactionStep,
+    Unlock, Value, ValueKind, Watch,
 };
+pub use database::Database;
 pub use deadline::Deadline;
 pub use error::{Error, Outcome, Reason};
 pub use idempotency::{CallerRequestId, IdempotencyKey, Origin, Sent};
@@ -34,6 +40,7 @@ pub use level::Level;
 pub use operation::{
     Batch, ClockUpdate, Consistency, Freshness, ShardAnswer, ShardOp, Write, positions,
 };
+pub use packed_resp::PackedResp;
 pub use raftcache_common::slot;
 pub use reply::{Answer, Found, Keys, Meta, Refusal, Reply};
 pub use resp_value::RespValue;

@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::commands::StopCause;
 use super::commands::fields::{Value, ValueKind};
 use super::deadline::Deadline;
 use super::error::{Error, Reason};
-use super::ids::{RoutingEpoch, Version};
+use super::ids::{RoutingEpoch, Slot, Version};
 use super::level::Level;
 use super::limits::{FIELD_WORK, WHAT_LOCKS};
+use super::packed_resp::PackedResp;
 
 /// The result of one `Write`, decided at apply. Sessions remember it, so it has an encoding (`reply_record`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -108,6 +110,8 @@ pub enum Reply {
         /// The holder's token, `None` if the lock is free.
         current: Option<Version>,
     },
+    /// The reply of a call or a script, which may be a Redis error.
+    Resp(PackedResp),
 }
 
 /// Size charged for each reply in a transaction. A constant, so that it is the same on every platform.
@@ -129,6 +133,7 @@ impl Reply {
                 replies.iter().map(|reply| STEP_REPLY_BYTES + reply.payload_bytes()).sum()
             }
             Reply::Read(answer) => answer.payload_bytes(),
+            Reply::Resp(packed) => packed.heap_bytes(),
             Reply::Set { .. }
             | Reply::Deleted { .. }
             | Reply::NotFound
@@ -217,6 +222,15 @@ pub enum Refusal {
         bytes: u64,
         bytes_max: u64,
     },
+    /// The script did not run on the state that its entry met, and must be run again.
+    RunAgain {
+        /// Logical bytes that it adds, if that was more than expected; else 0.
+        growth: u64,
+    },
+    /// The script used a key of another shard.
+    ForeignKey { slot: u16 },
+    /// The script met a limit, or was killed.
+    ScriptStopped { cause: StopCause, limit: u64 },
 }
 
 impl Refusal {
@@ -226,6 +240,8 @@ impl Refusal {
             Refusal::NotOwner { .. }
             | Refusal::Locks { .. }
             | Refusal::NoWallTime
+            | Refusal::RunAgain { .. }
+            | Refusal::ForeignKey { .. }
             | Refusal::LevelTooLow { .. } => true,
             Refusal::TooLarge { .. }
             | Refusal::SessionExpired
@@ -236,6 +252,7 @@ impl Refusal {
             | Refusal::ReplyTooLarge { .. }
             | Refusal::WrongKind
             | Refusal::OutdatedToken
+            | Refusal::ScriptStopped { .. }
             | Refusal::TooMuchWork { .. } => false,
         }
     }
@@ -258,6 +275,9 @@ impl From<Refusal> for Error {
             Refusal::Locks { limit } => Reason::ResourceExhausted { what: WHAT_LOCKS, limit },
             Refusal::OutdatedToken => Reason::OutdatedToken,
             Refusal::NoWallTime => Reason::NoWallTime,
+            Refusal::RunAgain { .. } => Reason::ScriptNotRun,
+            Refusal::ForeignKey { slot } => Reason::ForeignKey { slot: Slot(slot) },
+            Refusal::ScriptStopped { cause, limit } => Reason::ScriptStopped { detail: cause.describe(limit) },
             Refusal::LevelTooLow { needed, level } => Reason::LevelTooLow { needed, level },
             Refusal::TooMuchWork { bytes, bytes_max } => Reason::InvalidArgument {
                 field: FIELD_WORK,
@@ -285,6 +305,8 @@ pub enum Answer {
     WrongKind,
     /// For any query: the group does not serve the slots, according to the routing table of this epoch.
     NotOwner(RoutingEpoch),
+    /// Of `Call`; may be a Redis error.
+    Resp(PackedResp),
 }
 
 impl Answer {
@@ -293,6 +315,7 @@ impl Answer {
         match self {
             Answer::Value(Some(found)) => found.value.data.len(),
             Answer::Keys(keys) => keys.payload_bytes(),
+            Answer::Resp(packed) => packed.heap_bytes(),
             Answer::Value(None)
             | Answer::Meta(_)
             | Answer::Size(_)
@@ -315,6 +338,7 @@ impl Answer {
             | Answer::Meta(_)
             | Answer::Size(_)
             | Answer::WrongKind
+            | Answer::Resp(_)
             | Answer::NotOwner(_) => {}
         }
     }
@@ -327,6 +351,7 @@ impl Answer {
             | Answer::Keys(_)
             | Answer::Size(_)
             | Answer::WrongKind
+            | Answer::Resp(_)
             | Answer::NotOwner(_) => None,
         }
     }
@@ -336,7 +361,11 @@ impl Answer {
         match self {
             Answer::Value(found) => Some(found.is_some()),
             Answer::Meta(meta) => Some(meta.is_some()),
-            Answer::Keys(_) | Answer::Size(_) | Answer::WrongKind | Answer::NotOwner(_) => None,
+            Answer::Keys(_)
+            | Answer::Size(_)
+            | Answer::WrongKind
+            | Answer::Resp(_)
+            | Answer::NotOwner(_) => None,
         }
     }
 }

@@ -4,10 +4,12 @@
 use super::level::Level;
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::types::commands::StopCause;
 use crate::types::limits::{SCAN_KEYS_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::types::wire::{self, Error};
 use crate::types::{
-    Answer, Deadline, Found, Keys, Meta, Refusal, Reply, RoutingEpoch, Value, ValueKind, Version,
+    Answer, Deadline, Found, Keys, Meta, PackedResp, Refusal, Reply, RoutingEpoch, SLOTS, Slot,
+    Value, ValueKind, Version,
 };
 
 const WHAT: &str = "reply";
@@ -61,6 +63,7 @@ pub fn put_reply(out: &mut BytesMut, reply: &Reply) {
             wire::put_varint(out, *ttl_ms);
         }
         Reply::NotHeld { current } => put_option(out, current.map(|version| version.0)),
+        Reply::Resp(packed) => packed.encode(out),
     }
 }
 
@@ -102,6 +105,10 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::NoWallTime) => 33,
         Reply::Set { created: true, .. } => 34,
         Reply::Refused(Refusal::LevelTooLow { .. }) => 35,
+        Reply::Resp(_) => 36,
+        Reply::Refused(Refusal::RunAgain { .. }) => 37,
+        Reply::Refused(Refusal::ForeignKey { .. }) => 38,
+        Reply::Refused(Refusal::ScriptStopped { .. }) => 39,
     }
 }
 
@@ -123,6 +130,12 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
         | Refusal::OutdatedToken
         | Refusal::NoWallTime => {}
         Refusal::Locks { limit } => wire::put_varint(out, *limit),
+        Refusal::RunAgain { growth } => wire::put_varint(out, *growth),
+        Refusal::ForeignKey { slot } => wire::put_varint(out, (*slot).into()),
+        Refusal::ScriptStopped { cause, limit } => {
+            out.put_u8(*cause as u8);
+            wire::put_varint(out, *limit);
+        }
         Refusal::LevelTooLow { needed, level } => {
             wire::put_varint(out, needed.0.into());
             wire::put_varint(out, level.0.into());
@@ -213,8 +226,20 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
             needed: Level::decode(number(input)?)?,
             level: Level::decode(number(input)?)?,
         }),
+        36 => Reply::Resp(PackedResp::decode(input)?),
+        37 => Reply::Refused(Refusal::RunAgain { growth: number(input)? }),
+        38 => Reply::Refused(Refusal::ForeignKey { slot: get_slot(input)?.0 }),
+        39 => Reply::Refused(Refusal::ScriptStopped {
+            cause: StopCause::decode(input)?,
+            limit: number(input)?,
+        }),
         tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     })
+}
+
+/// Reads the number of a slot.
+pub fn get_slot(input: &mut Bytes) -> Result<Slot, Error> {
+    get_count(input, usize::from(SLOTS) - 1).map(|slot| Slot(slot as u16))
 }
 
 fn get_count(input: &mut Bytes, max: usize) -> Result<usize, Error> {
@@ -307,6 +332,10 @@ pub fn put_answer(out: &mut BytesMut, answer: &Answer) {
             out.put_u8(6);
             wire::put_varint(out, epoch.0);
         }
+        Answer::Resp(packed) => {
+            out.put_u8(7);
+            packed.encode(out);
+        }
     }
 }
 
@@ -319,6 +348,7 @@ pub fn get_answer(input: &mut Bytes) -> Result<Answer, Error> {
         4 => Answer::Size(wire::get_varint(input, WHAT)?),
         5 => Answer::WrongKind,
         6 => Answer::NotOwner(RoutingEpoch(wire::get_varint(input, WHAT)?)),
+        7 => Answer::Resp(PackedResp::decode(input)?),
         tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }

@@ -43,6 +43,12 @@ impl RespValue {
         RespValue::Error(text.into())
     }
 
+    /// The reply of `TIME`: seconds and microseconds since the Unix epoch.
+    pub fn time(wall_ms: u64) -> Self {
+        let parts = [wall_ms / 1_000, wall_ms % 1_000 * 1_000];
+        RespValue::Array(parts.map(|part| RespValue::text(part.to_string())).into())
+    }
+
     /// Plain text for people.
     pub fn verbatim(text: String) -> Self {
         RespValue::Verbatim(*b"txt", text.into())

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use raftcache_core::types::Consistency;
 use raftcache_core::types::RespValue;
 
-use super::plan::Plan;
 use super::session::Session;
+use raftcache_core::redis::plan::Plan;
 
 pub(super) enum Action {
     Reply(RespValue),

@@ -17,7 +17,6 @@ use raftcache_core::types::RespValue;
 use super::action::Action;
 use super::budget::BufferShare;
 use super::clients::{BufferSizes, Endpoints};
-use super::error_reply::error_reply;
 use super::pipeline::Pipeline;
 use super::session::Session;
 use super::shared::Resp;
@@ -27,6 +26,7 @@ use crate::front::socket::activity::Activity;
 use crate::front::socket::connection::Connection;
 use crate::runtime::clock::{Instant, now};
 use crate::service::Execute;
+use raftcache_core::redis::error_reply::error_reply;
 
 pub(super) struct RespConnection<S> {
     resp: Arc<Resp<S>>,

@@ -8,17 +8,16 @@ use raftcache_core::types::RespValue;
 use raftcache_core::types::units::time::millis;
 
 use super::action::Action;
-use super::command_table::{self, Command, printable};
-use super::error_reply::error_reply;
-use super::plan::{Context, Plan};
 use super::session::{Session, detach};
 use super::shared::Resp;
-use super::{commands, redirect, server};
+use super::{redirect, server};
 use crate::front::FrontLimits;
 use crate::service::Execute;
-
-/// Most bytes of the arguments that the error for an unknown command repeats, as Redis has it.
-const UNKNOWN_ARGUMENTS_BYTES_MAX: usize = 128;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::plan::{Context, Plan};
+use raftcache_core::redis::row::{KeyPositions, Row, Run};
+use raftcache_core::redis::server::ServerCommand;
+use raftcache_core::redis::table;
 
 /// Looks up and checks one command, and returns the action that it needs.
 pub(super) fn dispatch<S: Execute>(
@@ -35,7 +34,7 @@ pub(super) fn dispatch<S: Execute>(
             return refuse(session, over_limit(&resp.front.limits, &refusal));
         }
     };
-    let command = match command_table::resolve(&args) {
+    let command = match table::resolve(&args) {
         Some(Ok(command)) => command,
         Some(Err(error)) => return refuse_malformed(session, &args, error),
         None => {
@@ -45,7 +44,7 @@ pub(super) fn dispatch<S: Execute>(
             };
             session.close_after_reply |= args.first().is_some_and(http);
             session.registration.client.update(|state| state.last_command = "");
-            return refuse(session, unknown(&args));
+            return refuse(session, table::unknown(&args));
         }
     };
     session.registration.client.update(|state| state.last_command = command.name);
@@ -64,48 +63,61 @@ pub(super) fn dispatch<S: Execute>(
 pub(super) fn call<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
-    command: &'static Command,
+    command: &'static Row,
     args: Vec<Bytes>,
 ) -> Action {
     session.usage.of(command.name).calls += 1;
-    let consistency = consistency(resp, session, command);
-    match planned(resp, consistency, &args) {
-        Some(Ok(plan)) => Action::Plan(plan, consistency),
-        Some(Err(error)) => Action::Reply(error),
-        None => server::run(resp, session, command, args),
+    if let Run::Server(server_command) = command.run {
+        return server::run(resp, session, (command, server_command), args);
+    }
+    let context = context(resp, session, command.writes);
+    match planned(resp, command, &args, &context) {
+        Ok(plan) => Action::Plan(plan, context.consistency),
+        Err(error) => Action::Reply(error),
     }
 }
 
 /// The plan of a data command.
 fn planned<S: Execute>(
     resp: &Resp<S>,
-    consistency: Consistency,
+    command: &'static Row,
     args: &[Bytes],
-) -> Option<Result<Plan, RespValue>> {
-    let context = Context { limits: &resp.front.limits, now_ms: resp.clock.wall_ms(), consistency };
-    let plan = commands::plan(args, &context);
+    context: &Context<'_>,
+) -> Result<Plan, RespValue> {
+    let plan = command.plan(args, context)?;
     // Refused here, or the service would refuse every command that is joined with this one.
-    if let Some(Ok(plan)) = &plan
-        && plan.level() > Level::ONE
-        && let Err(error) = resp.front.table().level.allows(plan.level())
-    {
-        return Some(Err(error_reply(&error)));
+    let needed = plan.level();
+    if needed > Level::ONE {
+        resp.front.table().level.allows(needed).map_err(|error| error_reply(&error))?;
     }
-    plan
+    Ok(plan)
 }
 
-/// The consistency of a command's reads. A command flagged `write` is never stale, even when it only reads (`GETEX`
-/// without a time, an empty `SETRANGE`): clients take its reply as current.
-fn consistency<S>(resp: &Resp<S>, session: &Session, command: &Command) -> Consistency {
-    match command.flags.contains(&"write") {
+/// What a command of this connection is planned with. One that is flagged `write` is never stale, even when it only
+/// reads (`GETEX` without a time, an empty `SETRANGE`): clients take its reply as current.
+pub(super) fn context<'a, S>(resp: &'a Resp<S>, session: &Session, writes: bool) -> Context<'a> {
+    let limits = &resp.front.limits;
+    let consistency = match writes || !session.readonly {
         true => Consistency::Linearizable,
-        false => session.consistency(millis(resp.front.limits.resp.readonly_staleness)),
+        false => Consistency::Bounded { staleness_ms_max: millis(limits.resp.readonly_staleness) },
+    };
+    Context {
+        limits: &limits.commands,
+        now_ms: resp.clock.wall_ms(),
+        consistency,
+        database: session.database,
     }
+}
+
+/// Whether a command writes, or runs a script that may.
+pub(super) fn may_write(command: &Row) -> bool {
+    command.writes || command.has_flag("no_mandatory_keys") && !command.has_flag("readonly")
 }
 
 /// Commands that a connection between `MULTI` and `EXEC` does not queue.
-fn is_immediate(command: &Command) -> bool {
-    matches!(command.name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
+fn is_immediate(command: &Row) -> bool {
+    use ServerCommand::{Discard, Exec, Multi, Quit, Reset, Watch};
+    matches!(command.run, Run::Server(Multi | Exec | Discard | Watch | Quit | Reset))
 }
 
 fn refuse(session: &mut Session, error: RespValue) -> Action {
@@ -116,7 +128,7 @@ fn refuse(session: &mut Session, error: RespValue) -> Action {
 /// Refuses a known command with a wrong arity or an unknown subcommand. A malformed `EXEC` still discards its
 /// transaction, as in Redis.
 fn refuse_malformed(session: &mut Session, args: &[Bytes], error: RespValue) -> Action {
-    let container = args.first().and_then(|name| command_table::find(name));
+    let container = args.first().and_then(|name| table::find(name));
     // None where there is no such subcommand: nothing is counted then.
     let command = container.and_then(|container| container.named(args).ok());
     let name = command.map_or("", |command| command.name);
@@ -152,8 +164,8 @@ fn over_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
             )
         }
         OverLimit::ArgumentSize { command, at, bytes } => {
-            let command = command_table::find(command).filter(|_| *at > 0);
-            let has_keys = command.is_some_and(|c| c.first_key > 0 || c.counts_keys());
+            let command = table::find(command).filter(|_| *at > 0);
+            let has_keys = command.is_some_and(|c| c.key_positions != KeyPositions::None);
             let (field, max, key) = match command {
                 Some(command) if command.has_key_at(*at) => ("key", of_data.key_max, ""),
                 Some(_) if has_keys => ("value", of_data.value_max, ""),
@@ -168,21 +180,19 @@ fn over_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
 fn queue<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
-    command: &'static Command,
+    command: &'static Row,
     args: Vec<Bytes>,
 ) -> Action {
     let limits = &resp.front.limits.commands;
     let bytes = args.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
-    let plan = planned(resp, consistency(resp, session, command), &args);
+    let plan = planned(resp, command, &args, &context(resp, session, command.writes));
     let Some(queue) = &mut session.queue else { return Action::error("ERR EXEC without MULTI") };
     let refused = match &plan {
-        Some(Ok(Plan::Operation { .. } | Plan::Procedure(_))) => Some(format!(
+        Ok(Plan::Operation { .. } | Plan::Procedure(_)) => Some(format!(
             "ERR '{}' cannot be part of a transaction here: it is no operation on keys of one shard",
             command.name
         )),
-        None if !server::may_be_queued(command) => {
-            Some("ERR Command not allowed inside a transaction".to_owned())
-        }
+        _ if !command.in_multi => Some("ERR Command not allowed inside a transaction".to_owned()),
         _ if queue.requests.len() >= limits.transaction_operations_max => {
             let max = limits.transaction_operations_max;
             Some(format!("ERR a transaction has at most {max} commands"))
@@ -199,34 +209,8 @@ fn queue<S: Execute>(
         return refuse(session, RespValue::error(text));
     }
     queue.bytes += bytes;
-    queue.writes |= command.flags.contains(&"write");
-    queue.requests.push(args.into_iter().map(detach).collect());
+    queue.writes |= may_write(command);
+    queue.requests.push((command, args.into_iter().map(detach).collect()));
     session.publish_queued();
     Action::Reply(RespValue::Simple("QUEUED"))
-}
-
-/// The error for an unknown command: Redis's text, or ours for a Redis command that is not implemented.
-fn unknown(args: &[Bytes]) -> RespValue {
-    let Some((name, rest)) = args.split_first() else { return RespValue::error("ERR no command") };
-    if command_table::is_unsupported(name) {
-        let name = printable(name).to_ascii_uppercase();
-        return RespValue::error(format!(
-            "ERR '{name}' is not served: this cache holds strings, with counters, expiry, scans and \
-             transactions over them; COMMAND LIST names what there is"
-        ));
-    }
-    let mut text = format!("ERR unknown command '{}', with args beginning with: ", printable(name));
-    let begin = text.len();
-    for argument in rest {
-        let left = UNKNOWN_ARGUMENTS_BYTES_MAX.saturating_sub(text.len() - begin);
-        if left == 0 {
-            break;
-        }
-        // Convert only the bytes that are quoted.
-        let part = printable(&argument[..argument.len().min(left)]);
-        text.push('\'');
-        text.push_str(&part);
-        text.push_str("' ");
-    }
-    RespValue::error(text)
 }

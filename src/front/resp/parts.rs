@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use bytes::Bytes;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{Command, Error, ShardAnswer, TransactionStep};
 
@@ -55,17 +54,21 @@ impl StepBatch {
     /// value. A command that fits into a request is never split, so its steps on one shard are one log entry. A
     /// part that continues a command holds no other, because only that command has already waited.
     pub(super) fn next_part(&mut self, limits: &Limits, value_replies_max: usize) -> Option<Part> {
-        let (mut indices, mut bytes) = (Vec::new(), 0);
+        let (mut indices, mut weight, mut bytes) = (Vec::new(), 0, 0);
         let (mut value_replies, mut continues) = (0, false);
         for command in &self.commands {
             let undone = || command.clone().filter(|at| self.results[*at].is_none());
-            let (count, more) = undone().fold((0, 0), |(count, bytes), at| {
-                (count + 1, bytes + self.steps[at].payload_bytes())
+            let (count, heavier, more) = undone().fold((0, 0, 0), |(count, weight, bytes), at| {
+                (
+                    count + 1,
+                    weight + self.steps[at].weight(),
+                    bytes + self.steps[at].payload_bytes(),
+                )
             });
             if count == 0 {
                 continue;
             }
-            let fits = indices.len() + count <= limits.transaction_operations_max
+            let fits = weight + heavier <= limits.transaction_operations_max
                 && bytes + more <= limits.transaction_size_max;
             let begun = count < command.len();
             let returns_value = undone().any(|at| self.steps[at].returned_key().is_some());
@@ -75,6 +78,7 @@ impl StepBatch {
                 break;
             }
             value_replies += usize::from(returns_value);
+            weight += heavier;
             continues = begun;
             for at in undone() {
                 let step_bytes = self.steps[at].payload_bytes();
@@ -135,7 +139,7 @@ impl StepBatch {
         let writes = |step: &TransactionStep| matches!(step, TransactionStep::Write(_));
         let depends = |other: &TransactionStep| {
             (writes(step) || writes(other))
-                && keys_of(other).any(|key| keys_of(step).any(|own| own == key))
+                && other.keys().any(|key| step.keys().any(|own| own == key))
         };
         let mut behind = part.indices.iter().zip(results).skip(i + 1);
         left_out(&results[i])
@@ -173,10 +177,6 @@ impl StepBatch {
         let results = self.results.iter().flatten().flatten();
         results.map(|answer| answer.payload_bytes() + ANSWER_OVERHEAD_BYTES).sum()
     }
-}
-
-fn keys_of(step: &TransactionStep) -> impl Iterator<Item = &Bytes> {
-    step.key().into_iter().chain(step.target())
 }
 
 #[cfg(test)]

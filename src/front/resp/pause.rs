@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use raftcache_core::codec::resp::parse::Parsed;
 
-use super::command_table;
+use super::dispatch::may_write;
 use super::session::Session;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
+use raftcache_core::redis::table;
 
 /// Caps a pause, so that its end is a valid `Instant`.
 const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
@@ -130,11 +131,11 @@ impl Pause {
 /// it is refused in any case, or ends the pause.
 fn kind(session: &Session, request: &Parsed) -> Option<(&'static str, bool)> {
     let Parsed::Arguments(args) = request else { return None };
-    let command = command_table::resolve(args)?.ok()?;
+    let command = table::resolve(args)?.ok()?;
     let writes = match command.name {
         "client|unpause" => return None,
         "exec" => session.queue.as_ref().is_some_and(|queue| queue.writes),
-        _ => command.flags.contains(&"write"),
+        _ => may_write(command),
     };
     Some((command.name, writes))
 }

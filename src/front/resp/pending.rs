@@ -3,8 +3,8 @@
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{Error, Reason, ShardAnswer};
 
-use super::error_reply::error_reply;
-use super::plan::{RenderAll, RenderOne};
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::plan::{RenderAll, RenderOne};
 
 pub(super) enum PendingReply {
     /// Needs no results.

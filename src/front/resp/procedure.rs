@@ -6,13 +6,14 @@ use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::SCAN_KEYS_MAX;
 use raftcache_core::types::{Consistency, Error, OperationKind, SLOTS, ShardAnswer, Slot};
 
-use super::error_reply::error_reply;
 use super::shared::Resp;
 use crate::front::front_end::{Call, FrontEnd};
 use crate::front::validate;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::now;
 use crate::service::{Execute, Operation, Response, ScanRequest};
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::plan::Procedure;
 
 /// What a key counts for in an answer of `KEYS` besides its bytes.
 const KEY_OVERHEAD_BYTES: usize = 32;
@@ -21,37 +22,22 @@ const KEY_OVERHEAD_BYTES: usize = 32;
 /// up as often as the gap before it is wide.
 const RANDOM_AMONG: u32 = 16;
 
-/// Several operations one after the other. Other callers may come in between.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Procedure {
-    /// `KEYS`: all matching keys. A key that exists from the first operation to the last is included.
-    Keys {
-        /// Glob pattern; `None` for all.
-        pattern: Option<Bytes>,
-        consistency: Consistency,
-    },
-    /// `RANDOMKEY`: any key, or nothing if there is none.
-    RandomKey { consistency: Consistency },
-}
-
-impl Procedure {
-    /// Runs the procedure until it finishes or the call's deadline passes.
-    pub(super) async fn run<S: Execute>(
-        self,
-        resp: &Resp<S>,
-        call: Call<'_>,
-        budget: &ReplyBudget,
-    ) -> RespValue {
-        let done = match self {
-            Procedure::Keys { pattern, consistency } => {
-                keys(resp, (call, budget), pattern, consistency).await
-            }
-            Procedure::RandomKey { consistency } => {
-                random_key(&resp.front, (call, budget), consistency).await
-            }
-        };
-        done.inspect_err(|error| budget.refused(error)).unwrap_or_else(|error| error_reply(&error))
-    }
+/// Runs a procedure until it finishes or the call's deadline passes.
+pub(super) async fn run<S: Execute>(
+    procedure: Procedure,
+    resp: &Resp<S>,
+    call: Call<'_>,
+    budget: &ReplyBudget,
+) -> RespValue {
+    let done = match procedure {
+        Procedure::Keys { pattern, consistency } => {
+            keys(resp, (call, budget), pattern, consistency).await
+        }
+        Procedure::RandomKey { consistency } => {
+            random_key(&resp.front, (call, budget), consistency).await
+        }
+    };
+    done.inspect_err(|error| budget.refused(error)).unwrap_or_else(|error| error_reply(&error))
 }
 
 async fn keys<S: Execute>(

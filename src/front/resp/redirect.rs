@@ -7,10 +7,10 @@ use raftcache_core::types::RespValue;
 use raftcache_core::types::ShardId;
 use raftcache_core::types::slot::slot_of;
 
-use super::command_table::Command;
 use super::session::Session;
 use super::shared::Resp;
 use crate::service::Execute;
+use raftcache_core::redis::row::Row;
 
 /// Redis's text where the keys of a command belong to several slots.
 pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -21,15 +21,15 @@ pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the
 pub(super) fn check<S: Execute>(
     resp: &Resp<S>,
     session: &Session,
-    command: &Command,
+    command: &Row,
     args: &[Bytes],
 ) -> Option<RespValue> {
     if !session.is_redirected() {
         return None;
     }
-    let keys = command.keys(args);
-    let slot = slot_of(keys.first()?);
-    if keys.iter().any(|key| slot_of(key) != slot) {
+    let mut keys = command.keys_of(args);
+    let slot = slot_of(keys.next()?);
+    if keys.any(|key| slot_of(key) != slot) {
         return Some(RespValue::error(CROSS_SLOT));
     }
     let table = resp.front.table();
@@ -38,7 +38,7 @@ pub(super) fn check<S: Execute>(
     if leader == resp.node {
         return None;
     }
-    let reads = command.flags.contains(&"readonly");
+    let reads = command.has_flag("readonly");
     if reads && session.readonly && has_replica(&table, shard, resp) {
         return None;
     }

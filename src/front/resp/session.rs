@@ -7,15 +7,17 @@
 use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::RespValue;
-use raftcache_core::types::{Consistency, Watch};
+use raftcache_core::types::{Database, Watch};
 
 use super::clients::Registration;
 use super::resp_options::Redirect;
 use super::usage::Usage;
+use raftcache_core::redis::row::Row;
 
 pub(super) struct Session {
     pub(super) registration: Registration,
     pub(super) protocol: Protocol,
+    pub(super) database: Database,
     /// Reads may be answered by any replica, as old as the configuration allows.
     pub(super) readonly: bool,
     /// From `resp.redirect`, or set by `CLIENT REDIRECT`.
@@ -46,7 +48,7 @@ const VALUE_REPLIES_INITIAL: usize = 32;
 /// Commands that wait for `EXEC`.
 #[derive(Debug, Default)]
 pub(super) struct MultiState {
-    pub(super) requests: Vec<Vec<Bytes>>,
+    pub(super) requests: Vec<(&'static Row, Vec<Bytes>)>,
     /// Bytes that their arguments take.
     pub(super) bytes: usize,
     /// A command was refused, so `EXEC` will abort.
@@ -86,6 +88,7 @@ impl Session {
         Session {
             registration,
             protocol: Protocol::default(),
+            database: Database::ZERO,
             readonly: false,
             redirect,
             redirect_default: redirect,
@@ -104,6 +107,7 @@ impl Session {
     /// `RESET`. The client stays registered.
     pub(super) fn reset(&mut self) {
         self.protocol = Protocol::default();
+        self.database = Database::ZERO;
         self.readonly = false;
         self.redirect = self.redirect_default;
         self.asked_slots = false;
@@ -124,13 +128,6 @@ impl Session {
             Redirect::Moved => true,
             Redirect::Forward => false,
             Redirect::Auto => self.asked_slots,
-        }
-    }
-
-    pub(super) fn consistency(&self, readonly_staleness_ms: u64) -> Consistency {
-        match self.readonly {
-            true => Consistency::Bounded { staleness_ms_max: readonly_staleness_ms },
-            false => Consistency::Linearizable,
         }
     }
 

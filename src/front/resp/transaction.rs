@@ -12,14 +12,16 @@ use raftcache_core::types::{
 };
 
 use super::action::Action;
-use super::error_reply::error_reply;
-use super::pending::{PendingReply, missing_result, unexpected_reply};
-use super::plan::Plan;
+use super::dispatch;
+use super::pending::{PendingReply, unexpected_reply};
 use super::session::{Session, detach};
 use super::shared::Resp;
 use super::usage::Usage;
-use super::{command_table, dispatch};
+use crate::front::scripts;
+use crate::runtime::clock::Instant;
 use crate::service::{Execute, Multi, Operation, Response};
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::plan::Plan;
 
 /// Returns the keys not yet watched, and the operation that reads their versions.
 ///
@@ -88,7 +90,11 @@ impl Exec {
     ///
     /// # Errors
     /// The reply, if there is nothing to execute or something of it was refused before.
-    pub(super) fn of<S: Execute>(resp: &Resp<S>, session: &mut Session) -> Result<Self, RespValue> {
+    pub(super) async fn of<S: Execute>(
+        resp: &Resp<S>,
+        session: &mut Session,
+        deadline: Instant,
+    ) -> Result<Self, RespValue> {
         let Some(queue) = session.queue.take() else {
             return Err(RespValue::error("ERR EXEC without MULTI"));
         };
@@ -99,8 +105,19 @@ impl Exec {
             return Err(RespValue::error(text));
         }
         let (mut steps, mut commands) = (Vec::new(), Vec::with_capacity(queue.requests.len()));
-        for request in queue.requests {
-            commands.push(command(resp, session, request, &mut steps));
+        for (row, args) in queue.requests {
+            let action = match dispatch::call(resp, session, row, args) {
+                Action::Plan(Plan::Script(script), consistency) => {
+                    let context = dispatch::context(resp, session, true);
+                    // If the store does not answer, the transaction must not run without its script.
+                    let plan =
+                        scripts::resolve(&*resp.front.service, script, &context, deadline).await;
+                    let plan = plan.inspect_err(|_| session.publish_queued());
+                    Action::Plan(plan.map_err(|error| error_reply(&error))?, consistency)
+                }
+                action => action,
+            };
+            commands.push((row.name, pending(session, action, &mut steps)));
         }
         // Not before: `CLIENT INFO` among them tells of the transaction.
         session.publish_queued();
@@ -135,19 +152,13 @@ impl Exec {
     }
 }
 
-/// Calls a queued command, and appends its steps to `steps`.
-fn command<S: Execute>(
-    resp: &Resp<S>,
+/// Appends the steps of a queued command to `steps`.
+fn pending(
     session: &mut Session,
-    request: Vec<Bytes>,
+    action: Action,
     steps: &mut Vec<TransactionStep>,
-) -> (&'static str, PendingReply) {
-    let command = match command_table::resolve(&request) {
-        Some(Ok(command)) => command,
-        Some(Err(error)) => return ("", PendingReply::Ready(error)),
-        None => return ("", PendingReply::Ready(error_reply(&missing_result()))),
-    };
-    let pending = match dispatch::call(resp, session, command, request) {
+) -> PendingReply {
+    match action {
         Action::Reply(value) | Action::Plan(Plan::Reply(value), _) => PendingReply::Ready(value),
         Action::Switch(switch) => PendingReply::Ready(switch(session)),
         Action::Plan(Plan::Step { step, render }, _) => {
@@ -160,13 +171,12 @@ fn command<S: Execute>(
             PendingReply::All(render, count)
         }
         // Not queued in the first place.
-        Action::Plan(Plan::Operation { .. } | Plan::Procedure(_), _)
+        Action::Plan(Plan::Operation { .. } | Plan::Procedure(_) | Plan::Script(_), _)
         | Action::Watch(_)
         | Action::Exec
         | Action::Info(_)
         | Action::Sleep(_) => PendingReply::Ready(RespValue::error(
             "ERR the command cannot be part of a transaction here",
         )),
-    };
-    (command.name, pending)
+    }
 }

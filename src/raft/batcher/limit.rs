@@ -267,6 +267,11 @@ impl LimitGate {
         }
     }
 
+    /// One slow script has held up the backlog. That wait was no overload.
+    pub(super) fn excuse_delay(&mut self) {
+        self.released_at = now();
+    }
+
     /// From when on the wait of a unit counts as delay of the queue.
     pub(super) fn delayed_since(&self, queued_at: Instant) -> Instant {
         queued_at.max(self.released_at)

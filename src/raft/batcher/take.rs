@@ -7,11 +7,21 @@ use raftcache_core::types::{Error, Write};
 
 use super::{Batcher, Callers, QueuedUnit, is_tick};
 
+/// The units of one entry.
+pub(super) struct Taken {
+    pub(super) writes: Vec<Write>,
+    pub(super) bytes: usize,
+    pub(super) callers: Callers,
+    pub(super) has_scripts: bool,
+}
+
 impl Batcher {
     /// Takes at most so many units off the backlog, until the entry is full, skipping those whose caller left and
     /// refusing those that waited too long.
-    pub(super) fn take_batch(&mut self, mut allowed: usize) -> (Vec<Write>, usize, Callers) {
-        let (mut writes, mut taken, mut bytes, mut callers) = (Vec::new(), 0, 0, Vec::new());
+    pub(super) fn take_batch(&mut self, mut allowed: usize) -> Taken {
+        let (mut writes, mut taken, mut bytes, mut callers) =
+            (Vec::new(), 0, 0, Callers::default());
+        let mut has_scripts = false;
         let max = self.replica.settings();
         let mut units_left = self.units_within_work();
         while let Some(next) = self.backlog.front().filter(|_| allowed > 0) {
@@ -30,7 +40,8 @@ impl Batcher {
             };
             match verdict {
                 Ok(()) if next.claim.send() => {
-                    callers.push((next.writes.len(), next.reply));
+                    callers.waiting.push((next.writes.len(), next.reply));
+                    has_scripts |= next.has_scripts;
                     taken += next.positions;
                     writes.extend(next.writes);
                     bytes += next.bytes;
@@ -48,7 +59,7 @@ impl Batcher {
             self.delay.emptied();
         }
         self.capacity.store(self.delay.capacity(), Ordering::Relaxed);
-        (writes, bytes, callers)
+        Taken { writes, bytes, callers, has_scripts }
     }
 
     /// Refuses all queued units while there is no quorum. Entries in flight may never complete, and the units behind

@@ -3,8 +3,8 @@
 //! Time must not matter: times to live are over already or last for minutes. Numbers that would make
 //! Redis allocate hundreds of megabytes are left out.
 
-use raftcache::front::resp::command_table;
 use raftcache::runtime::random::Random;
+use raftcache_core::redis::table;
 use raftcache_core::types::limits::KEY_BYTES_MAX;
 
 use crate::resp_differential::client::Words;
@@ -89,8 +89,8 @@ impl Generator {
         }
         let args: Vec<bytes::Bytes> = command.iter().map(|word| word.clone().into()).collect();
         // Those that Redis takes and this front end does not.
-        let keys = match command_table::resolve(&args) {
-            Some(Ok(command)) => command.keys(&args),
+        let keys = match table::resolve(&args) {
+            Some(Ok(command)) => command.keys_of(&args).collect(),
             Some(Err(_)) | None => Vec::new(),
         };
         if keys.iter().any(|key| key.is_empty() || key.len() > KEY_BYTES_MAX) {

@@ -19,7 +19,7 @@ mod scripts;
 use client::Words;
 use generate::Generator;
 use pair::{Difference, Pair, typed};
-use raftcache::front::resp::command_table::COMMANDS;
+use raftcache_core::redis::table;
 use raftcache_test_support::one_shard;
 use redis::Redis;
 
@@ -151,7 +151,7 @@ fn every_command_has_its_row() {
         rows.iter().any(|row| row.contains(&mark))
     };
     let missing: Vec<&str> =
-        COMMANDS.iter().map(|command| command.name).filter(|name| !has(name)).collect();
+        table::commands().iter().map(|command| command.name).filter(|name| !has(name)).collect();
     assert!(missing.is_empty(), "docs/reference/redis.md has no row for {missing:?}");
 }
 

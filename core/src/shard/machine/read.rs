@@ -131,6 +131,7 @@ impl Machine {
             }
             Query::Scan(scan) => self.scan(scan, leader_now_ms).map(Answer::Keys),
             Query::Size(Size { slots }) => self.size(slots, leader_now_ms).map(Answer::Size),
+            Query::Call(call) => self.read_call(call, leader_now_ms),
         }
     }
 
@@ -228,6 +229,7 @@ impl Machine {
         match query {
             Query::Scan(scan) => owned.contains_all(&scan.slots),
             Query::Size(size) => owned.contains_all(&size.slots),
+            Query::Call(call) => call.keys.iter().all(|key| owned.contains(slot_of(key))),
             of_one_key => of_one_key.key().is_none_or(|key| owned.contains(slot_of(key))),
         }
     }

@@ -7,6 +7,7 @@ use super::Machine;
 use crate::shard::digest::{of_entry, of_mark};
 use crate::shard::eviction::Eviction;
 use crate::shard::keyspace::{Entry, EntryId, NEVER};
+use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::{Found, Value, Version};
 
 /// Entries evicted by one insert beyond those it needs, on the way down to 99.5 % of the limit.
@@ -51,7 +52,10 @@ impl Machine {
             let mark = of_mark(version, self.order.insert(id));
             self.order_digest = self.order_digest.wrapping_add(mark);
         }
-        assert!(self.keyspace.bytes() <= self.bytes_max, "eviction keeps the limit");
+        assert!(
+            self.keyspace.bytes() <= self.bytes_max || self.evicts_later,
+            "eviction keeps the limit"
+        );
     }
 
     pub(super) fn replace(&mut self, id: EntryId, entry: Entry) {
@@ -71,7 +75,10 @@ impl Machine {
         self.promote(id, old.version);
         // The entry itself is the most recent and smaller than the limit: it is not a victim.
         self.evict_to_fit(0);
-        assert!(self.keyspace.bytes() <= self.bytes_max, "eviction keeps the limit");
+        assert!(
+            self.keyspace.bytes() <= self.bytes_max || self.evicts_later,
+            "eviction keeps the limit"
+        );
     }
 
     pub(super) fn remove(&mut self, id: EntryId) {
@@ -131,7 +138,7 @@ impl Machine {
     /// If `added` bytes do not fit, evicts until they do, and then a bounded number of entries more, down to 99.5 %
     /// of the limit.
     pub(super) fn evict_to_fit(&mut self, added: u64) {
-        if self.keyspace.bytes() + added <= self.bytes_max {
+        if self.keyspace.bytes() + added <= self.bytes_max || self.evicts_later {
             return;
         }
         let target = self.bytes_max - self.bytes_max / 200;
@@ -142,6 +149,22 @@ impl Machine {
                 break;
             }
         }
+    }
+
+    /// Runs `change` without eviction, and evicts afterwards: no key vanishes under a call or a script.
+    pub(super) fn evicting_after<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+        let outer =
+            std::mem::replace(&mut self.evicts_later, !is_disabled(Safeguard::EvictAfterScripts));
+        let result = change(self);
+        self.evicts_later = outer;
+        self.evict_to_fit(0);
+        result
+    }
+
+    /// A version beyond those that were set aside for the current command.
+    pub(super) fn extra_version(&mut self) -> u64 {
+        self.version += 1;
+        self.version
     }
 
     /// Frees one entry: an expired one if there is any, else the policy's victim. False if only locks are held.

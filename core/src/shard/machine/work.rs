@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Machine;
+use super::scripts::expected_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::types::limits::{FLOAT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{Command, Condition, Transaction, TransactionStep, Write};
@@ -23,7 +24,7 @@ const EXTRA_BYTES_MAX: usize = 20;
 #[derive(Debug, Default)]
 pub(super) struct ApplyWork<'a> {
     /// Counts large values only.
-    bytes: usize,
+    pub(super) bytes: usize,
     /// The value lengths after the writes so far, where they differ from the machine's. An upper bound where a
     /// write may be refused.
     made: BTreeMap<&'a Bytes, usize>,
@@ -110,6 +111,14 @@ impl Machine {
             Command::SetRange(range) => with(range.offset.min(VALUE_BYTES_MAX as u64) as usize),
             Command::IncrementFloat(_) => with(FLOAT_BYTES_MAX),
             Command::Migrate(_) => 0,
+            Command::Call(call) => {
+                let of_key = |key: &Bytes| self.keyspace.find(self.keyspace.hash_of(key), key);
+                // With several keys, one may get the value of another.
+                let sources = call.keys.iter().filter(|_| call.keys.len() > 1).filter_map(of_key);
+                let copied = sources.map(|id| self.keyspace.get(id).bytes()).max();
+                with(call.length_max) + copied.map_or(0, |copied| copied.max(largest))
+            }
+            Command::Script(script) => expected_growth(script),
             _ if command.may_increase_size() => with(EXTRA_BYTES_MAX),
             _ => 0,
         }

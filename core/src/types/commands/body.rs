@@ -11,12 +11,12 @@ pub(super) const OVERHEAD_BYTES: usize = 1 + 1 + 11 + 11 + 5 + 5;
 
 /// The keys, size, limits and encoding of a command or query. Its effect on a shard is in `shard::machine::commands`.
 pub(super) trait CommandBody: Sized {
-    /// The key, or the first of two; `None` if the command has no key of its own.
+    /// The key, or the first of several; `None` if the command has no key of its own.
     fn key(&self) -> Option<&Bytes>;
 
-    /// The second key, which belongs to the same shard.
-    fn target(&self) -> Option<&Bytes> {
-        None
+    /// The keys after the first. They belong to the same shard.
+    fn other_keys(&self) -> &[Bytes] {
+        &[]
     }
 
     /// Bytes of the value and of every other variable-length field except the keys.
@@ -26,7 +26,7 @@ pub(super) trait CommandBody: Sized {
 
     /// Bytes of keys and value.
     fn payload_bytes(&self) -> usize {
-        let keys = self.key().into_iter().chain(self.target());
+        let keys = self.key().into_iter().chain(self.other_keys());
         keys.map(Bytes::len).sum::<usize>() + self.value_bytes()
     }
 
@@ -51,4 +51,39 @@ pub(super) trait CommandBody: Sized {
 
     /// Reads the fields; keys and values share the input's buffer.
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error>;
+}
+
+/// Large commands are boxed, so that they do not enlarge every `Command`.
+impl<T: CommandBody> CommandBody for Box<T> {
+    fn key(&self) -> Option<&Bytes> {
+        T::key(self)
+    }
+
+    fn other_keys(&self) -> &[Bytes] {
+        T::other_keys(self)
+    }
+
+    fn value_bytes(&self) -> usize {
+        T::value_bytes(self)
+    }
+
+    fn encoded_bytes(&self) -> usize {
+        T::encoded_bytes(self)
+    }
+
+    fn check(&self, limits: &Limits) -> Result<(), Error> {
+        T::check(self, limits)
+    }
+
+    fn stamp(&mut self, limits: &Limits, cache: &CacheSettings) {
+        T::stamp(self, limits, cache);
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        T::encode(self, out);
+    }
+
+    fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+        T::decode(input).map(Box::new)
+    }
 }

@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::section;
 use crate::types::Level;
 use crate::types::limits::{
-    KEY_BYTES_MAX, LOCKS_MAX, READS_REPLY_BYTES_MAX, SCAN_KEYS_MAX, TRANSACTION_BYTES_MAX,
-    TRANSACTION_OPERATIONS_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
+    KEY_BYTES_MAX, LOCKS_MAX, READS_REPLY_BYTES_MAX, SCAN_KEYS_MAX, SCRIPT_BYTES_MAX,
+    SCRIPT_WRITES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TTL_MS_MAX,
+    VALUE_BYTES_MAX,
 };
 use crate::types::units::{size, time};
 use crate::types::wire::{self, get_bytes, get_u8, get_varint, put_bytes, put_varint};
@@ -98,6 +99,22 @@ section! {
         scan_keys_max: u32 = SCAN_KEYS_MAX, 1..=SCAN_KEYS_MAX;
         /// Locks per shard; they are never evicted. The limit of the node that receives the `Lock` request applies.
         locks_max: u32 = LOCKS_MAX, 0..=1 << 20;
+        /// Longest run of a Lua script. The writes of its shard wait meanwhile.
+        #[serde(with = "time")]
+        script_time_max: Duration = time::secs(1), time::ms(1)..=time::secs(60);
+        /// Memory of a running script. A shard runs one script at a time.
+        #[serde(with = "size")]
+        script_memory_max: usize = 64 << 20, 1 << 20..=1 << 30;
+        /// Longest text of a script.
+        #[serde(with = "size")]
+        script_size_max: usize = 256 << 10, 1..=SCRIPT_BYTES_MAX;
+        /// Writes of one script.
+        script_writes_max: usize = 8 * 1024, 1..=SCRIPT_WRITES_MAX;
+        /// Scripts kept for `EVALSHA`, by the cluster and by each node. The oldest are dropped.
+        scripts_cached_max: usize = 4 * 1024, 1..=1 << 16;
+        /// Total size of these scripts.
+        #[serde(with = "size")]
+        scripts_cached_size_max: usize = 16 << 20, SCRIPT_BYTES_MAX..=64 << 20;
     }
 }
 
@@ -339,6 +356,18 @@ impl Condition {
 pub(super) fn put_bounded(out: &mut BytesMut, bytes: &[u8], max: usize) {
     assert!(bytes.len() <= max, "{} bytes where {max} can be read", bytes.len());
     put_bytes(out, bytes);
+}
+
+/// Reads the length of a list, at most `max`.
+pub(super) fn get_count(
+    input: &mut Bytes,
+    what: &'static str,
+    max: usize,
+) -> Result<usize, wire::Error> {
+    match usize::try_from(get_varint(input, what)?) {
+        Ok(count) if count <= max => Ok(count),
+        _ => Err(wire::Error::Malformed { what }),
+    }
 }
 
 pub(super) fn get_bounded(

@@ -74,8 +74,8 @@ impl CommandBody for CopyKey {
         Some(&self.key)
     }
 
-    fn target(&self) -> Option<&Bytes> {
-        Some(&self.to)
+    fn other_keys(&self) -> &[Bytes] {
+        std::slice::from_ref(&self.to)
     }
 
     fn value_bytes(&self) -> usize {

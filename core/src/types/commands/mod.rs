@@ -2,12 +2,12 @@
 //!
 //! Commands come in families, one file each, and a family has the same name in every layer. This module defines a
 //! command's keys, size, limits and encoding; `shard::machine::commands` applies it; `front::grpc::commands`,
-//! `front::resp::commands` and the client crate expose it.
+//! `redis` and the client crate expose it.
 //!
-//! A new command is a struct in its family's file and a row in the tables below. Compiler errors then point to the
-//! remaining places.
+//! A new Redis command needs nothing here: it is a row in `redis`, and is logged as a [`Call`].
 
 mod body;
+mod calls;
 mod counters;
 mod expiry;
 pub mod fields;
@@ -17,10 +17,12 @@ mod keys;
 mod locks;
 mod migration;
 mod scan;
+mod scripts;
 mod strings;
 mod transaction;
 
 use bytes::{BufMut, Bytes, BytesMut};
+pub use calls::Call;
 pub use counters::{Increment, IncrementFloat};
 pub use expiry::{Expire, ExpireCondition};
 pub use fields::{Condition, Expiry, Value, ValueKind};
@@ -30,11 +32,13 @@ pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use migration::{Manifest, Migrate, MigrationStep, Part};
 pub use scan::{Scan, Size, check_scan};
+pub use scripts::{Script, ScriptResult, ScriptSettings, StopCause};
 pub use strings::{Append, Get, GetRange, Set, SetRange};
 pub use transaction::{Transaction, TransactionStep, Watch, level_of};
 
 use self::body::{CommandBody, OVERHEAD_BYTES};
 use self::fields::{CacheSettings, Limits, invalid};
+use self::scripts::RESULT_TAG as SCRIPT_RESULT;
 use self::transaction::TAG as TRANSACTION;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
 use crate::types::{Error, Level};
@@ -54,7 +58,7 @@ macro_rules! commands {
     (
         $(#[$enum_doc:meta])*
         $enum:ident, $what:literal {
-            $($(#[$doc:meta])* $name:ident($body:ident) = $tag:tt $(or $new_tag:tt)?, $returns:ident;)+
+            $($(#[$doc:meta])* $name:ident($body:ty) = $tag:tt $(or $new_tag:tt)?, $returns:ident;)+
         }
         $(unit {
             $($(#[$unit_doc:meta])* $unit:ident = $unit_tag:tt;)+
@@ -81,7 +85,7 @@ macro_rules! commands {
                 self.kind().name()
             }
 
-            /// The key, or the first of two; `None` if the command has no key of its own.
+            /// The key, or the first of several; `None` if the command has no key of its own.
             pub fn key(&self) -> Option<&Bytes> {
                 match self {
                     $($enum::$name(body) => body.key(),)+
@@ -89,12 +93,17 @@ macro_rules! commands {
                 }
             }
 
-            /// The second key, which belongs to the same shard.
-            pub fn target(&self) -> Option<&Bytes> {
+            /// The keys after the first. They belong to the same shard.
+            pub fn other_keys(&self) -> &[Bytes] {
                 match self {
-                    $($enum::$name(body) => body.target(),)+
-                    $($($enum::$unit => None,)+)?
+                    $($enum::$name(body) => body.other_keys(),)+
+                    $($($enum::$unit => &[],)+)?
                 }
+            }
+
+            /// All its own keys. For a transaction, ask its steps.
+            pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+                self.key().into_iter().chain(self.other_keys())
             }
 
             /// The key whose value is returned, if any. For a transaction, ask its steps.
@@ -153,7 +162,9 @@ macro_rules! commands {
                     $($tag => $enum::$name(CommandBody::decode(input)?),)+
                     $($($new_tag => {
                         let new_ttl_ms = Some(get_varint(input, "time to live")?);
-                        $enum::$name($body { new_ttl_ms, ..CommandBody::decode(input)? })
+                        let mut body: $body = CommandBody::decode(input)?;
+                        body.new_ttl_ms = new_ttl_ms;
+                        $enum::$name(body)
                     })?)+
                     $($($unit_tag => $enum::$unit,)+)?
                     tag => return Err(wire::Error::Tag { what: $what, tag: u64::from(tag) }),
@@ -226,10 +237,18 @@ commands! {
         RaiseVersions(RaiseVersions) = 31, Outcome;
         /// Raise the group's level; the only way it ever changes.
         SetLevel(SetLevel) = 32, Outcome;
+        /// A Redis command that writes, by its row in the command table.
+        Call(Box<Call>) = 33, Outcome;
+        /// Run a script. The leader logs a `ScriptResult` in its place.
+        Script(Box<Script>) = 34, Outcome;
+        /// The writes and the reply of a script, or of a transaction with scripts.
+        ScriptResult(Box<ScriptResult>) = SCRIPT_RESULT, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
         Tick = 3;
+        /// End the shard's busy script. The leader answers it: `Done`, or `NotFound` if there is none.
+        KillScript = 36;
     }
 }
 
@@ -246,6 +265,8 @@ commands! {
         Scan(Scan) = 4, Outcome;
         /// The number of live keys.
         Size(Size) = 5, Outcome;
+        /// A Redis command that only reads, by its row in the command table.
+        Call(Box<Call>) = 6, Outcome;
     }
 }
 
@@ -259,7 +280,7 @@ impl Command {
             return invalid("command", format!("{} is no operation of a client", self.name()));
         };
         limits.check_key(key)?;
-        self.target().map_or(Ok(()), |target| limits.check_key(target))?;
+        self.other_keys().iter().try_for_each(|key| limits.check_key(key))?;
         self.check_body(limits)
     }
 
@@ -271,6 +292,8 @@ impl Command {
             Command::Delete(delete) | Command::GetDelete(delete) => delete.condition.level(),
             Command::Copy(copy) | Command::Rename(copy) => copy.condition.level(),
             Command::Transaction(transaction) => level_of(&transaction.watches, &transaction.steps),
+            Command::Call(call) => call.level,
+            Command::Script(_) | Command::ScriptResult(_) | Command::KillScript => Level::TWO,
             Command::Expire(_)
             | Command::GetExpire(_)
             | Command::Increment(_)
@@ -304,7 +327,9 @@ impl Command {
             | Command::RaiseVersions(_)
             | Command::SetLevel(_)
             | Command::Tick
+            | Command::KillScript
             | Command::Flush(_) => false,
+            Command::Script(script) => !script.read_only,
             Command::Migrate(migrate) => {
                 matches!(migrate.step, MigrationStep::Begin | MigrationStep::Stage(_))
             }
@@ -319,11 +344,32 @@ impl Command {
             | Command::SetRange(_)
             | Command::Lock(_)
             | Command::Fill(_)
+            | Command::Call(_)
+            | Command::ScriptResult(_)
             | Command::Copy(_) => true,
         }
     }
 
-    /// How many versions the command may assign, at least 1. It takes as many positions in a batch.
+    /// The scripts of the command: itself, or steps of its transaction.
+    pub fn scripts(&self) -> impl Iterator<Item = &Script> {
+        let steps = match self {
+            Command::Transaction(transaction) => &transaction.steps[..],
+            _ => &[],
+        };
+        let commands = std::iter::once(self).chain(steps.iter().filter_map(TransactionStep::write));
+        commands.filter_map(|command| match command {
+            Command::Script(script) => Some(&**script),
+            _ => None,
+        })
+    }
+
+    /// Whether the leader must run the command before it can be logged.
+    pub fn has_script(&self) -> bool {
+        self.scripts().next().is_some()
+    }
+
+    /// How many versions are set aside for the command, at least 1. It takes as many positions in a batch. Calls and
+    /// scripts that write more take further versions as they go.
     pub fn positions(&self) -> usize {
         match self {
             Command::Transaction(transaction) => transaction.steps.len().max(1),
@@ -340,6 +386,19 @@ impl Query {
     pub fn check(&self, limits: &Limits) -> Result<(), Error> {
         self.key().map_or(Ok(()), |key| limits.check_key(key))?;
         self.check_body(limits)
+    }
+
+    /// The lowest level at which a group answers the query.
+    #[inline]
+    pub fn level(&self) -> Level {
+        match self {
+            Query::Call(call) => call.level,
+            Query::Get(_)
+            | Query::Inspect(_)
+            | Query::GetRange(_)
+            | Query::Scan(_)
+            | Query::Size(_) => Level::ONE,
+        }
     }
 }
 
@@ -393,12 +452,16 @@ kinds! {
     Migrate = "migrate",
     RaiseVersions = "raise_versions",
     SetLevel = "set_level",
+    Call = "call",
+    Script = "script",
+    ScriptResult = "script_result",
+    KillScript = "kill_script",
 }
 
 impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
-        use OperationKind::{Migrate, RaiseVersions, SetLevel, SetLimit, Tick};
-        !matches!(self, Tick | SetLimit | Migrate | RaiseVersions | SetLevel)
+        use OperationKind::{Migrate, RaiseVersions, ScriptResult, SetLevel, SetLimit, Tick};
+        !matches!(self, Tick | SetLimit | Migrate | RaiseVersions | SetLevel | ScriptResult)
     }
 }

@@ -3,7 +3,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::body::{CommandBody, OVERHEAD_BYTES};
-use super::fields::{Condition, Limits, get_key, put_key};
+use super::fields::{Condition, Limits, get_count, get_key, put_key};
+use super::scripts::RESULT_TAG;
 use super::{Command, Query};
 use crate::types::Level;
 use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
@@ -49,6 +50,14 @@ pub enum TransactionStep {
 pub fn level_of(watches: &[Watch], steps: &[TransactionStep]) -> Level {
     let watched = watches.iter().map(|watch| watch.condition.level());
     watched.chain(steps.iter().map(TransactionStep::level)).max().unwrap_or(Level::ONE)
+}
+
+impl Transaction {
+    /// The keys of its watches and steps.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let watched = self.watches.iter().map(|watch| &watch.key);
+        watched.chain(self.steps.iter().flat_map(TransactionStep::keys))
+    }
 }
 
 impl Watch {
@@ -118,7 +127,7 @@ impl Watch {
 }
 
 impl TransactionStep {
-    /// The key, or the first of two; `None` for a command that is not allowed in a transaction.
+    /// The key, or the first of several; `None` for a command that is not allowed in a transaction.
     pub fn key(&self) -> Option<&Bytes> {
         match self {
             TransactionStep::Write(command) => command.key(),
@@ -126,11 +135,29 @@ impl TransactionStep {
         }
     }
 
-    /// The second key, if there is one.
-    pub fn target(&self) -> Option<&Bytes> {
+    /// The keys after the first.
+    pub fn other_keys(&self) -> &[Bytes] {
         match self {
-            TransactionStep::Write(command) => command.target(),
-            TransactionStep::Read(query) => query.target(),
+            TransactionStep::Write(command) => command.other_keys(),
+            TransactionStep::Read(query) => query.other_keys(),
+        }
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.key().into_iter().chain(self.other_keys())
+    }
+
+    /// How many operations of a transaction the step counts as: one for every two keys. That bounds the slots of a
+    /// remembered reply.
+    pub fn weight(&self) -> usize {
+        1 + self.other_keys().len() / 2
+    }
+
+    /// The command, if the step writes.
+    pub fn write(&self) -> Option<&Command> {
+        match self {
+            TransactionStep::Write(command) => Some(command),
+            TransactionStep::Read(_) => None,
         }
     }
 
@@ -146,7 +173,7 @@ impl TransactionStep {
     pub fn level(&self) -> Level {
         match self {
             TransactionStep::Write(command) => command.level(),
-            TransactionStep::Read(_) => Level::ONE,
+            TransactionStep::Read(query) => query.level(),
         }
     }
 
@@ -186,12 +213,7 @@ impl TransactionStep {
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let step = match get_u8(input, "step")? {
-            // Refuse a nested transaction by its tag, before decoding it: a peer's input must not control the recursion
-            // depth.
-            1 if input.first() == Some(&TAG) => {
-                return Err(wire::Error::Tag { what: "command", tag: u64::from(TAG) });
-            }
-            1 => TransactionStep::Write(Command::decode(input)?),
+            1 => TransactionStep::Write(decode_unnested(input)?),
             2 => TransactionStep::Read(Query::decode(input)?),
             tag => return Err(wire::Error::Tag { what: "step", tag: u64::from(tag) }),
         };
@@ -230,19 +252,27 @@ impl CommandBody for Transaction {
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let mut transaction = Transaction::default();
-        for _ in 0..get_count(input, "watches")? {
+        for _ in 0..get_count(input, "watches", TRANSACTION_OPERATIONS_MAX)? {
             transaction.watches.push(Watch::decode(input)?);
         }
-        for _ in 0..get_count(input, "steps")? {
+        for _ in 0..get_count(input, "steps", TRANSACTION_OPERATIONS_MAX)? {
             transaction.steps.push(TransactionStep::decode(input)?);
+        }
+        let weight: usize = transaction.steps.iter().map(TransactionStep::weight).sum();
+        if weight > TRANSACTION_OPERATIONS_MAX {
+            return Err(wire::Error::Malformed { what: "steps" });
         }
         Ok(transaction)
     }
 }
 
-fn get_count(input: &mut Bytes, what: &'static str) -> Result<usize, wire::Error> {
-    match usize::try_from(get_varint(input, what)?) {
-        Ok(count) if count <= TRANSACTION_OPERATIONS_MAX => Ok(count),
-        _ => Err(wire::Error::Malformed { what }),
+/// Reads a command inside another. One that holds commands itself is refused by its tag, before it is decoded: a peer's
+/// input must not control the recursion depth.
+pub(super) fn decode_unnested(input: &mut Bytes) -> Result<Command, wire::Error> {
+    match input.first() {
+        Some(tag @ (&TAG | &RESULT_TAG)) => {
+            Err(wire::Error::Tag { what: "command", tag: u64::from(*tag) })
+        }
+        _ => Command::decode(input),
     }
 }

@@ -5,13 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_core::types::RespValue;
 
-use super::args::{integer, is, syntax_error};
 use crate::front::resp::action::Action;
 use crate::front::resp::clients::{ClientState, Filter};
-use crate::front::resp::command_table::{Command, printable};
 use crate::front::resp::resp_options::Redirect;
 use crate::front::resp::session::{ReplyMode, Session};
 use crate::front::resp::shared::Resp;
+use raftcache_core::redis::parse::printable;
+use raftcache_core::redis::parse::{is, parse_i64, syntax_error};
+use raftcache_core::redis::row::Row;
 
 /// Longest name of a client or its library, bytes: each is kept.
 const NAME_BYTES_MAX: usize = 256;
@@ -19,7 +20,7 @@ const NAME_BYTES_MAX: usize = 256;
 pub(super) fn run<S>(
     resp: &Resp<S>,
     session: &mut Session,
-    command: &Command,
+    command: &Row,
     args: &[Bytes],
 ) -> Action {
     let first = args.get(2);
@@ -99,7 +100,7 @@ fn list_filter(args: &[Bytes]) -> Result<Filter, RespValue> {
         }
         [by, address] if is(by, "addr") => Ok(Filter { peer: text(address), ..Filter::default() }),
         [by, ids @ ..] if is(by, "id") && !ids.is_empty() => {
-            let id = |arg| integer(arg).map_err(|_| RespValue::error("ERR Invalid client ID"));
+            let id = |arg| parse_i64(arg).map_err(|_| RespValue::error("ERR Invalid client ID"));
             let ids: Vec<i64> = ids.iter().map(id).collect::<Result<_, _>>()?;
             let ids = ids.into_iter().filter_map(|id| u64::try_from(id).ok()).collect();
             Ok(Filter { ids: Some(ids), ..Filter::default() })
@@ -115,7 +116,7 @@ fn kill_filter(mut args: &[Bytes]) -> Result<(Filter, bool), RespValue> {
         let [option, value, rest @ ..] = args else { return Err(syntax_error()) };
         match option {
             option if is(option, "id") => {
-                let id = integer(value).ok().and_then(|id| u64::try_from(id).ok());
+                let id = parse_i64(value).ok().and_then(|id| u64::try_from(id).ok());
                 let id = id
                     .filter(|id| *id > 0)
                     .ok_or_else(|| RespValue::error("ERR client-id should be greater than 0"))?;
@@ -179,7 +180,7 @@ fn pause<S>(resp: &Resp<S>, session: &mut Session, length: &Bytes, args: &[Bytes
         [_] => return RespValue::error("ERR CLIENT PAUSE mode must be WRITE or ALL"),
         _ => return too_many(args),
     };
-    match integer(length) {
+    match parse_i64(length) {
         Ok(length) => match u64::try_from(length) {
             Ok(length_ms) => {
                 resp.clients.pause.begin(Duration::from_millis(length_ms), all);
@@ -200,7 +201,7 @@ fn unblock(id: &Bytes, args: &[Bytes]) -> RespValue {
         [_] => return RespValue::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
         _ => return too_many(args),
     }
-    integer(id).map_or_else(|error| error, |_| RespValue::Integer(0))
+    parse_i64(id).map_or_else(|error| error, |_| RespValue::Integer(0))
 }
 
 /// `CLIENT TRACKINGINFO`: it is never on.

@@ -19,21 +19,21 @@ use raftcache_core::types::{
     Answer, Consistency, Error, NodeId, Query, SLOTS, Scan, ShardAnswer, ShardId, Size, Slot,
 };
 
-use super::args::integer;
 use crate::front::resp::action::Action;
-use crate::front::resp::command_table::Command;
-use crate::front::resp::error_reply::error_reply;
 use crate::front::resp::pending::unexpected_reply;
-use crate::front::resp::plan::Plan;
 use crate::front::resp::redirect::address;
 use crate::front::resp::session::Session;
 use crate::front::resp::shared::Resp;
 use crate::service::{Execute, Operation, Response};
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::parse::parse_i64;
+use raftcache_core::redis::plan::Plan;
+use raftcache_core::redis::row::Row;
 
 pub(super) fn run<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
-    command: &Command,
+    command: &Row,
     args: &[Bytes],
 ) -> Action {
     if matches!(command.name, "cluster|slots" | "cluster|shards" | "cluster|nodes") {
@@ -57,7 +57,7 @@ pub(super) fn run<S: Execute>(
 }
 
 fn slot(arg: Option<&Bytes>) -> Result<Option<Slot>, RespValue> {
-    let number = arg.map_or(Ok(-1), integer)?;
+    let number = arg.map_or(Ok(-1), |arg| parse_i64(arg))?;
     Ok(u16::try_from(number).ok().filter(|slot| *slot < SLOTS).map(Slot))
 }
 
@@ -77,7 +77,8 @@ fn count_keys(args: &[Bytes]) -> Action {
 }
 
 fn get_keys(args: &[Bytes]) -> Action {
-    let (slot, count) = match (slot(args.get(2)), args.get(3).map_or(Ok(-1), integer)) {
+    let (slot, count) = match (slot(args.get(2)), args.get(3).map_or(Ok(-1), |arg| parse_i64(arg)))
+    {
         (Ok(Some(slot)), Ok(count @ 0..)) => (slot, count),
         (Ok(_), Ok(_)) => return Action::error("ERR Invalid slot or number of keys"),
         (Err(error), _) | (_, Err(error)) => return Action::Reply(error),

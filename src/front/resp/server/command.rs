@@ -4,24 +4,24 @@ use bytes::Bytes;
 use raftcache_core::shard::glob;
 use raftcache_core::types::RespValue;
 
-use super::access::{categories, key_flags, key_flags_of_call};
-use super::args::{is, syntax_error};
-use crate::front::resp::command_table::{self, COMMANDS, Command};
-use crate::front::resp::error_reply::error_reply;
 use crate::front::validate;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::parse::{is, syntax_error};
+use raftcache_core::redis::row::{KeyPositions, Row};
+use raftcache_core::redis::table::{self, commands};
 
-pub(super) fn run(command: &Command, args: &[Bytes]) -> RespValue {
+pub(super) fn run(command: &Row, args: &[Bytes]) -> RespValue {
     let names = args.get(2..).unwrap_or_default();
     match command.name {
         // Each name is answered with much more than it takes to ask.
-        "command|info" | "command|docs" if names.len() > COMMANDS.len() => {
+        "command|info" | "command|docs" if names.len() > commands().len() => {
             RespValue::error(format!(
                 "ERR {} names are more than the {} commands there are",
                 names.len(),
-                COMMANDS.len()
+                commands().len()
             ))
         }
-        "command|count" => RespValue::Integer(i64::try_from(COMMANDS.len()).unwrap_or(i64::MAX)),
+        "command|count" => RespValue::Integer(i64::try_from(commands().len()).unwrap_or(i64::MAX)),
         "command|list" => list(names).unwrap_or_else(|error| error),
         "command|info" if !names.is_empty() => {
             let info = |name| find(name).map_or(RespValue::Null, info);
@@ -30,7 +30,7 @@ pub(super) fn run(command: &Command, args: &[Bytes]) -> RespValue {
         "command|docs" if !names.is_empty() => {
             RespValue::Map(names.iter().filter_map(|name| find(name)).map(docs).collect())
         }
-        "command|docs" => RespValue::Map(COMMANDS.iter().map(docs).collect()),
+        "command|docs" => RespValue::Map(commands().iter().copied().map(docs).collect()),
         "command|getkeys" => match keys(names) {
             Ok((_, keys)) => RespValue::Array(keys.into_iter().map(RespValue::Bulk).collect()),
             Err(error) => error,
@@ -38,14 +38,14 @@ pub(super) fn run(command: &Command, args: &[Bytes]) -> RespValue {
         "command|getkeysandflags" => match keys(names) {
             Ok((command, keys)) => {
                 let one = |(at, key)| {
-                    let flags = simple(key_flags_of_call(command, names, at));
+                    let flags = simple(command.key_access_in(names, at));
                     RespValue::Array(vec![RespValue::Bulk(key), RespValue::Set(flags)])
                 };
                 RespValue::Array(keys.into_iter().enumerate().map(one).collect())
             }
             Err(error) => error,
         },
-        _ => RespValue::Array(COMMANDS.iter().map(info).collect()),
+        _ => RespValue::Array(commands().iter().copied().map(info).collect()),
     }
 }
 
@@ -56,12 +56,12 @@ fn simple(texts: &[&'static str]) -> Vec<RespValue> {
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`: subcommands follow their
 /// container. There are no modules.
 fn list(args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let matches: Box<dyn Fn(&Command) -> bool> = match args {
+    let matches: Box<dyn Fn(&Row) -> bool> = match args {
         [] => Box::new(|_| true),
         [by, kind, _] if is(by, "filterby") && is(kind, "module") => Box::new(|_| false),
         [by, kind, category] if is(by, "filterby") && is(kind, "aclcat") => {
             let named = |one: &&str| category.eq_ignore_ascii_case(&one.as_bytes()[1..]);
-            Box::new(move |command| categories(command).iter().any(named))
+            Box::new(move |command| command.acl_categories().iter().any(named))
         }
         [by, kind, pattern] if is(by, "filterby") && is(kind, "pattern") => {
             validate::pattern(pattern).map_err(|error| error_reply(&error))?;
@@ -70,85 +70,102 @@ fn list(args: &[Bytes]) -> Result<RespValue, RespValue> {
         }
         _ => return Err(syntax_error()),
     };
-    let all =
-        COMMANDS.iter().flat_map(|command| [command].into_iter().chain(command.subcommands()));
+    let all = commands()
+        .iter()
+        .copied()
+        .flat_map(|command| [command].into_iter().chain(command.subcommands));
     let names = all.filter(|command| matches(command)).map(|command| RespValue::text(command.name));
     Ok(RespValue::Array(names.collect()))
 }
 
 /// A command, or `container|subcommand`.
-fn find(name: &Bytes) -> Option<&'static Command> {
+fn find(name: &Bytes) -> Option<&'static Row> {
     let lower = name.to_ascii_lowercase();
     match lower.iter().position(|byte| *byte == b'|') {
-        None => command_table::find(&lower),
-        Some(at) => command_table::find(lower.get(..at)?)?
-            .subcommands()
+        None => table::find(&lower),
+        Some(at) => table::find(lower.get(..at)?)?
+            .subcommands
+            .iter()
             .find(|sub| sub.name.as_bytes() == lower.as_slice()),
     }
 }
 
 /// Resolves a full command line and extracts its keys.
-fn keys(args: &[Bytes]) -> Result<(&'static Command, Vec<Bytes>), RespValue> {
+fn keys(args: &[Bytes]) -> Result<(&'static Row, Vec<Bytes>), RespValue> {
     let invalid = || RespValue::error("ERR Invalid command specified");
-    let command = match command_table::resolve(args) {
+    let command = match table::resolve(args) {
         Some(Ok(command)) => command,
-        Some(Err(_)) if command_table::find(args.first().ok_or_else(invalid)?).is_some() => {
+        Some(Err(_)) if table::find(args.first().ok_or_else(invalid)?).is_some() => {
             return Err(RespValue::error("ERR Invalid number of arguments specified for command"));
         }
         Some(Err(_)) | None => return Err(invalid()),
     };
-    if command.first_key == 0 && !command.counts_keys() {
+    if command.key_positions == KeyPositions::None {
         return Err(RespValue::error("ERR The command has no key arguments"));
     }
-    let keys: Vec<Bytes> = command.keys(args).into_iter().cloned().collect();
-    if keys.is_empty() {
+    let keys: Vec<Bytes> = command.keys_of(args).cloned().collect();
+    if keys.is_empty() && !command.has_flag("no_mandatory_keys") {
         return Err(RespValue::error("ERR Invalid arguments specified for command"));
     }
     Ok((command, keys))
 }
 
 /// Ten elements, as Redis 7.0 has them.
-fn info(command: &'static Command) -> RespValue {
+fn info(command: &'static Row) -> RespValue {
     let integer = |number: i32| RespValue::Integer(i64::from(number));
+    let (first, last, step) = match command.key_positions {
+        KeyPositions::Range { first, last, step } => (first as i32, last, step as i32),
+        KeyPositions::None | KeyPositions::Counted { .. } => (0, 0, 0),
+    };
     RespValue::Array(vec![
         RespValue::text(command.name),
         integer(command.arity),
         RespValue::Set(simple(command.flags)),
-        integer(command.first_key),
-        integer(command.last_key),
-        integer(command.step),
-        RespValue::Set(simple(&categories(command))),
+        integer(first),
+        integer(last),
+        integer(step),
+        RespValue::Set(simple(&command.acl_categories())),
         RespValue::Set(Vec::new()),
         RespValue::Set(key_specs(command)),
-        RespValue::Array(command.subcommands().map(info).collect()),
+        RespValue::Array(command.subcommands.iter().map(info).collect()),
     ])
 }
 
 /// Where the keys stand, in the form of Redis 7.0
 /// (<https://redis.io/docs/latest/develop/reference/key-specs/>). Two keys that are used in two ways have
 /// a specification each.
-fn key_specs(command: &Command) -> Vec<RespValue> {
-    let (first, last) = (command.first_key, command.last_key);
-    let range = |last| ("range", [("lastkey", last), ("keystep", command.step), ("limit", 0)]);
-    match first {
-        // Counted from the number that says how many there are.
-        0 if command.counts_keys() => {
-            let counted = ("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 2)]);
-            vec![key_spec(command, 1, counted, 0)]
+fn key_specs(command: &Row) -> Vec<RespValue> {
+    let range =
+        |last, step: usize| ("range", [("lastkey", last), ("keystep", step as i32), ("limit", 0)]);
+    match command.key_positions {
+        KeyPositions::None => Vec::new(),
+        KeyPositions::Counted { count_at, step } => {
+            let counted = ("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", step as i32)]);
+            vec![key_spec(command, count_at as i32, counted, 0)]
         }
-        0 => Vec::new(),
-        _ if last > first => {
-            (first..=last).zip(0..).map(|(key, at)| key_spec(command, key, range(0), at)).collect()
+        KeyPositions::Range { first, last, step } => {
+            // The last specification covers all further keys: counted from its first key, or from the end if negative.
+            let spec = |at: usize| {
+                let key = (first + at * step) as i32;
+                let is_last = at + 1 == command.access.len();
+                let last = if !is_last {
+                    0
+                } else if last < 0 {
+                    last
+                } else {
+                    last - key
+                };
+                key_spec(command, key, range(last, step), at)
+            };
+            (0..command.access.len()).map(spec).collect()
         }
-        // Counted from the first key, or from the end if negative.
-        _ => vec![key_spec(command, first, range(last.min(0)), 0)],
     }
 }
 
 /// How the keys from `first` on are found: the kind, and its numbers.
 type Find = (&'static str, [(&'static str, i32); 3]);
 
-fn key_spec(command: &Command, first: i32, (kind, numbers): Find, at: usize) -> RespValue {
+fn key_spec(command: &Row, first: i32, (kind, numbers): Find, at: usize) -> RespValue {
     let pair = |key: &str, value| (RespValue::text(key), value);
     let integer = |number: i32| RespValue::Integer(i64::from(number));
     let begin = vec![
@@ -158,20 +175,20 @@ fn key_spec(command: &Command, first: i32, (kind, numbers): Find, at: usize) -> 
     let numbers = numbers.map(|(name, number)| pair(name, integer(number))).to_vec();
     let find = vec![pair("type", RespValue::text(kind)), pair("spec", RespValue::Map(numbers))];
     RespValue::Map(vec![
-        pair("flags", RespValue::Set(simple(key_flags(command, at)))),
+        pair("flags", RespValue::Set(simple(command.key_access(at)))),
         pair("begin_search", RespValue::Map(begin)),
         pair("find_keys", RespValue::Map(find)),
     ])
 }
 
-fn docs(command: &'static Command) -> (RespValue, RespValue) {
+fn docs(command: &'static Row) -> (RespValue, RespValue) {
     let pair = |key: &str, value| (RespValue::text(key), value);
     let mut fields = vec![
         pair("summary", RespValue::text(command.summary)),
         pair("since", RespValue::text("1.0.0")),
         pair("group", RespValue::text(command.group)),
     ];
-    let subcommands: Vec<_> = command.subcommands().map(docs).collect();
+    let subcommands: Vec<_> = command.subcommands.iter().map(docs).collect();
     if !subcommands.is_empty() {
         fields.push(pair("subcommands", RespValue::Map(subcommands)));
     }

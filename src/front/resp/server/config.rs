@@ -6,13 +6,14 @@ use raftcache_core::shard::glob;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::CONFIG_PATTERNS_MAX;
 
-use crate::front::resp::command_table::{Command, printable};
-use crate::front::resp::error_reply::error_reply;
 use crate::front::resp::shared::Resp;
 use crate::front::validate;
 use crate::service::Execute;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::parse::printable;
+use raftcache_core::redis::row::Row;
 
-pub(super) fn run<S: Execute>(resp: &Resp<S>, command: &Command, args: &[Bytes]) -> RespValue {
+pub(super) fn run<S: Execute>(resp: &Resp<S>, command: &Row, args: &[Bytes]) -> RespValue {
     let args = args.get(2..).unwrap_or_default();
     match command.name {
         "config|get" => get(resp, args),

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::RespValue;
 
-use super::args::{integer, is, syntax_error};
 use super::client::set_name;
 use crate::front::resp::action::Action;
-use crate::front::resp::command_table::printable;
 use crate::front::resp::session::Session;
+use raftcache_core::redis::parse::printable;
+use raftcache_core::redis::parse::{is, parse_i64, syntax_error};
 
 /// The version of Redis whose behaviour clients may expect.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
@@ -43,7 +43,7 @@ fn login(user: &Bytes) -> RespValue {
 
 /// There is one database.
 pub(super) fn select(args: &[Bytes]) -> RespValue {
-    match args.get(1).map(integer) {
+    match args.get(1).map(|arg| parse_i64(arg)) {
         Some(Ok(0)) => RespValue::OK,
         Some(Ok(_)) => RespValue::error("ERR DB index is out of range"),
         Some(Err(error)) => error,
@@ -64,7 +64,7 @@ pub(super) fn set_readonly(readonly: bool) -> Action {
 pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> RespValue {
     let mut protocol = session.protocol;
     if let Some(version) = args.get(1) {
-        protocol = match integer(version) {
+        protocol = match parse_i64(version) {
             Ok(2) => Protocol::Resp2,
             Ok(3) => Protocol::Resp3,
             Ok(_) => return RespValue::error("NOPROTO unsupported protocol version"),

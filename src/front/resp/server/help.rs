@@ -1,6 +1,13 @@
 //! `HELP` of the containers, in the form of Redis 7.0, naming what is served here.
 
+use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
+
+/// The reply of a `HELP` subcommand.
+pub(super) fn of(command: &Row) -> RespValue {
+    let container = command.name.split('|').next().unwrap_or_default();
+    help(container).unwrap_or_else(|| RespValue::error(format!("ERR '{container}' has no help")))
+}
 
 /// The lines before Redis's last ones. `None` for a container that answers its own.
 fn lines(container: &str) -> Option<&'static [&'static str]> {
@@ -14,7 +21,7 @@ fn lines(container: &str) -> Option<&'static [&'static str]> {
 }
 
 /// The answer to `container HELP`.
-pub(super) fn help(container: &str) -> Option<RespValue> {
+fn help(container: &str) -> Option<RespValue> {
     let all = lines(container)?.iter().chain(&["HELP", "    Prints this help."]);
     Some(RespValue::Array(all.map(|line| RespValue::Simple(line)).collect()))
 }
@@ -117,7 +124,7 @@ const CONFIG: &[&str] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::front::resp::command_table::{self, SUBCOMMANDS};
+    use raftcache_core::redis::table;
 
     #[test]
     fn each_subcommand_is_named_and_no_other() {
@@ -130,12 +137,12 @@ mod tests {
                 .filter_map(|line| line.split(' ').next())
                 .map(|word| format!("{container}|{}", word.to_ascii_lowercase()))
                 .collect();
-            let served = command_table::find(container.as_bytes()).expect("listed").subcommands();
+            let served = table::find(container.as_bytes()).expect("listed").subcommands.iter();
             for sub in served.filter(|sub| !sub.name.ends_with("|help")) {
                 assert!(named.iter().any(|name| name == sub.name), "{}", sub.name);
             }
             for name in &named {
-                assert!(SUBCOMMANDS.iter().any(|sub| sub.name == name), "{name}");
+                assert!(table::subcommands().any(|sub| sub.name == name), "{name}");
             }
             let Some(RespValue::Array(answer)) = help(container) else { panic!("lines") };
             assert_eq!(answer.last(), Some(&RespValue::Simple("    Prints this help.")));

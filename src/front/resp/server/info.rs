@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use raftcache_core::types::RespValue;
 
-use super::args::is;
 use super::hello::REDIS_VERSION;
 use crate::front::resp::shared::Resp;
 use crate::metrics::process;
 use crate::service::{Execute, NodeStatus, ReplicaStatus};
+use raftcache_core::redis::parse::is;
 
 type Fields = Vec<(String, String)>;
 

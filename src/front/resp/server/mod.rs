@@ -1,7 +1,5 @@
 //! Commands of the connection, the server and the cluster.
 
-mod access;
-mod args;
 mod client;
 mod cluster;
 mod command;
@@ -16,78 +14,56 @@ pub(super) use info::info;
 use raftcache_core::types::RespValue;
 
 use super::action::Action;
-use super::command_table::Command;
 use super::session::Session;
 use super::shared::Resp;
 use crate::service::Execute;
+use raftcache_core::redis::row::Row;
+use raftcache_core::redis::server::ServerCommand;
 
 /// Runs a connection, server or cluster command.
 pub(super) fn run<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
-    command: &'static Command,
+    (command, server_command): (&'static Row, ServerCommand),
     args: Vec<Bytes>,
 ) -> Action {
-    let (name, sub) = command.name.split_once('|').unwrap_or((command.name, ""));
-    if let Some(lines) = (sub == "help").then(|| help::help(name)).flatten() {
-        return Action::Reply(lines);
-    }
-    match name {
-        "ping" => Action::Reply(hello::ping(&args)),
-        "echo" => Action::Reply(args.into_iter().nth(1).map_or(RespValue::Null, RespValue::Bulk)),
-        "hello" => Action::Reply(hello::hello(session, &args)),
-        "auth" => Action::Reply(hello::auth(&args)),
-        "select" => Action::Reply(hello::select(&args)),
-        "asking" => Action::Reply(RespValue::OK),
-        "quit" => {
+    match server_command {
+        ServerCommand::Help => Action::Reply(help::of(command)),
+        ServerCommand::Ping => Action::Reply(hello::ping(&args)),
+        ServerCommand::Echo => {
+            Action::Reply(args.into_iter().nth(1).map_or(RespValue::Null, RespValue::Bulk))
+        }
+        ServerCommand::Hello => Action::Reply(hello::hello(session, &args)),
+        ServerCommand::Auth => Action::Reply(hello::auth(&args)),
+        ServerCommand::Select => Action::Reply(hello::select(&args)),
+        ServerCommand::Asking => Action::Reply(RespValue::OK),
+        ServerCommand::Quit => {
             session.close_after_reply = true;
             Action::Reply(RespValue::OK)
         }
-        "reset" => Action::Switch(Box::new(|session| {
+        ServerCommand::Reset => Action::Switch(Box::new(|session| {
             session.reset();
             RespValue::Simple("RESET")
         })),
-        "readonly" => hello::set_readonly(true),
-        "readwrite" => hello::set_readonly(false),
-        "multi" => Action::Reply(session.multi()),
-        "exec" => Action::Exec,
-        "discard" => Action::Reply(session.discard()),
-        "watch" if session.queue.is_some() => {
+        ServerCommand::ReadOnly => hello::set_readonly(true),
+        ServerCommand::ReadWrite => hello::set_readonly(false),
+        ServerCommand::Multi => Action::Reply(session.multi()),
+        ServerCommand::Exec => Action::Exec,
+        ServerCommand::Discard => Action::Reply(session.discard()),
+        ServerCommand::Watch if session.queue.is_some() => {
             Action::error("ERR WATCH inside MULTI is not allowed")
         }
-        "watch" => Action::Watch(args.into_iter().skip(1).collect()),
-        "unwatch" => Action::Reply(session.unwatch()),
-        "client" => client::run(resp, session, command, &args),
-        "cluster" => cluster::run(resp, session, command, &args),
-        "command" => Action::Reply(command::run(command, &args)),
-        "config" => Action::Reply(config::run(resp, command, &args)),
-        "info" => Action::Info(args),
-        "time" => Action::Reply(time::time(resp)),
-        "wait" => Action::Reply(time::wait(resp, &args)),
-        "debug" => time::debug(resp, &args),
-        name => Action::error(format!("ERR '{name}' is not served here")),
+        ServerCommand::Watch => Action::Watch(
+            args.into_iter().skip(1).map(|key| session.database.stored_key(key)).collect(),
+        ),
+        ServerCommand::Unwatch => Action::Reply(session.unwatch()),
+        ServerCommand::Client => client::run(resp, session, command, &args),
+        ServerCommand::Cluster => cluster::run(resp, session, command, &args),
+        ServerCommand::Command => Action::Reply(command::run(command, &args)),
+        ServerCommand::Config => Action::Reply(config::run(resp, command, &args)),
+        ServerCommand::Info => Action::Info(args),
+        ServerCommand::Time => Action::Reply(time::time(resp)),
+        ServerCommand::Wait => Action::Reply(time::wait(resp, &args)),
+        ServerCommand::Debug => time::debug(resp, &args),
     }
-}
-
-/// Whether a command that is no data command may stand between `MULTI` and `EXEC`.
-pub(super) fn may_be_queued(command: &Command) -> bool {
-    !matches!(
-        command.name,
-        "hello"
-            | "auth"
-            | "debug"
-            | "client|reply"
-            | "cluster|countkeysinslot"
-            | "cluster|getkeysinslot"
-            // These replies are large: a thousand of them at once would take too much memory.
-            | "cluster|nodes"
-            | "cluster|shards"
-            | "cluster|slots"
-            | "client|list"
-            | "command"
-            | "command|docs"
-            | "command|info"
-            | "command|list"
-            | "info"
-    )
 }

@@ -5,28 +5,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_core::types::RespValue;
 
-use super::args::{integer, is};
 use crate::front::resp::action::Action;
 use crate::front::resp::shared::Resp;
 use crate::service::Execute;
+use raftcache_core::redis::parse::{is, parse_i64};
 
 /// Longest `DEBUG SLEEP`, seconds.
 const SLEEP_S_MAX: f64 = 60.0;
 
 /// Seconds and microseconds since the Unix epoch, by the wall clock of this node.
 pub(super) fn time<S>(resp: &Resp<S>) -> RespValue {
-    let now_ms = resp.clock.wall_ms();
-    RespValue::Array(vec![
-        RespValue::text((now_ms / 1_000).to_string()),
-        RespValue::text((now_ms % 1_000 * 1_000).to_string()),
-    ])
+    RespValue::time(resp.clock.wall_ms())
 }
 
 /// `WAIT`: on how many other replicas everything that was acknowledged surely is. A write is
 /// acknowledged once a majority has it, so nothing is left to wait for.
 pub(super) fn wait<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespValue {
     for arg in args.get(1..3).unwrap_or_default() {
-        if let Err(error) = integer(arg) {
+        if let Err(error) = parse_i64(arg) {
             return error;
         }
     }

@@ -1,6 +1,7 @@
 //! Applies commands, one module per family. Each is a function of the machine and the log entry. It checks its
 //! precondition here, at apply, and changes the machine only through `store`.
 
+mod calls;
 mod counters;
 mod decimal;
 mod expiry;
@@ -17,7 +18,7 @@ pub use group::Garbage;
 
 use super::work::ApplyWork;
 use super::{Machine, REAP_TICK};
-use crate::types::{Command, Reply};
+use crate::types::{Command, Refusal, Reply};
 
 impl Machine {
     pub(super) fn execute(&mut self, command: &Command, version: u64) -> Reply {
@@ -48,6 +49,12 @@ impl Machine {
             Command::RaiseVersions(raise) => self.raise_versions(raise),
             Command::Flush(flush) => self.flush(flush, version),
             Command::Migrate(migrate) => self.migrate(migrate),
+            Command::Call(call) => self.call(call, version),
+            // A result counts only at the start of its entry (`apply_scripts`), and a replica never runs a script.
+            Command::Script(_) | Command::ScriptResult(_) => {
+                Reply::Refused(Refusal::RunAgain { growth: 0 })
+            }
+            Command::KillScript => Reply::NotFound,
         }
     }
 
@@ -74,7 +81,12 @@ impl Machine {
             }
             Command::Fill(fill) => self.work_of_fill(fill, work),
             Command::Transaction(transaction) => self.add_steps(transaction, work),
-            Command::Lock(_)
+            Command::Call(call) => self.work_of_call(call, work),
+            // The leader counts the work of scripts while they run.
+            Command::Script(_)
+            | Command::ScriptResult(_)
+            | Command::KillScript
+            | Command::Lock(_)
             | Command::Renew(_)
             | Command::Unlock(_)
             | Command::Tick

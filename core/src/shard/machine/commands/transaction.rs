@@ -13,28 +13,35 @@ impl Machine {
     /// here, a value is too large to be set, or the steps would block the shard for too long. Aborted if a watched
     /// key has changed.
     pub(super) fn transaction(&mut self, transaction: &Transaction, version: u64) -> Reply {
-        let watched = transaction.watches.iter().map(|watch| &watch.key);
-        let stepped = transaction.steps.iter().map(|step| {
-            step.key().expect(
-                "a step is about one key: the decoder and the front end let no other through",
-            )
-        });
-        let targets = transaction.steps.iter().filter_map(TransactionStep::target);
-        let mut keys = watched.chain(stepped).chain(targets);
-        if let Some(refusal) = keys.find_map(|key| self.not_owned(key)) {
-            return Reply::Refused(refusal);
+        if let Some(reply) = self.check_transaction(transaction) {
+            return reply;
+        }
+        let mut bytes = 0;
+        let steps = transaction.steps.iter().zip(version..);
+        Reply::Transaction(
+            steps.map(|(step, version)| self.step(step, version, &mut bytes)).collect(),
+        )
+    }
+
+    /// The reply of a transaction that is refused or aborted as a whole.
+    pub(in crate::shard::machine) fn check_transaction(
+        &mut self,
+        transaction: &Transaction,
+    ) -> Option<Reply> {
+        if let Some(refusal) = transaction.keys().find_map(|key| self.not_owned(key)) {
+            return Some(Reply::Refused(refusal));
         }
         for (watch, at) in transaction.watches.iter().zip(0..) {
             let found = self.find_alive(&watch.key);
             let of_any = matches!(watch.condition, Condition::IfAbsent | Condition::IfVersion(_));
             if !of_any && self.wrong_kind(found) {
-                return Reply::Refused(Refusal::WrongKind);
+                return Some(Reply::Refused(Refusal::WrongKind));
             }
             let current = found.map(|id| self.keyspace.get(id));
             if !condition_holds(&watch.condition, current) || self.changed_since_watch(watch) {
                 reached(Probe::TransactionAborted);
                 let current = current.map(|entry| Version(entry.version));
-                return Reply::Aborted { watch: at, current };
+                return Some(Reply::Aborted { watch: at, current });
             }
         }
         // A transaction sets all of its keys or none.
@@ -45,23 +52,19 @@ impl Machine {
             _ => None,
         };
         if let Some(refusal) = transaction.steps.iter().find_map(too_large) {
-            return Reply::Refused(refusal);
+            return Some(Reply::Refused(refusal));
         }
         let work = self.work_of(transaction);
         if transaction.steps.len() > 1 && work > TRANSACTION_WORK_BYTES_MAX {
             let (bytes, bytes_max) = (work as u64, TRANSACTION_WORK_BYTES_MAX as u64);
-            return Reply::Refused(Refusal::TooMuchWork { bytes, bytes_max });
+            return Some(Reply::Refused(Refusal::TooMuchWork { bytes, bytes_max }));
         }
-        let mut bytes = 0;
-        let steps = transaction.steps.iter().zip(version..);
-        Reply::Transaction(
-            steps.map(|(step, version)| self.step(step, version, &mut bytes)).collect(),
-        )
+        None
     }
 
     /// Whether a key that was watched as absent may have existed since. There are no false negatives; keys that
     /// share its bucket of removals cause false positives.
-    fn changed_since_watch(&self, watch: &Watch) -> bool {
+    pub(in crate::shard::machine) fn changed_since_watch(&self, watch: &Watch) -> bool {
         let removed = self.removals.last(self.keyspace.hash_of(&watch.key));
         // The key's history before its slot migrated here is unknown.
         let last = removed.max(self.ownership.acquired_version(slot_of(&watch.key)));
@@ -69,7 +72,12 @@ impl Machine {
     }
 
     /// Runs one step, or refuses it if its reply would exceed the transaction's reply limit.
-    fn step(&mut self, step: &TransactionStep, version: u64, bytes: &mut usize) -> Reply {
+    pub(in crate::shard::machine) fn step(
+        &mut self,
+        step: &TransactionStep,
+        version: u64,
+        bytes: &mut usize,
+    ) -> Reply {
         let value_bytes = self.reply_value_bytes(step);
         if value_bytes > 0 && *bytes + value_bytes > TRANSACTION_REPLY_BYTES_MAX {
             return Reply::Refused(Refusal::ReplyTooLarge {

@@ -12,7 +12,7 @@ use crate::types::{
 
 impl Model {
     pub(super) fn execute(&mut self, command: &Command, version: u64) -> Reply {
-        let mut keys = command.key().into_iter().chain(command.target());
+        let mut keys = command.keys();
         if keys.any(|key| !self.owned.contains(slot_of(key))) {
             return Reply::Refused(Refusal::NotOwner { epoch: RoutingEpoch(0) });
         }
@@ -95,7 +95,7 @@ impl Model {
     fn transaction(&mut self, transaction: &Transaction, version: u64) -> Reply {
         let mut keys: Vec<_> = transaction.watches.iter().map(|watch| &watch.key).collect();
         keys.extend(transaction.steps.iter().filter_map(TransactionStep::key));
-        keys.extend(transaction.steps.iter().filter_map(TransactionStep::target));
+        keys.extend(transaction.steps.iter().flat_map(TransactionStep::other_keys));
         if keys.into_iter().any(|key| !self.owned.contains(slot_of(key))) {
             return Reply::Refused(Refusal::NotOwner { epoch: RoutingEpoch(0) });
         }
@@ -160,6 +160,7 @@ impl Model {
                 ttl_ms: ends(e).map(|at| at - self.log_time_ms),
                 deadline: Deadline::new(e.deadline_ms, self.wall_offset_ms),
             })),
+            Query::Call(_) => unreachable!("the oracle of calls is Redis"),
             Query::Scan(_) | Query::Size(_) => {
                 let alive = self.entries.values().filter(|e| e.deadline_ms > self.log_time_ms);
                 Answer::Size(alive.count() as u64)

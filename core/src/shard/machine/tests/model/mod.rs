@@ -64,11 +64,11 @@ fn name(idempotency_key: &IdempotencyKey) -> Name {
 }
 
 fn slots(command: &Command) -> Slots {
-    let mut keys: Vec<_> = command.key().into_iter().chain(command.target()).collect();
+    let mut keys: Vec<_> = command.keys().collect();
     if let Command::Transaction(transaction) = command {
         keys.extend(transaction.watches.iter().map(|watch| &watch.key));
         keys.extend(transaction.steps.iter().filter_map(TransactionStep::key));
-        keys.extend(transaction.steps.iter().filter_map(TransactionStep::target));
+        keys.extend(transaction.steps.iter().flat_map(TransactionStep::other_keys));
     }
     keys.into_iter().map(|key| slot_of(key).0).collect()
 }

@@ -1,16 +1,17 @@
 //! What the tests of the commands share.
 
-use bytes::Bytes;
-use raftcache_core::types::RespValue;
-use raftcache_core::types::{
+use crate::types::RespValue;
+use crate::types::{
     Answer, Consistency, Error, Found, Freshness, Reply, ShardAnswer, TransactionStep, Value,
     ValueKind, Version,
 };
+use bytes::Bytes;
 
-use crate::front::FrontLimits;
-use crate::front::resp::commands::plan;
-use crate::front::resp::plan::{Context, Plan};
-use crate::service::{Operation, Response};
+use super::plan::{Context, Plan};
+use super::table;
+use crate::types::Database;
+use crate::types::commands::fields::Limits;
+use crate::types::request::{Operation, Response};
 
 /// What the clock shows in these tests.
 pub const NOW_MS: u64 = 1_700_000_000_000;
@@ -18,9 +19,11 @@ pub const NOW_MS: u64 = 1_700_000_000_000;
 /// Translates the words of a data command.
 pub fn planned(words: &[&[u8]]) -> Result<Plan, RespValue> {
     let args: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-    let limits = FrontLimits::default();
+    let limits = Limits::default();
     let consistency = Consistency::Linearizable;
-    plan(&args, &Context { limits: &limits, now_ms: NOW_MS, consistency }).expect("a data command")
+    let context =
+        Context { limits: &limits, now_ms: NOW_MS, consistency, database: Database::ZERO };
+    table::resolve(&args).expect("a known command")?.plan(&args, &context)
 }
 
 fn bytes<'a>(words: &[&'a str]) -> Vec<&'a [u8]> {

@@ -1,28 +1,80 @@
 //! Commands for keys of any type: `EXISTS`, `DEL`, `GETDEL`, `TOUCH`, `RENAME`, `COPY`, `OBJECT`, `MEMORY USAGE`.
 
-use bytes::Bytes;
-use raftcache_core::shard::keyspace::logical_bytes;
-use raftcache_core::types::RespValue;
-use raftcache_core::types::{
+use crate::types::RespValue;
+use crate::types::limits::logical_bytes;
+use crate::types::{
     Answer, Command, Condition, CopyKey, Delete, Error, GetRange, Query, Reply, ShardAnswer,
     TransactionStep,
 };
+use bytes::Bytes;
 
 use super::parse::{is, key, parse_i64, syntax_error};
+use super::plan::{Context, Plan};
+use super::row::Row;
 use super::strings::{compared, comparison};
 use super::{render, steps};
-use crate::front::resp::command_table;
-use crate::front::resp::plan::{Context, Plan};
+
+#[rustfmt::skip]
+pub(super) const ROWS: &[Row] = &[
+    Row::typed("copy", -3, copy).flags(&["write", "denyoom"]).keys(1, 2, 1, &[&["RO", "access"], &["OW", "update"]])
+        .about("generic", "Copy a key"),
+    Row::typed("del", -2, del).flags(&["write"]).keys(1, -1, 1, &[&["RM", "delete"]])
+        .about("generic", "Delete a key"),
+    Row::typed("delex", -2, del_ex).flags(&["write", "fast"])
+        .key(&[&["RW", "delete", "variable_flags"]]).access_of_call(key_flags_of_delex)
+        .about("string", "Delete a key, if its value is this one or another"),
+    Row::typed("delifeq", 3, del_if_eq).flags(&["write", "fast"]).key(&[&["RM", "access", "delete"]])
+        .about("string", "Delete a key if its value is this one"),
+    Row::typed("exists", -2, exists).flags(&["readonly", "fast"]).keys(1, -1, 1, &[&["RO"]])
+        .about("generic", "Determine if a key exists"),
+    Row::typed("getdel", 2, get_del).flags(&["write", "fast"]).key(&[&["RW", "access", "delete"]])
+        .about("string", "Get the value of a key and delete the key"),
+    Row::typed("memory", -2, memory)
+        .about("server", "A container for memory diagnostics commands")
+        .subcommands(MEMORY),
+    Row::typed("object", -2, object)
+        .about("generic", "A container for object introspection commands")
+        .categories(&[]).subcommands(OBJECT),
+    Row::typed("rename", 3, rename).flags(&["write"]).keys(1, 2, 1, &[&["RW", "access", "delete"], &["OW", "update"]])
+        .about("generic", "Rename a key"),
+    Row::typed("renamenx", 3, rename).flags(&["write", "fast"])
+        .keys(1, 2, 1, &[&["RW", "access", "delete"], &["OW", "insert"]])
+        .about("generic", "Rename a key, only if the new key does not exist"),
+    Row::typed("touch", -2, touch).flags(&["readonly", "fast"]).keys(1, -1, 1, &[&["RO"]])
+        .about("generic", "Alters the last access time of a key(s). Returns the number of existing keys specified."),
+    Row::typed("type", 2, type_of).flags(&["readonly", "fast"]).key(&[&["RO"]])
+        .about("generic", "Determine the type stored at key"),
+    Row::typed("unlink", -2, del).flags(&["write", "fast"]).keys(1, -1, 1, &[&["RM", "delete"]])
+        .about("generic", "Delete a key asynchronously in another thread. Otherwise it is just as DEL, but non blocking."),
+];
+
+#[rustfmt::skip]
+const MEMORY: &[Row] = &[
+    Row::typed("memory|help", 2, memory).flags(&["loading", "stale"])
+        .about("server", "Show helpful text about the different subcommands"),
+    Row::typed("memory|usage", -3, memory).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
+        .about("server", "Estimate the memory usage of a key"),
+];
+
+#[rustfmt::skip]
+const OBJECT: &[Row] = &[
+    Row::typed("object|encoding", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
+        .about("generic", "Inspect the internal encoding of a Redis object"),
+    Row::typed("object|freq", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
+        .about("generic", "Get the logarithmic access frequency counter of a Redis object"),
+    Row::typed("object|help", 2, object).flags(&["loading", "stale"])
+        .about("generic", "Show helpful text about the different subcommands"),
+    Row::typed("object|idletime", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
+        .about("generic", "Get the time since a Redis object was last accessed"),
+    Row::typed("object|refcount", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
+        .about("generic", "Get the number of references to the value of the key"),
+];
 
 /// Redis's text, but for the digests.
 const NO_COMPARISON: &str = "ERR Invalid condition. Use IFEQ or IFNE";
 
 /// `EXISTS key [key ...]`: a key named twice counts twice.
-pub fn exists(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn exists(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     if let [_, arg] = args {
         return Ok(Plan::one(steps::inspect(key(arg, context)?), render::took_effect));
     }
@@ -32,11 +84,7 @@ pub fn exists(
 }
 
 /// `DEL key [key ...]` and `UNLINK`, which free memory in the same way.
-pub fn del(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn del(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     if let [_, arg] = args {
         return Ok(Plan::one(steps::delete(key(arg, context)?), render::took_effect));
     }
@@ -46,11 +94,7 @@ pub fn del(
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`.
-pub fn del_ex(
-    command: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn del_ex(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let condition = match &args[2..] {
         [] => Condition::Always,
         [keyword, value] => {
@@ -63,11 +107,7 @@ pub fn del_ex(
 }
 
 /// `DELIFEQ key value`.
-pub fn del_if_eq(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn del_if_eq(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     del_if(&args[1], Condition::IfValue(compared(&args[2], context)?), context)
 }
 
@@ -77,16 +117,12 @@ fn del_if(arg: &Bytes, condition: Condition, context: &Context<'_>) -> Result<Pl
 }
 
 /// How `DELEX` uses its key: a comparison reads it.
-pub fn key_flags_of_delex(args: &[Bytes]) -> &'static [&'static str] {
+fn key_flags_of_delex(args: &[Bytes]) -> &'static [&'static str] {
     if args.len() > 2 { &["RW", "delete"] } else { &["RM", "delete"] }
 }
 
 /// `TOUCH key [key ...]`: marks the keys as recently used.
-pub fn touch(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn touch(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let steps = each(args, context, steps::touch)?;
     let count = steps.len();
     // A touch changes no value, so a partial failure is reported as a plain error.
@@ -94,11 +130,7 @@ pub fn touch(
 }
 
 /// `TYPE key`: every value is a string.
-pub fn type_of(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn type_of(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     Ok(Plan::one(steps::inspect(key(&args[1], context)?), |result| {
         render::meta(result, |meta| RespValue::Simple(meta.map_or("none", |_| "string")))
     }))
@@ -113,11 +145,7 @@ fn each(
 }
 
 /// `GETDEL key`.
-pub fn get_del(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn get_del(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let delete = Delete { key: key(&args[1], context)?, condition: Condition::Always };
     Ok(Plan::one(TransactionStep::Write(Command::GetDelete(delete)), render::previous_value))
 }
@@ -126,11 +154,7 @@ pub fn get_del(
 const NOT_INT: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
 
 /// `RENAME key newkey`, `RENAMENX key newkey`.
-pub fn rename(
-    command: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn rename(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let if_absent = command.name == "renamenx";
     let condition = if if_absent { Condition::IfAbsent } else { Condition::Always };
     let (key, to) = (key(&args[1], context)?, key(&args[2], context)?);
@@ -149,11 +173,7 @@ fn renamed(result: Result<ShardAnswer, Error>, if_absent: bool) -> RespValue {
 }
 
 /// `COPY source destination [DB 0] [REPLACE]`. There is one database.
-pub fn copy(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn copy(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let mut condition = Condition::IfAbsent;
     let mut options = args[3..].iter();
     while let Some(keyword) = options.next() {
@@ -219,11 +239,7 @@ const MEMORY_HELP: &[&str] = &[
 ];
 
 /// `OBJECT ENCODING | FREQ | IDLETIME | REFCOUNT key`, `OBJECT HELP`.
-pub fn object(
-    command: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn object(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let if_exists = |reply: RespValue| {
         let step = key(&args[2], context).map(steps::inspect)?;
         let of_meta = move |meta: Option<&_>| meta.map_or(RespValue::Null, |_| reply);
@@ -239,18 +255,14 @@ pub fn object(
         "object|refcount" => if_exists(RespValue::Integer(1)),
         "object|freq" => if_exists(RespValue::error(NO_FREQUENCY)),
         "object|idletime" => if_exists(RespValue::error(NO_IDLE_TIME)),
-        _ => Ok(help(OBJECT_HELP)),
+        _ => Ok(render::help(OBJECT_HELP)),
     }
 }
 
 /// `MEMORY USAGE key [SAMPLES count]`, `MEMORY HELP`.
-pub fn memory(
-    command: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn memory(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     if command.name != "memory|usage" {
-        return Ok(help(MEMORY_HELP));
+        return Ok(render::help(MEMORY_HELP));
     }
     for option in args[3..].chunks(2) {
         let [keyword, samples] = option else { return Err(syntax_error()) };
@@ -269,10 +281,6 @@ pub fn memory(
             }
         })
     }))
-}
-
-fn help(lines: &[&'static str]) -> Plan {
-    Plan::Reply(RespValue::Array(lines.iter().map(|line| RespValue::Simple(line)).collect()))
 }
 
 /// The encoding that Redis would report for a value set to these bytes.
@@ -294,13 +302,11 @@ fn encoding(result: Result<ShardAnswer, Error>) -> RespValue {
 
 #[cfg(test)]
 mod tests {
-    use raftcache_core::types::{
-        Answer, Deadline, Freshness, Meta, Reason, Reply, ValueKind, Version,
-    };
+    use crate::types::{Answer, Deadline, Freshness, Meta, Reason, Reply, ValueKind, Version};
 
     use super::*;
-    use crate::front::resp::commands::tests::*;
-    use crate::front::resp::error_reply::NOT_INTEGER;
+    use crate::redis::error_reply::NOT_INTEGER;
+    use crate::redis::tests::*;
 
     fn meta() -> Meta {
         let (version, kind) = (Version(1), ValueKind::Bytes);

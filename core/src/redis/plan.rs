@@ -1,13 +1,16 @@
 //! The plan of a data command: its steps or operation, and how its reply is rendered.
 
-use raftcache_core::types::Level;
-use raftcache_core::types::RespValue;
-use raftcache_core::types::commands::level_of;
-use raftcache_core::types::{Consistency, Error, ShardAnswer, TransactionStep};
+use crate::types::Level;
+use crate::types::RespValue;
+use crate::types::commands::level_of;
+use crate::types::{Consistency, Error, ShardAnswer, TransactionStep};
 
-use super::procedure::Procedure;
-use crate::front::FrontLimits;
-use crate::service::{Operation, Response};
+use super::error_reply::error_reply;
+use super::scripts::ScriptPlan;
+use crate::types::Database;
+use crate::types::commands::fields::Limits;
+use crate::types::request::{Operation, Response};
+use bytes::Bytes;
 
 /// Renders the result of one step. A closure that captures nothing costs no allocation.
 pub type RenderOne = Box<dyn FnOnce(Result<ShardAnswer, Error>) -> RespValue + Send>;
@@ -33,8 +36,23 @@ pub enum Plan {
     Operation { operation: Operation, render: RenderOperation },
     /// Several operations one after the other; not joined with others.
     Procedure(Procedure),
+    /// Needs the store of scripts first; not joined with others.
+    Script(ScriptPlan),
     /// Answered here, without the service.
     Reply(RespValue),
+}
+
+/// Several operations one after the other. Other callers may come in between.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Procedure {
+    /// `KEYS`: all matching keys. A key that exists from the first operation to the last is included.
+    Keys {
+        /// Glob pattern; `None` for all.
+        pattern: Option<Bytes>,
+        consistency: Consistency,
+    },
+    /// `RANDOMKEY`: any key, or nothing if there is none.
+    RandomKey { consistency: Consistency },
 }
 
 impl std::fmt::Debug for Plan {
@@ -46,6 +64,7 @@ impl std::fmt::Debug for Plan {
                 f.debug_tuple("Operation").field(operation).finish()
             }
             Plan::Procedure(procedure) => f.debug_tuple("Procedure").field(procedure).finish(),
+            Plan::Script(script) => f.debug_tuple("Script").field(script).finish(),
             Plan::Reply(value) => f.debug_tuple("Reply").field(value).finish(),
         }
     }
@@ -54,11 +73,12 @@ impl std::fmt::Debug for Plan {
 /// The inputs of a plan, besides the command's arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
-    pub limits: &'a FrontLimits,
+    pub limits: &'a Limits,
     /// The wall clock in Unix milliseconds. It only decides whether Redis would refuse a deadline, or the deadline
     /// has passed. Relative times stay relative to log time.
     pub now_ms: u64,
     pub consistency: Consistency,
+    pub database: Database,
 }
 
 impl Plan {
@@ -67,6 +87,7 @@ impl Plan {
         match self {
             Plan::Step { step, .. } => step.level(),
             Plan::Steps { steps, .. } => level_of(&[], steps),
+            Plan::Script(_) => Level::TWO,
             Plan::Operation { .. } | Plan::Procedure(_) | Plan::Reply(_) => Level::ONE,
         }
     }
@@ -76,6 +97,19 @@ impl Plan {
         render: impl FnOnce(Result<ShardAnswer, Error>) -> RespValue + Send + 'static,
     ) -> Plan {
         Plan::Step { step, render: Box::new(render) }
+    }
+
+    /// As `one`, for a step whose limits were not checked while it was parsed.
+    pub(super) fn checked(
+        step: TransactionStep,
+        render: fn(Result<ShardAnswer, Error>) -> RespValue,
+        context: &Context<'_>,
+    ) -> Result<Plan, RespValue> {
+        let checked = match &step {
+            TransactionStep::Write(command) => command.check(context.limits),
+            TransactionStep::Read(query) => query.check(context.limits),
+        };
+        checked.map(|()| Plan::one(step, render)).map_err(|error| error_reply(&error))
     }
 
     pub fn many(

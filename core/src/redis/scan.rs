@@ -1,48 +1,56 @@
 //! Commands over the whole keyspace: `KEYS`, `SCAN`, `RANDOMKEY`, `DBSIZE`, `FLUSHDB`, `FLUSHALL`.
 
+use crate::types::RespValue;
+use crate::types::limits::SCAN_KEYS_MAX;
+use crate::types::{Reply, ShardAnswer};
 use bytes::Bytes;
-use raftcache_core::types::RespValue;
-use raftcache_core::types::limits::SCAN_KEYS_MAX;
-use raftcache_core::types::{Reply, ShardAnswer};
 
+use super::error_reply::error_reply;
 use super::parse::{c_string, is, parse_i64, syntax_error};
+use super::plan::Procedure;
+use super::plan::{Context, Plan};
 use super::render;
-use crate::front::resp::command_table;
-use crate::front::resp::error_reply::error_reply;
-use crate::front::resp::plan::{Context, Plan};
-use crate::front::resp::procedure::Procedure;
-use crate::front::validate;
-use crate::service::{Operation, Response, ScanRequest};
+use super::row::Row;
+use crate::types::request::{Operation, Response, ScanRequest};
+use crate::types::validate;
+
+#[rustfmt::skip]
+pub(super) const ROWS: &[Row] = &[
+    Row::typed("dbsize", 1, size).flags(&["readonly", "fast"])
+        .about("server", "Return the number of keys in the selected database")
+        .categories(&["@keyspace"]),
+    Row::typed("flushall", -1, flush).flags(&["write"])
+        .about("server", "Remove all keys from all databases")
+        .categories(&["@keyspace", "@dangerous"]),
+    Row::typed("flushdb", -1, flush).flags(&["write"])
+        .about("server", "Remove all keys from the current database")
+        .categories(&["@keyspace", "@dangerous"]),
+    Row::typed("keys", 2, keys).flags(&["readonly"])
+        .about("generic", "Find all keys matching the given pattern")
+        .categories(&["@keyspace", "@dangerous"]),
+    Row::typed("randomkey", 1, random_key).flags(&["readonly"])
+        .about("generic", "Return a random key from the keyspace"),
+    Row::typed("scan", -2, scan).flags(&["readonly"])
+        .about("generic", "Incrementally iterate the keys space"),
+];
 
 /// Keys a call of `SCAN` looks at without `COUNT`.
 const COUNT_DEFAULT: u32 = 10;
 
 /// `KEYS pattern`.
-pub fn keys(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn keys(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let pattern = pattern(&args[1])?;
     Ok(Plan::Procedure(Procedure::Keys { pattern, consistency: context.consistency }))
 }
 
 /// `RANDOMKEY`.
-pub fn random_key(
-    _: &'static command_table::Command,
-    _: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn random_key(_: &'static Row, _: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     Ok(Plan::Procedure(Procedure::RandomKey { consistency: context.consistency }))
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`. A count above `SCAN_KEYS_MAX` is shortened
 /// to it: it is a hint.
-pub fn scan(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn scan(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let cursor = cursor(&args[1])?;
     let (mut count, mut matching, mut strings) = (COUNT_DEFAULT, None, true);
     for option in args[2..].chunks(2) {
@@ -76,11 +84,7 @@ pub fn scan(
 }
 
 /// `DBSIZE`.
-pub fn size(
-    _: &'static command_table::Command,
-    _: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn size(_: &'static Row, _: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let consistency = context.consistency;
     Ok(Plan::operation(Operation::Size { consistency }, |result| {
         render::answer(result, |answer| match answer {
@@ -92,11 +96,7 @@ pub fn size(
 
 /// `FLUSHDB [ASYNC | SYNC]`, `FLUSHALL [ASYNC | SYNC]`. In both modes the keys vanish at once, and their memory is
 /// freed in the background.
-pub fn flush(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    _: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn flush(_: &'static Row, args: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
     match &args[1..] {
         [] => {}
         [keyword] if is(keyword, "async") || is(keyword, "sync") => {}
@@ -138,10 +138,10 @@ fn cursor(arg: &[u8]) -> Result<u64, RespValue> {
 
 #[cfg(test)]
 mod tests {
-    use raftcache_core::types::limits::PATTERN_BYTES_MAX;
+    use crate::types::limits::PATTERN_BYTES_MAX;
 
     use super::*;
-    use crate::front::resp::commands::tests::*;
+    use crate::redis::tests::*;
 
     fn request(words: &[&str]) -> ScanRequest {
         match operation(words) {

@@ -1,13 +1,13 @@
 //! Parses expiry arguments.
 
+use crate::types::Expiry;
+use crate::types::RespValue;
 use bytes::Bytes;
-use raftcache_core::types::Expiry;
-use raftcache_core::types::RespValue;
 
+use super::error_reply::error_reply;
 use super::parse::{is, parse_i64};
-use crate::front::resp::error_reply::error_reply;
-use crate::front::resp::plan::Context;
-use crate::front::validate;
+use super::plan::Context;
+use crate::types::validate;
 
 /// The unit and origin of a time argument.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,7 +70,7 @@ impl Unit {
         if !self.relative {
             return Ok(Expiry::AtMs(ms));
         }
-        let ms_max = context.limits.commands.ttl_ms_max();
+        let ms_max = context.limits.ttl_ms_max();
         if ms > ms_max {
             let problem = format!("is {ms} ms; at most {ms_max} are allowed");
             return Err(error_reply(&validate::invalid("ttl", problem)));

@@ -1,20 +1,35 @@
 //! `INCR`, `DECR`, `INCRBY`, `DECRBY`, `INCRBYFLOAT`.
 
-use bytes::Bytes;
-use raftcache_core::types::RespValue;
-use raftcache_core::types::limits::FLOAT_BYTES_MAX;
-use raftcache_core::types::{
+use crate::types::RespValue;
+use crate::types::limits::FLOAT_BYTES_MAX;
+use crate::types::{
     Command, Error, Increment, IncrementFloat, Reply, ShardAnswer, TransactionStep,
 };
+use bytes::Bytes;
 
 use super::parse::{key, parse_i64};
+use super::plan::{Context, Plan};
 use super::render;
-use crate::front::resp::command_table;
-use crate::front::resp::plan::{Context, Plan};
+use super::row::Row;
+
+#[rustfmt::skip]
+pub(super) const ROWS: &[Row] = &[
+    Row::typed("decr", 2, increment).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "access", "update"]])
+        .about("string", "Decrement the integer value of a key by one"),
+    Row::typed("decrby", 3, increment).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "access", "update"]])
+        .about("string", "Decrement the integer value of a key by the given number"),
+    Row::typed("incr", 2, increment).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "access", "update"]])
+        .about("string", "Increment the integer value of a key by one"),
+    Row::typed("incrby", 3, increment).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "access", "update"]])
+        .about("string", "Increment the integer value of a key by the given amount"),
+    Row::typed("incrbyfloat", 3, increment_float).flags(&["write", "denyoom", "fast"])
+        .key(&[&["RW", "access", "update"]])
+        .about("string", "Increment the float value of a key by the given amount"),
+];
 
 /// `INCR key`, `DECR key`, `INCRBY key number`, `DECRBY key number`.
-pub fn increment(
-    command: &'static command_table::Command,
+fn increment(
+    command: &'static Row,
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
@@ -34,8 +49,8 @@ pub fn increment(
 }
 
 /// `INCRBYFLOAT key number`.
-pub fn increment_float(
-    _: &'static command_table::Command,
+fn increment_float(
+    _: &'static Row,
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
@@ -57,10 +72,10 @@ fn float(result: Result<ShardAnswer, Error>) -> RespValue {
 
 #[cfg(test)]
 mod tests {
-    use raftcache_core::types::{Reason, Version};
+    use crate::types::{Reason, Version};
 
     use super::*;
-    use crate::front::resp::commands::tests::*;
+    use crate::redis::tests::*;
 
     fn delta(words: &[&str]) -> i64 {
         match step(words) {

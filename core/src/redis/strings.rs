@@ -2,46 +2,76 @@
 
 use std::mem::discriminant;
 
-use bytes::Bytes;
-use raftcache_core::types::RespValue;
-use raftcache_core::types::commands::fields::value_digest;
-use raftcache_core::types::{
+use crate::types::RespValue;
+use crate::types::commands::fields::value_digest;
+use crate::types::{
     Answer, Append, Command, Condition, Error, Expiry, GetRange, Query, Reason, Reply, Set,
     SetRange, ShardAnswer, TransactionStep, Watch,
 };
+use bytes::Bytes;
 
+use super::error_reply::{error_reply, partial_error_reply};
 use super::parse::{is, key, parse_i64, syntax_error, value};
+use super::plan::{Context, Plan};
+use super::row::Row;
 use super::time::Unit;
 use super::{render, steps};
-use crate::front::resp::command_table;
-use crate::front::resp::error_reply::{error_reply, partial_error_reply};
-use crate::front::resp::plan::{Context, Plan};
-use crate::front::validate;
-use crate::service::{Multi, Operation, Response};
+use crate::types::request::{Multi, Operation, Response};
+use crate::types::validate;
+
+#[rustfmt::skip]
+pub(super) const ROWS: &[Row] = &[
+    Row::typed("append", 3, append).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "insert"]])
+        .about("string", "Append a value to a key"),
+    Row::typed("digest", 2, digest).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
+        .about("string", "Get the digest of the value stored in a key"),
+    Row::typed("get", 2, get).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
+        .about("string", "Get the value of a key"),
+    Row::typed("getrange", 4, get_range).flags(&["readonly"]).key(&[&["RO", "access"]])
+        .about("string", "Get a substring of the string stored at a key"),
+    Row::typed("getset", 3, get_set).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "access", "update"]])
+        .about("string", "Set the string value of a key and return its old value"),
+    Row::typed("mget", -2, mget).flags(&["readonly", "fast"]).keys(1, -1, 1, &[&["RO", "access"]])
+        .about("string", "Get the values of all the given keys"),
+    Row::typed("mset", -3, mset).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "update"]])
+        .about("string", "Set multiple keys to multiple values"),
+    Row::typed("msetex", -4, mset_ex).flags(&["write", "denyoom", "movablekeys"])
+        .counted_keys(1, 2, &[&["OW", "update"]])
+        .about("string", "Set multiple keys with one expiration, optionally only if none or all of them exist"),
+    Row::typed("msetnx", -3, mset_nx).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "insert"]])
+        .about("string", "Set multiple keys to multiple values, only if none of the keys exist"),
+    Row::typed("psetex", 4, set_ex).flags(&["write", "denyoom"]).key(&[&["OW", "update"]])
+        .about("string", "Set the value and expiration in milliseconds of a key"),
+    Row::typed("set", -3, set).flags(&["write", "denyoom"])
+        .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(key_flags_of_set)
+        .about("string", "Set the string value of a key"),
+    Row::typed("setex", 4, set_ex).flags(&["write", "denyoom"]).key(&[&["OW", "update"]])
+        .about("string", "Set the value and expiration of a key"),
+    Row::typed("setnx", 3, set_nx).flags(&["write", "denyoom", "fast"]).key(&[&["OW", "insert"]])
+        .about("string", "Set the value of a key, only if the key does not exist"),
+    Row::typed("setrange", 4, set_range).flags(&["write", "denyoom"]).key(&[&["RW", "update"]])
+        .about("string", "Overwrite part of a string at key starting at the specified offset"),
+    Row::typed("strlen", 2, strlen).flags(&["readonly", "fast"]).key(&[&["RO"]])
+        .about("string", "Get the length of the value stored in a key"),
+    Row::typed("substr", 4, get_range).flags(&["readonly"]).key(&[&["RO", "access"]])
+        .about("string", "Get a substring of the string stored at a key"),
+];
 
 /// Redis's text for a value that would be too long; its limit is 512 MB, ours
 /// `limits.value_max`.
-const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
+pub(crate) const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
 /// Characters of a digest: 64 bits in hexadecimal.
 const DIGEST_CHARS: usize = 16;
 const BAD_DIGEST: &str = "ERR must be exactly 16 hexadecimal characters";
 
 /// `GET key`.
-pub fn get(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn get(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     Ok(Plan::one(steps::get(key(&args[1], context)?), render::value))
 }
 
 /// `DIGEST key`: the digest that `IFDEQ` and `IFDNE` compare with.
-pub fn digest(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn digest(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     Ok(Plan::one(steps::get(key(&args[1], context)?), |result| match render::value(result) {
         RespValue::Bulk(value) => RespValue::Bulk(format!("{:016x}", value_digest(&value)).into()),
         null_or_error => null_or_error,
@@ -49,20 +79,12 @@ pub fn digest(
 }
 
 /// `STRLEN key`.
-pub fn strlen(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn strlen(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     Ok(Plan::one(steps::inspect(key(&args[1], context)?), value_bytes))
 }
 
 /// `GETRANGE key start end`, and `SUBSTR`, its old name.
-pub fn get_range(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn get_range(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let (start, end) = (parse_i64(&args[2])?, parse_i64(&args[3])?);
     let key = key(&args[1], context)?;
     Ok(Plan::one(TransactionStep::Read(Query::GetRange(GetRange { key, start, end })), |result| {
@@ -77,11 +99,7 @@ pub fn get_range(
 }
 
 /// `APPEND key value`.
-pub fn append(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn append(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let (key, value) = (key(&args[1], context)?, value(&args[2], context)?);
     Ok(Plan::one(
         TransactionStep::Write(Command::Append(Append { key, value, new_ttl_ms: None })),
@@ -90,11 +108,7 @@ pub fn append(
 }
 
 /// `SETRANGE key offset value`. With an empty value it is a read, as in Redis.
-pub fn set_range(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn set_range(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let offset = u64::try_from(parse_i64(&args[2])?)
         .map_err(|_| RespValue::error("ERR offset is out of range"))?;
     let (key, value) = (key(&args[1], context)?, value(&args[3], context)?);
@@ -102,7 +116,7 @@ pub fn set_range(
         return Ok(Plan::one(steps::inspect(key), value_bytes));
     }
     let bytes = offset.saturating_add(value.data.len() as u64);
-    if bytes > context.limits.commands.value_max as u64 {
+    if bytes > context.limits.value_max as u64 {
         return Err(RespValue::error(TOO_LONG));
     }
     Ok(Plan::one(
@@ -157,7 +171,7 @@ fn parse_digest(arg: &[u8]) -> Result<u64, RespValue> {
 /// # Errors
 /// If the value is too long. The error names the limit.
 pub fn compared(arg: &Bytes, context: &Context<'_>) -> Result<Bytes, RespValue> {
-    let (bytes, bytes_max) = (arg.len(), context.limits.commands.value_max);
+    let (bytes, bytes_max) = (arg.len(), context.limits.value_max);
     if bytes > bytes_max {
         let problem = format!("has {bytes} bytes; at most {bytes_max} are allowed");
         return Err(error_reply(&validate::invalid("condition", problem)));
@@ -225,7 +239,7 @@ impl<'a> Options<'a> {
 }
 
 /// The key flags of `SET`: `GET` or a comparison anywhere in the options makes it read the key.
-pub fn key_flags_of_set(args: &[Bytes]) -> &'static [&'static str] {
+fn key_flags_of_set(args: &[Bytes]) -> &'static [&'static str] {
     let mut rest = args.iter().skip(3);
     match rest.clone().any(|keyword| is(keyword, "get")) {
         true => &["RW", "access", "update"],
@@ -236,11 +250,7 @@ pub fn key_flags_of_set(args: &[Bytes]) -> &'static [&'static str] {
 
 /// `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX | PX | EXAT | PXAT time | KEEPTTL]`.
-pub fn set(
-    command: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn set(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let options = Options::parse(&args[3..], context)?;
     let expiry = options.expiry(command.name, context)?;
     let (key, value) = (key(&args[1], context)?, value(&args[2], context)?);
@@ -252,11 +262,7 @@ pub fn set(
 }
 
 /// `SETNX key value`.
-pub fn set_nx(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn set_nx(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let (key, value) = (key(&args[1], context)?, value(&args[2], context)?);
     let (expiry, condition) = (Expiry::Never, Condition::IfAbsent);
     let set = Command::Set(Set { key, value, expiry, condition });
@@ -264,11 +270,7 @@ pub fn set_nx(
 }
 
 /// `SETEX key seconds value`, `PSETEX key milliseconds value`.
-pub fn set_ex(
-    command: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn set_ex(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let unit = Unit { seconds: command.name == "setex", relative: true };
     let expiry = unit.positive(&args[2], command.name, context)?;
     let (key, value) = (key(&args[1], context)?, value(&args[3], context)?);
@@ -285,7 +287,7 @@ fn ok_or_nothing(result: Result<ShardAnswer, Error>) -> RespValue {
 }
 
 /// The key's previous value, whether or not the write took effect.
-pub fn old(result: Result<ShardAnswer, Error>) -> RespValue {
+fn old(result: Result<ShardAnswer, Error>) -> RespValue {
     render::answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Swapped { old, .. }) => Some(render::bulk(old.as_deref())),
         ShardAnswer::Written(Reply::NotSwapped { current }) => {
@@ -296,11 +298,7 @@ pub fn old(result: Result<ShardAnswer, Error>) -> RespValue {
 }
 
 /// `GETSET key value`: the key loses its deadline.
-pub fn get_set(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn get_set(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let (key, value) = (key(&args[1], context)?, value(&args[2], context)?);
     let (expiry, condition) = (Expiry::Never, Condition::Always);
     let swap = Command::GetSet(Set { key, value, expiry, condition });
@@ -308,11 +306,7 @@ pub fn get_set(
 }
 
 /// `MGET key [key ...]`. Keys of one shard are read atomically only when batched with writes.
-pub fn mget(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn mget(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let keys = args[1..].iter().map(|arg| key(arg, context));
     let steps =
         keys.map(|key| key.map(steps::get)).collect::<Result<Vec<TransactionStep>, RespValue>>()?;
@@ -328,11 +322,7 @@ pub fn mget(
 }
 
 /// `MSET key value [key value ...]`. Atomic within each shard, not across shards.
-pub fn mset(
-    command: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn mset(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let steps = sets(command, args, context)?;
     let count = steps.len();
     Ok(Plan::many(steps, move |results| {
@@ -341,8 +331,8 @@ pub fn mset(
 }
 
 /// `MSETNX key value [key value ...]`.
-pub fn mset_nx(
-    command: &'static command_table::Command,
+fn mset_nx(
+    command: &'static Row,
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
@@ -350,8 +340,8 @@ pub fn mset_nx(
 }
 
 /// `MSETEX numkeys key value [key value ...] [NX | XX] [EX | PX | EXAT | PXAT time | KEEPTTL]`.
-pub fn mset_ex(
-    command: &'static command_table::Command,
+fn mset_ex(
+    command: &'static Row,
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Plan, RespValue> {
@@ -388,7 +378,7 @@ fn all_or_none(steps: Vec<TransactionStep>, condition: &Condition, context: &Con
 }
 
 fn sets(
-    command: &'static command_table::Command,
+    command: &'static Row,
     args: &[Bytes],
     context: &Context<'_>,
 ) -> Result<Vec<TransactionStep>, RespValue> {
@@ -418,10 +408,10 @@ fn set_all(result: Result<Response, Error>) -> RespValue {
 
 #[cfg(test)]
 mod tests {
-    use raftcache_core::types::{Answer, Found, Freshness, Reply, Version};
+    use crate::types::{Answer, Found, Freshness, Reply, Version};
 
     use super::*;
-    use crate::front::resp::commands::tests::*;
+    use crate::redis::tests::*;
 
     #[test]
     fn a_part_that_is_not_there_is_empty() {

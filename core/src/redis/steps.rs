@@ -1,10 +1,10 @@
 //! Constructors for the steps that commands share.
 
-use bytes::Bytes;
-use raftcache_core::types::{
+use crate::types::{
     Command, Condition, Delete, Expire, ExpireCondition, Expiry, Get, Inspect, Query, Set,
     TransactionStep, Value,
 };
+use bytes::Bytes;
 
 pub fn get(key: Bytes) -> TransactionStep {
     TransactionStep::Read(Query::Get(Get { key }))

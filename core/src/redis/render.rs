@@ -1,9 +1,10 @@
 //! Renders the results of steps as RESP replies.
 
-use raftcache_core::types::RespValue;
-use raftcache_core::types::{Answer, Error, Found, Meta, Outcome, Reply, ShardAnswer};
+use crate::types::RespValue;
+use crate::types::{Answer, Error, Found, Meta, Outcome, Reply, ShardAnswer};
 
-use crate::front::resp::error_reply::{error_reply, partial_error_reply};
+use super::error_reply::{error_reply, partial_error_reply};
+use super::plan::Plan;
 
 /// Renders an answer, or its error. `render` returns `None` for an answer of the wrong type, which is a bug in this
 /// node.
@@ -15,6 +16,20 @@ pub fn answer<A>(
         Ok(answer) => render(&answer).unwrap_or_else(|| error_reply(&ShardAnswer::mismatch())),
         Err(error) => error_reply(&error),
     }
+}
+
+/// The reply of a call or a script.
+pub fn resp(result: Result<ShardAnswer, Error>) -> RespValue {
+    answer(result, |answer| match answer {
+        ShardAnswer::Written(Reply::Resp(packed))
+        | ShardAnswer::Read { answer: Answer::Resp(packed), .. } => Some(packed.unpack()),
+        _ => None,
+    })
+}
+
+/// The reply of a `HELP` subcommand.
+pub fn help(lines: &[&'static str]) -> Plan {
+    Plan::Reply(RespValue::Array(lines.iter().map(|line| RespValue::Simple(line)).collect()))
 }
 
 /// The value read, or null.
@@ -152,7 +167,7 @@ pub fn previous_value(result: Result<ShardAnswer, Error>) -> RespValue {
 
 #[cfg(test)]
 mod tests {
-    use raftcache_core::types::Reason;
+    use crate::types::Reason;
 
     use super::*;
 

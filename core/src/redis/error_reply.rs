@@ -4,10 +4,10 @@
 //! the command may have taken effect; any other prefix means that it has not (INV-5). See
 //! `docs/reference/redis.md`.
 
-use raftcache_core::types::RespValue;
-pub use raftcache_core::types::error::NOT_INTEGER;
-use raftcache_core::types::error::RedisText;
-use raftcache_core::types::{Error, Reason};
+use crate::types::RespValue;
+pub use crate::types::error::NOT_INTEGER;
+use crate::types::error::RedisText;
+use crate::types::{Error, Reason};
 
 /// The error reply for a failed operation.
 pub fn error_reply(error: &Error) -> RespValue {
@@ -36,7 +36,7 @@ fn one_line(reason: &Reason) -> String {
 
 #[cfg(test)]
 mod tests {
-    use raftcache_core::types::Outcome;
+    use crate::types::Outcome;
 
     use super::*;
 

@@ -1,24 +1,42 @@
 //! Expiry: the `EXPIRE` family, `PERSIST`, `GETEX` and the `TTL` family.
 
+use crate::types::RespValue;
+use crate::types::{Command, Expire, ExpireCondition, Expiry, Meta, Reason, TransactionStep};
 use bytes::Bytes;
-use raftcache_core::types::RespValue;
-use raftcache_core::types::{
-    Command, Expire, ExpireCondition, Expiry, Meta, Reason, TransactionStep,
-};
 
+use super::error_reply::error_reply;
 use super::parse::{is, key, parse_i64, syntax_error};
+use super::plan::{Context, Plan};
+use super::row::Row;
 use super::time::Unit;
 use super::{render, steps};
-use crate::front::resp::command_table;
-use crate::front::resp::error_reply::error_reply;
-use crate::front::resp::plan::{Context, Plan};
+
+#[rustfmt::skip]
+pub(super) const ROWS: &[Row] = &[
+    Row::typed("expire", -3, expire).flags(&["write", "fast"]).key(&[&["RW", "update"]])
+        .about("generic", "Set a key's time to live in seconds"),
+    Row::typed("expireat", -3, expire).flags(&["write", "fast"]).key(&[&["RW", "update"]])
+        .about("generic", "Set the expiration for a key as a UNIX timestamp"),
+    Row::typed("expiretime", 2, ttl).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
+        .about("generic", "Get the expiration Unix timestamp for a key"),
+    Row::typed("getex", -2, get_ex).flags(&["write", "fast"]).key(&[&["RW", "access", "update"]])
+        .about("string", "Get the value of a key and optionally set its expiration"),
+    Row::typed("persist", 2, persist).flags(&["write", "fast"]).key(&[&["RW", "update"]])
+        .about("generic", "Remove the expiration from a key"),
+    Row::typed("pexpire", -3, expire).flags(&["write", "fast"]).key(&[&["RW", "update"]])
+        .about("generic", "Set a key's time to live in milliseconds"),
+    Row::typed("pexpireat", -3, expire).flags(&["write", "fast"]).key(&[&["RW", "update"]])
+        .about("generic", "Set the expiration for a key as a UNIX timestamp specified in milliseconds"),
+    Row::typed("pexpiretime", 2, ttl).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
+        .about("generic", "Get the expiration Unix timestamp for a key in milliseconds"),
+    Row::typed("pttl", 2, ttl).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
+        .about("generic", "Get the time to live for a key in milliseconds"),
+    Row::typed("ttl", 2, ttl).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
+        .about("generic", "Get the time to live for a key in seconds"),
+];
 
 /// `EXPIRE key time [NX | XX | GT | LT]`. A time in the past deletes the key.
-pub fn expire(
-    command: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn expire(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let condition = condition(&args[3..])?;
     let name = command.name;
     let unit = Unit { seconds: !name.starts_with('p'), relative: !name.ends_with("at") };
@@ -28,11 +46,7 @@ pub fn expire(
 }
 
 /// `PERSIST key`.
-pub fn persist(
-    _: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn persist(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let (expiry, condition) = (Expiry::Never, ExpireCondition::IfSome);
     let expire = Expire { key: key(&args[1], context)?, expiry, condition };
     Ok(Plan::one(TransactionStep::Write(Command::Expire(expire)), render::took_effect))
@@ -47,7 +61,7 @@ fn condition(options: &[Bytes]) -> Result<ExpireCondition, RespValue> {
             keyword if is(keyword, "gt") => gt = true,
             keyword if is(keyword, "lt") => lt = true,
             keyword => {
-                let keyword = command_table::printable(keyword);
+                let keyword = super::parse::printable(keyword);
                 return Err(RespValue::error(format!("ERR Unsupported option {keyword}")));
             }
         }
@@ -73,11 +87,7 @@ fn condition(options: &[Bytes]) -> Result<ExpireCondition, RespValue> {
 
 /// `GETEX key [EX | PX | EXAT | PXAT time | PERSIST]`. Without an option it is a read. An invalid time is an error
 /// only if the key exists, as in Redis.
-pub fn get_ex(
-    command: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn get_ex(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let (mut persist, mut time) = (false, None);
     let mut options = args[2..].iter();
     while let Some(keyword) = options.next() {
@@ -111,11 +121,7 @@ pub fn get_ex(
 
 /// `TTL`, `PTTL`, `EXPIRETIME`, `PEXPIRETIME`: -2 for a missing key, -1 for a key without a deadline. Seconds are
 /// rounded to the nearest, as in Redis.
-pub fn ttl(
-    command: &'static command_table::Command,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
+fn ttl(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let time_of: fn(&Meta) -> Result<Option<u64>, Reason> = match command.name {
         "ttl" => |meta| Ok(meta.ttl_ms.map(seconds)),
         "pttl" => |meta| Ok(meta.ttl_ms),
@@ -146,10 +152,10 @@ fn seconds(ms: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use raftcache_core::types::{Answer, Deadline, Query, Reply, ValueKind, Version};
+    use crate::types::{Answer, Deadline, Query, Reply, ValueKind, Version};
 
     use super::*;
-    use crate::front::resp::commands::tests::*;
+    use crate::redis::tests::*;
 
     fn of(words: &[&str]) -> (Expiry, ExpireCondition) {
         match step(words) {

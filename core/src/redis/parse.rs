@@ -1,12 +1,34 @@
 //! Argument parsers, with Redis's errors.
 
+use crate::types::RespValue;
+use crate::types::{Database, Value, ValueKind};
 use bytes::Bytes;
-use raftcache_core::types::RespValue;
-use raftcache_core::types::{Value, ValueKind};
 
-use crate::front::resp::error_reply::{NOT_INTEGER, error_reply};
-use crate::front::resp::plan::Context;
-use crate::front::validate;
+use super::error_reply::{NOT_INTEGER, error_reply};
+use super::plan::Context;
+use crate::types::validate;
+
+/// Most bytes of an argument that an error quotes (`%.128s` in Redis).
+const QUOTED_BYTES_MAX: usize = 128;
+
+/// An argument as an error quotes it: truncated, on one line.
+pub fn printable(arg: &[u8]) -> String {
+    let text = c_string(arg);
+    String::from_utf8_lossy(&text[..text.len().min(QUOTED_BYTES_MAX)]).replace(['\r', '\n'], " ")
+}
+
+/// The database that an argument names.
+///
+/// # Errors
+/// Redis's texts.
+pub fn database(arg: &[u8]) -> Result<Database, RespValue> {
+    let number = parse_i64(arg)?;
+    if i32::try_from(number).is_err() {
+        let text = "ERR value is out of range, value must between -2147483648 and 2147483647";
+        return Err(RespValue::error(text));
+    }
+    Database::new(number).ok_or_else(|| RespValue::error("ERR DB index is out of range"))
+}
 
 /// Whether an argument equals `keyword`, ignoring case. Bytes after a NUL are ignored, because Redis compares C
 /// strings here.
@@ -20,7 +42,7 @@ pub fn c_string(arg: &[u8]) -> &[u8] {
     &arg[..end]
 }
 
-/// `ERR syntax_error error`.
+/// `ERR syntax error`.
 pub fn syntax_error() -> RespValue {
     RespValue::error("ERR syntax error")
 }
@@ -40,12 +62,13 @@ pub fn parse_i64(arg: &[u8]) -> Result<i64, RespValue> {
     text.and_then(|text| text.parse().ok()).ok_or_else(|| RespValue::error(NOT_INTEGER))
 }
 
-/// A key within the limits of the front end.
+/// The stored key of an argument that is within the limits of the front end.
 ///
 /// # Errors
 /// If the key is empty or too long. The error names the limit.
 pub fn key(arg: &Bytes, context: &Context<'_>) -> Result<Bytes, RespValue> {
-    validate::key(context.limits, arg.clone()).map_err(|error| error_reply(&error))
+    let key = validate::key(context.limits, arg.clone()).map_err(|error| error_reply(&error))?;
+    Ok(context.database.stored_key(key))
 }
 
 /// A value within the limits of the front end.

@@ -1,0 +1,195 @@
+//! `EVAL` and its variants, and `SCRIPT`. The leader runs a script: see `shard::machine::scripts`.
+
+use bytes::Bytes;
+
+use super::error_reply::error_reply;
+use super::parse::{is, key, parse_i64};
+use super::plan::{Context, Plan};
+use super::render;
+use super::row::Row;
+use crate::types::commands::ScriptSettings;
+use crate::types::database::key_in_slot;
+use crate::types::request::{Operation, Response};
+use crate::types::script::{ScriptSha, ScriptSource};
+use crate::types::{Command, Reply, RespValue, Script, ShardAnswer, Slot, TransactionStep};
+
+const EVAL_FLAGS: &[&str] =
+    &["noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
+const EVAL_RO_FLAGS: &[&str] =
+    &["readonly", "noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
+
+#[rustfmt::skip]
+pub(super) const ROWS: &[Row] = &[
+    Row::typed("eval", -3, eval).flags(EVAL_FLAGS).counted_keys(2, 1, &[&["RW", "access", "update"]])
+        .about("scripting", "Run a Lua script"),
+    Row::typed("eval_ro", -3, eval).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])
+        .about("scripting", "Run a Lua script that only reads"),
+    Row::typed("evalsha", -3, eval_sha).flags(EVAL_FLAGS).counted_keys(2, 1, &[&["RW", "access", "update"]])
+        .about("scripting", "Run a loaded Lua script"),
+    Row::typed("evalsha_ro", -3, eval_sha).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])
+        .about("scripting", "Run a loaded Lua script that only reads"),
+    Row::typed("script", -2, help).about("scripting", "A container for script management commands")
+        .categories(&[]).subcommands(SCRIPT),
+];
+
+#[rustfmt::skip]
+const SCRIPT: &[Row] = &[
+    Row::typed("script|exists", -3, exists).flags(&["noscript"])
+        .about("scripting", "Tell which of these scripts are loaded"),
+    Row::typed("script|flush", -2, flush).flags(&["noscript"])
+        .about("scripting", "Forget all loaded scripts"),
+    Row::typed("script|help", 2, help).flags(&["loading", "stale"])
+        .about("scripting", "Show helpful text about the different subcommands"),
+    Row::typed("script|kill", 2, kill).flags(&["noscript", "allow_busy"])
+        .about("scripting", "End the scripts that are busy").not_in_multi(),
+    Row::typed("script|load", 3, load).flags(&["noscript", "stale"])
+        .about("scripting", "Load a script for EVALSHA at every node"),
+    Row::typed("script|show", 3, show).flags(&["noscript"])
+        .about("scripting", "Show the text of a loaded script").not_in_multi(),
+];
+
+/// Redis's text for a digest that names no loaded script.
+pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
+/// Most digests of one `SCRIPT EXISTS`: each may need a request to the controller.
+const EXISTS_MAX: usize = 256;
+
+/// A command that needs the store of scripts. The front end turns it into another plan.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ScriptPlan {
+    /// The script has its text, which the node keeps for `EVALSHA`.
+    Eval(Box<Script>),
+    /// The script has only its digest yet.
+    EvalSha(Box<Script>),
+    Load(ScriptSource),
+    /// `None` for an argument that is no digest.
+    Exists(Vec<Option<ScriptSha>>),
+    Show(ScriptSha),
+    Flush,
+}
+
+/// The step that runs a script whose text is known.
+///
+/// # Errors
+/// If the script or its arguments exceed a limit.
+pub fn run(script: Box<Script>, context: &Context<'_>) -> Result<Plan, RespValue> {
+    Plan::checked(TransactionStep::Write(Command::Script(script)), render::resp, context)
+}
+
+/// `EVAL script numkeys [key ...] [arg ...]`, `EVAL_RO`.
+fn eval(row: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
+    let script = script(row, source(&args[1], context)?, args, context)?;
+    Ok(Plan::Script(ScriptPlan::Eval(script)))
+}
+
+/// `EVALSHA sha1 numkeys [key ...] [arg ...]`, `EVALSHA_RO`.
+fn eval_sha(row: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
+    let source = ScriptSource { sha: sha(&args[1])?, text: Bytes::new() };
+    Ok(Plan::Script(ScriptPlan::EvalSha(script(row, source, args, context)?)))
+}
+
+fn source(text: &Bytes, context: &Context<'_>) -> Result<ScriptSource, RespValue> {
+    context.limits.check_script(text).map_err(|error| error_reply(&error))?;
+    Ok(ScriptSource::new(text.clone()))
+}
+
+fn sha(arg: &[u8]) -> Result<ScriptSha, RespValue> {
+    ScriptSha::parse(arg).ok_or_else(|| RespValue::error(NO_SCRIPT))
+}
+
+fn script(
+    row: &Row,
+    source: ScriptSource,
+    args: &[Bytes],
+    context: &Context<'_>,
+) -> Result<Box<Script>, RespValue> {
+    let rest = &args[3..];
+    let key_count = usize::try_from(parse_i64(&args[2])?)
+        .map_err(|_| RespValue::error("ERR Number of keys can't be negative"))?;
+    let declared = rest.get(..key_count);
+    let declared = declared.ok_or_else(|| {
+        RespValue::error("ERR Number of keys can't be greater than number of args")
+    })?;
+    // Libraries pass an empty key as a placeholder. It is an error only when a command uses it.
+    let keys = declared.iter().filter(|arg| !arg.is_empty()).map(|arg| key(arg, context));
+    let mut keys = keys.collect::<Result<Vec<Bytes>, RespValue>>()?;
+    let is_keyless = keys.is_empty();
+    if is_keyless {
+        keys.push(key_in_slot(Slot(0)));
+    }
+    Ok(Box::new(Script {
+        source,
+        keys,
+        is_keyless,
+        args: rest.to_vec(),
+        key_count,
+        database: context.database,
+        read_only: row.has_flag("readonly"),
+        settings: ScriptSettings::default(),
+        growth: 0,
+    }))
+}
+
+/// `SCRIPT LOAD script`.
+fn load(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
+    Ok(Plan::Script(ScriptPlan::Load(source(&args[2], context)?)))
+}
+
+/// `SCRIPT EXISTS sha1 [sha1 ...]`.
+fn exists(_: &'static Row, args: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
+    let count = args.len() - 2;
+    if count > EXISTS_MAX {
+        return Err(RespValue::error(format!(
+            "ERR sha1: {count} are named; at most {EXISTS_MAX} are allowed"
+        )));
+    }
+    Ok(Plan::Script(ScriptPlan::Exists(
+        args[2..].iter().map(|arg| ScriptSha::parse(arg)).collect(),
+    )))
+}
+
+/// `SCRIPT SHOW sha1`.
+fn show(_: &'static Row, args: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
+    Ok(Plan::Script(ScriptPlan::Show(sha(&args[2])?)))
+}
+
+/// `SCRIPT FLUSH [ASYNC | SYNC]`.
+fn flush(_: &'static Row, args: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
+    match &args[2..] {
+        [] => {}
+        [mode] if is(mode, "async") || is(mode, "sync") => {}
+        _ => return Err(RespValue::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
+    }
+    Ok(Plan::Script(ScriptPlan::Flush))
+}
+
+/// `SCRIPT KILL`: at every shard. A script that has written is ended too, and leaves nothing.
+fn kill(_: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
+    Ok(Plan::operation(Operation::KillScripts, |result| {
+        render::answer(result, |response| match response {
+            Response::Shard(ShardAnswer::Written(Reply::Done)) => Some(RespValue::OK),
+            Response::Shard(ShardAnswer::Written(Reply::NotFound)) => {
+                Some(RespValue::error("NOTBUSY No scripts in execution right now."))
+            }
+            _ => None,
+        })
+    }))
+}
+
+fn help(_: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
+    Ok(render::help(&[
+        "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+        "EXISTS <sha1> [<sha1> ...]",
+        "    Return 1 for each script that is loaded, 0 for each other.",
+        "FLUSH [ASYNC|SYNC]",
+        "    Forget all loaded scripts, at every node.",
+        "KILL",
+        "    End the scripts that are busy. They have no effect.",
+        "LOAD <script>",
+        "    Load a script for every node, without running it.",
+        "SHOW <sha1>",
+        "    Return the text of a loaded script.",
+        "HELP",
+        "    Prints this help.",
+    ]))
+}

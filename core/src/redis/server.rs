@@ -1,0 +1,205 @@
+//! The rows of the connection, server and cluster commands. They need a connection, so the Redis front end runs them.
+
+use ServerCommand::*;
+
+use super::row::Row;
+
+/// The commands that the front end runs. A container stands for all its subcommands except `HELP`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ServerCommand {
+    Asking,
+    Auth,
+    Client,
+    Cluster,
+    Command,
+    Config,
+    Debug,
+    Discard,
+    Echo,
+    Exec,
+    Hello,
+    Help,
+    Info,
+    Multi,
+    Ping,
+    Quit,
+    ReadOnly,
+    ReadWrite,
+    Reset,
+    Select,
+    Time,
+    Unwatch,
+    Wait,
+    Watch,
+}
+
+#[rustfmt::skip]
+pub(super) const ROWS: &[Row] = &[
+    Row::server("asking", 1, Asking).flags(&["fast"])
+        .about("cluster", "Sent by cluster clients after an -ASK redirect")
+        .categories(&["@connection"]),
+    Row::server("auth", -2, Auth).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
+        .about("connection", "Authenticate to the server")
+        .not_in_multi(),
+    Row::server("client", -2, Client)
+        .about("connection", "A container for client connection commands")
+        .categories(&[]).subcommands(CLIENT),
+    Row::server("cluster", -2, Cluster)
+        .about("cluster", "A container for cluster commands")
+        .subcommands(CLUSTER),
+    Row::server("command", -1, Command).flags(&["loading", "stale"])
+        .about("server", "Get array of Redis command details")
+        .categories(&["@connection"]).not_in_multi().subcommands(COMMAND),
+    Row::server("config", -2, Config)
+        .about("server", "A container for server configuration commands")
+        .subcommands(CONFIG),
+    Row::server("debug", -2, Debug).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "A container for debugging commands")
+        .not_in_multi(),
+    Row::server("discard", 1, Discard).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
+        .about("transactions", "Discard all commands issued after MULTI"),
+    Row::server("echo", 2, Echo).flags(&["loading", "stale", "fast"])
+        .about("connection", "Echo the given string"),
+    Row::server("exec", 1, Exec).flags(&["noscript", "loading", "stale", "skip_slowlog"])
+        .about("transactions", "Execute all commands issued after MULTI"),
+    Row::server("hello", -1, Hello).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
+        .about("connection", "Handshake with Redis")
+        .not_in_multi(),
+    Row::server("info", -1, Info).flags(&["loading", "stale"])
+        .about("server", "Get information and statistics about the server")
+        .categories(&["@dangerous"]).not_in_multi(),
+    Row::server("multi", 1, Multi).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
+        .about("transactions", "Mark the start of a transaction block"),
+    Row::server("ping", -1, Ping).flags(&["fast"])
+        .about("connection", "Ping the server"),
+    Row::server("quit", -1, Quit).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
+        .about("connection", "Close the connection"),
+    Row::server("readonly", 1, ReadOnly).flags(&["loading", "stale", "fast"])
+        .about("cluster", "Enables read queries for a connection to a cluster replica node")
+        .categories(&["@connection"]),
+    Row::server("readwrite", 1, ReadWrite).flags(&["loading", "stale", "fast"])
+        .about("cluster", "Disables read queries for a connection to a cluster replica node")
+        .categories(&["@connection"]),
+    Row::server("reset", 1, Reset).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
+        .about("connection", "Reset the connection"),
+    Row::server("select", 2, Select).flags(&["loading", "stale", "fast"])
+        .about("connection", "Change the selected database for the current connection"),
+    Row::server("time", 1, Time).flags(&["loading", "stale", "fast"])
+        .about("server", "Return the current server time"),
+    Row::server("unwatch", 1, Unwatch).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
+        .about("transactions", "Forget about all watched keys"),
+    Row::server("wait", 3, Wait).flags(&["noscript"])
+        .about("generic", "Wait for the synchronous replication of all the write commands sent in the context of the current connection")
+        .categories(&["@connection"]),
+    Row::server("watch", -2, Watch).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
+        .keys(1, -1, 1, &[&["RO"]])
+        .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block"),
+];
+
+#[rustfmt::skip]
+const CLIENT: &[Row] = &[
+    Row::server("client|caching", 3, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Instruct the server about tracking or not keys in the next request"),
+    Row::server("client|getname", 2, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Get the current connection name"),
+    Row::server("client|getredir", 2, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Get tracking notifications redirection client ID if any"),
+    Row::server("client|help", 2, Help).flags(&["loading", "stale"])
+        .about("connection", "Show helpful text about the different subcommands"),
+    Row::server("client|id", 2, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Returns the client ID for the current connection"),
+    Row::server("client|info", 2, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Returns information about the current client connection."),
+    Row::server("client|kill", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
+        .about("connection", "Kill the connection of a client"),
+    Row::server("client|list", -2, Client).flags(&["admin", "noscript", "loading", "stale"])
+        .about("connection", "Get the list of client connections")
+        .not_in_multi(),
+    Row::server("client|no-evict", 3, Client).flags(&["admin", "noscript", "loading", "stale"])
+        .about("connection", "Set client eviction mode for the current connection"),
+    Row::server("client|no-touch", 3, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Controls whether commands sent by the client affect the LRU/LFU of accessed keys"),
+    Row::server("client|pause", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
+        .about("connection", "Stop processing commands from clients for some time"),
+    Row::server("client|redirect", 3, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Whether this connection is told which node leads a key: MOVED, FORWARD or AUTO"),
+    Row::server("client|reply", 3, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Instruct the server whether to reply to commands")
+        .not_in_multi(),
+    Row::server("client|setinfo", 4, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Set client or connection specific info"),
+    Row::server("client|setname", 3, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Set the current connection name"),
+    Row::server("client|tracking", -3, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Enable or disable server assisted client side caching support"),
+    Row::server("client|trackinginfo", 2, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Return information about server assisted client side caching for the current connection"),
+    Row::server("client|unblock", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
+        .about("connection", "Unblock a client blocked in a blocking command from a different connection"),
+    Row::server("client|unpause", 2, Client).flags(&["admin", "noscript", "loading", "stale"])
+        .about("connection", "Resume processing of clients that were paused"),
+];
+
+#[rustfmt::skip]
+const CLUSTER: &[Row] = &[
+    Row::server("cluster|countkeysinslot", 3, Cluster).flags(&["stale"])
+        .about("cluster", "Return the number of local keys in the specified hash slot")
+        .not_in_multi(),
+    Row::server("cluster|getkeysinslot", 4, Cluster).flags(&["stale"])
+        .about("cluster", "Return local key names in the specified hash slot")
+        .not_in_multi(),
+    Row::server("cluster|help", 2, Help).flags(&["loading", "stale"])
+        .about("cluster", "Show helpful text about the different subcommands"),
+    Row::server("cluster|info", 2, Cluster).flags(&["stale"])
+        .about("cluster", "Provides info about Redis Cluster node state"),
+    Row::server("cluster|keyslot", 3, Cluster).flags(&["stale"])
+        .about("cluster", "Returns the hash slot of the specified key"),
+    Row::server("cluster|myid", 2, Cluster).flags(&["stale"])
+        .about("cluster", "Return the node id"),
+    Row::server("cluster|nodes", 2, Cluster).flags(&["stale"])
+        .about("cluster", "Get Cluster config for the node")
+        .not_in_multi(),
+    Row::server("cluster|shards", 2, Cluster).flags(&["stale"])
+        .about("cluster", "Get array of cluster slots to node mappings")
+        .not_in_multi(),
+    Row::server("cluster|slots", 2, Cluster).flags(&["stale"])
+        .about("cluster", "Get array of Cluster slot to node mappings")
+        .not_in_multi(),
+];
+
+#[rustfmt::skip]
+const COMMAND: &[Row] = &[
+    Row::server("command|count", 2, Command).flags(&["loading", "stale"])
+        .about("server", "Get total number of Redis commands")
+        .categories(&["@connection"]),
+    Row::server("command|docs", -2, Command).flags(&["loading", "stale"])
+        .about("server", "Get array of specific Redis command documentation")
+        .categories(&["@connection"]).not_in_multi(),
+    Row::server("command|getkeys", -4, Command).flags(&["loading", "stale"])
+        .about("server", "Extract keys given a full Redis command")
+        .categories(&["@connection"]),
+    Row::server("command|getkeysandflags", -4, Command).flags(&["loading", "stale"])
+        .about("server", "Extract keys and access flags given a full Redis command")
+        .categories(&["@connection"]),
+    Row::server("command|help", 2, Help).flags(&["loading", "stale"])
+        .about("server", "Show helpful text about the different subcommands")
+        .categories(&["@connection"]),
+    Row::server("command|info", -2, Command).flags(&["loading", "stale"])
+        .about("server", "Get array of specific Redis command details, or all when no argument is given.")
+        .categories(&["@connection"]).not_in_multi(),
+    Row::server("command|list", -2, Command).flags(&["loading", "stale"])
+        .about("server", "Get an array of Redis command names")
+        .categories(&["@connection"]).not_in_multi(),
+];
+
+#[rustfmt::skip]
+const CONFIG: &[Row] = &[
+    Row::server("config|get", -3, Config).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Get the values of configuration parameters"),
+    Row::server("config|help", 2, Help).flags(&["loading", "stale"])
+        .about("server", "Show helpful text about the different subcommands"),
+    Row::server("config|resetstat", 2, Config).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Reset the stats returned by INFO"),
+    Row::server("config|set", -4, Config).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Set configuration parameters to the given values"),
+];

@@ -1,0 +1,152 @@
+//! Runs the call rows of the command table against the machine.
+
+use bytes::Bytes;
+
+use crate::redis::call::{CallFn, Db, Ttl, View};
+use crate::redis::error_reply::error_reply;
+use crate::redis::{TOO_LONG, table};
+use crate::shard::keyspace::{EntryId, EntryParts};
+use crate::shard::machine::work::ApplyWork;
+use crate::shard::machine::{Due, Machine};
+use crate::types::limits::TRANSACTION_WORK_BYTES_MAX;
+use crate::types::{Answer, Call, PackedResp, Reason, Refusal, Reply, RespValue, ValueKind};
+
+impl Machine {
+    pub(super) fn call(&mut self, call: &Call, version: u64) -> Reply {
+        if let Some(refusal) = call.keys.iter().find_map(|key| self.check_key(key)) {
+            return Reply::Refused(refusal);
+        }
+        if let Some(refusal) = self.too_much_work(call) {
+            return Reply::Refused(refusal);
+        }
+        let result = table::function_of(call).and_then(|run| match run {
+            CallFn::Read(run) => run(self, &call.keys, &call.args),
+            CallFn::Write(run) => self.evicting_after(|machine| {
+                run(
+                    &mut CallWriter { machine, call, version: Some(version) },
+                    &call.keys,
+                    &call.args,
+                )
+            }),
+        });
+        Reply::Resp(pack(result))
+    }
+
+    pub(in crate::shard::machine) fn read_call(
+        &self,
+        call: &Call,
+        leader_now_ms: u64,
+    ) -> Result<Answer, Due> {
+        for key in &call.keys {
+            self.lookup(key, leader_now_ms)?;
+        }
+        let result =
+            table::function_of(call).and_then(|run| match (run, self.too_much_work(call)) {
+                (_, Some(refusal)) => Err(error_reply(&refusal.into())),
+                (CallFn::Read(run), None) => run(self, &call.keys, &call.args),
+                (CallFn::Write(_), None) => Err(RespValue::error("ERR a write was sent as a read")),
+            });
+        Ok(Answer::Resp(pack(result)))
+    }
+
+    /// A call may touch the values of all its keys. Any of them may get the greatest length.
+    pub(in crate::shard::machine) fn work_of_call<'a>(
+        &self,
+        call: &'a Call,
+        work: &mut ApplyWork<'a>,
+    ) {
+        let mut longest = call.length_max;
+        for key in &call.keys {
+            let length = self.length(key, work);
+            work.touch(length.max(call.length_max));
+            longest = longest.max(length);
+        }
+        call.keys.iter().for_each(|key| work.grow(key, longest));
+    }
+
+    fn too_much_work(&self, call: &Call) -> Option<Refusal> {
+        if call.keys.len() < 2 {
+            return None;
+        }
+        let mut work = ApplyWork::default();
+        self.work_of_call(call, &mut work);
+        let (bytes, bytes_max) = (work.bytes as u64, TRANSACTION_WORK_BYTES_MAX as u64);
+        (bytes > bytes_max).then_some(Refusal::TooMuchWork { bytes, bytes_max })
+    }
+}
+
+fn pack(result: Result<RespValue, RespValue>) -> PackedResp {
+    PackedResp::new(&result.unwrap_or_else(|error| error))
+}
+
+fn wrong_type() -> RespValue {
+    error_reply(&Reason::WrongKind.into())
+}
+
+impl View for Machine {
+    fn string(&self, key: &[u8]) -> Result<Option<Bytes>, RespValue> {
+        // Nothing is due before log time 0.
+        match self.lookup(key, 0).unwrap_or(None) {
+            Some(entry) if entry.is_lock() => Err(wrong_type()),
+            found => Ok(found.map(|entry| entry.value())),
+        }
+    }
+}
+
+/// The machine as one call changes it.
+struct CallWriter<'a> {
+    machine: &'a mut Machine,
+    call: &'a Call,
+    /// The version that was set aside for the call, until a write takes it.
+    version: Option<u64>,
+}
+
+impl CallWriter<'_> {
+    /// A slot and a version name one entry, so no two writes share one.
+    fn next_version(&mut self) -> u64 {
+        self.version.take().unwrap_or_else(|| self.machine.extra_version())
+    }
+
+    fn find(&mut self, key: &[u8]) -> Result<Option<EntryId>, RespValue> {
+        let found = self.machine.find_alive(key);
+        if self.machine.wrong_kind(found) { Err(wrong_type()) } else { Ok(found) }
+    }
+}
+
+impl View for CallWriter<'_> {
+    fn string(&self, key: &[u8]) -> Result<Option<Bytes>, RespValue> {
+        self.machine.string(key)
+    }
+}
+
+impl Db for CallWriter<'_> {
+    fn check_length(&self, key: &[u8], length: u64) -> Result<(), RespValue> {
+        let fits = length <= self.call.value_bytes_max as u64
+            && self.machine.too_large(key, length as usize).is_none();
+        if fits { Ok(()) } else { Err(RespValue::error(TOO_LONG)) }
+    }
+
+    fn set_string(&mut self, key: &[u8], value: &[u8], ttl: Ttl) -> Result<(), RespValue> {
+        self.check_length(key, value.len() as u64)?;
+        let found = self.find(key)?;
+        let deadline_ms = match found.filter(|_| ttl == Ttl::Keep) {
+            Some(id) => self.machine.keyspace.get(id).deadline_ms,
+            None => self.machine.deadline_after(self.call.new_ttl_ms),
+        };
+        let (kind, version) = (ValueKind::Bytes, self.next_version());
+        let entry =
+            self.machine.keyspace.make(EntryParts { key, value, kind, deadline_ms, version });
+        self.machine.put(found, entry);
+        Ok(())
+    }
+
+    fn delete(&mut self, key: &[u8]) -> Result<(), RespValue> {
+        let found = self.find(key)?;
+        let version = self.next_version();
+        self.machine.note_removal(key, version);
+        if let Some(id) = found {
+            self.machine.remove(id);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,136 @@
+//! The private state that a leader's scripts run on.
+//!
+//! It is a second machine that starts empty, at the log time of the scripts' entry. A key is copied into it when a
+//! script first uses it; the copy shares the value. Commands then run through the same code as at apply, so the script
+//! sees the replies that apply will compute.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::scripts::ScriptShell;
+use super::{Machine, MachineConfig};
+use crate::shard::keyspace::{Entry, logical_bytes};
+use crate::shard::ownership::SlotState;
+use crate::types::limits::VERSION_IMPORTED_MAX;
+use crate::types::slot::slot_of;
+use crate::types::{Batch, MigrationId, Refusal, Slot, SlotSet, Watch};
+
+/// The overlay's versions are above all real ones. Only a watch sees them, as a change.
+const VERSIONS_FROM: u64 = VERSION_IMPORTED_MAX + (1 << 48);
+
+pub(super) struct Overlay {
+    pub(super) machine: Machine,
+    /// The keys that were looked up in the shard. The overlay alone knows their state now.
+    loaded: BTreeSet<Bytes>,
+    /// Logical bytes of these keys.
+    pub(super) loaded_bytes: u64,
+    /// The entries that the current script's writes replaced, oldest first.
+    undo: Vec<(Bytes, Option<Entry>)>,
+    /// Recency hints for the loaded keys.
+    pub(super) touches: Vec<u32>,
+}
+
+impl Overlay {
+    /// An overlay on `shard` for an entry with the stamp and clock of `batch`.
+    pub(super) fn new(shard: &Machine, batch: &Batch) -> Self {
+        let mut machine = Machine::new(MachineConfig {
+            // It never evicts, so this only bounds a value, by what the shard can store. Apply is not stricter.
+            bytes_max: 2 * shard.storable_bytes(),
+            hash_seed: shard.keyspace.seed(),
+            owned: SlotSet::all(),
+            versions_from: VERSIONS_FROM,
+            migrations_after: MigrationId::default(),
+            level: shard.level,
+        });
+        (machine.first_bytes_max, machine.evicts_later) = (shard.first_bytes_max, true);
+        (machine.log_time_ms, machine.wall_offset_ms) = (shard.log_time_ms, shard.wall_offset_ms);
+        machine.advance_log_time(batch);
+        Overlay {
+            machine,
+            loaded: BTreeSet::new(),
+            loaded_bytes: 0,
+            undo: Vec::new(),
+            touches: Vec::new(),
+        }
+    }
+
+    /// Copies a key from the shard, unless that was done.
+    ///
+    /// # Errors
+    /// The shard does not serve the key's slot.
+    pub(super) fn load(&mut self, shell: &impl ScriptShell, key: &Bytes) -> Result<(), Refusal> {
+        if self.loaded.contains(key) {
+            return Ok(());
+        }
+        let (entry, touch) = shell.with_machine(|shard| {
+            shard.check_script_slot(slot_of(key))?;
+            Ok::<_, Refusal>((shard.entry(key).cloned(), shard.wants_touch(key)))
+        })?;
+        self.loaded.insert(key.clone());
+        self.loaded_bytes += logical_bytes(key.len());
+        self.touches.extend(touch);
+        if let Some(entry) = entry {
+            // Also one that has expired: a watch must learn of its removal.
+            self.machine.insert(entry);
+        }
+        Ok(())
+    }
+
+    /// Whether a key that was watched as absent may have existed in the shard since.
+    pub(super) fn changed_in_shard(shell: &impl ScriptShell, watch: &Watch) -> bool {
+        shell.with_machine(|shard| shard.changed_since_watch(watch))
+    }
+
+    /// Records the state of a loaded key before a write.
+    pub(super) fn before_write(&mut self, key: &Bytes) {
+        self.undo.push((key.clone(), self.machine.entry(key).cloned()));
+    }
+
+    /// Keeps the current script's writes.
+    pub(super) fn commit(&mut self) {
+        self.undo.clear();
+    }
+
+    /// Logical bytes that the current script's writes add.
+    pub(super) fn growth(&self) -> u64 {
+        let mut seen = BTreeSet::new();
+        let bytes = |entry: Option<&Entry>| entry.map_or(0, Entry::bytes);
+        let first = self.undo.iter().filter(|(key, _)| seen.insert(key));
+        first
+            .map(|(key, old)| bytes(self.machine.entry(key)).saturating_sub(bytes(old.as_ref())))
+            .sum()
+    }
+
+    /// Drops the current script's writes.
+    pub(super) fn roll_back(&mut self) {
+        while let Some((key, old)) = self.undo.pop() {
+            let keyspace = &self.machine.keyspace;
+            if let Some(id) = keyspace.find(keyspace.hash_of(&key), &key) {
+                self.machine.remove(id);
+            }
+            if let Some(old) = old {
+                self.machine.insert(old);
+            }
+        }
+    }
+}
+
+impl Machine {
+    /// The entry of a key, even if it has expired.
+    pub(super) fn entry(&self, key: &[u8]) -> Option<&Entry> {
+        self.keyspace.find(self.keyspace.hash_of(key), key).map(|id| self.keyspace.get(id))
+    }
+
+    /// Refuses a slot that is not served here: for now if its owner is about to be decided, else for good.
+    fn check_script_slot(&self, slot: Slot) -> Result<(), Refusal> {
+        if self.ownership.owned().contains(slot) {
+            return Ok(());
+        }
+        let is_undecided = self.ownership.moves().any(|(migration, state)| {
+            matches!(state, SlotState::Fenced | SlotState::Sealed)
+                && self.ownership.moving(migration).is_some_and(|slots| slots.contains(slot))
+        });
+        Err(if is_undecided { self.not_owner() } else { Refusal::ForeignKey { slot: slot.0 } })
+    }
+}

@@ -1,0 +1,132 @@
+//! Calls: Redis commands that are logged as the id of their row and their arguments (see `redis`).
+
+use bytes::{Bytes, BytesMut};
+
+use super::body::{CommandBody, OVERHEAD_BYTES};
+use super::fields::{
+    CacheSettings, Limits, get_bounded, get_count, get_key, get_option, invalid, put_bounded,
+    put_key, put_option,
+};
+use crate::types::limits::{CALL_KEYS_MAX, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::types::wire::{self, get_varint, put_varint};
+use crate::types::{Error, Level};
+
+/// Counted for each key and argument besides its bytes: its framing. So the limit of bytes bounds their number too.
+const ARGUMENT_BYTES: usize = 8;
+
+/// One call of a row of the command table.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Call {
+    /// The row's stable id.
+    pub id: u16,
+    /// The row's level.
+    pub level: Level,
+    /// Invariant: 1 to `CALL_KEYS_MAX`.
+    pub keys: Vec<Bytes>,
+    /// The other arguments, in their order, without the command's name.
+    pub args: Vec<Bytes>,
+    /// The call makes no value longer than this, its longest existing value or its arguments. Bytes.
+    pub length_max: usize,
+    /// `limits.value_max` of the node that took the request.
+    pub value_bytes_max: usize,
+    /// Time to live of a key that the call creates, from `cache.default_ttl`.
+    pub new_ttl_ms: Option<u64>,
+}
+
+impl CommandBody for Call {
+    fn key(&self) -> Option<&Bytes> {
+        self.keys.first()
+    }
+
+    fn other_keys(&self) -> &[Bytes] {
+        self.keys.get(1..).unwrap_or_default()
+    }
+
+    fn value_bytes(&self) -> usize {
+        arguments_bytes(&self.keys, &self.args)
+    }
+
+    fn encoded_bytes(&self) -> usize {
+        OVERHEAD_BYTES + self.payload_bytes()
+    }
+
+    fn check(&self, limits: &Limits) -> Result<(), Error> {
+        check_arguments(limits, &self.keys, &self.args, self.payload_bytes())
+    }
+
+    fn stamp(&mut self, limits: &Limits, cache: &CacheSettings) {
+        (self.value_bytes_max, self.new_ttl_ms) = (limits.value_max, cache.new_ttl_ms());
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        assert!(self.length_max.max(self.value_bytes_max) <= VALUE_BYTES_MAX, "values are bounded");
+        put_varint(out, self.id.into());
+        put_varint(out, self.level.0.into());
+        put_arguments(out, &self.keys, &self.args);
+        put_varint(out, self.length_max as u64);
+        put_varint(out, self.value_bytes_max as u64);
+        put_option(out, self.new_ttl_ms);
+    }
+
+    fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+        const WHAT: &str = "call";
+        let id = get_count(input, WHAT, u16::MAX.into())? as u16;
+        let level = Level::decode(get_varint(input, WHAT)?)?;
+        let (keys, args) = get_arguments(input)?;
+        Ok(Call {
+            id,
+            level,
+            keys,
+            args,
+            length_max: get_count(input, WHAT, VALUE_BYTES_MAX)?,
+            value_bytes_max: get_count(input, WHAT, VALUE_BYTES_MAX)?,
+            new_ttl_ms: get_option(input, WHAT)?,
+        })
+    }
+}
+
+/// Bytes of the arguments, and of the framing of keys and arguments.
+pub(super) fn arguments_bytes(keys: &[Bytes], args: &[Bytes]) -> usize {
+    ARGUMENT_BYTES * (keys.len() + args.len()) + args.iter().map(Bytes::len).sum::<usize>()
+}
+
+pub(super) fn check_arguments(
+    limits: &Limits,
+    keys: &[Bytes],
+    args: &[Bytes],
+    payload_bytes: usize,
+) -> Result<(), Error> {
+    if keys.len() > CALL_KEYS_MAX {
+        return invalid("key", format!("{} are named, at most {CALL_KEYS_MAX}", keys.len()));
+    }
+    args.iter().try_for_each(|arg| limits.check_value_bytes("value", arg.len() as u64))?;
+    let bytes_max = limits.transaction_size_max;
+    if payload_bytes > bytes_max {
+        let problem =
+            format!("{payload_bytes} bytes, at most {bytes_max} (limits.transaction_size_max)");
+        return invalid("command", problem);
+    }
+    Ok(())
+}
+
+pub(super) fn put_arguments(out: &mut BytesMut, keys: &[Bytes], args: &[Bytes]) {
+    assert!((1..=CALL_KEYS_MAX).contains(&keys.len()), "keys are bounded");
+    assert!(args.len() <= TRANSACTION_BYTES_MAX / ARGUMENT_BYTES, "arguments are bounded");
+    put_varint(out, keys.len() as u64);
+    keys.iter().for_each(|key| put_key(out, key));
+    put_varint(out, args.len() as u64);
+    args.iter().for_each(|arg| put_bounded(out, arg, VALUE_BYTES_MAX));
+}
+
+/// Reads keys and arguments.
+pub(super) fn get_arguments(input: &mut Bytes) -> Result<(Vec<Bytes>, Vec<Bytes>), wire::Error> {
+    const WHAT: &str = "arguments";
+    let count = get_count(input, WHAT, CALL_KEYS_MAX)?;
+    let keys = (0..count).map(|_| get_key(input)).collect::<Result<Vec<Bytes>, _>>()?;
+    if keys.is_empty() {
+        return Err(wire::Error::Malformed { what: WHAT });
+    }
+    let count = get_count(input, WHAT, TRANSACTION_BYTES_MAX / ARGUMENT_BYTES)?;
+    let args = (0..count).map(|_| get_bounded(input, WHAT, VALUE_BYTES_MAX));
+    Ok((keys, args.collect::<Result<_, _>>()?))
+}

@@ -1,0 +1,202 @@
+//! A RESP value as bytes: the reply of a call or a script in the log, in remembered replies and between nodes.
+//!
+//! A value is a tag and its content. Tags are append only.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use super::RespValue;
+use super::script::REPLY_DEPTH_MAX;
+use super::wire::{self, get_bytes, get_u8, get_u64, get_varint, put_bytes, put_varint};
+
+const WHAT: &str = "RESP value";
+
+/// Longest encoding that needs no allocation. Locks and rate limiters reply with less, so their replies do not count
+/// against the values that a group remembers.
+const INLINE_BYTES_MAX: usize = 22;
+
+/// An encoded [`RespValue`]. It keeps no other buffer alive.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PackedResp(Packed);
+
+/// Invariant: `Heap` only for more than `INLINE_BYTES_MAX` bytes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum Packed {
+    Inline(u8, [u8; INLINE_BYTES_MAX]),
+    Heap(Box<Bytes>),
+}
+
+impl PackedResp {
+    pub fn new(value: &RespValue) -> Self {
+        let mut out = Vec::with_capacity(INLINE_BYTES_MAX);
+        pack(value, &mut out);
+        Self::copy_of(&out)
+    }
+
+    fn copy_of(encoded: &[u8]) -> Self {
+        let mut inline = [0; INLINE_BYTES_MAX];
+        PackedResp(match inline.get_mut(..encoded.len()) {
+            Some(used) => {
+                used.copy_from_slice(encoded);
+                Packed::Inline(encoded.len() as u8, inline)
+            }
+            None => Packed::Heap(Box::new(Bytes::copy_from_slice(encoded))),
+        })
+    }
+
+    fn encoded(&self) -> &[u8] {
+        match &self.0 {
+            Packed::Inline(len, bytes) => &bytes[..usize::from(*len)],
+            Packed::Heap(bytes) => bytes,
+        }
+    }
+
+    /// The value. Its strings share this one's allocation. Malformed bytes give an error reply.
+    pub fn unpack(&self) -> RespValue {
+        let mut input = match &self.0 {
+            Packed::Inline(..) => Bytes::copy_from_slice(self.encoded()),
+            Packed::Heap(bytes) => Bytes::clone(bytes),
+        };
+        // A script's reply may end with one more level: the error that says that it is too deep.
+        unpack(&mut input, REPLY_DEPTH_MAX + 2)
+            .unwrap_or_else(|error| RespValue::error(format!("UNKNOWN internal: {error}")))
+    }
+
+    /// Bytes held besides the size of the struct.
+    pub fn heap_bytes(&self) -> usize {
+        match &self.0 {
+            Packed::Inline(..) => 0,
+            Packed::Heap(bytes) => bytes.len(),
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        put_bytes(out, self.encoded());
+    }
+
+    pub(super) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+        get_bytes(input, WHAT).map(|encoded| Self::copy_of(&encoded))
+    }
+}
+
+fn pack(value: &RespValue, out: &mut Vec<u8>) {
+    let mut string = |tag: u8, bytes: &[u8]| {
+        out.put_u8(tag);
+        put_bytes(out, bytes);
+    };
+    match value {
+        RespValue::Simple(text) => string(1, text.as_bytes()),
+        RespValue::Status(text) => string(1, text),
+        RespValue::Error(text) => string(2, text.as_bytes()),
+        RespValue::Bulk(bytes) => string(3, bytes),
+        RespValue::BigNumber(digits) => string(4, digits),
+        RespValue::Verbatim(format, text) => {
+            string(5, text);
+            out.put_slice(format);
+        }
+        RespValue::Integer(number) => {
+            out.put_u8(6);
+            // Zigzag: small negative numbers stay short.
+            put_varint(out, ((number << 1) ^ (number >> 63)).cast_unsigned());
+        }
+        RespValue::Double(number) => {
+            out.put_u8(7);
+            out.put_u64_le(number.to_bits());
+        }
+        RespValue::Null => out.put_u8(8),
+        RespValue::NullArray => out.put_u8(9),
+        RespValue::Bool(truth) => out.put_u8(10 + u8::from(*truth)),
+        RespValue::Array(items) => pack_items(12, items, out),
+        RespValue::Set(items) => pack_items(13, items, out),
+        RespValue::Push(items) => pack_items(14, items, out),
+        RespValue::Map(pairs) => {
+            out.put_u8(15);
+            put_varint(out, pairs.len() as u64);
+            for (key, value) in pairs {
+                pack(key, out);
+                pack(value, out);
+            }
+        }
+    }
+}
+
+fn pack_items(tag: u8, items: &[RespValue], out: &mut Vec<u8>) {
+    out.put_u8(tag);
+    put_varint(out, items.len() as u64);
+    items.iter().for_each(|item| pack(item, out));
+}
+
+fn unpack(input: &mut Bytes, depth_left: usize) -> Result<RespValue, wire::Error> {
+    let depth_left = depth_left.checked_sub(1).ok_or(wire::Error::Malformed { what: WHAT })?;
+    let items = |input: &mut Bytes| -> Result<Vec<RespValue>, wire::Error> {
+        (0..get_varint(input, WHAT)?).map(|_| unpack(input, depth_left)).collect()
+    };
+    Ok(match get_u8(input, WHAT)? {
+        1 => RespValue::Status(get_bytes(input, WHAT)?),
+        2 => RespValue::error(String::from_utf8_lossy(&get_bytes(input, WHAT)?)),
+        3 => RespValue::Bulk(get_bytes(input, WHAT)?),
+        4 => RespValue::BigNumber(get_bytes(input, WHAT)?),
+        5 => {
+            let text = get_bytes(input, WHAT)?;
+            let format = [get_u8(input, WHAT)?, get_u8(input, WHAT)?, get_u8(input, WHAT)?];
+            RespValue::Verbatim(format, text)
+        }
+        6 => {
+            let zigzag = get_varint(input, WHAT)?;
+            RespValue::Integer((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
+        }
+        7 => RespValue::Double(f64::from_bits(get_u64(input, WHAT)?)),
+        8 => RespValue::Null,
+        9 => RespValue::NullArray,
+        tag @ (10 | 11) => RespValue::Bool(tag == 11),
+        12 => RespValue::Array(items(input)?),
+        13 => RespValue::Set(items(input)?),
+        14 => RespValue::Push(items(input)?),
+        15 => {
+            let pairs = (0..get_varint(input, WHAT)?)
+                .map(|_| Ok((unpack(input, depth_left)?, unpack(input, depth_left)?)));
+            RespValue::Map(pairs.collect::<Result<_, wire::Error>>()?)
+        }
+        tag => return Err(wire::Error::Tag { what: WHAT, tag: tag.into() }),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_of_value_keeps_its_bytes() {
+        let numbers = [0, -1, i64::MIN, i64::MAX].map(RespValue::Integer).to_vec();
+        let value = RespValue::Array(vec![
+            RespValue::Status("OK".into()),
+            RespValue::error("E"),
+            RespValue::Map(vec![(RespValue::text("k"), RespValue::BigNumber("1".into()))]),
+            RespValue::verbatim("v".to_owned()),
+            RespValue::Set(numbers),
+            RespValue::Push(vec![RespValue::Double(0.5), RespValue::Null, RespValue::NullArray]),
+            RespValue::Bool(false),
+            RespValue::Bool(true),
+        ]);
+        let packed = PackedResp::new(&value);
+        assert_eq!(packed.unpack(), value);
+        assert_eq!(
+            wire::hex(packed.encoded()),
+            "0c0801024f4b0201450f0103016b0401310501767478740d040600060106ffffffffffffffffff01\
+             06feffffffffffffffff010e0307000000000000e03f08090a0b"
+        );
+    }
+
+    #[test]
+    fn a_short_reply_needs_no_allocation() {
+        let numbers = [1, 99, 1_700_000_000_000].map(RespValue::Integer).to_vec();
+        assert_eq!(PackedResp::new(&RespValue::Array(numbers)).heap_bytes(), 0);
+    }
+
+    #[test]
+    fn malformed_bytes_are_an_error_reply() {
+        for encoded in [&[][..], &[0], &[12, 0xff, 0xff, 0x7f], &[12, 1].repeat(10_000)] {
+            assert!(matches!(PackedResp::copy_of(encoded).unpack(), RespValue::Error(_)));
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! A client's operation as every front end builds it, and its response.
+
+use bytes::Bytes;
+
+use super::commands::level_of;
+use super::{
+    Command, Consistency, Error, Level, OperationKind, Query, Reply, ShardAnswer, ShardOp,
+    TransactionStep, Watch,
+};
+
+/// A client's operation: on one shard, or split by the service into several.
+#[derive(Clone, Debug)]
+pub enum Operation {
+    /// On one key or one slot.
+    Shard(ShardOp),
+    Multi(Multi),
+    Scan(ScanRequest),
+    /// Counts the live keys, each shard at its own moment.
+    Size {
+        consistency: Consistency,
+    },
+    /// Remove every key, each shard at its own moment.
+    Flush,
+    /// End the busy scripts of all shards: `Reply::Done`, or `Reply::NotFound` if there was none.
+    KillScripts,
+}
+
+/// Several operations as one request.
+///
+/// Not atomic: the operations are split by shard, and the shards run concurrently. A shard's operations run in order.
+/// They are one log entry if they include a write and stay within `TRANSACTION_WORK_BYTES_MAX`. Each operation has
+/// its own result.
+///
+/// Atomic: all keys must belong to one shard (`Reason::CrossShard` otherwise); see `types::Transaction`.
+#[derive(Clone, Debug, Default)]
+pub struct Multi {
+    pub steps: Vec<TransactionStep>,
+    /// Run all steps as one transaction.
+    pub atomic: bool,
+    /// Keys that must be unchanged; only with `atomic`.
+    pub watches: Vec<Watch>,
+    /// Consistency of reads on shards that the request does not write to; the other reads are linearizable.
+    pub consistency: Consistency,
+}
+
+/// One page of a scan over all keys. See docs/adr/0008-scan.md.
+#[derive(Clone, Debug)]
+pub struct ScanRequest {
+    /// 0 to start, then the cursor of the previous response.
+    pub cursor: u64,
+    /// Keys to look at in a shard, 1..=`limits.scan_keys_max`: a hint of how many to answer.
+    pub count: u32,
+    /// Glob pattern that keys must match.
+    pub pattern: Option<Bytes>,
+    pub consistency: Consistency,
+}
+
+impl From<ShardOp> for Operation {
+    fn from(operation: ShardOp) -> Self {
+        Operation::Shard(operation)
+    }
+}
+
+impl From<Command> for Operation {
+    fn from(command: Command) -> Self {
+        Operation::Shard(command.into())
+    }
+}
+
+impl Operation {
+    pub fn read(query: Query, consistency: Consistency) -> Self {
+        Operation::Shard(ShardOp::Read { query, consistency })
+    }
+
+    /// The label for metrics and spans.
+    pub fn kind(&self) -> OperationKind {
+        match self {
+            Operation::Shard(operation) => operation.kind(),
+            Operation::Multi(Multi { atomic: false, .. }) => OperationKind::Multi,
+            Operation::Multi(Multi { atomic: true, .. }) => OperationKind::Transaction,
+            Operation::Scan(_) => OperationKind::Scan,
+            Operation::Size { .. } => OperationKind::Size,
+            Operation::Flush => OperationKind::Flush,
+            Operation::KillScripts => OperationKind::KillScript,
+        }
+    }
+
+    /// How many operations this counts as in admission.
+    pub fn weight(&self) -> usize {
+        match self {
+            Operation::Multi(multi) => multi.steps.len().max(1),
+            _ => 1,
+        }
+    }
+
+    /// The lowest cluster level that has the operation.
+    pub fn level(&self) -> Level {
+        match self {
+            Operation::Shard(ShardOp::Write(write)) => write.command.level(),
+            Operation::Shard(ShardOp::Read { query, .. }) => query.level(),
+            Operation::Multi(multi) => level_of(&multi.watches, &multi.steps),
+            Operation::Shard(ShardOp::GetOrFill(_))
+            | Operation::Scan(_)
+            | Operation::Size { .. }
+            | Operation::Flush => Level::ONE,
+            Operation::KillScripts => Level::TWO,
+        }
+    }
+
+    /// Whether the operation may increase memory use.
+    pub fn may_increase_size(&self) -> bool {
+        match self {
+            Operation::Shard(ShardOp::Write(write)) => write.command.may_increase_size(),
+            Operation::Multi(multi) => multi.steps.iter().any(TransactionStep::may_increase_size),
+            Operation::Shard(_)
+            | Operation::Scan(_)
+            | Operation::Size { .. }
+            | Operation::Flush
+            | Operation::KillScripts => false,
+        }
+    }
+
+    /// Bytes of keys and values.
+    pub fn payload_bytes(&self) -> usize {
+        match self {
+            Operation::Shard(operation) => operation.payload_bytes(),
+            Operation::Multi(multi) => {
+                let watched = multi.watches.iter().map(Watch::payload_bytes);
+                watched.chain(multi.steps.iter().map(TransactionStep::payload_bytes)).sum()
+            }
+            Operation::Scan(scan) => scan.pattern.as_ref().map_or(0, Bytes::len),
+            Operation::Size { .. } | Operation::Flush | Operation::KillScripts => 0,
+        }
+    }
+}
+
+/// The result of an [`Operation`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Response {
+    /// The result of a single-shard operation, a flush (`Reply::Done`), or an atomic request whose watched keys
+    /// changed (`Reply::Aborted`).
+    Shard(ShardAnswer),
+    /// One result for each step, in order.
+    Multi(Vec<Result<ShardAnswer, Error>>),
+    Scanned {
+        /// The next cursor; 0 at the end.
+        cursor: u64,
+        /// Keys found. A key may be found again when slots have moved between two calls.
+        keys: Vec<Bytes>,
+    },
+    /// Keys alive in all shards.
+    Size(u64),
+}
+
+impl From<Reply> for Response {
+    fn from(reply: Reply) -> Self {
+        Response::Shard(ShardAnswer::Written(reply))
+    }
+}
+
+impl Response {
+    /// Total bytes of keys and values.
+    pub fn payload_bytes(&self) -> usize {
+        match self {
+            Response::Shard(answer) => answer.payload_bytes(),
+            Response::Multi(all) => all.iter().flatten().map(ShardAnswer::payload_bytes).sum(),
+            Response::Scanned { keys, .. } => keys.iter().map(Bytes::len).sum(),
+            Response::Size(_) => 0,
+        }
+    }
+
+    /// Unwraps a single-shard answer.
+    ///
+    /// # Errors
+    /// `Internal` for any other kind of response.
+    pub fn into_shard(self) -> Result<ShardAnswer, Error> {
+        match self {
+            Response::Shard(answer) => Ok(answer),
+            Response::Multi(_) | Response::Scanned { .. } | Response::Size(_) => {
+                Err(ShardAnswer::mismatch())
+            }
+        }
+    }
+}

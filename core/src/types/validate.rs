@@ -1,0 +1,43 @@
+//! Checks of keys, values and patterns as a client sends them. Every error names the field and its limit.
+
+use bytes::Bytes;
+
+use super::commands::fields::Limits;
+use super::limits::PATTERN_BYTES_MAX;
+use super::{Error, Reason};
+
+/// The error for bad input.
+pub fn invalid(field: &'static str, problem: impl Into<String>) -> Error {
+    Reason::InvalidArgument { field, problem: problem.into() }.into()
+}
+
+/// A key: 1..=`limits.key_max` bytes.
+pub fn key(limits: &Limits, key: Bytes) -> Result<Bytes, Error> {
+    let max = limits.key_max;
+    match key.len() {
+        0 => Err(invalid("key", format!("is empty; 1 to {max} bytes are allowed"))),
+        n if n > max => Err(invalid("key", format!("has {n} bytes; at most {max} are allowed"))),
+        _ => Ok(key),
+    }
+}
+
+/// Data of a value: at most `limits.value_max` bytes, none is allowed.
+pub fn value(limits: &Limits, data: Bytes) -> Result<Bytes, Error> {
+    let max = limits.value_max;
+    let n = data.len();
+    if n > max {
+        return Err(invalid("value", format!("has {n} bytes; at most {max} are allowed")));
+    }
+    Ok(data)
+}
+
+/// A glob pattern: at most [`PATTERN_BYTES_MAX`] bytes.
+pub fn pattern(pattern: &Bytes) -> Result<(), Error> {
+    match pattern.len() {
+        0..=PATTERN_BYTES_MAX => Ok(()),
+        n => {
+            let problem = format!("has {n} bytes; at most {PATTERN_BYTES_MAX} are allowed");
+            Err(invalid("pattern", problem))
+        }
+    }
+}

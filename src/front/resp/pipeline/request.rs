@@ -1,0 +1,80 @@
+//! One request of a pipeline to the service: its deadline and its reply budget.
+
+use std::time::Duration;
+
+use raftcache_core::types::Error;
+
+use super::Pipeline;
+use crate::front::front_end::Call;
+use crate::front::resp::reply_sink::ReplySink;
+use crate::reply_budget::{ReplyBudget, is_over_budget};
+use crate::runtime::clock::{Instant, now};
+use crate::service::{Execute, Operation, Response};
+
+impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
+    /// The reply budget of one request. Each request has its own, so work that outlives its deadline releases only
+    /// its own reservation.
+    pub(super) fn reply_budget(&self, bytes_max: usize) -> ReplyBudget {
+        let budget = self.activity.map(|activity| activity.replies().budget(bytes_max).waiting());
+        budget.unwrap_or_default()
+    }
+
+    /// Waits until at most `bytes_max` bytes of replies are unwritten.
+    pub(super) async fn drain(&mut self, bytes_max: usize) -> bool {
+        self.session.registration.client.set_output_bytes(self.sink.len());
+        let drained =
+            self.sink.drain_to(bytes_max, &self.session.registration.client.closing).await;
+        // Later commands have waited for their own client, not for the node.
+        self.waited = Duration::ZERO;
+        drained
+    }
+
+    /// Runs one operation. If its reply does not fit the budget, drains the output and retries once.
+    pub(super) async fn execute(&mut self, operation: Operation) -> Result<Response, Error> {
+        let budget = self.reply_budget(usize::MAX);
+        if self.sink.len() > 0 {
+            let (again, deadline) = (operation.clone(), self.call().deadline);
+            match self.execute_until(operation, deadline, &budget).await {
+                Err(error) if is_over_budget(&error) => {
+                    self.drain(0).await;
+                }
+                done => return done,
+            }
+            return self.execute_alone(again, &budget).await;
+        }
+        self.execute_alone(operation, &budget).await
+    }
+
+    async fn execute_alone(
+        &mut self,
+        operation: Operation,
+        budget: &ReplyBudget,
+    ) -> Result<Response, Error> {
+        let deadline = self.call().deadline;
+        let done = self.execute_until(operation, deadline, budget).await;
+        done.inspect_err(|error| budget.refused(error))
+    }
+
+    pub(super) async fn execute_until(
+        &mut self,
+        operation: Operation,
+        deadline: Instant,
+        budget: &ReplyBudget,
+    ) -> Result<Response, Error> {
+        let kind = operation.kind();
+        let call = Call { deadline, ..self.call() };
+        // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
+        let run = std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
+        let result = self.sink.write_during(run).await;
+        // Later commands have waited for this one, not for the node.
+        self.waited = Duration::ZERO;
+        result
+    }
+
+    pub(super) fn call(&self) -> Call<'a> {
+        let at = now();
+        let arrived = at.checked_sub(self.waited).unwrap_or(at);
+        let deadline = self.resp.front.deadline(arrived, None);
+        Call { arrived, deadline, trace: None, activity: self.activity }
+    }
+}

@@ -1,0 +1,153 @@
+//! Runs a leader's scripts on a thread of their own, so that a slow script delays no other shard.
+//!
+//! The thread starts with the group's first script, and ends with its batcher. A simulation has one thread, so there
+//! scripts run in place.
+
+use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, mpsc};
+
+use prometheus::{Histogram, IntCounter, IntCounterVec};
+use raftcache_core::shard::machine::{
+    Machine, ScriptBatch, ScriptOutcome, ScriptShell, ScriptsRun,
+};
+use raftcache_core::types::limits::SCRIPT_BUSY_MS;
+use raftcache_core::types::{Error, Reason};
+use raftcache_script::{LuaVm, STACK_BYTES};
+use tokio::sync::oneshot;
+
+use super::replica::Replica;
+use crate::metrics::Metrics;
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::task;
+
+const NOT_BUSY: u8 = 0;
+const BUSY: u8 = 1;
+const KILLED: u8 = 2;
+
+/// Between `SCRIPT KILL` and a group's current script.
+#[derive(Debug, Default)]
+pub(super) struct KillSwitch(AtomicU8);
+
+impl KillSwitch {
+    /// Ends the current script if it is busy. A short one is spared: it is not the one that the operator means.
+    pub(super) fn kill(&self) -> bool {
+        let before = self.0.compare_exchange(BUSY, KILLED, Ordering::Relaxed, Ordering::Relaxed);
+        before != Err(NOT_BUSY)
+    }
+}
+
+type Job = (ScriptBatch, oneshot::Sender<ScriptsRun>);
+
+pub(super) struct ScriptRunner {
+    shell: Arc<Shell>,
+    is_simulated: bool,
+    jobs: Option<mpsc::SyncSender<Job>>,
+}
+
+struct Shell {
+    replica: Replica<Machine>,
+    kill_switch: Arc<KillSwitch>,
+    began: Instant,
+    outcomes: IntCounterVec,
+    /// The usual outcome, resolved once.
+    replied: IntCounter,
+    seconds: Histogram,
+}
+
+impl ScriptRunner {
+    pub(super) fn new(
+        replica: Replica<Machine>,
+        kill_switch: Arc<KillSwitch>,
+        is_simulated: bool,
+        metrics: &Metrics,
+    ) -> Self {
+        let (outcomes, seconds) = (metrics.scripts.clone(), metrics.script_seconds.clone());
+        let replied = outcomes.with_label_values(&["replied"]);
+        let shell = Shell { replica, kill_switch, began: now(), outcomes, replied, seconds };
+        ScriptRunner { shell: Arc::new(shell), is_simulated, jobs: None }
+    }
+
+    /// Runs the scripts of one entry.
+    ///
+    /// # Errors
+    /// The thread cannot start, or has panicked. Nothing has changed.
+    pub(super) async fn run(&mut self, scripts: ScriptBatch) -> Result<ScriptsRun, Error> {
+        let failed = |detail: String| Error::from(Reason::ScriptStopped { detail });
+        let panicked = || failed("the interpreter failed; the leader's log says why".to_owned());
+        if self.is_simulated {
+            return self.shell.run(scripts).ok_or_else(panicked);
+        }
+        let jobs = match self.jobs.take() {
+            Some(jobs) => jobs,
+            None => {
+                self.spawn().map_err(|error| failed(format!("no thread for scripts: {error}")))?
+            }
+        };
+        let (sender, result) = oneshot::channel();
+        // There is one job at a time. If this future is dropped, so is `jobs`, and the thread ends.
+        jobs.try_send((scripts, sender)).map_err(|_| panicked())?;
+        let run = result.await.map_err(|_| panicked())?;
+        self.jobs = Some(jobs);
+        Ok(run)
+    }
+
+    fn spawn(&self) -> std::io::Result<mpsc::SyncSender<Job>> {
+        let ((sender, jobs), shell) = (mpsc::sync_channel::<Job>(1), Arc::clone(&self.shell));
+        let serve = move || {
+            for (scripts, result) in jobs {
+                let Some(run) = shell.run(scripts) else { return };
+                // The batcher may have stopped.
+                drop(result.send(run));
+            }
+        };
+        let thread = std::thread::Builder::new().name("scripts".to_owned()).stack_size(STACK_BYTES);
+        thread.spawn(task::inherit(serve)).map(|_| sender)
+    }
+}
+
+impl Shell {
+    /// `None` after a panic, which the panic hook has logged.
+    fn run(&self, scripts: ScriptBatch) -> Option<ScriptsRun> {
+        thread_local!(static VM: RefCell<Option<LuaVm>> = const { RefCell::new(None) });
+        let mut vm = VM.take().unwrap_or_default();
+        let run = catch_unwind(AssertUnwindSafe(|| scripts.run(self, &mut vm)));
+        self.kill_switch.0.store(NOT_BUSY, Ordering::Relaxed);
+        VM.set(run.is_ok().then_some(vm));
+        run.ok()
+    }
+}
+
+impl ScriptShell for Shell {
+    fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
+        self.replica.with_machine(read)
+    }
+
+    fn now_us(&self) -> u64 {
+        u64::try_from(now().saturating_duration_since(self.began).as_micros()).unwrap_or(u64::MAX)
+    }
+
+    fn is_killed(&self, ran_ms: u64) -> bool {
+        let state = &self.kill_switch.0;
+        ran_ms >= SCRIPT_BUSY_MS
+            && state.compare_exchange(NOT_BUSY, BUSY, Ordering::Relaxed, Ordering::Relaxed)
+                == Err(KILLED)
+    }
+
+    fn on_finished(&self, outcome: ScriptOutcome, ran_us: u64) {
+        self.kill_switch.0.store(NOT_BUSY, Ordering::Relaxed);
+        self.seconds.observe(ran_us as f64 / 1e6);
+        let name = match outcome {
+            ScriptOutcome::Replied => return self.replied.inc(),
+            ScriptOutcome::Failed => "error",
+            ScriptOutcome::Refused => "refused",
+            ScriptOutcome::Stopped(cause) => cause.name(),
+        };
+        self.outcomes.with_label_values(&[name]).inc();
+    }
+
+    fn report_fault(&self, detail: &str) {
+        tracing::error!(group = %self.replica.key().group, detail, "the script interpreter failed");
+    }
+}

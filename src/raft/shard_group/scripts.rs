@@ -1,0 +1,91 @@
+//! Writes of level 2 that the leader must handle itself: scripts, and `SCRIPT KILL`.
+
+use raftcache_core::types::limits::TRANSACTION_REPLY_BYTES_MAX;
+use raftcache_core::types::{Command, Error, Outcome, Refusal, Reply, TransactionStep, Write};
+
+use super::ShardGroup;
+use crate::runtime::clock::Instant;
+
+/// How often the leader queues a script again by itself. After that the sender retries.
+const RUNS_AGAIN_MAX: usize = 16;
+
+fn runs_again(reply: &Reply) -> Option<u64> {
+    match reply {
+        Reply::Refused(Refusal::RunAgain { growth }) => Some(*growth),
+        _ => None,
+    }
+}
+
+/// Tells the batcher how much a script adds, so that it asks for quota first.
+fn expect_growth(command: &mut Command, growth: u64) {
+    match command {
+        Command::Script(script) => script.growth = script.growth.max(growth),
+        Command::Transaction(transaction) => {
+            let is_script = |step: &&mut TransactionStep| matches!(step, TransactionStep::Write(Command::Script(script)) if !script.read_only);
+            if let Some(TransactionStep::Write(first)) =
+                transaction.steps.iter_mut().find(is_script)
+            {
+                expect_growth(first, growth);
+            }
+        }
+        _ => {}
+    }
+}
+
+impl ShardGroup {
+    /// As `write`, after its checks.
+    pub(super) async fn write_with_scripts(
+        &self,
+        mut writes: Vec<Write>,
+        deadline: Instant,
+    ) -> Result<Vec<Reply>, Error> {
+        let mut killed = Vec::new();
+        for (at, write) in writes.iter_mut().enumerate() {
+            if write.command == Command::KillScript {
+                killed.push((at, self.inner.kill_switch.kill()));
+                // The answer waits until the batcher is free again.
+                *write = Command::Tick.into();
+            }
+        }
+        let is_script = |(_, write): &(usize, &Write)| write.command.has_script();
+        let scripts = writes.iter().enumerate().filter(is_script);
+        let scripts: Vec<(usize, Write)> = scripts.map(|(at, write)| (at, write.clone())).collect();
+        let mut replies = self.inner.queue.enqueue(writes, !scripts.is_empty(), deadline).await?;
+        for (at, was_busy) in killed {
+            replies[at] = if was_busy { Reply::Done } else { Reply::NotFound };
+        }
+        self.run_again(scripts, &mut replies, deadline).await?;
+        Ok(replies)
+    }
+
+    /// Queues the scripts again that their entry did not take.
+    async fn run_again(
+        &self,
+        mut scripts: Vec<(usize, Write)>,
+        replies: &mut [Reply],
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        for _ in 0..RUNS_AGAIN_MAX {
+            scripts.retain_mut(|(at, write)| {
+                let growth = runs_again(&replies[*at]);
+                growth.inspect(|growth| expect_growth(&mut write.command, *growth)).is_some()
+            });
+            // The replies of one call must fit a frame.
+            let reply_bytes = || replies.iter().map(Reply::payload_bytes).sum::<usize>();
+            if scripts.is_empty() || reply_bytes() > TRANSACTION_REPLY_BYTES_MAX / 2 {
+                break;
+            }
+            let writes = scripts.iter().map(|(_, write)| write.clone()).collect();
+            match self.inner.queue.enqueue(writes, true, deadline).await {
+                Ok(again) => {
+                    scripts.iter().zip(again).for_each(|((at, _), reply)| replies[*at] = reply)
+                }
+                // The other writes were applied, so the call must not be rejected as a whole (INV-5). These scripts
+                // keep their refusal.
+                Err(error) if error.outcome() == Outcome::Rejected => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
