@@ -1,0 +1,86 @@
+//! A bounded byte buffer. Lua's memory limit does not count what Rust allocates.
+
+use std::io;
+use std::ops::Range;
+
+use mlua::{Error, Lua, LuaString, Result};
+
+struct BufferBytesMax(usize);
+
+/// Bounds the buffers that are made from now on. Before the first call, the bound is zero.
+pub(super) fn set_limit(lua: &Lua, bytes_max: usize) {
+    if let Some(mut limit) = lua.app_data_mut::<BufferBytesMax>() {
+        limit.0 = bytes_max;
+        return;
+    }
+    lua.set_app_data(BufferBytesMax(bytes_max));
+}
+
+pub(super) struct Buffer {
+    /// Invariant: its capacity is at most `bytes_max`.
+    bytes: Vec<u8>,
+    bytes_max: usize,
+}
+
+impl Buffer {
+    pub(super) fn new(lua: &Lua) -> Self {
+        let bytes_max = lua.app_data_ref::<BufferBytesMax>().map_or(0, |limit| limit.0);
+        Self { bytes: Vec::new(), bytes_max }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, bytes: &[u8]) -> Result<()> {
+        if bytes.len() > self.bytes.capacity() - self.len() {
+            self.grow(bytes.len())?;
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Appends a copy of a part of the buffer.
+    pub(super) fn repeat(&mut self, range: Range<usize>) -> Result<()> {
+        if range.len() > self.bytes.capacity() - self.len() {
+            self.grow(range.len())?;
+        }
+        self.bytes.extend_from_within(range);
+        Ok(())
+    }
+
+    /// Appends what `write` writes. The limit is the only reason for which a write can fail.
+    pub(super) fn push_with<T, E>(
+        &mut self,
+        write: impl FnOnce(&mut Self) -> std::result::Result<T, E>,
+    ) -> Result<()> {
+        write(self).map(drop).map_err(|_| out_of_memory())
+    }
+
+    pub(super) fn into_string(self, lua: &Lua) -> Result<LuaString> {
+        lua.create_string(&self.bytes)
+    }
+
+    fn grow(&mut self, additional: usize) -> Result<()> {
+        if additional > self.bytes_max - self.len() {
+            return Err(out_of_memory());
+        }
+        let capacity = (self.len() + additional).max(self.len() * 2).max(128).min(self.bytes_max);
+        self.bytes.try_reserve_exact(capacity - self.len()).map_err(|_| out_of_memory())
+    }
+}
+
+impl io::Write for Buffer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.push(bytes).map(|()| bytes.len()).map_err(|_| io::ErrorKind::OutOfMemory.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn out_of_memory() -> Error {
+    Error::MemoryError("not enough memory".to_owned())
+}
