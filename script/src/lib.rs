@@ -1,1 +1,29 @@
-//! Scripts.
+//! Runs the Lua scripts of `EVAL` on Luau, with the environment that Redis 7.0 gives them.
+//!
+//! ```text
+//! vm            a run from start to reply; the cache of compiled scripts
+//! environment   the globals of a script: `prelude.lua` and the Rust functions behind it
+//! libraries     bit, cjson, cmsgpack, struct
+//! failure       errors as a script and its client see them
+//! convert       Lua values <-> commands and replies
+//! interrupt     polls the host, and ends a script for good
+//! relay         lends the host to a run
+//! compile       the shebang line and the compiler
+//! ```
+//!
+//! Internal to raftcache: any version may change any item.
+#![forbid(unsafe_code)]
+
+mod compile;
+mod convert;
+mod environment;
+mod failure;
+mod interrupt;
+mod libraries;
+mod relay;
+#[cfg(test)]
+mod tests;
+mod vm;
+
+pub use compile::{SOURCE_BYTES_MAX, STACK_BYTES, check};
+pub use vm::LuaVm;
