@@ -34,6 +34,7 @@ WORKERS ?= $(shell echo $$(( ($$(nproc) + 2) / 3 )))
 IMAGE ?= raftcache:local
 BINARY ?=
 # test-partition, test-campaign, test-upgrade and demo-membership take that binary too, and this raftcache-jepsen (empty: build one).
+# test-libraries takes only the binary.
 JEPSEN ?=
 # The release that make test-upgrade starts from, and its server (empty: build it once, into a cache).
 OLD_COMMIT ?= c01588b
@@ -71,7 +72,7 @@ PROGRAMS = binary="$(BINARY)"; jepsen="$(JEPSEN)"; \
 # alive PID NODE: true if that process lives and is that node (a number may have been given anew).
 ALIVE = alive() { kill -0 "$$1" 2>/dev/null && [[ "$$(ps -p "$$1" -o args=)" == *"$(RUN_DIR)/node$$2.toml"* ]]; }
 
-.PHONY: help build package run run-local stop-local test test-all test-unit test-chaos test-seeds test-campaign mutants test-partition test-upgrade demo-membership fuzz fmt lint verify cover \
+.PHONY: help build package run run-local stop-local test test-all test-unit test-chaos test-seeds test-campaign mutants test-partition test-libraries test-upgrade demo-membership fuzz fmt lint verify cover \
 	start-cluster stop-cluster image docker up down bench bench-instructions bench-load bench-table bench-compare bench-long profile
 
 help: ## Show this list
@@ -142,6 +143,13 @@ test-partition: ## Cut off, stop and kill nodes while clients work, then check w
 	trap '"$${make[@]}" down VOLUMES=1; docker image rm "$$COMPOSE_PROJECT_NAME:local" > /dev/null' EXIT
 	"$${make[@]}" image up BINARY="$$binary"
 	"$$jepsen" "$${run[@]}" --compose-project "$$COMPOSE_PROJECT_NAME"
+
+# Quickly built, as for test-partition.
+test-libraries: PROFILE = dev
+test-libraries: ## Run Redis client libraries while leaders are killed: docs/reference/libraries.md
+	@binary="$(BINARY)"
+	if [[ -z "$$binary" ]]; then $(BUILD); fi
+	exec tests/libraries/run.sh --binary "$$binary"
 
 # Quickly built, like the old server.
 test-upgrade: PROFILE = dev

@@ -1,0 +1,188 @@
+"""Runs Redis client libraries, unchanged, on raftcache clusters of one and of six shards while their leaders are killed."""
+
+import argparse
+import importlib.metadata
+import os
+import re
+import shutil
+import signal
+import sys
+import tempfile
+import threading
+import time
+import traceback
+import uuid
+from dataclasses import dataclass
+from pathlib import Path
+
+import probes
+from checks import CHECKS, Skip
+from cluster import PATIENCE_S, Cluster, free_ports
+
+SHARDS = (1, 6)
+PAGE = Path(__file__).parents[2] / "docs/reference/libraries.md"
+# Their versions are those of the machine.
+DEBIAN_PACKAGES = ("phpredis", "node-redis")
+
+
+@dataclass
+class Target:
+    label: str
+    address: str
+    cluster_address: str | None
+    # None for Redis.
+    shards: int | None = None
+
+    def url(self, database=0):
+        # After redis-py's own 5 s, a client would give up on a slow failover, or send an increment twice.
+        return f"redis://{self.address}/{database}?socket_timeout={PATIENCE_S}"
+
+
+class Report:
+    def __init__(self):
+        self.failures = []
+        self.lock = threading.Lock()
+
+    def run(self, label, name, call):
+        """Prints the verdict on `call`, with the text that it returns."""
+        try:
+            line = f"ok       {label}, {name}{call() or ''}"
+        except Skip as reason:
+            line = f"skipped  {label}, {name}: {reason}"
+        except Exception:  # noqa: BLE001 - any exception of a library is its verdict
+            self.failures.append(f"{label}, {name}")
+            line = f"FAILED   {label}, {name}\n{traceback.format_exc()}"
+        with self.lock:
+            print(line, flush=True)
+
+
+def fresh_key():
+    # Also a valid id of a PHP session.
+    return f"libraries-{uuid.uuid4().hex}"
+
+
+class Worker(threading.Thread):
+    """Repeats the rounds of a check until `stop` is set."""
+
+    def __init__(self, report, target, name, stop):
+        super().__init__(name=name, daemon=True)
+        self.report, self.target, self.stop = report, target, stop
+        self.rounds, self.kills = 0, 0
+        # Set after the first round, or when the check has ended.
+        self.warm = threading.Event()
+        self.start()
+
+    def keys(self):
+        while True:
+            yield fresh_key()
+            self.rounds += 1
+            self.warm.set()
+            if self.stop.is_set():
+                return
+
+    def check(self):
+        CHECKS[self.name](self.target, self.keys())
+        assert self.rounds > 0, "the check did no round"
+        assert self.kills > 0 or self.target.shards is None, "no leader was killed during the check"
+        return f": {self.rounds} rounds, {self.kills} kills"
+
+    def run(self):
+        self.report.run(self.target.label, self.name, self.check)
+        self.warm.set()
+
+
+def run_libraries(report, target, selected, cluster=None):
+    for name in filter(selected, probes.PROBES):
+        report.run(target.label, name, lambda name=name: probes.run(name, target, fresh_key()))
+    stop = threading.Event()
+    workers = [Worker(report, target, name, stop) for name in filter(selected, CHECKS)]
+    try:
+        deadline = time.monotonic() + 2 * PATIENCE_S
+        for worker in workers:
+            assert worker.warm.wait(deadline - time.monotonic()), f"{worker.name} hangs in its first round"
+        for node in cluster.nodes[1:] if cluster else []:
+            cluster.kill_leader(node)
+            for worker in workers:
+                worker.kills += 1
+    finally:
+        stop.set()
+        deadline = time.monotonic() + 2 * PATIENCE_S
+        for worker in workers:
+            worker.join(deadline - time.monotonic())
+    hanging = [worker.name for worker in workers if worker.is_alive()]
+    assert not hanging, f"these checks hang: {hanging}"
+
+
+def run_cluster(report, cluster, selected):
+    address = cluster.entry.address
+    target = Target(f"shards={cluster.shards}", address["resp"], address["resp_cluster"], cluster.shards)
+
+    def run():
+        cluster.start()
+        run_libraries(report, target, selected, cluster)
+        cluster.assert_alive()
+
+    report.run(target.label, "the cluster", run)
+
+
+def run_clusters(report, binary, selected):
+    root, ports = Path(tempfile.mkdtemp(prefix="raftcache-libraries-")), free_ports()
+    clusters = [Cluster(binary, shards, ports, root / f"shards{shards}") for shards in SHARDS]
+    threads = [threading.Thread(target=run_cluster, args=(report, cluster, selected), daemon=True) for cluster in clusters]
+    try:
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+    finally:
+        for cluster in clusters:
+            cluster.stop()
+        if report.failures:
+            print(f"the logs and data of the nodes stay in {root}")
+        else:
+            shutil.rmtree(root)
+
+
+def check_page():
+    """The page has a row for each check and probe, with its version and missing command, and no other row."""
+    found = {}
+    for line in PAGE.read_text().splitlines():
+        cells = [cell.strip().replace("`", "") for cell in line.strip("|").split("|")]
+        if len(cells) == 6 and cells[1][0].isdigit():
+            found[f"{cells[0]}: {cells[2]}"] = (None if cells[0] in DEBIAN_PACKAGES else cells[1], cells[5])
+    expected = {}
+    for name in [*CHECKS, *probes.PROBES]:
+        package, missing = name.split(":")[0], probes.PROBES.get(name, (None, None))[1]
+        version = None if package in DEBIAN_PACKAGES else importlib.metadata.version(package)
+        expected[name] = (version, "-" if missing in (None, "CROSSSLOT") else missing)
+    assert found == expected, f"these rows differ: {sorted(found.items() ^ expected.items(), key=str)}"
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    server = parser.add_mutually_exclusive_group(required=True)
+    server.add_argument("--binary", help="the raftcache program")
+    server.add_argument("--redis", metavar="HOST:PORT", help="check the test itself on an idle, disposable Redis; no kills")
+    parser.add_argument("--redis-cluster", metavar="HOST:PORT", help="with --redis: a Redis Cluster node, for createCluster")
+    parser.add_argument("--only", metavar="REGEX", type=re.compile, default="", help="run the rows that match, such as '^limits'")
+    args = parser.parse_args()
+    if args.binary and not shutil.which(args.binary):
+        parser.error(f"--binary: {args.binary} is not a program")
+    if not any(map(args.only.search, [*CHECKS, *probes.PROBES])):
+        parser.error(f"--only: matches none of: {', '.join([*CHECKS, *probes.PROBES])}")
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+
+    report, started = Report(), time.monotonic()
+    report.run("docs", PAGE.name, check_page)
+    if args.binary:
+        run_clusters(report, shutil.which(args.binary), args.only.search)
+    else:
+        target = Target("Redis", args.redis, args.redis_cluster)
+        report.run(target.label, "the server", lambda: run_libraries(report, target, args.only.search))
+    print(f"{len(report.failures)} failed in {time.monotonic() - started:.0f} s", *report.failures, sep="\n  ", flush=True)
+    # A normal exit would wait for the threads of a check that hangs.
+    os._exit(1 if report.failures else 0)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,96 @@
+// Usage: node node-redis.js plain|cluster URL
+// Does one round for each key on the standard input, and answers with a line: "ok", or the failure.
+
+const assert = require('assert');
+const readline = require('readline');
+const { setTimeout: sleep } = require('timers/promises');
+const { createClient, createCluster, defineScript } = require('redis');
+
+const PATIENCE_MS = 30000;
+const PAUSE_MS = 150;
+const CLUSTER_KEYS = 20;
+// A cluster client connects to the leader itself, so it sees the kill. It leaves the retry to the application.
+const TRANSIENT = /^(CLUSTERDOWN|TRYAGAIN|UNKNOWN|MOVED|Socket closed|Disconnects client|The client is closed)|ECONN|EPIPE/;
+
+const script = (source) => defineScript({
+  NUMBER_OF_KEYS: 1,
+  SCRIPT: source,
+  transformArguments: (...args) => args.map(String),
+});
+
+const scripts = {
+  // Not atomic unless the script is.
+  addOne: script(`
+    local count = tonumber(redis.call('GET', KEYS[1]) or 0) + 1
+    redis.call('SET', KEYS[1], count)
+    return count`),
+  // Counts a step only after the one before it: a retry changes nothing, and a lost step shows.
+  advance: script(`
+    local count = tonumber(redis.call('GET', KEYS[1]) or 0)
+    if count + 1 == tonumber(ARGV[1]) then return redis.call('INCR', KEYS[1]) end
+    return count`),
+};
+
+const upTo = (count) => Array.from({ length: count }, (_, index) => index + 1);
+
+async function plainRound(clients, key) {
+  const counts = [];
+  for (let step = 0; step < 5; step++) {
+    counts.push(...await Promise.all(clients.map((client) => client.addOne(key))));
+    await sleep(PAUSE_MS);
+  }
+  assert.deepStrictEqual(counts.sort((a, b) => a - b), upTo(5 * clients.length));
+}
+
+async function retry(call, isTransient = (error) => TRANSIENT.test(error.message)) {
+  const deadline = Date.now() + PATIENCE_MS / 2;
+  for (;;) {
+    try {
+      return await call();
+    } catch (error) {
+      if (!isTransient(error) || Date.now() > deadline) throw error;
+    }
+    await sleep(PAUSE_MS);
+  }
+}
+
+async function clusterRound([cluster], prefix) {
+  const keys = upTo(CLUSTER_KEYS).map((number) => `${prefix}:${number}`).sort();
+  for (const step of upTo(3)) {
+    for (const key of keys) {
+      assert.strictEqual(await retry(() => cluster.advance(key, step)), step, `${key} missed step ${step}`);
+      await sleep(PAUSE_MS / 10);
+    }
+  }
+  // The masters together list each key once, unless a leader changes between their replies.
+  await retry(async () => {
+    for (const key of keys) assert.strictEqual(await retry(() => cluster.get(key)), '3');
+    const lists = await Promise.all(cluster.getMasters().map(({ client }) => client.keys(`${prefix}:*`)));
+    assert.deepStrictEqual(lists.flat().sort(), keys);
+  }, (error) => error.operator === 'deepStrictEqual' || TRANSIENT.test(error.message));
+}
+
+function fail(error) {
+  console.log(String(error.stack ?? error).replace(/\s+/g, ' '));
+  process.exit(1);
+}
+
+async function main(mode, url) {
+  const isCluster = mode === 'cluster';
+  const clients = isCluster
+    ? [createCluster({ rootNodes: [{ url }], scripts })]
+    : upTo(4).map(() => createClient({ url, scripts }));
+  for (const client of clients) {
+    client.on('error', (error) => (isCluster && TRANSIENT.test(error.message)) || fail(error));
+    await client.connect();
+  }
+  for await (const key of readline.createInterface({ input: process.stdin })) {
+    const watchdog = setTimeout(() => fail('a command hangs'), PATIENCE_MS);
+    await (isCluster ? clusterRound : plainRound)(clients, key);
+    clearTimeout(watchdog);
+    console.log('ok');
+  }
+  process.exit(0);
+}
+
+main(...process.argv.slice(2)).catch(fail);
