@@ -3,21 +3,24 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use raftcache_core::cluster::machine::ClusterMachine;
+use raftcache_core::cluster::machine::{ClusterMachine, ScriptWalk, StoredScripts};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record;
+use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::wire;
 
 use super::state_machine::{Applied, Restorer, StateMachine};
 
-/// Decodes commands, applies them, encodes replies. Its state is small: a snapshot is one chunk,
-/// whatever size is asked for.
+/// Decodes commands, applies them, encodes replies. A snapshot has the cluster's state as one chunk, whatever size is
+/// asked for, and then chunks of scripts.
 #[derive(Default)]
 pub struct ClusterStateMachine {
     machine: ClusterMachine,
     /// Snapshot under way: encoded when it began, taken by the first chunk.
     walk: Option<Bytes>,
-    /// Kept until the next entry: it requires encoding the whole state, and every health check asks for it.
+    /// The scripts of that snapshot.
+    script_walk: ScriptWalk,
+    /// Kept until the next entry: it requires encoding the cluster's state, and every health check asks for it.
     digest: OnceLock<u64>,
 }
 
@@ -25,6 +28,11 @@ impl ClusterStateMachine {
     /// The routing table as applied.
     pub fn table(&self) -> Arc<RoutingTable> {
         self.machine.table()
+    }
+
+    /// A loaded script, as applied.
+    pub fn script(&self, sha: &ScriptSha) -> Option<&ScriptSource> {
+        self.machine.scripts().get(sha)
     }
 }
 
@@ -44,47 +52,57 @@ impl StateMachine for ClusterStateMachine {
 
     fn snapshot_begin(&mut self) {
         self.walk = Some(self.machine.encode_snapshot());
+        self.script_walk = self.machine.scripts().walk();
     }
 
-    fn snapshot_chunk(&mut self, _bytes_max: usize) -> Option<Bytes> {
-        self.walk.take()
+    fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
+        self.walk.take().or_else(|| self.script_walk.next_chunk(bytes_max))
     }
 
     fn snapshot_end(&mut self) {
         self.walk = None;
+        self.script_walk = ScriptWalk::default();
     }
 
     fn digest(&self) -> u64 {
         *self.digest.get_or_init(|| self.machine.digest())
     }
+
+    fn live_bytes(&self) -> u64 {
+        self.machine.scripts().bytes()
+    }
 }
 
-/// Collects the one chunk of a snapshot.
+/// Collects the chunks of a snapshot.
 #[derive(Default)]
 pub struct ClusterRestorer {
-    chunk: Option<Bytes>,
+    first: Option<Bytes>,
+    scripts: StoredScripts,
 }
 
 impl Restorer for ClusterRestorer {
     type Machine = ClusterStateMachine;
 
     fn push(&mut self, chunk: Bytes) -> Result<(), wire::Error> {
-        match self.chunk.replace(chunk) {
-            None => Ok(()),
-            Some(_) => Err(wire::Error::Malformed { what: "second chunk of a cluster snapshot" }),
+        if self.first.is_some() {
+            return self.scripts.restore_chunk(chunk);
         }
+        self.first = Some(chunk);
+        Ok(())
     }
 
     fn finish(self) -> Result<ClusterStateMachine, wire::Error> {
-        let chunk = self.chunk.ok_or(wire::Error::Short { what: "cluster snapshot" })?;
-        let machine = ClusterMachine::decode_snapshot(&chunk)?;
-        Ok(ClusterStateMachine { machine, walk: None, digest: OnceLock::new() })
+        let first = self.first.ok_or(wire::Error::Short { what: "cluster snapshot" })?;
+        let machine = ClusterMachine::decode_snapshot_with(&first, self.scripts)?;
+        Ok(ClusterStateMachine { machine, ..ClusterStateMachine::default() })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Form, Founder};
+    use raftcache_core::cluster::machine::{
+        ClusterCommand, ClusterReply, Form, Founder, LoadScript,
+    };
     use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
     use raftcache_core::types::Level;
     use raftcache_core::types::limits::SHARD_BYTES_MAX_FLOOR;
@@ -92,7 +110,7 @@ mod tests {
 
     use super::*;
 
-    fn form() -> Bytes {
+    fn form_at(level: Level) -> Bytes {
         let command = cluster_record::encode_command(&ClusterCommand::Form(Form {
             cluster_id: 1,
             founders: vec![Founder { node: NodeId(1), store_id: 2 }],
@@ -103,7 +121,7 @@ mod tests {
             reads: LinearizableReads::Quorum,
             on_majority_loss: OnMajorityLoss::default(),
             seed: 3,
-            level: Level::ONE,
+            level,
         }));
         cluster_record::encode_entry(1, command)
     }
@@ -113,7 +131,7 @@ mod tests {
         let mut machine = ClusterStateMachine::default();
         let empty = machine.digest();
         machine.snapshot_begin();
-        let Applied::Opaque(reply) = machine.apply(1, form()).unwrap() else {
+        let Applied::Opaque(reply) = machine.apply(1, form_at(Level::ONE)).unwrap() else {
             panic!("the controller answers with its own reply")
         };
         let done = ClusterReply::Done { epoch: RoutingEpoch(1) };
@@ -125,6 +143,30 @@ mod tests {
         machine.snapshot_end();
         assert_eq!(restorer.finish().unwrap().digest(), empty);
         assert_ne!(machine.digest(), empty);
+    }
+
+    #[test]
+    fn scripts_are_written_in_chunks_as_they_were_at_the_beginning() {
+        let mut machine = ClusterStateMachine::default();
+        machine.apply(1, form_at(Level::TWO)).unwrap();
+        let entry =
+            |command| cluster_record::encode_entry(1, cluster_record::encode_command(&command));
+        for index in 2..=5u8 {
+            let text = Bytes::from(vec![index; 600]);
+            let load = LoadScript { text, scripts_max: 9, bytes_max: 9_000 };
+            machine.apply(index.into(), entry(ClusterCommand::LoadScript(load))).unwrap();
+        }
+        let digest = machine.digest();
+        machine.snapshot_begin();
+        machine.apply(6, entry(ClusterCommand::FlushScripts)).unwrap();
+        let chunks: Vec<Bytes> = std::iter::from_fn(|| machine.snapshot_chunk(1_000)).collect();
+        assert_eq!(chunks.len(), 3);
+
+        let mut restorer = ClusterRestorer::default();
+        chunks.into_iter().for_each(|chunk| restorer.push(chunk).unwrap());
+        let restored = restorer.finish().unwrap();
+        assert_eq!((restored.digest(), restored.live_bytes()), (digest, 2_400));
+        assert!(restored.script(&ScriptSha::of(&[3; 600])).is_some());
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub mod preview;
 mod quotas;
 mod recovery;
 mod replacements;
+mod stored_scripts;
 mod stores;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -28,6 +29,7 @@ pub use self::moves::{ChangeNode, NodeChange, ReportSilent};
 pub use self::quotas::ReportQuota;
 pub use self::recovery::{Recover, lineage_of};
 pub use self::replacements::{BeginReplacement, EndReplacement, Majority, ReportVoters};
+pub use self::stored_scripts::{LoadScript, ScriptWalk, StoredScripts};
 use super::placement::plan;
 use super::ring;
 use super::table::{
@@ -59,7 +61,8 @@ const fn snapshot_format(level: Level) -> u8 {
 /// A change of cluster state. Encoded by `codec::cluster_record`, append only.
 ///
 /// Invariant: applying a command again changes nothing, so one whose outcome is unknown may be
-/// proposed again.
+/// proposed again. A repeated script command takes effect again, which is harmless: a client must expect `NOSCRIPT` at
+/// any time, and a name always stands for the same text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClusterCommand {
     /// A node registers its identity and addresses after each start.
@@ -107,6 +110,10 @@ pub enum ClusterCommand {
     SetLevel(SetClusterLevel),
     /// A shard's group has reached the cluster's level.
     ReportLevel(ReportLevel),
+    /// A client loads a script.
+    LoadScript(LoadScript),
+    /// A client drops all scripts.
+    FlushScripts,
 }
 
 /// An operator's request to a formed cluster.
@@ -299,6 +306,8 @@ pub struct ClusterMachine {
     state: ClusterState,
     /// `state.table` as last published. Invariant: equal to it between calls.
     published: Arc<RoutingTable>,
+    /// Invariant: empty at level 1.
+    scripts: StoredScripts,
 }
 
 impl ClusterMachine {
@@ -336,6 +345,9 @@ impl ClusterMachine {
             ClusterCommand::ReportQuota(report) => self.report_quota(report),
             ClusterCommand::SetLevel(set) => self.set_level(&set),
             ClusterCommand::ReportLevel(report) => self.report_level(report),
+            // A load changes nothing that placement depends on.
+            ClusterCommand::LoadScript(load) => return self.load_script(&load),
+            ClusterCommand::FlushScripts => self.flush_scripts(),
         };
         if refused.is_none() {
             self.place();
@@ -455,23 +467,41 @@ impl ClusterMachine {
         xxh3_64(&self.encode_snapshot())
     }
 
-    /// The whole state.
+    /// The first chunk of a snapshot: the whole state, but of the scripts only their number and digest. The chunks of
+    /// `StoredScripts::walk` follow it.
     pub fn encode_snapshot(&self) -> Bytes {
         let table = &self.state.table;
-        table_record::encode(&(snapshot_format(table.level), &self.state), Some(table))
+        let format = snapshot_format(table.level);
+        if table.level == Level::ONE {
+            return table_record::encode(&(format, &self.state), Some(table));
+        }
+        table_record::encode(&(format, self.scripts.summary(), &self.state), Some(table))
     }
 
-    /// Reads what `encode_snapshot` wrote.
+    /// Reads a snapshot without scripts, as `encode_snapshot` wrote it.
     pub fn decode_snapshot(bytes: &[u8]) -> Result<Self, wire::Error> {
+        Self::decode_snapshot_with(bytes, StoredScripts::default())
+    }
+
+    /// Reads what `encode_snapshot` wrote. `scripts` were restored from the chunks after it.
+    pub fn decode_snapshot_with(bytes: &[u8], scripts: StoredScripts) -> Result<Self, wire::Error> {
         const WHAT: &str = "cluster snapshot";
-        let (format, state) = bytes.split_first().ok_or(wire::Error::Short { what: WHAT })?;
+        let (format, rest) = bytes.split_first().ok_or(wire::Error::Short { what: WHAT })?;
         wire::check_format(WHAT, *format, SNAPSHOT_FORMAT_LEVEL_1..=SNAPSHOT_FORMAT)?;
+        let (summary, rest) = if *format == SNAPSHOT_FORMAT_LEVEL_1 {
+            (StoredScripts::default().summary(), rest)
+        } else {
+            postcard::take_from_bytes::<(u64, u64)>(rest)
+                .map_err(|_| wire::Error::Malformed { what: WHAT })?
+        };
         let state =
-            table_record::decode::<ClusterState>(state, WHAT, |state| Some(&mut state.table))?;
-        if !state.table.is_consistent() || snapshot_format(state.table.level) != *format {
+            table_record::decode::<ClusterState>(rest, WHAT, |state| Some(&mut state.table))?;
+        let has_its_scripts = scripts.summary() == summary && scripts.last_index() <= state.applied;
+        let has_its_format = snapshot_format(state.table.level) == *format;
+        if !state.table.is_consistent() || !has_its_format || !has_its_scripts {
             return Err(wire::Error::Malformed { what: WHAT });
         }
-        Ok(ClusterMachine { published: Arc::new(state.table.clone()), state })
+        Ok(ClusterMachine { published: Arc::new(state.table.clone()), state, scripts })
     }
 }
 

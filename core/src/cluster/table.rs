@@ -60,6 +60,11 @@ pub struct RoutingTable {
     /// The cluster's level. Invariant: only grows, and every registered node's data directory has at least this level.
     #[serde(skip)]
     pub level: Level,
+    /// The epoch of the last `SCRIPT FLUSH`; 0 if there was none. A node empties its script cache when this grows. An
+    /// epoch rather than a count, because a forced controller may not know every flush of the lost one. Invariant: at
+    /// most `epoch`.
+    #[serde(skip)]
+    pub script_flush_epoch: RoutingEpoch,
 }
 
 /// Settings that are fixed when the cluster forms.

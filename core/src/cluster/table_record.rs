@@ -4,7 +4,7 @@
 //! its postcard encoding of level 1, then this extension. At level 1 the extension is empty.
 //!
 //! ```text
-//! extension = level u8 | for each shard, by id: (first level u8 | level u8)
+//! extension = level u8 | for each shard, by id: (first level u8 | level u8) | script flush epoch, varint
 //! ```
 
 use bytes::Bytes;
@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::table::RoutingTable;
-use crate::types::Level;
-use crate::types::wire::{Error, finish, get_u8};
+use crate::types::wire::{Error, finish, get_u8, get_varint, put_varint};
+use crate::types::{Level, RoutingEpoch};
 
 /// Encodes a record and the extension of the table within it.
 pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
@@ -23,6 +23,7 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
         for placement in table.shards.values() {
             out.extend([placement.genesis.level.0, placement.level.0]);
         }
+        put_varint(&mut out, table.script_flush_epoch.0);
     }
     out.into()
 }
@@ -45,9 +46,10 @@ pub fn decode<T: DeserializeOwned>(
         for placement in table.shards.values_mut() {
             (placement.genesis.level, placement.level) = (next()?, next()?);
         }
+        table.script_flush_epoch = RoutingEpoch(get_varint(&mut input, what)?);
         let mut shards = table.shards.values();
         let is_ordered = shards.all(|of| of.genesis.level <= of.level && of.level <= table.level);
-        if table.level == Level::ONE || !is_ordered {
+        if table.level == Level::ONE || !is_ordered || table.script_flush_epoch > table.epoch {
             return Err(Error::Malformed { what });
         }
     }

@@ -18,15 +18,17 @@ use self::proto::reply::Outcome;
 use crate::cluster::machine::alarms::{AckAlarms, AlarmKind, RaiseAlarm};
 use crate::cluster::machine::{
     BeginReplacement, ChangeNode, ChangeShards, ClusterCommand, ClusterReply, DecideMigration,
-    EndMigration, EndReplacement, Form, Founder, NODES_MAX, NodeChange, Recover, RegisterNode,
-    ReportLevel, ReportLost, ReportQuota, ReportSilent, ReportVoters, SetClusterLevel,
-    StartMigration, TransferLeader,
+    EndMigration, EndReplacement, Form, Founder, LoadScript, NODES_MAX, NodeChange, Recover,
+    RegisterNode, ReportLevel, ReportLost, ReportQuota, ReportSilent, ReportVoters,
+    SetClusterLevel, StartMigration, TransferLeader,
 };
 use crate::cluster::table::{
     LinearizableReads, NodeInfo, OnMajorityLoss, ReplicaPlacement, RoutingTable,
 };
 use crate::cluster::table_record;
-use crate::types::limits::{ALARMS_MAX, CONTROLLER_REPLICAS_MAX, LOST_REPORTED_MAX};
+use crate::types::limits::{
+    ALARMS_MAX, CONTROLLER_REPLICAS_MAX, LOST_REPORTED_MAX, SCRIPT_BYTES_MAX,
+};
 use crate::types::wire::{Error, Newer, finish, get_varint};
 use crate::types::{
     Generation, GroupId, Level, MigrationId, NodeId, ReplicaId, RoutingEpoch, ShardId, SlotSet,
@@ -38,14 +40,15 @@ mod proto {
 }
 
 /// The highest field number of `Command` in `proto/cluster.proto`. It serves as the format of a command.
-const COMMAND_FIELD_MAX: u64 = 23;
+const COMMAND_FIELD_MAX: u64 = 25;
 /// Longest address or zone, bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 /// Longest command that is decoded, bytes: decoded lists take more memory than their encoding. The longest part of a
-/// command is a routing table.
+/// command is a routing table or a script.
 const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 const _: () = assert!(5 * TEXT_BYTES_MAX + 10 * LOST_REPORTED_MAX + 1024 < COMMAND_BYTES_MAX);
 const _: () = assert!(10 * ALARMS_MAX + 1024 < COMMAND_BYTES_MAX);
+const _: () = assert!(SCRIPT_BYTES_MAX + 1024 < COMMAND_BYTES_MAX);
 
 /// Encodes a log entry: a command and the leader's wall time when it proposed the command.
 pub fn encode_entry(unix_ms: u64, command: Bytes) -> Bytes {
@@ -117,6 +120,10 @@ pub fn encode_command(command: &ClusterCommand) -> Bytes {
             generation: report.generation.0,
             level: report.level.0.into(),
         }),
+        ClusterCommand::LoadScript(LoadScript { text, scripts_max, bytes_max }) => {
+            Change::LoadScript(proto::LoadScript { text, scripts_max, bytes_max })
+        }
+        ClusterCommand::FlushScripts => Change::FlushScripts(proto::Nothing {}),
     };
     proto::Command { change: Some(change) }.encode_to_vec().into()
 }
@@ -139,13 +146,7 @@ pub fn decode_command(input: Bytes) -> Result<ClusterCommand, Error> {
     }
     let command: proto::Command = decode(input.clone(), WHAT)?;
     Ok(match command.change.ok_or_else(|| unknown_command(input, WHAT))? {
-        Change::RegisterNode(register) => ClusterCommand::RegisterNode(RegisterNode {
-            node: NodeId(register.node),
-            info: info(register.info.ok_or(Error::Malformed { what: "info" })?)?,
-            incarnation: register.incarnation,
-            lost: replicas(&register.lost_replicas)?,
-            level: optional_level(register.level)?,
-        }),
+        Change::RegisterNode(register) => ClusterCommand::RegisterNode(register_node(register)?),
         Change::Form(message) => ClusterCommand::Form(form(&message)?),
         Change::ReportLost(report) => ClusterCommand::ReportLost(ReportLost {
             node: NodeId(report.node),
@@ -199,6 +200,8 @@ pub fn decode_command(input: Bytes) -> Result<ClusterCommand, Error> {
         Change::ReportQuota(report) => ClusterCommand::ReportQuota(report_quota(&report)?),
         Change::SetLevel(set) => ClusterCommand::SetLevel(set_level(&set)?),
         Change::ReportLevel(report) => ClusterCommand::ReportLevel(report_level(&report)?),
+        Change::LoadScript(load) => ClusterCommand::LoadScript(load_script(load)?),
+        Change::FlushScripts(proto::Nothing {}) => ClusterCommand::FlushScripts,
     })
 }
 
@@ -210,6 +213,16 @@ fn register_message(register: RegisterNode) -> proto::RegisterNode {
         lost_replicas: register.lost.iter().map(|replica| replica.0).collect(),
         level: optional_level_field(register.level),
     }
+}
+
+fn register_node(register: proto::RegisterNode) -> Result<RegisterNode, Error> {
+    Ok(RegisterNode {
+        node: NodeId(register.node),
+        info: info(register.info.ok_or(Error::Malformed { what: "info" })?)?,
+        incarnation: register.incarnation,
+        lost: replicas(&register.lost_replicas)?,
+        level: optional_level(register.level)?,
+    })
 }
 
 fn quota_message(report: ReportQuota) -> proto::ReportQuota {
@@ -252,6 +265,12 @@ fn report_level(report: &proto::ReportLevel) -> Result<ReportLevel, Error> {
         generation: Generation(report.generation),
         level: Level::decode(report.level.into())?,
     })
+}
+
+fn load_script(message: proto::LoadScript) -> Result<LoadScript, Error> {
+    let proto::LoadScript { text, scripts_max, bytes_max } = message;
+    at_most(SCRIPT_BYTES_MAX, &text[..], "script")?;
+    Ok(LoadScript { text, scripts_max, bytes_max })
 }
 
 fn node_change_message(ChangeNode { node, change }: ChangeNode) -> proto::ChangeNode {

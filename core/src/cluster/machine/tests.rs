@@ -375,6 +375,7 @@ fn the_bytes_of_a_snapshot_are_golden() {
     let migration = Migration::new(ShardId(32), ShardId(33), slots, 36);
     let table = RoutingTable {
         level: Level::ONE,
+        script_flush_epoch: RoutingEpoch(0),
         epoch: RoutingEpoch(5),
         cluster_id: 6,
         slots: vec![ShardId(7)],

@@ -118,9 +118,9 @@ fn levels_survive_a_snapshot_and_a_forced_controller() {
     cluster.done(report(1, 1));
     assert_ne!(cluster.machine.digest(), digest);
     let snapshot = cluster.machine.encode_snapshot();
-    assert_eq!((snapshot[0], &snapshot[snapshot.len() - 5..]), (13, &[2, 1, 1, 1, 2][..]));
+    assert_eq!((snapshot[0], &snapshot[snapshot.len() - 6..]), (13, &[2, 1, 1, 1, 2, 0][..]));
     assert_eq!(ClusterMachine::decode_snapshot(&snapshot).as_ref(), Ok(&cluster.machine));
-    for cut in 1..=5 {
+    for cut in 1..=6 {
         assert!(ClusterMachine::decode_snapshot(&snapshot[..snapshot.len() - cut]).is_err());
     }
 
