@@ -1,4 +1,4 @@
-//! Serves the controller's peer requests: hello, control, table, level.
+//! Serves the controller's peer requests: hello, control, table, level, script.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use bytes::Bytes;
 use raftcache_core::cluster::machine::ClusterCommand;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record::decode_command;
+use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{Error, NodeId, Outcome, Reason};
 use tokio::time::timeout_at;
 
@@ -16,14 +17,31 @@ use super::messages::{
     ControlAnswer, ControlRequest, Hello, TableAnswer, TableRequest, decode, encode,
 };
 use super::timing::ATTEMPT_TIMEOUT;
-use crate::runtime::clock::now;
+use crate::runtime::clock::{Instant, now};
 use crate::transport::{FrameKind, PeerRefusal};
 
 /// Longest time that a peer's table request waits for a newer table.
 const TABLE_WAIT_MAX: Duration = Duration::from_secs(5);
 
+fn attempt_deadline(timeout_ms: u64) -> Instant {
+    now() + ATTEMPT_TIMEOUT.min(Duration::from_millis(timeout_ms))
+}
+
+fn control_answer(result: Result<Bytes, Error>) -> ControlAnswer {
+    match result {
+        Ok(reply) => ControlAnswer::Reply(reply),
+        Err(Error { reason: Reason::NotLeader { leader, .. }, .. }) => {
+            ControlAnswer::NotLeader(leader)
+        }
+        Err(error) => ControlAnswer::Failed {
+            unknown: error.outcome() == Outcome::Unknown,
+            detail: error.to_string(),
+        },
+    }
+}
+
 impl Controller {
-    /// Answers a peer's hello, control, table or level frame.
+    /// Answers a peer's hello, control, table, level or script frame.
     ///
     /// # Errors
     /// The frame is malformed, of another kind, or of another cluster.
@@ -45,6 +63,12 @@ impl Controller {
             }
             FrameKind::Level => {
                 Ok(encode(&self.on_level(decode(&payload, "level request")?).await?))
+            }
+            FrameKind::Script => {
+                let request: ControlRequest = decode(&payload, "script request")?;
+                let sha = ScriptSha(decode(&request.command, "name of a script")?);
+                let read = self.read_script_here(sha, attempt_deadline(request.timeout_ms)).await;
+                Ok(encode(&control_answer(read)))
             }
             kind => Err(PeerRefusal(format!("{kind:?} is not for the controller"))),
         }
@@ -75,17 +99,8 @@ impl Controller {
             let detail = "only ordered on the node itself".to_owned();
             return ControlAnswer::Failed { unknown: false, detail };
         }
-        let until = now() + ATTEMPT_TIMEOUT.min(Duration::from_millis(request.timeout_ms));
-        match self.propose_from(from, &replica, request.command, until).await {
-            Ok(reply) => ControlAnswer::Reply(reply),
-            Err(Error { reason: Reason::NotLeader { leader, .. }, .. }) => {
-                ControlAnswer::NotLeader(leader)
-            }
-            Err(error) => ControlAnswer::Failed {
-                unknown: error.outcome() == Outcome::Unknown,
-                detail: error.to_string(),
-            },
-        }
+        let until = attempt_deadline(request.timeout_ms);
+        control_answer(self.propose_from(from, &replica, request.command, until).await)
     }
 
     /// Long poll: returns a newer table as soon as there is one, or none when the wait ends.

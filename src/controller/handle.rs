@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use raftcache_core::cluster::machine::{Founder, Recover};
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::types::{Error, Level, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
-use tokio::sync::{Notify, RwLock};
+use tokio::sync::{Notify, RwLock, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::formation::{Formation, FormationStep};
@@ -27,6 +27,10 @@ use crate::transport::SharedTransport;
 
 /// Attempts for each node with a controller replica before other nodes are tried.
 const ATTEMPTS_PER_REPLICA: usize = 3;
+/// Script commands that the leader has in its log and not yet applied. Other commands wait behind no more than these.
+const SCRIPT_WRITES_MAX: usize = 4;
+/// Reads of scripts that the leader confirms at a time.
+const SCRIPT_READS_MAX: usize = 32;
 
 /// Who this node is and how its cluster should be formed.
 #[derive(Clone, Debug)]
@@ -93,6 +97,10 @@ pub(super) struct Inner {
     pub(super) fetch_failure: Mutex<Option<(Instant, String)>>,
     /// When last asked, every node had a build above the cluster's level.
     pub(super) all_upgraded: AtomicBool,
+    /// On the leader: `SCRIPT_WRITES_MAX` permits. Few callers wait, because each node bounds its own calls.
+    pub(super) script_writes: Semaphore,
+    /// On the leader: `SCRIPT_READS_MAX` permits.
+    pub(super) script_reads: Semaphore,
 }
 
 /// The set of shards that a node read before it sends an order (see `shard_orders`).
@@ -150,6 +158,8 @@ impl Controller {
             shard_orders: ShardOrders::default(),
             fetch_failure: Mutex::default(),
             all_upgraded: AtomicBool::new(false),
+            script_writes: Semaphore::new(SCRIPT_WRITES_MAX),
+            script_reads: Semaphore::new(SCRIPT_READS_MAX),
             settings,
         };
         let controller = Controller { inner: Arc::new(inner) };

@@ -10,7 +10,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record::{
     decode_command, encode_command, encode_entry, encode_reply,
 };
-use raftcache_core::types::{Error, NodeId, Outcome, Reason};
+use raftcache_core::types::{Error, Level, NodeId, Outcome, Reason};
 use tokio::sync::RwLockWriteGuard;
 use tokio::time::timeout_at;
 
@@ -74,8 +74,29 @@ impl Controller {
                 let _shared = shared.map_err(|_| Reason::DeadlineBeforePropose)?;
                 self.propose_here(replica, command, until).await
             }
+            Ok(ClusterCommand::LoadScript(_) | ClusterCommand::FlushScripts) => {
+                self.propose_for_scripts(replica, command, until).await
+            }
             Ok(_) | Err(_) => self.propose_here(replica, command, until).await,
         }
+    }
+
+    /// Clients cause these commands, so they must leave room for the controller's own.
+    async fn propose_for_scripts(
+        &self,
+        replica: &Replica<ClusterStateMachine>,
+        command: Bytes,
+        until: Instant,
+    ) -> Result<Bytes, Error> {
+        let permit = timeout_at(until, self.inner.script_writes.acquire()).await;
+        let _permit = permit.ok().and_then(Result::ok).ok_or(Reason::DeadlineBeforePropose)?;
+        // An older build could not read the entry. The sender has seen level 2, so a new leader is about to apply it.
+        let level = replica.with_machine(|machine| machine.table().level);
+        // Followers with a full log would take no entries at all. The sender retries while a snapshot is written.
+        if level < Level::TWO || !replica.log_has_capacity() {
+            return Err(Reason::NotReady.into());
+        }
+        self.propose_here(replica, command, until).await
     }
 
     /// Returns the table that reflects all earlier proposals. While the guard is held, no shard is created or removed,

@@ -1,4 +1,4 @@
-//! The controller's peer messages: hello, control, table, level. A change belongs to a new level.
+//! The controller's peer messages: hello, control, table, level, script. A change belongs to a new level.
 
 use bytes::Bytes;
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
@@ -23,19 +23,19 @@ pub struct Hello {
     pub peers: Vec<(NodeId, String)>,
 }
 
-/// Asks the controller's leader to apply a command.
+/// Asks the controller's leader to apply a command, or in a script frame to read a script.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ControlRequest {
     /// How long the sender waits, milliseconds.
     pub timeout_ms: u64,
-    /// As `codec::cluster_record` encodes it.
+    /// As `codec::cluster_record` encodes it. In a script frame, the 20 bytes of the script's SHA-1.
     pub command: Bytes,
 }
 
 /// The outcome of a `ControlRequest`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ControlAnswer {
-    /// Applied; the reply as `codec::cluster_record` encodes it.
+    /// Applied; the reply as `codec::cluster_record` encodes it. For a script frame, a `ScriptAnswer`.
     Reply(Bytes),
     /// Not applied: another node leads.
     NotLeader(Option<NodeId>),
@@ -45,6 +45,15 @@ pub enum ControlAnswer {
         unknown: bool,
         detail: String,
     },
+}
+
+/// The result of reading a script.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ScriptAnswer {
+    /// The leader's routing epoch at the time of the read.
+    pub epoch: RoutingEpoch,
+    /// `None` if the script is not stored.
+    pub text: Option<Bytes>,
 }
 
 /// Asks for a table newer than `epoch`.
@@ -154,6 +163,14 @@ mod tests {
         let table =
             "01 00000000000000 010103017001670168017a017201 0000 00000000 00000000 000000000000";
         assert_eq!(hex(&TableAnswer { newer }.encode()), table.replace(' ', ""));
+    }
+
+    /// These bytes belong to level 2.
+    #[test]
+    fn the_bytes_of_a_script_answer_are_golden() {
+        let answer = |text| hex(&encode(&ScriptAnswer { epoch: RoutingEpoch(300), text }));
+        assert_eq!(answer(None), "ac0200");
+        assert_eq!(answer(Some(Bytes::from_static(b"ab"))), "ac0201026162");
     }
 
     #[test]

@@ -26,6 +26,7 @@ mod propose;
 pub mod quotas;
 mod recovery;
 mod replacements;
+mod script_calls;
 pub mod settings;
 pub mod shard_levels;
 mod shard_orders;

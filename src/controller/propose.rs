@@ -20,8 +20,8 @@ use crate::transport::{self, FrameKind};
 const FIELDS: [&str; 4] = ["ids", "node", "shard", "shards"];
 
 /// The reply to a proposal, and the leader that gave it.
-pub(super) struct Proposed {
-    pub(super) reply: ClusterReply,
+pub(super) struct Proposed<R = ClusterReply> {
+    pub(super) reply: R,
     /// The node that applied the command.
     pub(super) leader: NodeId,
     /// An earlier attempt may have been applied too.
@@ -50,18 +50,30 @@ impl Controller {
         deadline: Instant,
     ) -> Result<Proposed, Error> {
         let payload = cluster_record::encode_command(command);
+        let attempt = |node, until| self.propose_at(node, payload.clone(), until);
+        let Proposed { reply, leader, repeated } = self.call_leader(attempt, deadline).await?;
+        Ok(Proposed { reply: decode_reply(reply)?, leader, repeated })
+    }
+
+    /// Makes `attempt` at the node that most likely leads, until one succeeds. Fails as `propose` does.
+    pub(super) async fn call_leader<F: Future<Output = Result<Bytes, Error>>>(
+        &self,
+        attempt: impl Fn(NodeId, Instant) -> F,
+        deadline: Instant,
+    ) -> Result<Proposed<Bytes>, Error> {
         let mut unknown = false;
         let mut turn = 0;
         while now() < deadline {
             if self.inner.cancel.is_cancelled() {
                 break;
             }
-            let attempt = deadline.min(now() + ATTEMPT_TIMEOUT);
-            let error = match self.attempt(payload.clone(), turn, attempt).await {
-                Ok((leader, reply)) => {
-                    return Ok(Proposed { reply: decode_reply(reply)?, leader, repeated: unknown });
-                }
-                Err(error) => error,
+            let until = deadline.min(now() + ATTEMPT_TIMEOUT);
+            let error = match self.likely_leader(turn) {
+                Some(leader) => match attempt(leader, until).await {
+                    Ok(reply) => return Ok(Proposed { reply, leader, repeated: unknown }),
+                    Err(error) => error,
+                },
+                None => Error::from(Reason::NotReady),
             };
             unknown |= error.outcome() == Outcome::Unknown;
             if !error.retryable() && error.reason != Reason::DeadlineBeforePropose {
@@ -104,23 +116,15 @@ impl Controller {
         }
     }
 
-    /// Tries the node that most likely leads. Returns that node and its reply.
-    async fn attempt(
-        &self,
-        command: Bytes,
-        turn: usize,
-        until: Instant,
-    ) -> Result<(NodeId, Bytes), Error> {
+    /// The node that most likely leads.
+    fn likely_leader(&self, turn: usize) -> Option<NodeId> {
         let replica = self.replica();
-        let target = if replica.as_ref().is_some_and(Replica::is_leader) {
-            self.node()
-        } else {
-            let here = replica.and_then(|replica| replica.leader()).map(|leader| leader.node);
-            let hint = *self.inner.leader_hint.borrow();
-            let target = hint.or(here.filter(|node| *node != self.node()));
-            target.or(self.some_peer(turn)).ok_or(Reason::NotReady)?
-        };
-        Ok((target, self.propose_at(target, command, until).await?))
+        if replica.as_ref().is_some_and(Replica::is_leader) {
+            return Some(self.node());
+        }
+        let here = replica.and_then(|replica| replica.leader()).map(|leader| leader.node);
+        let hint = *self.inner.leader_hint.borrow();
+        hint.or(here.filter(|node| *node != self.node())).or(self.some_peer(turn))
     }
 
     /// One attempt at `node`, which applies the command only if it leads the controller.
@@ -131,7 +135,7 @@ impl Controller {
         until: Instant,
     ) -> Result<Bytes, Error> {
         if node != self.node() {
-            return self.forward(node, command, until).await;
+            return self.forward(node, FrameKind::Control, command, until).await;
         }
         match self.replica().filter(Replica::is_leader) {
             Some(replica) => self.propose_from(node, &replica, command, until).await,
@@ -139,20 +143,26 @@ impl Controller {
         }
     }
 
-    async fn forward(&self, to: NodeId, command: Bytes, until: Instant) -> Result<Bytes, Error> {
+    /// Sends a `ControlRequest` to another node.
+    pub(super) async fn forward(
+        &self,
+        to: NodeId,
+        kind: FrameKind,
+        command: Bytes,
+        until: Instant,
+    ) -> Result<Bytes, Error> {
         let left = until.saturating_duration_since(now()).as_millis();
         let timeout_ms = u64::try_from(left).unwrap_or(u64::MAX);
         let request = encode(&ControlRequest { timeout_ms, command });
         let transport = &self.inner.transport;
-        let answer = transport
-            .call(to, GroupId::CONTROLLER, FrameKind::Control, request, until)
-            .await
-            .map_err(|error| match error {
+        let answer = transport.call(to, GroupId::CONTROLLER, kind, request, until).await.map_err(
+            |error| match error {
                 transport::Error::Unreachable { .. } | transport::Error::Refused { .. } => {
                     Error::from(Reason::NotReady)
                 }
                 transport::Error::NoAnswer { .. } => lost(error.to_string()),
-            })?;
+            },
+        )?;
         match decode(&answer, "control answer").map_err(|refusal| lost(refusal.to_string()))? {
             ControlAnswer::Reply(reply) => Ok(reply),
             ControlAnswer::NotLeader(leader) => Err(not_leader(leader)),
@@ -222,7 +232,7 @@ pub(super) fn decode_reply(reply: Bytes) -> Result<ClusterReply, Error> {
         .map_err(|error| internal(format!("controller's reply: {error}")))
 }
 
-fn not_leader(leader: Option<NodeId>) -> Error {
+pub(super) fn not_leader(leader: Option<NodeId>) -> Error {
     Reason::NotLeader { group: GroupId::CONTROLLER, leader }.into()
 }
 

@@ -10,9 +10,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, AlarmKind, RaiseAlarm};
-use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, RegisterNode};
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, LoadScript, RegisterNode};
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable};
 use raftcache_core::types::Level;
+use raftcache_core::types::script::ScriptSource;
 use raftcache_core::types::{Error, GroupId, LogKey, NodeId, Reason, ReplicaId, SLOTS, ShardId};
 use tokio_util::sync::CancellationToken;
 
@@ -55,9 +56,11 @@ impl Handler for NodeHandler {
         let controller = self.0.clone();
         async move {
             match kind {
-                FrameKind::Hello | FrameKind::Control | FrameKind::Table => {
-                    controller.handle(from, kind, payload).await
-                }
+                FrameKind::Hello
+                | FrameKind::Control
+                | FrameKind::Table
+                | FrameKind::Level
+                | FrameKind::Script => controller.handle(from, kind, payload).await,
                 _ => {
                     let replica = controller.replica();
                     let replica = replica.ok_or_else(|| PeerRefusal("no replica".to_owned()))?;
@@ -123,6 +126,8 @@ struct World {
     stores: BTreeMap<u64, Store>,
     up: BTreeMap<u64, (Controller, CancellationToken, tokio::task::JoinHandle<Option<()>>)>,
     seeds: Vec<String>,
+    /// The highest level of the nodes' builds.
+    level_max: Level,
 }
 
 impl World {
@@ -134,6 +139,7 @@ impl World {
             stores: (1..=nodes).map(store).collect(),
             up: BTreeMap::new(),
             seeds: (1..=nodes).map(|node| format!("n{node}")).collect(),
+            level_max: Level::ONE,
         }
     }
 
@@ -175,7 +181,7 @@ impl World {
                 shard_size_max: 1 << 20,
                 ..Cluster::default()
             },
-            level_max: Level::ONE,
+            level_max: self.level_max,
             directory: Arc::new(MemoryLevel::default()),
             seed: 5,
             clock: SimClock::new(1_700_000_000_000),
@@ -360,6 +366,41 @@ async fn commands_find_the_next_leader_and_replicas_agree() {
         digests.push(world.controller(id).replica().unwrap().with_machine(|m| m.digest()));
     }
     assert!(digests.windows(2).all(|pair| pair[0] == pair[1]), "INV-3: {digests:?}");
+    world.end().await;
+}
+
+/// Node 4 has no replica of the controller.
+#[tokio::test(start_paused = true)]
+async fn every_node_finds_a_loaded_script_across_a_change_of_leader() {
+    let mut world = World { level_max: Level::TWO, ..World::new(3) };
+    (1..=3).for_each(|id| world.start(id));
+    assert_eq!(world.formed().await.level, Level::TWO);
+    world.stores.insert(4, Store::new(400, 4));
+    world.start(4);
+    world.registered(4).await;
+    let soon = || now() + Duration::from_secs(30);
+    let source = ScriptSource::new(Bytes::from_static(b"return 1"));
+    let load = LoadScript { text: source.text.clone(), scripts_max: 9, bytes_max: 99 };
+    let loaded_at = world.controller(4).load_script(load, soon()).await.unwrap();
+
+    let leads = |id: &u64| world.controller(*id).replica().unwrap().is_leader();
+    let leader = (1..=3).find(leads).unwrap();
+    world.kill(leader).await;
+    for id in (1..=4).rev().filter(|id| *id != leader) {
+        let found = world.controller(id).find_script(source.sha, soon()).await.unwrap();
+        assert_eq!(found.source.as_ref(), Some(&source), "node {id}");
+    }
+
+    world.controller(4).flush_scripts(soon()).await.unwrap();
+    let flushed_at = world.controller(4).table().borrow().script_flush_epoch;
+    let found = world.controller(4).find_script(source.sha, soon()).await.unwrap();
+    assert!(found.source.is_none() && loaded_at < flushed_at && flushed_at <= found.epoch);
+
+    // A node without a majority must not answer from its own replica.
+    let other = leader % 3 + 1;
+    world.kill(other).await;
+    let failed = world.controller(other % 3 + 1).find_script(source.sha, soon()).await.unwrap_err();
+    assert!(matches!(failed.reason, Reason::ReadFailed { .. }), "{failed}");
     world.end().await;
 }
 

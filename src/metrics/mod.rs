@@ -81,6 +81,10 @@ pub struct Metrics {
     pub build_level: IntGauge,
     /// 1 if the upgrade could finish, and has not.
     pub upgrade_pending: IntGauge,
+    /// Scripts in this node's cache.
+    pub scripts_cached: IntGauge,
+    /// Bytes of their texts.
+    pub scripts_cached_bytes: IntGauge,
     /// Logical bytes held, by shard.
     pub shard_bytes: IntGaugeVec,
     /// Cache entries held, by shard.
@@ -340,6 +344,8 @@ impl Metrics {
             cluster_level: r.gauge("cluster_level", "The cluster's level"),
             build_level: r.gauge("build_level", "The highest level of this node's build"),
             upgrade_pending: r.gauge("upgrade_pending", "1 if raftcache upgrade finish is due"),
+            scripts_cached: r.gauge("scripts_cached", "Scripts in this node's cache"),
+            scripts_cached_bytes: r.gauge("scripts_cached_bytes", "Bytes of cached script texts"),
             shard_bytes: r.gauges("shard_bytes", "Logical bytes held", shard),
             shard_keys: r.gauges("shard_keys", "Cache entries held", shard),
             shard_generation: r.gauges(

@@ -7,9 +7,10 @@ use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::machine::{LoadScript, Order};
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
+use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{Error, NodeId, ReplicaId, RoutingEpoch, ShardId};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -36,8 +37,8 @@ use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::{task, watch};
 use crate::service::{
-    ClusterControl, NodeLevels, Options, Registry, ReplicaStatus, Service, ServiceParts,
-    ShutdownPhase, StatusSource, Survivor, Verified,
+    ClusterControl, NodeLevels, Options, Registry, ReplicaStatus, ScriptLookup, Service,
+    ServiceParts, ShutdownPhase, StatusSource, Survivor, Verified,
 };
 use crate::storage::replicas_started::ReplicasStarted;
 use crate::storage::shortened_replicas::ShortenedReplicas;
@@ -181,6 +182,29 @@ impl ClusterControl for NodeControl {
     ) -> BoxFuture<'static, Result<Survivor, Error>> {
         let host = Arc::clone(&self.host);
         async move { host.survivor(shard, replica, deadline).await }.boxed()
+    }
+
+    fn load_script(
+        &self,
+        load: LoadScript,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<RoutingEpoch, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.load_script(load, deadline).await }.boxed()
+    }
+
+    fn find_script(
+        &self,
+        sha: ScriptSha,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<ScriptLookup, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.find_script(sha, deadline).await }.boxed()
+    }
+
+    fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'static, Result<(), Error>> {
+        let controller = self.controller.clone();
+        async move { controller.flush_scripts(deadline).await }.boxed()
     }
 }
 

@@ -41,7 +41,11 @@ impl Handler for PeerHandler {
                 let service = self.service.clone();
                 Box::pin(async move { service.handle_forward(from, group, payload).await })
             }
-            FrameKind::Hello | FrameKind::Control | FrameKind::Table | FrameKind::Level => {
+            FrameKind::Hello
+            | FrameKind::Control
+            | FrameKind::Table
+            | FrameKind::Level
+            | FrameKind::Script => {
                 let controller = self.controller.clone();
                 Box::pin(async move { controller.handle(from, kind, payload).await })
             }

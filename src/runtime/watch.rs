@@ -163,6 +163,11 @@ impl<T> Receiver<T> {
         Ref(value)
     }
 
+    /// True if the current value has not been seen. Takes no lock, and unlike tokio's does not fail without a sender.
+    pub fn has_changed(&self) -> bool {
+        self.shared.version.load(Ordering::Acquire) != self.seen
+    }
+
     /// Marks the current value as seen.
     pub fn mark_unchanged(&mut self) {
         self.seen = self.shared.version.load(Ordering::Acquire);

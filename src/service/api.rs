@@ -4,6 +4,7 @@ use std::future::Future;
 
 use raftcache_core::cluster::table::RoutingTable;
 pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest};
+use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{CallerRequestId, Error, GroupId, Level, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +59,52 @@ pub trait Execute: Send + Sync + 'static {
     fn is_connected(&self, node: NodeId) -> bool {
         let _ = node;
         true
+    }
+
+    /// A script from this node's cache. Allocates nothing.
+    fn cached_script(&self, sha: &ScriptSha) -> Option<ScriptSource> {
+        let _ = sha;
+        None
+    }
+
+    /// Puts a copy of a script into this node's cache, as `EVAL` does. Other nodes do not learn of it.
+    fn cache_script(&self, source: &ScriptSource) {
+        let _ = source;
+    }
+
+    /// Stores a script at the controller: afterwards `find_script` finds it at every node, until it is evicted.
+    ///
+    /// # Errors
+    /// As `flush_scripts`; `InvalidArgument` above `limits.script_size_max`.
+    fn load_script(
+        &self,
+        source: ScriptSource,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(), Error>> + Send {
+        let _ = (source, deadline);
+        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
+    }
+
+    /// A script from this node's cache, or else from the controller's leader. That one is then cached.
+    ///
+    /// # Errors
+    /// As `flush_scripts`, but always `Rejected`.
+    fn find_script(
+        &self,
+        sha: ScriptSha,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Option<ScriptSource>, Error>> + Send {
+        let _ = (sha, deadline);
+        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
+    }
+
+    /// Empties the controller's store and this node's cache. Other nodes empty theirs with the next routing table.
+    ///
+    /// # Errors
+    /// `LevelTooLow` below level 2; `ResourceExhausted` if too many callers wait; the deadline passed.
+    fn flush_scripts(&self, deadline: Instant) -> impl Future<Output = Result<(), Error>> + Send {
+        let _ = deadline;
+        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
     }
 }
 

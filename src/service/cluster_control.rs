@@ -5,15 +5,24 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::machine::{LoadScript, Order};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, ShardId};
+use raftcache_core::types::script::{ScriptSha, ScriptSource};
+use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
 
 use super::shard_recovery::Survivor;
 use crate::runtime::clock::Instant;
 
-/// Operator calls that the controller or the node's host carries out.
+/// The controller's answer to a look-up of a script.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScriptLookup {
+    /// The answer reflects every flush up to this routing epoch.
+    pub epoch: RoutingEpoch,
+    pub source: Option<ScriptSource>,
+}
+
+/// Calls that the controller or the node's host carries out.
 pub trait ClusterControl: Send + Sync + 'static {
     /// Acknowledges alarms; returns those that are still active.
     ///
@@ -65,6 +74,32 @@ pub trait ClusterControl: Send + Sync + 'static {
         replica: Option<ReplicaId>,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Survivor, Error>>;
+
+    /// Stores a script; returns the routing epoch at which it was stored.
+    ///
+    /// # Errors
+    /// Any error of the controller's group.
+    fn load_script(
+        &self,
+        load: LoadScript,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<RoutingEpoch, Error>>;
+
+    /// Reads a stored script, linearizably.
+    ///
+    /// # Errors
+    /// `ReadFailed` if the controller does not answer in time.
+    fn find_script(
+        &self,
+        sha: ScriptSha,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<ScriptLookup, Error>>;
+
+    /// Drops all stored scripts; returns once this node's routing table shows that.
+    ///
+    /// # Errors
+    /// Any error of the controller's group.
+    fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'static, Result<(), Error>>;
 }
 
 /// For a service without a cluster around it.
@@ -110,6 +145,26 @@ impl ClusterControl for NoController {
         _replica: Option<ReplicaId>,
         _deadline: Instant,
     ) -> BoxFuture<'static, Result<Survivor, Error>> {
+        std::future::ready(Err(Reason::NotReady.into())).boxed()
+    }
+
+    fn load_script(
+        &self,
+        _load: LoadScript,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<RoutingEpoch, Error>> {
+        std::future::ready(Err(Reason::NotReady.into())).boxed()
+    }
+
+    fn find_script(
+        &self,
+        _sha: ScriptSha,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<ScriptLookup, Error>> {
+        std::future::ready(Err(Reason::NotReady.into())).boxed()
+    }
+
+    fn flush_scripts(&self, _deadline: Instant) -> BoxFuture<'static, Result<(), Error>> {
         std::future::ready(Err(Reason::NotReady.into())).boxed()
     }
 }

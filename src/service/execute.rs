@@ -19,6 +19,7 @@ use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
+use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{
     Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RoutingEpoch,
     ShardId, ShardOp, Version, Write,
@@ -37,6 +38,7 @@ use super::measure::Measures;
 use super::registry::Registry;
 use super::request_ids::RequestIds;
 use super::router::Router;
+use super::script_store::ScriptStore;
 use super::service_options::Options;
 use super::shard_recovery::{RecoverShard, ShardRecovery};
 use super::shards::{Caller, Shards, Unit};
@@ -82,6 +84,7 @@ pub(super) struct Inner<G> {
     admission: Admission,
     pub(super) shards: Shards<G>,
     pub(super) control: Arc<dyn ClusterControl>,
+    scripts: ScriptStore,
     /// Held during a backup, whose snapshot file takes disk space.
     pub(super) backing_up: Arc<tokio::sync::Mutex<()>>,
 }
@@ -91,6 +94,8 @@ impl<G: LocalGroup> Service<G> {
     pub fn new(parts: ServiceParts<G>) -> Self {
         let ServiceParts { node, options, registry, transport, table, epoch_seen, metrics, .. } =
             parts;
+        let control = Arc::clone(&parts.control);
+        let scripts = ScriptStore::new(&options.limits, table.clone(), control, &metrics);
         let wire = Arc::clone(&transport);
         let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
         let learner = Arc::clone(&router);
@@ -122,6 +127,7 @@ impl<G: LocalGroup> Service<G> {
                 long_scan: tokio::sync::Mutex::default(),
             },
             control: parts.control,
+            scripts,
             backing_up: Arc::default(),
         };
         Service { inner: Arc::new(inner) }
@@ -195,6 +201,8 @@ impl<G: LocalGroup> Execute for Service<G> {
     }
 
     fn status(&self) -> NodeStatus {
+        // A scrape reads the status first, so its gauges show a flush.
+        self.inner.scripts.follow_table();
         let shards = &self.inner.shards;
         status::assemble(shards.node, self.inner.not_ready_because(), shards.status.as_ref())
     }
@@ -221,6 +229,33 @@ impl<G: LocalGroup> Execute for Service<G> {
 
     fn is_connected(&self, node: NodeId) -> bool {
         self.inner.shards.router.is_connected(node)
+    }
+
+    fn cached_script(&self, sha: &ScriptSha) -> Option<ScriptSource> {
+        self.inner.scripts.cached(sha)
+    }
+
+    fn cache_script(&self, source: &ScriptSource) {
+        self.inner.scripts.cache(source);
+    }
+
+    async fn load_script(&self, source: ScriptSource, deadline: Instant) -> Result<(), Error> {
+        let _permit = self.inner.admission.admit(1, source.text.len())?;
+        self.inner.scripts.load(source, deadline).await
+    }
+
+    async fn find_script(
+        &self,
+        sha: ScriptSha,
+        deadline: Instant,
+    ) -> Result<Option<ScriptSource>, Error> {
+        let _permit = self.inner.admission.admit(1, 0)?;
+        self.inner.scripts.find(sha, deadline).await
+    }
+
+    async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error> {
+        let _permit = self.inner.admission.admit(1, 0)?;
+        self.inner.scripts.flush(deadline).await
     }
 }
 

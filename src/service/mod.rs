@@ -18,6 +18,7 @@ mod multi;
 mod registry;
 mod request_ids;
 mod router;
+mod script_store;
 mod scripts;
 mod service_options;
 mod shard_recovery;
@@ -34,12 +35,13 @@ pub use api::{
     Execute, Multi, NodeLevels, NodeStatus, Operation, ReplicaStatus, Request, Response,
     ScanRequest, ShutdownPhase, Verified,
 };
-pub use cluster_control::{ClusterControl, NoController};
+pub use cluster_control::{ClusterControl, NoController, ScriptLookup};
 pub use execute::{Service, ServiceParts};
 pub use import::{Import, Imported};
 pub use local_group::LocalGroup;
 pub use raftcache_core::types::commands::fields::Limits;
 pub use registry::Registry;
+pub use script_store::ScriptStore;
 pub use service_options::{ForwardLimits, Options};
 pub use shard_recovery::{RecoverShard, ShardRecovery, Survivor};
 pub use status::StatusSource;

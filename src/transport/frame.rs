@@ -194,11 +194,12 @@ mod tests {
             Clock,
             Confirm,
             Level,
+            Script,
         ];
         for (tag, kind) in (1..).zip(kinds) {
             assert_eq!(kind.tag(), tag);
             assert_eq!(FrameKind::from_tag(tag), Some(kind));
         }
-        assert!([0, 14, u8::MAX].iter().all(|tag| FrameKind::from_tag(*tag).is_none()));
+        assert!([0, 15, u8::MAX].iter().all(|tag| FrameKind::from_tag(*tag).is_none()));
     }
 }

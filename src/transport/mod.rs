@@ -59,6 +59,8 @@ pub enum FrameKind {
     Confirm = 12,
     /// Ask for a node's highest level, or raise its data directory's. A build of level 1 refuses it as unknown.
     Level = 13,
+    /// Read a loaded script at the controller's leader. Sent from level 2 on.
+    Script = 14,
 }
 
 impl FrameKind {
@@ -78,6 +80,7 @@ impl FrameKind {
             11 => FrameKind::Clock,
             12 => FrameKind::Confirm,
             13 => FrameKind::Level,
+            14 => FrameKind::Script,
             _ => return None,
         })
     }

@@ -120,7 +120,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// True while this replica may propose: its log is within the leader's bound (INV-8).
-    pub(in crate::raft) fn log_has_capacity(&self) -> bool {
+    pub fn log_has_capacity(&self) -> bool {
         self.inner.log.bytes()
             < compactor::leader_max(self.inner.settings.snapshot_log_size, self.live_bytes())
     }
