@@ -8,5 +8,6 @@ pub(crate) mod log_time;
 pub(crate) mod lost_quorum;
 pub(crate) mod memory_limit;
 pub(crate) mod overload;
+pub(crate) mod scripts;
 pub(crate) mod storage_suite;
 pub(crate) mod traps;

@@ -127,6 +127,7 @@ impl Measures {
                 | Reply::Locked { .. }
                 | Reply::LockHeld { .. }
                 | Reply::NotHeld { .. }
+                | Reply::Resp(_)
                 | Reply::Refused(_) => {}
             }
         }

@@ -27,6 +27,7 @@ mod quotas;
 mod refusals;
 mod restored;
 mod rounds;
+mod script_limits;
 mod script_store;
 mod smart_client;
 mod stop;

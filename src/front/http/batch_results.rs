@@ -74,7 +74,11 @@ fn done(verb: Verb, answer: &ShardAnswer) -> Result<Success<'_>, Problem> {
                 ..ok
             },
             Answer::Value(None) | Answer::Meta(None) => return Err(Problem::absent()),
-            Answer::Keys(_) | Answer::Size(_) | Answer::WrongKind | Answer::NotOwner(_) => {
+            Answer::Keys(_)
+            | Answer::Resp(_)
+            | Answer::Size(_)
+            | Answer::WrongKind
+            | Answer::NotOwner(_) => {
                 return Err(mismatch());
             }
         },

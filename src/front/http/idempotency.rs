@@ -82,6 +82,7 @@ fn written(operation: &Operation) -> Option<(u8, Command)> {
         Operation::Flush => Some((0, Command::Flush(Flush::all()))),
         Operation::Shard(ShardOp::Read { .. } | ShardOp::GetOrFill(_))
         | Operation::Scan(_)
+        | Operation::KillScripts
         | Operation::Size { .. } => None,
     }
 }

@@ -4,6 +4,7 @@ mod level_change;
 pub(crate) mod model;
 pub(crate) mod recency;
 pub(crate) mod retries;
+mod scripts;
 pub(crate) mod snapshots;
 
 use std::collections::BTreeSet;

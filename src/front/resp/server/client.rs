@@ -100,7 +100,8 @@ fn list_filter(args: &[Bytes]) -> Result<Filter, RespValue> {
         }
         [by, address] if is(by, "addr") => Ok(Filter { peer: text(address), ..Filter::default() }),
         [by, ids @ ..] if is(by, "id") && !ids.is_empty() => {
-            let id = |arg| parse_i64(arg).map_err(|_| RespValue::error("ERR Invalid client ID"));
+            let id =
+                |arg: &Bytes| parse_i64(arg).map_err(|_| RespValue::error("ERR Invalid client ID"));
             let ids: Vec<i64> = ids.iter().map(id).collect::<Result<_, _>>()?;
             let ids = ids.into_iter().filter_map(|id| u64::try_from(id).ok()).collect();
             Ok(Filter { ids: Some(ids), ..Filter::default() })

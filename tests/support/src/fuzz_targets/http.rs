@@ -62,6 +62,7 @@ impl Execute for Yes {
                     })
                     .collect(),
             ),
+            Operation::KillScripts => Reply::NotFound.into(),
             Operation::Scan(scan) => {
                 let keys = vec![Bytes::from_static(b"\xff"), scan.pattern.unwrap_or_default()];
                 Response::Scanned { cursor: scan.cursor, keys }

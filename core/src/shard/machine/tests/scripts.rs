@@ -1,0 +1,347 @@
+//! The rules of scripts, with an interpreter that only calls commands.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+
+use crate::codec::log_record::{decode_batch, encode_batch};
+use crate::redis::plan::Plan;
+use crate::redis::scripts::ScriptPlan;
+use crate::redis::tests::plan_of;
+use crate::shard::machine::commands::tests::{WALL_MS, get, machine, put, run, set, version};
+use crate::shard::machine::{Machine, ScriptBatch, ScriptOutcome, ScriptShell};
+use crate::testing::mutant::{Safeguard, disable};
+use crate::types::commands::StopCause;
+use crate::types::commands::fields::{CacheSettings, Limits};
+use crate::types::script::{Abort, Interpreter, Invocation, ScriptHost};
+use crate::types::slot::slot_of;
+use crate::types::*;
+
+/// A script is commands with `;` between them, and replies with all their replies. `LOOP` never ends.
+struct Commands;
+
+impl Interpreter for Commands {
+    fn run(
+        &mut self,
+        invocation: Invocation<'_>,
+        host: &mut dyn ScriptHost,
+    ) -> Result<RespValue, Abort> {
+        let mut replies = Vec::new();
+        for line in std::str::from_utf8(&invocation.source.text).unwrap().split("; ") {
+            if line == "LOOP" {
+                while host.poll().is_ok() {}
+            }
+            let args: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
+            replies.push(host.call(&args, invocation.read_only).map_err(|_| Abort::Halted)?);
+        }
+        Ok(RespValue::Array(replies))
+    }
+}
+
+/// Its clock advances by 10 microseconds at each reading.
+struct TestShell<'a>(&'a Machine, Cell<u64>);
+
+impl ScriptShell for TestShell<'_> {
+    fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
+        read(self.0)
+    }
+
+    fn now_us(&self) -> u64 {
+        self.1.replace(self.1.get() + 10)
+    }
+
+    fn is_killed(&self, _: u64) -> bool {
+        false
+    }
+
+    fn on_finished(&self, _: ScriptOutcome, _: u64) {}
+
+    fn report_fault(&self, detail: &str) {
+        panic!("{detail}");
+    }
+}
+
+const INDEX: u64 = 7;
+const RUN_AGAIN: Reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
+
+fn shard() -> Machine {
+    let mut machine = machine();
+    run(&mut machine, Command::SetLevel(SetLevel { level: Level::TWO }));
+    machine
+}
+
+fn command(text: &str, limits: &Limits) -> Command {
+    let Plan::Script(ScriptPlan::Eval(script)) = plan_of(&["EVAL", text, "1", "a"]) else {
+        panic!("a script")
+    };
+    let mut command = Command::Script(script);
+    command.stamp(limits, &CacheSettings::default());
+    command
+}
+
+fn script(sequence: u64, text: &str) -> Write {
+    let request_id = Some(RequestId { session: 1, sequence }.into());
+    Write { request_id, command: command(text, &Limits::default()) }
+}
+
+/// The entry that the leader proposes at log time `stamp_ms`, as a follower reads it.
+fn entry_at(machine: &Machine, stamp_ms: u64, writes: Vec<Write>) -> Batch {
+    let batch = Batch { stamp_ms, writes, ..Batch::default() };
+    let run = ScriptBatch { after_index: INDEX, batch }
+        .run(&TestShell(machine, Cell::new(0)), &mut Commands);
+    let batch = Batch { stamp_ms, writes: run.writes, ..Batch::default() };
+    assert_eq!(decode_batch(encode_batch(&batch)).unwrap(), batch);
+    batch
+}
+
+fn entry(machine: &Machine, writes: Vec<Write>) -> Batch {
+    entry_at(machine, 0, writes)
+}
+
+fn apply(machine: &mut Machine, index: u64, batch: &Batch) -> Vec<Reply> {
+    let mut replies = Vec::new();
+    machine.apply_at(index, batch, &mut replies);
+    replies
+}
+
+fn eval(machine: &mut Machine, writes: Vec<Write>) -> Vec<Reply> {
+    let batch = entry(machine, writes);
+    apply(machine, INDEX + 1, &batch)
+}
+
+fn replied(values: &[RespValue]) -> Reply {
+    Reply::Resp(PackedResp::new(&RespValue::Array(values.to_vec())))
+}
+
+fn integer(number: i64) -> Reply {
+    replied(&[RespValue::Integer(number)])
+}
+
+fn value(machine: &Machine, key: &str) -> Option<Bytes> {
+    get(machine, key).map(|found| found.value.data)
+}
+
+#[test]
+fn scripts_see_those_before_and_change_nothing_until_their_entry_is_applied() {
+    let mut machine = shard();
+    let before = machine.digest();
+    let batch = entry(
+        &machine,
+        vec![script(1, "INCR a"), script(2, "INCR a"), script(3, "GET a; MSETNX a x b y")],
+    );
+    assert_eq!(machine.digest(), before);
+    let read = replied(&[RespValue::text("2"), RespValue::Integer(0)]);
+    assert_eq!(apply(&mut machine, INDEX + 1, &batch), [integer(1), integer(2), read]);
+    assert_eq!((value(&machine, "a"), value(&machine, "b")), (Some("2".into()), None));
+}
+
+#[test]
+fn a_result_has_these_bytes() {
+    let batch = entry(&shard(), vec![command("INCR a", &Limits::default()).into()]);
+    assert_eq!(wire::hex(&encode_batch(&batch)), "GOLDEN");
+}
+
+#[test]
+fn a_script_reaches_the_leader_unchanged() {
+    let limits = Limits { key_max: 9, script_writes_max: 3, locks_max: 1, ..Limits::default() };
+    let batch = Batch { writes: vec![command("GET a", &limits).into()], ..Batch::default() };
+    assert_eq!(decode_batch(encode_batch(&batch)).unwrap(), batch);
+    assert_eq!(apply(&mut shard(), 1, &batch), [RUN_AGAIN], "a replica never runs it");
+}
+
+#[test]
+fn a_script_runs_at_the_time_of_its_entry() {
+    let mut machine = shard();
+    run(&mut machine, Command::Set(set("a", "x", Expiry::AfterMs(500), Condition::Always)));
+    let batch = entry_at(&machine, 1_500, vec![script(1, "GET a; TIME")]);
+    let expected = replied(&[RespValue::Null, RespValue::time(WALL_MS + 500)]);
+    assert_eq!(apply(&mut machine, INDEX + 1, &batch), [expected]);
+}
+
+/// Another write comes between the run of a script and its entry.
+fn overtaken() -> (Vec<Reply>, Option<Bytes>) {
+    let mut machine = shard();
+    let batch = entry(&machine, vec![script(1, "INCR a")]);
+    run(&mut machine, put("a", "41"));
+    (apply(&mut machine, INDEX + 2, &batch), value(&machine, "a"))
+}
+
+#[test]
+fn a_result_counts_only_directly_after_the_state_that_it_saw() {
+    assert_eq!(overtaken(), (vec![RUN_AGAIN], Some("41".into())));
+}
+
+#[test]
+fn without_the_index_a_script_reports_a_value_that_never_was() {
+    let _off = disable(Safeguard::ScriptIndex);
+    assert_eq!(overtaken(), (vec![integer(1)], Some("42".into())));
+}
+
+/// An entry whose first script was applied before.
+fn repeated() -> (Vec<Reply>, Option<Bytes>) {
+    let mut machine = shard();
+    let batch = entry(&machine, vec![script(1, "INCR a"), script(2, "INCR a")]);
+    eval(&mut machine, vec![script(1, "INCR a")]);
+    (apply(&mut machine, INDEX + 1, &batch), value(&machine, "a"))
+}
+
+#[test]
+fn one_old_request_id_refuses_all_scripts_of_its_entry() {
+    assert_eq!(repeated(), (vec![integer(1), RUN_AGAIN], Some("1".into())));
+}
+
+#[test]
+fn without_the_check_of_ids_a_script_is_applied_twice() {
+    let _off = disable(Safeguard::ScriptIdsNew);
+    assert_eq!(repeated().1, Some("3".into()));
+}
+
+#[test]
+fn a_retry_is_not_run_again_in_the_same_entry_or_a_later_one() {
+    let mut machine = shard();
+    let writes = || vec![script(1, "INCR a"), script(1, "INCR a"), script(2, "INCR a")];
+    for _ in 0..2 {
+        assert_eq!(eval(&mut machine, writes()), [integer(1), integer(1), integer(2)]);
+    }
+    assert_eq!(value(&machine, "a"), Some("2".into()));
+}
+
+/// The first reply and the retry's reply of a script that writes nothing the first time.
+fn retried_read() -> [Vec<Reply>; 2] {
+    let mut machine = shard();
+    run(&mut machine, put("a", "theirs"));
+    let first = eval(&mut machine, vec![script(1, "SETNX a mine")]);
+    eval(&mut machine, vec![script(2, "DEL a")]);
+    [first, eval(&mut machine, vec![script(1, "SETNX a mine")])]
+}
+
+#[test]
+fn a_script_that_wrote_nothing_is_remembered_too() {
+    assert_eq!(retried_read(), [[integer(0)], [integer(0)]]);
+}
+
+#[test]
+fn without_its_reply_a_late_duplicate_takes_the_lock() {
+    let _off = disable(Safeguard::ScriptReplyLogged);
+    assert_eq!(retried_read(), [[integer(0)], [integer(1)]]);
+}
+
+/// In a full shard, a script adds values and then appends to the least recently used key.
+fn under_eviction() -> Option<Bytes> {
+    let mut machine = shard();
+    run(&mut machine, put("a", "old"));
+    let large = "v".repeat(10_000);
+    for n in 0..103 {
+        run(&mut machine, put(&format!("k{n}"), &large));
+    }
+    let mut write = script(1, &format!("SET x {large}; SET y {large}; APPEND a +new"));
+    let Command::Script(script) = &mut write.command else { panic!("a script") };
+    script.growth = 1;
+    eval(&mut machine, vec![write]);
+    assert!(machine.removed().0 > 0 && machine.bytes() <= machine.bytes_max());
+    value(&machine, "a")
+}
+
+#[test]
+fn eviction_follows_the_last_script() {
+    assert_eq!(under_eviction(), Some("old+new".into()));
+}
+
+#[test]
+fn without_late_eviction_a_key_vanishes_under_a_script() {
+    let _off = disable(Safeguard::EvictAfterScripts);
+    assert_eq!(under_eviction(), Some("+new".into()));
+}
+
+#[test]
+fn a_script_that_would_evict_unexpectedly_tells_its_growth_first() {
+    let mut machine = shard();
+    let writes: Vec<String> = (0..110).map(|n| format!("SETRANGE k{n} 10000 x")).collect();
+    let replies = eval(&mut machine, vec![script(1, &writes.join("; "))]);
+    assert!(
+        matches!(replies[..], [Reply::Refused(Refusal::RunAgain { growth: 1_100_000.. })]),
+        "{replies:?}"
+    );
+    assert_eq!(machine.bytes(), 0);
+}
+
+#[test]
+fn a_script_that_meets_a_limit_leaves_nothing_for_the_next() {
+    let limits =
+        Limits { script_writes_max: 2, script_time_max: units::time::ms(5), ..Limits::default() };
+    for (text, cause, limit) in [
+        ("DEL a; SET b 1; LOOP", StopCause::Time, 5),
+        ("DEL a; SET b 1; SET c 1", StopCause::Writes, 2),
+    ] {
+        let mut machine = shard();
+        run(&mut machine, put("a", "1"));
+        let replies =
+            eval(&mut machine, vec![command(text, &limits).into(), script(1, "EXISTS a b c")]);
+        assert_eq!(replies, [Reply::Refused(Refusal::ScriptStopped { cause, limit }), integer(1)]);
+        assert_eq!((value(&machine, "a"), value(&machine, "b")), (Some("1".into()), None));
+    }
+}
+
+#[test]
+fn a_slow_script_closes_its_entry() {
+    let replies = eval(&mut shard(), vec![script(1, "LOOP"), script(2, "INCR a")]);
+    assert_eq!(replies[1], RUN_AGAIN);
+}
+
+#[test]
+fn a_key_that_is_not_served_ends_the_script_and_is_not_remembered() {
+    let (mut machine, slot) = (shard(), slot_of(b"b"));
+    let step = |machine: &mut Machine, step| {
+        let (migration, slots, epoch) =
+            (MigrationId(1), [slot].into_iter().collect(), RoutingEpoch(9));
+        run(machine, Command::Migrate(Migrate { migration, slots, epoch, step }))
+    };
+    step(&mut machine, MigrationStep::Fence);
+    let fenced = eval(&mut machine, vec![script(1, "SET a 1; GET b")]);
+    assert!(matches!(fenced[..], [Reply::Refused(Refusal::NotOwner { .. })]), "{fenced:?}");
+    step(&mut machine, MigrationStep::Drop);
+    let gone = eval(&mut machine, vec![script(1, "SET a 1; GET b")]);
+    assert_eq!(gone, [Reply::Refused(Refusal::ForeignKey { slot: slot.0 })]);
+    assert_eq!(value(&machine, "a"), None);
+}
+
+#[test]
+fn a_transaction_with_a_script_runs_as_a_whole() {
+    let transaction = |watch: Watch, text: &str| -> Write {
+        let steps =
+            [put("a", "5"), command(text, &Limits::default())].map(TransactionStep::Write).into();
+        Command::Transaction(Transaction { watches: vec![watch], steps }).into()
+    };
+    let mut machine = shard();
+    run(&mut machine, put("w", "1"));
+    let unchanged = Watch::of("w".into(), Some(version(&machine, "w")));
+    let absent = Watch::absent_since("x".into(), machine.version());
+    let replies = eval(
+        &mut machine,
+        vec![
+            transaction(unchanged.clone(), "INCR a"),
+            script(1, "SET w 1; SET x 1; DEL x"),
+            transaction(unchanged, "INCR a"),
+            transaction(absent.clone(), "INCR a"),
+        ],
+    );
+    assert!(
+        matches!(&replies[0], Reply::Transaction(steps) if steps[1] == integer(6)),
+        "{replies:?}"
+    );
+    assert!(matches!(replies[2..], [Reply::Aborted { .. }, Reply::Aborted { .. }]), "{replies:?}");
+    assert!(matches!(
+        eval(&mut machine, vec![transaction(absent, "INCR a")])[..],
+        [Reply::Aborted { .. }]
+    ));
+    let stopped = eval(&mut machine, vec![transaction(Watch::of("y".into(), None), "LOOP")]);
+    assert!(matches!(stopped[..], [Reply::Refused(Refusal::ScriptStopped { .. })]), "{stopped:?}");
+    assert_eq!(value(&machine, "a"), Some("6".into()));
+}
+
+#[test]
+fn a_group_of_level_1_refuses_a_result() {
+    let batch = entry(&shard(), vec![script(1, "INCR a")]);
+    let refusal = Refusal::LevelTooLow { needed: Level::TWO, level: Level::ONE };
+    assert_eq!(apply(&mut machine(), INDEX + 1, &batch), [Reply::Refused(refusal)]);
+}

@@ -1,0 +1,91 @@
+//! Scripts that never end, on real threads: each ends with an error and leaves nothing, and other shards go on.
+
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, FromRedisValue};
+
+use crate::half_a_turn;
+
+async fn connect(cluster: &ProcessCluster, at: usize) -> MultiplexedConnection {
+    let client = redis::Client::open(format!("redis://{}", cluster.members[at].resp)).unwrap();
+    let config =
+        AsyncConnectionConfig::new().set_response_timeout(None).set_connection_timeout(None);
+    client.get_multiplexed_async_connection_with_config(&config).await.unwrap()
+}
+
+/// The reply, or the error's code and text.
+async fn call<T: FromRedisValue>(
+    connection: &MultiplexedConnection,
+    args: &[&str],
+) -> Result<T, String> {
+    let reply = redis::cmd(args[0]).arg(&args[1..]).query_async(&mut connection.clone()).await;
+    reply.map_err(|error| {
+        format!("{} {}", error.code().unwrap_or("none"), error.detail().unwrap_or(""))
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_script_that_meets_a_limit_leaves_nothing() {
+    let _turn = half_a_turn().await;
+    let flags = &[
+        "--set",
+        "limits.script_time_max=500ms",
+        "--set",
+        "limits.script_memory_max=4MiB",
+        "--set",
+        "limits.script_writes_max=100",
+    ];
+    let cluster = ProcessCluster::start(Shape { shards: 2, flags, ..Shape::new("memory") }).await;
+    let client = connect(&cluster, 0).await;
+    for (body, limit) in [
+        ("while true do pcall(function() while true do end end) end", "script_time_max"),
+        ("string.find(string.rep('a', 200), string.rep('a*', 30) .. 'b')", "script_time_max"),
+        ("local s = 'x' while true do pcall(function() s = s .. s end) end", "script_memory_max"),
+        ("for i = 1, 100 do redis.pcall('INCR', KEYS[1]) end", "script_writes_max"),
+    ] {
+        let script = format!("redis.call('SET', KEYS[1], 1) {body}");
+        let error = call::<()>(&client, &["EVAL", &script, "1", "a"]).await.unwrap_err();
+        assert!(
+            error.starts_with("ERR the script had no effect") && error.contains(limit),
+            "{error}"
+        );
+        assert_eq!(call(&client, &["EXISTS", "a"]).await, Ok(0), "{body}");
+    }
+
+    // A script without declared keys finds the shard of the key that it uses, and only one.
+    let keys: Vec<String> = (0..20).map(|n| format!("key{n}")).collect();
+    for key in &keys {
+        assert_eq!(
+            call(&client, &["EVAL", "return redis.call('INCR', ARGV[1])", "0", key]).await,
+            Ok(1)
+        );
+    }
+    let all = "for n = 0, 19 do redis.pcall('INCR', 'key' .. n) end";
+    assert!(
+        call::<()>(&client, &["EVAL", all, "1", "key0"])
+            .await
+            .unwrap_err()
+            .starts_with("CROSSSLOT")
+    );
+    assert_eq!(call(&client, &["GET", "key0"]).await, Ok(1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_script_blocks_no_read_and_is_killed_from_any_node() {
+    let _turn = half_a_turn().await;
+    let flags = &["--set", "limits.script_time_max=60s", "--set", "clients.deadline_default=60s"];
+    let cluster = ProcessCluster::start(Shape { shards: 2, flags, ..Shape::new("memory") }).await;
+    for at in 0..2 {
+        let (busy, other) = (connect(&cluster, 0).await, connect(&cluster, at).await);
+        assert!(call::<()>(&other, &["SCRIPT", "KILL"]).await.unwrap_err().starts_with("NOTBUSY"));
+        let endless = ["EVAL", "redis.call('SET', KEYS[1], 1) while true do end", "1", "a"];
+        let kill = until("the script is busy", FORMS, async || {
+            assert_eq!(call(&other, &["EXISTS", "a"]).await, Ok(0));
+            call::<()>(&other, &["SCRIPT", "KILL"]).await.ok()
+        });
+        let (ended, ()) = tokio::join!(call::<()>(&busy, &endless), kill);
+        assert!(ended.unwrap_err().contains("killed by user"));
+        assert_eq!(call(&other, &["EXISTS", "a"]).await, Ok(0));
+    }
+}
