@@ -31,6 +31,11 @@ pub struct Counts {
     pub locks_ended: u64,
     /// Callers that were told that another one fills the key.
     pub busy: u64,
+    /// Scripts that were answered, by kind. A compare-and-delete counts only if it deleted.
+    pub script_increments: u64,
+    pub script_deletes: u64,
+    pub script_transfers: u64,
+    pub script_reads: u64,
 }
 
 /// All that is known of the time since the groups last began empty.

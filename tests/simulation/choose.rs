@@ -11,14 +11,18 @@ use crate::plan::Bug;
 const STALENESS_MS_MAX: u64 = 1_000;
 
 impl Client {
-    fn value(&self) -> u64 {
+    pub(crate) fn value(&self) -> u64 {
         u64::from(self.id) << 32 | self.writes
     }
 
     /// A key and what to do with it.
     pub(crate) fn choose(&mut self) -> (String, Intent) {
         self.writes += 1;
-        let bug = self.cluster.plan.bug;
+        let (bug, scripts_percent) = (self.cluster.plan.bug, self.cluster.plan.scripts_percent);
+        // A run without scripts draws no number for them.
+        if scripts_percent > 0 && self.below(100) < scripts_percent {
+            return self.choose_script();
+        }
         match bug {
             Bug::ReusedRequestId | Bug::StaleReads => return self.choose_plain(),
             Bug::EchoLife if self.below(2) == 0 => return self.choose_bounded(),

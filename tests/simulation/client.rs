@@ -20,6 +20,7 @@ use crate::fills::Leading;
 use crate::intent::{Intent, operation};
 use crate::model::If;
 use crate::plan::Bug;
+use crate::scripts::{BANKS, Scripted};
 
 /// Tries of one write under one request id.
 const TRIES_MAX: u32 = 4;
@@ -81,6 +82,8 @@ pub struct Client {
     pub(crate) writes: u64,
     /// Version of each plain key as last seen, and of the pair behind them.
     pub(crate) seen: Vec<u64>,
+    /// The plain key that it last saw present, with the value and its version.
+    pub(crate) last_value: Option<(String, u64, u64)>,
     pub(crate) locks: VecDeque<Held>,
     pub(crate) fill: Option<Held>,
     /// The nodes that it asks.
@@ -103,6 +106,7 @@ impl Client {
             random,
             writes: 0,
             seen,
+            last_value: None,
             locks,
             fill: None,
             through,
@@ -142,6 +146,7 @@ impl Client {
         if self.era != era {
             self.era = era;
             self.seen.fill(0);
+            self.last_value = None;
             self.locks.clear();
             self.answered.clear();
             self.fill = None;
@@ -373,6 +378,12 @@ impl Client {
             ("long-1", Intent::GetLong),
         ] {
             self.one(key, look).await;
+        }
+        for bank in BANKS {
+            let is_used = self.book.era.lock().counters.has(bank);
+            if is_used {
+                self.one(bank, Intent::Script(Scripted::BalancesPlain)).await;
+            }
         }
         Ok(())
     }

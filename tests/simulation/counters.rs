@@ -27,6 +27,10 @@ impl Counters {
         self.keys.entry(key.to_owned()).or_default().push((span, seen));
     }
 
+    pub fn has(&self, key: &str) -> bool {
+        self.keys.contains_key(key)
+    }
+
     pub fn len(&self) -> usize {
         self.keys.values().map(Vec::len).sum()
     }

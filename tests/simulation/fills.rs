@@ -74,7 +74,7 @@ impl Fills {
 /// caller says that what is known elsewhere has changed.
 fn ends_tokens(event: &Event) -> bool {
     match event.step {
-        Step::Get(_) => false,
+        Step::Get(_) | Step::Value(_) => false,
         Step::Delete { wrote: Wrote::NotFound, .. } => true,
         Step::Set { .. } | Step::Delete { .. } => !event.step.is_read(),
     }

@@ -8,6 +8,7 @@ use raftcache_core::types::{
 };
 
 use crate::model::If;
+use crate::scripts::Scripted;
 
 /// Locks that a group may hold.
 const LOCKS_MAX: u32 = 64;
@@ -63,6 +64,7 @@ pub enum Intent {
     GetLong,
     /// Gets, sets and deletes of several keys, over all shards.
     Batch(Vec<(String, Intent)>),
+    Script(Scripted),
 }
 
 impl Intent {
@@ -71,6 +73,7 @@ impl Intent {
         match self {
             Intent::Get { .. } | Intent::Sum | Intent::GetLong | Intent::GetOrFill { .. } => false,
             Intent::Batch(parts) => parts.iter().any(|(_, part)| part.writes()),
+            Intent::Script(scripted) => scripted.writes(),
             // A transaction goes through the log, but a look changes nothing.
             Intent::GetPair => false,
             Intent::Set { .. }
@@ -171,6 +174,7 @@ pub fn operation(client: u32, key: &str, intent: &Intent) -> Operation {
             let steps = parts.iter().map(step).collect();
             Operation::Multi(Multi { steps, ..Multi::default() })
         }
+        Intent::Script(scripted) => scripted.operation(client, key),
         write => Operation::from(command(client, key, write)),
     }
 }

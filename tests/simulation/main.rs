@@ -31,6 +31,7 @@ mod record;
 mod run;
 mod scans;
 mod scenarios;
+mod scripts;
 mod shard_group;
 mod shrink;
 mod slots;
@@ -135,11 +136,15 @@ fn check_reached(outcomes: &[Outcome]) {
         }
     }
     type Count = fn(&Outcome) -> u64;
-    let counts: [(&str, Count); 4] = [
+    let counts: [(&str, Count); 8] = [
         ("bounded reads with an age", |o| o.counts.bounded),
         ("locks whose time was over", |o| o.counts.locks_ended),
         ("callers told that another one fills", |o| o.counts.busy),
         ("writes sent again late", |o| o.counts.late_retries),
+        ("increments by scripts", |o| o.counts.script_increments),
+        ("deletes by scripts", |o| o.counts.script_deletes),
+        ("transfers by scripts", |o| o.counts.script_transfers),
+        ("reads by scripts", |o| o.counts.script_reads),
     ];
     for (name, of) in counts {
         let times: u64 = outcomes.iter().map(of).sum();
@@ -210,7 +215,7 @@ fn range() {
 /// Its one node runs at twice the rate, and so ends a lock after half of its time.
 #[test]
 fn a_node_that_is_alone_is_not_blamed_for_its_fast_clock() {
-    let outcome = run(Plan::new(633_435, Bug::None), false);
+    let outcome = run(Plan { scripts_percent: 0, ..Plan::new(633_435, Bug::None) }, false);
     assert!(outcome.violations.is_empty(), "{}", failure(&outcome));
 }
 

@@ -43,6 +43,8 @@ pub enum Wrote {
 pub enum Step {
     /// Value and version found.
     Get(Option<(u64, u64)>),
+    /// The value that a script found: it sees no version.
+    Value(u64),
     Set {
         value: u64,
         mortal: bool,
@@ -59,7 +61,7 @@ impl Step {
     /// True if it surely changed nothing.
     pub fn is_read(&self) -> bool {
         match self {
-            Step::Get(_) => true,
+            Step::Get(_) | Step::Value(_) => true,
             Step::Set { wrote, .. } | Step::Delete { wrote, .. } => {
                 matches!(wrote, Wrote::Failed(_) | Wrote::NotFound)
             }
@@ -69,7 +71,7 @@ impl Step {
     /// True if its effect is not known.
     pub fn is_unknown(&self) -> bool {
         match self {
-            Step::Get(_) => false,
+            Step::Get(_) | Step::Value(_) => false,
             Step::Set { wrote, .. } | Step::Delete { wrote, .. } => *wrote == Wrote::Unknown,
         }
     }
@@ -176,6 +178,7 @@ impl Model for Register {
             Step::Get(Some((value, version))) => {
                 state.seen(version).filter(|key| key.value == Some(value))
             }
+            Step::Value(value) => (state.value == Some(value)).then(|| state.clone()),
             Step::Set { value, mortal, condition, wrote } => {
                 state.set(value, mortal, condition, wrote)
             }

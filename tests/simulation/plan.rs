@@ -38,6 +38,8 @@ pub struct Plan {
     /// Slots go from shard to shard. Each shard has a log time of its own.
     pub reshards: bool,
     pub clients: u32,
+    /// The share of the clients' operations that the script workload takes.
+    pub scripts_percent: u64,
     pub keys: u64,
     pub faults: u32,
     /// The run ends with a one-way partition that is never healed.
@@ -95,6 +97,8 @@ impl Plan {
             clocks_differ_ms: if far_apart && leaps { 3_600_000 } else { 10_000 },
             reshards: bug == Bug::OwnedSlots || bug == Bug::None && seed % 3 == 1,
             clients: 4,
+            // A mutant must be found within its seeds, and none of them needs a script.
+            scripts_percent: if bug == Bug::None { 15 } else { 0 },
             keys: 3 + random.bits() % 4,
             faults: bug.faults(),
             lasting: bug == Bug::None && nodes >= 3 && random.bits().is_multiple_of(4),

@@ -22,6 +22,13 @@ fn number(found: &Found) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
+/// The value of a counter; 0 if it is absent.
+pub(crate) fn sum_of(found: Option<&Found>) -> i64 {
+    let Some(found) = found else { return 0 };
+    let text = std::str::from_utf8(&found.value.data).expect("a counter is text");
+    text.parse().expect("a counter is a number")
+}
+
 fn shown(found: Option<&Found>) -> Step {
     Step::Get(found.map(|found| (number(found), found.version.0)))
 }
@@ -79,6 +86,7 @@ impl Client {
         match (intent, ended) {
             (Intent::Batch(parts), _) => self.record_batch(parts, span, ended),
             (_, Ended::Rejected) => {}
+            (Intent::Script(scripted), _) => self.record_script(key, *scripted, span, ended),
             (Intent::Get { .. }, _) => self.record_get(key, intent, span, ended),
             (Intent::SetPair { .. } | Intent::GetPair, _) => {
                 self.record_pair(key, intent, span, ended);
@@ -103,13 +111,19 @@ impl Client {
     }
 
     /// Adds a step to the history of a key that is a register.
-    fn push(&mut self, key: &str, step: Step, span: Span) {
+    pub(crate) fn push(&mut self, key: &str, step: Step, span: Span) {
         let slot = match key.strip_prefix("key-") {
             Some(slot) => slot.parse().ok(),
             None => (key == "pair").then_some(self.cluster.plan.keys as usize),
         };
         if let (Some(slot), Some(version)) = (slot, version_seen(&step)) {
             self.seen[slot] = version;
+        }
+        if let Step::Get(Some((value, version)))
+        | Step::Set { value, wrote: Wrote::Done(version), .. } = step
+            && key.starts_with("key-")
+        {
+            self.last_value = Some((key.to_owned(), value, version));
         }
         self.book.era.lock().history.push(key, Event { client: self.id, step, span });
     }
@@ -176,13 +190,7 @@ impl Client {
                 ),
             ) => Seen::Added(*value),
             (Intent::Add, Ended::Unknown) => Seen::Unknown,
-            (Intent::Sum, Ended::Answered(_, response)) => {
-                let text = found(one(response)).map(|found| found.value.data.clone());
-                let text = text
-                    .as_deref()
-                    .map_or("0", |text| std::str::from_utf8(text).expect("a counter is text"));
-                Seen::Read(text.parse().expect("a counter is a number"))
-            }
+            (Intent::Sum, Ended::Answered(_, response)) => Seen::Read(sum_of(found(one(response)))),
             (Intent::Sum, Ended::Unknown) => return,
             other => panic!("no answer to an increment: {other:?}"),
         };
@@ -289,6 +297,7 @@ fn outcome(ended: &Ended) -> Wrote {
 fn version_seen(step: &Step) -> Option<u64> {
     match step {
         Step::Get(found) => found.map(|(_, version)| version),
+        Step::Value(_) => None,
         Step::Set { wrote, .. } | Step::Delete { wrote, .. } => match wrote {
             Wrote::Done(version) => Some(*version),
             Wrote::Failed(current) => *current,

@@ -8,16 +8,18 @@ use raftcache::runtime::random::Random;
 use raftcache::service::{Admin as _, Execute as _};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{Error, Level, Reason};
+use raftcache_core::types::{Error, Level, Reason, RespValue};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;
+use crate::client::{Client, Tried};
 use crate::cluster::Cluster;
 use crate::plan::{Bug, Plan};
 use crate::run::{
     beside_faults, equal, first_seeds, formed, in_virtual_time, started, tables_arrive, try_all,
 };
+use crate::scripts::{Scripted, reply};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -137,6 +139,28 @@ fn finish_changes_nothing_while_a_node_is_older_or_down() {
         assert_eq!(finish(&cluster, 2).await.unwrap().level, Level::TWO);
         tables_arrive(&cluster).await.unwrap();
         assert_eq!(pending(), 0);
+    });
+}
+
+#[test]
+fn a_script_is_refused_before_finish_and_runs_after_it() {
+    simulate(quiet(), async |cluster| {
+        roll(&cluster, &cluster.ids(), Level::TWO).await;
+        sleep(TIMEOUT).await;
+        let mut client = Client::new(1, Arc::clone(&cluster), Book::new());
+        let add = || Scripted::Add.operation(1, "count-0");
+        let Tried::Failed(refusal) = client.execute(add(), None).await else {
+            panic!("a script is not refused at level 1");
+        };
+        assert_eq!(refusal.reason.name(), "level_too_low");
+
+        finish(&cluster, 1).await.unwrap();
+        tables_arrive(&cluster).await.unwrap();
+        match client.execute(add(), None).await {
+            Tried::Answered(_, response) => assert_eq!(reply(&response), RespValue::Integer(1)),
+            Tried::Failed(error) => panic!("a script fails at level 2: {error}"),
+            Tried::Gone => panic!("no node was stopped"),
+        }
     });
 }
 
