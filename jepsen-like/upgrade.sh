@@ -19,8 +19,8 @@ longest_wait() {
   sed -nE 's/^longest wait of a client: ([0-9.]+) s$/\1/p' "$out/$durability-$1/log" | grep .
 }
 
-# The long deadline keeps a time-out from hiding a wait.
-measured=(--workload "register,counter" --deadline 30s)
+# The long deadline keeps a time-out from hiding a wait. An upgrade has no scripts, so the restart gets none.
+measured=(--workload "register,counter" --deadline 30s --no-scripts)
 figures=() status=0
 for durability in "$@"; do
   run faults --nemesis upgrade,kill,partition --old-binary "$OLD_BINARY" --fault 2s

@@ -48,6 +48,11 @@ func step(state, in, out any) (bool, any) {
 			if state == swap[0] {
 				next = swap[1]
 			}
+		} else if value, ok := op["delete_if"]; ok {
+			answer = state == value
+			if state == value {
+				next = nil
+			}
 		} else {
 			next = op["write"]
 		}

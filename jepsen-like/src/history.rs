@@ -72,6 +72,9 @@ pub struct Operation {
     /// Shard of the key when the run began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
+    /// A Lua script performed it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub script: bool,
 }
 
 /// Something that was done to the cluster.
@@ -104,6 +107,9 @@ pub const WORK_UNTIL_US: &str = "work_until_us";
 
 /// The fact that says when an upgrade was finished, microseconds since the run began. Only its checks follow.
 pub const UPGRADED_US: &str = "upgraded_us";
+
+/// The fact that lists the workloads in which a script must succeed.
+pub const SCRIPT_WORKLOADS: &str = "script_workloads";
 
 /// One line.
 #[derive(Clone, PartialEq, Debug, Serialize)]

@@ -109,6 +109,9 @@ struct RunArgs {
     /// Clients do not try again.
     #[arg(long)]
     no_retries: bool,
+    /// Redis clients send no Lua scripts: for a cluster at level 1. The nemesis `upgrade` implies it.
+    #[arg(long)]
+    no_scripts: bool,
     /// redis-py does the workload `counter` too, on keys of its own.
     #[arg(long)]
     redis_py: bool,
@@ -304,7 +307,8 @@ impl RunArgs {
         if self.workload.0.contains(&Kind::Capacity) {
             self.check_capacity(&nemeses)?;
         }
-        let time = if nemeses.contains(&Nemesis::Upgrade) { UPGRADE_TIME } else { TIME };
+        let upgrades = nemeses.contains(&Nemesis::Upgrade);
+        let time = if upgrades { UPGRADE_TIME } else { TIME };
         Ok(Plan {
             time: self.time.unwrap_or(time),
             workloads: self.workload.0.clone(),
@@ -316,6 +320,7 @@ impl RunArgs {
             seed: self.seed.unwrap_or_else(|| u64::from(rand::random::<u32>())),
             deadline: self.deadline,
             retries: !self.no_retries,
+            scripts: !self.no_scripts && !upgrades,
             foreign: [(self.redis_py, Library::RedisPy), (self.grpcio, Library::Grpcio)]
                 .into_iter()
                 .filter_map(|(asked, library)| asked.then_some(library))
@@ -499,6 +504,8 @@ mod tests {
         };
         assert_eq!(plan("--nemesis upgrade,kill --old-binary OLD").unwrap().time, UPGRADE_TIME);
         assert!(!plan("--nemesis all").unwrap().nemeses.contains(&Nemesis::Upgrade));
+        assert!(!plan("--nemesis upgrade --old-binary OLD").unwrap().scripts);
+        assert!(plan("--nemesis all").unwrap().scripts && !plan("--no-scripts").unwrap().scripts);
         for (args, why) in [
             ("--nemesis upgrade", "needs --old-binary"),
             ("--nemesis upgrade --old-binary no/such", "no file no/such"),

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use crate::check::{self, Judgement};
 use crate::cluster::{Cluster, Node, Table};
 use crate::foreign::{Foreign, Library};
-use crate::history::{FAILED, Facts, History, Line, WORK_UNTIL_US};
+use crate::history::{FAILED, Facts, History, Line, Protocol, SCRIPT_WORKLOADS, WORK_UNTIL_US};
 use crate::near_limit::{self, Pass};
 use crate::nemesis::{self, Nemesis, Timing};
 use crate::upgrade;
@@ -48,6 +48,8 @@ pub struct Plan {
     pub deadline: Duration,
     /// Whether clients try again under their request ids.
     pub retries: bool,
+    /// Whether Redis clients send some operations as Lua scripts. The cluster must be at level 2.
+    pub scripts: bool,
     /// Client libraries of others that work beside them.
     pub foreign: Vec<Library>,
     /// At least `resp.readonly_staleness` of the nodes.
@@ -91,6 +93,7 @@ pub async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Ended> {
     let first = table.clone();
     let book = Arc::new(Book::new(LineWriter::new(file), move |key| first.shard_of(key)));
     book.write(&Line::Run { run: facts(plan, cluster) });
+    book.fact(SCRIPT_WORKLOADS, script_workloads(plan, &nodes, &client));
     let name = format!("jepsen-{:08x}", rand::random::<u32>());
     let target = (name.as_str(), &nodes[..], &table);
     let worked = match plan.workloads.contains(&Kind::Capacity) {
@@ -136,6 +139,14 @@ fn facts(plan: &Plan, cluster: &Cluster) -> Facts {
     facts.map(|(name, value)| (name.to_owned(), value)).into()
 }
 
+/// The workloads in which a script must succeed. Only Redis clients send scripts.
+fn script_workloads(plan: &Plan, nodes: &[Node], client: &Client) -> Vec<String> {
+    let is_resp = |number| wire(plan, nodes, client, number).protocol() == Protocol::Resp;
+    let is_sent = plan.scripts && (0..plan.processes).any(is_resp);
+    let workloads = plan.workloads.iter().filter(|kind| is_sent && kind.has_scripts());
+    workloads.map(ToString::to_string).collect()
+}
+
 async fn connect(plan: &Plan, nodes: &[Node]) -> anyhow::Result<Client> {
     let options = ClientOptions::new(nodes.iter().map(|node| node.grpc.clone()));
     let options = ClientOptions {
@@ -161,7 +172,7 @@ async fn work(
     book.fact(WORK_UNTIL_US, json!(u128::from(book.now_us()) + plan.time.as_micros()));
     let processes = (plan.workloads.len() * plan.processes).max(1);
     let pause = Duration::from_secs_f64(processes as f64 / plan.rate);
-    let pace = Pace { ends, pause, staleness: plan.staleness };
+    let pace = Pace { ends, pause, staleness: plan.staleness, scripts: plan.scripts };
     let healed = watch::Sender::new(false);
     let mut working = Vec::new();
     let mut process = 0;
@@ -220,7 +231,8 @@ async fn work_near_limit(
 ) -> anyhow::Result<()> {
     let tags = capacity::tags(table)?;
     let keys = || capacity::Clients::new(&format!("{name}:{}", Kind::Capacity), &tags);
-    let pace = Pace { ends: now(), pause: Duration::ZERO, staleness: plan.staleness };
+    let pace =
+        Pace { ends: now(), pause: Duration::ZERO, staleness: plan.staleness, scripts: false };
     // Their numbers follow those of the processes of `work`.
     let mut process = u32::try_from(plan.processes)?;
     let mut callers = |nodes: &[Node], client: &Client| {

@@ -12,8 +12,11 @@ use std::time::Duration;
 
 pub use search::Search;
 
-use crate::history::{Error, FAILED, History, Keys, Outcome, Timed};
+use crate::history::{Error, FAILED, History, Keys, Outcome, SCRIPT_WORKLOADS, Timed};
 use crate::workloads::Kind;
+
+/// Failed scripts that are shown if none succeeded.
+const SCRIPTS_SHOWN_MAX: usize = 3;
 
 /// What is to be said of a workload.
 #[derive(Clone, PartialEq, Debug)]
@@ -60,6 +63,8 @@ pub struct Judgement {
     pub rejected: usize,
     /// Operations that may have been applied.
     pub unknown: usize,
+    /// Scripts among the operations that were answered.
+    pub scripts_ok: usize,
 }
 
 /// What a checker says of one key.
@@ -132,10 +137,13 @@ pub fn check(history: &History, limit: Duration) -> Result<Vec<Judgement>, Error
 }
 
 fn of_workload(history: &History, kind: Kind, limit: Duration) -> Result<Judgement, Error> {
-    let (mut ok, mut rejected, mut unknown) = (0, 0, 0);
+    let (mut ok, mut rejected, mut unknown, mut scripts_ok) = (0, 0, 0, 0);
     for operation in history.operations.iter().filter(|one| one.workload == kind) {
         match operation.result {
-            Outcome::Ok(_) => ok += 1,
+            Outcome::Ok(_) => {
+                ok += 1;
+                scripts_ok += usize::from(operation.script);
+            }
             Outcome::Rejected(_) => rejected += 1,
             Outcome::Unknown(_) => unknown += 1,
         }
@@ -147,7 +155,26 @@ fn of_workload(history: &History, kind: Kind, limit: Duration) -> Result<Judgeme
     if history.run.contains_key(FAILED) && verdict == Verdict::Valid {
         verdict = Verdict::Unknown("the run failed".to_owned());
     }
-    Ok(Judgement { workload: kind, verdict, ok, rejected, unknown })
+    if scripts_ok == 0 && expects_scripts(history, kind) && verdict == Verdict::Valid {
+        verdict = Verdict::Invalid(no_script_succeeded(history, kind));
+    }
+    Ok(Judgement { workload: kind, verdict, ok, rejected, unknown, scripts_ok })
+}
+
+fn expects_scripts(history: &History, kind: Kind) -> bool {
+    let names = history.run.get(SCRIPT_WORKLOADS).and_then(|names| names.as_array());
+    names.is_some_and(|names| names.contains(&kind.to_string().into()))
+}
+
+/// A cluster that refuses every script passes every other check.
+fn no_script_succeeded(history: &History, kind: Kind) -> Violation {
+    let operations = history.operations.iter().enumerate();
+    let failed = operations.filter(|(_, one)| one.workload == kind && one.script);
+    Violation {
+        key: "scripts".to_owned(),
+        problem: "no script succeeded; a cluster at level 1 needs --no-scripts".to_owned(),
+        shown: failed.map(|(at, _)| at).take(SCRIPTS_SHOWN_MAX).collect(),
+    }
 }
 
 /// The verdict on a whole history: the worst of its workloads.
@@ -166,9 +193,13 @@ pub struct Told<'a>(pub &'a History, pub &'a Judgement);
 
 impl fmt::Display for Told<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Told(history, Judgement { workload, verdict, ok, rejected, unknown }) = self;
+        let Told(history, Judgement { workload, verdict, ok, rejected, unknown, scripts_ok }) =
+            self;
         let (name, word) = (workload.to_string(), verdict.word());
         write!(f, "{name:<10} {word:<8} {ok:>7} ok {rejected:>6} rejected {unknown:>6} unknown")?;
+        if workload.has_scripts() {
+            write!(f, " {scripts_ok:>6} scripts ok")?;
+        }
         match verdict {
             Verdict::Valid => Ok(()),
             Verdict::Unknown(why) => write!(f, "\n  {why}"),
@@ -190,11 +221,40 @@ pub fn line(history: &History, at: usize) -> String {
         Outcome::Rejected(why) => format!("rejected: {why}"),
         Outcome::Unknown(why) => format!("unknown: {why}"),
     };
-    let protocol = one.protocol.map_or_else(String::new, |protocol| format!("  ({protocol})"));
+    let script = if one.script { ", script" } else { "" };
+    let protocol =
+        one.protocol.map_or_else(String::new, |protocol| format!("  ({protocol}{script})"));
     format!(
         "{:>12} ms .. {returned:>12} ms  process {:>3}  {} -> {result}{protocol}",
         ms(one.call_us),
         one.process,
         one.op
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_workload_with_scripts_is_invalid_if_none_succeeded() {
+        let judge = |workloads: Value, result: Value| {
+            let increment = |script: bool, result: Value| {
+                json!({
+                    "process": 1, "workload": "counter", "key": "a", "op": "increment",
+                    "call_us": 0, "return_us": 1, "result": result, "script": script
+                })
+            };
+            let run = json!({ "run": { "script_workloads": workloads } });
+            let (plain, script) = (increment(false, json!({ "ok": 1 })), increment(true, result));
+            let history = History::read(format!("{run}\n{plain}\n{script}").as_bytes()).unwrap();
+            let judgements = check(&history, Duration::from_secs(60)).unwrap();
+            (overall(&judgements), judgements[0].scripts_ok)
+        };
+        assert_eq!(judge(json!(["counter"]), json!({ "ok": 2 })), ("valid", 1));
+        assert_eq!(judge(json!(["counter"]), json!({ "rejected": "ERR" })), ("invalid", 0));
+        assert_eq!(judge(json!(["bank"]), json!({ "rejected": "ERR" })), ("valid", 0));
+    }
 }

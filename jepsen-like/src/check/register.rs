@@ -40,6 +40,13 @@ pub enum Step {
         /// Whether it was there; nothing if that is not known.
         found: Option<bool>,
     },
+    /// Removed if it was `value`.
+    DeleteIf {
+        /// Expected.
+        value: i64,
+        /// Whether it was; nothing if that is not known.
+        done: Option<bool>,
+    },
 }
 
 impl Key {
@@ -52,18 +59,21 @@ impl Key {
             }
             Step::Read(value) => (self.value == value).then_some(self),
             Step::Write { value, mortal } => Some(Key { value: Some(value), mortal }),
-            Step::Swap { from, to, done } => {
-                let there = self.value == Some(from);
-                let swapped = Key { value: Some(to), mortal: false };
-                match done {
-                    Some(true) => there.then_some(swapped),
-                    Some(false) if there => self.mortal.then_some(gone),
-                    Some(false) => Some(self),
-                    None => Some(if there { swapped } else { self }),
-                }
-            }
+            Step::Swap { from, to, done } => self.swap(from, Some(to), done),
+            Step::DeleteIf { value, done } => self.swap(value, None, done),
             Step::Delete { found: Some(true) } => self.value.map(|_| gone),
             Step::Delete { found: None } => Some(gone),
+        }
+    }
+
+    fn swap(self, from: i64, to: Option<i64>, done: Option<bool>) -> Option<Key> {
+        let there = self.value == Some(from);
+        let swapped = Key { value: to, mortal: false };
+        match done {
+            Some(true) => there.then_some(swapped),
+            Some(false) if there => self.mortal.then_some(Key::default()),
+            Some(false) => Some(self),
+            None => Some(if there { swapped } else { self }),
         }
     }
 }
@@ -93,7 +103,7 @@ impl Step {
     fn written(&self) -> Option<i64> {
         match self {
             Step::Write { value, .. } | Step::Swap { to: value, .. } => Some(*value),
-            Step::Read(_) | Step::Delete { .. } => None,
+            Step::Read(_) | Step::Delete { .. } | Step::DeleteIf { .. } => None,
         }
     }
 
@@ -101,7 +111,7 @@ impl Step {
     fn names(&self, value: i64) -> bool {
         match self {
             Step::Read(seen) => *seen == Some(value),
-            Step::Swap { from, .. } => *from == value,
+            Step::Swap { from, .. } | Step::DeleteIf { value: from, .. } => *from == value,
             Step::Write { .. } | Step::Delete { .. } => false,
         }
     }
@@ -112,6 +122,7 @@ impl Step {
             Step::Read(_)
                 | Step::Swap { done: Some(false), .. }
                 | Step::Delete { found: Some(false) }
+                | Step::DeleteIf { done: Some(false), .. }
         )
     }
 }
@@ -123,6 +134,7 @@ impl Shrink for Step {
             Step::Write { .. } => Some(*self),
             Step::Swap { from, to, .. } => Some(Step::Swap { from, to, done: None }),
             Step::Delete { .. } => Some(Step::Delete { found: None }),
+            Step::DeleteIf { value, .. } => Some(Step::DeleteIf { value, done: None }),
         }
     }
 
@@ -135,11 +147,14 @@ impl Shrink for Step {
         }
         let others = || steps.iter().enumerate().filter(|(i, _)| *i != at).map(|(_, one)| one.step);
         let saw_what_was_not = |other: Step| match other {
-            Step::Swap { done, .. } => done == Some(false),
+            Step::Swap { done, .. } | Step::DeleteIf { done, .. } => done == Some(false),
             Step::Delete { found } => found.is_some(),
             // A time to live that was over, or this delete, may be why.
             Step::Read(None) => {
-                matches!(step, Step::Write { mortal: true, .. } | Step::Delete { .. })
+                matches!(
+                    step,
+                    Step::Write { mortal: true, .. } | Step::Delete { .. } | Step::DeleteIf { .. }
+                )
             }
             Step::Read(Some(_)) | Step::Write { .. } => false,
         };
@@ -200,6 +215,19 @@ mod tests {
         assert_eq!(order(&late), Finding::Fine);
         let back = [late[0], lost, (Step::Read(Some(2)), 6, 7), (Step::Read(Some(1)), 8, 9)];
         assert!(matches!(order(&back), Finding::Wrong(..)), "it went back");
+    }
+
+    #[test]
+    fn a_conditional_delete_removes_its_value_and_no_other() {
+        let is_fine = |value, done: Option<bool>, read| {
+            let returned = if done.is_some() { 3 } else { i64::MAX };
+            let delete = (Step::DeleteIf { value, done }, 2, returned);
+            order(&[(write(1), 0, 1), delete, (Step::Read(read), 4, 5)]) == Finding::Fine
+        };
+        assert!(is_fine(1, Some(true), None) && !is_fine(1, Some(true), Some(1)));
+        assert!(is_fine(2, Some(false), Some(1)) && !is_fine(1, Some(false), Some(1)));
+        assert!(is_fine(1, None, None) && is_fine(1, None, Some(1)));
+        assert!(!is_fine(2, Some(true), None) && !is_fine(2, None, None));
     }
 
     #[test]

@@ -88,9 +88,9 @@ fn facts(out: &mut String, history: &History) {
 fn workloads(out: &mut String, history: &History, judgements: &[Judgement]) {
     out.push_str(
         "<table><tr><th>workload<th>verdict<th class=\"n\">ok<th class=\"n\">rejected\
-         <th class=\"n\">unknown<th></tr>\n",
+         <th class=\"n\">unknown<th class=\"n\">scripts ok<th></tr>\n",
     );
-    for Judgement { workload, verdict, ok, rejected, unknown } in judgements {
+    for Judgement { workload, verdict, ok, rejected, unknown, scripts_ok } in judgements {
         let word = verdict.word();
         let why = match verdict {
             Verdict::Valid => String::new(),
@@ -100,7 +100,8 @@ fn workloads(out: &mut String, history: &History, judgements: &[Judgement]) {
         let _ = writeln!(
             out,
             "<tr><td>{workload}<td><span class=\"verdict {word}\">{word}</span><td class=\"n\">{ok}\
-             <td class=\"n\">{rejected}<td class=\"n\">{unknown}<td>{why}</tr>"
+             <td class=\"n\">{rejected}<td class=\"n\">{unknown}<td class=\"n\">{scripts_ok}\
+             <td>{why}</tr>"
         );
     }
     out.push_str("</table>\n");

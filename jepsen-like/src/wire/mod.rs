@@ -87,6 +87,28 @@ impl Reply {
     }
 }
 
+/// A Lua script that replies with an array of integers.
+#[derive(Clone, Debug)]
+pub struct Script {
+    pub text: &'static str,
+    /// `KEYS`.
+    pub keys: Vec<String>,
+    /// `ARGV`.
+    pub args: Vec<String>,
+    /// It is sent with `EVAL_RO` or `EVALSHA_RO`.
+    pub read_only: bool,
+}
+
+/// How a script is sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ScriptMode {
+    Eval,
+    /// `EVALSHA`, and `EVAL` after `NOSCRIPT`.
+    EvalSha,
+    /// `EVAL` between `MULTI` and `EXEC`.
+    Multi,
+}
+
 /// A connection of one process. It does one thing at a time.
 #[derive(Debug)]
 pub enum Wire {
@@ -175,6 +197,13 @@ impl Wire {
         } else {
             answered
         }
+    }
+
+    /// Runs a script. Only a Redis connection can.
+    pub async fn script(&mut self, script: &Script, mode: ScriptMode) -> Answered<Vec<i64>> {
+        let Wire::Resp(wire) = self else { return Err(Failure::rejected("scripts need RESP")) };
+        let answered = wire.script(script, mode).await;
+        if script.read_only { answered.map_err(Failure::of_read) } else { answered }
     }
 
     /// Does each by itself, and answers each by itself.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raftcache_client::shared::clock::{Instant, now};
 use redis::{Cmd, Connection, RedisError, Value, cmd};
 
-use super::{Answered, Command, Failure, Reply, beginning};
+use super::{Answered, Command, Failure, Reply, Script, ScriptMode, beginning};
 
 /// One connection, opened when it is needed. It blocks, so it lives on threads for that.
 #[derive(Debug)]
@@ -26,8 +26,14 @@ impl std::fmt::Debug for Open {
 
 /// What a server refuses says so by its first word; the rest is a connection that broke.
 fn failure(error: &RedisError) -> Failure {
+    let detail = error.detail().unwrap_or_default();
     match error.code() {
         Some("UNKNOWN") => Failure::unknown("UNKNOWN"),
+        Some("ERR") if detail.starts_with("the script had no effect") => {
+            Failure::rejected("script stopped")
+        }
+        // A script that raises an error keeps its earlier writes.
+        Some(_) if detail.contains("user_script") => Failure::unknown("script error"),
         Some(code) => Failure::rejected(code),
         None if error.is_timeout() => Failure::unknown("timeout"),
         None => Failure::unknown("lost"),
@@ -102,6 +108,17 @@ fn of_command(command: &Command) -> Cmd {
         Command::Set(key, value) | Command::Append(key, value) => made.arg(key).arg(value),
         Command::Increment(key, by) => made.arg(key).arg(*by),
     };
+    made
+}
+
+/// `EVAL` with the text as `source`, or `EVALSHA` with its digest.
+fn of_script(name: &str, source: &str, script: &Script) -> Cmd {
+    let suffix = if script.read_only { "_RO" } else { "" };
+    let mut made = cmd(&format!("{name}{suffix}"));
+    made.arg(source).arg(script.keys.len());
+    for arg in script.keys.iter().chain(&script.args) {
+        made.arg(arg.as_str());
+    }
     made
 }
 
@@ -228,6 +245,29 @@ impl Resp {
         commands.iter().zip(values).map(|(command, value)| reply(command, value)).collect()
     }
 
+    pub(super) async fn script(&mut self, script: &Script, mode: ScriptMode) -> Answered<Vec<i64>> {
+        let eval = of_script("EVAL", script.text, script);
+        let value = match mode {
+            ScriptMode::Eval => self.one(eval).await?,
+            ScriptMode::EvalSha => {
+                let sha = sha1_smol::Sha1::from(script.text).digest().to_string();
+                match self.one(of_script("EVALSHA", &sha, script)).await {
+                    Err(failure) if failure.reason == "NOSCRIPT" => self.one(eval).await?,
+                    answered => answered?,
+                }
+            }
+            ScriptMode::Multi => {
+                let values = self.transaction(vec![eval]).await?;
+                let mut values = values.ok_or_else(|| Failure::rejected("aborted"))?;
+                values.pop().ok_or_else(|| Failure::unknown("no answer"))?
+            }
+        };
+        match value {
+            Value::Array(values) => values.iter().map(number).collect(),
+            other => Err(Failure::unknown(format!("a script answered {other:?}"))),
+        }
+    }
+
     pub(super) async fn batch(&mut self, commands: &[Command]) -> Vec<Answered<Reply>> {
         match self.exchange(commands.iter().map(of_command).collect()).await {
             Ok(answers) => commands
@@ -277,5 +317,25 @@ impl Resp {
             self.connection = None;
         }
         Ok((text(read?), age))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_of_a_script_tells_its_outcome() {
+        for (text, expected) in [
+            ("ERR the script had no effect: it ran too long", Failure::rejected("script stopped")),
+            ("TRYAGAIN the script was not run", Failure::rejected("TRYAGAIN")),
+            ("CROSSSLOT the script used a key of slot 7", Failure::rejected("CROSSSLOT")),
+            ("NOSCRIPT No matching script. Please use EVAL.", Failure::rejected("NOSCRIPT")),
+            ("UNKNOWN the leader changed", Failure::unknown("UNKNOWN")),
+            ("ERR wrong script: 5a, on @user_script:2.", Failure::unknown("script error")),
+        ] {
+            let value = redis::parse_redis_value(format!("-{text}\r\n").as_bytes()).unwrap();
+            assert_eq!(failure(&value.extract_error().unwrap_err()), expected, "{text}");
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Several keys at once, over all shards: each is read or written by itself, and is linearizable by itself.
 //! A history has each of them as an operation of its own; those of one batch have one process and one time.
 
-/// The same as of `register`, without `swap`.
+/// The same as of `register`, without `swap` and `delete_if`.
 pub use super::register::Op;
 use super::{Caller, Keys, Kind, Values, Workload, number};
 use crate::check::{Search, Verdict, judge, register};
@@ -36,7 +36,7 @@ impl Clients {
         let command = |(key, op): &(String, Op)| match op {
             Op::Write(value) | Op::Swap(_, value) => Command::Set(key.clone(), value.to_string()),
             Op::Read => Command::Get(key.clone()),
-            Op::Delete => Command::Delete(key.clone()),
+            Op::Delete | Op::DeleteIf(_) => Command::Delete(key.clone()),
         };
         let commands: Vec<Command> = ops.iter().map(command).collect();
         let calls: Vec<_> = ops.iter().map(|(key, op)| caller.begin(key, op)).collect();

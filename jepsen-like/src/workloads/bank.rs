@@ -1,5 +1,5 @@
-//! Money that is moved between the accounts of one shard: each move is one transaction, so nobody ever sees
-//! half of one, and the sum of all balances stays 0.
+//! Money that is moved between the accounts of one shard: each move is one transaction or one script, so nobody
+//! ever sees half of one, and the sum of all balances stays 0.
 
 use porcupine_rs::Model;
 use rand::RngExt as _;
@@ -10,10 +10,23 @@ use super::{Caller, Keys, Kind, Workload, number};
 use crate::check::search::Shrink;
 use crate::check::{Finding, Search, Verdict, judge};
 use crate::history::{Error, History, Timed};
-use crate::wire::{Command, Reply};
+use crate::wire::{Command, Reply, Script};
 
 /// Accounts of a bank.
 const ACCOUNTS: usize = 4;
+
+/// The target is the second key, or an argument: a key that the script does not declare.
+const MOVE: &str = "
+    local amount, target = tonumber(ARGV[1]), KEYS[2] or ARGV[2]
+    local from = tonumber(redis.call('GET', KEYS[1]) or 0) - amount
+    redis.call('SET', KEYS[1], from)
+    local to = tonumber(redis.call('GET', target) or 0) + amount
+    redis.call('SET', target, to)
+    return {from, to}";
+const READ: &str = "
+    local balances = {}
+    for at, key in ipairs(KEYS) do balances[at] = tonumber(redis.call('GET', key) or 0) end
+    return balances";
 
 /// What is asked for. `result` is the two balances after a move, from and to, and all balances of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -116,6 +129,29 @@ fn sums(steps: &[Timed<Step>]) -> Finding {
     Finding::Fine
 }
 
+fn account_key(bank: &str, at: usize) -> String {
+    format!("{{{bank}}}:{at}")
+}
+
+async fn run_script(caller: &mut Caller, bank: &str, op: Op) {
+    let call = caller.begin_script(bank, &op);
+    match op {
+        Op::Move { from, to, amount } => {
+            let (mut keys, mut args) = (vec![account_key(bank, from)], vec![amount.to_string()]);
+            let list = if caller.chance(50) { &mut keys } else { &mut args };
+            list.push(account_key(bank, to));
+            let script = Script { text: MOVE, keys, args, read_only: false };
+            call.end(&caller.script::<2>(&script).await);
+        }
+        Op::Read => {
+            let keys = (0..ACCOUNTS).map(|at| account_key(bank, at)).collect();
+            let script =
+                Script { text: READ, keys, args: Vec::new(), read_only: caller.chance(50) };
+            call.end(&caller.script::<ACCOUNTS>(&script).await);
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct Clients {
     keys: Keys,
@@ -128,7 +164,7 @@ impl Clients {
     }
 
     async fn transact(&self, caller: &mut Caller, bank: &str, op: Op) {
-        let account = |at: usize| format!("{{{bank}}}:{at}");
+        let account = |at| account_key(bank, at);
         let commands = match op {
             Op::Move { from, to, amount } => vec![
                 Command::Increment(account(from), -amount),
@@ -157,7 +193,11 @@ impl Workload for Clients {
             let to = (from + caller.random.random_range(1..ACCOUNTS)) % ACCOUNTS;
             Op::Move { from, to, amount: caller.random.random_range(1..100) }
         };
-        self.transact(caller, &bank, op).await;
+        if caller.chooses_script(60) {
+            run_script(caller, &bank, op).await;
+        } else {
+            self.transact(caller, &bank, op).await;
+        }
     }
 
     async fn last(&self, caller: &mut Caller) {

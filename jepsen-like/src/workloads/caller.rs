@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::Kind;
 use crate::history::{Fault, Line, Operation, Outcome, WORK_UNTIL_US};
-use crate::wire::{Answered, Grpc, Wire};
+use crate::wire::{Answered, Failure, Grpc, Script, ScriptMode, Wire};
 
 /// Writes a history as it happens, so that what is known survives whatever happens to the run.
 pub struct Book {
@@ -114,6 +114,8 @@ pub struct Pace {
     pub pause: Duration,
     /// How old a bounded read may be; at least what the nodes have for `READONLY`.
     pub staleness: Duration,
+    /// Whether Redis clients send some operations as Lua scripts.
+    pub scripts: bool,
 }
 
 /// One process. It does one thing at a time.
@@ -210,6 +212,32 @@ impl Caller {
         self.random.random_range(0..100) < percent
     }
 
+    /// Whether the next operation is a script: so often of 100 times, if this process sends any.
+    pub fn chooses_script(&mut self, percent: u32) -> bool {
+        self.pace.scripts && matches!(self.wire, Wire::Resp(_)) && self.chance(percent)
+    }
+
+    /// Runs a script that replies with `N` integers, in a random mode.
+    pub async fn script<const N: usize>(&mut self, script: &Script) -> Answered<[i64; N]> {
+        let mode = match self.random.random_range(0..4) {
+            0 => ScriptMode::Eval,
+            1 => ScriptMode::Multi,
+            _ => ScriptMode::EvalSha,
+        };
+        let numbers = self.wire.script(script, mode).await?;
+        <[i64; N]>::try_from(numbers)
+            .map_err(|numbers| Failure::unknown(format!("a script answered {numbers:?}")))
+    }
+
+    /// As [`Caller::begin`], for an operation that a script performs.
+    pub fn begin_script(&self, key: &str, op: &impl Serialize) -> Call {
+        let mut call = self.begin(key, op);
+        if let Some(operation) = &mut call.operation {
+            operation.script = true;
+        }
+        call
+    }
+
     /// An operation on `key` begins, over the process's own connection.
     pub fn begin(&self, key: &str, op: &impl Serialize) -> Call {
         self.call(key, op, &self.wire)
@@ -234,6 +262,7 @@ impl Caller {
             node: wire.node().map(str::to_owned),
             // Keys of a scan are in every shard.
             shard: if self.kind == Kind::Scan { None } else { (self.book.shard_of)(key) },
+            script: false,
         };
         let (book, failures) = (Arc::clone(&self.book), Arc::clone(&self.failures));
         Call { operation: Some(operation), book, failures }

@@ -10,6 +10,13 @@ use super::{Caller, Keys, Kind, Workload, number};
 use crate::check::layers::out_of_order;
 use crate::check::{Finding, Verdict, judge};
 use crate::history::{Error, History, Timed};
+use crate::wire::Script;
+
+/// Not `INCR`: a script that ran on an old state must lose an increment.
+const INCREMENT: &str = "
+    local sum = tonumber(redis.call('GET', KEYS[1]) or 0) + 1
+    redis.call('SET', KEYS[1], sum)
+    return {sum}";
 
 /// What is asked for. `result` is the sum, of a read null if the key is absent.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -138,6 +145,13 @@ impl Workload for Clients {
         let key = self.keys.next();
         if caller.chance(30) {
             self.read(caller, &key).await;
+            return;
+        }
+        if caller.chooses_script(60) {
+            let call = caller.begin_script(&key, &Op::Increment);
+            let script =
+                Script { text: INCREMENT, keys: vec![key], args: Vec::new(), read_only: false };
+            call.end(&caller.script::<1>(&script).await.map(|[sum]| sum));
             return;
         }
         let call = caller.begin(&key, &Op::Increment);

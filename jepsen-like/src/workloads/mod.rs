@@ -107,6 +107,11 @@ impl Kind {
         self != Kind::Capacity
     }
 
+    /// Whether its Redis clients send some operations as Lua scripts.
+    pub fn has_scripts(self) -> bool {
+        matches!(self, Kind::Register | Kind::Counter | Kind::Bank)
+    }
+
     /// Holds what a history has of it to its rule.
     ///
     /// # Errors

@@ -7,9 +7,15 @@ use super::{Caller, Keys, Values, Workload, number};
 use crate::check::register::Step;
 use crate::check::{Search, Verdict, judge, register};
 use crate::history::{Error, History};
+use crate::wire::Script;
+
+/// How Redis libraries release a lock.
+const DELETE_IF: &str = "
+    if redis.call('GET', KEYS[1]) == ARGV[1] then return {redis.call('DEL', KEYS[1])} end
+    return {0}";
 
 /// What is asked for. `result` is the value or null of a read, null of a write, whether it happened of a
-/// swap, and whether the key was there of a delete.
+/// swap and of a conditional delete, and whether the key was there of a delete.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Op {
@@ -21,6 +27,8 @@ pub enum Op {
     Swap(i64, i64),
     /// `"delete"`
     Delete,
+    /// `{"delete_if": 5}`: deletes the key if it is 5.
+    DeleteIf(i64),
 }
 
 /// One operation with its answer, if it says something.
@@ -31,6 +39,7 @@ pub fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<Step>> 
         Op::Write(value) => Some(Step::Write { value, mortal: false }),
         Op::Swap(from, to) => Some(Step::Swap { from, to, done: flag()? }),
         Op::Delete => Some(Step::Delete { found: flag()? }),
+        Op::DeleteIf(value) => Some(Step::DeleteIf { value, done: flag()? }),
     })
 }
 
@@ -61,11 +70,25 @@ impl Clients {
         call.end(&read);
         read.ok().flatten()
     }
+
+    /// Compares with the value that it has just read, or with another one.
+    async fn delete_if(&self, caller: &mut Caller, key: String) {
+        let read = self.read(caller, &key).await.unwrap_or(0);
+        let value = read.saturating_sub(i64::from(caller.chance(30)));
+        let call = caller.begin_script(&key, &Op::DeleteIf(value));
+        let (keys, args) = (vec![key], vec![value.to_string()]);
+        let script = Script { text: DELETE_IF, keys, args, read_only: false };
+        call.end(&caller.script::<1>(&script).await.map(|[deleted]| deleted > 0));
+    }
 }
 
 impl Workload for Clients {
     async fn step(&self, caller: &mut Caller) {
         let key = self.keys.next();
+        if caller.chooses_script(30) {
+            self.delete_if(caller, key).await;
+            return;
+        }
         if caller.chance(40) {
             self.read(caller, &key).await;
             return;

@@ -64,7 +64,13 @@ impl SequentialSpec for Object {
                     }
                     json!(is_there)
                 }
-                _ => panic!("{op}"),
+                _ => {
+                    let is_there = *value == *op.get("delete_if").unwrap();
+                    if is_there {
+                        *value = Value::Null;
+                    }
+                    json!(is_there)
+                }
             },
             Object::Set(all) => match op.get("add") {
                 Some(one) => {
