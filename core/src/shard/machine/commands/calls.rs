@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::redis::call::{CallFn, Db, Ttl, View};
+use crate::redis::call::{CallFn, Db, Ttl, View, WriteFn};
 use crate::redis::error_reply::error_reply;
 use crate::redis::{TOO_LONG, table};
 use crate::shard::keyspace::{EntryId, EntryParts};
@@ -21,15 +21,20 @@ impl Machine {
         }
         let result = table::function_of(call).and_then(|run| match run {
             CallFn::Read(run) => run(self, &call.keys, &call.args),
-            CallFn::Write(run) => self.evicting_after(|machine| {
-                run(
-                    &mut CallWriter { machine, call, version: Some(version) },
-                    &call.keys,
-                    &call.args,
-                )
-            }),
+            CallFn::Write(run) => self.run_write(run, call, version),
         });
         Reply::Resp(pack(result))
+    }
+
+    fn run_write(
+        &mut self,
+        run: WriteFn,
+        call: &Call,
+        version: u64,
+    ) -> Result<RespValue, RespValue> {
+        self.evicting_after(|machine| {
+            run(&mut CallWriter { machine, call, version: Some(version) }, &call.keys, &call.args)
+        })
     }
 
     pub(in crate::shard::machine) fn read_call(
@@ -148,5 +153,51 @@ impl Db for CallWriter<'_> {
             self.machine.remove(id);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::machine::commands::tests::{get, version};
+    use crate::shard::machine::tests::config;
+    use crate::types::Level;
+
+    /// No row writes several keys yet. This function does, and counts those that exist afterwards.
+    fn write_all(db: &mut dyn Db, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
+        keys.iter().try_for_each(|key| db.set_string(key, &[7; 500], Ttl::Reset))?;
+        let present = keys.iter().filter(|key| matches!(db.string(key), Ok(Some(_))));
+        Ok(RespValue::Integer(present.count() as i64))
+    }
+
+    /// Writes keys of one slot with one deadline.
+    fn write_keys(machine: &mut Machine, count: usize) -> Result<RespValue, RespValue> {
+        let call = Call {
+            id: 0,
+            level: Level::TWO,
+            keys: (0..count).map(|n| format!("{{t}}{n}").into()).collect(),
+            args: Vec::new(),
+            length_max: 500,
+            value_bytes_max: 500,
+            new_ttl_ms: Some(1_000),
+        };
+        let version = machine.extra_version();
+        machine.run_write(write_all, &call, version)
+    }
+
+    #[test]
+    fn each_key_that_a_call_writes_gets_its_own_version() {
+        let mut machine = Machine::new(config(1 << 20));
+        assert_eq!(write_keys(&mut machine, 3), Ok(RespValue::Integer(3)));
+        assert_eq!(["{t}0", "{t}1", "{t}2"].map(|key| version(&machine, key).0), [1, 2, 3]);
+        assert_eq!(machine.version().0, 3);
+    }
+
+    #[test]
+    fn eviction_waits_for_the_end_of_a_call() {
+        let mut machine = Machine::new(config(4_096));
+        assert_eq!(write_keys(&mut machine, 20), Ok(RespValue::Integer(20)));
+        assert!(machine.stats().bytes <= 4_096);
+        assert!(get(&machine, "{t}0").is_none() && get(&machine, "{t}19").is_some());
     }
 }
