@@ -1,5 +1,7 @@
 //! Property tests of the machine against the model, and of its snapshots against itself.
 
+mod bit_commands;
+mod call_rows;
 mod level_change;
 pub(crate) mod model;
 pub(crate) mod recency;

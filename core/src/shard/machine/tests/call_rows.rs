@@ -1,0 +1,128 @@
+//! Properties of every call row, whatever its arguments. A new row adds samples to `SAMPLES`.
+
+use proptest::sample::{Index, select};
+
+use super::*;
+use crate::redis::plan::Plan;
+use crate::redis::row::Run;
+use crate::redis::table;
+use crate::redis::tests::planned;
+use crate::types::commands::fields::{CacheSettings, Limits};
+use crate::types::{RespValue, ShardAnswer};
+
+/// Well-formed calls. `KEY` stands for a random key and `N` for a random number.
+const SAMPLES: &[&str] = &[
+    "setbit KEY N 1",
+    "setbit KEY N 0",
+    "getbit KEY N",
+    "bitcount KEY N N bit",
+    "bitpos KEY 0 N",
+    "bitpos KEY 1 N N bit",
+    "bitop and KEY KEY KEY",
+    "bitop xor KEY KEY KEY KEY",
+    "bitop not KEY KEY",
+];
+
+/// Typed commands that create keys, make them expire and delete them.
+const OTHERS: &[&str] = &["set KEY N", "set KEY N px 40", "pexpire KEY 15", "del KEY"];
+
+const EDGES: &[&str] =
+    &["", "x", "#3", "4294967295", "4294967296", "9223372036854775807", "-9223372036854775808"];
+
+pub(super) fn machine_of(bytes_max: u64) -> Machine {
+    Machine::new(MachineConfig { level: Level::TWO, ..config(bytes_max) })
+}
+
+/// Plans a command of one step and runs it, a write in an entry of its own.
+pub(super) fn run_at(machine: &mut Machine, stamp_ms: u64, words: &[&[u8]]) -> RespValue {
+    let (steps, render): (_, crate::redis::plan::RenderAll) = match planned(words) {
+        Ok(Plan::Step { step, render }) => {
+            (vec![step], Box::new(|results| render(results.next().unwrap())))
+        }
+        Ok(Plan::Steps { steps, render }) => (steps, render),
+        Ok(other) => panic!("{other:?}"),
+        Err(error) => return error,
+    };
+    let mut results = steps.into_iter().map(|step| match step {
+        TransactionStep::Write(mut command) => {
+            command.stamp(&Limits::default(), &CacheSettings::default());
+            let reply = apply(machine, &at(stamp_ms, vec![write(command)])).remove(0);
+            ShardAnswer::from(reply).into_result()
+        }
+        TransactionStep::Read(query) => {
+            let answer = machine.read(&query, 0).unwrap();
+            ShardAnswer::Read { answer, freshness: Default::default() }.into_result()
+        }
+    });
+    render(&mut results)
+}
+
+fn any_number() -> impl Strategy<Value = String> {
+    prop_oneof![
+        8 => (-20..200i64).prop_map(|n| n.to_string()),
+        4 => (0..9_000i64).prop_map(|n| n.to_string()),
+        1 => select(EDGES).prop_map(str::to_owned),
+    ]
+}
+
+/// A sample with its keys and numbers filled in. Some have a wrong argument, or too few.
+fn any_command() -> impl Strategy<Value = Vec<String>> {
+    let sample = prop_oneof![3 => select(SAMPLES), 1 => select(OTHERS)];
+    let fillings = prop::collection::vec((0..8u8, any_number()), 16);
+    let damage = prop::option::weighted(0.15, (any::<Index>(), prop::option::of(select(EDGES))));
+    (sample, fillings, damage).prop_map(|(sample, fillings, damage)| {
+        let fill = |(word, (key, number)): (&str, (u8, String))| match word {
+            "KEY" => format!("{{t}}{key}"),
+            "N" => number,
+            word => word.to_owned(),
+        };
+        let mut words: Vec<String> = sample.split(' ').zip(fillings).map(fill).collect();
+        if let Some((at, replacement)) = damage.filter(|_| SAMPLES.contains(&sample)) {
+            let at = 1 + at.index(words.len() - 1);
+            match replacement {
+                Some(word) => words[at] = word.to_owned(),
+                None => words.truncate(at),
+            }
+        }
+        words
+    })
+}
+
+fn restored(machine: &mut Machine) -> Machine {
+    let mut restorer = MachineRestorer::new();
+    machine.snapshot_begin();
+    while let Some(chunk) = machine.snapshot_chunk(256) {
+        restorer.push(chunk).unwrap();
+    }
+    machine.snapshot_end();
+    restorer.finish().unwrap()
+}
+
+#[test]
+fn every_call_row_has_a_sample() {
+    for row in table::commands().iter().filter(|row| matches!(row.run, Run::Call(_))) {
+        let is_sample = |sample: &&str| sample.split(' ').next() == Some(row.name);
+        assert!(SAMPLES.iter().any(is_sample), "{}", row.name);
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_restored_replica_equals_one_that_applied_the_calls(
+        log in prop::collection::vec((any_command(), 0..8u64, prop::bool::weighted(0.1)), 1..80),
+    ) {
+        let (mut applied, mut replica, mut now_ms) = (machine_of(LIMIT), machine_of(LIMIT), 0);
+        for (words, passed_ms, restores) in &log {
+            if *restores {
+                replica = restored(&mut replica);
+            }
+            now_ms += passed_ms;
+            let args: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+            let reply = run_at(&mut applied, now_ms, &args);
+            prop_assert_eq!(run_at(&mut replica, now_ms, &args), reply, "{:?}", words);
+            prop_assert_eq!(replica.digest(), applied.digest(), "{:?}", words);
+            prop_assert!(applied.stats().bytes <= LIMIT);
+        }
+        prop_assert_eq!(recency(&replica), recency(&applied));
+    }
+}
