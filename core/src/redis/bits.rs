@@ -7,7 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::call::{Db, Ttl, View};
-use super::parse::{is, parse_i64, syntax_error};
+use super::parse::{c_string, is, parse_i64, syntax_error};
 use super::row::{KeyAccess, Row};
 use crate::types::{Level, RespValue};
 
@@ -27,6 +27,9 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("bitop", -4, 5, Level::TWO, bit_op).flags(&["write", "denyoom"])
         .keys(2, -1, 1, &[&["OW", "update"], READ])
         .about("bitmap", "Combine strings bit by bit and store the result"),
+    Row::write("bitfield", -2, 6, Level::TWO, bit_field).flags(&["write", "denyoom"])
+        .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(access_of_bit_field)
+        .makes_length(length_of_bit_field).about("bitmap", "Get, set and increment integers inside a string"),
 ];
 
 /// `SETBIT key offset 0|1`.
@@ -194,4 +197,211 @@ fn bit_op(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, 
 #[inline]
 fn combine(result: &mut [u8], source: &[u8], operation: impl Fn(u8, u8) -> u8) {
     result.iter_mut().zip(source).for_each(|(byte, other)| *byte = operation(*byte, *other));
+}
+
+/// `BITFIELD key [GET type offset | SET type offset value | INCRBY type offset increment | OVERFLOW mode] ...`.
+fn bit_field(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let operations = parse_field_operations(args)?;
+    let old = db.string(&keys[0])?.unwrap_or_default();
+    let length = written_length(&operations);
+    if length == 0 {
+        return Ok(get_fields(&old, &operations));
+    }
+    // The value grows even for a write that fails with an overflow.
+    let mut value = padded(db, &keys[0], &old, length)?;
+    let mut changed = value.len() > old.len();
+    let mut replies = Vec::with_capacity(operations.len());
+    for &(field, action) in &operations {
+        let before = field.get(&value);
+        let (after, reply) = match action {
+            Action::Get => (None, Some(before)),
+            Action::Set(number, overflow) => {
+                let after = field.fit_argument(number, overflow);
+                (after, after.map(|_| before))
+            }
+            Action::Increment(by, overflow) => {
+                let after = field.fit(i128::from(before) + i128::from(by), overflow);
+                (after, after)
+            }
+        };
+        if let Some(after) = after.filter(|after| *after != before) {
+            field.set(&mut value, after);
+            changed = true;
+        }
+        replies.push(reply.map_or(RespValue::Null, RespValue::Integer));
+    }
+    if changed {
+        db.set_string(&keys[0], &value, Ttl::Keep)?;
+    }
+    Ok(RespValue::Array(replies))
+}
+
+fn get_fields(value: &[u8], operations: &[(BitField, Action)]) -> RespValue {
+    let get = |(field, _): &(BitField, Action)| RespValue::Integer(field.get(value));
+    RespValue::Array(operations.iter().map(get).collect())
+}
+
+fn length_of_bit_field(args: &[Bytes]) -> u64 {
+    parse_field_operations(args).map_or(0, |operations| written_length(&operations))
+}
+
+/// The bytes up to the last field that is written; 0 if all are only read.
+fn written_length(operations: &[(BitField, Action)]) -> u64 {
+    let written = operations.iter().filter(|(_, action)| !matches!(action, Action::Get));
+    written.map(|(field, _)| field.bytes().end as u64).max().unwrap_or(0)
+}
+
+/// Redis looks only at the keywords here, and assumes a write if it cannot follow them.
+fn access_of_bit_field(args: &[Bytes]) -> KeyAccess {
+    let mut rest = args.get(2..).unwrap_or_default();
+    loop {
+        rest = match rest {
+            [] => return READ,
+            [keyword, _, _, rest @ ..] if is(keyword, "get") => rest,
+            [keyword, _, rest @ ..] if is(keyword, "overflow") => rest,
+            _ => return UPDATE,
+        };
+    }
+}
+
+fn parse_field_operations(mut args: &[Bytes]) -> Result<Vec<(BitField, Action)>, RespValue> {
+    let (mut operations, mut overflow) = (Vec::new(), Overflow::Wrap);
+    loop {
+        args = match args {
+            [] => return Ok(operations),
+            [keyword, mode, rest @ ..] if is(keyword, "overflow") => {
+                overflow = Overflow::parse(mode)?;
+                rest
+            }
+            [keyword, kind, offset, rest @ ..] if is(keyword, "get") => {
+                operations.push((BitField::parse(kind, offset)?, Action::Get));
+                rest
+            }
+            [keyword, kind, offset, number, rest @ ..]
+                if is(keyword, "set") || is(keyword, "incrby") =>
+            {
+                let action = if is(keyword, "set") { Action::Set } else { Action::Increment };
+                let field = BitField::parse(kind, offset)?;
+                operations.push((field, action(parse_i64(number)?, overflow)));
+                rest
+            }
+            _ => return Err(syntax_error()),
+        };
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Action {
+    Get,
+    Set(i64, Overflow),
+    Increment(i64, Overflow),
+}
+
+/// What a write does with a number that its field cannot hold.
+#[derive(Clone, Copy)]
+enum Overflow {
+    Wrap,
+    Saturate,
+    Fail,
+}
+
+impl Overflow {
+    fn parse(arg: &[u8]) -> Result<Self, RespValue> {
+        match arg {
+            mode if is(mode, "wrap") => Ok(Overflow::Wrap),
+            mode if is(mode, "sat") => Ok(Overflow::Saturate),
+            mode if is(mode, "fail") => Ok(Overflow::Fail),
+            _ => Err(RespValue::error("ERR Invalid OVERFLOW type specified")),
+        }
+    }
+}
+
+/// A big-endian integer at any bit offset. It spans at most 9 bytes.
+#[derive(Clone, Copy)]
+struct BitField {
+    is_signed: bool,
+    /// Invariant: 1 to 64 if signed, else 1 to 63, so that every value is an `i64`.
+    bits: u32,
+    /// Invariant: below 2^32.
+    offset: u64,
+}
+
+impl BitField {
+    /// Parses a type such as `i16` or `u8`, and an offset in bits or, after `#`, in fields of that type.
+    fn parse(kind: &[u8], offset: &[u8]) -> Result<Self, RespValue> {
+        let kind = c_string(kind).split_first().map(|(sign, bits)| (*sign, parse_i64(bits)));
+        let (is_signed, bits) = match kind {
+            Some((b'i', Ok(bits @ 1..=64))) => (true, bits as u32),
+            Some((b'u', Ok(bits @ 1..=63))) => (false, bits as u32),
+            _ => {
+                return Err(RespValue::error(
+                    "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
+                ));
+            }
+        };
+        let offset = match offset.strip_prefix(b"#") {
+            Some(fields) => parse_offset(fields, bits)?,
+            None => parse_offset(offset, 1)?,
+        };
+        Ok(BitField { is_signed, bits, offset })
+    }
+
+    fn bytes(self) -> Range<usize> {
+        (self.offset / 8) as usize..(self.offset + u64::from(self.bits)).div_ceil(8) as usize
+    }
+
+    /// The field's bytes as the high bytes of a word, and the number of bits below the field in that word.
+    fn window(self, value: &[u8]) -> (u128, u32) {
+        let mut word = [0; 16];
+        let present = self.bytes().map_while(|at| value.get(at));
+        word.iter_mut().zip(present).for_each(|(to, from)| *to = *from);
+        (u128::from_be_bytes(word), 128 - (self.offset % 8) as u32 - self.bits)
+    }
+
+    fn get(self, value: &[u8]) -> i64 {
+        let (word, shift) = self.window(value);
+        self.wrap((word >> shift) as u64)
+    }
+
+    /// `value` must cover the field.
+    fn set(self, value: &mut [u8], number: i64) {
+        let (word, shift) = self.window(value);
+        let mask = ((1 << self.bits) - 1) << shift;
+        let word = (word & !mask) | (((number as u128) << shift) & mask);
+        value[self.bytes()].copy_from_slice(&word.to_be_bytes()[..self.bytes().len()]);
+    }
+
+    /// The number that the lowest bits of `word` stand for.
+    fn wrap(self, word: u64) -> i64 {
+        let unused = 64 - self.bits;
+        let high = word << unused;
+        if self.is_signed { (high as i64) >> unused } else { (high >> unused) as i64 }
+    }
+
+    fn min_max(self) -> (i64, i64) {
+        let unused = 64 - self.bits;
+        match self.is_signed {
+            true => (i64::MIN >> unused, i64::MAX >> unused),
+            false => (0, (u64::MAX >> unused) as i64),
+        }
+    }
+
+    /// The number to store for `number`; `None` if the write fails.
+    fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
+        let (min, max) = self.min_max();
+        let nearest = number.clamp(min.into(), max.into());
+        match overflow {
+            Overflow::Wrap => Some(self.wrap(number as u64)),
+            Overflow::Saturate => Some(nearest as i64),
+            Overflow::Fail => (nearest == number).then_some(nearest as i64),
+        }
+    }
+
+    /// As `fit`, for the argument of `SET`. Redis takes a negative number as too large if the field is unsigned, or
+    /// if the distance to the field's maximum overflows an `i64`.
+    fn fit_argument(self, number: i64, overflow: Overflow) -> Option<i64> {
+        let (_, max) = self.min_max();
+        let as_unsigned = !self.is_signed || (self.bits < 64 && max.checked_sub(number).is_none());
+        self.fit(if as_unsigned { (number as u64).into() } else { number.into() }, overflow)
+    }
 }

@@ -4,7 +4,7 @@ use super::call_rows::{machine_of, run_at};
 use super::*;
 use crate::redis::TOO_LONG;
 use crate::shard::machine::commands::tests::{get, version};
-use crate::types::RespValue::{self, Integer};
+use crate::types::RespValue::{self, Array, Integer};
 
 fn run(machine: &mut Machine, command: &str) -> RespValue {
     run_at(machine, 0, &Vec::from_iter(command.split(' ').map(str::as_bytes)))
@@ -67,4 +67,13 @@ fn a_lock_is_neither_source_nor_destination() {
         );
     }
     assert_eq!((machine.stats().locks, value_of(&machine, "k")), (1, Some("a".to_owned())));
+}
+
+#[test]
+fn bitfield_writes_nothing_if_one_field_is_beyond_the_limit() {
+    let mut machine = machine_of(256 << 20);
+    let reply = run(&mut machine, "bitfield k set u8 0 1 incrby i64 8388545 1");
+    assert_eq!((reply, get(&machine, "k")), (RespValue::error(TOO_LONG), None));
+    let reply = run(&mut machine, "bitfield k incrby i64 8388544 -2 get i64 4294967295");
+    assert_eq!(reply, Array(vec![Integer(-2), Integer(0)]));
 }

@@ -21,6 +21,8 @@ const SAMPLES: &[&str] = &[
     "bitop and KEY KEY KEY",
     "bitop xor KEY KEY KEY KEY",
     "bitop not KEY KEY",
+    "bitfield KEY set i64 N N get u63 N",
+    "bitfield KEY overflow sat incrby i5 N N overflow fail incrby u1 N N",
 ];
 
 /// Typed commands that create keys, make them expire and delete them.
