@@ -30,6 +30,8 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("bitfield", -2, 6, Level::TWO, bit_field).flags(&["write", "denyoom"])
         .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(access_of_bit_field)
         .makes_length(length_of_bit_field).about("bitmap", "Get, set and increment integers inside a string"),
+    Row::read("bitfield_ro", -2, 7, Level::TWO, bit_field_ro).flags(&["readonly", "fast"]).key(&[READ])
+        .about("bitmap", "Get integers inside a string"),
 ];
 
 /// `SETBIT key offset 0|1`.
@@ -234,6 +236,15 @@ fn bit_field(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
         db.set_string(&keys[0], &value, Ttl::Keep)?;
     }
     Ok(RespValue::Array(replies))
+}
+
+/// `BITFIELD_RO key [GET type offset ...]`.
+fn bit_field_ro(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let operations = parse_field_operations(args)?;
+    if written_length(&operations) > 0 {
+        return Err(RespValue::error("ERR BITFIELD_RO only supports the GET subcommand"));
+    }
+    Ok(get_fields(&view.string(&keys[0])?.unwrap_or_default(), &operations))
 }
 
 fn get_fields(value: &[u8], operations: &[(BitField, Action)]) -> RespValue {

@@ -77,3 +77,13 @@ fn bitfield_writes_nothing_if_one_field_is_beyond_the_limit() {
     let reply = run(&mut machine, "bitfield k incrby i64 8388544 -2 get i64 4294967295");
     assert_eq!(reply, Array(vec![Integer(-2), Integer(0)]));
 }
+
+#[test]
+fn bitfield_ro_only_reads() {
+    let mut machine = machine_of(1 << 20);
+    run(&mut machine, "set k ab");
+    let reply = run(&mut machine, "bitfield_ro k get u8 #1 get i4 12");
+    assert_eq!(reply, Array(vec![Integer(98), Integer(2)]));
+    let error = RespValue::error("ERR BITFIELD_RO only supports the GET subcommand");
+    assert_eq!(run(&mut machine, "bitfield_ro k set u8 0 1"), error);
+}

@@ -23,6 +23,7 @@ const SAMPLES: &[&str] = &[
     "bitop not KEY KEY",
     "bitfield KEY set i64 N N get u63 N",
     "bitfield KEY overflow sat incrby i5 N N overflow fail incrby u1 N N",
+    "bitfield_ro KEY get i64 N",
 ];
 
 /// Typed commands that create keys, make them expire and delete them.
