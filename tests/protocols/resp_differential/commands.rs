@@ -8,7 +8,7 @@ use crate::resp_differential::redis::Redis;
 use crate::resp_differential::reply::Reply;
 
 /// Younger than Redis 7.0, or ours alone.
-const NOT_THERE: [&str; 7] = [
+const NOT_THERE: [&str; 8] = [
     "client|no-touch",
     "client|redirect",
     "client|setinfo",
@@ -16,6 +16,7 @@ const NOT_THERE: [&str; 7] = [
     "delifeq",
     "digest",
     "msetex",
+    "script|show",
 ];
 
 fn sorted(reply: &Reply) -> Vec<String> {
@@ -85,6 +86,13 @@ async fn commands_are_told_of_as_redis_does() {
         "persist k",
         "mget a b",
         "psetex a 1 v",
+        "bitop and a b c",
+        "bitfield k overflow sat get u8 0",
+        "bitfield k get u8 0 incrby u8 0 1",
+        "bitfield k get u8",
+        "eval s 2 a b c",
+        "evalsha_ro s 1 a",
+        "eval s 0",
         "nope a",
         "object help",
         "config get x",

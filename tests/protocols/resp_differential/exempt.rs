@@ -14,7 +14,7 @@ pub struct Exemption {
 }
 
 /// All of them.
-pub const EXEMPTIONS: [Exemption; 9] = [
+pub const EXEMPTIONS: [Exemption; 10] = [
     Exemption { row: "can differ by milliseconds", matches: times_pass },
     Exemption { row: "sorted by bytes", matches: order_of_keys },
     Exemption { row: "any key", matches: random_key },
@@ -24,6 +24,7 @@ pub const EXEMPTIONS: [Exemption; 9] = [
     Exemption { row: "an error if the key exists", matches: idle_time },
     Exemption { row: "logical bytes", matches: memory_usage },
     Exemption { row: "bytes that are not UTF-8", matches: error_bytes },
+    Exemption { row: "wording of Lua", matches: lua_wording },
 ];
 
 /// The document's name of this difference, if it has one.
@@ -107,6 +108,22 @@ fn error_bytes(_: &Words, ours: &Reply, theirs: &Reply) -> bool {
         }
         _ => false,
     }
+}
+
+/// Luau words the errors of its parser and its VM differently. The position before the message, and the digest and
+/// position after it, are equal.
+fn lua_wording(_: &Words, ours: &Reply, theirs: &Reply) -> bool {
+    fn parts(reply: &Reply) -> Option<(&str, &str, &str, &str)> {
+        let (prefix, rest) = reply.error()?.split_once("user_script:")?;
+        let (line, rest) = rest.split_once(": ")?;
+        let (message, suffix) = rest.rsplit_once(" script: ").unwrap_or((rest, ""));
+        Some((prefix, line, message, suffix))
+    }
+    let (Some(ours), Some(theirs)) = (parts(ours), parts(theirs)) else { return false };
+    let (prefix, line, message, suffix) = theirs;
+    let is_from_lua =
+        prefix.starts_with("ERR Error compiling script") || message.starts_with("attempt to ");
+    is_from_lua && (ours.0, ours.1, ours.3) == (prefix, line, suffix)
 }
 
 /// "Exact sums": `INCRBYFLOAT` of Redis adds in the `long double` of its machine. Both answers are the

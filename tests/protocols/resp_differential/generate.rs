@@ -3,6 +3,9 @@
 //! Time must not matter: times to live are over already or last for minutes. Numbers that would make
 //! Redis allocate hundreds of megabytes are left out.
 
+mod bitmaps;
+mod lua_scripts;
+
 use raftcache::runtime::random::Random;
 use raftcache_core::redis::table;
 use raftcache_core::types::limits::KEY_BYTES_MAX;

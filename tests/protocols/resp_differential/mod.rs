@@ -11,6 +11,7 @@ mod exempt;
 mod generate;
 mod info;
 mod long;
+mod lua;
 mod pair;
 mod redis;
 mod reply;
