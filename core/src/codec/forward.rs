@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::forward_error::{get_error, put_error};
 use super::log_record;
-use crate::types::commands::fields::get_key;
+use crate::types::commands::fields::{get_key, put_key};
 use crate::types::limits::BATCH_WRITES_MAX;
 use crate::types::reply_record::{
     get_answer, get_found, get_reply, put_answer, put_found, put_reply,
@@ -222,7 +222,7 @@ impl Request {
                 wire::put_varint(&mut out, queries.len() as u64);
                 for query in queries {
                     match query {
-                        Query::Get(Get { key }) if values => wire::put_bytes(&mut out, key),
+                        Query::Get(Get { key }) if values => put_key(&mut out, key),
                         other => other.encode(&mut out),
                     }
                 }

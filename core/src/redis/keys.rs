@@ -1,4 +1,5 @@
-//! Commands for keys of any type: `EXISTS`, `DEL`, `GETDEL`, `TOUCH`, `RENAME`, `COPY`, `OBJECT`, `MEMORY USAGE`.
+//! Commands for keys of any type: `EXISTS`, `DEL`, `GETDEL`, `TOUCH`, `RENAME`, `COPY`, `MOVE`, `OBJECT`,
+//! `MEMORY USAGE`.
 
 use crate::types::RespValue;
 use crate::types::limits::logical_bytes;
@@ -8,7 +9,7 @@ use crate::types::{
 };
 use bytes::Bytes;
 
-use super::parse::{is, key, parse_i64, syntax_error};
+use super::parse::{database, is, key, parse_i64, syntax_error};
 use super::plan::{Context, Plan};
 use super::row::Row;
 use super::strings::{compared, comparison};
@@ -32,6 +33,8 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("memory", -2, memory)
         .about("server", "A container for memory diagnostics commands")
         .subcommands(MEMORY),
+    Row::typed("move", 3, move_key).flags(&["write", "fast"]).key(&[&["RW", "access", "update"]])
+        .about("generic", "Move a key to another database"),
     Row::typed("object", -2, object)
         .about("generic", "A container for object introspection commands")
         .categories(&[]).subcommands(OBJECT),
@@ -150,8 +153,7 @@ fn get_del(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Pla
     Ok(Plan::one(TransactionStep::Write(Command::GetDelete(delete)), render::previous_value))
 }
 
-/// Redis's error for a database number that does not fit 32 bits.
-const NOT_INT: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
+const SAME_KEY: &str = "ERR source and destination objects are the same";
 
 /// `RENAME key newkey`, `RENAMENX key newkey`.
 fn rename(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
@@ -172,31 +174,36 @@ fn renamed(result: Result<ShardAnswer, Error>, if_absent: bool) -> RespValue {
     })
 }
 
-/// `COPY source destination [DB 0] [REPLACE]`. There is one database.
+/// `COPY source destination [DB database] [REPLACE]`.
 fn copy(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
-    let mut condition = Condition::IfAbsent;
+    let (mut condition, mut target) = (Condition::IfAbsent, *context);
     let mut options = args[3..].iter();
     while let Some(keyword) = options.next() {
         if is(keyword, "replace") {
             condition = Condition::Always;
         } else if is(keyword, "db") {
-            let database = parse_i64(options.next().ok_or_else(syntax_error)?)?;
-            if i32::try_from(database).is_err() {
-                return Err(RespValue::error(NOT_INT));
-            }
-            if database != 0 {
-                return Err(RespValue::error("ERR DB index is out of range"));
-            }
+            target.database = database(options.next().ok_or_else(syntax_error)?)?;
         } else {
             return Err(syntax_error());
         }
     }
-    if args[1] == args[2] {
-        return Err(RespValue::error("ERR source and destination objects are the same"));
+    if args[1] == args[2] && target.database == context.database {
+        return Err(RespValue::error(SAME_KEY));
     }
-    let (key, to) = (key(&args[1], context)?, key(&args[2], context)?);
+    let (key, to) = (key(&args[1], context)?, key(&args[2], &target)?);
     let copy = TransactionStep::Write(Command::Copy(CopyKey { key, to, condition }));
     Ok(Plan::one(copy, render::took_effect))
+}
+
+/// `MOVE key database`. A key has the same slot in every database, so this is a rename within a shard.
+fn move_key(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
+    let target = Context { database: database(&args[2])?, ..*context };
+    if target.database == context.database {
+        return Err(RespValue::error(SAME_KEY));
+    }
+    let (key, to) = (key(&args[1], context)?, key(&args[1], &target)?);
+    let rename = Command::Rename(CopyKey { key, to, condition: Condition::IfAbsent });
+    Ok(Plan::one(TransactionStep::Write(rename), render::took_effect))
 }
 
 /// Longest string that Redis keeps in one allocation with its object
@@ -271,7 +278,7 @@ fn memory(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Resul
         }
     }
     let key = key(&args[2], context)?;
-    let key_len = key.len();
+    let key_len = args[2].len();
     Ok(Plan::one(steps::inspect(key), move |result| {
         render::meta(result, |meta| match meta {
             None => RespValue::Null,
@@ -392,9 +399,12 @@ mod tests {
         assert_eq!(condition(&["copy", "a", "b", "DB", "0", "Replace"]), Condition::Always);
         assert_eq!(error(&["copy", "a", "b", "db"]), "ERR syntax error");
         assert_eq!(error(&["copy", "a", "b", "over"]), "ERR syntax error");
-        assert_eq!(error(&["copy", "a", "b", "db", "1"]), "ERR DB index is out of range");
+        assert_eq!(error(&["copy", "a", "b", "db", "16"]), "ERR DB index is out of range");
         assert_eq!(error(&["copy", "a", "b", "db", "x"]), NOT_INTEGER);
-        assert_eq!(error(&["copy", "a", "b", "db", "4294967296"]), NOT_INT);
+        assert_eq!(
+            error(&["copy", "a", "b", "db", "4294967296"]),
+            "ERR value is out of range, value must between -2147483648 and 2147483647"
+        );
         let same = "ERR source and destination objects are the same";
         assert_eq!(error(&["copy", "a", "a"]), same);
     }

@@ -3,13 +3,13 @@
 use crate::types::Level;
 use crate::types::RespValue;
 use crate::types::commands::level_of;
-use crate::types::{Consistency, Error, ShardAnswer, TransactionStep};
+use crate::types::{Consistency, Error, KeyScope, ShardAnswer, SlotSet, TransactionStep};
 
 use super::error_reply::error_reply;
 use super::scripts::ScriptPlan;
 use crate::types::Database;
 use crate::types::commands::fields::Limits;
-use crate::types::request::{Operation, Response};
+use crate::types::request::{Operation, Response, ScanRequest};
 use bytes::Bytes;
 
 /// Renders the result of one step. A closure that captures nothing costs no allocation.
@@ -47,12 +47,13 @@ pub enum Plan {
 pub enum Procedure {
     /// `KEYS`: all matching keys. A key that exists from the first operation to the last is included.
     Keys {
+        scope: KeyScope,
         /// Glob pattern; `None` for all.
         pattern: Option<Bytes>,
         consistency: Consistency,
     },
     /// `RANDOMKEY`: any key, or nothing if there is none.
-    RandomKey { consistency: Consistency },
+    RandomKey { scope: KeyScope, consistency: Consistency },
 }
 
 impl std::fmt::Debug for Plan {
@@ -90,6 +91,26 @@ impl Plan {
             Plan::Script(_) => Level::TWO,
             Plan::Operation { .. } | Plan::Procedure(_) | Plan::Reply(_) => Level::ONE,
         }
+    }
+
+    /// Restricts a command over the whole keyspace to some slots. Any other plan stays as it is, and `slots` is not
+    /// called.
+    #[must_use]
+    pub fn within_slots(mut self, slots: impl FnOnce() -> SlotSet) -> Plan {
+        let restriction = match &mut self {
+            Plan::Operation {
+                operation:
+                    Operation::Scan(ScanRequest { scope, .. }) | Operation::Size { scope, .. },
+                ..
+            }
+            | Plan::Procedure(Procedure::Keys { scope, .. } | Procedure::RandomKey { scope, .. }) => {
+                &mut scope.slots
+            }
+            Plan::Operation { operation: Operation::Flush { slots, .. }, .. } => slots,
+            _ => return self,
+        };
+        *restriction = Some(slots());
+        self
     }
 
     pub fn one(

@@ -39,13 +39,14 @@ const COUNT_DEFAULT: u32 = 10;
 
 /// `KEYS pattern`.
 fn keys(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
-    let pattern = pattern(&args[1])?;
-    Ok(Plan::Procedure(Procedure::Keys { pattern, consistency: context.consistency }))
+    let (scope, pattern) = (context.database.into(), pattern(&args[1])?);
+    Ok(Plan::Procedure(Procedure::Keys { scope, pattern, consistency: context.consistency }))
 }
 
 /// `RANDOMKEY`.
 fn random_key(_: &'static Row, _: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
-    Ok(Plan::Procedure(Procedure::RandomKey { consistency: context.consistency }))
+    let scope = context.database.into();
+    Ok(Plan::Procedure(Procedure::RandomKey { scope, consistency: context.consistency }))
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`. A count above `SCAN_KEYS_MAX` is shortened
@@ -69,8 +70,8 @@ fn scan(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, 
             return Err(syntax_error());
         }
     }
-    let consistency = context.consistency;
-    let scan = ScanRequest { cursor, count, pattern: matching, consistency };
+    let (scope, consistency) = (context.database.into(), context.consistency);
+    let scan = ScanRequest { scope, cursor, count, pattern: matching, consistency };
     Ok(Plan::operation(Operation::Scan(scan), move |result| {
         render::answer(result, |answer| match answer {
             Response::Scanned { cursor, keys } => {
@@ -85,8 +86,8 @@ fn scan(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, 
 
 /// `DBSIZE`.
 fn size(_: &'static Row, _: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
-    let consistency = context.consistency;
-    Ok(Plan::operation(Operation::Size { consistency }, |result| {
+    let (scope, consistency) = (context.database.into(), context.consistency);
+    Ok(Plan::operation(Operation::Size { scope, consistency }, |result| {
         render::answer(result, |answer| match answer {
             Response::Size(keys) => Some(render::integer(*keys)),
             _ => None,
@@ -94,15 +95,15 @@ fn size(_: &'static Row, _: &[Bytes], context: &Context<'_>) -> Result<Plan, Res
     }))
 }
 
-/// `FLUSHDB [ASYNC | SYNC]`, `FLUSHALL [ASYNC | SYNC]`. In both modes the keys vanish at once, and their memory is
-/// freed in the background.
-fn flush(_: &'static Row, args: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
+/// `FLUSHDB [ASYNC | SYNC]`, `FLUSHALL [ASYNC | SYNC]`. Both modes are the same.
+fn flush(row: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     match &args[1..] {
         [] => {}
         [keyword] if is(keyword, "async") || is(keyword, "sync") => {}
         _ => return Err(syntax_error()),
     }
-    Ok(Plan::operation(Operation::Flush, |result| {
+    let database = (row.name == "flushdb").then_some(context.database);
+    Ok(Plan::operation(Operation::Flush { database, slots: None }, |result| {
         render::answer(result, |answer| match answer {
             Response::Shard(ShardAnswer::Written(Reply::Done)) => Some(RespValue::OK),
             _ => None,
@@ -139,6 +140,7 @@ fn cursor(arg: &[u8]) -> Result<u64, RespValue> {
 #[cfg(test)]
 mod tests {
     use crate::types::limits::PATTERN_BYTES_MAX;
+    use crate::types::{Slot, SlotSet};
 
     use super::*;
     use crate::redis::tests::*;
@@ -177,6 +179,20 @@ mod tests {
         let rendered = render_operation(&["scan", "0"], found());
         assert_eq!(rendered, of(vec![RespValue::text("a")]));
         assert_eq!(render_operation(&["scan", "0", "type", "hash"], found()), of(Vec::new()));
+    }
+
+    #[test]
+    fn only_commands_over_the_keyspace_are_restricted_to_slots() {
+        let slots: SlotSet = [Slot(4711)].into_iter().collect();
+        let restricted = format!("slots: {:?}", Some(&slots));
+        for line in ["keys *", "scan 0", "randomkey", "dbsize", "flushdb", "flushall"] {
+            let plan = plan_of(&Vec::from_iter(line.split(' '))).within_slots(|| slots.clone());
+            assert!(format!("{plan:?}").contains(&restricted), "{plan:?}");
+        }
+        for words in [&["get", "k"][..], &["msetnx", "k", "v"]] {
+            let plan = plan_of(words).within_slots(|| panic!("{words:?} needs no slots"));
+            assert_eq!(format!("{plan:?}"), format!("{:?}", plan_of(words)));
+        }
     }
 
     #[test]

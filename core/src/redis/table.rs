@@ -136,7 +136,7 @@ const UNSUPPORTED: &[&str] = &[
     "hdel", "hexists", "hget", "hgetall", "hincrby", "hincrbyfloat", "hkeys", "hlen", "hmget", "hmset",
     "hrandfield", "hscan", "hset", "hsetnx", "hstrlen", "hvals", "lastsave", "latency", "lcs", "lindex",
     "linsert", "llen", "lmove", "lmpop", "lolwut", "lpop", "lpos", "lpush", "lpushx", "lrange", "lrem", "lset",
-    "ltrim", "migrate", "module", "monitor", "move", "pfadd", "pfcount", "pfdebug", "pfmerge", "pfselftest",
+    "ltrim", "migrate", "module", "monitor", "pfadd", "pfcount", "pfdebug", "pfmerge", "pfselftest",
     "psubscribe", "psync", "publish", "pubsub", "punsubscribe", "replconf", "replicaof", "restore",
     "restore-asking", "role", "rpop", "rpoplpush", "rpush", "rpushx", "sadd", "save", "scard", "sdiff",
     "sdiffstore", "shutdown", "sinter", "sintercard", "sinterstore", "sismember", "slaveof", "slowlog",

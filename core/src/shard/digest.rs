@@ -2,6 +2,7 @@
 //! element, so an insert or a removal updates it in constant time.
 
 use super::keyspace::{Entry, Shape};
+use crate::types::database::split_stored_key;
 
 /// A bijection in which every bit of the input moves about half the bits of the output
 /// (finalizer of SplitMix64, Steele, Lea and Flood 2014).
@@ -16,14 +17,16 @@ pub fn fold(values: &[u64]) -> u64 {
     values.iter().fold(0x9e37_79b9_7f4a_7c15, |hash, value| mix(hash ^ mix(*value)))
 }
 
-/// Hashes a cache entry: key, value, kind, shape, deadline and version.
+/// Hashes a cache entry: database, key, value, kind, shape, deadline and version.
 pub fn of_entry(entry: &Entry) -> u64 {
     let of_shape = match entry.shape() {
         Shape::Plain => 0,
         Shape::Lock => 1 << 32,
         Shape::Filled => 2 << 32,
     };
-    let shape = of_shape | (entry.key().len() as u64) << 8 | u64::from(entry.kind.tag());
+    let (database, key) = split_stored_key(entry.key());
+    let of_key = u64::from(database.number()) << 40 | (key.len() as u64) << 8;
+    let shape = of_shape | of_key | u64::from(entry.kind.tag());
     fold(&[entry.data_hash(), shape, entry.deadline_ms, entry.version])
 }
 

@@ -64,9 +64,11 @@ impl Deadlines {
         self.by_deadline.range(after..).next().map(|(key, _)| key.0 >> SLOT_BITS)
     }
 
-    /// Counts the entries that have expired at this log time. Linear in their number.
-    pub fn due(&self, log_time_ms: u64) -> usize {
-        self.by_deadline.range(..=(place(log_time_ms, Slot(SLOTS - 1)), u64::MAX)).count()
+    /// The entries that have expired at this log time.
+    pub fn due(&self, log_time_ms: u64) -> impl Iterator<Item = EntryId> {
+        self.by_deadline
+            .range(..=(place(log_time_ms, Slot(SLOTS - 1)), u64::MAX))
+            .map(|(_, id)| *id)
     }
 
     /// 0 if no entry has a deadline.

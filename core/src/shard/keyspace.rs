@@ -14,9 +14,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use super::shape::{Refill, Shape};
 use super::snapshot_record::EntryRecord;
+use crate::types::database::{DATABASES, client_key, split_stored_key};
 pub use crate::types::limits::{ENTRY_OVERHEAD_BYTES, logical_bytes};
 use crate::types::slot::slot_of;
-use crate::types::{Slot, ValueKind};
+use crate::types::{Database, Slot, ValueKind};
 
 /// Index of a cache entry in this replica's slab.
 pub type EntryId = u32;
@@ -95,8 +96,14 @@ impl Entry {
         }
     }
 
+    /// The stored key.
     pub fn key(&self) -> &[u8] {
         &self.data[..usize::from(self.key_len)]
+    }
+
+    #[inline]
+    pub fn database(&self) -> Database {
+        Database::of(self.key())
     }
 
     /// The value: a cheap handle on the entry's allocation, which lives as long as the handle.
@@ -115,7 +122,13 @@ impl Entry {
 
     /// Logical bytes, as the shard's limit counts them.
     pub fn bytes(&self) -> u64 {
-        logical_bytes(self.data.len())
+        logical_bytes(self.client_bytes())
+    }
+
+    /// Bytes of `data` without the prefix of the stored key.
+    #[inline]
+    fn client_bytes(&self) -> usize {
+        self.data.len() - usize::from(self.key_len) + client_key(self.key()).len()
     }
 
     /// Whether it is alive at this log time (INV-4: at its deadline it is gone).
@@ -166,6 +179,45 @@ fn placed(entry: &Entry, id: EntryId) -> u64 {
     u64::from(position_of(entry)) << 32 | u64::from(id)
 }
 
+fn is_large(entry: &Entry) -> bool {
+    entry.data.len() > LARGE_BYTES && entry.client_bytes() > LARGE_BYTES
+}
+
+/// Hashes data that begins with a stored key of `key_len` bytes. The database changes the seed, and the prefix is left
+/// out.
+#[inline]
+fn hash_data(data: &[u8], key_len: usize, seed: u64) -> u64 {
+    let (database, key) = split_stored_key(&data[..key_len]);
+    xxh3_64_with_seed(&data[key_len - key.len()..], seed.wrapping_add(database.number().into()))
+}
+
+/// Totals over the entries of one database, expired ones included.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DatabaseTotals {
+    pub keys: usize,
+    pub keys_with_deadline: usize,
+    /// The sum of these deadlines, log time.
+    pub deadlines_ms: u128,
+}
+
+impl DatabaseTotals {
+    fn add(&mut self, entry: &Entry) {
+        self.keys += 1;
+        if entry.deadline_ms != NEVER {
+            self.keys_with_deadline += 1;
+            self.deadlines_ms += u128::from(entry.deadline_ms);
+        }
+    }
+
+    fn remove(&mut self, entry: &Entry) {
+        self.keys -= 1;
+        if entry.deadline_ms != NEVER {
+            self.keys_with_deadline -= 1;
+            self.deadlines_ms -= u128::from(entry.deadline_ms);
+        }
+    }
+}
+
 /// The cache entries of a group.
 #[derive(Debug)]
 pub struct Keyspace {
@@ -183,6 +235,8 @@ pub struct Keyspace {
     locks: (usize, u64),
     /// Invariant: how many entries have more than `LARGE_BYTES` of key and value.
     large: usize,
+    /// Invariant: the totals of each database, by its number.
+    databases: Box<[DatabaseTotals; DATABASES]>,
 }
 
 /// Spreads a 4-byte key hash over the 64 bits the index uses (it takes the highest 7 and the lowest).
@@ -211,6 +265,7 @@ impl Keyspace {
             bytes: 0,
             locks: (0, 0),
             large: 0,
+            databases: Box::default(),
         }
     }
 
@@ -242,23 +297,34 @@ impl Keyspace {
         self.large
     }
 
+    pub fn totals(&self, database: Database) -> &DatabaseTotals {
+        &self.databases[usize::from(database.number())]
+    }
+
+    /// Whether no other database has an entry.
+    pub fn holds_only(&self, database: Database) -> bool {
+        self.totals(database).keys == self.len
+    }
+
     fn on_insert(&mut self, entry: &Entry) {
+        self.databases[usize::from(entry.database().number())].add(entry);
         if entry.is_lock() {
             self.locks = (self.locks.0 + 1, self.locks.1 + entry.bytes());
         }
-        self.large += usize::from(entry.data.len() > LARGE_BYTES);
+        self.large += usize::from(is_large(entry));
     }
 
     fn on_remove(&mut self, entry: &Entry) {
+        self.databases[usize::from(entry.database().number())].remove(entry);
         if entry.is_lock() {
             self.locks = (self.locks.0 - 1, self.locks.1 - entry.bytes());
         }
-        self.large -= usize::from(entry.data.len() > LARGE_BYTES);
+        self.large -= usize::from(is_large(entry));
     }
 
     /// The 4-byte seeded hash of a key, as touches carry it.
     pub fn hash_of(&self, key: &[u8]) -> u32 {
-        xxh3_64_with_seed(key, self.seed) as u32
+        hash_data(key, key.len(), self.seed) as u32
     }
 
     /// Finds a key, whose hash must be `hash_of(key)`.
@@ -346,7 +412,7 @@ impl Keyspace {
         data.extend_from_slice(parts.value);
         rest.iter().for_each(|piece| data.extend_from_slice(piece));
         Entry {
-            data_hash: xxh3_64_with_seed(&data, self.seed),
+            data_hash: hash_data(&data, parts.key.len(), self.seed),
             data: data.into(),
             deadline_ms: parts.deadline_ms,
             version: parts.version,
@@ -369,7 +435,7 @@ impl Keyspace {
                 return Ok(Some(id));
             }
             let Some(entry) = self.peek(id) else { continue };
-            if xxh3_64_with_seed(&entry.data, self.seed) != entry.data_hash {
+            if hash_data(&entry.data, entry.key_len.into(), self.seed) != entry.data_hash {
                 return Err(id);
             }
             bytes += entry.data.len();

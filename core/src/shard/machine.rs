@@ -25,7 +25,7 @@ use std::sync::Arc;
 pub use commands::{Garbage, decimal_sum};
 pub use export::{ExportLimits, ExportedEntry};
 pub use outgoing::MigrationLag;
-pub use read::{Due, Lookup, MachineStats, TTL_LAG_MS_MAX};
+pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX};
 pub use refill::{Refillable, Refilled};
 pub use scripts::{ScriptBatch, ScriptOutcome, ScriptShell, ScriptsRun};
 
@@ -44,12 +44,13 @@ use super::watcher::SharedWatcher;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::testing::probe::{Probe, reached};
 use crate::types::commands::fields::value_digest;
+use crate::types::database::client_key;
 use crate::types::limits::{BATCH_WRITES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS};
 use crate::types::slot::{Slot, slot_of};
 use crate::types::slot_set::SlotSet;
 use crate::types::{
-    Batch, ClockUpdate, Command, Condition, Expiry, Level, MigrationId, Refusal, Reply, Version,
-    Write, positions, wire,
+    Batch, ClockUpdate, Command, Condition, Expiry, Level, MigrationId, Origin, Refusal, Reply,
+    Version, Write, positions, wire,
 };
 
 /// Expired entries that one log entry reaps, besides two for each of its writes: faster than they can be added, and
@@ -315,7 +316,11 @@ impl Machine {
         // A refusal that may pass later is not remembered. Nothing was applied, so a retry must run: after the slot
         // has arrived, at its new owner, or once a lock fits.
         let later = Refusal::is_transient;
-        if !matches!(&reply, Reply::Refused(refusal) if later(refusal)) {
+        // All steps of a flush carry its caller's id. Only the last reply is remembered, so a retry finishes the flush
+        // or finds it done.
+        let goes_on =
+            reply.flush_continues_at().is_some() && idempotency_key.origin == Origin::Caller;
+        if !goes_on && !matches!(&reply, Reply::Refused(refusal) if later(refusal)) {
             self.retries.remember(idempotency_key, slots, &reply, version);
         }
         reply
@@ -342,6 +347,7 @@ impl Machine {
     }
 
     fn too_large(&self, key: &[u8], value_len: usize) -> Option<Refusal> {
+        let key = client_key(key);
         // A command may ask for any length.
         let bytes = logical_bytes(key.len() + value_len.min(LENGTH_REPORTED_MAX));
         let bytes_max = self.storable_bytes();
@@ -374,9 +380,10 @@ impl Machine {
     /// Checks the key of a command that changes or removes an existing entry. Such a command adds no bytes, so free
     /// capacity does not matter.
     fn check_key(&self, key: &[u8]) -> Option<Refusal> {
-        let (bytes, bytes_max) = (logical_bytes(key.len()), self.largest_entry());
+        let key_len = client_key(key).len();
+        let (bytes, bytes_max) = (logical_bytes(key_len), self.largest_entry());
         let too_large = || Refusal::TooLarge { bytes, bytes_max };
-        self.not_owned(key).or_else(|| (key.len() > KEY_BYTES_MAX).then(too_large))
+        self.not_owned(key).or_else(|| (key_len > KEY_BYTES_MAX).then(too_large))
     }
 
     /// Checks the key and the size of a command that stores a value.

@@ -12,7 +12,7 @@ use super::removals::Removals;
 use super::retry_memory::RetryMemory;
 use super::snapshot_record::{Chunk, EntryRecord, Header, Record, get_record};
 use super::staging::Staging;
-use crate::types::limits::{KEY_BYTES_MAX, VERSION_IMPORTED_MAX};
+use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::Error;
 use crate::types::{MigrationId, SlotSet};
 
@@ -121,7 +121,7 @@ impl PartialMachine {
         let parts = record.parts();
         let malformed = Err(Error::Malformed { what: "snapshot entry" });
         let hash = self.keyspace.hash_of(parts.key);
-        if parts.key.len() > KEY_BYTES_MAX || self.keyspace.find(hash, parts.key).is_some() {
+        if self.keyspace.find(hash, parts.key).is_some() {
             return malformed;
         }
         let entry = self.keyspace.make_from_record(record);

@@ -18,6 +18,7 @@ use super::retry_memory::Ages;
 use super::session::Session;
 use super::session_record::{get_session, put_session};
 use super::staging::Staging;
+use crate::types::commands::fields::{get_key, put_key};
 use crate::types::wire::{
     Error, get_bytes, get_u8, get_u32, get_u64, get_varint, put_bytes, put_varint,
 };
@@ -236,7 +237,7 @@ pub fn put_entry(out: &mut BytesMut, entry: &Entry, mark: u64) {
     out.put_u64_le(entry.deadline_ms);
     put_varint(out, entry.version);
     put_varint(out, mark);
-    put_bytes(out, entry.key());
+    put_key(out, entry.key());
     put_bytes(out, entry.value_bytes());
     if let Some(refill) = entry.refill() {
         out.put_slice(&refill.to_bytes());
@@ -392,7 +393,7 @@ fn get_entry(input: &mut Bytes, shape: Shape) -> Result<EntryRecord, Error> {
         deadline_ms: get_u64(input, "deadline")?,
         version: get_varint(input, "version")?,
         mark: get_varint(input, "eviction mark")?,
-        key: get_bytes(input, "key")?,
+        key: get_key(input)?,
         value: get_bytes(input, "value")?,
         shape,
         refill: None,

@@ -10,7 +10,6 @@ use super::digest::{fold, of_entry};
 use super::keyspace::{Entry, Keyspace, NEVER, position_of};
 use super::session::Session;
 use super::snapshot_record::{Record, get_record};
-use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::wire::{Error, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{Manifest, Origin, Part};
 
@@ -86,7 +85,7 @@ impl DecodedPart {
         let mut records = part.records.clone();
         while !records.is_empty() {
             match get_record(&mut records)? {
-                Record::Entry(record) if record.parts().key.len() <= KEY_BYTES_MAX => {
+                Record::Entry(record) => {
                     let entry = keyspace.make_from_record(&record);
                     let position = position_of(&entry);
                     let mut ranges = part.positions.iter();
@@ -231,7 +230,7 @@ impl Staging {
     /// If it is neither.
     pub fn restore(&mut self, keyspace: &Keyspace, record: Record) -> Result<(), Error> {
         match record {
-            Record::Entry(record) if record.parts().key.len() <= KEY_BYTES_MAX => {
+            Record::Entry(record) => {
                 let entry = keyspace.make_from_record(&record);
                 self.add(position_of(&entry), StagedEntry { entry, mark: record.mark });
                 Ok(())

@@ -4,6 +4,8 @@
 //! **stored key** is the client's key for database 0. Otherwise a prefix comes first: a hash tag that gives the slot
 //! of the client's key, then the database. A key of database 0 that begins like the prefix gets the prefix too, so no
 //! two keys meet.
+//!
+//! The prefix is only a layout in memory. Formats, hashes, sizes and limits use the client's key and the database.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -11,7 +13,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::slot::{crc16, slot_of};
-use super::{SLOTS, Slot};
+use super::{Level, SLOTS, Slot, SlotSet};
 
 /// The number of databases.
 pub const DATABASES: usize = 16;
@@ -37,12 +39,30 @@ impl Database {
         self.0
     }
 
+    /// All databases, in order.
+    pub fn all() -> impl Iterator<Item = Database> {
+        (0..DATABASES as u8).map(Database)
+    }
+
+    /// The database of a stored key.
+    #[inline]
+    pub fn of(stored: &[u8]) -> Self {
+        split_stored_key(stored).0
+    }
+
+    /// The lowest level that has this database.
+    #[inline]
+    pub fn level(self) -> Level {
+        if self == Database::ZERO { Level::ONE } else { Level::TWO }
+    }
+
     /// The stored key for a client's key in this database. It has the same slot.
     #[inline]
     pub fn stored_key(self, key: Bytes) -> Bytes {
         if self == Database::ZERO && !key.starts_with(&MARK) { key } else { self.prefixed(&key) }
     }
 
+    #[cold]
     fn prefixed(self, key: &[u8]) -> Bytes {
         [&MARK[..], &selector(slot_of(key)), &[b'}', self.0], key].concat().into()
     }
@@ -62,6 +82,26 @@ pub fn split_stored_key(stored: &[u8]) -> (Database, &[u8]) {
             (Database(prefix[PREFIX_BYTES - 1] % DATABASES as u8), key)
         }
         _ => (Database::ZERO, stored),
+    }
+}
+
+/// The client's key of a stored key.
+#[inline]
+pub fn client_key(stored: &[u8]) -> &[u8] {
+    split_stored_key(stored).1
+}
+
+/// The keys that a scan or a count covers. By default, all keys of database 0.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct KeyScope {
+    pub database: Database,
+    /// `None` for all slots.
+    pub slots: Option<SlotSet>,
+}
+
+impl From<Database> for KeyScope {
+    fn from(database: Database) -> Self {
+        KeyScope { database, slots: None }
     }
 }
 

@@ -23,12 +23,12 @@ pub mod wire;
 
 pub use commands::{
     Append, Call, Command, Condition, CopyKey, Delete, Expire, ExpireCondition, Expiry, Fill,
-    FillAnswer, Flush, Get, GetOrFill, GetRange, Increment, IncrementFloat, Inspect, Lock,
-    Manifest, Migrate, MigrationStep, OperationKind, Part, Query, RaiseVersions, Renew, Scan,
+    FillAnswer, Flush, FlushTarget, Get, GetOrFill, GetRange, Increment, IncrementFloat, Inspect,
+    Lock, Manifest, Migrate, MigrationStep, OperationKind, Part, Query, RaiseVersions, Renew, Scan,
     Script, ScriptResult, Set, SetLevel, SetLimit, SetRange, Size, Transaction, TransactionStep,
     Unlock, Value, ValueKind, Watch,
 };
-pub use database::Database;
+pub use database::{Database, KeyScope};
 pub use deadline::Deadline;
 pub use error::{Error, Outcome, Reason};
 pub use idempotency::{CallerRequestId, IdempotencyKey, Origin, Sent};

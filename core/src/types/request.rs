@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::commands::level_of;
 use super::{
-    Command, Consistency, Error, Level, OperationKind, Query, Reply, ShardAnswer, ShardOp,
-    TransactionStep, Watch,
+    Command, Consistency, Database, Error, KeyScope, Level, OperationKind, Query, Reply,
+    ShardAnswer, ShardOp, SlotSet, TransactionStep, Watch,
 };
 
 /// A client's operation: on one shard, or split by the service into several.
@@ -17,10 +17,16 @@ pub enum Operation {
     Scan(ScanRequest),
     /// Counts the live keys, each shard at its own moment.
     Size {
+        scope: KeyScope,
         consistency: Consistency,
     },
-    /// Remove every key, each shard at its own moment.
-    Flush,
+    /// Remove keys, each shard at its own moment.
+    Flush {
+        /// `None` for all databases.
+        database: Option<Database>,
+        /// `None` for all slots.
+        slots: Option<SlotSet>,
+    },
     /// End the busy scripts of all shards: `Reply::Done`, or `Reply::NotFound` if there was none.
     KillScripts,
 }
@@ -43,9 +49,10 @@ pub struct Multi {
     pub consistency: Consistency,
 }
 
-/// One page of a scan over all keys. See docs/adr/0008-scan.md.
+/// One page of a scan over the keys of a database. See docs/adr/0008-scan.md.
 #[derive(Clone, Debug)]
 pub struct ScanRequest {
+    pub scope: KeyScope,
     /// 0 to start, then the cursor of the previous response.
     pub cursor: u64,
     /// Keys to look at in a shard, 1..=`limits.scan_keys_max`: a hint of how many to answer.
@@ -72,6 +79,11 @@ impl Operation {
         Operation::Shard(ShardOp::Read { query, consistency })
     }
 
+    /// Removes all keys of a database.
+    pub fn flush(database: Database) -> Self {
+        Operation::Flush { database: Some(database), slots: None }
+    }
+
     /// The label for metrics and spans.
     pub fn kind(&self) -> OperationKind {
         match self {
@@ -80,7 +92,7 @@ impl Operation {
             Operation::Multi(Multi { atomic: true, .. }) => OperationKind::Transaction,
             Operation::Scan(_) => OperationKind::Scan,
             Operation::Size { .. } => OperationKind::Size,
-            Operation::Flush => OperationKind::Flush,
+            Operation::Flush { .. } => OperationKind::Flush,
             Operation::KillScripts => OperationKind::KillScript,
         }
     }
@@ -99,10 +111,11 @@ impl Operation {
             Operation::Shard(ShardOp::Write(write)) => write.command.level(),
             Operation::Shard(ShardOp::Read { query, .. }) => query.level(),
             Operation::Multi(multi) => level_of(&multi.watches, &multi.steps),
-            Operation::Shard(ShardOp::GetOrFill(_))
-            | Operation::Scan(_)
-            | Operation::Size { .. }
-            | Operation::Flush => Level::ONE,
+            Operation::Shard(ShardOp::GetOrFill(ask)) => Database::of(&ask.key).level(),
+            Operation::Scan(ScanRequest { scope, .. }) | Operation::Size { scope, .. } => {
+                scope.database.level()
+            }
+            Operation::Flush { database, .. } => database.map_or(Level::ONE, Database::level),
             Operation::KillScripts => Level::TWO,
         }
     }
@@ -115,7 +128,7 @@ impl Operation {
             Operation::Shard(_)
             | Operation::Scan(_)
             | Operation::Size { .. }
-            | Operation::Flush
+            | Operation::Flush { .. }
             | Operation::KillScripts => false,
         }
     }
@@ -129,7 +142,7 @@ impl Operation {
                 watched.chain(multi.steps.iter().map(TransactionStep::payload_bytes)).sum()
             }
             Operation::Scan(scan) => scan.pattern.as_ref().map_or(0, Bytes::len),
-            Operation::Size { .. } | Operation::Flush | Operation::KillScripts => 0,
+            Operation::Size { .. } | Operation::Flush { .. } | Operation::KillScripts => 0,
         }
     }
 }

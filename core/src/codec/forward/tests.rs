@@ -7,9 +7,9 @@ use proptest::prelude::*;
 use super::*;
 use crate::types::wire::hex;
 use crate::types::{
-    Command, Condition, Delete, Expiry, FillAnswer, Found, Get, GetOrFill, GetRange, GroupId,
-    Inspect, NodeId, Reason, Refusal, RequestId, SLOTS, Scan, Set, ShardId, Size, Slot, SlotSet,
-    Value, ValueKind, Version,
+    Command, Condition, Database, Delete, Expiry, FillAnswer, Found, Get, GetOrFill, GetRange,
+    GroupId, Inspect, NodeId, Reason, Refusal, RequestId, SLOTS, Scan, Set, ShardId, Size, Slot,
+    SlotSet, Value, ValueKind, Version,
 };
 
 fn set(session: u128) -> Write {
@@ -288,7 +288,7 @@ fn operations() -> impl Strategy<Value = Operations> {
         1 => key().prop_map(|key| Query::Inspect(Inspect { key })),
         1 => (any::<(u32, u32, u32)>(), proptest::option::of(key())).prop_map(
             |((first, last, keys_max), pattern)| {
-                Query::Scan(Scan { first, last, slots: SlotSet::all(), keys_max, pattern })
+                Query::Scan(Scan { database: Database::ZERO, first, last, slots: SlotSet::all(), keys_max, pattern })
             }
         ),
         1 => (0..SLOTS).prop_map(|slot| Query::Size(Size::of_slot(Slot(slot)))),

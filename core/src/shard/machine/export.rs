@@ -12,6 +12,7 @@ use crate::types::Value;
 /// the import takes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExportedEntry {
+    /// The stored key, which names the database.
     pub key: Bytes,
     pub value: Value,
     /// When it expires; `None` if never.

@@ -13,7 +13,7 @@ use crate::types::Level;
 use crate::types::limits::LOCKS_BYTES_SHARE;
 use crate::types::slot::slot_of;
 use crate::types::{
-    Answer, Deadline, Found, Get, GetRange, Inspect, Meta, Query, Refusal, Size, Value, Version,
+    Answer, Database, Deadline, Found, Get, GetRange, Inspect, Meta, Query, Refusal, Value, Version,
 };
 
 /// The result of looking up a key.
@@ -78,6 +78,15 @@ pub struct MachineStats {
     pub log_time_ms: u64,
 }
 
+/// The entries of one database in a machine, counted as in `MachineStats`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DatabaseStats {
+    pub database: Database,
+    pub keys: u64,
+    pub keys_with_deadline: u64,
+    pub ttl_average_ms: u64,
+}
+
 impl Machine {
     /// Looks a key up. A key is alive iff its deadline is after log time. `leader_now_ms` is the
     /// leader's clock; followers pass 0 and never see `DueAt`.
@@ -130,7 +139,7 @@ impl Machine {
                 })))
             }
             Query::Scan(scan) => self.scan(scan, leader_now_ms).map(Answer::Keys),
-            Query::Size(Size { slots }) => self.size(slots, leader_now_ms).map(Answer::Size),
+            Query::Size(size) => self.size(size, leader_now_ms).map(Answer::Size),
             Query::Call(call) => self.read_call(call, leader_now_ms),
         }
     }
@@ -294,6 +303,22 @@ impl Machine {
     #[cfg(feature = "testing")]
     pub fn touch_unlogged(&mut self, hashes: &[u32]) {
         hashes.iter().for_each(|hash| self.touch(*hash));
+    }
+
+    /// The databases that have entries, in order.
+    pub fn database_stats(&self) -> Vec<DatabaseStats> {
+        let stats = Database::all().map(|database| {
+            let totals = self.keyspace.totals(database);
+            let average_ms = totals.deadlines_ms.checked_div(totals.keys_with_deadline as u128);
+            let average_ms = u64::try_from(average_ms.unwrap_or(0)).unwrap_or(u64::MAX);
+            DatabaseStats {
+                database,
+                keys: totals.keys as u64,
+                keys_with_deadline: totals.keys_with_deadline as u64,
+                ttl_average_ms: average_ms.saturating_sub(self.log_time_ms),
+            }
+        });
+        stats.filter(|stats| stats.keys > 0).collect()
     }
 
     pub fn stats(&self) -> MachineStats {

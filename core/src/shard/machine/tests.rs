@@ -2,6 +2,7 @@
 
 mod bit_commands;
 mod call_rows;
+mod databases;
 mod level_change;
 pub(crate) mod model;
 pub(crate) mod recency;
@@ -23,9 +24,9 @@ use crate::types::Level;
 use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;
 use crate::types::{
-    Answer, Batch, Command, Condition, Delete, Expiry, GetRange, Inspect, Lock, Query, Refusal,
-    Reply, RequestId, Scan, Set, SetLimit, Size, Transaction, TransactionStep, Value, ValueKind,
-    Version, Watch, Write,
+    Answer, Batch, Command, Condition, Database, Delete, Expiry, GetRange, Inspect, Lock, Query,
+    Refusal, Reply, RequestId, Scan, Set, SetLimit, Size, Transaction, TransactionStep, Value,
+    ValueKind, Version, Watch, Write,
 };
 
 pub(crate) const SEED: u64 = 0x5eed;
@@ -114,7 +115,7 @@ fn check(machine: &Machine, model: &Model) -> Result<(), TestCaseError> {
             .map(|(start, end)| Query::GetRange(GetRange { key: key.clone(), start, end }));
         for query in ranges
             .into_iter()
-            .chain([Query::Inspect(Inspect { key }), Query::Size(Size { slots: owned.clone() })])
+            .chain([Query::Inspect(Inspect { key }), Query::Size(Size::of(owned.clone()))])
         {
             prop_assert_eq!(machine.read(&query, 0), Ok(model.read(&query)), "{:?}", query);
         }
@@ -131,6 +132,7 @@ fn scanned(machine: &Machine, keys_max: u32) -> BTreeSet<Vec<u8>> {
     let mut first = Some(0);
     while let Some(position) = first {
         let scan = Scan {
+            database: Database::ZERO,
             first: position,
             last: u32::MAX,
             slots: machine.ownership().owned().clone(),

@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::fields::{CacheSettings, Limits};
+use crate::types::database::client_key;
 use crate::types::{Error, wire};
 
 /// Most bytes a command takes besides its keys and value: tag, kind, expiry, condition or offset, and
@@ -27,7 +28,7 @@ pub(super) trait CommandBody: Sized {
     /// Bytes of keys and value.
     fn payload_bytes(&self) -> usize {
         let keys = self.key().into_iter().chain(self.other_keys());
-        keys.map(Bytes::len).sum::<usize>() + self.value_bytes()
+        keys.map(|key| client_key(key).len()).sum::<usize>() + self.value_bytes()
     }
 
     /// Upper bound of the encoded size, tag included.
@@ -51,6 +52,15 @@ pub(super) trait CommandBody: Sized {
 
     /// Reads the fields; keys and values share the input's buffer.
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error>;
+}
+
+/// A field that was added after a command's tag was released. If it is set, the command has its second tag, and the
+/// field precedes the others as a varint.
+pub(super) trait Extended {
+    fn extension(&self) -> Option<u64>;
+
+    /// Sets the field to a value of `extension`.
+    fn extend(&mut self, extension: u64) -> Result<(), wire::Error>;
 }
 
 /// Large commands are boxed, so that they do not enlarge every `Command`.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::section;
 use crate::types::Level;
+use crate::types::database::{client_key, split_stored_key};
 use crate::types::limits::{
     KEY_BYTES_MAX, LOCKS_MAX, READS_REPLY_BYTES_MAX, SCAN_KEYS_MAX, SCRIPT_BYTES_MAX,
     SCRIPT_WRITES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TTL_MS_MAX,
@@ -15,7 +16,7 @@ use crate::types::limits::{
 };
 use crate::types::units::{size, time};
 use crate::types::wire::{self, get_bytes, get_u8, get_varint, put_bytes, put_varint};
-use crate::types::{Error, Reason, Version};
+use crate::types::{Database, Error, Reason, Version};
 
 /// A value and its kind, so that text is read back as text.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -151,13 +152,13 @@ impl Limits {
         time::millis(self.ttl_max)
     }
 
-    /// Refuses a key that is empty or too long.
+    /// Refuses a stored key that is empty or too long.
     ///
     /// # Errors
     /// `InvalidArgument`, like every check of `Limits`.
     pub fn check_key(&self, key: &[u8]) -> Result<(), Error> {
         let bytes_max = self.key_max;
-        match key.len() {
+        match client_key(key).len() {
             0 => invalid("key", "is empty".to_owned()),
             len if len > bytes_max => invalid("key", format!("{len} bytes, at most {bytes_max}")),
             _ => Ok(()),
@@ -379,20 +380,35 @@ pub(super) fn get_bounded(
     if bytes.len() <= max { Ok(bytes) } else { Err(wire::Error::Malformed { what }) }
 }
 
-/// Appends a key.
+/// The varint before a key holds the key's length in this many bits, and the database above them. So a key of
+/// database 0 has the bytes of level 1, and a build of level 1 refuses every other key as too long.
+const KEY_LENGTH_BITS: u32 = 13;
+const _: () = assert!(KEY_BYTES_MAX < 1 << KEY_LENGTH_BITS);
+
+/// Appends a stored key as its database and the client's key, which take at most 3 bytes more than that key.
 ///
 /// # Panics
-/// If the key is longer than `KEY_BYTES_MAX`.
-pub fn put_key(out: &mut BytesMut, key: &[u8]) {
-    put_bounded(out, key, KEY_BYTES_MAX);
+/// If the client's key is longer than `KEY_BYTES_MAX`.
+pub fn put_key(out: &mut BytesMut, stored: &[u8]) {
+    let (database, key) = split_stored_key(stored);
+    assert!(key.len() <= KEY_BYTES_MAX, "{} bytes where {KEY_BYTES_MAX} can be read", key.len());
+    put_varint(out, u64::from(database.number()) << KEY_LENGTH_BITS | key.len() as u64);
+    out.put_slice(key);
 }
 
-/// Reads a key; it shares the input's buffer.
+/// Reads a stored key. One without a prefix shares the input's buffer.
 ///
 /// # Errors
-/// If the input is truncated, or the key is longer than `KEY_BYTES_MAX`.
+/// If the input is truncated, the key is longer than `KEY_BYTES_MAX`, or there is no such database.
 pub fn get_key(input: &mut Bytes) -> Result<Bytes, wire::Error> {
-    get_bounded(input, "key", KEY_BYTES_MAX)
+    let what = "key";
+    let head = get_varint(input, what)?;
+    let len = head as usize % (1 << KEY_LENGTH_BITS);
+    match Database::new(head >> KEY_LENGTH_BITS).filter(|_| len <= KEY_BYTES_MAX) {
+        Some(database) if len <= input.len() => Ok(database.stored_key(input.split_to(len))),
+        Some(_) => Err(wire::Error::Short { what }),
+        None => Err(wire::Error::Malformed { what }),
+    }
 }
 
 pub(super) fn put_option(out: &mut BytesMut, value: Option<u64>) {

@@ -2,10 +2,10 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::body::{CommandBody, OVERHEAD_BYTES};
+use super::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::{self, get_varint, put_varint};
-use crate::types::{Level, SlotSet, Version};
+use crate::types::{Database, Level, SlotSet, Version};
 
 /// Change the byte limit of the group.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,15 +27,67 @@ pub struct RaiseVersions {
     pub above: Version,
 }
 
-/// Remove every key of some slots. Refused as a whole if the group does not own all of them.
+/// Remove the keys of some slots. Refused as a whole if the group does not own all of them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Flush {
     pub slots: SlotSet,
+    pub target: FlushTarget,
+}
+
+/// The databases that a flush empties.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FlushTarget {
+    /// The flush of level 1, where database 0 is the only one. It does not say whether its sender meant that database
+    /// or all. So a group that holds keys of another one refuses it, and the sender retries with a newer table.
+    Unspecified,
+    All,
+    /// One database, from a position on. If the group holds keys of other databases, it removes a bounded number of
+    /// keys and replies with the position to continue at (`Reply::flush_continues_at`).
+    Database {
+        database: Database,
+        first: u32,
+    },
+}
+
+impl FlushTarget {
+    pub(super) fn level(self) -> Level {
+        if self == FlushTarget::Unspecified { Level::ONE } else { Level::TWO }
+    }
 }
 
 impl Flush {
+    /// The flush of level 1.
+    pub fn of(slots: SlotSet) -> Self {
+        Flush { slots, target: FlushTarget::Unspecified }
+    }
+
+    /// The flush of level 1, for all slots.
     pub fn all() -> Self {
-        Flush { slots: SlotSet::all() }
+        Flush::of(SlotSet::all())
+    }
+}
+
+/// The lowest byte of the extension for `FlushTarget::All`. Otherwise it is the database, and the position follows.
+const ALL_DATABASES: u64 = 0xff;
+
+impl Extended for Flush {
+    fn extension(&self) -> Option<u64> {
+        match self.target {
+            FlushTarget::Unspecified => None,
+            FlushTarget::All => Some(ALL_DATABASES),
+            FlushTarget::Database { database, first } => {
+                Some(u64::from(first) << 8 | u64::from(database.number()))
+            }
+        }
+    }
+
+    fn extend(&mut self, extension: u64) -> Result<(), wire::Error> {
+        self.target = match (Database::new(extension as u8), u32::try_from(extension >> 8)) {
+            _ if extension == ALL_DATABASES => FlushTarget::All,
+            (Some(database), Ok(first)) => FlushTarget::Database { database, first },
+            _ => return Err(wire::Error::Malformed { what: "flush" }),
+        };
+        Ok(())
     }
 }
 
@@ -99,7 +151,7 @@ impl CommandBody for Flush {
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        Ok(Flush { slots: SlotSet::decode(input)? })
+        SlotSet::decode(input).map(Flush::of)
     }
 }
 

@@ -27,7 +27,7 @@ pub use counters::{Increment, IncrementFloat};
 pub use expiry::{Expire, ExpireCondition};
 pub use fields::{Condition, Expiry, Value, ValueKind};
 pub use fills::{Fill, FillAnswer, GetOrFill};
-pub use group::{Flush, RaiseVersions, SetLevel, SetLimit};
+pub use group::{Flush, FlushTarget, RaiseVersions, SetLevel, SetLimit};
 pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use migration::{Manifest, Migrate, MigrationStep, Part};
@@ -36,12 +36,12 @@ pub use scripts::{Script, ScriptResult, ScriptSettings, StopCause};
 pub use strings::{Append, Get, GetRange, Set, SetRange};
 pub use transaction::{Transaction, TransactionStep, Watch, level_of};
 
-use self::body::{CommandBody, OVERHEAD_BYTES};
+use self::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use self::fields::{CacheSettings, Limits, invalid};
 use self::scripts::RESULT_TAG as SCRIPT_RESULT;
 use self::transaction::TAG as TRANSACTION;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
-use crate::types::{Error, Level};
+use crate::types::{Database, Error, Level};
 
 /// What a command returns, so that the size of its reply can be bounded in advance.
 enum Returns {
@@ -52,7 +52,7 @@ enum Returns {
 }
 
 /// Declares an enum of commands. A row is `Variant(Struct) = tag, Returns;`. With `tag or second_tag`, the second tag
-/// is written when the struct's `new_ttl_ms` is set, and that time to live precedes the fields. Tags are append only:
+/// is written when the struct's `Extended::extension` is set. Tags are append only:
 /// every log entry ever written must stay readable.
 macro_rules! commands {
     (
@@ -141,9 +141,9 @@ macro_rules! commands {
             pub fn encode(&self, out: &mut BytesMut) {
                 match self {
                     $($enum::$name(body) => {
-                        $(if let Some(ttl_ms) = body.new_ttl_ms {
+                        $(if let Some(extension) = body.extension() {
                             out.put_u8($new_tag);
-                            put_varint(out, ttl_ms);
+                            put_varint(out, extension);
                         } else)? {
                             out.put_u8($tag);
                         }
@@ -161,9 +161,9 @@ macro_rules! commands {
                 Ok(match get_u8(input, $what)? {
                     $($tag => $enum::$name(CommandBody::decode(input)?),)+
                     $($($new_tag => {
-                        let new_ttl_ms = Some(get_varint(input, "time to live")?);
+                        let extension = get_varint(input, $what)?;
                         let mut body: $body = CommandBody::decode(input)?;
-                        body.new_ttl_ms = new_ttl_ms;
+                        body.extend(extension)?;
                         $enum::$name(body)
                     })?)+
                     $($($unit_tag => $enum::$unit,)+)?
@@ -229,8 +229,8 @@ commands! {
         Copy(CopyKey) = 24, Outcome;
         /// Like `Copy`, and delete the source.
         Rename(CopyKey) = 25, Outcome;
-        /// Remove every key of some slots.
-        Flush(Flush) = 14, Outcome;
+        /// Remove the keys of some slots.
+        Flush(Flush) = 14 or 37, Outcome;
         /// A step of a migration of slots.
         Migrate(Migrate) = 30, Outcome;
         /// Raise the group's version counter.
@@ -262,9 +262,9 @@ commands! {
         /// A part of the value.
         GetRange(GetRange) = 3, Value;
         /// Some keys of the group, in the order of their positions.
-        Scan(Scan) = 4, Outcome;
+        Scan(Scan) = 4 or 7, Outcome;
         /// The number of live keys.
-        Size(Size) = 5, Outcome;
+        Size(Size) = 5 or 8, Outcome;
         /// A Redis command that only reads, by its row in the command table.
         Call(Box<Call>) = 6, Outcome;
     }
@@ -288,24 +288,30 @@ impl Command {
     #[inline]
     pub fn level(&self) -> Level {
         match self {
-            Command::Set(set) | Command::GetSet(set) => set.condition.level(),
-            Command::Delete(delete) | Command::GetDelete(delete) => delete.condition.level(),
-            Command::Copy(copy) | Command::Rename(copy) => copy.condition.level(),
+            Command::Set(Set { key, condition, .. })
+            | Command::GetSet(Set { key, condition, .. })
+            | Command::Delete(Delete { key, condition })
+            | Command::GetDelete(Delete { key, condition }) => {
+                condition.level().max(key_level(key))
+            }
+            Command::Copy(copy) | Command::Rename(copy) => {
+                copy.condition.level().max(key_level(&copy.key)).max(key_level(&copy.to))
+            }
             Command::Transaction(transaction) => level_of(&transaction.watches, &transaction.steps),
-            Command::Call(call) => call.level,
+            Command::Call(call) => call_level(call),
             Command::Script(_) | Command::ScriptResult(_) | Command::KillScript => Level::TWO,
-            Command::Expire(_)
-            | Command::GetExpire(_)
-            | Command::Increment(_)
-            | Command::IncrementFloat(_)
-            | Command::Append(_)
-            | Command::SetRange(_)
-            | Command::Lock(_)
-            | Command::Renew(_)
-            | Command::Unlock(_)
-            | Command::Fill(_)
-            | Command::Flush(_)
-            | Command::Migrate(_)
+            Command::Expire(Expire { key, .. })
+            | Command::GetExpire(Expire { key, .. })
+            | Command::Increment(Increment { key, .. })
+            | Command::IncrementFloat(IncrementFloat { key, .. })
+            | Command::Append(Append { key, .. })
+            | Command::SetRange(SetRange { key, .. })
+            | Command::Lock(Lock { key, .. })
+            | Command::Renew(Renew { key, .. })
+            | Command::Unlock(Unlock { key, .. })
+            | Command::Fill(Fill { key, .. }) => key_level(key),
+            Command::Flush(flush) => flush.target.level(),
+            Command::Migrate(_)
             | Command::SetLimit(_)
             | Command::RaiseVersions(_)
             | Command::SetLevel(_)
@@ -392,15 +398,43 @@ impl Query {
     #[inline]
     pub fn level(&self) -> Level {
         match self {
-            Query::Call(call) => call.level,
-            Query::Get(_)
-            | Query::Inspect(_)
-            | Query::GetRange(_)
-            | Query::Scan(_)
-            | Query::Size(_) => Level::ONE,
+            Query::Call(call) => call_level(call),
+            Query::Get(Get { key })
+            | Query::Inspect(Inspect { key })
+            | Query::GetRange(GetRange { key, .. }) => key_level(key),
+            Query::Scan(Scan { database, .. }) | Query::Size(Size { database, .. }) => {
+                database.level()
+            }
         }
     }
 }
+
+#[inline]
+fn key_level(stored: &[u8]) -> Level {
+    Database::of(stored).level()
+}
+
+fn call_level(call: &Call) -> Level {
+    call.keys.iter().map(|key| key_level(key)).fold(call.level, Level::max)
+}
+
+/// Makes `new_ttl_ms` the extension of these commands.
+macro_rules! extended_by_ttl {
+    ($($body:ty),+) => {$(
+        impl Extended for $body {
+            fn extension(&self) -> Option<u64> {
+                self.new_ttl_ms
+            }
+
+            fn extend(&mut self, ttl_ms: u64) -> Result<(), wire::Error> {
+                self.new_ttl_ms = Some(ttl_ms);
+                Ok(())
+            }
+        }
+    )+};
+}
+
+extended_by_ttl!(Increment, IncrementFloat, Append, SetRange);
 
 macro_rules! kinds {
     ($($kind:ident = $name:literal,)+) => {

@@ -2,16 +2,17 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::{CommandBody, OVERHEAD_BYTES};
+use super::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use super::fields::{Limits, get_bounded, invalid, put_bounded};
 use crate::types::limits::PATTERN_BYTES_MAX;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
-use crate::types::{Error, Slot, SlotSet};
+use crate::types::{Database, Error, Slot, SlotSet};
 
 /// One page of a scan over a group's keys, in the order of their positions. A key's position is its slot (14 bits)
 /// followed by the highest 18 bits of its seeded hash. It is the same on every replica and in every group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scan {
+    pub database: Database,
     /// First position, inclusive.
     pub first: u32,
     /// Last position, inclusive.
@@ -27,15 +28,41 @@ pub struct Scan {
 /// Count the live keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Size {
+    pub database: Database,
     /// Refused unless the group owns all of these slots.
     pub slots: SlotSet,
 }
 
 impl Size {
+    /// Counts database 0.
+    pub fn of(slots: SlotSet) -> Self {
+        Size { database: Database::ZERO, slots }
+    }
+
+    /// Counts database 0.
     pub fn of_slot(slot: Slot) -> Self {
-        Size { slots: [slot].into_iter().collect() }
+        Size::of([slot].into_iter().collect())
     }
 }
+
+/// Makes a database other than 0 the extension of these queries.
+macro_rules! extended_by_database {
+    ($($body:ty),+) => {$(
+        impl Extended for $body {
+            fn extension(&self) -> Option<u64> {
+                (self.database != Database::ZERO).then(|| self.database.number().into())
+            }
+
+            fn extend(&mut self, number: u64) -> Result<(), wire::Error> {
+                let other = Database::new(number).filter(|database| *database != Database::ZERO);
+                self.database = other.ok_or(wire::Error::Malformed { what: "database" })?;
+                Ok(())
+            }
+        }
+    )+};
+}
+
+extended_by_database!(Scan, Size);
 
 /// Refuses a scan that looks at too many keys or has too long a pattern.
 ///
@@ -86,6 +113,7 @@ impl CommandBody for Scan {
             u32::try_from(get_varint(input, what)?).map_err(|_| wire::Error::Malformed { what })
         };
         Ok(Scan {
+            database: Database::ZERO,
             slots: SlotSet::decode(input)?,
             first: number(input)?,
             last: number(input)?,
@@ -121,6 +149,6 @@ impl CommandBody for Size {
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        Ok(Size { slots: SlotSet::decode(input)? })
+        SlotSet::decode(input).map(Size::of)
     }
 }

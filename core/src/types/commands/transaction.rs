@@ -7,9 +7,10 @@ use super::fields::{Condition, Limits, get_count, get_key, put_key};
 use super::scripts::RESULT_TAG;
 use super::{Command, Query};
 use crate::types::Level;
+use crate::types::database::client_key;
 use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
-use crate::types::{Error, Version};
+use crate::types::{Database, Error, Version};
 
 /// Tag of a transaction among the commands.
 pub(super) const TAG: u8 = 13;
@@ -48,7 +49,8 @@ pub enum TransactionStep {
 
 /// The lowest level that has all these watches and steps.
 pub fn level_of(watches: &[Watch], steps: &[TransactionStep]) -> Level {
-    let watched = watches.iter().map(|watch| watch.condition.level());
+    let watched =
+        watches.iter().map(|watch| watch.condition.level().max(Database::of(&watch.key).level()));
     watched.chain(steps.iter().map(TransactionStep::level)).max().unwrap_or(Level::ONE)
 }
 
@@ -77,7 +79,7 @@ impl Watch {
 
     /// Bytes of the key and of the condition's value.
     pub fn payload_bytes(&self) -> usize {
-        self.key.len() + self.condition.value_bytes()
+        client_key(&self.key).len() + self.condition.value_bytes()
     }
 
     /// Validates a client's watch.

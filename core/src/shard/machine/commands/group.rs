@@ -8,12 +8,19 @@ use std::sync::Arc;
 
 use crate::shard::eviction::Lru;
 use crate::shard::expiry::Deadlines;
-use crate::shard::keyspace::{EntryId, Keyspace, slot_position, slot_position_last};
+use crate::shard::keyspace::{
+    EntryId, Keyspace, slot_of_position, slot_position, slot_position_last,
+};
 use crate::shard::machine::Machine;
 use crate::shard::ownership::SlotState;
 use crate::shard::snapshot::WalkSource;
 use crate::shard::staging::Staging;
-use crate::types::{Flush, RaiseVersions, Reply, SetLevel, SetLimit, SlotSet};
+use crate::types::{
+    Database, Flush, FlushTarget, RaiseVersions, Reply, SetLevel, SetLimit, SlotSet,
+};
+
+/// Keys that one step of a flush looks at, if the group holds several databases. Part of the log format.
+const FLUSH_STEP_KEYS: usize = 8 * 1024;
 
 /// Data that is no longer needed and takes long to drop.
 #[derive(Debug, Default)]
@@ -40,12 +47,21 @@ impl Machine {
         if !self.ownership.owned().contains_all(&flush.slots) || is_fenced {
             return Reply::Refused(self.not_owner());
         }
+        if flush.target == FlushTarget::Unspecified && !self.keyspace.holds_only(Database::ZERO) {
+            return Reply::Refused(self.not_owner());
+        }
         self.removals.note_all(version);
         if let Some(watcher) = &self.watcher {
             watcher.all_changed();
         }
         if self.keyspace.is_empty() {
             return Reply::Done;
+        }
+        // A later step must not remove a key a second time, after a client has written it again.
+        if let FlushTarget::Database { database, first } = flush.target
+            && (first > 0 || !self.keyspace.holds_only(database))
+        {
+            return self.flush_step(&flush.slots, database, first);
         }
         if !flush.slots.contains_all(self.ownership.owned()) {
             self.flush_some(&flush.slots);
@@ -67,6 +83,30 @@ impl Machine {
             None => self.garbage.sources.push(source),
         }
         Reply::Done
+    }
+
+    /// Removes the keys of a database among the next `FLUSH_STEP_KEYS` keys from position `first` on. It stops after
+    /// all keys of a position, so every replica removes the same.
+    fn flush_step(&mut self, slots: &SlotSet, database: Database, first: u32) -> Reply {
+        let held = self.keyspace.totals(database).keys;
+        let (mut ids, mut reached, mut reply) = (Vec::new(), None, Reply::Done);
+        for (looked, (position, id)) in self.keyspace.places(first, u32::MAX).enumerate() {
+            if ids.len() == held {
+                break;
+            }
+            if looked >= FLUSH_STEP_KEYS && reached != Some(position) {
+                reply = Reply::unfinished_flush(position);
+                break;
+            }
+            reached = Some(position);
+            if slots.contains(slot_of_position(position))
+                && self.keyspace.get(id).database() == database
+            {
+                ids.push(id);
+            }
+        }
+        ids.into_iter().for_each(|id| self.remove(id));
+        reply
     }
 
     /// Removes key by key, in linear time. A flush of all shards uses it when it repeats for slots that migrated

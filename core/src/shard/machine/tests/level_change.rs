@@ -13,7 +13,7 @@ fn swap(from: &str, to: &str) -> Write {
 }
 
 /// The format of a snapshot, and the machine that it restores.
-fn through_snapshot(machine: &mut Machine) -> (u8, Machine) {
+pub(super) fn through_snapshot(machine: &mut Machine) -> (u8, Machine) {
     machine.snapshot_begin();
     let chunks = Vec::from_iter(std::iter::from_fn(|| machine.snapshot_chunk(16)));
     let (format, mut restorer) = (chunks[0][4], MachineRestorer::new());

@@ -10,8 +10,8 @@ use crate::shard::restore::MachineRestorer;
 use crate::types::Level;
 use crate::types::slot::slot_of;
 use crate::types::{
-    Answer, Batch, ClockUpdate, Command, Condition, Expiry, Flush, IdempotencyKey, Lock, Query,
-    Refusal, RequestId, RoutingEpoch, Size, Version, Write,
+    Answer, Batch, ClockUpdate, Command, Condition, Database, Expiry, Flush, IdempotencyKey, Lock,
+    Query, Refusal, RequestId, RoutingEpoch, SetLevel, Size, Version, Write,
 };
 
 const MIGRATION: MigrationId = MigrationId(7);
@@ -293,7 +293,7 @@ fn a_flush_goes_on_through_a_migration() {
     apply(&mut pair.source, &at(1_000, vec![put("k", "v"), put("stays", "v")]));
     pair.begin();
     pair.send_all();
-    let flush = |slots| write(Command::Flush(Flush { slots }));
+    let flush = |slots| write(Command::Flush(Flush::of(slots)));
     let all = || vec![flush(SlotSet::all())];
     assert_eq!(apply(&mut pair.source, &at(1_000, all())), [Reply::Done]);
     apply(&mut pair.source, &at(1_000, vec![put("k", "new")]));
@@ -361,7 +361,7 @@ fn sizes_are_of_slots_that_are_served() {
     pair.begin();
     assert_eq!(pair.finish(), Reply::Done);
     let size = |machine: &Machine, slots: &SlotSet| {
-        let query = Query::Size(Size { slots: slots.clone() });
+        let query = Query::Size(Size::of(slots.clone()));
         machine.read(&query, 0)
     };
     let stays = pair.source.ownership().owned().clone();
@@ -370,4 +370,25 @@ fn sizes_are_of_slots_that_are_served() {
     assert_eq!(size(&pair.source, &pair.slots), not_owner);
     assert_eq!(size(&pair.target, &pair.slots), not_owner);
     assert_eq!(pair.source.version(), Version(4));
+}
+
+#[test]
+fn keys_keep_their_databases() {
+    let mut pair = Pair::new(&["k"]);
+    let in_database = |number, key| Database::new(number).unwrap().stored_key(key);
+    let other = in_database(1, "k".into());
+    let keys = [in_database(0, other.clone()), other, in_database(15, "k".into()), "k".into()];
+    let raise = || write(Command::SetLevel(SetLevel { level: Level::TWO }));
+    let mut writes = vec![raise()];
+    for key in &keys {
+        let Command::Set(set) = put("k", "v").command else { panic!("a set") };
+        writes.push(write(Command::Set(crate::types::Set { key: key.clone(), ..set })));
+    }
+    apply(&mut pair.source, &at(0, writes));
+    apply(&mut pair.target, &at(0, vec![raise()]));
+    pair.begin();
+    assert_eq!(pair.finish(), Reply::Done);
+    pair.commit();
+    assert!(keys.iter().all(|key| matches!(pair.target.get(key, 0), Lookup::Found(_))));
+    assert_eq!((pair.source.database_stats().len(), pair.target.database_stats().len()), (0, 3));
 }

@@ -206,7 +206,7 @@ pub(crate) fn any_write() -> impl Strategy<Value = Write> {
         1 => (0..400u64).prop_map(|above| {
             Command::RaiseVersions(RaiseVersions { above: Version(above) })
         }),
-        1 => prop_oneof![Just(Flush::all()), Just(Flush { slots: owned() })].prop_map(Command::Flush),
+        1 => prop_oneof![Just(Flush::all()), Just(Flush::of(owned()))].prop_map(Command::Flush),
     ];
     (request_id, command).prop_map(|(request_id, command)| Write { request_id, command })
 }
