@@ -202,7 +202,7 @@ impl Migrations {
 
     /// Whether the target serves the slots, which proves that the migration was committed.
     async fn owns(&self, entry: &Migration) -> Result<bool, Error> {
-        let query = Query::Size(Size { slots: entry.slots.clone() });
+        let query = Query::Size(Size::of(entry.slots.clone()));
         self.service
             .serves_slots(entry.to, query, Consistency::Linearizable, now() + REPORT_TIMEOUT)
             .await

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use raftcache_core::types::validate::{invalid, pattern};
-use raftcache_core::types::{Error, RequestId, validate};
+use raftcache_core::types::{Database, Error, RequestId, validate};
 
 use super::FrontLimits;
 
@@ -14,9 +14,9 @@ pub const EXPIRE_AT_MS_MAX: u64 = 253_402_300_799_999;
 /// Length of a session id.
 pub const SESSION_BYTES: usize = 16;
 
-/// A key: 1..=`limits.key_max` bytes.
+/// The stored key, in database 0, of a client's key of 1..=`limits.key_max` bytes. Call it once for a key.
 pub fn key(limits: &FrontLimits, key: Bytes) -> Result<Bytes, Error> {
-    validate::key(&limits.commands, key)
+    validate::key(&limits.commands, key).map(|key| Database::ZERO.stored_key(key))
 }
 
 /// Data of a value: at most `limits.value_max` bytes, none is allowed.

@@ -3,6 +3,7 @@
 use std::future::Future;
 
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::machine::DatabaseStats;
 pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest};
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{CallerRequestId, Error, GroupId, Level, NodeId, ReplicaId, ShardId};
@@ -201,6 +202,9 @@ pub struct ReplicaStatus {
     /// Average time to live of those entries.
     #[serde(default)]
     pub ttl_average_ms: u64,
+    /// The same three figures for each database that has keys. Only for this node's `INFO`.
+    #[serde(skip)]
+    pub databases: Vec<DatabaseStats>,
     /// Logical bytes held.
     pub bytes: u64,
     /// Limit of logical bytes.

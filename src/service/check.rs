@@ -19,7 +19,7 @@ pub(super) fn check(limits: &Limits, operation: &Operation) -> Result<(), Error>
         Operation::Shard(ShardOp::GetOrFill(ask)) => ask.check(limits),
         Operation::Multi(multi) => check_multi(limits, multi),
         Operation::Scan(scan) => check_scan(limits, scan.count, scan.pattern.as_ref()),
-        Operation::Size { .. } | Operation::Flush | Operation::KillScripts => Ok(()),
+        Operation::Size { .. } | Operation::Flush { .. } | Operation::KillScripts => Ok(()),
     }
 }
 
@@ -37,7 +37,7 @@ pub(super) fn stamp(limits: &Limits, cache: &CacheSettings, operation: &mut Oper
         Operation::Shard(ShardOp::Read { .. } | ShardOp::GetOrFill(_))
         | Operation::Scan(_)
         | Operation::Size { .. }
-        | Operation::Flush
+        | Operation::Flush { .. }
         | Operation::KillScripts => {}
     }
 }
@@ -50,10 +50,10 @@ pub(super) fn choose_read_mode(reads: LinearizableReads, operation: &mut Operati
     let consistency = match operation {
         Operation::Shard(ShardOp::Read { consistency, .. })
         | Operation::Multi(Multi { consistency, .. })
-        | Operation::Size { consistency } => consistency,
+        | Operation::Size { consistency, .. } => consistency,
         Operation::Scan(scan) => &mut scan.consistency,
         Operation::Shard(ShardOp::Write(_) | ShardOp::GetOrFill(_))
-        | Operation::Flush
+        | Operation::Flush { .. }
         | Operation::KillScripts => return,
     };
     if *consistency == Consistency::Linearizable {

@@ -385,9 +385,13 @@ impl<G: LocalGroup> Inner<G> {
             // Boxed: every request would carry their size.
             Operation::Multi(multi) => Box::pin(shards.multi(multi, caller)).await,
             Operation::Scan(scan) => Box::pin(shards.scan(scan, caller)).await,
-            Operation::Size { consistency } => Box::pin(shards.size(consistency, caller)).await,
+            Operation::Size { scope, consistency } => {
+                Box::pin(shards.size(scope, consistency, caller)).await
+            }
             Operation::KillScripts => Box::pin(shards.kill_scripts(caller)).await,
-            Operation::Flush => Box::pin(shards.flush(caller)).await,
+            Operation::Flush { database, slots } => {
+                Box::pin(shards.flush(database, slots, caller)).await
+            }
         }
     }
 }

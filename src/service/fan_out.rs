@@ -8,8 +8,9 @@ use futures_util::future::join_all;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::keyspace::slot_of_position;
 use raftcache_core::types::{
-    Answer, Command, Consistency, Error, Flush, Keys, Outcome, Query, Reason, Reply, SLOTS, Scan,
-    ShardAnswer, ShardId, ShardOp, Size, Slot, SlotSet,
+    Answer, CallerRequestId, Command, Consistency, Database, Error, Flush, FlushTarget, KeyScope,
+    Keys, Level, Outcome, Query, Reason, Reply, SLOTS, Scan, ShardAnswer, ShardId, ShardOp, Size,
+    Slot, SlotSet,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -54,6 +55,24 @@ fn part_of(slots: &SlotSet) -> u16 {
     xxh3_64(&encoded) as u16
 }
 
+/// The next command of a flush for one shard.
+struct FlushStep {
+    shard: ShardId,
+    slots: SlotSet,
+    /// The position to begin at.
+    first: u32,
+    request_id: Option<CallerRequestId>,
+}
+
+/// What a flush is logged as. Level 1 has one flush for both `FLUSHDB` and `FLUSHALL`.
+fn flush_target(database: Option<Database>, first: u32, level: Level) -> FlushTarget {
+    match database {
+        None | Some(Database::ZERO) if level == Level::ONE => FlushTarget::Unspecified,
+        None => FlushTarget::All,
+        Some(database) => FlushTarget::Database { database, first },
+    }
+}
+
 impl<G: LocalGroup> Shards<G> {
     /// Scans by position. A key has the same position in every shard, so a cursor survives migrations. Each shard
     /// returns some keys from the cursor on; the page ends at the lowest position that all shards reached.
@@ -76,12 +95,15 @@ impl<G: LocalGroup> Shards<G> {
         loop {
             let (seen, table) = (self.router.seen(), self.placed(caller.deadline).await?);
             let among = (slot_of_position(first).0..).take_while(|slot| *slot < SLOTS).map(Slot);
+            let KeyScope { database, slots } = &request.scope;
+            let among =
+                among.filter(|slot| slots.as_ref().is_none_or(|slots| slots.contains(*slot)));
             let parts = by_owner(&table, &among.collect());
             // One extra: keys beyond the position where another shard stopped are dropped.
             let keys_max = count.div_ceil(parts.len().max(1) as u32) + 1;
             let asks = parts.into_iter().map(|(shard, slots)| {
                 let (last, pattern) = (u32::MAX, request.pattern.clone());
-                let scan = Scan { first, last, slots, keys_max, pattern };
+                let scan = Scan { database: *database, first, last, slots, keys_max, pattern };
                 self.scan_shard(shard, scan, request.consistency, caller.clone())
             });
             let results = join_all(asks).await;
@@ -117,15 +139,17 @@ impl<G: LocalGroup> Shards<G> {
     /// The sum over all shards. Each slot is counted once, by the shard that owns it then.
     pub(super) async fn size(
         &self,
+        scope: KeyScope,
         consistency: Consistency,
         caller: Caller,
     ) -> Result<Response, Error> {
-        let (mut left, mut sum) = (SlotSet::all(), 0);
+        let database = scope.database;
+        let (mut left, mut sum) = (scope.slots.unwrap_or_else(SlotSet::all), 0);
         while !left.is_empty() {
             let (seen, table) = (self.router.seen(), self.placed(caller.deadline).await?);
             let parts = by_owner(&table, &left);
             let sizes = parts.iter().map(|(shard, slots)| {
-                let query = Query::Size(Size { slots: slots.clone() });
+                let query = Query::Size(Size { database, slots: slots.clone() });
                 self.ask_shard(*shard, ShardOp::Read { query, consistency }, caller.clone())
             });
             for (answer, slots) in join_all(sizes).await.into_iter().zip(parts.values()) {
@@ -145,26 +169,52 @@ impl<G: LocalGroup> Shards<G> {
         Ok(Response::Size(sum))
     }
 
-    /// Flushes all shards, or fails with the number flushed: `Rejected` only if surely none was. Each slot is flushed
-    /// once, by the shard that owns it then.
-    pub(super) async fn flush(&self, caller: Caller) -> Result<Response, Error> {
-        let (mut left, mut flushed, mut errors) = (SlotSet::all(), 0, Vec::new());
-        let mut request_id = caller.request_id;
-        while !left.is_empty() {
+    /// Flushes a database, or all, or fails with the number of shards flushed: `Rejected` only if surely nothing was
+    /// removed. Each slot is flushed once, by the shard that owns it then. A shard that holds several databases
+    /// flushes one in steps.
+    pub(super) async fn flush(
+        &self,
+        database: Option<Database>,
+        slots: Option<SlotSet>,
+        caller: Caller,
+    ) -> Result<Response, Error> {
+        // Slots whose owner must be looked up, by the position at which their flush continues.
+        let mut left = BTreeMap::from([(0, slots.unwrap_or_else(SlotSet::all))]);
+        let (mut steps, mut flushed, mut errors) = (Vec::new(), 0, Vec::new());
+        let (mut request_id, mut has_begun) = (caller.request_id, false);
+        while !left.is_empty() || !steps.is_empty() {
             let (seen, table) = (self.router.seen(), self.placed(caller.deadline).await?);
-            let parts = by_owner(&table, &left);
-            let flushes = parts.iter().map(|(shard, slots)| {
-                let caller = Caller { request_id, part: part_of(slots), ..caller.clone() };
-                let flush = Command::Flush(Flush { slots: slots.clone() });
-                self.ask_shard(*shard, flush.into(), caller)
+            for (first, slots) in std::mem::take(&mut left) {
+                let step = |(shard, slots)| FlushStep { shard, slots, first, request_id };
+                steps.extend(by_owner(&table, &slots).into_iter().map(step));
+            }
+            // A group applies only one write under a caller's id.
+            request_id = None;
+            let flushes = steps.iter().map(|step: &FlushStep| {
+                let (request_id, part) = (step.request_id, part_of(&step.slots));
+                let target = flush_target(database, step.first, table.level);
+                let flush = Command::Flush(Flush { slots: step.slots.clone(), target });
+                self.ask_shard(
+                    step.shard,
+                    flush.into(),
+                    Caller { request_id, part, ..caller.clone() },
+                )
             });
-            for (result, slots) in join_all(flushes).await.into_iter().zip(parts.values()) {
+            let results = join_all(flushes).await;
+            for (result, step) in results.into_iter().zip(std::mem::take(&mut steps)) {
                 if has_moved(&result) {
+                    left.entry(step.first).or_default().insert_all(&step.slots);
                     continue;
                 }
-                left.remove_all(slots);
                 match result {
                     Ok(ShardAnswer::Written(Reply::Done)) => flushed += 1,
+                    Ok(ShardAnswer::Written(reply)) => match reply.flush_continues_at() {
+                        Some(first) => {
+                            has_begun = true;
+                            steps.push(FlushStep { first, ..step });
+                        }
+                        None => errors.push(ShardAnswer::mismatch()),
+                    },
                     Ok(_) => errors.push(ShardAnswer::mismatch()),
                     Err(error) => errors.push(error),
                 }
@@ -175,12 +225,10 @@ impl<G: LocalGroup> Shards<G> {
                 errors.push(error);
                 break;
             }
-            // A group applies only one write under a caller's id.
-            request_id = None;
         }
         match errors.first() {
             None => Ok(Reply::Done.into()),
-            Some(first) => Err(partial_flush_error(first, &errors, flushed)),
+            Some(first) => Err(partial_flush_error(first, &errors, flushed, has_begun)),
         }
     }
 
@@ -233,10 +281,10 @@ fn merge_pages(results: Vec<Result<Keys, Error>>) -> Result<Response, Error> {
     Ok(Response::Scanned { cursor: next.map_or(0, u64::from), keys })
 }
 
-/// The error of a flush that failed on some shards (INV-5).
-fn partial_flush_error(first: &Error, errors: &[Error], flushed: usize) -> Error {
+/// The error of a flush that failed on some shards (INV-5). `has_begun`: a shard has applied a step of several.
+fn partial_flush_error(first: &Error, errors: &[Error], flushed: usize, has_begun: bool) -> Error {
     let none_applied = errors.iter().all(|error| error.outcome() == Outcome::Rejected);
-    if flushed == 0 && none_applied {
+    if flushed == 0 && !has_begun && none_applied {
         return first.clone();
     }
     let shards = flushed + errors.len();
@@ -268,7 +316,7 @@ mod tests {
         let unknown = Error::from(Reason::DeadlineAfterPropose);
         let of = |errors: &[&Error], flushed| {
             let errors: Vec<Error> = errors.iter().map(|error| (*error).clone()).collect();
-            partial_flush_error(&errors[0], &errors, flushed).outcome()
+            partial_flush_error(&errors[0], &errors, flushed, false).outcome()
         };
         assert_eq!(of(&[&rejected, &rejected], 0), Outcome::Rejected);
         assert_eq!(of(&[&rejected], 1), Outcome::Unknown);

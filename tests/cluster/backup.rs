@@ -9,10 +9,12 @@ use raftcache_client::{
     Batch, Client, Done, Expiry, FillAnswer, FillOptions, Found, GetOptions, GetOrFillOptions,
     Locked, Options, SetOptions, Value,
 };
+use raftcache_core::types::Database;
 use raftcache_core::types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::{Process, until};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::half_a_turn;
 use crate::load::{Load, PATIENT};
@@ -366,4 +368,33 @@ async fn an_unreachable_address_is_named_and_a_paused_node_is_not_waited_for() {
             std::fs::read_to_string(dir.join(format!("{command}.err"))).unwrap()
         );
     }
+}
+
+/// Sends inline commands to the first node, and returns all their replies.
+async fn redis(cluster: &ProcessCluster, lines: &str) -> String {
+    let mut socket = tokio::net::TcpStream::connect(&cluster.members[0].resp).await.unwrap();
+    socket.write_all(format!("{lines}\nQUIT\n").as_bytes()).await.unwrap();
+    let mut replies = String::new();
+    socket.read_to_string(&mut replies).await.unwrap();
+    replies.replace("\r\n", " ")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_come_back_in_their_databases() {
+    let _turn = half_a_turn().await;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_str().unwrap();
+    let cluster = ProcessCluster::start(one_node(&[])).await;
+    let client = connect(&cluster).await;
+    let imitation = Database::new(1).unwrap().stored_key("k".into()).to_vec();
+    client.set(&imitation, "imitation").await.unwrap();
+    redis(&cluster, "SET k a\nSELECT 1\nSET k b\nSELECT 15\nSET k c").await;
+    let made = raftcache(&cluster, 0, &["backup", "create", path]);
+    assert!(made.starts_with("4 keys"), "{made}");
+    assert_eq!(redis(&cluster, "FLUSHALL").await, "+OK +OK ");
+    let restored = raftcache(&cluster, 0, &["backup", "restore", path]);
+    assert!(restored.starts_with("restored 4 keys"), "{restored}");
+    let found = redis(&cluster, "GET k\nSELECT 1\nGET k\nSELECT 15\nGET k").await;
+    assert_eq!(found, "$1 a +OK $1 b +OK $1 c +OK ");
+    assert_eq!(client.get(&imitation).await.unwrap().unwrap().value, Value::from("imitation"));
 }

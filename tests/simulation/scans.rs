@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache::service::{Operation, Response, ScanRequest};
 use raftcache_core::types::Consistency;
+use raftcache_core::types::KeyScope;
 use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;
@@ -58,7 +59,13 @@ async fn scan(client: &mut Client, keys: &Keys, stop: &CancellationToken) -> u64
         tokio::time::sleep(PAGE.1).await;
         let _at_work = book.rest.read().await;
         let consistency = Consistency::Linearizable;
-        let page = ScanRequest { cursor, count: PAGE.0, pattern: None, consistency };
+        let page = ScanRequest {
+            scope: KeyScope::default(),
+            cursor,
+            count: PAGE.0,
+            pattern: None,
+            consistency,
+        };
         let Tried::Answered(_, answer) = client.execute(Operation::Scan(page), None).await else {
             continue;
         };

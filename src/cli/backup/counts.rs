@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use raftcache_core::shard::keyspace::{Refill, Shape, logical_bytes};
 use raftcache_core::shard::snapshot_record::{Record, get_record};
+use raftcache_core::types::database::client_key;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{SlotSet, wire};
 
@@ -40,7 +41,8 @@ impl KeyCounts {
             let entry = record.parts();
             if entry.deadline_ms > log_time_ms && slots.contains(slot_of(entry.key)) {
                 let refill = record.refill.map_or(0, |_| Refill::BYTES);
-                self.add(record.shape, logical_bytes(entry.key.len() + entry.value.len() + refill));
+                let bytes = client_key(entry.key).len() + entry.value.len() + refill;
+                self.add(record.shape, logical_bytes(bytes));
             }
         }
         Ok(())

@@ -1,12 +1,13 @@
 //! Checks whether a backup fits into the cluster, and reads the eviction counters.
 
 use raftcache_core::shard::keyspace::{Refill, logical_bytes};
+use raftcache_core::types::Database;
+use raftcache_core::types::database::client_key;
 use raftcache_core::types::slot::slot_of;
-use tonic::Request;
 
 use super::connections::NodeConnection;
 use super::directory::BackupDirectory;
-use super::restore::{REQUEST_TIMEOUT, batches};
+use super::restore::{batches, database_of, request_in};
 use super::verify::Inventory;
 use crate::cli::target::{json, refused};
 use crate::pb;
@@ -17,11 +18,10 @@ const KEYS_BYTES_MAX: usize = 32 * 1024;
 
 async fn restore_check(
     node: &NodeConnection,
+    database: Database,
     message: pb::RestoreCheckRequest,
 ) -> anyhow::Result<pb::RestoreCheckResponse> {
-    let mut request = Request::new(message);
-    request.set_timeout(REQUEST_TIMEOUT);
-    let answer = node.admin().restore_check(request).await;
+    let answer = node.admin().restore_check(request_in(database, message)).await;
     Ok(answer.map_err(|status| refused(&status, "checked"))?.into_inner())
 }
 
@@ -30,7 +30,8 @@ pub(super) async fn check(
     node: &NodeConnection,
     slot_bytes: Vec<u64>,
 ) -> anyhow::Result<ImportCheck> {
-    json(&restore_check(node, pb::RestoreCheckRequest { slot_bytes, keys: Vec::new() }).await?.json)
+    let message = pb::RestoreCheckRequest { slot_bytes, keys: Vec::new() };
+    json(&restore_check(node, Database::ZERO, message).await?.json)
 }
 
 /// Checks whether the backup fits. If not, checks again without the keys that exist, which a restore skips.
@@ -51,14 +52,15 @@ pub(super) async fn check_backup(
         for entries in batches(part, &machine) {
             let longest = entries.iter().map(|entry| entry.key.len()).max().unwrap_or(1);
             for entries in entries.chunks(KEYS_BYTES_MAX / longest.max(1)) {
-                let keys = entries.iter().map(|entry| entry.key.clone()).collect();
-                let answer =
-                    restore_check(node, pb::RestoreCheckRequest { slot_bytes: Vec::new(), keys })
-                        .await?;
+                let keys = entries.iter().map(|entry| entry.key.slice_ref(client_key(&entry.key)));
+                let message =
+                    pb::RestoreCheckRequest { slot_bytes: Vec::new(), keys: keys.collect() };
+                let answer = restore_check(node, database_of(entries), message).await?;
                 for (entry, _) in entries.iter().zip(answer.exist).filter(|(_, exists)| !exists) {
                     let refill =
                         if entry.stale_at_ms > 0 || entry.cost_ms > 0 { Refill::BYTES } else { 0 };
-                    let bytes = logical_bytes(entry.key.len() + entry.value.len() + refill);
+                    let bytes =
+                        logical_bytes(client_key(&entry.key).len() + entry.value.len() + refill);
                     slot_bytes[usize::from(slot_of(&entry.key).0)] += bytes;
                 }
             }

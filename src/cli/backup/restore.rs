@@ -1,7 +1,7 @@
 //! `raftcache backup restore`: verifies the backup, then imports its keys through the log. The cluster may therefore
 //! have any number of shards.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
@@ -10,8 +10,9 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, Machine};
-use raftcache_core::types::ValueKind;
+use raftcache_core::types::database::client_key;
 use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{Database, ValueKind};
 use serde::Serialize;
 use tonic::{Code, Request, Status};
 
@@ -22,13 +23,14 @@ use super::verify::Inventory;
 use crate::cli::exit::{Error, after_output};
 use crate::cli::progress::Progress;
 use crate::cli::target::{Target, refused};
+use crate::front::grpc::DATABASE_METADATA;
 use crate::front::http::page::StatusPage;
 use crate::pb;
 use crate::runtime::clock::{Clock as _, SystemClock, now};
 use crate::service::capacity_error;
 
 /// Deadline of one request. The node retries within it, and then says which entries are left.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The command gives up after this long without a restored key.
 const STALLED_MAX: Duration = Duration::from_secs(300);
 /// Pause after a request that left entries unfinished.
@@ -38,6 +40,7 @@ const BATCH: ExportLimits = ExportLimits { writes_max: 512, bytes_max: 256 * 102
 /// Requests in flight.
 const IN_FLIGHT_MAX: usize = 8;
 
+/// Entries of one database, with stored keys.
 type Entries = Vec<pb::RestoreEntry>;
 
 /// The result of `raftcache backup restore`, also as JSON. The first four counts add up to the backup's keys.
@@ -142,9 +145,14 @@ pub async fn run_restore(
     let directory = BackupDirectory::open(dir)?;
     let connections = Connections::discover(target).await?;
     let inventory = Inventory::verify(&directory, &mut progress).await?;
-    let node = connections.first(&connections.all_addrs(), accepts_restore).await;
-    let node =
+    let with_level = async |node: NodeConnection, page: StatusPage| {
+        let level = page.status.levels.level;
+        accepts_restore(node, page).await.map(|node| (node, level))
+    };
+    let node = connections.first(&connections.all_addrs(), with_level).await;
+    let (node, level) =
         node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))?;
+    inventory.check_level(level)?;
     let before = match allow_eviction {
         true => fit::check(&node, Vec::new()).await?,
         false => fit::check_backup(&node, &directory, &inventory).await?,
@@ -244,14 +252,33 @@ async fn accepts_restore(node: NodeConnection, _: StatusPage) -> Result<NodeConn
     }
 }
 
+pub(super) fn database_of(entries: &[pb::RestoreEntry]) -> Database {
+    entries.first().map_or(Database::ZERO, |entry| Database::of(&entry.key))
+}
+
+/// A request whose keys belong to this database.
+pub(super) fn request_in<T>(database: Database, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(REQUEST_TIMEOUT);
+    if database != Database::ZERO {
+        request.metadata_mut().insert(DATABASE_METADATA, u16::from(database.number()).into());
+    }
+    request
+}
+
 /// Returns the node's address and the entries with the answer.
 async fn send(
     node: NodeConnection,
     entries: Entries,
 ) -> (String, Entries, Result<pb::RestoreResponse, Status>) {
     let now_unix_ms = SystemClock.wall_ms();
-    let mut request = Request::new(pb::RestoreRequest { entries: entries.clone(), now_unix_ms });
-    request.set_timeout(REQUEST_TIMEOUT);
+    let with_client_key = |entry: &pb::RestoreEntry| pb::RestoreEntry {
+        key: entry.key.slice_ref(client_key(&entry.key)),
+        ..entry.clone()
+    };
+    let message =
+        pb::RestoreRequest { entries: entries.iter().map(with_client_key).collect(), now_unix_ms };
+    let request = request_in(database_of(&entries), message);
     let answer = node.admin().restore(request).await;
     (node.addr, entries, answer.map(tonic::Response::into_inner))
 }
@@ -264,9 +291,13 @@ pub(super) fn batches(part: &BackupPart, machine: &Machine) -> impl Iterator<Ite
         let at_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
         let mut entries = machine.export(&mut places, at_ms, part.taken_unix_ms, BATCH);
         entries.retain(|entry| part.slots.contains(slot_of(&entry.key)));
-        Some(entries.into_iter().map(message).collect::<Entries>())
+        let mut by_database = BTreeMap::<Database, Entries>::new();
+        for entry in entries {
+            by_database.entry(Database::of(&entry.key)).or_default().push(message(entry));
+        }
+        Some(by_database.into_values())
     });
-    batches.filter(|entries| !entries.is_empty())
+    batches.flatten()
 }
 
 fn message(entry: ExportedEntry) -> pb::RestoreEntry {

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{anyhow, ensure};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::units::size;
-use raftcache_core::types::{SLOTS, SlotSet, Version};
+use raftcache_core::types::{Database, Level, SLOTS, SlotSet, Version};
 
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart, is_newer};
@@ -26,12 +26,19 @@ pub struct Inventory {
     pub slot_bytes: Vec<u64>,
     /// The highest version that any shard had assigned.
     pub version: Version,
+    /// The highest database that a restore would write to.
+    pub database_max: Database,
 }
 
 impl Inventory {
     fn empty() -> Self {
         let slot_bytes = vec![0; usize::from(SLOTS)];
-        Inventory { counts: KeyCounts::default(), slot_bytes, version: Version(0) }
+        Inventory {
+            counts: KeyCounts::default(),
+            slot_bytes,
+            version: Version(0),
+            database_max: Database::ZERO,
+        }
     }
 
     /// Verifies a whole backup, one part in memory at a time.
@@ -54,6 +61,16 @@ impl Inventory {
         Ok(inventory)
     }
 
+    /// Refuses a cluster whose level lacks a database of the backup.
+    pub(super) fn check_level(&self, level: Level) -> Result<(), Error> {
+        let database = self.database_max;
+        level.allows(database.level()).map_err(|error| {
+            Error::Usage(format!(
+                "the backup has keys in database {database}: {error} (not restored)"
+            ))
+        })
+    }
+
     /// Reads a part and adds it. Returns the counts of this part alone.
     async fn add_part(
         &mut self,
@@ -72,6 +89,7 @@ impl Inventory {
             self.counts.add(entry.shape(), entry.bytes());
             if !entry.is_lock() && entry.is_alive(now_ms) {
                 self.slot_bytes[usize::from(slot.0)] += entry.bytes();
+                self.database_max = self.database_max.max(entry.database());
             }
         }
         self.version = self.version.max(machine.version());

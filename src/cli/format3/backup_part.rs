@@ -5,7 +5,8 @@ use bytes::Bytes;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::types::Level;
 use raftcache_core::types::{
-    Batch, ClockUpdate, Command, Condition, Expiry, Fill, MigrationId, Reply, Set, ShardId, Version,
+    Batch, ClockUpdate, Command, Condition, Database, Expiry, Fill, MigrationId, Reply, Set,
+    ShardId, Version,
 };
 
 use super::shard_state::{NEVER, OldEntry, Role, ShardState};
@@ -43,7 +44,7 @@ pub(super) fn write(
             locks += 1;
             continue;
         }
-        let writes = vec![command(key, entry, stamp_ms).into()];
+        let writes = vec![command(Database::ZERO.stored_key(key), entry, stamp_ms).into()];
         replies.clear();
         machine.apply(&Batch { stamp_ms, clock, touches: Vec::new(), writes }, &mut replies);
         ensure!(matches!(replies[..], [Reply::Set { .. }]), "cannot store a key: {replies:?}");

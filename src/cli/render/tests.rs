@@ -21,6 +21,7 @@ fn replica(shard: u16, replica: u64, role: &str, term: u64, applied: u64) -> Rep
         keys: 7,
         keys_with_ttl: 2,
         ttl_average_ms: 1_000,
+        databases: Vec::new(),
         bytes: 1_024,
         bytes_max: 67_108_864,
         evictions: 0,

@@ -241,14 +241,17 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::RestoreCheckRequest>,
     ) -> Result<Response<pb::RestoreCheckResponse>, Status> {
-        let (_, extensions, message) = request.into_parts();
+        let (metadata, extensions, message) = request.into_parts();
         let (service, deadline) = (&self.front.service, deadline(&self.front, &extensions));
+        let database = import::database(&metadata, self.front.table().level);
+        let database = database.map_err(|error| self.refused(&error))?;
         import::check_counts(&message).map_err(|error| self.refused(&error))?;
         let mut answer = pb::RestoreCheckResponse::default();
         if message.keys.is_empty() {
             answer.json = self.json(Ok(service.check_import(&message.slot_bytes).await))?;
         } else {
-            let exist = service.exist(&message.keys, deadline).await;
+            let keys = Vec::from_iter(message.keys.into_iter().map(|key| database.stored_key(key)));
+            let exist = service.exist(&keys, deadline).await;
             answer.exist = exist.map_err(|error| self.refused(&error))?;
         }
         Ok(self.answer(answer))
@@ -258,9 +261,11 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::RestoreRequest>,
     ) -> Result<Response<pb::RestoreResponse>, Status> {
-        let (_, extensions, message) = request.into_parts();
+        let (metadata, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
-        let import = import::check(message).map_err(|error| self.refused(&error))?;
+        let database = import::database(&metadata, self.front.table().level);
+        let import = database.and_then(|database| import::check(message, database));
+        let import = import.map_err(|error| self.refused(&error))?;
         let imported = self.front.service.import(import, deadline).await;
         Ok(self.answer(import::response(imported.map_err(|error| self.refused(&error))?)))
     }

@@ -1,18 +1,37 @@
 //! The messages of `AdminService.Restore` and `RestoreCheck`.
 
 use raftcache_core::shard::machine::ExportedEntry;
+use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
-use raftcache_core::types::{Error, SLOTS, Value, ValueKind};
+use raftcache_core::types::{Database, Error, Level, SLOTS, Value, ValueKind};
+use tonic::metadata::MetadataMap;
 
 use crate::front::validate::invalid;
 use crate::pb;
 use crate::service::{Import, Imported};
 
+/// The metadata key that names the database of a request's keys. A field would break programs that build the messages
+/// with struct literals.
+pub const DATABASE_METADATA: &str = "raftcache-database";
+
+/// The database of a request's keys; 0 unless its metadata names one.
+///
+/// # Errors
+/// `InvalidArgument` if there is no such database, `LevelTooLow` if a cluster at `level` lacks it.
+pub(super) fn database(metadata: &MetadataMap, level: Level) -> Result<Database, Error> {
+    let Some(given) = metadata.get(DATABASE_METADATA) else { return Ok(Database::ZERO) };
+    let number = given.to_str().ok().and_then(|text| text.parse::<u8>().ok());
+    let database = number.and_then(Database::new).ok_or_else(|| {
+        invalid(DATABASE_METADATA, format!("must be a number from 0 to {}", DATABASES - 1))
+    })?;
+    level.allows(database.level()).map(|()| database)
+}
+
 /// Checks a request as a whole. The service refuses a bad entry alone.
 ///
 /// # Errors
 /// `InvalidArgument` with the field and its limit.
-pub(super) fn check(request: pb::RestoreRequest) -> Result<Import, Error> {
+pub(super) fn check(request: pb::RestoreRequest, database: Database) -> Result<Import, Error> {
     let pb::RestoreRequest { entries, now_unix_ms } = request;
     if entries.len() > TRANSACTION_OPERATIONS_MAX {
         let problem = format!("are {}, at most {TRANSACTION_OPERATIONS_MAX}", entries.len());
@@ -21,7 +40,8 @@ pub(super) fn check(request: pb::RestoreRequest) -> Result<Import, Error> {
     if now_unix_ms == 0 {
         return Err(invalid("now_unix_ms", "is required"));
     }
-    Ok(Import { entries: entries.into_iter().map(entry).collect(), now_unix_ms })
+    let entries = entries.into_iter().map(|message| entry(message, database));
+    Ok(Import { entries: entries.collect(), now_unix_ms })
 }
 
 /// # Errors
@@ -40,11 +60,11 @@ pub(super) fn check_counts(request: &pb::RestoreCheckRequest) -> Result<(), Erro
     }
 }
 
-fn entry(message: pb::RestoreEntry) -> ExportedEntry {
+fn entry(message: pb::RestoreEntry, database: Database) -> ExportedEntry {
     let kind = if message.text { ValueKind::Text } else { ValueKind::Bytes };
     let time = |at_ms: u64| (at_ms != 0).then_some(at_ms);
     ExportedEntry {
-        key: message.key,
+        key: database.stored_key(message.key),
         value: Value { data: message.value, kind },
         expire_at_ms: time(message.expire_at_ms),
         stale_at_ms: time(message.stale_at_ms),
@@ -69,10 +89,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_cluster_of_level_2_restores_other_databases() {
+        let named = |text: &'static str, level| {
+            let mut metadata = MetadataMap::new();
+            metadata.insert(DATABASE_METADATA, text.parse().unwrap());
+            database(&metadata, level).map(Database::number)
+        };
+        assert_eq!(database(&MetadataMap::new(), Level::ONE), Ok(Database::ZERO));
+        assert_eq!((named("0", Level::ONE), named("15", Level::TWO)), (Ok(0), Ok(15)));
+        assert_eq!(named("1", Level::ONE).map(|_| ()), Level::ONE.allows(Level::TWO));
+        let refused = named("16", Level::TWO).unwrap_err().to_string();
+        assert_eq!(refused, "raftcache-database: must be a number from 0 to 15");
+    }
+
+    #[test]
     fn a_bad_request_is_refused_by_field() {
         let checked = |count, now_unix_ms| {
             let entries = vec![pb::RestoreEntry::default(); count];
-            check(pb::RestoreRequest { entries, now_unix_ms }).map_err(|error| error.to_string())
+            check(pb::RestoreRequest { entries, now_unix_ms }, Database::ZERO)
+                .map_err(|error| error.to_string())
         };
         assert_eq!(checked(1_024, 1).unwrap().entries.len(), 1_024);
         assert_eq!(checked(1_025, 1).unwrap_err(), "entries: are 1025, at most 1024");

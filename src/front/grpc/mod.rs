@@ -14,3 +14,5 @@ mod import;
 pub mod pipeline;
 pub mod routing;
 pub mod service;
+
+pub use import::DATABASE_METADATA;

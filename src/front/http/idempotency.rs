@@ -79,7 +79,7 @@ fn written(operation: &Operation) -> Option<(u8, Command)> {
             let (steps, watches) = (steps.clone(), watches.clone());
             Some((1 + u8::from(*atomic), Command::Transaction(Transaction { watches, steps })))
         }
-        Operation::Flush => Some((0, Command::Flush(Flush::all()))),
+        Operation::Flush { .. } => Some((0, Command::Flush(Flush::all()))),
         Operation::Shard(ShardOp::Read { .. } | ShardOp::GetOrFill(_))
         | Operation::Scan(_)
         | Operation::KillScripts
@@ -152,7 +152,7 @@ mod tests {
             of(&["b"], &increment("k", 1)),
             of(&["a"], &increment("l", 1)),
             of(&["a"], &increment("k", 2)),
-            of(&["a"], &Operation::Flush),
+            of(&["a"], &Operation::flush(raftcache_core::types::Database::ZERO)),
         ];
         for other in others {
             assert_ne!(other.unwrap().unwrap().session, same.session);

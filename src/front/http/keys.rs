@@ -4,7 +4,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use raftcache_core::types::{Error, OperationKind, Reply, ShardAnswer};
+use raftcache_core::types::{Database, Error, KeyScope, OperationKind, Reply, ShardAnswer};
 use serde::Serialize;
 
 use super::handler::{Http, Shared, respond};
@@ -67,7 +67,8 @@ impl<S: Execute> Http<S> {
     }
 
     async fn flush(&self, head: RequestHead) -> Result<Response, Problem> {
-        let checked = confirmed(&head).and_then(|()| with_id(&head, Operation::Flush));
+        let checked =
+            confirmed(&head).and_then(|()| with_id(&head, Operation::flush(Database::ZERO)));
         match self.run(&head, OperationKind::Flush, checked).await? {
             service::Response::Shard(ShardAnswer::Written(Reply::Done)) => {
                 Ok(StatusCode::NO_CONTENT.into_response())
@@ -81,6 +82,7 @@ fn scan_of(head: &RequestHead) -> Result<ScanRequest, Error> {
     let allowed = [CURSOR, COUNT, MATCH, CONSISTENCY, MAX_STALENESS];
     let parameters = Parameters::of(head.uri(), &allowed)?;
     Ok(ScanRequest {
+        scope: KeyScope::default(),
         cursor: parameters.number(CURSOR)?.unwrap_or(0),
         count: parameters.number(COUNT)?.unwrap_or(COUNT_DEFAULT),
         pattern: parameters.get(MATCH).cloned(),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::types::Database;
 use tokio_util::sync::CancellationToken;
 
 use super::pause::Pause;
@@ -81,6 +82,7 @@ pub(super) struct ClientState {
     pub(super) library: String,
     pub(super) library_version: String,
     pub(super) protocol: Protocol,
+    pub(super) database: Database,
     pub(super) readonly: bool,
     /// Blocked by `CLIENT PAUSE`.
     pub(super) blocked: bool,
@@ -272,13 +274,14 @@ impl Client {
         // Writing into a string cannot fail. Replies are no list of buffers here: that is empty.
         let _ = write!(
             line,
-            "id={id} addr={peer} laddr={local} fd={fd} name={} age={} idle={} flags={flags} db=0 sub=0 \
+            "id={id} addr={peer} laddr={local} fd={fd} name={} age={} idle={} flags={flags} db={} sub=0 \
              psub=0 ssub=0 multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={arguments} \
              multi-mem={queued} rbs={output_capacity} rbp={} obl={output} oll=0 omem=0 tot-mem={all} \
              events={events} cmd={command} user=default redir=-1 resp={}",
             state.name,
             age_ms / 1_000,
             idle_ms / 1_000,
+            state.database,
             state.output_peak,
             state.protocol.number(),
         );

@@ -151,6 +151,16 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
     }
 
     async fn exec(&mut self) -> RespValue {
+        let database = self.session.database;
+        let reply = self.exec_queued().await;
+        // Planning has run any `SELECT` of the transaction. It stays only if the transaction was applied.
+        if !matches!(reply, RespValue::Array(_)) {
+            self.session.select(database);
+        }
+        reply
+    }
+
+    async fn exec_queued(&mut self) -> RespValue {
         let deadline = self.call().deadline;
         let mut exec = match Exec::of(self.resp, self.session, deadline).await {
             Ok(exec) => exec,

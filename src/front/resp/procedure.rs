@@ -4,7 +4,9 @@ use bytes::Bytes;
 use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
 use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::SCAN_KEYS_MAX;
-use raftcache_core::types::{Consistency, Error, OperationKind, SLOTS, ShardAnswer, Slot};
+use raftcache_core::types::{
+    Consistency, Error, KeyScope, OperationKind, SLOTS, ShardAnswer, Slot,
+};
 
 use super::shared::Resp;
 use crate::front::front_end::{Call, FrontEnd};
@@ -30,11 +32,11 @@ pub(super) async fn run<S: Execute>(
     budget: &ReplyBudget,
 ) -> RespValue {
     let done = match procedure {
-        Procedure::Keys { pattern, consistency } => {
-            keys(resp, (call, budget), pattern, consistency).await
+        Procedure::Keys { scope, pattern, consistency } => {
+            keys(resp, (call, budget), scope, pattern, consistency).await
         }
-        Procedure::RandomKey { consistency } => {
-            random_key(&resp.front, (call, budget), consistency).await
+        Procedure::RandomKey { scope, consistency } => {
+            random_key(&resp.front, (call, budget), scope, consistency).await
         }
     };
     done.inspect_err(|error| budget.refused(error)).unwrap_or_else(|error| error_reply(&error))
@@ -43,13 +45,20 @@ pub(super) async fn run<S: Execute>(
 async fn keys<S: Execute>(
     resp: &Resp<S>,
     (mut call, budget): (Call<'_>, &ReplyBudget),
+    scope: KeyScope,
     pattern: Option<Bytes>,
     consistency: Consistency,
 ) -> Result<RespValue, Error> {
     let (mut found, mut bytes, mut cursor) = (Vec::new(), 0, 0);
     loop {
         let pattern = pattern.clone();
-        let scan = ScanRequest { cursor, count: SCAN_KEYS_MAX, pattern, consistency };
+        let scan = ScanRequest {
+            scope: scope.clone(),
+            cursor,
+            count: SCAN_KEYS_MAX,
+            pattern,
+            consistency,
+        };
         let (next, keys) = scanned(&resp.front, (&mut call, budget), scan).await?;
         bytes += keys.iter().map(|key| key.len() + KEY_OVERHEAD_BYTES).sum::<usize>();
         let bytes_max = resp.front.limits.resp.keys_size_max;
@@ -76,6 +85,7 @@ async fn keys<S: Execute>(
 async fn random_key<S: Execute>(
     front: &FrontEnd<S>,
     (mut call, budget): (Call<'_>, &ReplyBudget),
+    scope: KeyScope,
     consistency: Consistency,
 ) -> Result<RespValue, Error> {
     let slot = Slot(rand::random_range(0..SLOTS));
@@ -83,7 +93,13 @@ async fn random_key<S: Execute>(
     let mut cursor = u64::from(position);
     let mut rounds = usize::from(cursor == 0);
     while rounds < 2 {
-        let scan = ScanRequest { cursor, count: RANDOM_AMONG, pattern: None, consistency };
+        let scan = ScanRequest {
+            scope: scope.clone(),
+            cursor,
+            count: RANDOM_AMONG,
+            pattern: None,
+            consistency,
+        };
         let (next, mut keys) = scanned(front, (&mut call, budget), scan).await?;
         if !keys.is_empty() {
             let key = keys.swap_remove(rand::random_range(0..keys.len()));

@@ -107,7 +107,7 @@ impl Session {
     /// `RESET`. The client stays registered.
     pub(super) fn reset(&mut self) {
         self.protocol = Protocol::default();
-        self.database = Database::ZERO;
+        self.select(Database::ZERO);
         self.readonly = false;
         self.redirect = self.redirect_default;
         self.asked_slots = false;
@@ -120,6 +120,12 @@ impl Session {
             state.readonly = false;
             state.queued = None;
         });
+    }
+
+    /// `SELECT`.
+    pub(super) fn select(&mut self, database: Database) {
+        self.database = database;
+        self.registration.client.update(|state| state.database = database);
     }
 
     /// Whether the client gets `MOVED` for keys that another node leads.

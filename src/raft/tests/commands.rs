@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
 use raftcache_core::types::{
-    Answer, Command, Condition, Consistency, Delete, Expire, ExpireCondition, Expiry, Flush,
-    Increment, IncrementFloat, Inspect, Query, Reply, RequestId, Scan, Size, SlotSet, Transaction,
-    TransactionStep, Write,
+    Answer, Command, Condition, Consistency, Database, Delete, Expire, ExpireCondition, Expiry,
+    Flush, Increment, IncrementFloat, Inspect, Query, Reply, RequestId, Scan, Size, SlotSet,
+    Transaction, TransactionStep, Write,
 };
 
 use super::kit::{Cluster, get, put, set, soon};
@@ -137,6 +137,7 @@ async fn a_scan_goes_on_over_a_change_of_leader() {
         // Any replica: stale reads stand for the leaders that follow each other.
         let node = cluster.groups.keys().nth(calls % 3).copied().unwrap_or(new);
         let scan = Scan {
+            database: Database::ZERO,
             first: position,
             last: u32::MAX,
             slots: SlotSet::all(),
@@ -164,14 +165,20 @@ async fn sizes_and_scans_wait_for_a_tick_as_reads_do() {
     let (_, leader) = cluster.leader(&[]).await;
     leader.write(vec![set("short", "v", Expiry::AfterMs(100))], soon()).await.unwrap();
     put(&leader, "long", "v").await.unwrap();
-    let size = Query::Size(Size { slots: SlotSet::all() });
+    let size = Query::Size(Size::of(SlotSet::all()));
     assert_eq!(ask(&leader, size.clone()).await, Answer::Size(2));
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert_eq!(ask(&leader, size).await, Answer::Size(1));
     leader.write(vec![set("short", "v", Expiry::AfterMs(100))], soon()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let scan =
-        Scan { first: 0, last: u32::MAX, slots: SlotSet::all(), keys_max: 10, pattern: None };
+    let scan = Scan {
+        database: Database::ZERO,
+        first: 0,
+        last: u32::MAX,
+        slots: SlotSet::all(),
+        keys_max: 10,
+        pattern: None,
+    };
     let Answer::Keys(keys) = ask(&leader, Query::Scan(scan)).await else { panic!("keys") };
     assert_eq!(keys.keys, [Bytes::from_static(b"long")]);
     let inspect = Query::Inspect(Inspect { key: Bytes::from_static(b"short") });

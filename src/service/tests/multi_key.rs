@@ -77,7 +77,7 @@ async fn a_request_is_split_by_shard_and_each_operation_has_its_own_result() {
     let pair = Pair::new();
     let [a, b] = keys();
     for node in [0, 1] {
-        pair.ask(node, Operation::Flush).await.unwrap();
+        pair.ask(node, Operation::flush(Database::ZERO)).await.unwrap();
         let before = pair.writes();
         let steps = vec![
             write(set(&a, "1")),
@@ -226,7 +226,13 @@ async fn old_values_larger_than_a_frame_come_in_several() {
 
 async fn scan(pair: &Pair, cursor: u64, count: u32, pattern: Option<&str>) -> (u64, Vec<Bytes>) {
     let pattern = pattern.map(|pattern| Bytes::from(pattern.to_owned()));
-    let request = ScanRequest { cursor, count, pattern, consistency: Consistency::Linearizable };
+    let request = ScanRequest {
+        scope: KeyScope::default(),
+        cursor,
+        count,
+        pattern,
+        consistency: Consistency::Linearizable,
+    };
     match pair.ask((cursor % 2) as usize, Operation::Scan(request)).await.unwrap() {
         Response::Scanned { cursor, keys } => (cursor, keys),
         other => panic!("{other:?}"),
@@ -304,12 +310,15 @@ async fn a_scan_is_complete_while_keys_come_and_go_and_slots_move() {
     assert!(all.is_subset(&found), "{} of {}", found.len(), all.len());
     assert!(calls <= 600 / 20 + 8, "it does not begin again: {calls} calls");
     assert_eq!(pair.ask(0, size()).await, Ok(Response::Size(size_of(&pair))));
-    assert_eq!(pair.ask(1, Operation::Flush).await, Ok(Response::from(Reply::Done)));
+    assert_eq!(
+        pair.ask(1, Operation::flush(Database::ZERO)).await,
+        Ok(Response::from(Reply::Done))
+    );
     assert_eq!(pair.ask(0, size()).await, Ok(Response::Size(0)));
 }
 
 fn size() -> Operation {
-    Operation::Size { consistency: Consistency::Linearizable }
+    Operation::Size { scope: KeyScope::default(), consistency: Consistency::Linearizable }
 }
 
 /// Keys in the memory of both.
@@ -367,6 +376,7 @@ async fn sizes_are_sums_and_a_flush_reaches_every_shard() {
         assert_eq!(answer, Answer::Size(in_slot.len() as u64));
         let (first, last) = (slot_position(slot), slot_position_last(slot));
         let query = Query::Scan(Scan {
+            database: Database::ZERO,
             first,
             last,
             slots: [slot].into_iter().collect(),
@@ -381,7 +391,10 @@ async fn sizes_are_sums_and_a_flush_reaches_every_shard() {
         assert_eq!(keys.keys.into_iter().collect::<BTreeSet<_>>(), in_slot);
         assert_eq!(keys.next, None);
     }
-    assert_eq!(pair.ask(1, Operation::Flush).await, Ok(Response::from(Reply::Done)));
+    assert_eq!(
+        pair.ask(1, Operation::flush(Database::ZERO)).await,
+        Ok(Response::from(Reply::Done))
+    );
     assert_eq!(pair.ask(0, size()).await, Ok(Response::Size(0)));
     let asked = |name: &str| pair.metrics[0].operations.with_label_values(&[name]).get();
     // Twice of all, once of a slot; the flush was asked of the other node.
@@ -393,7 +406,7 @@ async fn a_flush_that_reached_some_shards_is_unknown() {
     let pair = Pair::new();
     let reason = Reason::ResourceExhausted { what: "group queue", limit: 1 };
     pair.groups[1].state.lock().failures.push(reason);
-    let error = pair.ask(0, Operation::Flush).await.unwrap_err();
+    let error = pair.ask(0, Operation::flush(Database::ZERO)).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
 }
 
@@ -434,13 +447,20 @@ async fn what_is_past_a_limit_is_refused_by_the_name_of_its_field() {
     let pair = Pair::new();
     let scan = |count, pattern: usize| {
         let pattern = Some(vec![b'*'; pattern].into());
-        Operation::Scan(ScanRequest { cursor: 0, count, pattern, consistency: Consistency::Stale })
+        Operation::Scan(ScanRequest {
+            scope: KeyScope::default(),
+            cursor: 0,
+            count,
+            pattern,
+            consistency: Consistency::Stale,
+        })
     };
     let watch = vec![Watch::of(Bytes::from_static(b"k"), None)];
     let unwatched = Operation::Multi(Multi { watches: watch, ..Multi::default() });
     let range = |first, last| {
         Operation::Shard(ShardOp::Read {
             query: Query::Scan(Scan {
+                database: Database::ZERO,
                 first,
                 last,
                 slots: SlotSet::all(),
@@ -466,10 +486,7 @@ async fn what_is_past_a_limit_is_refused_by_the_name_of_its_field() {
         (multi(vec![increment("k"); 1_025]), "operations"),
         (multi(vec![write(set("k", vec![0; 800 << 10])); 2]), "operations"),
         (multi(vec![write(nested.clone())]), "command"),
-        (
-            multi(vec![TransactionStep::Read(Query::Size(Size { slots: SlotSet::all() }))]),
-            "operations",
-        ),
+        (multi(vec![TransactionStep::Read(Query::Size(Size::of(SlotSet::all())))]), "operations"),
         (multi(vec![increment("")]), "key"),
         (unwatched, "watches"),
         (scan(0, 1), "count"),

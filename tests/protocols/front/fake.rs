@@ -201,6 +201,7 @@ impl Execute for Fake {
             keys: 3,
             keys_with_ttl: 1,
             ttl_average_ms: 500,
+            databases: Vec::new(),
             bytes: 300,
             bytes_max: 1_000,
             evictions: 5,

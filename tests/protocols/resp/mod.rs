@@ -2,6 +2,7 @@
 
 mod client;
 mod conditions;
+mod databases;
 mod large;
 mod library;
 mod limits;

@@ -39,7 +39,7 @@ async fn errors_are_those_of_redis_and_ours_say_what_there_is() {
         ("foo a b", "ERR unknown command 'foo', with args beginning with: 'a' 'b' "),
         ("GET", "ERR wrong number of arguments for 'get' command"),
         ("client nope", "ERR unknown subcommand 'nope'. Try CLIENT HELP."),
-        ("SELECT 1", "ERR DB index is out of range"),
+        ("SELECT 16", "ERR DB index is out of range"),
         ("SELECT x", "ERR value is not an integer or out of range"),
         ("EXEC", "ERR EXEC without MULTI"),
         ("DISCARD", "ERR DISCARD without MULTI"),

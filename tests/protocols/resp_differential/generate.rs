@@ -319,7 +319,7 @@ impl Generator {
             _ => {
                 words = Self::command("copy", [self.key(), self.key()]);
                 for _ in 0..self.below(3) {
-                    let option = self.pick(&["REPLACE", "DB 0", "DB 1", "DB"]);
+                    let option = self.pick(&["REPLACE", "DB 0", "DB 16", "DB"]);
                     words.extend(option.split(' ').map(|word| word.as_bytes().to_vec()));
                 }
             }

@@ -35,7 +35,7 @@ impl Redis {
         let port = free_ports(1, 1)[0];
         let child = Command::new("redis-server")
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
-            .args(["--appendonly", "no", "--databases", "1", "--hz", "100"])
+            .args(["--appendonly", "no", "--hz", "100"])
             .arg("--dir")
             .arg(dir.path())
             .stdout(Stdio::null())

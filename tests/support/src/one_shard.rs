@@ -40,6 +40,7 @@ impl StatusSource for ShardStatus {
             keys: stats.keys,
             keys_with_ttl: stats.keys_with_deadline,
             ttl_average_ms: stats.ttl_average_ms,
+            databases: state.machine.database_stats(),
             bytes: stats.bytes,
             bytes_max: stats.bytes_max,
             evictions: stats.evictions,

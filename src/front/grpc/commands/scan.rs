@@ -1,7 +1,7 @@
 //! `Scan`, `Size` and `Flush`.
 
 use bytes::Bytes;
-use raftcache_core::types::{Error, Reply, ShardAnswer};
+use raftcache_core::types::{Database, Error, KeyScope, Reply, ShardAnswer};
 
 use crate::front::front_end::Checked;
 use crate::front::grpc::fields::{consistency, request_id};
@@ -20,7 +20,13 @@ pub fn scan(request: pb::ScanRequest) -> Result<Checked, Error> {
     });
     let consistency = consistency(request.consistency, request.max_staleness)?;
     let count = if request.count == 0 { SCAN_COUNT_DEFAULT } else { request.count };
-    let scan = ScanRequest { cursor: request.cursor, count, pattern, consistency };
+    let scan = ScanRequest {
+        scope: KeyScope::default(),
+        cursor: request.cursor,
+        count,
+        pattern,
+        consistency,
+    };
     Ok((Operation::Scan(scan), None))
 }
 
@@ -33,7 +39,7 @@ pub fn scan_response(response: Response) -> Result<pb::ScanResponse, Error> {
 
 pub fn size(request: pb::SizeRequest) -> Result<Checked, Error> {
     let consistency = consistency(request.consistency, request.max_staleness)?;
-    Ok((Operation::Size { consistency }, None))
+    Ok((Operation::Size { scope: KeyScope::default(), consistency }, None))
 }
 
 pub fn size_response(response: Response) -> Result<pb::SizeResponse, Error> {
@@ -44,7 +50,7 @@ pub fn size_response(response: Response) -> Result<pb::SizeResponse, Error> {
 }
 
 pub fn flush(request: pb::FlushRequest) -> Result<Checked, Error> {
-    Ok((Operation::Flush, request_id(request.request_id)?))
+    Ok((Operation::flush(Database::ZERO), request_id(request.request_id)?))
 }
 
 pub fn flush_response(response: Response) -> Result<pb::FlushResponse, Error> {

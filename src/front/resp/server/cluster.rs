@@ -16,7 +16,8 @@ use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::SCAN_KEYS_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Answer, Consistency, Error, NodeId, Query, SLOTS, Scan, ShardAnswer, ShardId, Size, Slot,
+    Answer, Consistency, Database, Error, NodeId, Query, SLOTS, Scan, ShardAnswer, ShardId, Size,
+    Slot,
 };
 
 use crate::front::resp::action::Action;
@@ -50,8 +51,8 @@ pub(super) fn run<S: Execute>(
             let key = args.get(2).map(|key| i64::from(slot_of(key).0));
             RespValue::Integer(key.unwrap_or(0))
         }
-        "cluster|countkeysinslot" => return count_keys(args),
-        "cluster|getkeysinslot" => return get_keys(args),
+        "cluster|countkeysinslot" => return count_keys(session.database, args),
+        "cluster|getkeysinslot" => return get_keys(session.database, args),
         name => RespValue::error(format!("ERR '{name}' is not served here")),
     })
 }
@@ -61,7 +62,7 @@ fn slot(arg: Option<&Bytes>) -> Result<Option<Slot>, RespValue> {
     Ok(u16::try_from(number).ok().filter(|slot| *slot < SLOTS).map(Slot))
 }
 
-fn count_keys(args: &[Bytes]) -> Action {
+fn count_keys(database: Database, args: &[Bytes]) -> Action {
     let slot = match slot(args.get(2)) {
         Ok(Some(slot)) => slot,
         Ok(None) => return Action::error("ERR Invalid slot"),
@@ -73,10 +74,10 @@ fn count_keys(args: &[Bytes]) -> Action {
         }
         other => unexpected_reply(other),
     };
-    read(Query::Size(Size::of_slot(slot)), render)
+    read(Query::Size(Size { database, ..Size::of_slot(slot) }), render)
 }
 
-fn get_keys(args: &[Bytes]) -> Action {
+fn get_keys(database: Database, args: &[Bytes]) -> Action {
     let (slot, count) = match (slot(args.get(2)), args.get(3).map_or(Ok(-1), |arg| parse_i64(arg)))
     {
         (Ok(Some(slot)), Ok(count @ 0..)) => (slot, count),
@@ -97,7 +98,7 @@ fn get_keys(args: &[Bytes]) -> Action {
         Ok(_) => unexpected_reply(result),
         Err(error) => error_reply(&error),
     };
-    read(Query::Scan(Scan { first, last, slots, keys_max, pattern: None }), render)
+    read(Query::Scan(Scan { database, first, last, slots, keys_max, pattern: None }), render)
 }
 
 fn read(

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use raftcache_core::shard::glob;
 use raftcache_core::types::RespValue;
+use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::CONFIG_PATTERNS_MAX;
 
 use crate::front::resp::shared::Resp;
@@ -38,7 +39,7 @@ fn settings<S: Execute>(resp: &Resp<S>) -> Vec<(&'static str, String)> {
         ("appendfsync", appendfsync.to_owned()),
         ("appendonly", appendonly.to_owned()),
         ("cluster-enabled", "yes".to_owned()),
-        ("databases", "1".to_owned()),
+        ("databases", DATABASES.to_string()),
         ("maxclients", limits.clients.connections_max.to_string()),
         ("maxmemory-policy", "allkeys-lru".to_owned()),
         ("port", resp.port.to_string()),

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
-use raftcache_core::types::RespValue;
+use raftcache_core::types::{Level, RespValue};
 
 use super::client::set_name;
 use crate::front::resp::action::Action;
 use crate::front::resp::session::Session;
+use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::printable;
-use raftcache_core::redis::parse::{is, parse_i64, syntax_error};
+use raftcache_core::redis::parse::{self, is, parse_i64, syntax_error};
 
 /// The version of Redis whose behaviour clients may expect.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
@@ -41,13 +42,18 @@ fn login(user: &Bytes) -> RespValue {
     }
 }
 
-/// There is one database.
-pub(super) fn select(args: &[Bytes]) -> RespValue {
-    match args.get(1).map(|arg| parse_i64(arg)) {
-        Some(Ok(0)) => RespValue::OK,
-        Some(Ok(_)) => RespValue::error("ERR DB index is out of range"),
-        Some(Err(error)) => error,
-        None => syntax_error(),
+/// `SELECT database`, in a cluster at this level.
+pub(super) fn select(args: &[Bytes], level: Level) -> Action {
+    let database = args.get(1).ok_or_else(syntax_error).and_then(|arg| parse::database(arg));
+    let allowed = database.and_then(|database| {
+        level.allows(database.level()).map(|()| database).map_err(|error| error_reply(&error))
+    });
+    match allowed {
+        Ok(database) => Action::Switch(Box::new(move |session| {
+            session.select(database);
+            RespValue::OK
+        })),
+        Err(error) => Action::Reply(error),
     }
 }
 

@@ -3,15 +3,16 @@
 //! Monitoring sums these figures over the nodes, so each key statistic is reported only by the leader of its shard.
 //! Memory and processor time are this node's.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use raftcache_core::types::RespValue;
+use raftcache_core::types::{Database, RespValue};
 
 use super::hello::REDIS_VERSION;
 use crate::front::resp::shared::Resp;
 use crate::metrics::process;
-use crate::service::{Execute, NodeStatus, ReplicaStatus};
+use crate::service::{Execute, NodeStatus};
 use raftcache_core::redis::parse::is;
 
 type Fields = Vec<(String, String)>;
@@ -179,28 +180,30 @@ fn command_stats<S>(resp: &Resp<S>) -> Fields {
     resp.clients.usage().sorted().into_iter().map(line).collect()
 }
 
-/// Keys of the shards that this node leads.
+/// A line for each database that has keys in the shards that this node leads.
 fn keyspace(status: &NodeStatus) -> Fields {
-    let led = || {
-        let leads =
-            |replica: &&ReplicaStatus| replica.role == "leader" && replica.group.shard().is_some();
-        status.replicas.iter().filter(leads)
-    };
-    let keys: u64 = led().map(|replica| replica.keys).sum();
-    let expires: u64 = led().map(|replica| replica.keys_with_ttl).sum();
-    let all_ms = led().map(|r| u128::from(r.ttl_average_ms) * u128::from(r.keys_with_ttl));
-    let ttl_ms = all_ms.sum::<u128>().checked_div(u128::from(expires)).unwrap_or_default();
-    match keys {
-        0 => Vec::new(),
-        keys => named([("db0", format!("keys={keys},expires={expires},avg_ttl={ttl_ms}"))]),
+    let led = status.replicas.iter().filter(|replica| replica.role == "leader");
+    let mut totals = BTreeMap::<Database, (u64, u64, u128)>::new();
+    for stats in led.flat_map(|replica| &replica.databases) {
+        let (keys, expires, all_ms) = totals.entry(stats.database).or_default();
+        *keys += stats.keys;
+        *expires += stats.keys_with_deadline;
+        *all_ms += u128::from(stats.ttl_average_ms) * u128::from(stats.keys_with_deadline);
     }
+    let lines = totals.into_iter().map(|(database, (keys, expires, all_ms))| {
+        let ttl_ms = all_ms.checked_div(u128::from(expires)).unwrap_or_default();
+        (format!("db{database}"), format!("keys={keys},expires={expires},avg_ttl={ttl_ms}"))
+    });
+    lines.collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::shard::machine::DatabaseStats;
     use raftcache_core::types::{GroupId, NodeId, ReplicaId, ShardId};
 
     use super::*;
+    use crate::service::ReplicaStatus;
 
     fn replica(shard: u16, role: &str, keys: u64, expiring: (u64, u64)) -> ReplicaStatus {
         ReplicaStatus {
@@ -217,6 +220,12 @@ mod tests {
             keys,
             keys_with_ttl: expiring.0,
             ttl_average_ms: expiring.1,
+            databases: vec![DatabaseStats {
+                database: Database::ZERO,
+                keys,
+                keys_with_deadline: expiring.0,
+                ttl_average_ms: expiring.1,
+            }],
             bytes: 100,
             bytes_max: 1_000,
             evictions: 7,

@@ -35,7 +35,7 @@ pub(super) fn run<S: Execute>(
         }
         ServerCommand::Hello => Action::Reply(hello::hello(session, &args)),
         ServerCommand::Auth => Action::Reply(hello::auth(&args)),
-        ServerCommand::Select => Action::Reply(hello::select(&args)),
+        ServerCommand::Select => hello::select(&args, resp.front.table().level),
         ServerCommand::Asking => Action::Reply(RespValue::OK),
         ServerCommand::Quit => {
             session.close_after_reply = true;

@@ -7,6 +7,7 @@ use raftcache::front::front_end::Checked;
 use raftcache::front::grpc::commands::{self, PipelineOperation, scan, transaction};
 use raftcache::pb;
 use raftcache::service::Operation;
+use raftcache_core::types::database::client_key;
 use raftcache_core::types::{Command, Error, ShardOp};
 
 use super::Target;
@@ -145,7 +146,7 @@ fn judge(checked: Result<Checked, Error>, one_key: bool) -> bool {
                 Operation::Shard(ShardOp::GetOrFill(ask)) => Some(&ask.key),
                 _ => None,
             };
-            assert!(!one_key || key.is_some_and(|key| (1..=64).contains(&key.len())));
+            assert!(!one_key || key.is_some_and(|key| (1..=64).contains(&client_key(key).len())));
             if let Operation::Shard(ShardOp::Write(write)) = &operation
                 && let Command::Set(set) | Command::GetSet(set) = &write.command
             {

@@ -68,7 +68,7 @@ impl Execute for Yes {
                 Response::Scanned { cursor: scan.cursor, keys }
             }
             Operation::Size { .. } => Response::Size(1),
-            Operation::Flush => Response::from(Reply::Done),
+            Operation::Flush { .. } => Response::from(Reply::Done),
             Operation::Shard(ShardOp::GetOrFill(_)) => {
                 panic!("this front end has no such operation")
             }

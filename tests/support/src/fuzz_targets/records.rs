@@ -8,8 +8,8 @@ use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{
-    Answer, Append, Batch, ClockUpdate, Command, Condition, CopyKey, Deadline, Delete, Expire,
-    ExpireCondition, Expiry, Fill, Flush, Found, Get, GetRange, IdempotencyKey, Increment,
+    Answer, Append, Batch, ClockUpdate, Command, Condition, CopyKey, Database, Deadline, Delete,
+    Expire, ExpireCondition, Expiry, Fill, Flush, Found, Get, GetRange, IdempotencyKey, Increment,
     IncrementFloat, Inspect, Lock, Origin, Query, RaiseVersions, Renew, Reply, RequestId, Scan,
     Set, SetLevel, SetLimit, SetRange, Size, Slot, Transaction, TransactionStep, Unlock, Value,
     ValueKind, Version, Watch, Write,
@@ -123,6 +123,7 @@ pub fn queries() -> Vec<Query> {
         Query::Inspect(Inspect { key: key() }),
         Query::GetRange(GetRange { key: key(), start: 0, end: -1 }),
         Query::Scan(Scan {
+            database: Database::ZERO,
             first: 1,
             last: u32::MAX,
             slots: SlotSet::all(),
