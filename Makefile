@@ -20,6 +20,8 @@ HTTP_PORT ?= 8081
 PEER_PORT ?= 9001
 # Port for clients of Redis of the first node; that of each next one is 1 more.
 RESP_PORT ?= 7001
+# The same for clients of Redis Cluster.
+RESP_CLUSTER_PORT ?= $(shell echo $$(($(RESP_PORT) + 100)))
 # The tests that `make test` runs: quick, or all (tests/long-tier lists the difference).
 TIER ?= quick
 # Directory for what `make package` builds.
@@ -49,7 +51,7 @@ FUZZ_TARGETS ?=
 # Seconds that make profile looks at a node.
 PROFILE_S ?= 10
 # make test-partition: how long clients work, on `containers` or `processes` (empty: containers where a
-# Docker engine runs), and the first of nine ports for the containers.
+# Docker engine runs), and the first of twelve ports for the containers.
 PARTITION_TIME ?= 60s
 PARTITION_ON ?=
 PARTITION_PORT ?= 18080
@@ -138,6 +140,7 @@ test-partition: ## Cut off, stop and kill nodes while clients work, then check w
 	for id in $(NODES); do
 	  first=$$(($(PARTITION_PORT) + 3 * id - 3))
 	  export RAFTCACHE_GRPC_PORT_$$id=$$first RAFTCACHE_HTTP_PORT_$$id=$$((first + 1)) RAFTCACHE_RESP_PORT_$$id=$$((first + 2))
+	  export RAFTCACHE_RESP_CLUSTER_PORT_$$id=$$(($(PARTITION_PORT) + 8 + id))
 	done
 	make=($(MAKE) --no-print-directory IMAGE="$$COMPOSE_PROJECT_NAME:local")
 	trap '"$${make[@]}" down VOLUMES=1; docker image rm "$$COMPOSE_PROJECT_NAME:local" > /dev/null' EXIT
@@ -218,6 +221,7 @@ start-cluster: ## Start three nodes as background processes, wait until each is 
 	    echo "http = \"127.0.0.1:$$(($(HTTP_PORT) + 2 * id - 2))\""
 	    echo "peer = \"127.0.0.1:$$(($(PEER_PORT) + id - 1))\""
 	    echo "resp = \"127.0.0.1:$$(($(RESP_PORT) + id - 1))\""
+	    echo "resp_cluster = \"127.0.0.1:$$(($(RESP_CLUSTER_PORT) + id - 1))\""
 	    echo "[cluster]"
 	    echo "seeds = [$${seeds%, }]"
 	    echo "expected_nodes = 3"
@@ -247,7 +251,7 @@ start-cluster: ## Start three nodes as background processes, wait until each is 
 	    fi
 	    sleep 0.2
 	  done
-	  echo "node $$id is ready: gRPC 127.0.0.1:$$(($(GRPC_PORT) + 2 * id - 2)), HTTP 127.0.0.1:$$(($(HTTP_PORT) + 2 * id - 2)), Redis 127.0.0.1:$$(($(RESP_PORT) + id - 1)), log $(RUN_DIR)/node$$id.log"
+	  echo "node $$id is ready: gRPC 127.0.0.1:$$(($(GRPC_PORT) + 2 * id - 2)), HTTP 127.0.0.1:$$(($(HTTP_PORT) + 2 * id - 2)), Redis 127.0.0.1:$$(($(RESP_PORT) + id - 1)), Redis Cluster 127.0.0.1:$$(($(RESP_CLUSTER_PORT) + id - 1)), log $(RUN_DIR)/node$$id.log"
 	done
 
 stop-cluster: ## Stop the nodes that start-cluster started

@@ -38,6 +38,9 @@ pub struct Args {
     /// Redis port of the first node; each further node adds 1
     #[arg(long, value_name = "PORT", default_value_t = 7001)]
     resp_port: u16,
+    /// Redis Cluster port of the first node; each further node adds 1; the default is 100 above --resp-port
+    #[arg(long, value_name = "PORT")]
+    resp_cluster_port: Option<u16>,
     /// Peer port of the first node; each further node adds 1
     #[arg(long, value_name = "PORT", default_value_t = 9001)]
     peer_port: u16,
@@ -107,6 +110,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         grpc_port: args.grpc_port,
         http_port: args.http_port,
         resp_port: args.resp_port,
+        resp_cluster_port: args.resp_cluster_port,
         peer_port: args.peer_port,
         shard_size_max: shard_size_max(args.shard_size_max, args.shard_bytes_max)?,
         discard_logs: args.discard_logs,
@@ -131,11 +135,12 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
 fn announce(configs: &[Config], options: &DevOptions) {
     for config in configs {
         println!(
-            "node {}: gRPC {}  HTTP {}  Redis {}  peers {}",
+            "node {}: gRPC {}  HTTP {}  Redis {}  Redis Cluster {}  peers {}",
             config.node.id,
             config.listen.grpc,
             config.listen.http,
             config.listen.resp,
+            config.advertised().resp_cluster,
             config.listen.peer
         );
     }
@@ -172,6 +177,8 @@ fn check_ports(configs: &[Config]) -> Result<(), Error> {
             (listen.resp, "--resp-port", id),
             (listen.peer, "--peer-port", id),
         ]
+        .into_iter()
+        .chain(listen.resp_cluster.map(|addr| (addr, "--resp-cluster-port", id)))
     });
     let problems = listens.filter_map(|(addr, flag, id)| {
         let problem = TcpListener::bind(addr).err()?;
@@ -215,13 +222,15 @@ mod tests {
 
     #[test]
     fn taken_ports_are_told_together() {
-        let taken = [0; 2].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
+        let taken = [0; 3].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
         let mut config = Config::for_tests();
         assert!(check_ports(std::slice::from_ref(&config)).is_ok());
         config.listen.grpc = taken[0].local_addr().unwrap();
         config.listen.peer = taken[1].local_addr().unwrap();
+        config.listen.resp_cluster = Some(taken[2].local_addr().unwrap());
         let message = check_ports(&[config]).unwrap_err().to_string();
         assert!(message.contains("--grpc-port") && message.contains("--peer-port"), "{message}");
+        assert!(message.contains("--resp-cluster-port"), "{message}");
         assert!(!message.contains("--http-port"), "{message}");
     }
 

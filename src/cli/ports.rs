@@ -1,4 +1,4 @@
-//! Detects an address that names the wrong one of a node's four ports, so that the error can name the right one.
+//! Detects an address that names the wrong one of a node's ports, so that the error can name the right one.
 
 use std::io;
 use std::time::Duration;

@@ -36,6 +36,9 @@ pub struct Args {
     /// Address for Redis clients
     #[arg(long, value_name = "IP:PORT")]
     resp: Option<String>,
+    /// Address for Redis Cluster clients; off by default
+    #[arg(long, value_name = "IP:PORT")]
+    resp_cluster: Option<String>,
     /// Address for other nodes
     #[arg(long, value_name = "IP:PORT")]
     peer: Option<String>,
@@ -90,6 +93,7 @@ impl Args {
             ("--grpc", "listen.grpc", &self.grpc),
             ("--http", "listen.http", &self.http),
             ("--resp", "listen.resp", &self.resp),
+            ("--resp-cluster", "listen.resp_cluster", &self.resp_cluster),
             ("--peer", "listen.peer", &self.peer),
             ("--seeds", "cluster.seeds", &self.seeds),
             ("--expected-nodes", "cluster.expected_nodes", &self.expected_nodes),

@@ -101,17 +101,22 @@ impl Config {
             *seeds = split;
         }
         let all = &mut self.advertise;
-        for address in [&mut all.grpc, &mut all.http, &mut all.resp, &mut all.peer] {
+        for address in
+            [&mut all.grpc, &mut all.http, &mut all.resp, &mut all.resp_cluster, &mut all.peer]
+        {
             *address = without_scheme(address).to_owned();
         }
         let advertised = self.advertised();
         let others = [advertised.grpc, advertised.http, advertised.resp];
         let mut warnings = Vec::new();
-        for (key, listen, address) in [
-            ("advertise.grpc", self.listen.grpc, &mut self.advertise.grpc),
-            ("advertise.http", self.listen.http, &mut self.advertise.http),
-            ("advertise.resp", self.listen.resp, &mut self.advertise.resp),
-        ] {
+        let fronts = [
+            ("advertise.grpc", Some(self.listen.grpc), &mut self.advertise.grpc),
+            ("advertise.http", Some(self.listen.http), &mut self.advertise.http),
+            ("advertise.resp", Some(self.listen.resp), &mut self.advertise.resp),
+            ("advertise.resp_cluster", self.listen.resp_cluster, &mut self.advertise.resp_cluster),
+        ];
+        for (key, listen, address) in fronts {
+            let Some(listen) = listen else { continue };
             let given = host(address);
             if is_host_port(address) && is_wildcard(given) {
                 let instead = address.replacen(given, &host_instead(listen, &others), 1);

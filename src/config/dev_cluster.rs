@@ -8,6 +8,9 @@ use raftcache_core::types::limits;
 use super::{Config, Durability, Listen, Node, Problem, Wal};
 use crate::controller::Cluster;
 
+/// How far a node's default cluster port is above its Redis port. More than the 64 nodes that there can be.
+const RESP_CLUSTER_OFFSET: u16 = 100;
+
 /// The options of `raftcache dev`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DevOptions {
@@ -24,6 +27,9 @@ pub struct DevOptions {
     pub http_port: u16,
     /// Port for Redis clients of the first node; each next one has 1 more.
     pub resp_port: u16,
+    /// Port for Redis Cluster clients of the first node; each next one has 1 more. `None` follows `resp_port`, so that
+    /// a second cluster with other Redis ports needs no further flag.
+    pub resp_cluster_port: Option<u16>,
     /// Peer port of the first node; each next one has 1 more.
     pub peer_port: u16,
     /// Logical bytes a shard may hold.
@@ -43,6 +49,7 @@ impl DevOptions {
             grpc_port: 8080,
             http_port: 8081,
             resp_port: 7001,
+            resp_cluster_port: None,
             peer_port: 9001,
             shard_size_max: limits::SHARD_BYTES_MAX_DEFAULT,
             discard_logs: false,
@@ -64,12 +71,15 @@ impl DevOptions {
             })?;
             Ok(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port))
         };
+        let resp_cluster_port =
+            self.resp_cluster_port.unwrap_or(self.resp_port.saturating_add(RESP_CLUSTER_OFFSET));
         let mut listens = Vec::new();
         for i in 0..self.nodes {
             listens.push(Listen {
                 grpc: address("--grpc-port", self.grpc_port, 2, i)?,
                 http: address("--http-port", self.http_port, 2, i)?,
                 resp: address("--resp-port", self.resp_port, 1, i)?,
+                resp_cluster: Some(address("--resp-cluster-port", resp_cluster_port, 1, i)?),
                 peer: address("--peer-port", self.peer_port, 1, i)?,
             });
         }
@@ -77,6 +87,12 @@ impl DevOptions {
         for address in listens.iter().flat_map(|l| [l.grpc, l.http, l.resp, l.peer]) {
             if !taken.insert(address) {
                 return Err(problem("--grpc-port", format!("and others want {address} twice")));
+            }
+        }
+        for address in listens.iter().filter_map(|listen| listen.resp_cluster) {
+            if !taken.insert(address) {
+                let twice = format!("and others want {address} twice");
+                return Err(problem("--resp-cluster-port", twice));
             }
         }
         let seeds: Vec<String> = listens.iter().map(|listen| listen.peer.to_string()).collect();

@@ -169,13 +169,21 @@ impl Config {
     }
 
     fn check_addresses(&self, check: &mut Validator<'_>) {
-        let fronts = [
+        let mut fronts = vec![
             ("listen.grpc", self.listen.grpc, "advertise.grpc", &self.advertise.grpc),
             ("listen.http", self.listen.http, "advertise.http", &self.advertise.http),
             ("listen.resp", self.listen.resp, "advertise.resp", &self.advertise.resp),
             ("listen.peer", self.listen.peer, "advertise.peer", &self.advertise.peer),
         ];
-        for (i, (listen_key, listen, advertise_key, advertise)) in fronts.into_iter().enumerate() {
+        let (listen_key, advertise_key) = ("listen.resp_cluster", "advertise.resp_cluster");
+        let advertise = &self.advertise.resp_cluster;
+        match self.listen.resp_cluster {
+            Some(listen) => fronts.push((listen_key, listen, advertise_key, advertise)),
+            None => check.require(advertise.is_empty(), &[advertise_key, listen_key], || {
+                format!("but {listen_key} is empty, so the node has no such port")
+            }),
+        }
+        for (i, &(listen_key, listen, advertise_key, advertise)) in fronts.iter().enumerate() {
             if advertise.is_empty() {
                 check.require(!listen.ip().is_unspecified(), &[advertise_key, listen_key], || {
                     format!(

@@ -9,7 +9,7 @@ use raftcache_core::section;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::units::{size, time};
 use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::controller::Cluster;
 use crate::front::front_handle::Shutdown;
@@ -130,9 +130,22 @@ section! {
         http: SocketAddr = local(8081);
         /// Redis clients.
         resp: SocketAddr = local(7001);
+        /// Redis Cluster clients: the node serves only the slots that it leads. An empty value means no such port.
+        #[serde(serialize_with = "write_optional", deserialize_with = "read_optional")]
+        resp_cluster: Option<SocketAddr> = None;
         /// Other nodes. Not authenticated: keep it on a private network.
         peer: SocketAddr = local(9001);
     }
+}
+
+/// Writes `None` as an empty string: TOML has no null, and every key needs a value.
+fn write_optional<S: Serializer>(address: &Option<SocketAddr>, out: S) -> Result<S::Ok, S::Error> {
+    out.serialize_str(&address.map_or_else(String::new, |address| address.to_string()))
+}
+
+fn read_optional<'de, D: Deserializer<'de>>(input: D) -> Result<Option<SocketAddr>, D::Error> {
+    let text = String::deserialize(input)?;
+    if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(D::Error::custom) }
 }
 
 /// Addresses as others reach them, `host:port`. Empty, the default, means "as in `listen`", which
@@ -144,8 +157,10 @@ pub struct Addresses {
     pub grpc: String,
     /// HTTP, for operators.
     pub http: String,
-    /// Port for Redis clients, which `CLUSTER SLOTS` and `MOVED` name.
+    /// Port for Redis clients, which `CLUSTER SLOTS` and `MOVED` name unless there is a cluster port.
     pub resp: String,
+    /// Port for Redis Cluster clients, which `CLUSTER SLOTS` and `MOVED` name.
+    pub resp_cluster: String,
     /// Peer port, for other nodes.
     pub peer: String,
 }
@@ -244,7 +259,13 @@ impl Config {
     pub fn for_tests() -> Config {
         Config {
             node: Node { id: 1, ..Node::default() },
-            listen: Listen { grpc: local(0), http: local(0), resp: local(0), peer: local(0) },
+            listen: Listen {
+                grpc: local(0),
+                http: local(0),
+                resp: local(0),
+                resp_cluster: None,
+                peer: local(0),
+            },
             cluster: Cluster {
                 expected_nodes: 1,
                 shards: 4,
@@ -272,6 +293,10 @@ impl Config {
             grpc: or_listen(&self.advertise.grpc, self.listen.grpc),
             http: or_listen(&self.advertise.http, self.listen.http),
             resp: or_listen(&self.advertise.resp, self.listen.resp),
+            resp_cluster: self
+                .listen
+                .resp_cluster
+                .map_or_else(String::new, |listen| or_listen(&self.advertise.resp_cluster, listen)),
             peer: or_listen(&self.advertise.peer, self.listen.peer),
         }
     }

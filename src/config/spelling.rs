@@ -158,6 +158,9 @@ fn explain(default: &Value, value: &Value, error: &str) -> String {
         (Value::Integer(_), Value::Integer(_)) => "which is out of range".to_owned(),
         (Value::Integer(_), _) => "not a whole number".to_owned(),
         (Value::Boolean(_), _) => "not true or false".to_owned(),
+        _ if error.contains("socket address") && default.as_str() == Some("") => {
+            "not empty or an address such as \"127.0.0.1:7101\"".to_owned()
+        }
         _ if error.contains("socket address") => format!("not an address such as {default}"),
         _ => match error.rsplit_once("expected ") {
             Some((_, expected)) => format!("not {}", expected.replace('`', "")),

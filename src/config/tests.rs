@@ -326,12 +326,14 @@ fn old_defaults_are_the_present_ones() {
     assert_eq!(renamed.len(), RENAMED.len(), "each once");
     assert_eq!(kept.count() + renamed.len(), old.len());
     let since = [
+        "advertise.resp_cluster",
         "cache.default_ttl",
         "clients.grpc_reply_max",
         "cluster.linearizable_reads",
         "cluster.on_majority_loss",
         "cluster.replace_after",
         "http.allowed_hosts",
+        "listen.resp_cluster",
         "memory.process_max",
         "memory.verify_every",
         "metrics.legacy_names",
@@ -489,6 +491,7 @@ fn the_configuration_for_tests_and_of_dev_are_valid() {
     assert_eq!(fronts, [(8080, 8081, 9001), (8082, 8083, 9002), (8084, 8085, 9003)]);
     assert!(configs.iter().all(|c| c.warnings().is_empty()));
     assert_eq!(configs[1].node.id, 2);
+    assert_eq!(configs[1].advertised().resp_cluster, "127.0.0.1:7102");
     assert_eq!(configs[1].cluster.seeds.len(), 3);
     assert_ne!(configs[0].node.data_dir, configs[1].node.data_dir);
 }
@@ -500,6 +503,7 @@ fn dev_refuses_shapes_that_cannot_be() {
     assert!(dev_cluster::DevOptions { nodes: 65, ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { grpc_port: 65_534, ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { http_port: 8080, ..new() }.configs().is_err());
+    assert!(dev_cluster::DevOptions { resp_cluster_port: Some(7003), ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { shards: 0, ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { nodes: 1, ..new() }.configs().is_ok());
 }

@@ -102,7 +102,7 @@ pub(super) fn meaning(name: &str, value: &str, defaults: &Values) -> VariableKin
 /// `Some` for a variable of `docker-compose.yml`, with its key.
 fn of_compose(rest: &str) -> Option<Option<&'static str>> {
     let is_port = rest.split_once("_PORT_").is_some_and(|(protocol, node)| {
-        ["GRPC", "HTTP", "RESP"].contains(&protocol) && node.parse::<u16>().is_ok()
+        ["GRPC", "HTTP", "RESP", "RESP_CLUSTER"].contains(&protocol) && node.parse::<u16>().is_ok()
     });
     let known = OF_COMPOSE.iter().find(|(name, _)| *name == rest).map(|(_, key)| *key);
     known.or(is_port.then_some(None))

@@ -527,6 +527,11 @@ fn controller_settings(
     host: &Host,
 ) -> ControllerSettings {
     let advertised = config.advertised();
+    // The address that `CLUSTER SLOTS` and `MOVED` name, on either port.
+    let resp_addr = match config.listen.resp_cluster {
+        Some(_) => advertised.resp_cluster,
+        None => advertised.resp,
+    };
     let memory = memory_guard::limit(config.memory.process_max);
     ControllerSettings {
         node: NodeId(config.node.id),
@@ -536,7 +541,7 @@ fn controller_settings(
             grpc_addr: advertised.grpc,
             http_addr: advertised.http,
             zone: config.node.zone.clone(),
-            resp_addr: advertised.resp,
+            resp_addr,
             weight: weight(memory),
         },
         incarnation: environment.incarnation,

@@ -16,7 +16,9 @@ use super::memory_guard;
 use crate::config::Config;
 use crate::controller::JoinState;
 use crate::front::front_handle::Shutdown;
-use crate::front::{FrontHandle, FrontLimits, serve_grpc, serve_http_with, serve_resp};
+use crate::front::{
+    FrontHandle, FrontLimits, RespListeners, serve_grpc, serve_http_with, serve_resp,
+};
 use crate::service::Execute;
 use crate::transport::server;
 
@@ -49,9 +51,14 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
     let grpc = Port::bind("listen.grpc", listen.grpc)?;
     let http = Port::bind("listen.http", listen.http)?;
     let resp = Port::bind("listen.resp", listen.resp)?;
+    let resp_cluster = listen.resp_cluster.map(|at| Port::bind("listen.resp_cluster", at));
+    let resp_cluster = resp_cluster.transpose()?;
     let metrics = Arc::clone(&environment.metrics);
     let node = Node::start(config, environment).await?;
-    let ports = || anyhow::Ok((grpc.listen()?, http.listen()?, resp.listen()?));
+    let ports = || {
+        let (plain, cluster) = (resp.listen()?, resp_cluster.map(Port::listen).transpose()?);
+        anyhow::Ok((grpc.listen()?, http.listen()?, RespListeners { plain, cluster }))
+    };
     let (grpc, http, resp) = match ports() {
         Ok(ports) => ports,
         // Another process has started to listen on the address since the bind.
@@ -94,6 +101,7 @@ pub async fn run(config: Config, cancel: CancellationToken) -> anyhow::Result<()
         grpc = %config.listen.grpc,
         http = %config.listen.http,
         resp = %config.listen.resp,
+        resp_cluster = config.listen.resp_cluster.map(tracing::field::display),
         peer = %config.listen.peer,
         durability = ?config.durability,
         "node started"

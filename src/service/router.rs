@@ -131,7 +131,8 @@ impl<G: LocalGroup> Router<G> {
     pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
         match self.registry.get(group) {
             Some(local) => local.leader(),
-            None => self.leaders.read().get(&group).copied(),
+            // The cache may still name this node, from the time when it had a replica.
+            None => self.leaders.read().get(&group).copied().filter(|node| *node != self.node),
         }
     }
 

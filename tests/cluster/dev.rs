@@ -26,11 +26,16 @@ struct Dev {
 impl Dev {
     async fn start(dir: &Path, name: &str, flags: &[&str]) -> Dev {
         // Two apart, as dev counts them: gRPC on even places, HTTP on odd ones.
-        let ports = free_ports(12, 1);
+        let ports = free_ports(15, 1);
         let (grpc, http, peer) = (ports[0].to_string(), ports[1].to_string(), ports[6].to_string());
-        let resp = ports[9].to_string();
+        let (resp, resp_cluster) = (ports[9].to_string(), ports[12].to_string());
         let fronts = ["--grpc-port", &grpc, "--http-port", &http, "--resp-port", &resp];
-        let args = [&["dev", "--peer-port", &peer], &fronts[..], flags].concat();
+        let args = [
+            &["dev", "--peer-port", &peer, "--resp-cluster-port", &resp_cluster],
+            &fronts[..],
+            flags,
+        ]
+        .concat();
         let mut process = Process::start(name, dir, &args);
         let started = now();
         until("dev says that the cluster is ready", FORMS, async || {

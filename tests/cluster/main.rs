@@ -25,6 +25,7 @@ mod overload;
 mod pages;
 mod quotas;
 mod refusals;
+mod resp_cluster;
 mod restored;
 mod rounds;
 mod script_limits;

@@ -1,4 +1,4 @@
-"""Three raftcache processes on loopback, and the kill of their leader."""
+"""A cluster of raftcache processes on loopback, and the kill of their leader."""
 
 import json
 import random
@@ -45,6 +45,11 @@ class Node:
             process.kill()
             process.wait()
 
+    def terminate(self):
+        self.process.terminate()
+        assert self.process.wait(PATIENCE_S) == 0, f"node {self.number} did not stop gracefully"
+        self.process = None
+
 
 class Cluster:
     """Clients use `entry`, which is never killed."""
@@ -60,6 +65,11 @@ class Cluster:
     def start(self):
         for node in self.nodes:
             self.launch(node)
+        self.wait_ready()
+
+    def add(self, node):
+        self.nodes.append(node)
+        self.launch(node)
         self.wait_ready()
 
     def stop(self):
@@ -109,6 +119,11 @@ class Cluster:
         shards = json.loads(self.entry.request("/admin/cluster/status"))["shards"]
         assert len(shards) == self.shards, shards
         return {shard["shard"]: (shard["leader"], shard.get("term") or 0) for shard in shards}
+
+    def node_command(self, verb, node):
+        """Runs `raftcache node VERB` for `node`."""
+        command = [self.binary, "node", verb, str(node.number), "--addr", self.entry.address["grpc"]]
+        subprocess.run([*command, f"--timeout-ms={PATIENCE_S * 1000}"], env={}, check=True, stdout=subprocess.DEVNULL)
 
     def kill_leader(self, node):
         """Makes `node` the leader of every shard, and so of every key. Kills it, and restarts it after the failover."""

@@ -16,10 +16,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import probes
-from checks import CHECKS, Skip
-from cluster import PATIENCE_S, Cluster, free_ports
+from checks import CHECKS, Skip, node_redis
+from cluster import PATIENCE_S, Cluster, Node, free_ports
 
 SHARDS = (1, 6)
+# The row that is also tried while a node is removed.
+REMOVAL_ROW = "node-redis: createCluster"
 PAGE = Path(__file__).parents[2] / "docs/reference/libraries.md"
 # Their versions are those of the machine.
 DEBIAN_PACKAGES = ("phpredis", "node-redis")
@@ -125,10 +127,38 @@ def run_cluster(report, cluster, selected):
     report.run(target.label, "the cluster", run)
 
 
+def run_removal(report, cluster, spare):
+    """node-redis reloads the slots only after a MOVED, which the drained node must send before it stops."""
+    address, key = cluster.entry.address, fresh_key()
+    target = Target("node removal", address["resp"], address["resp_cluster"], cluster.shards)
+
+    def rounds():
+        yield key
+        leaders = {leader for leader, _ in cluster.leaders().values()}
+        node = next(node for node in cluster.nodes[1:3] if node.number in leaders)
+        cluster.node_command("drain", node)
+        yield key
+        node.terminate()
+        cluster.node_command("remove", node)
+        yield key
+
+    def run():
+        cluster.start()
+        cluster.add(spare)
+        node_redis("removal", target, rounds())
+        cluster.stop()
+
+    report.run(target.label, REMOVAL_ROW, run)
+
+
 def run_clusters(report, binary, selected):
     root, ports = Path(tempfile.mkdtemp(prefix="raftcache-libraries-")), free_ports()
     clusters = [Cluster(binary, shards, ports, root / f"shards{shards}") for shards in SHARDS]
     threads = [threading.Thread(target=run_cluster, args=(report, cluster, selected), daemon=True) for cluster in clusters]
+    if selected(REMOVAL_ROW):
+        clusters.append(Cluster(binary, max(SHARDS), ports, root / "removal"))
+        spare = Node(4, ports, root / "removal")
+        threads.append(threading.Thread(target=run_removal, args=(report, clusters[-1], spare), daemon=True))
     try:
         for thread in threads:
             thread.start()

@@ -1,4 +1,4 @@
-// Usage: node node-redis.js plain|cluster URL
+// Usage: node node-redis.js plain|cluster|removal URL
 // Does one round for each key on the standard input, and answers with a line: "ok", or the failure.
 
 const assert = require('assert');
@@ -9,6 +9,8 @@ const { createClient, createCluster, defineScript } = require('redis');
 const PATIENCE_MS = 30000;
 const PAUSE_MS = 150;
 const CLUSTER_KEYS = 20;
+const REMOVAL_KEYS = 40;
+const REMOVAL_PATIENCE_MS = 10000;
 // A cluster client connects to the leader itself, so it sees the kill. It leaves the retry to the application.
 const TRANSIENT = /^(CLUSTERDOWN|TRYAGAIN|UNKNOWN|MOVED|Socket closed|Disconnects client|The client is closed)|ECONN|EPIPE/;
 
@@ -70,13 +72,24 @@ async function clusterRound([cluster], prefix) {
   }, (error) => error.operator === 'deepStrictEqual' || TRANSIENT.test(error.message));
 }
 
+// The first round writes the keys. Every round reads them.
+async function removalRound([cluster], prefix, isFirst) {
+  for (const number of upTo(REMOVAL_KEYS)) {
+    const key = `${prefix}:${number}`;
+    if (isFirst) await retry(() => cluster.set(key, key));
+    assert.strictEqual(await retry(() => cluster.get(key)), key);
+  }
+}
+
+const ROUNDS = { plain: plainRound, cluster: clusterRound, removal: removalRound };
+
 function fail(error) {
   console.log(String(error.stack ?? error).replace(/\s+/g, ' '));
   process.exit(1);
 }
 
 async function main(mode, url) {
-  const isCluster = mode === 'cluster';
+  const isCluster = mode !== 'plain';
   const clients = isCluster
     ? [createCluster({ rootNodes: [{ url }], scripts })]
     : upTo(4).map(() => createClient({ url, scripts }));
@@ -84,9 +97,12 @@ async function main(mode, url) {
     client.on('error', (error) => (isCluster && TRANSIENT.test(error.message)) || fail(error));
     await client.connect();
   }
+  let isFirst = true;
   for await (const key of readline.createInterface({ input: process.stdin })) {
-    const watchdog = setTimeout(() => fail('a command hangs'), PATIENCE_MS);
-    await (isCluster ? clusterRound : plainRound)(clients, key);
+    const patience = mode === 'removal' && !isFirst ? REMOVAL_PATIENCE_MS : PATIENCE_MS;
+    const watchdog = setTimeout(() => fail('a command hangs'), patience);
+    await ROUNDS[mode](clients, key, isFirst);
+    isFirst = false;
     clearTimeout(watchdog);
     console.log('ok');
   }

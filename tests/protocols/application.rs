@@ -35,13 +35,14 @@ fn shell(dir: &Path, lines: &str) -> String {
 
 /// A cluster of one node, and its gRPC address.
 async fn node(dir: &Path) -> (Process, String) {
-    let ports = free_ports(4, 1).into_iter().map(|port| port.to_string()).collect::<Vec<_>>();
-    let [grpc, http, resp, peer] = &ports[..] else { unreachable!("four ports") };
+    let ports = free_ports(5, 1).into_iter().map(|port| port.to_string()).collect::<Vec<_>>();
+    let [grpc, http, resp, cluster, peer] = &ports[..] else { unreachable!("five ports") };
     let args = ["dev", "--nodes", "1", "--shards", "1", "--grpc-port", grpc, "--http-port", http];
     let node = Process::start(
         "dev",
         dir,
-        &[&args, &["--resp-port", resp, "--peer-port", peer][..]].concat(),
+        &[&args, &["--resp-port", resp, "--resp-cluster-port", cluster, "--peer-port", peer][..]]
+            .concat(),
     );
     until("the node is ready", Duration::from_secs(60), async || {
         node.out().contains("/metrics").then_some(())

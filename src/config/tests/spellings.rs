@@ -201,6 +201,26 @@ fn a_log_filter_does_not_switch_the_log_off_by_mistake() {
 }
 
 #[test]
+fn the_cluster_port_is_off_or_follows_the_rules_of_the_other_ports() {
+    let (listen, advertise) = ("listen.resp_cluster", "advertise.resp_cluster");
+    assert_eq!(loaded(vec![set(listen, "")]).config.listen.resp_cluster, None);
+    let config = with_variables(&[("RAFTCACHE_LISTEN__RESP_CLUSTER", "localhost:7101")]).config;
+    assert_eq!(config.advertised().resp_cluster, "127.0.0.1:7101");
+    let config =
+        loaded(vec![set(listen, "10.0.0.1:7101"), set(advertise, "redis://*:17101")]).config;
+    assert_eq!(config.advertised().resp_cluster, "10.0.0.1:17101");
+    for (key, value, says) in [
+        (listen, "here", "not empty or an address such as"),
+        (listen, "127.0.0.1:7001", "which is taken by listen.resp "),
+        (listen, ":7101", "advertise.resp_cluster is empty, but must be set"),
+        (advertise, "cache:7101", "but listen.resp_cluster is empty"),
+    ] {
+        let told = told("", &[], vec![set(key, value)]);
+        assert!(told.len() == 1 && told[0].contains(says), "{told:?}");
+    }
+}
+
+#[test]
 fn a_wildcard_is_not_advertised_to_clients() {
     for (listen, wildcard, grpc, advertised) in [
         ("10.0.0.1:7001", "0.0.0.0:17001", "cache:8080", "10.0.0.1:17001"),

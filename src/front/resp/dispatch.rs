@@ -50,6 +50,9 @@ pub(super) fn dispatch<S: Execute>(
     session.registration.client.update(|state| state.last_command = command.name);
     if let Some(error) = redirect::check(resp, session, command, &args) {
         session.usage.of(command.name).rejected += 1;
+        if redirect::is_exec(command) {
+            session.discard();
+        }
         return refuse(session, error);
     }
     session.command = command.name;
@@ -72,6 +75,9 @@ pub(super) fn call<S: Execute>(
     }
     let context = context(resp, session, command.writes);
     match planned(resp, command, &args, &context) {
+        Ok(plan) if resp.is_cluster_port => {
+            Action::Plan(plan.within_slots(|| redirect::own_slots(resp)), context.consistency)
+        }
         Ok(plan) => Action::Plan(plan, context.consistency),
         Err(error) => Action::Reply(error),
     }

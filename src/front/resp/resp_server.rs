@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use raftcache_core::types::NodeId;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::budget::BufferBudget;
+use super::clients::Clients;
 use super::connection::RespConnection;
 use super::shared::Resp;
 use crate::front::front_end::FrontEnd;
@@ -19,44 +21,61 @@ use crate::runtime::clock::SystemClock;
 use crate::runtime::task::spawn;
 use crate::service::Execute;
 
-/// Serves Redis clients on `listener` until `cancel` is cancelled. Then each connection answers the commands
+/// A node's sockets for Redis clients. They share their limits, budgets and list of clients.
+#[derive(Debug)]
+pub struct RespListeners {
+    /// `listen.resp`.
+    pub plain: TcpListener,
+    /// `listen.resp_cluster`.
+    pub cluster: Option<TcpListener>,
+}
+
+impl From<TcpListener> for RespListeners {
+    fn from(plain: TcpListener) -> Self {
+        RespListeners { plain, cluster: None }
+    }
+}
+
+/// Serves Redis clients on `listeners` until `cancel` is cancelled. Then each connection answers the commands
 /// it is working on, refuses those that are on their way, and ends; those that come in within
 /// `shutdown.quiet` as well. The task ends with the last of them or when the grace has passed.
 pub fn serve_resp<S: Execute>(
-    listener: TcpListener,
+    listeners: impl Into<RespListeners>,
     service: Arc<S>,
     limits: FrontLimits,
     node: NodeId,
     metrics: &Arc<Metrics>,
     cancel: CancellationToken,
 ) -> FrontHandle {
-    let port = listener.local_addr().map_or(0, |address| address.port());
+    let RespListeners { plain, cluster } = listeners.into();
     let quiet = quiet_after(&cancel, &limits);
-    let mut listener =
-        Listener::new(listener, "resp", None, limits.clients, metrics, quiet.clone())
-            .keeping_quiet();
-    let resp = Arc::new(Resp {
-        front: FrontEnd::new(service, limits, metrics),
-        node,
-        clients: Arc::default(),
-        budget: BufferBudget::new(limits.resp.buffers_size_max, metrics),
-        metrics: Arc::clone(metrics),
-        clock: Arc::new(SystemClock),
-        port,
-        cancel,
-    });
+    let clients = Arc::<Clients>::default();
+    let budget = BufferBudget::new(limits.resp.buffers_size_max, metrics);
+    let state_of = |socket: &TcpListener, is_cluster_port: bool| {
+        Arc::new(Resp {
+            front: FrontEnd::new(Arc::clone(&service), limits, metrics),
+            node,
+            clients: Arc::clone(&clients),
+            budget: Arc::clone(&budget),
+            metrics: Arc::clone(metrics),
+            clock: Arc::new(SystemClock),
+            port: socket.local_addr().map_or(0, |address| address.port()),
+            is_cluster_port,
+            cancel: cancel.clone(),
+        })
+    };
+    let resp = state_of(&plain, false);
+    let plain =
+        Listener::new(plain, "resp", None, limits.clients, metrics, quiet.clone()).keeping_quiet();
+    let cluster = cluster.map(|socket| (state_of(&socket, true), plain.sharing_limits(socket)));
+    let ports: Vec<_> = std::iter::once((resp, plain)).chain(cluster).collect();
     spawn("resp front end", async move {
         let connections = TaskTracker::new();
-        loop {
-            let (socket, address) = tokio::select! {
-                biased;
-                () = quiet.cancelled() => break,
-                accepted = listener.next() => accepted,
-            };
-            let connected = RespConnection::new(Arc::clone(&resp), socket, address);
-            drop(spawn("resp connection", connections.track_future(connected.serve())));
+        let mut accepting = Vec::new();
+        for (resp, listener) in ports {
+            accepting.push(accept(resp, listener, &connections, &quiet));
         }
-        drop(listener);
+        join_all(accepting).await;
         connections.close();
         let grace = limits.shutdown.drain;
         if tokio::time::timeout(grace, connections.wait()).await.is_err() {
@@ -69,4 +88,22 @@ pub fn serve_resp<S: Execute>(
         }
         Ok(())
     })
+}
+
+/// Accepts the connections of one port, and closes the port when `quiet` is cancelled.
+async fn accept<S: Execute>(
+    resp: Arc<Resp<S>>,
+    mut listener: Listener,
+    connections: &TaskTracker,
+    quiet: &CancellationToken,
+) {
+    loop {
+        let (socket, address) = tokio::select! {
+            biased;
+            () = quiet.cancelled() => break,
+            accepted = listener.next() => accepted,
+        };
+        let connected = RespConnection::new(Arc::clone(&resp), socket, address);
+        drop(spawn("resp connection", connections.track_future(connected.serve())));
+    }
 }

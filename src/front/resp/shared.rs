@@ -1,4 +1,4 @@
-//! The state that all Redis connections share.
+//! The state that the Redis connections of one port share. The clients and the budget are those of both ports.
 
 use std::sync::Arc;
 
@@ -19,5 +19,7 @@ pub(super) struct Resp<S> {
     pub(super) metrics: Arc<Metrics>,
     pub(super) clock: SharedClock,
     pub(super) port: u16,
+    /// The port is `listen.resp_cluster`, where the node acts as a master of Redis Cluster.
+    pub(super) is_cluster_port: bool,
     pub(super) cancel: CancellationToken,
 }

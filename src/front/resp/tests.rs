@@ -39,6 +39,8 @@ pub(super) struct Noting {
     /// What a scan answers, one call after the other; then its end.
     pub(super) scans: Mutex<VecDeque<(u64, Vec<Bytes>)>>,
     pub(super) table: Mutex<RoutingTable>,
+    /// Nodes that are not connected.
+    pub(super) away: Mutex<Vec<NodeId>>,
 }
 
 impl Execute for Noting {
@@ -81,6 +83,10 @@ impl Execute for Noting {
         let table = self.table.lock();
         table.shards.get(&shard)?.replicas.first().map(|replica| replica.node)
     }
+
+    fn is_connected(&self, node: NodeId) -> bool {
+        !self.away.lock().contains(&node)
+    }
 }
 
 fn read(query: &Query) -> ShardAnswer {
@@ -102,6 +108,7 @@ pub(super) fn front(limits: FrontLimits) -> Resp<Noting> {
         metrics,
         clock: Arc::new(SystemClock),
         port: 0,
+        is_cluster_port: false,
         cancel: CancellationToken::new(),
     }
 }

@@ -89,6 +89,25 @@ impl Listener {
         Listener { timeouts: ConnTimeouts::keeping_quiet(&self.limits), keeps_quiet: true, ..self }
     }
 
+    /// A listener on another socket. The connections of both count towards the same limits and budgets.
+    #[must_use]
+    pub fn sharing_limits(&self, socket: TcpListener) -> Self {
+        Listener {
+            socket,
+            protocol: self.protocol,
+            limits: self.limits,
+            timeouts: self.timeouts,
+            keeps_quiet: self.keeps_quiet,
+            limiter: Arc::clone(&self.limiter),
+            replies: Arc::clone(&self.replies),
+            open: self.open.clone(),
+            closed: self.closed.clone(),
+            refused: self.refused.clone(),
+            refused_address: self.refused_address.clone(),
+            cancel: self.cancel.clone(),
+        }
+    }
+
     /// The next connection within the limits.
     pub async fn next(&mut self) -> (Connection, SocketAddr) {
         loop {

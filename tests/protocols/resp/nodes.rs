@@ -40,6 +40,7 @@ impl Nodes {
                 http: address(p[1]),
                 peer: address(p[2]),
                 resp: address(p[3]),
+                resp_cluster: None,
             };
             config.cluster = Cluster {
                 seeds: if nodes == 1 { Vec::new() } else { seeds.clone() },

@@ -57,6 +57,9 @@ pub(super) fn run<S>(
         // The reads of every client count alike.
         ("client|no-touch", Some(arg)) => on_off(arg).map_or_else(syntax_error, |_| RespValue::OK),
         ("client|reply", Some(arg)) => return reply_mode(session, arg),
+        ("client|redirect", Some(arg)) if resp.is_cluster_port && !is(arg, "moved") => {
+            RespValue::error("ERR this port always answers MOVED; listen.resp can forward commands")
+        }
         ("client|redirect", Some(arg)) => set_redirect(session, arg),
         ("client|tracking", Some(arg)) => match on_off(arg) {
             Some(false) => RespValue::OK,

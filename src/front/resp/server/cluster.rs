@@ -22,7 +22,7 @@ use raftcache_core::types::{
 
 use crate::front::resp::action::Action;
 use crate::front::resp::pending::unexpected_reply;
-use crate::front::resp::redirect::address;
+use crate::front::resp::redirect::{address, master};
 use crate::front::resp::session::Session;
 use crate::front::resp::shared::Resp;
 use crate::service::{Execute, Operation, Response};
@@ -114,7 +114,7 @@ fn read(
 struct Topology {
     table: std::sync::Arc<RoutingTable>,
     node: NodeId,
-    /// Leader of each shard; where none is known, the replica that is preferred as one.
+    /// The [`master`] of each shard.
     leaders: BTreeMap<ShardId, NodeId>,
     /// Shards that nobody can serve: no majority of their replicas was heard of.
     lost: BTreeSet<ShardId>,
@@ -125,13 +125,11 @@ struct Topology {
 impl Topology {
     fn of<S: Execute>(resp: &Resp<S>) -> Topology {
         let table = resp.front.table();
-        let leader =
-            |(shard, placement): (&ShardId, &raftcache_core::cluster::table::ShardPlacement)| {
-                let preferred = placement.replicas.first().map(|replica| replica.node);
-                let leader = resp.front.service.leader(*shard).or(preferred)?;
-                table.nodes.contains_key(&leader).then_some((*shard, leader))
-            };
-        let leaders = table.shards.iter().filter_map(leader).collect();
+        let leader = |shard: &ShardId| {
+            let leader = master(resp, &table, *shard)?;
+            table.nodes.contains_key(&leader).then_some((*shard, leader))
+        };
+        let leaders = table.shards.keys().filter_map(leader).collect();
         let service = &resp.front.service;
         let shards = table.shards.keys().copied();
         let lost = shards.filter(|shard| !service.has_quorum(*shard)).collect();

@@ -1,0 +1,131 @@
+//! On `listen.resp_cluster`, each node serves and counts only the slots that it leads.
+
+use std::process::Command;
+
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::ports::free_ports;
+use raftcache_test_support::process::until;
+use redis::{Connection, FromRedisValue, RedisResult};
+
+use crate::half_a_turn;
+
+const KEYS: usize = 100;
+
+fn connect(address: &str) -> Connection {
+    redis::Client::open(format!("redis://{address}")).unwrap().get_connection().unwrap()
+}
+
+/// Sends one command on a new connection.
+fn call<T: FromRedisValue>(address: &str, arguments: &[&str]) -> RedisResult<T> {
+    redis::cmd(arguments[0]).arg(&arguments[1..]).query(&mut connect(address))
+}
+
+/// The address in a `MOVED` reply.
+fn moved_to<T>(reply: &RedisResult<T>) -> Option<String> {
+    let error = reply.as_ref().err().filter(|error| error.code() == Some("MOVED"))?;
+    error.redirect_node().map(|(address, _)| address.to_owned())
+}
+
+/// Follows redirects from `first`, which must all name cluster ports. Returns the reply and the port that gave it.
+async fn follow(ports: &[String], first: usize, arguments: &[&str]) -> (String, usize) {
+    let mut at = first;
+    until("a node serves the key", FORMS, async || {
+        for _ in ports {
+            let reply = call::<String>(&ports[at], arguments);
+            let Some(address) = moved_to(&reply) else {
+                return reply.ok().map(|reply| (reply, at));
+            };
+            at = ports.iter().position(|port| *port == address).expect("a cluster port");
+        }
+        None
+    })
+    .await
+}
+
+fn scan(address: &str) -> RedisResult<Vec<String>> {
+    let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
+    loop {
+        let (next, page): (String, Vec<String>) = call(address, &["SCAN", &cursor])?;
+        keys.extend(page);
+        if next == "0" {
+            return Ok(keys);
+        }
+        cursor = next;
+    }
+}
+
+/// Waits until `DBSIZE`, `KEYS` and `SCAN` over all masters have each key once: a leader may move between replies.
+async fn masters_have(ports: &[String], keys: &[String]) {
+    until("the masters have each key once", FORMS, async || {
+        let (mut size, mut listed, mut scanned) = (0, Vec::new(), Vec::new());
+        for port in ports {
+            size += call::<usize>(port, &["DBSIZE"]).ok()?;
+            listed.extend(call::<Vec<String>>(port, &["KEYS", "*"]).ok()?);
+            scanned.extend(scan(port).ok()?);
+        }
+        listed.sort();
+        scanned.sort();
+        (size == keys.len() && listed == keys && scanned == keys).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn masters_share_the_keys_and_a_drained_node_redirects_them_all() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::prepare(Shape { shards: 4, ..Shape::new("memory") });
+    let ports: Vec<String> =
+        free_ports(4, 1).into_iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    for (at, port) in ports.iter().enumerate().take(3) {
+        cluster.launch_with(at, &["--resp-cluster", port]);
+    }
+    cluster.all_ready().await;
+    let plain = cluster.members[0].resp.clone();
+
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number:03}")).collect();
+    let mut redirected = 0;
+    for key in &keys {
+        let (_, at) = follow(&ports, 0, &["SET", key, key]).await;
+        redirected += usize::from(at != 0);
+    }
+    assert!(redirected > 0, "node 1 does not lead every shard");
+    masters_have(&ports[..3], &keys).await;
+    assert_eq!(call::<usize>(&plain, &["DBSIZE"]).unwrap(), KEYS, "the plain port has all keys");
+    let nodes: String = call(&plain, &["CLUSTER", "NODES"]).unwrap();
+    assert!(
+        ports[..3].iter().all(|port| nodes.contains(port)) && !nodes.contains(&plain),
+        "{nodes}"
+    );
+    let mut named = connect(&ports[0]);
+    redis::cmd("CLIENT").arg("SETNAME").arg("cluster-client").query::<()>(&mut named).unwrap();
+    let clients: String = call(&plain, &["CLIENT", "LIST"]).unwrap();
+    assert!(clients.contains("name=cluster-client"), "{clients}");
+
+    let fourth = cluster.add_member();
+    cluster.launch_with(fourth, &["--resp-cluster", &ports[fourth]]);
+    cluster.ready(fourth).await;
+    let mut drain = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    drain.args(["node", "drain", "1", "--timeout-ms", "60000", "--addr", &cluster.members[1].grpc]);
+    let drained = drain.env_clear().output().unwrap();
+    assert!(drained.status.success(), "{drained:?}");
+    until("the drained node redirects every key", FORMS, async || {
+        let is_moved = |key: &String| moved_to(&call::<String>(&ports[0], &["GET", key])).is_some();
+        keys.iter().all(is_moved).then_some(())
+    })
+    .await;
+    for key in &keys {
+        assert_eq!(follow(&ports, 0, &["GET", key]).await.0, *key);
+    }
+    call::<()>(&ports[0], &["FLUSHALL"]).unwrap();
+    assert_eq!(call::<usize>(&ports[0], &["DBSIZE"]).unwrap(), 0);
+    masters_have(&ports, &keys).await;
+
+    cluster.stop(0).await;
+    until("FLUSHALL at every master empties the cluster", FORMS, async || {
+        for port in &ports[1..] {
+            call::<()>(port, &["FLUSHALL"]).ok()?;
+        }
+        (call::<usize>(&cluster.members[1].resp, &["DBSIZE"]).ok()? == 0).then_some(())
+    })
+    .await;
+}
