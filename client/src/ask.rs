@@ -25,6 +25,8 @@ pub(super) enum Ask {
     Scan(pb::ScanRequest),
     Size(pb::SizeRequest),
     Flush(pb::FlushRequest),
+    /// A Redis command.
+    Call(pb::CallRequest),
 }
 
 /// A node's reply.
@@ -36,6 +38,7 @@ pub(super) enum Answer {
     Scan(pb::ScanResponse),
     Size(pb::SizeResponse),
     Flush(pb::FlushResponse),
+    Call(pb::CallResponse),
 }
 
 /// A reply, and the routing epoch of the node that sent it.
@@ -48,6 +51,7 @@ impl Ask {
             Ask::One(operation) => operation.encoded_len(),
             Ask::Batch(batch) => batch.encoded_len(),
             Ask::Scan(scan) => scan.encoded_len(),
+            Ask::Call(call) => call.encoded_len(),
             Ask::Size(_) | Ask::Flush(_) => 0,
         }
     }
@@ -64,6 +68,7 @@ impl Ask {
         let id = match self {
             Ask::Batch(batch) => &mut batch.request_id,
             Ask::Flush(flush) => &mut flush.request_id,
+            Ask::Call(call) => &mut call.request_id,
             Ask::Scan(_) | Ask::Size(_) => return None,
             Ask::One(operation) => return request_id(operation),
         };
@@ -103,6 +108,9 @@ pub(super) async fn call(
             }
             Ask::Flush(message) => {
                 Ok(answered(client.flush(within(message, until)).await?, Answer::Flush))
+            }
+            Ask::Call(message) => {
+                Ok(answered(client.call(within(message, until)).await?, Answer::Call))
             }
         }
     };

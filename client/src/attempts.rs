@@ -61,6 +61,11 @@ impl Attempts {
         self.made
     }
 
+    /// Whether an earlier attempt of a write has an unknown outcome.
+    pub fn may_have_applied(&self) -> bool {
+        self.unknown.is_some()
+    }
+
     /// The error of a step that failed permanently while the others may be retried. An unknown outcome stays unknown.
     pub fn final_error(&self, failure: Failure, write: bool) -> Error {
         let lost = self.unknown.is_some() || failure.outcome == Outcome::Unknown;

@@ -62,6 +62,7 @@ pub use calls::{Client, Stats};
 pub use commands::counters::{Counted, Summed};
 pub use commands::expiry::Expired;
 pub use commands::fills::FillAnswer;
+pub use commands::generic::CallReply;
 pub use commands::keys::{About, Deleted, Inspected, Taken};
 pub use commands::locks::{Locked, Unlocked};
 pub use commands::scan::Scan;

@@ -7,6 +7,7 @@ pub mod alarm_ack;
 pub mod front_end;
 pub mod front_handle;
 pub mod front_limits;
+pub mod generic_call;
 pub mod grpc;
 pub mod http;
 pub mod orders;

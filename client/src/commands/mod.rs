@@ -3,6 +3,7 @@
 pub(super) mod counters;
 pub(super) mod expiry;
 pub(super) mod fills;
+pub(super) mod generic;
 pub(super) mod keys;
 pub(super) mod locks;
 pub(super) mod scan;

@@ -17,7 +17,7 @@ fn anywhere() -> Slot {
 
 impl Task {
     /// A keyspace request, for any node. It loads every shard, so it is never hedged.
-    fn of_all_keys(ask: Ask, write: bool) -> Task {
+    pub(super) fn of_all_keys(ask: Ask, write: bool) -> Task {
         Task { write, any: true, ..Task::write(ask, anywhere()) }
     }
 }

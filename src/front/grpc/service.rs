@@ -10,12 +10,12 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::commands::transaction::CheckedMany;
-use super::commands::{ShardRequest, scan, transaction};
+use super::commands::{ShardRequest, generic_call, scan, transaction};
 use super::pipeline::{self, PipelineStream};
 use super::{error_status, routing};
 use crate::front::front_end::{Call, Checked, FrontEnd};
 use crate::front::socket::tracking::ConnectionHandle;
-use crate::front::{FrontLimits, validate};
+use crate::front::{self, FrontLimits, validate};
 use crate::pb;
 use crate::runtime::clock::{Instant, now};
 use crate::service::{self, Execute, NodeStatus};
@@ -118,6 +118,16 @@ impl<S: Execute> CacheGrpc<S> {
         response
     }
 
+    /// The context of a unary call.
+    fn context<'a>(&self, info: &'a CallInfo, metadata: &'a MetadataMap) -> Call<'a> {
+        Call {
+            arrived: info.arrived,
+            deadline: self.front.deadline(info.arrived, info.timeout),
+            trace: traceparent(metadata),
+            activity: info.handle.as_ref().map(|handle| handle.0.as_ref()),
+        }
+    }
+
     /// Checks, runs and translates one call.
     async fn unary<Q, A>(
         &self,
@@ -127,13 +137,8 @@ impl<S: Execute> CacheGrpc<S> {
         answer: impl FnOnce(service::Response) -> Result<A, Error>,
     ) -> Result<Response<A>, Status> {
         let (metadata, extensions, message) = request.into_parts();
-        let CallInfo { arrived, timeout, handle } = call_info(&extensions);
-        let call = Call {
-            arrived,
-            deadline: self.front.deadline(arrived, timeout),
-            trace: traceparent(&metadata),
-            activity: handle.as_ref().map(|handle| handle.0.as_ref()),
-        };
+        let info = call_info(&extensions);
+        let call = self.context(&info, &metadata);
         let checked = check(&self.front.limits, message);
         let results = checked.as_ref().map_or(1, |(operation, _)| operation.weight());
         let budget = self.front.grpc_reply_budget(call.activity, results);
@@ -333,6 +338,22 @@ impl<S: Execute> pb::cache_service_server::CacheService for CacheGrpc<S> {
             OperationKind::Multi
         };
         self.many(kind, request, transaction::batch).await
+    }
+
+    async fn call(
+        &self,
+        request: Request<pb::CallRequest>,
+    ) -> Result<Response<pb::CallResponse>, Status> {
+        let (metadata, extensions, message) = request.into_parts();
+        let info = call_info(&extensions);
+        let call = self.context(&info, &metadata);
+        let budget = self.front.grpc_reply_budget(call.activity, 1);
+        let request = generic_call::check(message);
+        let reply = front::generic_call::run(&self.front, request, call, &budget).await;
+        let reply = reply.map_err(|error| self.refuse(&error))?;
+        let mut response = self.answer(generic_call::response(reply));
+        response.extensions_mut().insert(budget);
+        Ok(response)
     }
 
     async fn health(

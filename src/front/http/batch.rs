@@ -128,24 +128,24 @@ fn operation(
     with_id(head, Operation::Multi(multi))
 }
 
-/// An array of at most as many elements as a request of several operations may ever have; the next is
-/// refused before it is read. What is configured is checked later, by the service.
-struct Bounded<T>(Vec<T>);
+/// An array of at most `MAX` elements, by default as many as a request of several operations may ever have; the next
+/// is refused before it is read. What is configured is checked later, by the service.
+pub(super) struct Bounded<T, const MAX: usize = TRANSACTION_OPERATIONS_MAX>(pub(super) Vec<T>);
 
-impl<T> Default for Bounded<T> {
+impl<T, const MAX: usize> Default for Bounded<T, MAX> {
     fn default() -> Self {
         Bounded(Vec::new())
     }
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Bounded<T> {
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for Bounded<T, MAX> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        struct Elements<T>(std::marker::PhantomData<T>);
-        impl<'de, T: Deserialize<'de>> Visitor<'de> for Elements<T> {
-            type Value = Bounded<T>;
+        struct Elements<T, const MAX: usize>(std::marker::PhantomData<T>);
+        impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for Elements<T, MAX> {
+            type Value = Bounded<T, MAX>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "an array of at most {TRANSACTION_OPERATIONS_MAX} objects")
+                write!(f, "an array of at most {MAX} elements")
             }
 
             fn visit_seq<A: SeqAccess<'de>>(
@@ -154,7 +154,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Bounded<T> {
             ) -> Result<Self::Value, A::Error> {
                 let mut all = Vec::new();
                 while let Some(element) = elements.next_element()? {
-                    if all.len() == TRANSACTION_OPERATIONS_MAX {
+                    if all.len() == MAX {
                         return Err(serde::de::Error::invalid_length(all.len() + 1, &self));
                     }
                     all.push(element);
@@ -162,6 +162,6 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Bounded<T> {
                 Ok(Bounded(all))
             }
         }
-        input.deserialize_seq(Elements(std::marker::PhantomData))
+        input.deserialize_seq(Elements::<T, MAX>(std::marker::PhantomData))
     }
 }

@@ -12,6 +12,7 @@
 //! a shard forgets the lowest, and idempotency keys have no order.
 
 use axum::http::HeaderMap;
+use bytes::Bytes;
 use raftcache_core::codec::log_record::encode_writes;
 use raftcache_core::types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use raftcache_core::types::{
@@ -33,6 +34,8 @@ const AGE: &str = "idempotency-age";
 const DOMAIN: &[u8] = b"raftcache http idempotency-key 1";
 /// The one number of each session.
 const SEQUENCE: u64 = 1;
+/// Tags the hash of a Redis command; `written` has the lower tags.
+const TAG_CALL: u8 = 3;
 
 /// The request id of an operation that passed the checks; `None` if the caller sent no key, or nothing
 /// is written.
@@ -43,6 +46,33 @@ pub(super) fn request_id(
     headers: &HeaderMap,
     operation: &Operation,
 ) -> Result<Option<CallerRequestId>, Error> {
+    let Some((key, sent)) = key_and_age(headers)? else { return Ok(None) };
+    Ok(written(operation).map(|(tag, command)| {
+        // The operation as the log has it: that encoding is the same in every version of this program.
+        let mut hash = hasher(key, tag);
+        hash.update(&encode_writes(&[Write { request_id: None, command }]));
+        CallerRequestId { id: id(&hash), sent }
+    }))
+}
+
+/// The request id of a Redis command, from its arguments; `None` if the caller sent no key.
+///
+/// # Errors
+/// As `request_id`.
+pub(super) fn request_id_of_call(
+    headers: &HeaderMap,
+    args: &[Bytes],
+) -> Result<Option<CallerRequestId>, Error> {
+    let Some((key, sent)) = key_and_age(headers)? else { return Ok(None) };
+    let mut hash = hasher(key, TAG_CALL);
+    for arg in args {
+        hash.update(&(arg.len() as u64).to_le_bytes());
+        hash.update(arg);
+    }
+    Ok(Some(CallerRequestId { id: id(&hash), sent }))
+}
+
+fn key_and_age(headers: &HeaderMap) -> Result<Option<(&[u8], Sent)>, Error> {
     let mut given = headers.get_all(HEADER).iter();
     let Some(key) = given.next() else { return Ok(None) };
     if given.next().is_some() {
@@ -56,8 +86,7 @@ pub(super) fn request_id(
             format!("has {} bytes; 1 to {IDEMPOTENCY_KEY_BYTES_MAX} are allowed", key.len());
         return Err(invalid(HEADER, problem));
     }
-    let sent = sent(headers)?;
-    Ok(written(operation).map(|(tag, command)| CallerRequestId { id: id(key, tag, command), sent }))
+    Ok(Some((key, sent(headers)?)))
 }
 
 fn sent(headers: &HeaderMap) -> Result<Sent, Error> {
@@ -87,14 +116,16 @@ fn written(operation: &Operation) -> Option<(u8, Command)> {
     }
 }
 
-/// The operation as the log has it: that encoding is the same in every version of this program.
-fn id(key: &[u8], tag: u8, command: Command) -> RequestId {
+fn hasher(key: &[u8], tag: u8) -> Xxh3 {
     let mut hash = Xxh3::new();
     hash.update(DOMAIN);
     hash.update(&(key.len() as u64).to_le_bytes());
     hash.update(key);
     hash.update(&[tag]);
-    hash.update(&encode_writes(&[Write { request_id: None, command }]));
+    hash
+}
+
+fn id(hash: &Xxh3) -> RequestId {
     // All zero is no session.
     RequestId { session: hash.digest128().max(1), sequence: SEQUENCE }
 }
@@ -107,7 +138,6 @@ pub(super) fn with_id(head: &RequestHead, operation: Operation) -> Result<Checke
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use raftcache_core::types::{Condition, Expiry, Increment, Set, Value, ValueKind};
 
     use super::*;

@@ -1,8 +1,8 @@
 //! The HTTP front end: `/cache`, for programs and curl, and the pages for operators. See docs/reference/http.md.
 //!
-//! [`browser`] refuses requests from web pages. A call enters through [`cache`], [`put`], [`batch`] or [`keys`].
-//! [`request_head`] and [`body`] read it, [`value`] and [`precondition`] translate it, and [`idempotency`] derives
-//! its request id. Errors are rendered as a [`problem`].
+//! [`browser`] refuses requests from web pages. A call enters through [`cache`], [`put`], [`batch`], [`keys`] or
+//! [`call_route`]. [`request_head`] and [`body`] read it, [`value`] and [`precondition`] translate it, and
+//! [`idempotency`] derives its request id. Errors are rendered as a [`problem`].
 
 mod admin_alarms;
 mod admin_nodes;
@@ -13,6 +13,7 @@ mod batch_results;
 mod body;
 mod browser;
 mod cache;
+mod call_route;
 mod cluster_status;
 pub mod gather;
 mod handler;
@@ -58,6 +59,7 @@ pub fn router<S: Admin>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metr
     };
     Router::new()
         .route("/cache", get(keys::scan::<S>).delete(keys::flush::<S>))
+        .route("/call", post(call_route::call::<S>))
         .route("/admin/alarms", get(admin_alarms::list::<S>))
         .route("/admin/alarms/ack", post(admin_alarms::ack::<S>))
         .route("/admin/nodes", get(admin_nodes::list::<S>).post(admin_orders::change_node::<S>))

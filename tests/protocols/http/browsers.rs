@@ -30,6 +30,7 @@ pub async fn all(http: &Caller) {
     for headers in pages {
         for (method, path) in [
             ("POST", increment),
+            ("POST", "/call"),
             ("PUT", key),
             ("GET", key),
             ("DELETE", "/cache?confirm=flush"),

@@ -8,6 +8,7 @@ mod browsers;
 mod caller;
 mod conditions;
 mod errors;
+mod generic_calls;
 mod idempotency;
 mod keys;
 mod limits;
@@ -32,6 +33,7 @@ async fn a_real_node_does_what_the_document_says() {
     batch::all(&node).await;
     idempotency::all(&node).await;
     keys::all(&node).await;
+    generic_calls::an_absent_key_is_null(&node.http).await;
     pages::all(&node).await;
     alarms::all(&node).await;
     nodes::all(&node).await;

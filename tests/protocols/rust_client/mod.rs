@@ -3,6 +3,7 @@
 mod batches;
 mod commands;
 mod fakes;
+mod generic;
 mod hedges;
 mod locks;
 mod tables;

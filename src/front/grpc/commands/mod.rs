@@ -3,6 +3,7 @@
 mod counters;
 mod expiry;
 mod fills;
+pub mod generic_call;
 mod keys;
 mod locks;
 pub mod scan;

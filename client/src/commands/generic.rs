@@ -1,0 +1,162 @@
+//! Any Redis data command, by its name and arguments.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::other_answer;
+use crate::ask::{Answer, Ask};
+use crate::attempts::Attempts;
+use crate::calls::{Client, Task};
+use crate::error::{Error, Failure};
+use crate::pb::call_reply::{Kind, List, Pair};
+use crate::requests::GetOptions;
+use crate::{Outcome, messages, pb};
+
+/// Added to the first attempt of a script: the default of the nodes' `limits.script_time_max`. Without it, a script
+/// that never ends would time out before the node stops it, and would be sent again.
+const SCRIPT_WAIT: Duration = Duration::from_secs(1);
+
+/// The reply to a Redis command, with the types of RESP3.
+#[derive(Clone, PartialEq, Debug)]
+pub enum CallReply {
+    /// A simple string, such as `OK`.
+    Status(String),
+    /// The command's own error, such as `ERR syntax error`. A script keeps the writes that it made before its error.
+    Error(String),
+    /// An integer.
+    Integer(i64),
+    /// A bulk string.
+    Value(Bytes),
+    /// No value.
+    Null,
+    /// A floating-point number.
+    Double(f64),
+    /// The decimal digits of an integer of any size.
+    BigNumber(String),
+    /// A boolean.
+    Bool(bool),
+    /// An array.
+    Array(Vec<CallReply>),
+    /// Keys and their values, in the order of the reply.
+    Map(Vec<(CallReply, CallReply)>),
+    /// A set.
+    Set(Vec<CallReply>),
+    /// An out-of-band message.
+    Push(Vec<CallReply>),
+    /// Text for people.
+    Verbatim {
+        /// Three letters, such as `txt`.
+        format: String,
+        /// The text.
+        text: String,
+    },
+}
+
+impl CallReply {
+    fn of(message: Option<pb::CallReply>) -> Result<CallReply, Failure> {
+        let items = |list: List| -> Result<Vec<CallReply>, Failure> {
+            list.items.into_iter().map(Some).map(CallReply::of).collect()
+        };
+        let pair = |pair: Pair| -> Result<(CallReply, CallReply), Failure> {
+            Ok((CallReply::of(pair.key)?, CallReply::of(pair.value)?))
+        };
+        let kind = message.and_then(|message| message.kind);
+        Ok(match kind.ok_or_else(|| Failure::bad_answer("a reply of an unknown type"))? {
+            Kind::Status(status) => CallReply::Status(status),
+            Kind::Error(error) => CallReply::Error(error),
+            Kind::Integer(number) => CallReply::Integer(number),
+            Kind::Value(text) => CallReply::Value(text.into()),
+            Kind::ValueBytes(bytes) => CallReply::Value(bytes),
+            Kind::NullValue(_) => CallReply::Null,
+            Kind::DoubleValue(number) => CallReply::Double(number),
+            Kind::BigNumber(digits) => CallReply::BigNumber(digits),
+            Kind::BoolValue(truth) => CallReply::Bool(truth),
+            Kind::Array(list) => CallReply::Array(items(list)?),
+            Kind::Set(list) => CallReply::Set(items(list)?),
+            Kind::Push(list) => CallReply::Push(items(list)?),
+            Kind::Map(map) => {
+                CallReply::Map(map.pairs.into_iter().map(pair).collect::<Result<_, Failure>>()?)
+            }
+            Kind::Verbatim(verbatim) => {
+                CallReply::Verbatim { format: verbatim.format, text: verbatim.text }
+            }
+        })
+    }
+}
+
+fn read(answer: Answer, attempts: &Attempts) -> Result<CallReply, Failure> {
+    let Answer::Call(response) = answer else { return other_answer("a call") };
+    match CallReply::of(response.reply)? {
+        // INV-5: this node lacks the script, but an earlier attempt may have run it. The caller must not take
+        // `NOSCRIPT` as permission to send `EVAL`.
+        CallReply::Error(text) if attempts.may_have_applied() && text.starts_with("NOSCRIPT") => {
+            let reason = "script_not_run".to_owned();
+            Err(Failure { outcome: Outcome::Rejected, reason, ..Failure::bad_answer(text) })
+        }
+        reply => Ok(reply),
+    }
+}
+
+impl Client {
+    /// Runs a Redis data command in database 0, for example `client.call(["SETBIT", "k", "7", "1"])`. The command's own
+    /// error, such as a syntax error or `WRONGTYPE`, is a [`CallReply::Error`].
+    ///
+    /// The client does not know a command's keys, or whether it writes. So it sends every command to any node, which
+    /// forwards it, and retries it under a request id. A script must declare its keys.
+    ///
+    /// # Errors
+    /// As [`Client::set`]: the outcome can be `Unknown` for a read too. `invalid_argument` for `KEYS`, `RANDOMKEY` and
+    /// commands about the connection or the server.
+    pub async fn call(
+        &self,
+        args: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<CallReply, Error> {
+        self.call_with(args, GetOptions::default()).await
+    }
+
+    /// As [`Client::call`], with the consistency of a command that only reads. Writes and scripts ignore it.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn call_with(
+        &self,
+        args: impl IntoIterator<Item = impl AsRef<[u8]>>,
+        options: GetOptions,
+    ) -> Result<CallReply, Error> {
+        let args_bytes: Vec<Bytes> =
+            args.into_iter().map(|arg| Bytes::copy_from_slice(arg.as_ref())).collect();
+        let start = args_bytes.first().and_then(|name| name.get(..4));
+        let is_script = start.is_some_and(|start| start.eq_ignore_ascii_case(b"eval"));
+        let wait = if is_script { SCRIPT_WAIT } else { Duration::ZERO };
+        let (consistency, max_staleness) = messages::consistency(options.consistency);
+        let ticket = self.ticket()?;
+        let ask = Ask::Call(pb::CallRequest {
+            args: Vec::new(),
+            args_bytes,
+            request_id: Some(ticket.id()),
+            consistency,
+            max_staleness,
+        });
+        self.run(Task { wait, ..Task::of_all_keys(ask, true) }, read).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Options;
+
+    #[test]
+    fn a_missing_script_is_no_reply_after_a_lost_attempt() {
+        let reply = pb::CallReply { kind: Some(Kind::Error("NOSCRIPT none".to_owned())) };
+        let answer = Answer::Call(pb::CallResponse { reply: Some(reply) });
+        let mut attempts = Attempts::new(true, &Options::new(["a:1"]));
+        let first = read(answer.clone(), &attempts);
+        assert_eq!(first, Ok(CallReply::Error("NOSCRIPT none".to_owned())));
+        attempts.failed(Failure::silent(true, "connection reset"), 0.5);
+        let failure = read(answer, &attempts).unwrap_err();
+        assert!(!failure.again());
+        assert_eq!(attempts.final_error(failure, true).outcome, Outcome::Unknown);
+    }
+}
