@@ -70,9 +70,11 @@ fn code(error: &anyhow::Error) -> u8 {
 /// The exit code for a reason of docs/reference/errors.md or of the client.
 pub(super) fn of_reason(reason: &str) -> u8 {
     match reason {
-        "invalid_argument" | "too_large" | "cross_shard" => USAGE,
+        "invalid_argument" | "too_large" | "cross_shard" | "foreign_key" => USAGE,
         // The stored value does not allow the operation. This counts as a failed condition.
         "not_integer" | "overflow" | "wrong_kind" => NO,
+        // As for an error that the script raises itself.
+        "script_stopped" => NO,
         _ => UNAVAILABLE,
     }
 }

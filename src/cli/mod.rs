@@ -4,6 +4,7 @@ mod admin_session;
 pub mod alarm;
 pub mod backup;
 mod bench;
+mod call_command;
 pub mod check;
 mod config;
 pub mod controller;
@@ -89,6 +90,8 @@ enum Command {
     Incr(keys::IncrArgs),
     /// List keys, one per line, unordered. Exit code 1 if no key matches.
     Scan(scan::Args),
+    /// Run a Redis data command, for example SETBIT k 7 1. Exit code 1 if its reply is an error.
+    Call(call_command::Args),
     /// Check a configuration file.
     #[command(subcommand)]
     Config(config::Command),
@@ -138,6 +141,7 @@ impl Command {
             Command::Del(args) => keys::del(args),
             Command::Incr(args) => keys::incr(args),
             Command::Scan(args) => scan::run(args),
+            Command::Call(args) => call_command::run(args),
             Command::Config(command) => Ok(config::run(command)),
             Command::Store(args) => store::run(args),
             Command::Bench(args) => bench::run(args),

@@ -96,6 +96,7 @@ fn an_unreachable_node_is_an_error_and_not_an_answer() {
         (&["del", "k"], 3),
         (&["incr", "k"], 3),
         (&["scan"], 3),
+        (&["call", "GET", "k"], 3),
         (&["alarm", "list"], 3),
         (&["alarm", "ack", "--all"], 3),
         (&["status"], 1),
@@ -205,7 +206,32 @@ fn health_is_0_only_once_the_node_is_ready() {
     let (_node, _dir) = Node::start(&ports, &LONE);
     health_says(&grpc, 0, "ready\n");
     every_command_asks_it(&ports);
+    redis_commands_are_called(&grpc);
     an_http_address_works_with_a_warning(&format!("127.0.0.1:{}", ports[1]));
+}
+
+fn redis_commands_are_called(grpc: &str) {
+    let call = |args: &[&str]| {
+        let output = raftcache(&[&["call"], args].concat(), &[("RAFTCACHE_ADDR", grpc)]);
+        (output.status.code().unwrap(), text(&output.stdout), text(&output.stderr))
+    };
+    for (args, shown) in [
+        (&["SETBIT", "bits", "7", "1"][..], "0\n"),
+        (&["INCRBY", "-n", "-5"], "-5\n"),
+        (&["--", "SET", "flag", "--json"], "OK\n"),
+        (&["MGET", "-n", "absent", "flag"], "-5\n\n--json\n"),
+        (&["--json", "EVAL", "-- one\nreturn 1", "0"], "{\"reply\":{\"integer\":1}}\n"),
+    ] {
+        assert_eq!(call(args), (0, shown.to_owned(), String::new()), "{args:?}");
+    }
+    for (args, code, said) in [
+        (&["INCR", "flag"][..], 1, "(error) ERR value is not an integer"),
+        (&["DEL", "flag", "--json"], 2, "put --json before the command"),
+        (&["MULTI"], 2, "'multi' is no data command"),
+    ] {
+        let result = call(args);
+        assert!(result.0 == code && result.1.is_empty() && result.2.contains(said), "{result:?}");
+    }
 }
 
 fn an_http_address_works_with_a_warning(http: &str) {
