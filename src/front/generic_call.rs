@@ -14,7 +14,7 @@ use raftcache_core::types::{
 };
 
 use super::front_end::{Call, FrontEnd};
-use super::scripts;
+use super::script_commands;
 use super::validate::invalid;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::{Clock as _, SystemClock, now};
@@ -73,7 +73,8 @@ pub async fn run<S: Execute>(
     let plan = match plan {
         Plan::Script(script) => {
             let started = now();
-            let resolve = scripts::resolve(&*front.service, script, &context, call.deadline);
+            let resolve =
+                script_commands::resolve(&*front.service, script, &context, call.deadline);
             let resolved = Box::pin(resolve).await?;
             // Time spent on the store of scripts is no queueing delay.
             call.arrived += now() - started;

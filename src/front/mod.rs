@@ -12,7 +12,7 @@ pub mod grpc;
 pub mod http;
 pub mod orders;
 pub mod resp;
-pub mod scripts;
+pub mod script_commands;
 pub mod socket;
 pub mod upgrade_page;
 pub mod validate;

@@ -8,7 +8,7 @@
 
 pub(super) mod limit;
 mod retry_horizon;
-mod scripts;
+mod script_entry;
 mod take;
 
 use std::collections::VecDeque;
@@ -32,7 +32,7 @@ use raftcache_core::types::{
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::limit::{Decision, LimitGate, QuotaLink};
-use self::scripts::ScriptOrder;
+use self::script_entry::ScriptOrder;
 use self::take::Taken;
 use super::delay::{DelayWatch, refusal};
 use super::log_clock::Stamp;
@@ -360,7 +360,8 @@ impl Batcher {
             let replays = (applied_term != term).then_some(applied);
             let decision = self.gate.check(machine, replays, &mut self.backlog);
             let in_flight = self.in_flight.len();
-            let decision = scripts::wait_if_needed(decision, &self.backlog, in_flight, replays);
+            let decision =
+                script_entry::wait_if_needed(decision, &self.backlog, in_flight, replays);
             retry_horizon::wait_if_needed(decision, machine, &self.backlog, in_flight, replays)
         })
     }

@@ -2,7 +2,7 @@
 
 mod fills;
 mod leaving;
-mod scripts;
+mod script_writes;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use raftcache_core::types::{
 use super::api::{Multi, Response};
 use super::local_group::LocalGroup;
 use super::router::Route;
-use super::scripts::route_keyless;
+use super::script_routing::route_keyless;
 use super::shards::{Caller, Shards, Unit};
 use crate::reply_budget::is_over_budget;
 

@@ -1,4 +1,4 @@
-//! `EVAL` and its variants, and `SCRIPT`. The leader runs a script: see `shard::machine::scripts`.
+//! `EVAL` and its variants, and `SCRIPT`. The leader runs a script: see `shard::machine::script_batch`.
 
 use bytes::Bytes;
 

@@ -24,7 +24,7 @@ use super::session::Session;
 use super::shared::Resp;
 use super::transaction::{self, Exec};
 use super::{dispatch, procedure, server};
-use crate::front::scripts;
+use crate::front::script_commands;
 use crate::front::socket::activity::Activity;
 use crate::reply_budget::HeldReplyBytes;
 use crate::runtime::clock::{Instant, now};
@@ -209,7 +209,8 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         self.flush().await;
         let (context, deadline) =
             (dispatch::context(self.resp, self.session, true), self.call().deadline);
-        let resolve = pin!(scripts::resolve(&*self.resp.front.service, script, &context, deadline));
+        let resolve =
+            pin!(script_commands::resolve(&*self.resp.front.service, script, &context, deadline));
         match self.sink.write_during(resolve).await {
             Ok(Plan::Step { step, render }) => {
                 let operation = self.join_steps(vec![step]);

@@ -17,7 +17,7 @@ use super::pending::{PendingReply, unexpected_reply};
 use super::session::{Session, detach};
 use super::shared::Resp;
 use super::usage::Usage;
-use crate::front::scripts;
+use crate::front::script_commands;
 use crate::runtime::clock::Instant;
 use crate::service::{Execute, Multi, Operation, Response};
 use raftcache_core::redis::error_reply::error_reply;
@@ -111,7 +111,8 @@ impl Exec {
                     let context = dispatch::context(resp, session, true);
                     // If the store does not answer, the transaction must not run without its script.
                     let plan =
-                        scripts::resolve(&*resp.front.service, script, &context, deadline).await;
+                        script_commands::resolve(&*resp.front.service, script, &context, deadline)
+                            .await;
                     let plan = plan.inspect_err(|_| session.publish_queued());
                     Action::Plan(plan.map_err(|error| error_reply(&error))?, consistency)
                 }

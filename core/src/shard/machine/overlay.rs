@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::scripts::ScriptShell;
+use super::script_batch::ScriptShell;
 use super::{Machine, MachineConfig};
 use crate::shard::keyspace::{Entry, logical_bytes};
 use crate::shard::ownership::SlotState;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::overlay::Overlay;
-use super::scripts::ScriptShell;
+use super::script_batch::ScriptShell;
 use super::work::ApplyWork;
 use crate::redis::error_reply::error_reply;
 use crate::redis::plan::{Context, Plan};

@@ -1,4 +1,4 @@
-//! Applies the results of scripts, which the leader computed (`scripts`).
+//! Applies the results of scripts, which the leader computed (`script_batch`).
 //!
 //! Each script may have read what those before it wrote. So an entry's scripts are applied all or none: only if the
 //! entry directly follows the state that they ran on, and none of them was applied before.

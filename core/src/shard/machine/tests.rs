@@ -7,7 +7,7 @@ mod level_change;
 pub(crate) mod model;
 pub(crate) mod recency;
 pub(crate) mod retries;
-mod scripts;
+mod script_rules;
 pub(crate) mod snapshots;
 
 use std::collections::BTreeSet;

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Machine;
-use super::scripts::expected_growth;
+use super::script_batch::expected_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::types::limits::{FLOAT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{Command, Condition, Transaction, TransactionStep, Write};
