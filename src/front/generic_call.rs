@@ -88,7 +88,7 @@ pub async fn run<S: Execute>(
     };
     let has_id = matches!(
         operation,
-        Operation::Shard(ShardOp::Write(_)) | Operation::Multi(_) | Operation::Flush
+        Operation::Shard(ShardOp::Write(_)) | Operation::Multi(_) | Operation::Flush { .. }
     );
     let (kind, checked) = (operation.kind(), (operation, request_id.filter(|_| has_id)));
     let result = Box::pin(front.run(kind, Ok(checked), call, budget)).await;

@@ -314,6 +314,7 @@ impl Cluster {
         let mut config = Config {
             node: config::Node { id, zone: format!("z{id}"), ..config::Node::default() },
             advertise: Addresses {
+                resp_cluster: Default::default(),
                 peer: format!("n{id}"),
                 grpc: format!("n{id}:grpc"),
                 http: format!("n{id}:http"),

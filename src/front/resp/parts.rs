@@ -181,6 +181,7 @@ impl StepBatch {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use raftcache_core::types::{Answer, Condition, Delete, Freshness, Get, Query, Reason, Reply};
 
     use super::*;
