@@ -1,7 +1,6 @@
-# raftcache. `make help` lists the targets. Only cargo and a C compiler are needed (and dpkg-deb for
-# package, curl for start-cluster, python3
-# besides for bench-table, -compare and -long, a C++ compiler for fuzz, cargo-llvm-cov for cover, perf for
-# profile, and a Docker engine for image, up and down). Names that other projects use lead to ours.
+# raftcache. `make help` lists the targets. Only cargo and C and C++ compilers are needed (and dpkg-deb for
+# package, curl for start-cluster, python3 besides for bench-table, -compare and -long, cargo-llvm-cov for cover,
+# perf for profile, and a Docker engine for image, up and down). Names that other projects use lead to ours.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
