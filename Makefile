@@ -313,6 +313,11 @@ up: ## Start three containers of that image, or those that are down; wait until 
 	  echo "warning: $$old is deprecated; use $$new" >&2
 	  export "$$new=$${!old}"
 	done
+	# A second cluster that moves its Redis ports moves its Redis Cluster ports too.
+	for id in $(NODES) 4; do
+	  plain="RAFTCACHE_RESP_PORT_$$id" cluster="RAFTCACHE_RESP_CLUSTER_PORT_$$id"
+	  if [[ -n "$${!plain:-}" && -z "$${!cluster:-}" ]]; then export "$$cluster=$$(($${!plain} + 100))"; fi
+	done
 	$(COMPOSE) up --detach --no-build
 	for id in $(NODES); do
 	  until

@@ -115,7 +115,10 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         shard_size_max: shard_size_max(args.shard_size_max, args.shard_bytes_max)?,
         discard_logs: args.discard_logs,
     };
-    let configs = options.configs()?;
+    let mut configs = options.configs()?;
+    if options.resp_cluster_port.is_none() {
+        drop_busy_cluster_ports(&mut configs);
+    }
     check_ports(&configs)?;
     let mut log = Log { filter: args.log_filter, ..Log::default() };
     let mut warnings = log.normalize();
@@ -140,7 +143,10 @@ fn announce(configs: &[Config], options: &DevOptions) {
             config.listen.grpc,
             config.listen.http,
             config.listen.resp,
-            config.advertised().resp_cluster,
+            config
+                .listen
+                .resp_cluster
+                .map_or("off (see --resp-cluster-port)".to_owned(), |addr| addr.to_string()),
             config.listen.peer
         );
     }
@@ -165,6 +171,16 @@ fn replication_notice(options: &DevOptions) -> Option<String> {
         "with {nodes} each shard has one replica: when its node stops, its keys are {keys}; 3 nodes keep \
          three replicas, and any one of them may stop"
     ))
+}
+
+/// Starts without the Redis Cluster ports if a default one is in use: nobody asked for them.
+fn drop_busy_cluster_ports(configs: &mut [Config]) {
+    let is_busy = |config: &Config| {
+        config.listen.resp_cluster.is_some_and(|addr| TcpListener::bind(addr).is_err())
+    };
+    if configs.iter().any(is_busy) {
+        configs.iter_mut().for_each(|config| config.listen.resp_cluster = None);
+    }
 }
 
 /// Reports all ports that are in use in one error, before the ports are announced.
@@ -228,6 +244,9 @@ mod tests {
         config.listen.grpc = taken[0].local_addr().unwrap();
         config.listen.peer = taken[1].local_addr().unwrap();
         config.listen.resp_cluster = Some(taken[2].local_addr().unwrap());
+        let mut defaults = [config.clone()];
+        drop_busy_cluster_ports(&mut defaults);
+        assert_eq!(defaults[0].listen.resp_cluster, None);
         let message = check_ports(&[config]).unwrap_err().to_string();
         assert!(message.contains("--grpc-port") && message.contains("--peer-port"), "{message}");
         assert!(message.contains("--resp-cluster-port"), "{message}");

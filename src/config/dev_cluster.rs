@@ -79,7 +79,10 @@ impl DevOptions {
                 grpc: address("--grpc-port", self.grpc_port, 2, i)?,
                 http: address("--http-port", self.http_port, 2, i)?,
                 resp: address("--resp-port", self.resp_port, 1, i)?,
-                resp_cluster: Some(address("--resp-cluster-port", resp_cluster_port, 1, i)?),
+                resp_cluster: match address("--resp-cluster-port", resp_cluster_port, 1, i) {
+                    Err(_) if self.resp_cluster_port.is_none() => None,
+                    address => Some(address?),
+                },
                 peer: address("--peer-port", self.peer_port, 1, i)?,
             });
         }
@@ -88,6 +91,12 @@ impl DevOptions {
             if !taken.insert(address) {
                 return Err(problem("--grpc-port", format!("and others want {address} twice")));
             }
+        }
+        // The default must not refuse flags that were valid before it existed.
+        let is_usable =
+            |listen: &Listen| listen.resp_cluster.is_some_and(|address| !taken.contains(&address));
+        if self.resp_cluster_port.is_none() && !listens.iter().all(is_usable) {
+            listens.iter_mut().for_each(|listen| listen.resp_cluster = None);
         }
         for address in listens.iter().filter_map(|listen| listen.resp_cluster) {
             if !taken.insert(address) {

@@ -4,10 +4,10 @@
 //! reply. A failure of the service is an [`Error`] with its outcome, so that the caller's retry rules apply (INV-5).
 
 use bytes::Bytes;
+use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::{Context, Plan, RenderOperation};
 use raftcache_core::redis::row::Run;
-use raftcache_core::redis::table;
 use raftcache_core::types::{
     CallerRequestId, Consistency, Database, Error, Level, OperationKind, Outcome, Reason, Reply,
     RespValue, ShardAnswer, ShardOp, TransactionStep,
@@ -48,7 +48,7 @@ struct Planned<'a> {
 
 /// Whether the command surely changes no value, so that its reply may be refused after it ran.
 pub fn only_reads(args: &[Bytes]) -> bool {
-    matches!(table::resolve(args), Some(Ok(row)) if row.has_flag("readonly"))
+    matches!(command_table::resolve(args), Some(Ok(row)) if row.has_flag("readonly"))
 }
 
 /// Runs a command, and charges its reply to `budget`. A `request` that is an error is counted and returned.
@@ -114,7 +114,7 @@ fn planned<'a, S: Execute>(
         let problem = format!("has {count} elements; 1 to {ARGUMENTS_MAX} are allowed");
         return Err(invalid("args", problem));
     }
-    let row = table::resolve(args).unwrap_or_else(|| Err(table::unknown(args)));
+    let row = command_table::resolve(args).unwrap_or_else(|| Err(command_table::unknown(args)));
     let writes = row.as_ref().is_ok_and(|row| row.writes);
     let context = Context {
         limits: &front.limits.commands,

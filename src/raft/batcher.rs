@@ -434,7 +434,10 @@ impl Batcher {
         if has_scripts {
             match Box::pin(self.run_scripts(&stamp, writes)).await {
                 Ok((results, order)) => (writes, callers.order) = (results, Some(order)),
-                Err(error) => return fail(callers, &error),
+                Err(error) => {
+                    self.gate.on_dropped();
+                    return fail(callers, &error);
+                }
             }
         }
         let touches = self.touches.take_for(writes.len(), bytes);

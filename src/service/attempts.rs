@@ -150,10 +150,12 @@ impl Attempts {
         next
     }
 
-    /// Length of the next pause: at least a limit's retry hint, and short while the slot migrates.
+    /// Length of the next pause: at least a limit's retry hint, and short while the slot migrates or a script waits for its turn.
     pub(super) fn pause(&mut self) -> Duration {
         self.hints_in_a_row = 0;
-        if let Some(Error { reason: Reason::NotOwner { .. }, .. }) = &self.last {
+        if let Some(Error { reason: Reason::NotOwner { .. } | Reason::ScriptNotRun, .. }) =
+            &self.last
+        {
             return self.backoff.pause().min(MOVED_PAUSE_MAX);
         }
         let asked = match &self.last {

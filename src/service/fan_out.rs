@@ -8,9 +8,8 @@ use futures_util::future::join_all;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::keyspace::slot_of_position;
 use raftcache_core::types::{
-    Answer, CallerRequestId, Command, Consistency, Database, Error, Flush, FlushTarget, KeyScope,
-    Keys, Level, Outcome, Query, Reason, Reply, SLOTS, Scan, ShardAnswer, ShardId, ShardOp, Size,
-    Slot, SlotSet,
+    Answer, Command, Consistency, Database, Error, Flush, FlushTarget, KeyScope, Keys, Level,
+    Outcome, Query, Reason, Reply, SLOTS, Scan, ShardAnswer, ShardId, ShardOp, Size, Slot, SlotSet,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -55,21 +54,12 @@ fn part_of(slots: &SlotSet) -> u16 {
     xxh3_64(&encoded) as u16
 }
 
-/// The next command of a flush for one shard.
-struct FlushStep {
-    shard: ShardId,
-    slots: SlotSet,
-    /// The position to begin at.
-    first: u32,
-    request_id: Option<CallerRequestId>,
-}
-
 /// What a flush is logged as. Level 1 has one flush for both `FLUSHDB` and `FLUSHALL`.
-fn flush_target(database: Option<Database>, first: u32, level: Level) -> FlushTarget {
+fn flush_target(database: Option<Database>, level: Level) -> FlushTarget {
     match database {
         None | Some(Database::ZERO) if level == Level::ONE => FlushTarget::Unspecified,
         None => FlushTarget::All,
-        Some(database) => FlushTarget::Database { database, first },
+        Some(database) => FlushTarget::Database(database),
     }
 }
 
@@ -170,51 +160,32 @@ impl<G: LocalGroup> Shards<G> {
     }
 
     /// Flushes a database, or all, or fails with the number of shards flushed: `Rejected` only if surely nothing was
-    /// removed. Each slot is flushed once, by the shard that owns it then. A shard that holds several databases
-    /// flushes one in steps.
+    /// removed. Each slot is flushed once, by the shard that owns it then.
     pub(super) async fn flush(
         &self,
         database: Option<Database>,
         slots: Option<SlotSet>,
         caller: Caller,
     ) -> Result<Response, Error> {
-        // Slots whose owner must be looked up, by the position at which their flush continues.
-        let mut left = BTreeMap::from([(0, slots.unwrap_or_else(SlotSet::all))]);
-        let (mut steps, mut flushed, mut errors) = (Vec::new(), 0, Vec::new());
-        let (mut request_id, mut has_begun) = (caller.request_id, false);
-        while !left.is_empty() || !steps.is_empty() {
+        let (mut left, mut flushed, mut errors) =
+            (slots.unwrap_or_else(SlotSet::all), 0, Vec::new());
+        let mut request_id = caller.request_id;
+        while !left.is_empty() {
             let (seen, table) = (self.router.seen(), self.placed(caller.deadline).await?);
-            for (first, slots) in std::mem::take(&mut left) {
-                let step = |(shard, slots)| FlushStep { shard, slots, first, request_id };
-                steps.extend(by_owner(&table, &slots).into_iter().map(step));
-            }
-            // A group applies only one write under a caller's id.
-            request_id = None;
-            let flushes = steps.iter().map(|step: &FlushStep| {
-                let (request_id, part) = (step.request_id, part_of(&step.slots));
-                let target = flush_target(database, step.first, table.level);
-                let flush = Command::Flush(Flush { slots: step.slots.clone(), target });
-                self.ask_shard(
-                    step.shard,
-                    flush.into(),
-                    Caller { request_id, part, ..caller.clone() },
-                )
+            let parts = by_owner(&table, &left);
+            let flushes = parts.iter().map(|(shard, slots)| {
+                let caller = Caller { request_id, part: part_of(slots), ..caller.clone() };
+                let target = flush_target(database, table.level);
+                let flush = Command::Flush(Flush { slots: slots.clone(), target });
+                self.ask_shard(*shard, flush.into(), caller)
             });
-            let results = join_all(flushes).await;
-            for (result, step) in results.into_iter().zip(std::mem::take(&mut steps)) {
+            for (result, slots) in join_all(flushes).await.into_iter().zip(parts.values()) {
                 if has_moved(&result) {
-                    left.entry(step.first).or_default().insert_all(&step.slots);
                     continue;
                 }
+                left.remove_all(slots);
                 match result {
                     Ok(ShardAnswer::Written(Reply::Done)) => flushed += 1,
-                    Ok(ShardAnswer::Written(reply)) => match reply.flush_continues_at() {
-                        Some(first) => {
-                            has_begun = true;
-                            steps.push(FlushStep { first, ..step });
-                        }
-                        None => errors.push(ShardAnswer::mismatch()),
-                    },
                     Ok(_) => errors.push(ShardAnswer::mismatch()),
                     Err(error) => errors.push(error),
                 }
@@ -225,10 +196,12 @@ impl<G: LocalGroup> Shards<G> {
                 errors.push(error);
                 break;
             }
+            // A group applies only one write under a caller's id.
+            request_id = None;
         }
         match errors.first() {
             None => Ok(Reply::Done.into()),
-            Some(first) => Err(partial_flush_error(first, &errors, flushed, has_begun)),
+            Some(first) => Err(partial_flush_error(first, &errors, flushed)),
         }
     }
 
@@ -281,10 +254,10 @@ fn merge_pages(results: Vec<Result<Keys, Error>>) -> Result<Response, Error> {
     Ok(Response::Scanned { cursor: next.map_or(0, u64::from), keys })
 }
 
-/// The error of a flush that failed on some shards (INV-5). `has_begun`: a shard has applied a step of several.
-fn partial_flush_error(first: &Error, errors: &[Error], flushed: usize, has_begun: bool) -> Error {
+/// The error of a flush that failed on some shards (INV-5).
+fn partial_flush_error(first: &Error, errors: &[Error], flushed: usize) -> Error {
     let none_applied = errors.iter().all(|error| error.outcome() == Outcome::Rejected);
-    if flushed == 0 && !has_begun && none_applied {
+    if flushed == 0 && none_applied {
         return first.clone();
     }
     let shards = flushed + errors.len();
@@ -316,7 +289,7 @@ mod tests {
         let unknown = Error::from(Reason::DeadlineAfterPropose);
         let of = |errors: &[&Error], flushed| {
             let errors: Vec<Error> = errors.iter().map(|error| (*error).clone()).collect();
-            partial_flush_error(&errors[0], &errors, flushed, false).outcome()
+            partial_flush_error(&errors[0], &errors, flushed).outcome()
         };
         assert_eq!(of(&[&rejected, &rejected], 0), Outcome::Rejected);
         assert_eq!(of(&[&rejected], 1), Outcome::Unknown);

@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use raftcache_core::types::database::key_in_slot;
+use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
     Command, Error, Reason, Reply, Script, ShardAnswer, TransactionStep, Watch,
 };
@@ -10,11 +11,13 @@ use super::api::Response;
 use super::local_group::LocalGroup;
 use super::shards::{Caller, Shards, Unit};
 
-/// Gives the keyless scripts of a transaction a key of the transaction, so that they do not make it span shards.
+/// Gives the keyless scripts of a transaction a slot of the transaction, so that they do not make it span shards.
 pub(super) fn route_keyless(steps: &mut [TransactionStep], watches: &[Watch]) {
     let is_keyless = |step: &TransactionStep| matches!(step, TransactionStep::Write(Command::Script(script)) if script.is_keyless);
     let named = steps.iter().filter(|step| !is_keyless(step)).find_map(TransactionStep::key);
-    let Some(key) = named.or(watches.first().map(|watch| &watch.key)).cloned() else { return };
+    let Some(key) = named.or(watches.first().map(|watch| &watch.key)) else { return };
+    // Not the key itself, which may be long: the transaction's size was checked.
+    let key = key_in_slot(slot_of(key));
     for step in steps {
         if let TransactionStep::Write(Command::Script(script)) = step
             && script.is_keyless

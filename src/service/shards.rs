@@ -318,8 +318,9 @@ impl<G: LocalGroup> Shards<G> {
             }
         }
         match target {
-            // The node is the leader; only the slot has moved.
-            Target::Remote(_) if matches!(error.reason, Reason::NotOwner { .. }) => {}
+            // The node is the leader; only the slot has moved, or the script has not had its turn.
+            Target::Remote(_)
+                if matches!(error.reason, Reason::NotOwner { .. } | Reason::ScriptNotRun) => {}
             Target::Remote(node) => {
                 self.router.forget_leader(at.group, node);
                 run.avoid = Some(node);

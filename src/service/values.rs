@@ -15,6 +15,10 @@ use super::local_group::LocalGroup;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::Instant;
 
+/// Reserved for the reply of a script, whose size is unknown. A log entry holds few large replies, so the scripts
+/// behind them find the budget exhausted.
+const SCRIPT_REPLY_BYTES: usize = 256;
+
 /// Estimates the bytes that each write will return, from the current values.
 pub(super) async fn lengths<G: LocalGroup>(
     local: &G,
@@ -23,8 +27,9 @@ pub(super) async fn lengths<G: LocalGroup>(
 ) -> Vec<usize> {
     let inspect = |key: &Bytes| Query::Inspect(Inspect { key: key.clone() });
     let queries: Vec<Query> = writes.iter().flat_map(returned_keys).map(inspect).collect();
+    let of_scripts = |write: &Write| SCRIPT_REPLY_BYTES * write.command.scripts().count();
     if queries.is_empty() {
-        return vec![0; writes.len()];
+        return writes.iter().map(of_scripts).collect();
     }
     // If this read fails, the write fails too and reports why.
     let found = local.read(queries, Consistency::Stale, deadline).await;
@@ -33,14 +38,14 @@ pub(super) async fn lengths<G: LocalGroup>(
         Answer::Meta(Some(meta)) => usize::try_from(meta.value_bytes).unwrap_or(usize::MAX),
         _ => 0,
     });
-    let of_write =
+    let mut of_write =
         |write: &Write| -> usize { lengths.by_ref().take(returned_keys(write).count()).sum() };
-    writes.iter().map(of_write).collect()
+    writes.iter().map(|write| of_write(write) + of_scripts(write)).collect()
 }
 
-/// Whether a write returns the value of any key.
+/// Whether a write returns the value of any key, or the reply of a script.
 pub(super) fn returns_value(write: &Write) -> bool {
-    returned_keys(write).next().is_some()
+    returned_keys(write).next().is_some() || write.command.has_script()
 }
 
 fn returned_keys(write: &Write) -> impl Iterator<Item = &Bytes> {

@@ -9,8 +9,8 @@ use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::{Process, until};
 
 /// What only a server needs.
-const OF_THE_SERVER: [&str; 5] =
-    ["raftcache", "raftcache-loadgen", "openraft", "raft-engine", "sled"];
+const OF_THE_SERVER: [&str; 6] =
+    ["raftcache", "raftcache-loadgen", "openraft", "raft-engine", "sled", "mlua"];
 
 /// The first block of that language behind a mark.
 fn block<'a>(text: &'a str, mark: &str, language: &str) -> &'a str {

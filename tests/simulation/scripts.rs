@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftcache::service::{Operation, Response};
+use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::{Context, Plan as CommandPlan};
 use raftcache_core::redis::scripts::ScriptPlan;
-use raftcache_core::redis::table;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
@@ -93,7 +93,7 @@ fn eval(name: &str, text: &str, keys: &[&str], args: &[&[u8]]) -> Command {
         consistency: Consistency::Linearizable,
         database: Database::ZERO,
     };
-    match table::find(name.as_bytes()).expect("it is a command").plan(&all, &context) {
+    match command_table::find(name.as_bytes()).expect("it is a command").plan(&all, &context) {
         Ok(CommandPlan::Script(ScriptPlan::Eval(script))) => Command::Script(script),
         other => panic!("no plan of a script: {other:?}"),
     }

@@ -29,12 +29,13 @@ fn documents() -> Vec<String> {
 }
 
 /// First parts of a path that is one of this repository.
-const ROOTS: [&str; 14] = [
+const ROOTS: [&str; 15] = [
     "src/",
     "core/",
     "common/",
     "client/",
     "loadgen/",
+    "script/",
     "examples/",
     "tests/",
     "docs/",

@@ -9,7 +9,15 @@ pub use raftcache_test_support::repository;
 pub fn sources() -> Vec<Source> {
     let root = repository();
     let mut paths = Vec::new();
-    for dir in ["src", "core/src", "common/src", "client/src", "jepsen-like/src", "loadgen/src"] {
+    for dir in [
+        "src",
+        "core/src",
+        "common/src",
+        "client/src",
+        "jepsen-like/src",
+        "loadgen/src",
+        "script/src",
+    ] {
         collect(&root.join(dir), &mut paths);
     }
     paths.sort();

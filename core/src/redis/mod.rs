@@ -7,6 +7,7 @@
 
 mod bits;
 pub mod call;
+pub mod command_table;
 mod counters;
 pub mod error_reply;
 mod expiry;
@@ -20,7 +21,6 @@ pub mod scripts;
 pub mod server;
 mod steps;
 mod strings;
-pub mod table;
 mod time;
 
 pub(crate) use strings::TOO_LONG;

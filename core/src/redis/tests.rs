@@ -7,8 +7,8 @@ use crate::types::{
 };
 use bytes::Bytes;
 
+use super::command_table;
 use super::plan::{Context, Plan};
-use super::table;
 use crate::types::Database;
 use crate::types::commands::fields::Limits;
 use crate::types::request::{Operation, Response};
@@ -23,7 +23,7 @@ pub fn planned(words: &[&[u8]]) -> Result<Plan, RespValue> {
     let consistency = Consistency::Linearizable;
     let context =
         Context { limits: &limits, now_ms: NOW_MS, consistency, database: Database::ZERO };
-    table::resolve(&args).expect("a known command")?.plan(&args, &context)
+    command_table::resolve(&args).expect("a known command")?.plan(&args, &context)
 }
 
 fn bytes<'a>(words: &[&'a str]) -> Vec<&'a [u8]> {

@@ -49,8 +49,8 @@ use crate::types::limits::{BATCH_WRITES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, VER
 use crate::types::slot::{Slot, slot_of};
 use crate::types::slot_set::SlotSet;
 use crate::types::{
-    Batch, ClockUpdate, Command, Condition, Expiry, Level, MigrationId, Origin, Refusal, Reply,
-    Version, Write, positions, wire,
+    Batch, ClockUpdate, Command, Condition, Expiry, Level, MigrationId, Refusal, Reply, Version,
+    Write, positions, wire,
 };
 
 /// Expired entries that one log entry reaps, besides two for each of its writes: faster than they can be added, and
@@ -316,11 +316,7 @@ impl Machine {
         // A refusal that may pass later is not remembered. Nothing was applied, so a retry must run: after the slot
         // has arrived, at its new owner, or once a lock fits.
         let later = Refusal::is_transient;
-        // All steps of a flush carry its caller's id. Only the last reply is remembered, so a retry finishes the flush
-        // or finds it done.
-        let goes_on =
-            reply.flush_continues_at().is_some() && idempotency_key.origin == Origin::Caller;
-        if !goes_on && !matches!(&reply, Reply::Refused(refusal) if later(refusal)) {
+        if !matches!(&reply, Reply::Refused(refusal) if later(refusal)) {
             self.retries.remember(idempotency_key, slots, &reply, version);
         }
         reply

@@ -120,17 +120,6 @@ const STEP_REPLY_BYTES: usize = 32;
 const _: () = assert!(size_of::<Reply>() <= STEP_REPLY_BYTES);
 
 impl Reply {
-    /// The reply to a flush of one database that has more keys to remove, from this position on.
-    pub fn unfinished_flush(next: u32) -> Reply {
-        Reply::Read(Box::new(Answer::Keys(Keys { next: Some(next), ..Keys::default() })))
-    }
-
-    /// The position of `unfinished_flush`; `None` for any other reply to a write.
-    pub fn flush_continues_at(&self) -> Option<u32> {
-        let Reply::Read(answer) = self else { return None };
-        if let Answer::Keys(keys) = answer.as_ref() { keys.next } else { None }
-    }
-
     /// Bytes of values, in addition to the size of the enum.
     pub fn payload_bytes(&self) -> usize {
         let of = |found: &Found| found.value.data.len();

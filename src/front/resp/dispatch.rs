@@ -13,11 +13,11 @@ use super::shared::Resp;
 use super::{redirect, server};
 use crate::front::FrontLimits;
 use crate::service::Execute;
+use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::row::{KeyPositions, Row, Run};
 use raftcache_core::redis::server::ServerCommand;
-use raftcache_core::redis::table;
 
 /// Looks up and checks one command, and returns the action that it needs.
 pub(super) fn dispatch<S: Execute>(
@@ -34,7 +34,7 @@ pub(super) fn dispatch<S: Execute>(
             return refuse(session, over_limit(&resp.front.limits, &refusal));
         }
     };
-    let command = match table::resolve(&args) {
+    let command = match command_table::resolve(&args) {
         Some(Ok(command)) => command,
         Some(Err(error)) => return refuse_malformed(session, &args, error),
         None => {
@@ -44,7 +44,7 @@ pub(super) fn dispatch<S: Execute>(
             };
             session.close_after_reply |= args.first().is_some_and(http);
             session.registration.client.update(|state| state.last_command = "");
-            return refuse(session, table::unknown(&args));
+            return refuse(session, command_table::unknown(&args));
         }
     };
     session.registration.client.update(|state| state.last_command = command.name);
@@ -134,7 +134,7 @@ fn refuse(session: &mut Session, error: RespValue) -> Action {
 /// Refuses a known command with a wrong arity or an unknown subcommand. A malformed `EXEC` still discards its
 /// transaction, as in Redis.
 fn refuse_malformed(session: &mut Session, args: &[Bytes], error: RespValue) -> Action {
-    let container = args.first().and_then(|name| table::find(name));
+    let container = args.first().and_then(|name| command_table::find(name));
     // None where there is no such subcommand: nothing is counted then.
     let command = container.and_then(|container| container.named(args).ok());
     let name = command.map_or("", |command| command.name);
@@ -170,7 +170,7 @@ fn over_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
             )
         }
         OverLimit::ArgumentSize { command, at, bytes } => {
-            let command = table::find(command).filter(|_| *at > 0);
+            let command = command_table::find(command).filter(|_| *at > 0);
             let has_keys = command.is_some_and(|c| c.key_positions != KeyPositions::None);
             let (field, max, key) = match command {
                 Some(command) if command.has_key_at(*at) => ("key", of_data.key_max, ""),

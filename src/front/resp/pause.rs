@@ -9,7 +9,7 @@ use super::dispatch::may_write;
 use super::session::Session;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
-use raftcache_core::redis::table;
+use raftcache_core::redis::command_table;
 
 /// Caps a pause, so that its end is a valid `Instant`.
 const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
@@ -131,7 +131,7 @@ impl Pause {
 /// it is refused in any case, or ends the pause.
 fn kind(session: &Session, request: &Parsed) -> Option<(&'static str, bool)> {
     let Parsed::Arguments(args) = request else { return None };
-    let command = table::resolve(args)?.ok()?;
+    let command = command_table::resolve(args)?.ok()?;
     let writes = match command.name {
         "client|unpause" => return None,
         "exec" => session.queue.as_ref().is_some_and(|queue| queue.writes),

@@ -4,7 +4,7 @@
 //! run in order, and in one Raft entry if any of them writes. A command that is its own operation, or must see the
 //! earlier effects (`EXEC`, `WATCH`), waits for the commands before it. Replies keep the order of the commands.
 
-mod batch;
+mod flush;
 mod request;
 
 use std::collections::VecDeque;

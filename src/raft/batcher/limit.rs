@@ -282,6 +282,11 @@ impl LimitGate {
         self.taken += growth;
     }
 
+    /// That entry will not be proposed.
+    pub(super) fn on_dropped(&mut self) {
+        self.taken = 0;
+    }
+
     /// That entry is in flight, with these writes.
     pub(super) fn on_proposed(&mut self, writes: &[Write]) {
         self.in_flight.push_back(std::mem::take(&mut self.taken));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftcache_core::shard::machine::ScriptBatch;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
-use raftcache_core::types::{Batch, Error, Reply, Write};
+use raftcache_core::types::{Batch, Error, Reason, Reply, Write};
 
 use super::limit::Decision;
 use super::{Batcher, QueuedUnit};
@@ -70,7 +70,12 @@ impl Batcher {
             writes: scripts,
         };
         let began = now();
-        let mut run = self.scripts.run(ScriptBatch { after_index, batch }).await?;
+        let mut run = match self.scripts.run(ScriptBatch { after_index, batch }).await {
+            Ok(run) => run,
+            // Nothing was proposed, and the writes beside the scripts are not to blame: their senders retry.
+            Err(_) if !others.is_empty() => return Err(Reason::ScriptNotRun.into()),
+            Err(error) => return Err(error),
+        };
         if began.elapsed() >= 2 * Duration::from_millis(SCRIPT_BUSY_MS) {
             self.gate.excuse_delay();
         }

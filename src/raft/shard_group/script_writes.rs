@@ -1,27 +1,18 @@
 //! Writes of level 2 that the leader must handle itself: scripts, and `SCRIPT KILL`.
 
-use raftcache_core::types::limits::TRANSACTION_REPLY_BYTES_MAX;
 use raftcache_core::types::{Command, Error, Outcome, Refusal, Reply, TransactionStep, Write};
 
 use super::ShardGroup;
 use crate::runtime::clock::Instant;
-
-/// How often the leader queues a script again by itself. After that the sender retries.
-const RUNS_AGAIN_MAX: usize = 16;
-
-fn runs_again(reply: &Reply) -> Option<u64> {
-    match reply {
-        Reply::Refused(Refusal::RunAgain { growth }) => Some(*growth),
-        _ => None,
-    }
-}
 
 /// Tells the batcher how much a script adds, so that it asks for quota first.
 fn expect_growth(command: &mut Command, growth: u64) {
     match command {
         Command::Script(script) => script.growth = script.growth.max(growth),
         Command::Transaction(transaction) => {
-            let is_script = |step: &&mut TransactionStep| matches!(step, TransactionStep::Write(Command::Script(script)) if !script.read_only);
+            let is_script = |step: &&mut TransactionStep| {
+                matches!(step, TransactionStep::Write(Command::Script(_)))
+            };
             if let Some(TransactionStep::Write(first)) =
                 transaction.steps.iter_mut().find(is_script)
             {
@@ -58,33 +49,31 @@ impl ShardGroup {
         Ok(replies)
     }
 
-    /// Queues the scripts again that their entry did not take.
+    /// Queues the scripts once more that need quota first. Their senders retry those that did not run for another
+    /// reason: that checks the reply budget again, and keeps no finished write waiting.
     async fn run_again(
         &self,
         mut scripts: Vec<(usize, Write)>,
         replies: &mut [Reply],
         deadline: Instant,
     ) -> Result<(), Error> {
-        for _ in 0..RUNS_AGAIN_MAX {
-            scripts.retain_mut(|(at, write)| {
-                let growth = runs_again(&replies[*at]);
-                growth.inspect(|growth| expect_growth(&mut write.command, *growth)).is_some()
-            });
-            // The replies of one call must fit a frame.
-            let reply_bytes = || replies.iter().map(Reply::payload_bytes).sum::<usize>();
-            if scripts.is_empty() || reply_bytes() > TRANSACTION_REPLY_BYTES_MAX / 2 {
-                break;
+        scripts.retain_mut(|(at, write)| match replies[*at] {
+            Reply::Refused(Refusal::RunAgain { growth: growth @ 1.. }) => {
+                expect_growth(&mut write.command, growth);
+                true
             }
-            let writes = scripts.iter().map(|(_, write)| write.clone()).collect();
-            match self.inner.queue.enqueue(writes, true, deadline).await {
-                Ok(again) => {
-                    scripts.iter().zip(again).for_each(|((at, _), reply)| replies[*at] = reply)
-                }
-                // The other writes were applied, so the call must not be rejected as a whole (INV-5). These scripts
-                // keep their refusal.
-                Err(error) if error.outcome() == Outcome::Rejected => break,
-                Err(error) => return Err(error),
-            }
+            _ => false,
+        });
+        if scripts.is_empty() {
+            return Ok(());
+        }
+        let (places, writes): (Vec<usize>, Vec<Write>) = scripts.into_iter().unzip();
+        match self.inner.queue.enqueue(writes, true, deadline).await {
+            Ok(again) => places.into_iter().zip(again).for_each(|(at, reply)| replies[at] = reply),
+            // The other writes were applied, so the call must not be rejected as a whole (INV-5). These scripts keep
+            // their refusal.
+            Err(error) if error.outcome() == Outcome::Rejected => {}
+            Err(error) => return Err(error),
         }
         Ok(())
     }

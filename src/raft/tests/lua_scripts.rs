@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::scripts::ScriptPlan;
-use raftcache_core::redis::table;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{
@@ -23,7 +23,7 @@ fn eval(text: &'static str) -> Write {
     let args = ["EVAL", text, "1", "a"].map(Bytes::from);
     let (limits, consistency) = (&Limits::default(), Consistency::Linearizable);
     let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
-    match table::resolve(&args).unwrap().unwrap().plan(&args, &context) {
+    match command_table::resolve(&args).unwrap().unwrap().plan(&args, &context) {
         Ok(Plan::Script(ScriptPlan::Eval(script))) => Command::Script(script).into(),
         other => panic!("{other:?}"),
     }
@@ -73,8 +73,8 @@ async fn replies_keep_the_order_of_their_writes() {
     assert_eq!(replies[1..], [numbers[0].clone(), Reply::NotFound, numbers[1].clone()]);
 }
 
-/// How often 20 scripts run among writes, when each has an entry of its own.
-async fn runs_among_writes() -> u64 {
+/// How many of 20 scripts are applied among writes, when each has an entry of its own.
+async fn applied_among_writes() -> usize {
     let (cluster, _, leader) =
         start(RaftSettings { batch_operations_max: 1, ..RaftSettings::default() }).await;
     let writes = (0..20)
@@ -86,18 +86,19 @@ async fn runs_among_writes() -> u64 {
         .count();
     let count = get(&leader, "a", Consistency::Linearizable).await.unwrap();
     assert_eq!(count, (done > 0).then(|| done.to_string().into()));
-    cluster.metrics.script_seconds.get_sample_count()
+    cluster.wait_equal().await;
+    done
 }
 
 #[tokio::test(start_paused = true)]
 async fn scripts_wait_for_the_entries_before_them() {
-    assert_eq!(runs_among_writes().await, 20);
+    assert_eq!(applied_among_writes().await, 20);
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_the_wait_scripts_run_in_vain() {
     let _off = disable(Safeguard::ScriptsWait);
-    assert!(runs_among_writes().await > 100);
+    assert!(applied_among_writes().await < 20);
 }
 
 /// INV-1: a deposed leader must not answer from what it holds.

@@ -19,8 +19,8 @@ use raftcache_core::codec::forward::{Deferred, Operations, Request, Response};
 use raftcache_core::codec::log_record::write_bytes;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
-    Consistency, Error, GroupId, NodeId, Outcome, Reason, RoutingEpoch, Sent, ShardAnswer, ShardId,
-    ShardOp, Write,
+    Consistency, Error, GroupId, NodeId, OperationKind, Outcome, Reason, RoutingEpoch, Sent,
+    ShardAnswer, ShardId, ShardOp, Write,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -284,7 +284,9 @@ impl Lanes {
     }
 
     fn accept(&mut self, outgoing: Outgoing) -> LaneId {
-        let id = (outgoing.group, outgoing.operation.consistency(), false);
+        // `SCRIPT KILL` takes the second lane: the first is full of the writes that wait for the script.
+        let is_kill = outgoing.operation.kind() == OperationKind::KillScript;
+        let id = (outgoing.group, outgoing.operation.consistency(), is_kill);
         let (links, queue_max) = (&self.links, self.links.limits.queue_operations_max);
         let lane = self.lanes.entry(id).or_insert_with(|| Lane::new(links));
         if lane.queued.len() >= queue_max {

@@ -1,6 +1,6 @@
 //! What `COMMAND` tells of the commands that both servers have.
 
-use raftcache_core::redis::table;
+use raftcache_core::redis::command_table;
 use raftcache_test_support::one_shard as ours;
 
 use crate::resp_differential::client::{Client, words};
@@ -48,8 +48,11 @@ async fn commands_are_told_of_as_redis_does() {
     let node = ours::serve().await;
     let mut ours = Client::connect(node.port).await.unwrap();
     let mut theirs = Client::connect(redis.port).await.unwrap();
-    let all =
-        table::commands().iter().copied().chain(table::subcommands()).map(|command| command.name);
+    let all = command_table::commands()
+        .iter()
+        .copied()
+        .chain(command_table::subcommands())
+        .map(|command| command.name);
     let mut differ = Vec::new();
     for name in all.filter(|name| !NOT_THERE.contains(name)) {
         let ask = words(&format!("COMMAND INFO {name}"));

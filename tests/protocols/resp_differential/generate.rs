@@ -7,7 +7,7 @@ mod bitmaps;
 mod lua_scripts;
 
 use raftcache::runtime::random::Random;
-use raftcache_core::redis::table;
+use raftcache_core::redis::command_table;
 use raftcache_core::types::limits::KEY_BYTES_MAX;
 
 use crate::resp_differential::client::Words;
@@ -92,7 +92,7 @@ impl Generator {
         }
         let args: Vec<bytes::Bytes> = command.iter().map(|word| word.clone().into()).collect();
         // Those that Redis takes and this front end does not.
-        let keys = match table::resolve(&args) {
+        let keys = match command_table::resolve(&args) {
             Some(Ok(command)) => command.keys_of(&args).collect(),
             Some(Err(_)) | None => Vec::new(),
         };

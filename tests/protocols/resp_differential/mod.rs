@@ -20,7 +20,7 @@ mod scripts;
 use client::Words;
 use generate::Generator;
 use pair::{Difference, Pair, typed};
-use raftcache_core::redis::table;
+use raftcache_core::redis::command_table;
 use raftcache_test_support::one_shard;
 use redis::Redis;
 
@@ -151,8 +151,11 @@ fn every_command_has_its_row() {
         let mark = format!("`{}`", name.to_uppercase());
         rows.iter().any(|row| row.contains(&mark))
     };
-    let missing: Vec<&str> =
-        table::commands().iter().map(|command| command.name).filter(|name| !has(name)).collect();
+    let missing: Vec<&str> = command_table::commands()
+        .iter()
+        .map(|command| command.name)
+        .filter(|name| !has(name))
+        .collect();
     assert!(missing.is_empty(), "docs/reference/redis.md has no row for {missing:?}");
 }
 

@@ -4,7 +4,7 @@
 //! script first uses it; the copy shares the value. Commands then run through the same code as at apply, so the script
 //! sees the replies that apply will compute.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -25,8 +25,8 @@ pub(super) struct Overlay {
     loaded: BTreeSet<Bytes>,
     /// Logical bytes of these keys.
     pub(super) loaded_bytes: u64,
-    /// The entries that the current script's writes replaced, oldest first.
-    undo: Vec<(Bytes, Option<Entry>)>,
+    /// The entries of the keys that the current script writes, as it found them.
+    undo: BTreeMap<Bytes, Option<Entry>>,
     /// Recency hints for the loaded keys.
     pub(super) touches: Vec<u32>,
 }
@@ -50,7 +50,7 @@ impl Overlay {
             machine,
             loaded: BTreeSet::new(),
             loaded_bytes: 0,
-            undo: Vec::new(),
+            undo: BTreeMap::new(),
             touches: Vec::new(),
         }
     }
@@ -84,7 +84,9 @@ impl Overlay {
 
     /// Records the state of a loaded key before a write.
     pub(super) fn before_write(&mut self, key: &Bytes) {
-        self.undo.push((key.clone(), self.machine.entry(key).cloned()));
+        if !self.undo.contains_key(key) {
+            self.undo.insert(key.clone(), self.machine.entry(key).cloned());
+        }
     }
 
     /// Keeps the current script's writes.
@@ -94,17 +96,16 @@ impl Overlay {
 
     /// Logical bytes that the current script's writes add.
     pub(super) fn growth(&self) -> u64 {
-        let mut seen = BTreeSet::new();
         let bytes = |entry: Option<&Entry>| entry.map_or(0, Entry::bytes);
-        let first = self.undo.iter().filter(|(key, _)| seen.insert(key));
-        first
+        self.undo
+            .iter()
             .map(|(key, old)| bytes(self.machine.entry(key)).saturating_sub(bytes(old.as_ref())))
             .sum()
     }
 
     /// Drops the current script's writes.
     pub(super) fn roll_back(&mut self) {
-        while let Some((key, old)) = self.undo.pop() {
+        while let Some((key, old)) = self.undo.pop_first() {
             let keyspace = &self.machine.keyspace;
             if let Some(id) = keyspace.find(keyspace.hash_of(&key), &key) {
                 self.machine.remove(id);

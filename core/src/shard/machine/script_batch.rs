@@ -74,10 +74,16 @@ struct Spent {
 /// Logical bytes that a script is expected to add: its arguments as values, under each of its keys' names.
 pub(super) fn expected_growth(script: &Script) -> u64 {
     if script.read_only {
-        return 0;
+        return script.growth;
     }
     let keys: u64 = script.keys.iter().map(|key| logical_bytes(key.len() + 32)).sum();
     script.growth.max(keys + script.args.iter().map(|arg| arg.len() as u64).sum::<u64>())
+}
+
+/// The result of a script that was not run.
+fn not_run(after_index: u64, slots: &Slots) -> ScriptResult {
+    let reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
+    ScriptResult { after_index, slots: slots.as_slice().to_vec(), writes: Vec::new(), reply }
 }
 
 impl ScriptBatch {
@@ -102,12 +108,7 @@ impl ScriptBatch {
                 ids.insert((key.origin, key.id.session, key.id.sequence))
                     && shell.with_machine(|shard| shard.retries.is_new(key, &slots))
             });
-            let mut result = ScriptResult {
-                after_index: self.after_index,
-                slots: slots.as_slice().to_vec(),
-                writes: Vec::new(),
-                reply: Reply::Refused(Refusal::RunAgain { growth: 0 }),
-            };
+            let mut result = not_run(self.after_index, &slots);
             if is_new && !is_full {
                 let mut attempt = Attempt {
                     overlay: &mut overlay,

@@ -9,7 +9,7 @@ use crate::redis::error_reply::error_reply;
 use crate::redis::plan::{Context, Plan};
 use crate::redis::row::{Row, Run};
 use crate::redis::server::ServerCommand;
-use crate::redis::{parse, table};
+use crate::redis::{command_table, parse};
 use crate::types::commands::{ScriptSettings, StopCause};
 use crate::types::limits::{
     TRANSACTION_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
@@ -364,7 +364,7 @@ impl<S: ScriptShell> ScriptHost for ScriptRun<'_, S> {
 
 /// The row of a command that a script may call, else Redis's error.
 fn resolve(args: &[Bytes], read_only: bool) -> Result<&'static Row, &'static str> {
-    let row = args.first().and_then(|name| table::find(name)?.named(args).ok());
+    let row = args.first().and_then(|name| command_table::find(name)?.named(args).ok());
     let row = row.ok_or("ERR Unknown Redis command called from script")?;
     if !row.has_arity(args.len()) {
         Err("ERR Wrong number of args calling Redis command from script")

@@ -14,7 +14,7 @@ use super::Machine;
 use super::script_batch::expected_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::types::limits::{FLOAT_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::types::{Command, Condition, Transaction, TransactionStep, Write};
+use crate::types::{Command, Condition, Query, Transaction, TransactionStep, Write};
 
 /// Most bytes that an entry holds beside the key and the value of its command: a counter's digits, the times of a
 /// fill.
@@ -133,8 +133,10 @@ impl Machine {
 
     pub(super) fn add_steps<'a>(&self, transaction: &'a Transaction, work: &mut ApplyWork<'a>) {
         for step in &transaction.steps {
-            if let TransactionStep::Write(command) = step {
-                self.add_work(command, work);
+            match step {
+                TransactionStep::Write(command) => self.add_work(command, work),
+                TransactionStep::Read(Query::Call(call)) => _ = self.work_of_reading(call, work),
+                TransactionStep::Read(_) => {}
             }
         }
     }

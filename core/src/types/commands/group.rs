@@ -41,12 +41,7 @@ pub enum FlushTarget {
     /// or all. So a group that holds keys of another one refuses it, and the sender retries with a newer table.
     Unspecified,
     All,
-    /// One database, from a position on. If the group holds keys of other databases, it removes a bounded number of
-    /// keys and replies with the position to continue at (`Reply::flush_continues_at`).
-    Database {
-        database: Database,
-        first: u32,
-    },
+    Database(Database),
 }
 
 impl FlushTarget {
@@ -67,7 +62,7 @@ impl Flush {
     }
 }
 
-/// The lowest byte of the extension for `FlushTarget::All`. Otherwise it is the database, and the position follows.
+/// The extension for `FlushTarget::All`. Otherwise it is the database.
 const ALL_DATABASES: u64 = 0xff;
 
 impl Extended for Flush {
@@ -75,17 +70,15 @@ impl Extended for Flush {
         match self.target {
             FlushTarget::Unspecified => None,
             FlushTarget::All => Some(ALL_DATABASES),
-            FlushTarget::Database { database, first } => {
-                Some(u64::from(first) << 8 | u64::from(database.number()))
-            }
+            FlushTarget::Database(database) => Some(database.number().into()),
         }
     }
 
     fn extend(&mut self, extension: u64) -> Result<(), wire::Error> {
-        self.target = match (Database::new(extension as u8), u32::try_from(extension >> 8)) {
+        self.target = match Database::new(extension) {
             _ if extension == ALL_DATABASES => FlushTarget::All,
-            (Some(database), Ok(first)) => FlushTarget::Database { database, first },
-            _ => return Err(wire::Error::Malformed { what: "flush" }),
+            Some(database) => FlushTarget::Database(database),
+            None => return Err(wire::Error::Malformed { what: "flush" }),
         };
         Ok(())
     }

@@ -5,10 +5,10 @@ use raftcache_core::shard::glob;
 use raftcache_core::types::RespValue;
 
 use crate::front::validate;
+use raftcache_core::redis::command_table::{self, commands};
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, syntax_error};
 use raftcache_core::redis::row::{KeyPositions, Row};
-use raftcache_core::redis::table::{self, commands};
 
 pub(super) fn run(command: &Row, args: &[Bytes]) -> RespValue {
     let names = args.get(2..).unwrap_or_default();
@@ -82,8 +82,8 @@ fn list(args: &[Bytes]) -> Result<RespValue, RespValue> {
 fn find(name: &Bytes) -> Option<&'static Row> {
     let lower = name.to_ascii_lowercase();
     match lower.iter().position(|byte| *byte == b'|') {
-        None => table::find(&lower),
-        Some(at) => table::find(lower.get(..at)?)?
+        None => command_table::find(&lower),
+        Some(at) => command_table::find(lower.get(..at)?)?
             .subcommands
             .iter()
             .find(|sub| sub.name.as_bytes() == lower.as_slice()),
@@ -93,9 +93,9 @@ fn find(name: &Bytes) -> Option<&'static Row> {
 /// Resolves a full command line and extracts its keys.
 fn keys(args: &[Bytes]) -> Result<(&'static Row, Vec<Bytes>), RespValue> {
     let invalid = || RespValue::error("ERR Invalid command specified");
-    let command = match table::resolve(args) {
+    let command = match command_table::resolve(args) {
         Some(Ok(command)) => command,
-        Some(Err(_)) if table::find(args.first().ok_or_else(invalid)?).is_some() => {
+        Some(Err(_)) if command_table::find(args.first().ok_or_else(invalid)?).is_some() => {
             return Err(RespValue::error("ERR Invalid number of arguments specified for command"));
         }
         Some(Err(_)) | None => return Err(invalid()),

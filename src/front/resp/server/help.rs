@@ -124,7 +124,7 @@ const CONFIG: &[&str] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftcache_core::redis::table;
+    use raftcache_core::redis::command_table;
 
     #[test]
     fn each_subcommand_is_named_and_no_other() {
@@ -137,12 +137,13 @@ mod tests {
                 .filter_map(|line| line.split(' ').next())
                 .map(|word| format!("{container}|{}", word.to_ascii_lowercase()))
                 .collect();
-            let served = table::find(container.as_bytes()).expect("listed").subcommands.iter();
+            let served =
+                command_table::find(container.as_bytes()).expect("listed").subcommands.iter();
             for sub in served.filter(|sub| !sub.name.ends_with("|help")) {
                 assert!(named.iter().any(|name| name == sub.name), "{}", sub.name);
             }
             for name in &named {
-                assert!(table::subcommands().any(|sub| sub.name == name), "{name}");
+                assert!(command_table::subcommands().any(|sub| sub.name == name), "{name}");
             }
             let Some(RespValue::Array(answer)) = help(container) else { panic!("lines") };
             assert_eq!(answer.last(), Some(&RespValue::Simple("    Prints this help.")));

@@ -4,7 +4,7 @@
 //! a double has a short exact form, `..` joins no long number, and no command covers the whole keyspace.
 
 use bytes::Bytes;
-use raftcache_core::redis::table;
+use raftcache_core::redis::command_table;
 use raftcache_core::types::script::ScriptSha;
 
 use super::{Generator, Words};
@@ -196,7 +196,7 @@ impl Generator {
     /// An expression that runs `command`, and shows its reply or the Lua value that the reply became.
     fn call(&mut self, command: &Words, draft: &mut Draft) -> String {
         let args: Vec<Bytes> = command.iter().cloned().map(Bytes::from).collect();
-        let row = table::resolve(&args).and_then(Result::ok);
+        let row = command_table::resolve(&args).and_then(Result::ok);
         let keys: Vec<usize> = row.iter().flat_map(|row| row.key_indices(&args)).collect();
         let mut parts = Vec::new();
         for (at, word) in command.iter().enumerate() {

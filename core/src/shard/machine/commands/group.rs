@@ -8,9 +8,7 @@ use std::sync::Arc;
 
 use crate::shard::eviction::Lru;
 use crate::shard::expiry::Deadlines;
-use crate::shard::keyspace::{
-    EntryId, Keyspace, slot_of_position, slot_position, slot_position_last,
-};
+use crate::shard::keyspace::{EntryId, Keyspace, slot_position, slot_position_last};
 use crate::shard::machine::Machine;
 use crate::shard::ownership::SlotState;
 use crate::shard::snapshot::WalkSource;
@@ -18,9 +16,6 @@ use crate::shard::staging::Staging;
 use crate::types::{
     Database, Flush, FlushTarget, RaiseVersions, Reply, SetLevel, SetLimit, SlotSet,
 };
-
-/// Keys that one step of a flush looks at, if the group holds several databases. Part of the log format.
-const FLUSH_STEP_KEYS: usize = 8 * 1024;
 
 /// Data that is no longer needed and takes long to drop.
 #[derive(Debug, Default)]
@@ -57,14 +52,14 @@ impl Machine {
         if self.keyspace.is_empty() {
             return Reply::Done;
         }
-        // A later step must not remove a key a second time, after a client has written it again.
-        if let FlushTarget::Database { database, first } = flush.target
-            && (first > 0 || !self.keyspace.holds_only(database))
-        {
-            return self.flush_step(&flush.slots, database, first);
-        }
-        if !flush.slots.contains_all(self.ownership.owned()) {
-            self.flush_some(&flush.slots);
+        let database = match flush.target {
+            FlushTarget::Database(database) if !self.keyspace.holds_only(database) => {
+                Some(database)
+            }
+            FlushTarget::Database(_) | FlushTarget::All | FlushTarget::Unspecified => None,
+        };
+        if database.is_some() || !flush.slots.contains_all(self.ownership.owned()) {
+            self.flush_some(&flush.slots, database);
             return Reply::Done;
         }
         if let Some(outgoing) = &mut self.outgoing {
@@ -85,36 +80,19 @@ impl Machine {
         Reply::Done
     }
 
-    /// Removes the keys of a database among the next `FLUSH_STEP_KEYS` keys from position `first` on. It stops after
-    /// all keys of a position, so every replica removes the same.
-    fn flush_step(&mut self, slots: &SlotSet, database: Database, first: u32) -> Reply {
-        let held = self.keyspace.totals(database).keys;
-        let (mut ids, mut reached, mut reply) = (Vec::new(), None, Reply::Done);
-        for (looked, (position, id)) in self.keyspace.places(first, u32::MAX).enumerate() {
-            if ids.len() == held {
-                break;
-            }
-            if looked >= FLUSH_STEP_KEYS && reached != Some(position) {
-                reply = Reply::unfinished_flush(position);
-                break;
-            }
-            reached = Some(position);
-            if slots.contains(slot_of_position(position))
-                && self.keyspace.get(id).database() == database
-            {
-                ids.push(id);
-            }
-        }
-        ids.into_iter().for_each(|id| self.remove(id));
-        reply
-    }
-
-    /// Removes key by key, in linear time. A flush of all shards uses it when it repeats for slots that migrated
-    /// here meanwhile.
-    fn flush_some(&mut self, slots: &SlotSet) {
+    /// Removes key by key, in linear time. It serves one database among several, and a flush of all shards that
+    /// repeats for slots that migrated here meanwhile. It is one entry however long it takes: between steps, a client
+    /// could rename a key into the part that is done (INV-4).
+    fn flush_some(&mut self, slots: &SlotSet, database: Option<Database>) {
         for slot in slots.iter() {
+            if database.is_some_and(|database| self.keyspace.totals(database).keys == 0) {
+                break;
+            }
             let places = self.keyspace.places(slot_position(slot), slot_position_last(slot));
-            let ids: Vec<EntryId> = places.map(|(_, id)| id).collect();
+            let ids: Vec<EntryId> = places
+                .map(|(_, id)| id)
+                .filter(|id| database.is_none_or(|one| self.keyspace.get(*id).database() == one))
+                .collect();
             ids.into_iter().for_each(|id| self.remove(id));
         }
     }

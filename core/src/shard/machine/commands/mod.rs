@@ -1,7 +1,7 @@
 //! Applies commands, one module per family. Each is a function of the machine and the log entry. It checks its
 //! precondition here, at apply, and changes the machine only through `store`.
 
-mod calls;
+mod call_runner;
 mod counters;
 mod decimal;
 mod expiry;

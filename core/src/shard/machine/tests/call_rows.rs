@@ -3,9 +3,9 @@
 use proptest::sample::{Index, select};
 
 use super::*;
+use crate::redis::command_table;
 use crate::redis::plan::Plan;
 use crate::redis::row::Run;
-use crate::redis::table;
 use crate::redis::tests::planned;
 use crate::types::commands::fields::{CacheSettings, Limits};
 use crate::types::{RespValue, ShardAnswer};
@@ -103,7 +103,7 @@ fn restored(machine: &mut Machine) -> Machine {
 
 #[test]
 fn every_call_row_has_a_sample() {
-    for row in table::commands().iter().filter(|row| matches!(row.run, Run::Call(_))) {
+    for row in command_table::commands().iter().filter(|row| matches!(row.run, Run::Call(_))) {
         let is_sample = |sample: &&str| sample.split(' ').next() == Some(row.name);
         assert!(SAMPLES.iter().any(is_sample), "{}", row.name);
     }

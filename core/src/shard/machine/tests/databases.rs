@@ -34,8 +34,8 @@ fn flush(target: FlushTarget) -> Command {
     Command::Flush(Flush { slots: SlotSet::all(), target })
 }
 
-fn flush_of(number: u8, first: u32) -> Command {
-    flush(FlushTarget::Database { database: database(number), first })
+fn flush_of(number: u8) -> Command {
+    flush(FlushTarget::Database(database(number)))
 }
 
 fn size(number: u8) -> Query {
@@ -79,7 +79,7 @@ fn databases_have_these_bytes() {
         assert_eq!(Query::decode(&mut out.freeze()), Ok(query));
     }
     for (command, golden) in
-        [(flush(FlushTarget::All), "25ff010100ff7f"), (flush_of(3, 1), "2583020100ff7f")]
+        [(flush(FlushTarget::All), "25ff010100ff7f"), (flush_of(3), "2583020100ff7f")]
     {
         let mut out = BytesMut::new();
         command.encode(&mut out);
@@ -143,7 +143,7 @@ fn a_flush_of_level_1_is_refused_once_another_database_has_keys() {
     run(&mut machine, set_in(1, "k", Expiry::Never));
     let refused = run(&mut machine, flush(FlushTarget::Unspecified));
     assert!(matches!(refused, Reply::Refused(Refusal::NotOwner { .. })));
-    assert_eq!((run(&mut machine, flush_of(0, 0)), sizes(&machine)), (Reply::Done, [0, 1, 0]));
+    assert_eq!((run(&mut machine, flush_of(0)), sizes(&machine)), (Reply::Done, [0, 1, 0]));
     run(&mut machine, set_in(0, "k", Expiry::Never));
     assert_eq!(
         (run(&mut machine, flush(FlushTarget::All)), sizes(&machine)),
@@ -151,22 +151,20 @@ fn a_flush_of_level_1_is_refused_once_another_database_has_keys() {
     );
     run(&mut machine, set_in(2, "k", Expiry::Never));
     machine.take_garbage();
-    assert_eq!((run(&mut machine, flush_of(2, 0)), sizes(&machine)), (Reply::Done, [0; 3]));
+    assert_eq!((run(&mut machine, flush_of(2)), sizes(&machine)), (Reply::Done, [0; 3]));
     assert!(!machine.take_garbage().is_empty(), "the only database is moved aside at once");
 }
 
 #[test]
-fn a_database_beside_others_is_flushed_in_steps_and_once() {
+fn a_database_beside_others_is_flushed_in_one_entry_and_once() {
     let mut machine = machine(Level::TWO);
     for n in 0..10_000 {
         run(&mut machine, set_in((n % 2) as u8, format!("k{n}"), Expiry::Never));
     }
     let id: IdempotencyKey = RequestId { session: 5, sequence: 1 }.into();
     let request_id = Some(IdempotencyKey { origin: Origin::Caller, ..id });
-    let step = |first| Write { request_id, command: flush_of(0, first) };
-    let next = run(&mut machine, step(0)).flush_continues_at().unwrap();
-    assert!((1..2_000).contains(&sizes(&machine)[0]));
-    assert_eq!((run(&mut machine, step(next)), sizes(&machine)), (Reply::Done, [0, 5_000, 0]));
+    let flush = || Write { request_id, command: flush_of(0) };
+    assert_eq!((run(&mut machine, flush()), sizes(&machine)), (Reply::Done, [0, 5_000, 0]));
     run(&mut machine, set_in(0, "later", Expiry::Never));
-    assert_eq!((run(&mut machine, step(0)), sizes(&machine)), (Reply::Done, [1, 5_000, 0]));
+    assert_eq!((run(&mut machine, flush()), sizes(&machine)), (Reply::Done, [1, 5_000, 0]));
 }

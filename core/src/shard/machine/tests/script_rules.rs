@@ -138,7 +138,10 @@ fn scripts_see_those_before_and_change_nothing_until_their_entry_is_applied() {
 #[test]
 fn a_result_has_these_bytes() {
     let batch = entry(&shard(), vec![command("INCR a", &Limits::default()).into()]);
-    assert_eq!(wire::hex(&encode_batch(&batch)), "GOLDEN");
+    assert_eq!(
+        wire::hex(&encode_batch(&batch)),
+        "020000000100230701877901090161010000000000000024040c010602"
+    );
 }
 
 #[test]

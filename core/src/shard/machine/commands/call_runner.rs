@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use crate::redis::call::{CallFn, Db, Ttl, View, WriteFn};
 use crate::redis::error_reply::error_reply;
-use crate::redis::{TOO_LONG, table};
-use crate::shard::keyspace::{EntryId, EntryParts};
+use crate::redis::{TOO_LONG, command_table};
+use crate::shard::keyspace::{Entry, EntryId, EntryParts};
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Due, Machine};
 use crate::types::limits::TRANSACTION_WORK_BYTES_MAX;
@@ -19,7 +19,7 @@ impl Machine {
         if let Some(refusal) = self.too_much_work(call) {
             return Reply::Refused(refusal);
         }
-        let result = table::function_of(call).and_then(|run| match run {
+        let result = command_table::function_of(call).and_then(|run| match run {
             CallFn::Read(run) => run(self, &call.keys, &call.args),
             CallFn::Write(run) => self.run_write(run, call, version),
         });
@@ -45,28 +45,42 @@ impl Machine {
         for key in &call.keys {
             self.lookup(key, leader_now_ms)?;
         }
-        let result =
-            table::function_of(call).and_then(|run| match (run, self.too_much_work(call)) {
+        let result = command_table::function_of(call).and_then(|run| {
+            match (run, self.too_much_work(call)) {
                 (_, Some(refusal)) => Err(error_reply(&refusal.into())),
                 (CallFn::Read(run), None) => run(self, &call.keys, &call.args),
                 (CallFn::Write(_), None) => Err(RespValue::error("ERR a write was sent as a read")),
-            });
+            }
+        });
         Ok(Answer::Resp(pack(result)))
     }
 
-    /// A call may touch the values of all its keys. Any of them may get the greatest length.
+    /// Any key of a call may get the greatest length.
     pub(in crate::shard::machine) fn work_of_call<'a>(
         &self,
         call: &'a Call,
         work: &mut ApplyWork<'a>,
     ) {
-        let mut longest = call.length_max;
-        for key in &call.keys {
-            let length = self.length(key, work);
-            work.touch(length.max(call.length_max));
-            longest = longest.max(length);
-        }
+        let longest = self.work_of_reading(call, work);
         call.keys.iter().for_each(|key| work.grow(key, longest));
+    }
+
+    /// A call may touch the values of all its keys. Returns the greatest length.
+    pub(in crate::shard::machine) fn work_of_reading(
+        &self,
+        call: &Call,
+        work: &mut ApplyWork<'_>,
+    ) -> usize {
+        let (mut longest, mut total) = (0, 0);
+        for key in &call.keys {
+            // `length` skips the look-up while no value is large, but many small ones add up.
+            let held = self.entry(key).filter(|entry| entry.is_alive(self.log_time_ms));
+            let length =
+                self.length(key, work).max(held.map_or(0, Entry::value_len)).max(call.length_max);
+            (longest, total) = (longest.max(length), total + length);
+        }
+        work.touch(total);
+        longest
     }
 
     fn too_much_work(&self, call: &Call) -> Option<Refusal> {
@@ -74,7 +88,7 @@ impl Machine {
             return None;
         }
         let mut work = ApplyWork::default();
-        self.work_of_call(call, &mut work);
+        self.work_of_reading(call, &mut work);
         let (bytes, bytes_max) = (work.bytes as u64, TRANSACTION_WORK_BYTES_MAX as u64);
         (bytes > bytes_max).then_some(Refusal::TooMuchWork { bytes, bytes_max })
     }
