@@ -30,22 +30,20 @@ impl ShardGroup {
         mut writes: Vec<Write>,
         deadline: Instant,
     ) -> Result<Vec<Reply>, Error> {
-        let mut killed = Vec::new();
-        for (at, write) in writes.iter_mut().enumerate() {
-            if write.command == Command::KillScript {
-                killed.push((at, self.inner.kill_switch.kill()));
-                // The answer waits until the batcher is free again.
-                *write = Command::Tick.into();
-            }
-        }
+        // A kill is answered here: the batcher may be waiting for a script.
+        let is_kill = |write: &Write| write.command == Command::KillScript;
+        let kills = writes.iter().enumerate().filter(|(_, write)| is_kill(write));
+        let kills: Vec<(usize, bool)> =
+            kills.map(|(at, _)| (at, self.inner.kill_switch.kill())).collect();
+        writes.retain(|write| !is_kill(write));
         let is_script = |(_, write): &(usize, &Write)| write.command.has_script();
         let scripts = writes.iter().enumerate().filter(is_script);
         let scripts: Vec<(usize, Write)> = scripts.map(|(at, write)| (at, write.clone())).collect();
         let mut replies = self.inner.queue.enqueue(writes, !scripts.is_empty(), deadline).await?;
-        for (at, was_busy) in killed {
-            replies[at] = if was_busy { Reply::Done } else { Reply::NotFound };
-        }
         self.run_again(scripts, &mut replies, deadline).await?;
+        for (at, was_busy) in kills {
+            replies.insert(at, if was_busy { Reply::Done } else { Reply::NotFound });
+        }
         Ok(replies)
     }
 
