@@ -79,7 +79,7 @@ fn databases_have_these_bytes() {
         assert_eq!(Query::decode(&mut out.freeze()), Ok(query));
     }
     for (command, golden) in
-        [(flush(FlushTarget::All), "25ff010100ff7f"), (flush_of(3), "2583020100ff7f")]
+        [(flush(FlushTarget::All), "25ff010100ff7f"), (flush_of(3), "25030100ff7f")]
     {
         let mut out = BytesMut::new();
         command.encode(&mut out);
