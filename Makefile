@@ -21,7 +21,7 @@ PEER_PORT ?= 9001
 RESP_PORT ?= 7001
 # The same for clients of Redis Cluster.
 RESP_CLUSTER_PORT ?= $(shell echo $$(($(RESP_PORT) + 100)))
-# The tests that `make test` runs: quick, or all (tests/long-tier lists the difference).
+# The tests that `make test` runs: quick, ci or all (tests/long-tier and tests/ci-tier list the differences).
 TIER ?= quick
 # Directory for what `make package` builds.
 DIST ?= dist

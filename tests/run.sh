@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs the tests of the workspace, whatever fails, and ends with a summary: seconds and counts of each
 # test binary, and the name of each test that failed. With arguments for `cargo test` it runs that alone.
-# Otherwise it leaves out what tests/long-tier lists, unless TIER is `all`.
+# Otherwise it leaves out what tests/long-tier lists, unless TIER is `all`. With `ci` it keeps what
+# tests/ci-tier lists.
 #
 # Tests that start nodes mostly wait for them. They run in a lane beside the others, which keep the
 # processors busy; what the second lane says is shown when the first has ended.
@@ -27,13 +28,18 @@ else
   tier=() second=(--test cluster --test memory)
   case "${TIER:-quick}" in
     all) ;;
-    quick)
+    quick | ci)
       # Little is left of the second lane, and these tests mostly wait too.
       second+=(--test protocols)
+      kept=/dev/null
+      if [[ "${TIER:-}" == ci ]]; then
+        kept=tests/ci-tier
+        export SEEDS="${SEEDS:-40}" MOVE_SEEDS="${MOVE_SEEDS:-30}"
+      fi
       export SEEDS="${SEEDS:-10}"
-      while read -r name; do tier+=(--skip "$name"); done < <(grep -vE '^(#|$)' tests/long-tier)
+      while read -r name; do tier+=(--skip "$name"); done < <(grep -vE '^(#|$)' tests/long-tier | grep -vxFf "$kept")
       ;;
-    *) echo "TIER is $TIER; it must be quick or all" >&2; exit 2 ;;
+    *) echo "TIER is $TIER; it must be quick, ci or all" >&2; exit 2 ;;
   esac
   first=(--lib --bins --examples)
   for file in tests/*/main.rs jepsen-like/tests/*/main.rs; do
