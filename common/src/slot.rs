@@ -24,15 +24,16 @@ impl fmt::Debug for Slot {
 
 const POLYNOMIAL: u16 = 0x1021;
 
-const TABLE: [u16; 256] = table();
+/// `TABLES[n][byte]` is the CRC of `byte` followed by `n` zero bytes, so that four bytes take one step.
+static TABLES: [[u16; 256]; 4] = [table(0), table(1), table(2), table(3)];
 
-const fn table() -> [u16; 256] {
+const fn table(zero_bytes: u32) -> [u16; 256] {
     let mut table = [0u16; 256];
     let mut byte = 0;
     while byte < 256 {
         let mut crc = (byte as u16) << 8;
         let mut bit = 0;
-        while bit < 8 {
+        while bit < 8 * (1 + zero_bytes) {
             crc = if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ POLYNOMIAL };
             bit += 1;
         }
@@ -43,8 +44,14 @@ const fn table() -> [u16; 256] {
 }
 
 /// CRC16/XMODEM: polynomial 0x1021, initial value 0, not reflected.
-pub fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, byte| (crc << 8) ^ TABLE[usize::from((crc >> 8) ^ u16::from(*byte))])
+pub fn crc16(mut bytes: &[u8]) -> u16 {
+    let of = |table: usize, byte: u8| TABLES[table][usize::from(byte)];
+    let mut crc = 0u16;
+    while let [a, b, c, d, rest @ ..] = bytes {
+        crc = of(3, (crc >> 8) as u8 ^ *a) ^ of(2, crc as u8 ^ *b) ^ of(1, *c) ^ of(0, *d);
+        bytes = rest;
+    }
+    bytes.iter().fold(crc, |crc, byte| (crc << 8) ^ of(0, (crc >> 8) as u8 ^ *byte))
 }
 
 /// The slot of a key. If the key has a non-empty hash tag (the bytes between the first `{` and the next `}`), only the

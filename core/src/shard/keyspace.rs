@@ -97,6 +97,7 @@ impl Entry {
     }
 
     /// The stored key.
+    #[inline]
     pub fn key(&self) -> &[u8] {
         &self.data[..usize::from(self.key_len)]
     }
@@ -121,6 +122,7 @@ impl Entry {
     }
 
     /// Logical bytes, as the shard's limit counts them.
+    #[inline]
     pub fn bytes(&self) -> u64 {
         logical_bytes(self.client_bytes())
     }
@@ -179,6 +181,7 @@ fn placed(entry: &Entry, id: EntryId) -> u64 {
     u64::from(position_of(entry)) << 32 | u64::from(id)
 }
 
+#[inline]
 fn is_large(entry: &Entry) -> bool {
     entry.data.len() > LARGE_BYTES && entry.client_bytes() > LARGE_BYTES
 }
@@ -188,7 +191,12 @@ fn is_large(entry: &Entry) -> bool {
 #[inline]
 fn hash_data(data: &[u8], key_len: usize, seed: u64) -> u64 {
     let (database, key) = split_stored_key(&data[..key_len]);
-    xxh3_64_with_seed(&data[key_len - key.len()..], seed.wrapping_add(database.number().into()))
+    xxh3_64_with_seed(&data[key_len - key.len()..], seed_of(database, seed))
+}
+
+#[inline]
+fn seed_of(database: Database, seed: u64) -> u64 {
+    seed.wrapping_add(database.number().into())
 }
 
 /// Totals over the entries of one database, expired ones included.
@@ -201,19 +209,19 @@ pub struct DatabaseTotals {
 }
 
 impl DatabaseTotals {
-    fn add(&mut self, entry: &Entry) {
+    fn add(&mut self, deadline_ms: u64) {
         self.keys += 1;
-        if entry.deadline_ms != NEVER {
+        if deadline_ms != NEVER {
             self.keys_with_deadline += 1;
-            self.deadlines_ms += u128::from(entry.deadline_ms);
+            self.deadlines_ms += u128::from(deadline_ms);
         }
     }
 
-    fn remove(&mut self, entry: &Entry) {
+    fn remove(&mut self, deadline_ms: u64) {
         self.keys -= 1;
-        if entry.deadline_ms != NEVER {
+        if deadline_ms != NEVER {
             self.keys_with_deadline -= 1;
-            self.deadlines_ms -= u128::from(entry.deadline_ms);
+            self.deadlines_ms -= u128::from(deadline_ms);
         }
     }
 }
@@ -248,6 +256,7 @@ fn table(hash: u32) -> usize {
     hash as usize >> (32 - TABLES.ilog2())
 }
 
+#[inline]
 fn slot(chunks: &[Vec<Option<Entry>>], id: EntryId) -> Option<&Entry> {
     chunks.get(id as usize / CHUNK)?.get(id as usize % CHUNK)?.as_ref()
 }
@@ -306,16 +315,20 @@ impl Keyspace {
         self.totals(database).keys == self.len
     }
 
+    fn totals_of(&mut self, entry: &Entry) -> &mut DatabaseTotals {
+        &mut self.databases[usize::from(entry.database().number())]
+    }
+
+    #[inline]
     fn on_insert(&mut self, entry: &Entry) {
-        self.databases[usize::from(entry.database().number())].add(entry);
         if entry.is_lock() {
             self.locks = (self.locks.0 + 1, self.locks.1 + entry.bytes());
         }
         self.large += usize::from(is_large(entry));
     }
 
+    #[inline]
     fn on_remove(&mut self, entry: &Entry) {
-        self.databases[usize::from(entry.database().number())].remove(entry);
         if entry.is_lock() {
             self.locks = (self.locks.0 - 1, self.locks.1 - entry.bytes());
         }
@@ -324,7 +337,8 @@ impl Keyspace {
 
     /// The 4-byte seeded hash of a key, as touches carry it.
     pub fn hash_of(&self, key: &[u8]) -> u32 {
-        hash_data(key, key.len(), self.seed) as u32
+        let (database, key) = split_stored_key(key);
+        xxh3_64_with_seed(key, seed_of(database, self.seed)) as u32
     }
 
     /// Finds a key, whose hash must be `hash_of(key)`.
@@ -334,6 +348,7 @@ impl Keyspace {
     }
 
     /// The first entry that `find` would compare with a key of this hash. Reads the index alone.
+    #[inline]
     pub fn candidate(&self, hash: u32) -> Option<EntryId> {
         self.index[table(hash)].find(spread(hash), |_| true).copied()
     }
@@ -351,10 +366,12 @@ impl Keyspace {
     }
 
     /// Panics if the id is free.
+    #[inline]
     pub fn get(&self, id: EntryId) -> &Entry {
         self.peek(id).expect("ids of held entries only")
     }
 
+    #[inline]
     pub fn peek(&self, id: EntryId) -> Option<&Entry> {
         slot(&self.chunks, id)
     }
@@ -404,6 +421,11 @@ impl Keyspace {
 
     /// As `make`, with `rest` appended to the value.
     pub fn make_joined(&self, parts: EntryParts<'_>, rest: &[&[u8]]) -> Entry {
+        self.make_hashed(self.hash_of(parts.key), parts, rest)
+    }
+
+    /// As `make_joined`, for a caller that has `hash_of(parts.key)` already.
+    pub fn make_hashed(&self, hash: u32, parts: EntryParts<'_>, rest: &[&[u8]]) -> Entry {
         let key_len =
             u16::try_from(parts.key.len()).expect("key length was checked at the front end");
         let rest_len: usize = rest.iter().map(|piece| piece.len()).sum();
@@ -416,7 +438,7 @@ impl Keyspace {
             data: data.into(),
             deadline_ms: parts.deadline_ms,
             version: parts.version,
-            hash: self.hash_of(parts.key),
+            hash,
             key_len,
             kind: parts.kind,
             shape: Shape::Plain,
@@ -460,6 +482,7 @@ impl Keyspace {
         debug_assert!(self.find(entry.hash, entry.key()).is_none(), "key is held already");
         self.bytes += entry.bytes();
         self.len += 1;
+        self.totals_of(&entry).add(entry.deadline_ms);
         self.on_insert(&entry);
         let hash = entry.hash;
         self.places.insert(placed(&entry, self.next_id()));
@@ -488,11 +511,16 @@ impl Keyspace {
 
     /// Replaces an entry with another of the same key, and returns the old one.
     pub fn replace(&mut self, id: EntryId, entry: Entry) -> Entry {
-        let added = entry.bytes();
+        let (added, deadline_ms) = (entry.bytes(), entry.deadline_ms);
         self.on_insert(&entry);
         let place = self.chunks[id as usize / CHUNK][id as usize % CHUNK].as_mut();
         let old = std::mem::replace(place.expect("ids of held entries only"), entry);
         self.bytes = self.bytes - old.bytes() + added;
+        if deadline_ms != old.deadline_ms {
+            let totals = self.totals_of(&old);
+            totals.remove(old.deadline_ms);
+            totals.add(deadline_ms);
+        }
         self.on_remove(&old);
         old
     }
@@ -508,6 +536,7 @@ impl Keyspace {
         debug_assert!(indexed, "held entries have a place");
         self.free.push(id);
         self.len -= 1;
+        self.totals_of(&old).remove(old.deadline_ms);
         self.bytes -= old.bytes();
         self.on_remove(&old);
         old

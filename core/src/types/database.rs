@@ -20,6 +20,8 @@ pub const DATABASES: usize = 16;
 
 /// The prefix begins with these bytes. Two bytes that select the slot follow, then `}` and the database.
 const MARK: [u8; 4] = *b"{\xffdb";
+/// No text has this byte, so one comparison tells most keys from a prefix.
+const MARK_BYTE: u8 = MARK[1];
 const PREFIX_BYTES: usize = MARK.len() + 4;
 
 /// A database, as `SELECT` names it. Invariant: below `DATABASES`.
@@ -75,8 +77,15 @@ impl fmt::Display for Database {
 }
 
 /// The database and the client's key of a stored key.
-#[inline]
+#[inline(always)]
 pub fn split_stored_key(stored: &[u8]) -> (Database, &[u8]) {
+    match stored {
+        [_, MARK_BYTE, ..] => split_prefix(stored),
+        _ => (Database::ZERO, stored),
+    }
+}
+
+fn split_prefix(stored: &[u8]) -> (Database, &[u8]) {
     match stored.split_first_chunk::<PREFIX_BYTES>() {
         Some((prefix, key)) if prefix.starts_with(&MARK) => {
             (Database(prefix[PREFIX_BYTES - 1] % DATABASES as u8), key)
@@ -86,7 +95,7 @@ pub fn split_stored_key(stored: &[u8]) -> (Database, &[u8]) {
 }
 
 /// The client's key of a stored key.
-#[inline]
+#[inline(always)]
 pub fn client_key(stored: &[u8]) -> &[u8] {
     split_stored_key(stored).1
 }

@@ -27,6 +27,7 @@ pub const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 /// Logical bytes of an entry whose key and value have `data_len` bytes together. The same on every
 /// replica, whatever its allocator does.
+#[inline]
 pub fn logical_bytes(data_len: usize) -> u64 {
     ENTRY_OVERHEAD_BYTES + (data_len as u64).next_multiple_of(16)
 }

@@ -28,7 +28,7 @@ impl Machine {
     /// Prefetches the index, slab and key memory of these keys.
     pub fn prefetch<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) {
         loop {
-            let (mut hashes, mut ids, mut count) = ([0; GROUP], [None; GROUP], 0);
+            let (mut hashes, mut ids, mut count) = ([0; GROUP], [0; GROUP], 0);
             for key in keys.by_ref().take(GROUP) {
                 hashes[count] = self.keyspace.hash_of(key);
                 count += 1;
@@ -36,15 +36,18 @@ impl Machine {
             if count < 2 {
                 return;
             }
-            for (id, hash) in ids.iter_mut().zip(&hashes[..count]) {
-                *id = self.keyspace.candidate(*hash);
+            let mut found = 0;
+            for hash in &hashes[..count] {
+                if let Some(id) = self.keyspace.candidate(*hash) {
+                    ids[found] = id;
+                    found += 1;
+                }
             }
-            let ids = || ids[..count].iter().flatten().copied();
-            for id in ids() {
+            for &id in &ids[..found] {
                 black_box(self.keyspace.get(id).version);
                 self.order.prefetch(id);
             }
-            for id in ids() {
+            for &id in &ids[..found] {
                 black_box(self.keyspace.get(id).data.first().copied());
             }
         }

@@ -27,8 +27,12 @@ pub(super) trait CommandBody: Sized {
 
     /// Bytes of keys and value.
     fn payload_bytes(&self) -> usize {
-        let keys = self.key().into_iter().chain(self.other_keys());
-        keys.map(|key| client_key(key).len()).sum::<usize>() + self.value_bytes()
+        let Some(first) = self.key() else { return self.value_bytes() };
+        let mut bytes = client_key(first).len() + self.value_bytes();
+        for key in self.other_keys() {
+            bytes += client_key(key).len();
+        }
+        bytes
     }
 
     /// Upper bound of the encoded size, tag included.

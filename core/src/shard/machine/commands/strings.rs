@@ -1,6 +1,6 @@
 //! String commands: set, append and set a range.
 
-use crate::shard::keyspace::{EntryId, EntryParts, NEVER};
+use crate::shard::keyspace::{Entry, EntryId, EntryParts, NEVER};
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds};
 use crate::types::limits::VALUE_BYTES_MAX;
@@ -46,8 +46,10 @@ impl Machine {
 
     /// Changes nothing if it is refused.
     fn put_set(&mut self, set: &Set, found: Option<EntryId>, version: u64) -> Result<(), Refusal> {
-        let kept_ms = match (found, set.expiry) {
-            (Some(id), _) => self.keyspace.get(id).deadline_ms,
+        let current = found.map(|id| self.keyspace.get(id));
+        let hash = current.map_or_else(|| self.keyspace.hash_of(&set.key), Entry::hash);
+        let kept_ms = match (current, set.expiry) {
+            (Some(entry), _) => entry.deadline_ms,
             (None, Expiry::KeepOrAfterMs(ttl_ms)) => self.deadline_after(Some(ttl_ms)),
             (None, _) => NEVER,
         };
@@ -60,14 +62,14 @@ impl Machine {
             self.note_removal(&set.key, version);
             return Ok(());
         }
-        let entry = self.keyspace.make(EntryParts {
+        let parts = EntryParts {
             key: &set.key,
             value: &set.value.data,
             kind: set.value.kind,
             deadline_ms,
             version,
-        });
-        self.put(found, entry);
+        };
+        self.put(found, self.keyspace.make_hashed(hash, parts, &[]));
         Ok(())
     }
 
