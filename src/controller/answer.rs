@@ -1,4 +1,4 @@
-//! Serves the controller's peer requests: hello, control, table, level, script.
+//! Serves the controller's peer requests: hello, control, table, level, script, users.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ fn control_answer(result: Result<Bytes, Error>) -> ControlAnswer {
 }
 
 impl Controller {
-    /// Answers a peer's hello, control, table, level or script frame.
+    /// Answers a peer's hello, control, table, level, script or users frame.
     ///
     /// # Errors
     /// The frame is malformed, of another kind, or of another cluster.
@@ -70,6 +70,7 @@ impl Controller {
                 let read = self.read_script_here(sha, attempt_deadline(request.timeout_ms)).await;
                 Ok(encode(&control_answer(read)))
             }
+            FrameKind::Users => self.on_users(&payload).await,
             kind => Err(PeerRefusal(format!("{kind:?} is not for the controller"))),
         }
     }

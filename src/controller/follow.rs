@@ -217,6 +217,10 @@ impl Controller {
     fn publish(&self, table: Arc<RoutingTable>) {
         // Ignore the tables of an abandoned controller that came back.
         let is_abandoned = table.lineage() < lineage_of(self.inner.settings.last_replica);
+        if !is_abandoned {
+            // First, so that no request is routed by a table whose users are not in force.
+            self.users().offer(&table.users);
+        }
         let is_newer = self.inner.table.send_if_modified(|known| {
             let newer = table.epoch > known.epoch && !is_abandoned;
             if newer {

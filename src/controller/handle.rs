@@ -17,6 +17,7 @@ use super::host::ControllerHost;
 use super::join_state::JoinState;
 use super::settings::Cluster;
 use super::timing::WARN_EVERY;
+use crate::auth::KnownUsers;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::replica::Replica;
 use crate::runtime::clock::{Instant, SharedClock};
@@ -27,7 +28,7 @@ use crate::transport::SharedTransport;
 
 /// Attempts for each node with a controller replica before other nodes are tried.
 const ATTEMPTS_PER_REPLICA: usize = 3;
-/// Script commands that the leader has in its log and not yet applied. Other commands wait behind no more than these.
+/// Commands for scripts or users that the leader has logged and not yet applied. Others wait behind no more than these.
 const SCRIPT_WRITES_MAX: usize = 4;
 /// Reads of scripts that the leader confirms at a time.
 const SCRIPT_READS_MAX: usize = 32;
@@ -52,6 +53,7 @@ pub struct ControllerSettings {
     pub directory: Arc<dyn DirectoryLevel>,
     /// For timestamps shown to operators. No decision depends on it.
     pub clock: SharedClock,
+    pub users: Arc<KnownUsers>,
 }
 
 /// A node's handle to the controller. Cheap to clone.
@@ -101,6 +103,10 @@ pub(super) struct Inner {
     pub(super) script_writes: Semaphore,
     /// On the leader: `SCRIPT_READS_MAX` permits.
     pub(super) script_reads: Semaphore,
+    /// Held while this node reads, changes and proposes users, so tokio's.
+    pub(super) user_change: tokio::sync::Mutex<()>,
+    /// Since this node registered, there was a moment when it had no users to import.
+    pub(super) has_imported: AtomicBool,
 }
 
 /// The set of shards that a node read before it sends an order (see `shard_orders`).
@@ -160,6 +166,8 @@ impl Controller {
             all_upgraded: AtomicBool::new(false),
             script_writes: Semaphore::new(SCRIPT_WRITES_MAX),
             script_reads: Semaphore::new(SCRIPT_READS_MAX),
+            user_change: tokio::sync::Mutex::default(),
+            has_imported: AtomicBool::new(false),
             settings,
         };
         let controller = Controller { inner: Arc::new(inner) };
@@ -304,6 +312,10 @@ impl Controller {
     /// Whether the node is this one, or this one has a connection to it.
     pub(super) fn is_connected(&self, node: NodeId) -> bool {
         node == self.node() || self.inner.transport.is_connected(node)
+    }
+
+    pub fn users(&self) -> &Arc<KnownUsers> {
+        &self.inner.settings.users
     }
 
     pub fn node(&self) -> NodeId {

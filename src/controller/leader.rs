@@ -74,15 +74,17 @@ impl Controller {
                 let _shared = shared.map_err(|_| Reason::DeadlineBeforePropose)?;
                 self.propose_here(replica, command, until).await
             }
-            Ok(ClusterCommand::LoadScript(_) | ClusterCommand::FlushScripts) => {
-                self.propose_for_scripts(replica, command, until).await
-            }
+            Ok(
+                ClusterCommand::LoadScript(_)
+                | ClusterCommand::FlushScripts
+                | ClusterCommand::SetUsers(_),
+            ) => self.propose_for_client(replica, command, until).await,
             Ok(_) | Err(_) => self.propose_here(replica, command, until).await,
         }
     }
 
     /// Clients cause these commands, so they must leave room for the controller's own.
-    async fn propose_for_scripts(
+    async fn propose_for_client(
         &self,
         replica: &Replica<ClusterStateMachine>,
         command: Bytes,

@@ -43,6 +43,8 @@ impl Controller {
                 self.log_alarms(),
                 self.repair_empty_shards(),
                 self.watch_builds(),
+                self.confirm_users(),
+                self.import_users(),
             )
         });
         self.inner.cancel.run_until_cancelled(work).await;

@@ -1,4 +1,4 @@
-//! The controller's peer messages: hello, control, table, level, script. A change belongs to a new level.
+//! The controller's peer messages: hello, control, table, level, script, users. A change belongs to a new level.
 
 use bytes::Bytes;
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
@@ -98,6 +98,16 @@ pub struct LevelRequest {
 pub struct LevelAnswer {
     /// The highest level of the node's build.
     pub level_max: Level,
+}
+
+/// The newest users that a node has. Both the request and the response.
+#[derive(Serialize, Deserialize)]
+pub struct UsersMessage {
+    pub cluster_id: u128,
+    /// The sender has caught up with the cluster's users since it started.
+    pub is_confirmed: bool,
+    /// As `StoredUsers::encode` writes them.
+    pub users: Bytes,
 }
 
 pub fn encode<T: Serialize>(message: &T) -> Bytes {

@@ -33,6 +33,8 @@ mod shard_orders;
 mod silence;
 mod timing;
 mod upgrade;
+mod user_changes;
+mod user_exchange;
 mod waiting;
 
 pub use driver::Driver;
@@ -43,6 +45,7 @@ pub use join_state::JoinState;
 pub use migrations::{Migrations, MoveAlarm};
 pub use quotas::Quotas;
 pub use settings::Cluster;
+pub use user_changes::NO_USERS;
 
 #[cfg(test)]
 pub(crate) mod tests;

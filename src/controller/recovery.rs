@@ -17,7 +17,7 @@ use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch};
 use tokio::time::{sleep, timeout_at};
 
 use super::handle::Controller;
-use super::timing::{POLL_INTERVAL, REPORT_TIMEOUT};
+use super::timing::{HELLO_TIMEOUT, POLL_INTERVAL, REPORT_TIMEOUT};
 use crate::runtime::clock::{Instant, now};
 
 /// How long to look for a leader of the old controller, if the deadline allows: much longer than an election.
@@ -100,9 +100,13 @@ impl Controller {
         accept_data_loss: bool,
         deadline: Instant,
     ) -> Result<Arc<Recover>, Error> {
+        let arrived = now();
         let fetches = self.known_peers().into_iter().map(|peer| self.fetch(peer, Duration::ZERO));
         // Peers that do not answer are assumed to have no newer table.
         drop(join_all(fetches).await);
+        // A peer that restarted may have users but no table.
+        self.exchange_users(self.known_peers(), now() + HELLO_TIMEOUT).await;
+        self.users().check_arrival(arrived)?;
         let table = Arc::clone(&self.inner.table.borrow());
         check(&table, self.node(), gone, accept_data_loss)?;
         let stores = gone.iter().map(|node| (*node, self.known_store_id(*node)));
@@ -121,6 +125,7 @@ impl Controller {
         }
         // Random in each incarnation.
         let seed = self.inner.settings.seed;
+        let table = RoutingTable::clone(&table).with_newer_users(self.users().newest());
         let table = table.recovered(self.node(), seed.wrapping_add(self.node().0));
         let recover = Recover { table, seed, gone: gone.clone() };
         let command =

@@ -60,7 +60,8 @@ impl Handler for NodeHandler {
                 | FrameKind::Control
                 | FrameKind::Table
                 | FrameKind::Level
-                | FrameKind::Script => controller.handle(from, kind, payload).await,
+                | FrameKind::Script
+                | FrameKind::Users => controller.handle(from, kind, payload).await,
                 _ => {
                     let replica = controller.replica();
                     let replica = replica.ok_or_else(|| PeerRefusal("no replica".to_owned()))?;
@@ -162,6 +163,7 @@ impl World {
             metrics: Metrics::new(),
         };
         let settings = ControllerSettings {
+            users: Arc::default(),
             node,
             info: NodeInfo {
                 store_id: store.store_id,

@@ -20,9 +20,10 @@ use super::handler::PeerHandler;
 use super::host::Host;
 use super::host_roles::ControlHost;
 use super::{
-    above_quota, clock_guard, host_lost, last_majority, leftovers, memory_check, memory_guard,
-    quorum_guard, storage_guard,
+    above_quota, clock_guard, host_lost, last_majority, leftovers, local_users, memory_check,
+    memory_guard, quorum_guard, storage_guard,
 };
+use crate::auth::{KnownUsers, UserChange};
 use crate::config::Config;
 use crate::controller::{
     Controller, ControllerSettings, Driver, Migrations, MoveAlarm, Quotas, ReplicaHost,
@@ -69,6 +70,9 @@ impl StatusSource for NodeStatusSource {
             && let Some(what) = self.controller.waiting_for()
         {
             reasons.push(format!("the shards are not placed, waiting for {what}"));
+        }
+        if self.host.is_registered() {
+            reasons.extend(self.controller.users_not_ready().map(str::to_owned));
         }
         reasons.extend(self.controller.stale_table());
         if self.stops() != ShutdownPhase::No {
@@ -206,6 +210,19 @@ impl ClusterControl for NodeControl {
         let controller = self.controller.clone();
         async move { controller.flush_scripts(deadline).await }.boxed()
     }
+
+    fn users(&self) -> Arc<KnownUsers> {
+        Arc::clone(self.controller.users())
+    }
+
+    fn change_users(
+        &self,
+        change: UserChange,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<usize, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.change_users(&change, deadline).await }.boxed()
+    }
 }
 
 /// A running node.
@@ -233,9 +250,10 @@ impl Node {
         let (cancel, driver_cancel) = (CancellationToken::new(), CancellationToken::new());
         let metrics = Arc::clone(&environment.metrics);
         let registry = Registry::<ShardGroup>::default();
+        let users = local_users::load(config, &environment).await?;
         let host = Arc::new(make_host(config, &environment, &registry, &cancel).await?);
         let controller = Controller::open(
-            controller_settings(config, &environment, &host),
+            controller_settings(config, &environment, &host, users),
             Arc::clone(&environment.transport),
             Arc::new(ControlHost(Arc::clone(&host))),
             Arc::clone(&environment.founders),
@@ -280,11 +298,12 @@ impl Node {
         let guard = memory_guard::run(service.clone(), counted, memory, driver_cancel.clone());
         guards.push(task::spawn("memory guard", guard));
         guards.extend(balance_shards(&controller, &service, move_alarm, &driver_cancel));
+        guards.push(local_users::spawn(config, &environment, &controller, &driver_cancel));
         let clocks = spawn_clock_poller(&host, &controller, environment.transport, &cancel);
         let epochs = watch_epochs(epoch_seen.subscribe(), controller.clone(), cancel.clone());
         task::spawn("epochs", epochs);
-        let controller_task = task::spawn("controller", controller.clone().run());
         Ok(Node {
+            controller_task: task::spawn("controller", controller.clone().run()),
             service,
             controller,
             host,
@@ -296,7 +315,6 @@ impl Node {
             driver,
             guards,
             clocks,
-            controller_task,
         })
     }
 
@@ -525,6 +543,7 @@ fn controller_settings(
     config: &Config,
     environment: &Environment,
     host: &Host,
+    users: Arc<KnownUsers>,
 ) -> ControllerSettings {
     let advertised = config.advertised();
     // The address that `CLUSTER SLOTS` and `MOVED` name, on either port.
@@ -551,6 +570,7 @@ fn controller_settings(
         seed: environment.seed,
         level_max: environment.level_max,
         directory: Arc::clone(&environment.directory),
+        users,
         clock: Arc::clone(&environment.clock),
     }
 }

@@ -45,7 +45,8 @@ impl Handler for PeerHandler {
             | FrameKind::Control
             | FrameKind::Table
             | FrameKind::Level
-            | FrameKind::Script => {
+            | FrameKind::Script
+            | FrameKind::Users => {
                 let controller = self.controller.clone();
                 Box::pin(async move { controller.handle(from, kind, payload).await })
             }

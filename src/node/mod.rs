@@ -16,6 +16,7 @@ mod host_status;
 mod last_majority;
 mod leader_log;
 mod leftovers;
+mod local_users;
 mod memory_check;
 mod memory_guard;
 mod newer_data;

@@ -17,13 +17,15 @@ use crate::storage::identity;
 use crate::storage::replicas_started::ReplicasStarted;
 use crate::storage::shortened_replicas::ShortenedReplicas;
 use crate::storage::snapshot_files::{self, SnapshotFiles};
+use crate::storage::users_file;
 use crate::storage::wal::{self, Wal};
 
 /// Checks the small files and the snapshots of `dir`. Only reads.
 pub(super) fn check_files(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
     let started = ReplicasStarted::read(Arc::clone(disk), dir).err();
     let shortened = ShortenedReplicas::open(Arc::clone(disk), dir).err();
-    let mut errors = started.into_iter().chain(shortened);
+    let mut errors =
+        started.into_iter().chain(shortened).chain(users_file::load(disk.as_ref(), dir).err());
     if let Some(error) = errors.find(|error| matches!(error, identity::Error::Newer { .. })) {
         return Err(error.into());
     }

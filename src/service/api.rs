@@ -9,6 +9,7 @@ use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{CallerRequestId, Error, GroupId, Level, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
+use crate::auth::{Authenticator, UserChange};
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::Instant;
 
@@ -60,6 +61,33 @@ pub trait Execute: Send + Sync + 'static {
     fn is_connected(&self, node: NodeId) -> bool {
         let _ = node;
         true
+    }
+
+    /// The users that this node knows.
+    fn auth(&self) -> &Authenticator {
+        Authenticator::without_users()
+    }
+
+    /// Whether a command that was checked at this `Authenticator::version`, and then queued, may still run.
+    ///
+    /// # Errors
+    /// `NotReady` if the node has since received users that it had missed at its start.
+    fn check_users_version(&self, checked: u64) -> Result<(), Error> {
+        let _ = checked;
+        Ok(())
+    }
+
+    /// Changes the users of the cluster, and waits until this node has them. Returns how many were set or removed.
+    ///
+    /// # Errors
+    /// `InvalidArgument` with the field `user`; `LevelTooLow` below level 2; any error of the controller's group.
+    fn change_users(
+        &self,
+        change: UserChange,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<usize, Error>> + Send {
+        let _ = (change, deadline);
+        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
     }
 
     /// A script from this node's cache. Allocates nothing.

@@ -12,6 +12,7 @@ use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
 
 use super::shard_recovery::Survivor;
+use crate::auth::{KnownUsers, UserChange};
 use crate::runtime::clock::Instant;
 
 /// The controller's answer to a look-up of a script.
@@ -100,6 +101,16 @@ pub trait ClusterControl: Send + Sync + 'static {
     /// # Errors
     /// Any error of the controller's group.
     fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'static, Result<(), Error>>;
+
+    /// The users of this node.
+    fn users(&self) -> Arc<KnownUsers>;
+
+    /// As `Execute::change_users`.
+    fn change_users(
+        &self,
+        change: UserChange,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<usize, Error>>;
 }
 
 /// For a service without a cluster around it.
@@ -107,6 +118,18 @@ pub trait ClusterControl: Send + Sync + 'static {
 pub struct NoController;
 
 impl ClusterControl for NoController {
+    fn users(&self) -> Arc<KnownUsers> {
+        Arc::default()
+    }
+
+    fn change_users(
+        &self,
+        _change: UserChange,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<usize, Error>> {
+        std::future::ready(Err(Reason::NotReady.into())).boxed()
+    }
+
     fn acknowledge(
         &self,
         _which: AckAlarms,

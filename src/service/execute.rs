@@ -13,12 +13,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
+use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{
     Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RoutingEpoch,
@@ -41,14 +43,18 @@ use super::router::Router;
 use super::script_store::ScriptStore;
 use super::service_options::Options;
 use super::shard_recovery::{RecoverShard, ShardRecovery};
-use super::shards::{Caller, Shards, Unit};
+use super::shards::{Caller, NOT_CONNECTED_MS, Shards, Unit};
 use super::status::{self, StatusSource};
 use super::usage::{ImportCheck, ShardUsage};
+use crate::auth::{Authenticator, KnownUsers, UserChange};
 use crate::metrics::Metrics;
 use crate::raft::replica::Chunks;
-use crate::runtime::clock::Instant;
+use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
 use crate::transport::{PeerRefusal, SharedTransport};
+
+/// How often a request that waits for the users checks whether any shard is within reach.
+const REACH_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The dependencies of a [`Service`].
 pub struct ServiceParts<G> {
@@ -85,6 +91,7 @@ pub(super) struct Inner<G> {
     pub(super) shards: Shards<G>,
     pub(super) control: Arc<dyn ClusterControl>,
     scripts: ScriptStore,
+    users: Arc<KnownUsers>,
     /// Held during a backup, whose snapshot file takes disk space.
     pub(super) backing_up: Arc<tokio::sync::Mutex<()>>,
 }
@@ -126,6 +133,7 @@ impl<G: LocalGroup> Service<G> {
                 status: parts.status,
                 long_scan: tokio::sync::Mutex::default(),
             },
+            users: parts.control.users(),
             control: parts.control,
             scripts,
             backing_up: Arc::default(),
@@ -231,6 +239,20 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.shards.router.is_connected(node)
     }
 
+    fn auth(&self) -> &Authenticator {
+        self.inner.users.auth()
+    }
+
+    fn check_users_version(&self, checked: u64) -> Result<(), Error> {
+        self.inner.users.check_version(checked)
+    }
+
+    async fn change_users(&self, change: UserChange, deadline: Instant) -> Result<usize, Error> {
+        let _permit = self.inner.admission.admit(1, 0)?;
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.control.change_users(change, deadline).await
+    }
+
     fn cached_script(&self, sha: &ScriptSha) -> Option<ScriptSource> {
         self.inner.scripts.cached(sha)
     }
@@ -241,6 +263,7 @@ impl<G: LocalGroup> Execute for Service<G> {
 
     async fn load_script(&self, source: ScriptSource, deadline: Instant) -> Result<(), Error> {
         let _permit = self.inner.admission.admit(1, source.text.len())?;
+        self.inner.confirm_users(now(), deadline).await?;
         self.inner.scripts.load(source, deadline).await
     }
 
@@ -250,21 +273,25 @@ impl<G: LocalGroup> Execute for Service<G> {
         deadline: Instant,
     ) -> Result<Option<ScriptSource>, Error> {
         let _permit = self.inner.admission.admit(1, 0)?;
+        self.inner.confirm_users(now(), deadline).await?;
         self.inner.scripts.find(sha, deadline).await
     }
 
     async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error> {
         let _permit = self.inner.admission.admit(1, 0)?;
+        self.inner.confirm_users(now(), deadline).await?;
         self.inner.scripts.flush(deadline).await
     }
 }
 
 impl<G: LocalGroup> Admin for Service<G> {
     async fn acknowledge(&self, which: AckAlarms, deadline: Instant) -> Result<Vec<Alarm>, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
         self.inner.control.acknowledge(which, deadline).await
     }
 
     async fn order(&self, order: Order, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
         self.inner.control.order(order, deadline).await
     }
 
@@ -278,6 +305,7 @@ impl<G: LocalGroup> Admin for Service<G> {
     }
 
     async fn finish_upgrade(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
         self.inner.control.finish_upgrade(deadline).await
     }
 
@@ -286,18 +314,22 @@ impl<G: LocalGroup> Admin for Service<G> {
         recover: RecoverShard,
         deadline: Instant,
     ) -> Result<ShardRecovery, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
         self.inner.recover_shard(recover, deadline).await
     }
 
     async fn back_up(&self, shard: ShardId, deadline: Instant) -> Result<Chunks, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
         self.inner.back_up(shard, deadline).await
     }
 
     async fn raise_versions(&self, above: Version, deadline: Instant) -> Result<Version, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
         self.inner.raise_versions(above, deadline).await
     }
 
     async fn import(&self, import: Import, deadline: Instant) -> Result<Imported, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
         Ok(self.inner.import(import, deadline).await)
     }
 
@@ -310,6 +342,7 @@ impl<G: LocalGroup> Admin for Service<G> {
     }
 
     async fn exist(&self, keys: &[bytes::Bytes], deadline: Instant) -> Result<Vec<bool>, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
         self.inner.exist(keys, deadline).await
     }
 
@@ -318,6 +351,7 @@ impl<G: LocalGroup> Admin for Service<G> {
         shard: ShardId,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
         self.inner.remove_shard(shard, deadline).await
     }
 
@@ -335,6 +369,31 @@ impl<G: LocalGroup> Inner<G> {
         let Shards { node, router, status, .. } = &self.shards;
         let (registry, stopping) = (router.registry(), self.admission.is_stopping());
         status::not_ready_because(*node, &router.table(), registry, stopping, status.as_ref())
+    }
+
+    /// Holds a request until this node has caught up with the cluster's users, and refuses it if they differ from those
+    /// that it was checked against.
+    async fn confirm_users(&self, arrived: Instant, deadline: Instant) -> Result<(), Error> {
+        while !self.users.is_confirmed() {
+            let (shards, group) = (self.shards.router.table().shards.len(), GroupId::CONTROLLER);
+            let mut out_of_reach = self.shards.status.out_of_reach();
+            out_of_reach.remove(&group);
+            if shards > 0 && out_of_reach.len() >= shards {
+                let error = Error::from(Reason::NoQuorum { group, silent_ms: NOT_CONNECTED_MS });
+                return Err(error.retry_after(RETRY_AFTER));
+            }
+            if now() >= deadline {
+                return Err(if shards == 0 {
+                    Reason::NotReady
+                } else {
+                    Reason::NoLeader { group }
+                }
+                .into());
+            }
+            let until = deadline.min(now() + REACH_POLL_INTERVAL);
+            let _ = tokio::time::timeout_at(until, self.users.wait_confirmed()).await;
+        }
+        self.users.check_arrival(arrived)
     }
 
     fn execute(&self, request: Request) -> impl Future<Output = Result<Response, Error>> {
@@ -364,6 +423,11 @@ impl<G: LocalGroup> Inner<G> {
             self.admission.admit_growth()?;
         }
         shards.measures.asked(request.operation.kind());
+        if self.users.is_confirmed() {
+            self.users.check_arrival(request.arrived)?;
+        } else {
+            Box::pin(self.confirm_users(request.arrived, request.deadline)).await?;
+        }
         let Request { operation, request_id, deadline, trace, budget, .. } = request;
         let caller = Caller { request_id, part: 0, deadline, trace, budget };
         match operation {

@@ -29,7 +29,7 @@ use crate::runtime::clock::{Instant, now};
 
 /// The `silent_ms` reported for a remote shard without a connected majority: connections take at least this long to
 /// notice.
-const NOT_CONNECTED_MS: u64 = 500;
+pub(super) const NOT_CONNECTED_MS: u64 = 500;
 
 /// The shards, as this node reaches them.
 pub(super) struct Shards<G> {

@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -34,6 +35,11 @@ pub trait FileReader: Send + Debug {
 pub trait Disk: Send + Sync + Debug + 'static {
     /// Creates a file, or empties one.
     fn create(&self, path: &Path) -> io::Result<Box<dyn FileWriter>>;
+
+    /// As `create`. Only its owner may read a new file, where files have owners.
+    fn create_private(&self, path: &Path) -> io::Result<Box<dyn FileWriter>> {
+        self.create(path)
+    }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn FileReader>>;
 
@@ -93,17 +99,33 @@ pub async fn offload<T: Send + 'static>(
 
 /// Replaces a small file atomically: after a crash either the old or the new one exists. A partial file is removed.
 pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_with(disk, path, bytes, &|path| disk.create(path))
+}
+
+/// As `replace`, for a file that only its owner may read.
+pub fn replace_private(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_with(disk, path, bytes, &|path| disk.create_private(path))
+}
+
+type Created = io::Result<Box<dyn FileWriter>>;
+
+fn replace_with(
+    disk: &dyn Disk,
+    path: &Path,
+    bytes: &[u8],
+    create: &dyn Fn(&Path) -> Created,
+) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let written =
-        write_synced(disk, &temporary, bytes).and_then(|()| disk.rename(&temporary, path));
+        write_synced(create(&temporary), bytes).and_then(|()| disk.rename(&temporary, path));
     if let Err(error) = written {
         return Err(remove_partial(disk, &temporary, error));
     }
     disk.sync_dir(parent(path))
 }
 
-fn write_synced(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = disk.create(path)?;
+fn write_synced(file: Created, bytes: &[u8]) -> io::Result<()> {
+    let mut file = file?;
     file.append(bytes)?;
     file.sync()
 }
@@ -137,7 +159,7 @@ fn remove_partial(disk: &dyn Disk, path: &Path, error: io::Error) -> io::Error {
 /// The I/O error, with the path.
 pub fn probe(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let path = dir.join("probe.tmp");
-    if let Err(error) = write_synced(disk, &path, &[0x5a; PROBE_BYTES]) {
+    if let Err(error) = write_synced(disk.create(&path), &[0x5a; PROBE_BYTES]) {
         return Err(remove_partial(disk, &path, error));
     }
     disk.remove(&path)?;
@@ -211,6 +233,12 @@ impl FileReader for RealReader {
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn FileWriter>> {
         let file = OpenOptions::new().write(true).create(true).truncate(true).open(path);
+        Ok(Box::new(RealWriter(with_path(path, file)?)))
+    }
+
+    fn create_private(&self, path: &Path) -> io::Result<Box<dyn FileWriter>> {
+        let file =
+            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
         Ok(Box::new(RealWriter(with_path(path, file)?)))
     }
 

@@ -35,6 +35,7 @@ pub mod snapshot_files;
 mod snapshot_format;
 mod snapshot_writer;
 mod store_record;
+pub mod users_file;
 pub mod wal;
 pub mod wal_slot;
 

@@ -39,6 +39,7 @@ mod slots_model;
 mod steps;
 mod trace;
 mod upgrades;
+mod users;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -10,6 +10,7 @@ pub mod preview;
 mod quotas;
 mod recovery;
 mod replacements;
+mod set_users;
 mod stored_scripts;
 mod stores;
 
@@ -32,6 +33,7 @@ pub use self::replacements::{BeginReplacement, EndReplacement, Majority, ReportV
 pub use self::stored_scripts::{LoadScript, ScriptWalk, StoredScripts};
 use super::placement::plan;
 use super::ring;
+use super::stored_users::StoredUsers;
 use super::table::{
     Formed, Genesis, LinearizableReads, NO_STORE, NodeInfo, OnMajorityLoss, ReplicaPlacement,
     RoutingTable, ShardPlacement,
@@ -114,6 +116,8 @@ pub enum ClusterCommand {
     LoadScript(LoadScript),
     /// A client drops all scripts.
     FlushScripts,
+    /// A node replaces the users, if they still have the epoch that these name.
+    SetUsers(StoredUsers),
 }
 
 /// An operator's request to a formed cluster.
@@ -348,6 +352,7 @@ impl ClusterMachine {
             // A load changes nothing that placement depends on.
             ClusterCommand::LoadScript(load) => return self.load_script(&load),
             ClusterCommand::FlushScripts => self.flush_scripts(),
+            ClusterCommand::SetUsers(users) => self.set_users(users),
         };
         if refused.is_none() {
             self.place();

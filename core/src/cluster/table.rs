@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::machine::alarms::Alarms;
 use super::placement::Site;
+use super::stored_users::StoredUsers;
 use crate::types::{
     Generation, GroupId, Level, MigrationId, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId, Slot,
     SlotSet,
@@ -65,6 +67,9 @@ pub struct RoutingTable {
     /// most `epoch`.
     #[serde(skip)]
     pub script_flush_epoch: RoutingEpoch,
+    /// Invariant: empty at level 1.
+    #[serde(skip)]
+    pub users: Arc<StoredUsers>,
 }
 
 /// Settings that are fixed when the cluster forms.

@@ -5,12 +5,14 @@
 //!
 //! ```text
 //! extension = level u8 | for each shard, by id: (first level u8 | level u8) | script flush epoch, varint
+//!             | the users, if there ever were any
 //! ```
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::stored_users::StoredUsers;
 use super::table::RoutingTable;
 use crate::types::wire::{Error, finish, get_u8, get_varint, put_varint};
 use crate::types::{Level, RoutingEpoch};
@@ -24,6 +26,9 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
             out.extend([placement.genesis.level.0, placement.level.0]);
         }
         put_varint(&mut out, table.script_flush_epoch.0);
+        if table.users.epoch > RoutingEpoch(0) {
+            out.extend_from_slice(&table.users.encode());
+        }
     }
     out.into()
 }
@@ -47,6 +52,12 @@ pub fn decode<T: DeserializeOwned>(
             (placement.genesis.level, placement.level) = (next()?, next()?);
         }
         table.script_flush_epoch = RoutingEpoch(get_varint(&mut input, what)?);
+        if !input.is_empty() {
+            table.users = StoredUsers::decode(&std::mem::take(&mut input))?.into();
+            if !(1..=table.epoch.0).contains(&table.users.epoch.0) {
+                return Err(Error::Malformed { what });
+            }
+        }
         let mut shards = table.shards.values();
         let is_ordered = shards.all(|of| of.genesis.level <= of.level && of.level <= table.level);
         if table.level == Level::ONE || !is_ordered || table.script_flush_epoch > table.epoch {

@@ -22,6 +22,7 @@ use crate::cluster::machine::{
     RegisterNode, ReportLevel, ReportLost, ReportQuota, ReportSilent, ReportVoters,
     SetClusterLevel, StartMigration, TransferLeader,
 };
+use crate::cluster::stored_users::{self, StoredUsers};
 use crate::cluster::table::{
     LinearizableReads, NodeInfo, OnMajorityLoss, ReplicaPlacement, RoutingTable,
 };
@@ -40,7 +41,7 @@ mod proto {
 }
 
 /// The highest field number of `Command` in `proto/cluster.proto`. It serves as the format of a command.
-const COMMAND_FIELD_MAX: u64 = 25;
+const COMMAND_FIELD_MAX: u64 = 26;
 /// Longest address or zone, bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 /// Longest command that is decoded, bytes: decoded lists take more memory than their encoding. The longest part of a
@@ -48,6 +49,7 @@ const TEXT_BYTES_MAX: usize = 1024;
 const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 const _: () = assert!(5 * TEXT_BYTES_MAX + 10 * LOST_REPORTED_MAX + 1024 < COMMAND_BYTES_MAX);
 const _: () = assert!(10 * ALARMS_MAX + 1024 < COMMAND_BYTES_MAX);
+const _: () = assert!(3 * stored_users::ENCODED_BYTES_MAX < COMMAND_BYTES_MAX);
 const _: () = assert!(SCRIPT_BYTES_MAX + 1024 < COMMAND_BYTES_MAX);
 
 /// Encodes a log entry: a command and the leader's wall time when it proposed the command.
@@ -124,6 +126,7 @@ pub fn encode_command(command: &ClusterCommand) -> Bytes {
             Change::LoadScript(proto::LoadScript { text, scripts_max, bytes_max })
         }
         ClusterCommand::FlushScripts => Change::FlushScripts(proto::Nothing {}),
+        ClusterCommand::SetUsers(users) => Change::SetUsers(users.encode()),
     };
     proto::Command { change: Some(change) }.encode_to_vec().into()
 }
@@ -202,6 +205,7 @@ pub fn decode_command(input: Bytes) -> Result<ClusterCommand, Error> {
         Change::ReportLevel(report) => ClusterCommand::ReportLevel(report_level(&report)?),
         Change::LoadScript(load) => ClusterCommand::LoadScript(load_script(load)?),
         Change::FlushScripts(proto::Nothing {}) => ClusterCommand::FlushScripts,
+        Change::SetUsers(users) => ClusterCommand::SetUsers(StoredUsers::decode(&users)?),
     })
 }
 

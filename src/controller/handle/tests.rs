@@ -134,6 +134,7 @@ fn founders() -> Founders {
 
 fn settings(node: u64) -> ControllerSettings {
     ControllerSettings {
+        users: Arc::default(),
         node: NodeId(node),
         info: info(node),
         incarnation: 1,

@@ -63,7 +63,9 @@ fn write_snapshot(dir: &Path, key: LogKey, chunk: Bytes) -> PathBuf {
 #[tokio::test]
 async fn a_newer_file_refuses_the_start_and_nothing_changes() {
     let (dir, mut config) = directory(WalEngine::RaftEngine);
-    for (name, body) in [("replicas", &[200][..]), ("shortened", &[200]), ("recovery", COMMAND)] {
+    for (name, body) in
+        [("replicas", &[200][..]), ("shortened", &[200]), ("users", &[200]), ("recovery", COMMAND)]
+    {
         let path = dir.path().join(name);
         fs::write(&path, [&crc32c::crc32c(body).to_le_bytes()[..], body].concat()).unwrap();
         assert_refused(&config, path.to_str().unwrap());

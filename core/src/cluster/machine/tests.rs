@@ -376,6 +376,7 @@ fn the_bytes_of_a_snapshot_are_golden() {
     let table = RoutingTable {
         level: Level::ONE,
         script_flush_epoch: RoutingEpoch(0),
+        users: Arc::default(),
         epoch: RoutingEpoch(5),
         cluster_id: 6,
         slots: vec![ShardId(7)],

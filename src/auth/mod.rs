@@ -1,0 +1,18 @@
+//! L2: the users of the cluster as one node knows them, and the check of their passwords. Their rights are in
+//! `raftcache_core::acl`. See docs/adr/0020-users.md.
+
+mod auth_settings;
+mod authenticator;
+mod credentials;
+mod failures;
+mod known_users;
+pub mod password;
+mod sources;
+mod user;
+
+pub use auth_settings::AuthSettings;
+pub use authenticator::Authenticator;
+pub use credentials::Credentials;
+pub use known_users::{KnownUsers, SavedUsers};
+pub use sources::{SourceError, UserSource};
+pub use user::{DEFAULT_USER, User, UserChange, UserError};
