@@ -8,6 +8,7 @@
 //! ```text
 //! codec                  log records, forwarded operations, the Redis protocol: bytes <-> types
 //! shard, cluster, time   a shard's state machine; the controller's state machine; log time
+//! acl                    a user's rights, in the rules of Redis
 //! redis                  the command table: a row and a function for each Redis command
 //! testing                probes and switches for known bugs; empty without the feature `testing`
 //! types                  ids, commands (the log format), replies, errors, limits
@@ -16,6 +17,7 @@
 //! Internal to raftcache: any version may change any item. Programs use `raftcache-client`.
 #![forbid(unsafe_code)]
 
+pub mod acl;
 pub mod cluster;
 pub mod codec;
 pub mod redis;

@@ -13,6 +13,7 @@ use crate::convert::{Fields, Resp, TEXT_DIGITS, ToLua, argument_of, text_of};
 use crate::failure::{self, OUT_OF_MEMORY, PRELUDE_CHUNK, Position};
 use crate::interrupt::{Limits, Stop};
 use crate::libraries::{self, number_format::format_g};
+use crate::relay::HostRequest;
 
 /// Lines that `redis.log` writes in one run, and the bytes of each before escaping.
 const LOG_LINES_MAX: usize = 16;
@@ -41,7 +42,7 @@ impl Context {
         self.log_lines.take();
     }
 
-    fn command(&self, values: &[Value]) -> mlua::Result<RespValue> {
+    fn command(&self, request: MakeRequest, values: &[Value]) -> mlua::Result<RespValue> {
         if values.is_empty() {
             return Ok(RespValue::error(
                 "ERR Please specify at least one argument for this redis lib call",
@@ -61,7 +62,7 @@ impl Context {
                 .ok_or_else(|| self.limits.stop(Stop::Memory))?;
             args.push(arg);
         }
-        Ok(self.limits.ask_host(Some(args))?.expect("a command has a reply"))
+        Ok(self.limits.ask_host(Some(request(args)))?.expect("a command has a reply"))
     }
 
     fn log(&self, level: u8, parts: &[Value]) {
@@ -85,6 +86,8 @@ impl Context {
         }
     }
 }
+
+type MakeRequest = fn(Vec<Bytes>) -> HostRequest;
 
 /// POSIX's `lrand48`, which Redis uses too: a seed gives the same numbers in both.
 struct Rand48(Cell<u64>);
@@ -141,13 +144,17 @@ fn add_pure_functions(lua: &Lua, native: &Table) -> mlua::Result<()> {
 }
 
 fn add_context_functions(lua: &Lua, native: &Table, context: &Rc<Context>) -> mlua::Result<()> {
-    let (shared, fields) = (Rc::clone(context), Fields::new(lua)?);
-    let command = move |lua: &Lua, values: Variadic<Value>| {
-        let reply = shared.command(&values)?;
-        let to_lua = ToLua { lua, fields: &fields, resp: shared.resp.get() };
-        Ok((to_lua.value(&reply)?, matches!(reply, RespValue::Error(_))))
-    };
-    native.set("command", lua.create_function(command)?)?;
+    let requests: [(&str, MakeRequest); 2] =
+        [("command", HostRequest::Run), ("check_rights", HostRequest::CheckRights)];
+    for (name, request) in requests {
+        let (shared, fields) = (Rc::clone(context), Fields::new(lua)?);
+        let command = move |lua: &Lua, values: Variadic<Value>| {
+            let reply = shared.command(request, &values)?;
+            let to_lua = ToLua { lua, fields: &fields, resp: shared.resp.get() };
+            Ok((to_lua.value(&reply)?, matches!(reply, RespValue::Error(_))))
+        };
+        native.set(name, lua.create_function(command)?)?;
+    }
     let shared = Rc::clone(context);
     let normalize = move |lua: &Lua, raised: Value| {
         shared.position.set(Position::of_error(lua));

@@ -4,12 +4,11 @@
 
 use std::cell::Cell;
 
-use bytes::Bytes;
 use mlua::{Lua, VmState};
 use raftcache_core::types::RespValue;
 use raftcache_core::types::script::{Abort, Halted};
 
-use crate::relay::Relay;
+use crate::relay::{HostRequest, Relay};
 
 /// Work between two polls. A builtin takes time in proportion to the data that it can reach, so each interrupt
 /// counts as the bytes that the script holds: a small script polls rarely, a large one at every interrupt.
@@ -84,7 +83,7 @@ impl Limits {
     }
 
     /// Polls the host and runs `command`, unless the run is stopped.
-    pub(crate) fn ask_host(&self, command: Option<Vec<Bytes>>) -> mlua::Result<Option<RespValue>> {
+    pub(crate) fn ask_host(&self, command: Option<HostRequest>) -> mlua::Result<Option<RespValue>> {
         if let Some(stop) = self.stop.get() {
             return Err(self.stop(stop));
         }

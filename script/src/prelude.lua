@@ -365,12 +365,12 @@ end
 
 function redis.debug() end
 
--- No rule forbids a command to one user.
 function redis.acl_check_cmd(...)
-  if select("#", ...) == 0 then
-    fail("Please specify at least one argument for this redis lib call")
+  local reply, failed = native.check_rights(...)
+  if failed then
+    error(reply)
   end
-  return true
+  return reply == 1
 end
 
 -- Nothing that two runs share can be written.

@@ -11,11 +11,17 @@ use mlua::{Function, Lua};
 use raftcache_core::types::RespValue;
 use raftcache_core::types::script::{Halted, ScriptHost};
 
+/// A command for the host, with its name first.
+pub(crate) enum HostRequest {
+    Run(Vec<Bytes>),
+    CheckRights(Vec<Bytes>),
+}
+
 #[derive(Default)]
 pub(crate) struct Relay {
     /// Polls the host, then runs `command` if there is one. Returns `false` if the host halted.
     function: RefCell<Option<Function>>,
-    command: Cell<Option<Vec<Bytes>>>,
+    command: Cell<Option<HostRequest>>,
     reply: Cell<Option<RespValue>>,
 }
 
@@ -31,8 +37,12 @@ impl Relay {
         let mut serve = move || -> Result<(), Halted> {
             let command = self.command.take();
             host.poll()?;
-            if let Some(args) = command {
-                self.reply.set(Some(host.call(&args, read_only)?));
+            match command {
+                Some(HostRequest::Run(args)) => self.reply.set(Some(host.call(&args, read_only)?)),
+                Some(HostRequest::CheckRights(args)) => {
+                    self.reply.set(Some(host.check_rights(&args)))
+                }
+                None => {}
             }
             Ok(())
         };
@@ -48,7 +58,7 @@ impl Relay {
     /// Polls the host and runs `command`. The reply is `None` without a command.
     pub(crate) fn ask(
         &self,
-        command: Option<Vec<Bytes>>,
+        command: Option<HostRequest>,
     ) -> mlua::Result<Result<Option<RespValue>, Halted>> {
         let function = self.function.borrow();
         let function = function.as_ref().ok_or_else(|| mlua::Error::runtime("no script runs"))?;

@@ -101,6 +101,16 @@ pub fn is_unsupported(name: &[u8]) -> bool {
         && UNSUPPORTED.iter().any(|other| other.as_bytes().eq_ignore_ascii_case(name))
 }
 
+/// Whether an ACL rule may name this command or subcommand, in lower case. Those of Redis that have no row count too, so
+/// that its ACL files can be read.
+pub fn is_acl_name(name: &str) -> bool {
+    let container = name.split_once('|').map_or(name, |(container, _)| container);
+    find(name.as_bytes()).is_some()
+        || subcommands().any(|row| row.name == name)
+        || is_unsupported(container.as_bytes())
+        || UNSUPPORTED_SUBCOMMANDS.contains(&name)
+}
+
 /// The error for an unknown command: Redis's text, or ours for a Redis command that is not implemented.
 pub fn unknown(args: &[Bytes]) -> RespValue {
     let Some((name, rest)) = args.split_first() else { return RespValue::error("ERR no command") };
@@ -130,7 +140,7 @@ pub fn unknown(args: &[Bytes]) -> RespValue {
 /// Commands of Redis 7.0 that get a clearer error than an unknown name does, as long as they have no row.
 #[rustfmt::skip]
 const UNSUPPORTED: &[&str] = &[
-    "acl", "bgrewriteaof", "bgsave", "blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax",
+    "bgrewriteaof", "bgsave", "blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax",
     "bzpopmin", "dump", "failover", "fcall", "fcall_ro", "function", "geoadd", "geodist", "geohash", "geopos",
     "georadius", "georadius_ro", "georadiusbymember", "georadiusbymember_ro", "geosearch", "geosearchstore",
     "hdel", "hexists", "hget", "hgetall", "hincrby", "hincrbyfloat", "hkeys", "hlen", "hmget", "hmset",
@@ -148,6 +158,15 @@ const UNSUPPORTED: &[&str] = &[
     "zrange", "zrangebylex", "zrangebyscore", "zrangestore", "zrank", "zrem", "zremrangebylex",
     "zremrangebyrank", "zremrangebyscore", "zrevrange", "zrevrangebylex", "zrevrangebyscore", "zrevrank",
     "zscan", "zscore", "zunion", "zunionstore",
+];
+
+#[rustfmt::skip]
+const UNSUPPORTED_SUBCOMMANDS: &[&str] = &[
+    "cluster|addslots", "cluster|addslotsrange", "cluster|bumpepoch", "cluster|count-failure-reports",
+    "cluster|delslots", "cluster|delslotsrange", "cluster|failover", "cluster|flushslots", "cluster|forget",
+    "cluster|links", "cluster|meet", "cluster|replicas", "cluster|replicate", "cluster|reset", "cluster|saveconfig",
+    "cluster|set-config-epoch", "cluster|setslot", "cluster|slaves", "config|rewrite", "memory|doctor",
+    "memory|malloc-stats", "memory|purge", "memory|stats", "script|debug",
 ];
 
 #[cfg(test)]

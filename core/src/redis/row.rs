@@ -305,20 +305,22 @@ impl Row {
             "@transaction",
             "@scripting",
         ];
-        let of_group = match self.group {
-            "generic" => "keyspace",
-            "transactions" => "transaction",
-            group => group,
-        };
-        let has = |category: &&str| match *category {
-            "@write" => self.writes,
-            "@read" => self.has_flag("readonly") && self.group != "scripting",
-            "@admin" => self.has_flag("admin"),
-            "@fast" => self.has_flag("fast"),
-            "@slow" => !self.has_flag("fast"),
-            "@dangerous" if self.has_flag("admin") => true,
-            other => self.categories.map_or(&other[1..] == of_group, |own| own.contains(&other)),
-        };
-        ORDER.into_iter().filter(has).collect()
+        ORDER.into_iter().filter(|category| self.is_in(category)).collect()
+    }
+
+    /// Whether it belongs to an ACL category, such as `@read`.
+    pub fn is_in(&self, category: &str) -> bool {
+        match (category, self.categories) {
+            ("@write", _) => self.writes,
+            ("@read", _) => self.has_flag("readonly") && self.group != "scripting",
+            ("@admin", _) => self.has_flag("admin"),
+            ("@fast", _) => self.has_flag("fast"),
+            ("@slow", _) => !self.has_flag("fast"),
+            ("@dangerous", _) if self.has_flag("admin") => true,
+            (other, Some(own)) => own.contains(&other),
+            ("@keyspace", None) => self.group == "generic",
+            ("@transaction", None) => self.group == "transactions",
+            (other, None) => other.strip_prefix('@') == Some(self.group),
+        }
     }
 }

@@ -126,6 +126,7 @@ fn script(
         database: context.database,
         read_only: row.has_flag("readonly"),
         settings: ScriptSettings::default(),
+        user: None,
         growth: 0,
     }))
 }

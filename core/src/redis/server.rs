@@ -7,6 +7,7 @@ use super::row::Row;
 /// The commands that the front end runs. A container stands for all its subcommands except `HELP`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ServerCommand {
+    Acl,
     Asking,
     Auth,
     Client,
@@ -35,6 +36,9 @@ pub enum ServerCommand {
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
+    Row::server("acl", -2, Acl)
+        .about("server", "A container for commands on users and their rights")
+        .subcommands(ACL),
     Row::server("asking", 1, Asking).flags(&["fast"])
         .about("cluster", "Sent by cluster clients after an -ASK redirect")
         .categories(&["@connection"]),
@@ -94,6 +98,36 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("watch", -2, Watch).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .keys(1, -1, 1, &[&["RO"]])
         .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block"),
+];
+
+#[rustfmt::skip]
+const ACL: &[Row] = &[
+    Row::server("acl|cat", -2, Acl).flags(&["noscript", "loading", "stale"])
+        .about("server", "List the categories, or the commands of one").not_in_multi(),
+    Row::server("acl|deluser", -3, Acl).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Remove users from the cluster").not_in_multi(),
+    Row::server("acl|dryrun", -4, Acl).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Tell whether a user may run a command").not_in_multi(),
+    Row::server("acl|genpass", -2, Acl).flags(&["noscript", "loading", "stale"])
+        .about("server", "Make a random password").not_in_multi(),
+    Row::server("acl|getuser", 3, Acl).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Show the rules of a user").not_in_multi(),
+    Row::server("acl|help", 2, Help).flags(&["loading", "stale"])
+        .about("server", "Show helpful text about the different subcommands"),
+    Row::server("acl|list", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "List the users with their rules").not_in_multi(),
+    Row::server("acl|load", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Refused: a node reads its ACL file when it starts").not_in_multi(),
+    Row::server("acl|log", -2, Acl).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "List the requests that this node has denied").not_in_multi(),
+    Row::server("acl|save", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Without effect: every change of a user is stored").not_in_multi(),
+    Row::server("acl|setuser", -3, Acl).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Create or change a user of the cluster").not_in_multi(),
+    Row::server("acl|users", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "List the names of the users").not_in_multi(),
+    Row::server("acl|whoami", 2, Acl).flags(&["noscript", "loading", "stale"])
+        .about("server", "Return the user of the connection").not_in_multi(),
 ];
 
 #[rustfmt::skip]

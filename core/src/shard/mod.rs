@@ -5,7 +5,6 @@ pub mod catch_up;
 pub mod digest;
 pub mod eviction;
 pub mod expiry;
-pub mod glob;
 pub mod keyspace;
 pub mod machine;
 pub mod outgoing;

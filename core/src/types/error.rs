@@ -46,6 +46,7 @@ pub enum GrpcCode {
     Unknown = 2,
     InvalidArgument = 3,
     DeadlineExceeded = 4,
+    PermissionDenied = 7,
     ResourceExhausted = 8,
     FailedPrecondition = 9,
     Aborted = 10,
@@ -53,6 +54,7 @@ pub enum GrpcCode {
     Internal = 13,
     /// Only if the outcome is `Rejected`, because clients retry it by themselves.
     Unavailable = 14,
+    Unauthenticated = 16,
 }
 
 /// The error reply that a Redis client gets.
@@ -443,6 +445,32 @@ reasons! {
         tag: 32, name: "script_stopped", outcome: Rejected, retryable: false,
         grpc: FailedPrecondition, http: 422, title: "The script was stopped",
         redis: Prefix("ERR"),
+    }
+
+    /// The cluster has users, and the caller has named none.
+    #[error("authentication required: send a user and a password")]
+    Unauthenticated => {
+        tag: 33, name: "unauthenticated", outcome: Rejected, retryable: false,
+        grpc: Unauthenticated, http: 401, title: "Authentication is required",
+        redis: Exact("NOAUTH Authentication required."),
+    }
+
+    /// The user is unknown or disabled, or has another password. The caller is not told which.
+    #[error("invalid username-password pair or user is disabled.")]
+    WrongPassword => {
+        tag: 34, name: "wrong_password", outcome: Rejected, retryable: false,
+        grpc: Unauthenticated, http: 401, title: "The user or the password is wrong",
+        redis: Prefix("WRONGPASS"),
+    }
+
+    /// The user lacks a right. The text names both.
+    #[error("{detail}")]
+    PermissionDenied {
+        detail: String = "seen".to_owned(),
+    } => {
+        tag: 35, name: "permission_denied", outcome: Rejected, retryable: false,
+        grpc: PermissionDenied, http: 403, title: "The user lacks a right",
+        redis: Prefix("NOPERM"),
     }
 
     /// An internal error of this node; its log has the details.

@@ -22,6 +22,17 @@ pub const QUOTA_FACTOR_MAX: u64 = 4;
 /// Smallest logical bytes a shard may be given.
 pub const SHARD_BYTES_MAX_FLOOR: u64 = 1024 * 1024;
 
+/// Longest name of a user, bytes.
+pub const USER_NAME_BYTES_MAX: usize = 128;
+/// Passwords of one user.
+pub const USER_PASSWORDS_MAX: usize = 8;
+/// Longest password, bytes: the longest of `ACL GENPASS`.
+pub const PASSWORD_BYTES_MAX: usize = 1024;
+/// Longest text of one user's rights, bytes.
+pub const RIGHTS_BYTES_MAX: usize = 16 * 1024;
+/// Bytes of one request that a node takes from a client that has not authenticated.
+pub const UNAUTHENTICATED_BYTES_MAX: usize = 8 * 1024;
+
 /// Logical bytes every entry costs besides its key and value.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 64;
 

@@ -4,6 +4,7 @@ pub mod commands;
 pub mod database;
 pub mod deadline;
 pub mod error;
+pub mod glob;
 pub mod idempotency;
 pub mod ids;
 pub mod level;

@@ -103,6 +103,9 @@ pub trait ScriptHost {
     /// The script must end now.
     fn call(&mut self, args: &[Bytes], read_only: bool) -> Result<RespValue, Halted>;
 
+    /// `redis.acl_check_cmd`: 1 if the script's user may run this command, 0 if not, or an error.
+    fn check_rights(&self, args: &[Bytes]) -> RespValue;
+
     /// Called often while a script computes. It may read a clock.
     ///
     /// # Errors

@@ -37,6 +37,10 @@ impl ScriptHost for Host {
         }
     }
 
+    fn check_rights(&self, args: &[Bytes]) -> RespValue {
+        RespValue::Integer((args[0] == "get").into())
+    }
+
     fn poll(&mut self) -> Result<(), Halted> {
         self.polls += 1;
         if Some(self.polls) == self.halt_at { Err(Halted) } else { Ok(()) }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::{Due, Machine};
-use crate::shard::glob;
 use crate::shard::keyspace::{Entry, slot_of_position, slot_position, slot_position_last};
 use crate::types::database::split_stored_key;
+use crate::types::glob;
 use crate::types::limits::SCAN_BYTES_MAX;
 use crate::types::{Keys, Scan, Size};
 

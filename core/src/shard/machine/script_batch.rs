@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use super::Machine;
 use super::overlay::Overlay;
 use super::script_host::ScriptRun;
+use crate::acl::Denial;
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::session::Slots;
 use crate::types::commands::StopCause;
@@ -28,6 +29,11 @@ pub trait ScriptShell {
 
     /// A script has ended.
     fn on_finished(&self, outcome: ScriptOutcome, ran_us: u64);
+
+    /// A script called a command that its user may not run.
+    fn on_denied(&self, user: &str, denial: &Denial) {
+        let _ = (user, denial);
+    }
 
     /// The interpreter failed.
     fn report_fault(&self, detail: &str);

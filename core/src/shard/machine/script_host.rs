@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::overlay::Overlay;
 use super::script_batch::ScriptShell;
 use super::work::ApplyWork;
+use crate::acl::Rights;
 use crate::redis::error_reply::error_reply;
 use crate::redis::plan::{Context, Plan};
 use crate::redis::row::{Row, Run};
@@ -31,6 +32,8 @@ pub(super) struct ScriptRun<'a, S> {
     shell: &'a S,
     settings: ScriptSettings,
     database: Database,
+    /// The name and rights of the current script's user, if it has restrictions.
+    user: Option<(Bytes, Rights)>,
     /// The shell's clock, and the overlay's loaded bytes, at the start.
     began_us: u64,
     began_loaded_bytes: u64,
@@ -63,6 +66,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             shell,
             settings,
             database: Database::ZERO,
+            user: None,
             began_us,
             calls: 0,
             halt: None,
@@ -145,6 +149,14 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         reply_bytes_max: usize,
     ) -> Result<Reply, Refusal> {
         self.database = script.database;
+        let user = script
+            .user
+            .as_ref()
+            .map(|user| Rights::parse(&user.rules).map(|rights| (user.name.clone(), rights)));
+        self.user = user.transpose().map_err(|error| {
+            self.shell.report_fault(&format!("the rules of the script's user: {error}"));
+            stopped(StopCause::Fault, 0)
+        })?;
         let (keys, args) = script.args.split_at(script.key_count);
         let memory_bytes_max = self.settings.limits.script_memory_max;
         let (source, read_only) = (&script.source, script.read_only);
@@ -274,6 +286,16 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             Ok(row) => row,
             Err(text) => return Ok(RespValue::error(text)),
         };
+        if let Some((name, rights)) = &self.user
+            && let Err(denial) = rights.check(row, args)
+        {
+            let name = String::from_utf8_lossy(name);
+            self.shell.on_denied(&name, &denial);
+            return Ok(RespValue::error(format!(
+                "ERR ACL failure in script: {}",
+                denial.error(&name)
+            )));
+        }
         if let Run::Server(command) = row.run {
             return Ok(self.server_command(command, row, args));
         }
@@ -351,6 +373,18 @@ impl<S: ScriptShell> ScriptHost for ScriptRun<'_, S> {
         }
         let result = self.dispatch(args, read_only);
         self.halting(result)
+    }
+
+    fn check_rights(&self, args: &[Bytes]) -> RespValue {
+        match command_table::resolve(args) {
+            Some(Ok(row)) => {
+                let allows =
+                    self.user.as_ref().is_none_or(|(_, rights)| rights.check(row, args).is_ok());
+                RespValue::Integer(allows.into())
+            }
+            Some(Err(error)) => error,
+            None => RespValue::error("ERR Invalid command passed to redis.acl_check_cmd()"),
+        }
     }
 
     fn poll(&mut self) -> Result<(), Halted> {

@@ -32,7 +32,7 @@ pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use migration::{Manifest, Migrate, MigrationStep, Part};
 pub use scan::{Scan, Size, check_scan};
-pub use scripts::{Script, ScriptResult, ScriptSettings, StopCause};
+pub use scripts::{Script, ScriptResult, ScriptSettings, ScriptUser, StopCause};
 pub use strings::{Append, Get, GetRange, Set, SetRange};
 pub use transaction::{Transaction, TransactionStep, Watch, level_of};
 

@@ -21,7 +21,7 @@ pub struct Scan {
     pub slots: SlotSet,
     /// Keys to examine; exceeded only if several share the last position.
     pub keys_max: u32,
-    /// Glob pattern that keys must match (`shard::glob`), at most `PATTERN_BYTES_MAX` bytes.
+    /// Glob pattern that keys must match (`types::glob`), at most `PATTERN_BYTES_MAX` bytes.
     pub pattern: Option<Bytes>,
 }
 

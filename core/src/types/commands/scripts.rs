@@ -13,7 +13,8 @@ use super::fields::{
 };
 use super::transaction::decode_unnested;
 use crate::types::limits::{
-    KEY_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPT_WRITES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+    KEY_BYTES_MAX, RIGHTS_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPT_WRITES_MAX,
+    TRANSACTION_OPERATIONS_MAX, USER_NAME_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::types::reply_record::{get_reply, get_slot, put_reply};
 use crate::types::script::{ScriptSha, ScriptSource};
@@ -41,8 +42,18 @@ pub struct Script {
     pub database: Database,
     pub read_only: bool,
     pub settings: ScriptSettings,
+    /// `None` if the script may call everything.
+    pub user: Option<ScriptUser>,
     /// Logical bytes that it added in an earlier run at this leader, if more than expected; else 0. Not encoded.
     pub growth: u64,
+}
+
+/// The user who runs a script, as the node that took the request knew it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScriptUser {
+    pub name: Bytes,
+    /// The text of its `acl::Rights`.
+    pub rules: Bytes,
 }
 
 /// The settings of the node that took the request, as far as a script depends on them.
@@ -91,12 +102,13 @@ impl CommandBody for Script {
     }
 
     fn value_bytes(&self) -> usize {
-        self.source.text.len() + arguments_bytes(&self.keys, &self.args)
+        let user = self.user.as_ref().map_or(0, |user| user.name.len() + user.rules.len());
+        user + self.source.text.len() + arguments_bytes(&self.keys, &self.args)
     }
 
     fn encoded_bytes(&self) -> usize {
-        // The digest and the settings.
-        OVERHEAD_BYTES + 64 + self.payload_bytes()
+        // The digest, the settings and the lengths of the user's fields.
+        OVERHEAD_BYTES + 72 + self.payload_bytes()
     }
 
     fn check(&self, limits: &Limits) -> Result<(), Error> {
@@ -136,6 +148,11 @@ impl CommandBody for Script {
         out.put_u8(self.database.number());
         out.put_u8(self.read_only.into());
         self.settings.encode(out);
+        out.put_u8(self.user.is_some().into());
+        if let Some(user) = &self.user {
+            put_bounded(out, &user.name, USER_NAME_BYTES_MAX);
+            put_bounded(out, &user.rules, RIGHTS_BYTES_MAX);
+        }
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
@@ -153,6 +170,13 @@ impl CommandBody for Script {
             database: Database::new(get_u8(input, WHAT)?).ok_or_else(malformed)?,
             read_only: get_bool(input, WHAT)?,
             settings: ScriptSettings::decode(input)?,
+            user: match get_bool(input, WHAT)? {
+                true => Some(ScriptUser {
+                    name: get_bounded(input, WHAT, USER_NAME_BYTES_MAX)?,
+                    rules: get_bounded(input, WHAT, RIGHTS_BYTES_MAX)?,
+                }),
+                false => None,
+            },
             growth: 0,
         })
     }

@@ -1,0 +1,15 @@
+//! What a user may do, in the rules of Redis's ACL (<https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/>).
+//!
+//! Rights are checked before a request is proposed, and at the leader while a script runs. They are no rule of apply.
+
+mod denial;
+mod rights;
+mod selector;
+mod typed_operations;
+
+pub use denial::{Access, Denial};
+pub use rights::{Rights, join_selectors};
+pub use selector::{CATEGORIES, RuleError, Selector, category};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,165 @@
+//! The rights of one user: the selectors that its rules have built.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use super::denial::{Access, Denial};
+use super::selector::{RuleError, Selector};
+use crate::redis::command_table;
+use crate::redis::parse::printable;
+use crate::redis::row::Row;
+use crate::types::limits::RIGHTS_BYTES_MAX;
+
+/// By default nothing is allowed. Invariant: `parse` of its text gives the same rights.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Rights {
+    root: Selector,
+    /// Those in parentheses.
+    further: Vec<Selector>,
+}
+
+impl Rights {
+    /// Reads rules that are separated by spaces.
+    ///
+    /// # Errors
+    /// The first rule that is refused.
+    pub fn parse(text: &[u8]) -> Result<Self, RuleError> {
+        if text.len() > RIGHTS_BYTES_MAX {
+            return Err(RuleError::TooLong);
+        }
+        let mut rights = Rights::default();
+        let words = text.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+        join_selectors(words)?.iter().try_for_each(|rule| rights.apply(rule))?;
+        Ok(rights)
+    }
+
+    /// Applies one rule about commands, keys or channels, or a whole selector.
+    ///
+    /// # Errors
+    /// The rule is refused, and nothing has changed.
+    pub fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        let rule = str::from_utf8(rule).map_err(|_| RuleError::NotText)?;
+        if rule.eq_ignore_ascii_case("clearselectors") {
+            self.further.clear();
+        } else if let Some(inner) = rule.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')) {
+            let mut selector = Selector::default();
+            for rule in inner.split_ascii_whitespace() {
+                // In the user's text, such a rule would end the selector early.
+                if rule.ends_with(')') {
+                    return Err(RuleError::Parenthesis);
+                }
+                selector.apply(rule)?;
+            }
+            self.further.push(selector);
+        } else {
+            self.root.apply(rule)?;
+        }
+        Ok(())
+    }
+
+    /// The rules outside parentheses, then each selector.
+    pub fn selectors(&self) -> impl Iterator<Item = &Selector> {
+        std::iter::once(&self.root).chain(&self.further)
+    }
+
+    /// Whether every command is allowed on every key.
+    pub fn is_unrestricted(&self) -> bool {
+        self.root.is_unrestricted()
+    }
+
+    /// Checks a resolved Redis command.
+    ///
+    /// # Errors
+    /// The missing right, as for every check.
+    pub fn check(&self, row: &'static Row, args: &[Bytes]) -> Result<(), Denial> {
+        if self.is_unrestricted() || row.has_flag("no_auth") {
+            return Ok(());
+        }
+        let access = |at| Access::of(row.key_access_in(args, at));
+        let keys = || row.keys_of(args).enumerate().map(|(at, key)| (&key[..], access(at)));
+        self.check_keys(row, args.get(1).map(|first| &first[..]), keys)
+    }
+
+    /// Checks a request of another protocol as the command of this name, on at most one key.
+    ///
+    /// # Errors
+    /// The missing right.
+    pub fn check_as(&self, name: &'static str, key: Option<(&[u8], Access)>) -> Result<(), Denial> {
+        let row = command_table::find(name.as_bytes()).ok_or(Denial::Command(name))?;
+        self.check_keys(row, key.map(|(key, _)| key), || key.into_iter())
+    }
+
+    fn check_keys<'k, K: Iterator<Item = (&'k [u8], Access)>>(
+        &self,
+        row: &'static Row,
+        first_argument: Option<&[u8]>,
+        keys: impl Fn() -> K,
+    ) -> Result<(), Denial> {
+        // A write that names no key is a flush. Redis would let it remove the keys of every user.
+        let writes_all = row.writes && row.access.is_empty();
+        let mut denial = Denial::Command(row.name);
+        for selector in
+            self.selectors().filter(|selector| selector.has_command(row, first_argument))
+        {
+            denial = match keys().find(|(key, access)| !selector.has_key(key, *access)) {
+                Some((key, _)) => Denial::Key(printable(key)),
+                None if writes_all && !selector.has_all_keys(Access::WRITE) => {
+                    Denial::AllKeys(Access::WRITE)
+                }
+                None => return Ok(()),
+            };
+        }
+        Err(denial)
+    }
+
+    /// Checks an order to the cluster, and its access to all keys if it has any.
+    ///
+    /// # Errors
+    /// The missing right.
+    pub fn check_order(&self, all_keys: Option<Access>) -> Result<(), Denial> {
+        let mut denial = Denial::Admin;
+        for selector in self.selectors().filter(|selector| selector.has_orders()) {
+            match all_keys.filter(|access| !selector.has_all_keys(*access)) {
+                Some(access) => denial = Denial::AllKeys(access),
+                None => return Ok(()),
+            }
+        }
+        Err(denial)
+    }
+
+    /// Whether any pattern gives this access to a key.
+    pub fn has_key(&self, key: &[u8], access: Access) -> bool {
+        self.selectors().any(|selector| selector.has_key(key, access))
+    }
+}
+
+/// As in `ACL LIST`.
+impl fmt::Display for Rights {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.root.fmt(f)?;
+        self.further.iter().try_for_each(|selector| write!(f, " ({selector})"))
+    }
+}
+
+/// Makes one rule of each selector that spans several words.
+///
+/// # Errors
+/// A selector is not closed.
+pub fn join_selectors<'a>(
+    words: impl IntoIterator<Item = &'a [u8]>,
+) -> Result<Vec<Vec<u8>>, RuleError> {
+    let is_open = |rule: &[u8]| rule.starts_with(b"(") && !rule.ends_with(b")");
+    let mut rules: Vec<Vec<u8>> = Vec::new();
+    for word in words {
+        match rules.last_mut() {
+            Some(selector) if is_open(selector) => selector.extend(b" ".iter().chain(word)),
+            _ => rules.push(word.to_vec()),
+        }
+    }
+    if rules.last().is_some_and(|rule| is_open(rule)) {
+        Err(RuleError::Parenthesis)
+    } else {
+        Ok(rules)
+    }
+}

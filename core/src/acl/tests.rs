@@ -1,0 +1,87 @@
+use bytes::Bytes;
+
+use super::*;
+use crate::redis::command_table;
+
+fn rights(rules: &str) -> Rights {
+    let rights = Rights::parse(rules.as_bytes()).unwrap();
+    assert_eq!(Rights::parse(rights.to_string().as_bytes()).as_ref(), Ok(&rights));
+    rights
+}
+
+/// The object of the denial; empty if the command is allowed.
+fn denied(rules: &str, line: &'static str) -> String {
+    let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+    let row = command_table::resolve(&args).unwrap().unwrap();
+    let denial = rights(rules).check(row, &args).err();
+    denial.map(|denial| denial.reason_and_object().1.to_owned()).unwrap_or_default()
+}
+
+#[test]
+fn a_command_needs_its_name_and_its_keys_in_one_selector() {
+    for (rules, line, expected) in [
+        ("~* +@read -get", "get a", "get"),
+        ("~* +@read -get", "getrange a 0 1", ""),
+        ("~* -get +@read", "get a", ""),
+        ("+@all -config +config|get", "config get a", ""),
+        ("+@all -config +config|get", "config set a b", "config|set"),
+        ("+select|1", "select 1", ""),
+        ("+select|1", "select 2", "select"),
+        ("", "hello", ""),
+        ("+@all %W~a", "set a 1", ""),
+        ("+@all %W~a", "set a 1 get", "a"),
+        ("+@all %W~a", "exists a", ""),
+        ("+@all %R~a %W~b", "copy a b", ""),
+        ("+@all %R~a %W~b", "rename a b", "a"),
+        ("+@all %R~a* %W~ab*", "incr ab", "ab"),
+        ("+@all ~a*", "mset a1 b b a2", "b"),
+        ("+@all ~a*", "eval x 2 a b", "b"),
+        ("+mget ~a (+mget ~b)", "mget b", ""),
+        ("+mget ~a (+mget ~b)", "mget a b", "a"),
+        ("+@all ~a*", "flushall", "*"),
+        ("+@all %W~*", "flushdb", ""),
+    ] {
+        assert_eq!(denied(rules, line), expected, "{rules}: {line}");
+    }
+}
+
+#[test]
+fn rules_are_listed_as_redis_lists_them() {
+    let given = "~a* %R~b* %w~b* %W~c* &c +@READ -get +select|1 +config|get +hget ( +set ~z )";
+    let listed = "~a* ~b* %W~c* resetchannels &c -@all +@read -get +select|1 +config|get +hget \
+                  (~z resetchannels -@all +set)";
+    assert_eq!(rights(given).to_string(), listed);
+    assert_eq!(rights("%R~* ~a %W~* allchannels +get allcommands").to_string(), "~* &* +@all");
+}
+
+#[test]
+fn a_mistake_in_a_rule_is_refused() {
+    for rules in [
+        "-flushal",
+        "-config|sett",
+        "-@admn",
+        "-select|1",
+        "~* ~a",
+        "%~a",
+        "(+get",
+        "(on)",
+        "+",
+        "a",
+    ] {
+        assert!(Rights::parse(rules.as_bytes()).is_err(), "{rules}");
+    }
+    // Each would grant more once it is stored as text and read again.
+    for rule in ["~a +@all", "~a\n+@all", "(~a) ~b)"] {
+        assert!(Rights::default().apply(rule.as_bytes()).is_err(), "{rule}");
+    }
+}
+
+#[test]
+fn orders_need_the_admin_category() {
+    for rules in ["+@all -@dangerous", "+@all -@admin +acl", "+@slow", "+@read +@write"] {
+        assert_eq!(rights(rules).check_order(None), Err(Denial::Admin), "{rules}");
+    }
+    let reader = rights("+@admin %R~*");
+    assert_eq!(reader.check_order(Some(Access::READ)), Ok(()));
+    assert_eq!(reader.check_order(Some(Access::WRITE)), Err(Denial::AllKeys(Access::WRITE)));
+}
