@@ -15,7 +15,7 @@
 //! L5  service                 the one entry of all front ends: route, forward, admit
 //! L4  raft                    every openraft type: replica, batcher, read barrier
 //! L3  storage, transport      write-ahead log and snapshot files; connections to peers
-//! L2  reply_budget            the memory that unsent replies may hold
+//! L2  auth, tls, reply_budget users; certificates; the memory that unsent replies may hold
 //! L1  metrics                 every metric of a node
 //! L0  runtime                 clocks, tasks, watches
 //! ```
@@ -40,6 +40,7 @@
 //! `docs/internals/architecture.md` follows both paths by file and function, and says in which order to read.
 #![forbid(unsafe_code)]
 
+pub mod auth;
 pub mod cli;
 pub mod config;
 pub mod controller;
@@ -52,6 +53,7 @@ pub mod runtime;
 pub mod service;
 pub mod storage;
 pub mod telemetry;
+pub mod tls;
 pub mod transport;
 
 /// The old path of the crate `raftcache-client`. New programs depend on that crate.

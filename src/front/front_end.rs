@@ -5,11 +5,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge};
+use raftcache_core::acl::{Access, Rights};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{CallerRequestId, Error, OperationKind, Reason};
+use raftcache_core::types::{CallerRequestId, Error, OperationKind, Reason, ShardOp};
 use tracing::{Instrument as _, Span};
 
 use super::FrontLimits;
+use super::access::{Authorization, Sender};
 use super::socket::activity::Activity;
 use crate::metrics::Metrics;
 use crate::reply_budget::ReplyBudget;
@@ -48,6 +50,19 @@ pub struct Call<'a> {
     pub trace: Option<&'a str>,
     /// The connection it came on, if that is known.
     pub activity: Option<&'a Activity>,
+    pub authorization: Authorization<'a>,
+}
+
+impl<'a> Call<'a> {
+    /// The sender, if its rights are still to be checked.
+    pub fn unchecked_sender(&self) -> Option<Sender<'a>> {
+        match self.authorization {
+            Authorization::Header(authorization) => {
+                Some(Sender { authorization, activity: self.activity })
+            }
+            Authorization::Checked(_) => None,
+        }
+    }
 }
 
 const OUTCOMES: [&str; 4] = ["ok", "rejected", "unknown", "cancelled"];
@@ -149,10 +164,26 @@ impl<S: Execute> FrontEnd<S> {
         call: Call<'_>,
         budget: &ReplyBudget,
     ) -> Result<Response, Error> {
-        let Call { arrived, deadline, trace, activity } = call;
+        let Call { arrived, deadline, trace, activity, authorization } = call;
         let held = activity.map(Activity::operation).transpose();
         let _held = held.inspect_err(|_| self.refused_on_connection.inc())?;
-        let (operation, request_id) = checked?;
+        let (operation, mut request_id) = checked?;
+        let auth = self.service.auth();
+        let authorized;
+        let user = match authorization {
+            Authorization::Checked(user) => user,
+            Authorization::Header(authorization) => {
+                let check = |rights: &Rights| rights.check_operation(&operation);
+                authorized = Sender { authorization, activity }.authorize(auth, check).await?;
+                authorized.as_deref()
+            }
+        };
+        if let (Some(user), Some(request_id)) = (user, &mut request_id) {
+            request_id.id = user.scope(request_id.id);
+        }
+        // It may wait for a long time, and its user may lose the key meanwhile.
+        let waiting = matches!(operation, Operation::Shard(ShardOp::GetOrFill(_)))
+            .then(|| Box::new(operation.clone()));
         budget.admit()?;
         if deadline <= now() {
             return Err(Reason::DeadlineBeforePropose.into());
@@ -165,7 +196,14 @@ impl<S: Execute> FrontEnd<S> {
             tracing::debug!(error = result.as_ref().err().map(tracing::field::display), "answered");
             result
         });
-        execute.instrument(span).await
+        let mut response = execute.instrument(span).await?;
+        if let (Some(operation), Some(sender)) = (waiting, call.unchecked_sender()) {
+            sender.authorize(auth, |rights| rights.check_operation(&operation)).await?;
+        }
+        if let (Some(user), Response::Scanned { keys, .. }) = (user, &mut response) {
+            keys.retain(|key| user.rights().has_key(key, Access::READ));
+        }
+        Ok(response)
     }
 }
 

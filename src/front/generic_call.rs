@@ -1,21 +1,26 @@
-//! The generic `Call` of gRPC and HTTP: runs one Redis data command in database 0. See docs/reference/call.md.
+//! The generic `Call` of gRPC and HTTP: runs one Redis data command in database 0, or `ACL`.
+//! See docs/reference/call.md.
 //!
 //! The Redis protocol has one kind of error, and `Call` has two. The command's own error, such as a wrong type, is a
 //! reply. A failure of the service is an [`Error`] with its outcome, so that the caller's retry rules apply (INV-5).
 
 use bytes::Bytes;
+use raftcache_core::acl::Rights;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::{Context, Plan, RenderOperation};
-use raftcache_core::redis::row::Run;
+use raftcache_core::redis::row::{Row, Run};
+use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::{
     CallerRequestId, Consistency, Database, Error, Level, OperationKind, Outcome, Reason, Reply,
     RespValue, ShardAnswer, ShardOp, TransactionStep,
 };
 
+use super::access::Authorization;
 use super::front_end::{Call, FrontEnd};
-use super::script_commands;
 use super::validate::invalid;
+use super::{acl_commands, script_commands};
+use crate::auth::User;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::{Clock as _, SystemClock, now};
 use crate::service::{Execute, Multi, Operation, Response};
@@ -59,22 +64,49 @@ pub fn only_reads(args: &[Bytes]) -> bool {
 pub async fn run<S: Execute>(
     front: &FrontEnd<S>,
     request: Result<GenericCall, Error>,
-    mut call: Call<'_>,
+    call: Call<'_>,
     budget: &ReplyBudget,
 ) -> Result<RespValue, Error> {
-    let planned = request.and_then(|request| planned(front, &request));
-    let Planned { plan, context, request_id, writes } = match planned {
-        Ok(planned) => planned,
-        Err(error) => {
-            let counted = Box::pin(front.run(OperationKind::Call, Err(error), call, budget)).await;
-            return Err(counted.err().unwrap_or_else(ShardAnswer::mismatch));
-        }
+    let refuse = async |error| {
+        let counted = Box::pin(front.run(OperationKind::Call, Err(error), call, budget)).await;
+        Err(counted.err().unwrap_or_else(ShardAnswer::mismatch))
     };
+    let request = match request {
+        Ok(request) => request,
+        Err(error) => return refuse(error).await,
+    };
+    let (args, sender) = (&request.args, call.unchecked_sender().unwrap_or_default());
+    let row = command_table::resolve(args).unwrap_or_else(|| Err(command_table::unknown(args)));
+    let check = |rights: &Rights| row.as_ref().map_or(Ok(()), |row| rights.check(row, args));
+    let user = match sender.authorize(front.service.auth(), check).await {
+        Ok(user) => user,
+        Err(error) => return refuse(error).await,
+    };
+    if let Ok(row @ Row { run: Run::Server(ServerCommand::Acl), .. }) = row {
+        let caller = (user.as_deref(), sender.requester());
+        return Box::pin(acl_commands::run(&*front.service, row, args, caller, call.deadline))
+            .await;
+    }
+    match planned(front, row, &request) {
+        Ok(planned) => execute(front, planned, user.as_deref(), call, budget).await,
+        Err(error) => refuse(error).await,
+    }
+}
+
+/// Runs a command that `user` may run.
+async fn execute<S: Execute>(
+    front: &FrontEnd<S>,
+    Planned { plan, context, request_id, writes }: Planned<'_>,
+    user: Option<&User>,
+    call: Call<'_>,
+    budget: &ReplyBudget,
+) -> Result<RespValue, Error> {
+    let mut call = Call { authorization: Authorization::Checked(user), ..call };
     let plan = match plan {
         Plan::Script(script) => {
             let started = now();
             let resolve =
-                script_commands::resolve(&*front.service, script, &context, call.deadline);
+                script_commands::resolve(&*front.service, script, user, &context, call.deadline);
             let resolved = Box::pin(resolve).await?;
             // Time spent on the store of scripts is no queueing delay.
             call.arrived += now() - started;
@@ -107,6 +139,7 @@ pub async fn run<S: Execute>(
 /// Plans a command. Redis's error for a malformed one is a plan too.
 fn planned<'a, S: Execute>(
     front: &'a FrontEnd<S>,
+    row: Result<&'static Row, RespValue>,
     request: &GenericCall,
 ) -> Result<Planned<'a>, Error> {
     let (args, count) = (&request.args, request.args.len());
@@ -114,7 +147,6 @@ fn planned<'a, S: Execute>(
         let problem = format!("has {count} elements; 1 to {ARGUMENTS_MAX} are allowed");
         return Err(invalid("args", problem));
     }
-    let row = command_table::resolve(args).unwrap_or_else(|| Err(command_table::unknown(args)));
     let writes = row.as_ref().is_ok_and(|row| row.writes);
     let context = Context {
         limits: &front.limits.commands,
@@ -139,7 +171,7 @@ fn planned<'a, S: Execute>(
     };
     let needed = plan.level();
     if needed > Level::ONE {
-        front.table().level.allows(needed)?;
+        front.service.level().allows(needed)?;
     }
     Ok(Planned { plan, context, request_id: request.request_id, writes })
 }

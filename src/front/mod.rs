@@ -1,8 +1,10 @@
 //! L7: the front ends. They check and translate, and hold no semantics: `service::Execute` decides.
 //!
 //! [`grpc`], [`http`] and [`resp`] each serve connections of [`socket`]. They share [`front_end`], which gives an
-//! operation its deadline, metrics and trace, and [`validate`], which checks input.
+//! operation its deadline, metrics and trace, [`access`], which finds its user, and [`validate`], which checks input.
 
+pub mod access;
+mod acl_commands;
 pub mod alarm_ack;
 pub mod front_end;
 pub mod front_handle;

@@ -3,30 +3,36 @@
 use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::scripts::{self, NO_SCRIPT, ScriptPlan};
 use raftcache_core::types::script::ScriptSource;
-use raftcache_core::types::{Error, Reason, RespValue};
+use raftcache_core::types::{Error, Reason, RespValue, Script};
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::auth::User;
 use crate::runtime::clock::Instant;
 use crate::service::Execute;
 
 /// Scripts that a process compiles at a time for `SCRIPT LOAD`: a compiler cannot be interrupted.
 static COMPILERS: Semaphore = Semaphore::const_new(2);
 
-/// Gives the plan that runs a script, or the reply of a `SCRIPT` subcommand.
+/// Gives the plan that runs a script with its user's rights, or the reply of a `SCRIPT` subcommand.
 ///
 /// # Errors
 /// The store cannot be reached by the deadline.
 pub async fn resolve<S: Execute>(
     service: &S,
     plan: ScriptPlan,
+    user: Option<&User>,
     context: &Context<'_>,
     deadline: Instant,
 ) -> Result<Plan, Error> {
     let no_script = || RespValue::error(NO_SCRIPT);
+    let run = |mut script: Box<Script>| {
+        script.user = user.and_then(User::for_scripts);
+        scripts::run(script, context).unwrap_or_else(Plan::Reply)
+    };
     Ok(Plan::Reply(match plan {
         ScriptPlan::Eval(script) => {
             service.cache_script(&script.source);
-            return Ok(scripts::run(script, context).unwrap_or_else(Plan::Reply));
+            return Ok(run(script));
         }
         ScriptPlan::EvalSha(mut script) => {
             let found = match service.cached_script(&script.source.sha) {
@@ -35,7 +41,7 @@ pub async fn resolve<S: Execute>(
             };
             let Some(source) = found else { return Ok(Plan::Reply(no_script())) };
             script.source = source;
-            return Ok(scripts::run(script, context).unwrap_or_else(Plan::Reply));
+            return Ok(run(script));
         }
         ScriptPlan::Load(source) => Box::pin(load(service, source, deadline)).await?,
         ScriptPlan::Exists(digests) => {

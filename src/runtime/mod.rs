@@ -2,6 +2,7 @@
 
 pub mod clock;
 pub mod log_limit;
+pub mod secret;
 #[cfg(feature = "testing")]
 pub mod sim_clock;
 #[cfg(feature = "testing")]

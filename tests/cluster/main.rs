@@ -30,6 +30,7 @@ mod restored;
 mod rounds;
 mod script_limits;
 mod script_store;
+mod security;
 mod smart_client;
 mod stop;
 mod store_export;

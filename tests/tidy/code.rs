@@ -7,11 +7,13 @@ use crate::source::{Source, repository, sources};
 
 /// Layers from the bottom up; a module may use those of lower layers and itself. Those of L8
 /// (80 and above) build on each other in this order.
-const LAYERS: [(&str, u32); 14] = [
+const LAYERS: [(&str, u32); 16] = [
     ("runtime", 0),
     ("metrics", 10),
     ("reply_budget", 20),
     ("pb", 20),
+    ("tls", 20),
+    ("auth", 20),
     ("storage", 30),
     ("transport", 30),
     ("raft", 40),
@@ -25,14 +27,15 @@ const LAYERS: [(&str, u32); 14] = [
 ];
 
 /// The same for the core crate. Its two state machines and its time do not know each other.
-const CORE_LAYERS: [(&str, u32); 7] = [
+const CORE_LAYERS: [(&str, u32); 8] = [
     ("types", 0),
     ("testing", 1),
     ("redis", 2),
-    ("shard", 3),
-    ("cluster", 3),
-    ("time", 3),
-    ("codec", 4),
+    ("acl", 3),
+    ("shard", 4),
+    ("cluster", 4),
+    ("time", 4),
+    ("codec", 5),
 ];
 
 /// What nodes may use of the client's crate; the client itself is for the command line. That neither it nor

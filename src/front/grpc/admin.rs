@@ -1,17 +1,21 @@
 //! The gRPC front end for operators: `cache.AdminService`.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
+use raftcache_core::acl::Access;
 use raftcache_core::cluster::machine::alarms::{Alarm, AlarmKind};
 use raftcache_core::types::{Error, Reason, Version};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
+use super::rpc_access::sender;
 use super::service::deadline;
 use super::{error_status, import};
+use crate::front::access::Category;
 use crate::front::alarm_ack::Ack;
 use crate::front::front_end::FrontEnd;
 use crate::front::http::page::{CheckPage, SlotsPage, StatusPage};
@@ -38,6 +42,27 @@ impl<S: Admin> AdminGrpc<S> {
 
     fn refused(&self, error: &Error) -> Status {
         error_status::status(error, &self.front.table())
+    }
+
+    async fn audit<Q: Debug>(
+        &self,
+        request: &Request<Q>,
+        all_keys: Option<Access>,
+    ) -> Result<(), Status> {
+        self.audit_as(request, all_keys, format!("{:?}", request.get_ref())).await
+    }
+
+    async fn audit_as<Q>(
+        &self,
+        request: &Request<Q>,
+        all_keys: Option<Access>,
+        order: String,
+    ) -> Result<(), Status> {
+        let sender = sender(request.metadata().as_ref(), request.extensions());
+        sender
+            .audit(self.front.service.auth(), all_keys, order)
+            .await
+            .map_err(|error| self.refused(&error))
     }
 
     fn json(&self, page: Result<impl Serialize, Error>) -> Result<String, Status> {
@@ -70,6 +95,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::AlarmAckRequest>,
     ) -> Result<Response<pb::AlarmAckResponse>, Status> {
+        self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let active = match (Ack { ids: message.ids, all: message.all }).checked() {
@@ -87,6 +113,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         request: Request<pb::NodeChangeRequest>,
     ) -> Result<Response<pb::NodeChangeResponse>, Status> {
         use pb::node_change_request::Change as Wire;
+        self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let change = match message.change() {
@@ -111,6 +138,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::LeaderTransferRequest>,
     ) -> Result<Response<pb::LeaderTransferResponse>, Status> {
+        self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let order = LeaderOrder { shard: message.shard_id.into(), node: message.node_id };
@@ -122,6 +150,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::RebalanceRequest>,
     ) -> Result<Response<pb::RebalanceResponse>, Status> {
+        self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let order = RebalanceOrder { dry_run: message.dry_run };
@@ -131,8 +160,9 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
 
     async fn check(
         &self,
-        _request: Request<pb::CheckRequest>,
+        request: Request<pb::CheckRequest>,
     ) -> Result<Response<pb::CheckResponse>, Status> {
+        self.audit(&request, None).await?;
         let json = self.json(Ok(CheckPage::of(&*self.front.service).await))?;
         Ok(self.answer(pb::CheckResponse { json }))
     }
@@ -150,6 +180,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::UpgradeFinishRequest>,
     ) -> Result<Response<pb::UpgradeFinishResponse>, Status> {
+        self.audit(&request, None).await?;
         let deadline = deadline(&self.front, request.extensions());
         let json = self.json(FinishOrder {}.perform(&*self.front.service, deadline).await)?;
         Ok(self.answer(pb::UpgradeFinishResponse { json }))
@@ -159,6 +190,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::ControllerRecoverRequest>,
     ) -> Result<Response<pb::ControllerRecoverResponse>, Status> {
+        self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let accept_data_loss = message.accept_data_loss;
@@ -171,6 +203,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::ShardRecoverRequest>,
     ) -> Result<Response<pb::ShardRecoverResponse>, Status> {
+        self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let pb::ShardRecoverRequest { shard_id, empty, next, replica_id, allow_eviction } = message;
@@ -185,6 +218,9 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         request: Request<pb::SlotsChangeRequest>,
     ) -> Result<Response<pb::SlotsChangeResponse>, Status> {
         use pb::slots_change_request::Change as Wire;
+        if request.get_ref().change.is_some() {
+            self.audit(&request, None).await?;
+        }
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let none = SlotsOrder { allow_eviction: message.allow_eviction, ..SlotsOrder::default() };
@@ -209,18 +245,26 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let (_, extensions, message) = request.into_parts();
+        self.audit(&request, Some(Access::READ)).await?;
+        let (metadata, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let chunks = match shard_id(message.shard_id.into()) {
             Ok(shard) => self.front.service.back_up(shard, deadline).await,
             Err(error) => Err(error),
         };
-        let front = Arc::clone(&self.front);
-        let to_status = move |error| error_status::status(&error, &front.table());
-        let chunks = chunks.map_err(|error| self.refused(&error))?;
-        let chunks = chunks.map(move |chunk| match chunk {
-            Ok(chunk) => Ok(pb::BackupChunk { chunk }),
-            Err(error) => Err(to_status(error)),
+        let call = Arc::new((Arc::clone(&self.front), metadata, extensions));
+        let chunks = chunks.map_err(|error| self.refused(&error))?.then(move |chunk| {
+            let call = Arc::clone(&call);
+            async move {
+                let (front, metadata, extensions) = &*call;
+                // The stream ends when its user loses the right.
+                let category = Category::Admin(Some(Access::READ));
+                let admitted = sender(metadata.as_ref(), extensions)
+                    .admit(front.service.auth(), category)
+                    .await;
+                let chunk = admitted.and(chunk).map(|chunk| pb::BackupChunk { chunk });
+                chunk.map_err(|error| error_status::status(&error, &front.table()))
+            }
         });
         // Cut short when the node stops; whoever reads it misses the last chunk.
         Ok(self.answer(chunks.take_until(self.cancel.clone().cancelled_owned()).boxed()))
@@ -230,6 +274,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::VersionsRaiseRequest>,
     ) -> Result<Response<pb::VersionsRaiseResponse>, Status> {
+        self.audit(&request, Some(Access::WRITE)).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let raised = self.front.service.raise_versions(Version(message.above), deadline).await;
@@ -241,9 +286,11 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::RestoreCheckRequest>,
     ) -> Result<Response<pb::RestoreCheckResponse>, Status> {
+        let order = format!("RestoreCheck of {} keys", request.get_ref().keys.len());
+        self.audit_as(&request, Some(Access::WRITE), order).await?;
         let (metadata, extensions, message) = request.into_parts();
         let (service, deadline) = (&self.front.service, deadline(&self.front, &extensions));
-        let database = import::database(&metadata, self.front.table().level);
+        let database = import::database(&metadata, self.front.service.level());
         let database = database.map_err(|error| self.refused(&error))?;
         import::check_counts(&message).map_err(|error| self.refused(&error))?;
         let mut answer = pb::RestoreCheckResponse::default();
@@ -261,9 +308,11 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::RestoreRequest>,
     ) -> Result<Response<pb::RestoreResponse>, Status> {
+        let order = format!("Restore of {} keys", request.get_ref().entries.len());
+        self.audit_as(&request, Some(Access::WRITE), order).await?;
         let (metadata, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
-        let database = import::database(&metadata, self.front.table().level);
+        let database = import::database(&metadata, self.front.service.level());
         let import = database.and_then(|database| import::check(message, database));
         let import = import.map_err(|error| self.refused(&error))?;
         let imported = self.front.service.import(import, deadline).await;

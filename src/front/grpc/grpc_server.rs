@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
+use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tonic_health::pb::health_server::HealthServer;
@@ -13,12 +13,13 @@ use tonic_reflection::server::Builder as Reflection;
 use super::admin::AdminGrpc;
 use super::alias::{self, Alias};
 use super::health::HealthGrpc;
+use super::rpc_access::Guarded;
 use super::service::{CacheGrpc, head};
 use crate::front::FrontLimits;
 use crate::front::front_end::FrontEnd;
 use crate::front::front_handle::{FrontHandle, grace, quiet_after};
 use crate::front::socket::activity::HTTP2_GREETING_BYTES;
-use crate::front::socket::listen::Listener;
+use crate::front::socket::listen::{ClientPort, Listener};
 use crate::front::socket::tracking::TrackingLayer;
 use crate::metrics::Metrics;
 use crate::pb::admin_service_server::AdminServiceServer;
@@ -41,7 +42,7 @@ const RESET_STREAMS_MAX: usize = 32;
 /// v1alpha) on `listener` until `cancel` is cancelled; then pipelines stop reading, after `shutdown.quiet` no
 /// connection is accepted, and the task ends when the requests in flight are answered or the grace has passed.
 pub fn serve_grpc<S: Admin>(
-    listener: TcpListener,
+    listener: impl Into<ClientPort>,
     service: Arc<S>,
     limits: FrontLimits,
     metrics: &Arc<Metrics>,
@@ -50,7 +51,7 @@ pub fn serve_grpc<S: Admin>(
     let greeting = Some(HTTP2_GREETING_BYTES);
     let quiet = quiet_after(&cancel, &limits);
     let listener =
-        Listener::new(listener, "grpc", greeting, limits.clients, metrics, quiet.clone());
+        Listener::new(listener.into(), "grpc", greeting, limits.clients, metrics, quiet.clone());
     let front = Arc::new(FrontEnd::new(service, limits, metrics));
     spawn("grpc front end", async move {
         tokio::select! {
@@ -85,6 +86,7 @@ async fn serve_router<S: Admin>(
     let v1 = reflection().build_v1().expect("the descriptors were built with this program");
     let v1alpha =
         reflection().build_v1alpha().expect("the descriptors were built with this program");
+    let service = Arc::clone(&front.service);
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -94,6 +96,10 @@ async fn serve_router<S: Admin>(
         .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
         .http2_max_header_list_size(Some(HEADERS_BYTES_MAX))
         .layer(TrackingLayer)
+        .layer(tower_layer::layer_fn(move |inner: Routes| Guarded {
+            service: Arc::clone(&service),
+            inner,
+        }))
         .add_service(Alias(cache.clone()))
         .add_service(cache)
         .add_service(admin)

@@ -13,6 +13,7 @@ pub mod health;
 mod import;
 pub mod pipeline;
 pub mod routing;
+pub mod rpc_access;
 pub mod service;
 
 pub use import::DATABASE_METADATA;

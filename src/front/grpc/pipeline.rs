@@ -16,6 +16,7 @@ use tonic::Status;
 
 use super::commands::{PipelineResult, read};
 use super::{error_status, fields};
+use crate::front::access::Authorization;
 use crate::front::front_end::{Call, FrontEnd};
 use crate::front::socket::activity::Activity;
 use crate::front::validate;
@@ -28,8 +29,10 @@ pub type PipelineStream =
     Pin<Box<dyn Stream<Item = Result<pb::PipelineResponse, Status>> + Send + 'static>>;
 
 /// The caller of a stream.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct Caller {
+    /// Its header `authorization`, which is checked for each operation.
+    pub authorization: Vec<u8>,
     /// How long it lets the whole stream live.
     pub timeout: Option<Duration>,
     /// Its W3C `traceparent`, if it sent one.
@@ -265,7 +268,8 @@ async fn answer<S: Execute>(
     let deadline =
         stream_deadline.map_or(deadline, |stream_deadline| stream_deadline.min(deadline));
     let (trace, activity) = (caller.trace.as_deref(), caller.activity.as_deref());
-    let call = Call { arrived, deadline, trace, activity };
+    let authorization = Authorization::Header(&caller.authorization);
+    let call = Call { arrived, deadline, trace, activity, authorization };
     let operation = request.operation.ok_or_else(|| {
         validate::invalid("operation", "is missing, or of a kind that this node does not know")
     })?;

@@ -12,7 +12,9 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use super::commands::transaction::CheckedMany;
 use super::commands::{ShardRequest, generic_call, scan, transaction};
 use super::pipeline::{self, PipelineStream};
+use super::rpc_access::sender;
 use super::{error_status, routing};
+use crate::front::access::{Authorization, authorization};
 use crate::front::front_end::{Call, Checked, FrontEnd};
 use crate::front::socket::tracking::ConnectionHandle;
 use crate::front::{self, FrontLimits, validate};
@@ -124,6 +126,7 @@ impl<S: Execute> CacheGrpc<S> {
             arrived: info.arrived,
             deadline: self.front.deadline(info.arrived, info.timeout),
             trace: traceparent(metadata),
+            authorization: Authorization::Header(authorization(metadata.as_ref())),
             activity: info.handle.as_ref().map(|handle| handle.0.as_ref()),
         }
     }
@@ -358,9 +361,18 @@ impl<S: Execute> pb::cache_service_server::CacheService for CacheGrpc<S> {
 
     async fn health(
         &self,
-        _request: Request<pb::HealthRequest>,
+        request: Request<pb::HealthRequest>,
     ) -> Result<Response<pb::HealthResponse>, Status> {
-        Ok(self.answer(health(self.front.service.status(), &self.front.table())))
+        let user = sender(request.metadata().as_ref(), request.extensions())
+            .user(self.front.service.auth())
+            .await;
+        let health = health(self.front.service.status(), &self.front.table());
+        Ok(match user {
+            Ok(_) => self.answer(health),
+            Err(_) => {
+                Response::new(pb::HealthResponse { status: health.status, ..Default::default() })
+            }
+        })
     }
 
     async fn routing(
@@ -383,7 +395,9 @@ impl<S: Execute> pb::cache_service_server::CacheService for CacheGrpc<S> {
         let trace = traceparent(&metadata).map(str::to_owned);
         let front = Arc::clone(&self.front);
         let cancel = self.cancel.clone();
-        let caller = pipeline::Caller { timeout, trace, activity: handle.map(|v| v.0) };
+        let authorization = authorization(metadata.as_ref()).to_vec();
+        let caller =
+            pipeline::Caller { timeout, trace, authorization, activity: handle.map(|v| v.0) };
         Ok(self.answer(pipeline::run(front, input, caller, cancel)))
     }
 }

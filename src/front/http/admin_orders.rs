@@ -2,6 +2,7 @@
 //! `/admin/controller/recover`, `/admin/shards/recover`, `/admin/upgrade/finish` and `/admin/check`.
 
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use raftcache_core::types::Error;
 use serde::Serialize;
@@ -45,8 +46,11 @@ orders! {
     finish_upgrade: FinishOrder;
 }
 
-pub(super) async fn check<S: Admin>(State(http): Shared<S>) -> Response {
-    axum::Json(CheckPage::of(&*http.front.service).await).into_response()
+pub(super) async fn check<S: Admin>(State(http): Shared<S>, head: Parts) -> Response {
+    match http.audit(&RequestHead::new(head), &[]).await {
+        Ok(()) => axum::Json(CheckPage::of(&*http.front.service).await).into_response(),
+        Err(problem) => problem.into_response(),
+    }
 }
 
 impl<S: Execute> Http<S> {
@@ -62,7 +66,18 @@ impl<S: Execute> Http<S> {
         let body =
             self.bodies.read(head.headers(), body, self.limits().clients.message_max).await?;
         let order = parsed::<T>(json_or_empty(head.headers(), &body)?).map_err(refused)?;
+        self.audit(&head, &body).await?;
         Ok((order, head.call(&self.front).map_err(refused)?.deadline))
+    }
+
+    async fn audit(&self, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
+        // Without white space, which could push the order out of the line.
+        let body: String = String::from_utf8_lossy(body).split_whitespace().collect();
+        let order = format!("POST {} {body}", head.uri().path());
+        head.sender()
+            .audit(self.front.service.auth(), None, order)
+            .await
+            .map_err(|error| self.problem(&error))
     }
 
     fn done(&self, answer: Result<impl Serialize, Error>) -> Result<Response, Problem> {

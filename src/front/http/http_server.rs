@@ -7,15 +7,17 @@ use axum::http::{HeaderValue, Version, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use prometheus::IntCounter;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::browser::{BrowserPolicy, is_browser};
 use super::http_options::HttpOptions;
+use super::problem::Problem;
+use super::route_access::{category, sender};
 use super::router;
 use crate::front::FrontLimits;
+use crate::front::access::Category;
 use crate::front::front_handle::{FrontHandle, grace, quiet_after};
-use crate::front::socket::listen::Listener;
+use crate::front::socket::listen::{ClientPort, Listener};
 use crate::front::socket::tracking::{ConnectionHandle, track_request};
 use crate::metrics::Metrics;
 use crate::runtime::task::spawn;
@@ -23,7 +25,7 @@ use crate::service::{Admin, Execute};
 
 /// [`serve_http_with`] the default options.
 pub fn serve_http<S: Admin>(
-    listener: TcpListener,
+    listener: impl Into<ClientPort>,
     service: Arc<S>,
     limits: FrontLimits,
     metrics: &Arc<Metrics>,
@@ -37,14 +39,15 @@ pub fn serve_http<S: Admin>(
 /// client that a request in transit will not be served (RFC 9112, section 9.6).
 pub fn serve_http_with<S: Admin>(
     options: &HttpOptions,
-    listener: TcpListener,
+    listener: impl Into<ClientPort>,
     service: Arc<S>,
     limits: FrontLimits,
     metrics: &Arc<Metrics>,
     cancel: CancellationToken,
 ) -> FrontHandle {
     let quiet = quiet_after(&cancel, &limits);
-    let listener = Listener::new(listener, "http", None, limits.clients, metrics, quiet.clone());
+    let listener =
+        Listener::new(listener.into(), "http", None, limits.clients, metrics, quiet.clone());
     let gate = Gate {
         service: Arc::clone(&service),
         browsers: BrowserPolicy::new(options, sysinfo::System::host_name()),
@@ -74,8 +77,9 @@ struct Gate<S> {
     cancel: CancellationToken,
 }
 
-/// Refuses the requests of web pages, and tells a client of a stopping node that its connection ends behind this
-/// answer (HTTP/2 says so by itself). One layer does both: each layer costs allocations for every request.
+/// Refuses the requests of web pages and of senders without the route's category. Tells a client of a stopping node that
+/// its connection ends behind this answer (HTTP/2 says so by itself). One layer does it all: each layer costs
+/// allocations for every request.
 async fn pass_gate<S: Execute>(
     State(gate): State<Arc<Gate<S>>>,
     request: Request,
@@ -88,6 +92,13 @@ async fn pass_gate<S: Execute>(
     {
         gate.refused.inc();
         problem.into_response()
+    } else if gate.service.auth().has_users() {
+        let (head, body) = request.into_parts();
+        let category = category(&head.method, head.uri.path()).unwrap_or(Category::UNLISTED);
+        match sender(&head).admit(gate.service.auth(), category).await {
+            Ok(()) => next.run(Request::from_parts(head, body)).await,
+            Err(error) => Problem::of(&error, &gate.service.table()).into_response(),
+        }
     } else {
         next.run(request).await
     };

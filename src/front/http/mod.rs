@@ -29,6 +29,7 @@ mod precondition;
 pub mod problem;
 mod put;
 mod request_head;
+pub mod route_access;
 mod scrape;
 mod seconds;
 pub mod value;

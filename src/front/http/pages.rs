@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use raftcache_core::cluster::table::RoutingTable;
@@ -13,12 +14,21 @@ use serde_json::{Value, json};
 use super::handler::Shared;
 use super::page::{ReadyPage, StatusPage};
 use super::problem::Problem;
+use super::route_access::sender;
 use crate::runtime::watchdog;
 use crate::service::{Execute, NodeStatus};
 
+/// The status that a probe may tell its sender: to a stranger, only whether the node is ready.
+async fn probe_status<S: Execute>(service: &S, head: &Parts) -> NodeStatus {
+    match sender(head).user(service.auth()).await {
+        Ok(_) => service.status(),
+        Err(_) => NodeStatus { ready: service.is_ready(), ..NodeStatus::default() },
+    }
+}
+
 /// The process lives: its runtime makes progress. Says nothing of the cluster.
-pub(super) async fn health<S: Execute>(State(http): Shared<S>) -> Response {
-    let status = http.front.service.status();
+pub(super) async fn health<S: Execute>(State(http): Shared<S>, head: Parts) -> Response {
+    let status = probe_status(&*http.front.service, &head).await;
     let (code, page) = liveness(&status, watchdog::current_stall());
     (code, Json(page)).into_response()
 }
@@ -39,8 +49,8 @@ fn liveness(status: &NodeStatus, standstill: Option<Duration>) -> (StatusCode, V
 }
 
 /// 200 if the node takes requests, 503 with the reasons otherwise.
-pub(super) async fn ready<S: Execute>(State(http): Shared<S>) -> Response {
-    let status = http.front.service.status();
+pub(super) async fn ready<S: Execute>(State(http): Shared<S>, head: Parts) -> Response {
+    let status = probe_status(&*http.front.service, &head).await;
     let code = if status.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let page = ReadyPage {
         ready: status.ready,

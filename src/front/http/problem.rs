@@ -222,6 +222,10 @@ impl IntoResponse for Problem {
         if let Some(seconds) = self.retry_after_seconds() {
             headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }
+        if status == StatusCode::UNAUTHORIZED {
+            let challenge = HeaderValue::from_static(r#"Basic realm="raftcache", charset="UTF-8""#);
+            headers.insert(header::WWW_AUTHENTICATE, challenge);
+        }
         if self.reason == ProblemKind::BodyTooSlow.info().0 {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }

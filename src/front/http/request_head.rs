@@ -8,7 +8,8 @@ use axum::http::request::Parts;
 use raftcache_core::types::{Consistency, Error};
 
 use super::path::Parameters;
-use super::seconds;
+use super::{route_access, seconds};
+use crate::front::access::{Authorization, Sender, authorization};
 use crate::front::front_end::{Call, FrontEnd};
 use crate::front::socket::tracking::ConnectionHandle;
 use crate::front::validate::{self, invalid};
@@ -24,7 +25,6 @@ pub(super) const CONSISTENCY: &str = "consistency";
 /// With `consistency=bounded`.
 pub(super) const MAX_STALENESS: &str = "max_staleness";
 
-#[derive(Debug)]
 pub(super) struct RequestHead {
     parts: Parts,
     handle: Option<ConnectionHandle>,
@@ -41,6 +41,10 @@ impl RequestHead {
 
     pub(super) fn headers(&self) -> &HeaderMap {
         &self.parts.headers
+    }
+
+    pub(super) fn sender(&self) -> Sender<'_> {
+        route_access::sender(&self.parts)
     }
 
     pub(super) fn uri(&self) -> &axum::http::Uri {
@@ -68,6 +72,7 @@ impl RequestHead {
             arrived,
             deadline: front.deadline(arrived, timeout),
             trace: self.text("traceparent"),
+            authorization: Authorization::Header(authorization(self.headers())),
             activity: self.handle.as_ref().map(|handle| handle.0.as_ref()),
         }
     }

@@ -7,14 +7,22 @@ use raftcache_core::types::Consistency;
 use raftcache_core::types::RespValue;
 
 use super::session::Session;
+use crate::auth::Credentials;
 use raftcache_core::redis::plan::Plan;
+use raftcache_core::redis::row::Row;
+
+pub(super) type SessionChange = Box<dyn FnOnce(&mut Session) -> RespValue + Send>;
 
 pub(super) enum Action {
     Reply(RespValue),
     /// Execute a data command with this read consistency.
     Plan(Plan, Consistency),
     /// Change the session's mode, after the earlier commands have finished.
-    Switch(Box<dyn FnOnce(&mut Session) -> RespValue + Send>),
+    Switch(SessionChange),
+    /// Check a password, and make the change if it fits.
+    LogIn(Box<Credentials>, SessionChange),
+    /// An `ACL` subcommand.
+    Acl(&'static Row, Vec<Bytes>),
     /// `WATCH` of these keys.
     Watch(Vec<Bytes>),
     /// `EXEC` of what was queued.

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::pause::Pause;
 use super::rate::Rate;
 use super::usage::Usage;
+use crate::auth::{DEFAULT_USER, User};
 use crate::runtime::clock::{Instant, now};
 
 /// The clients of one front end.
@@ -79,6 +80,8 @@ pub(super) struct BufferSizes {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClientState {
     pub(super) name: String,
+    /// `None` before the client has authenticated.
+    pub(super) user: Option<Arc<User>>,
     pub(super) library: String,
     pub(super) library_version: String,
     pub(super) protocol: Protocol,
@@ -105,7 +108,7 @@ pub(super) struct Registration {
     pub(super) client: Arc<Client>,
 }
 
-/// Selects clients. Every client has the Redis type `normal` and is the default user.
+/// Selects clients. Every client has the Redis type `normal`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Filter {
     pub(super) ids: Option<BTreeSet<u64>>,
@@ -113,11 +116,16 @@ pub(super) struct Filter {
     pub(super) peer: Option<String>,
     /// `ip:port` that it connected to.
     pub(super) local: Option<String>,
+    pub(super) user: Option<String>,
     /// The filter names a client type that does not exist here.
     pub(super) match_none: bool,
 }
 
 impl ClientState {
+    fn user_name(&self) -> &str {
+        self.user.as_deref().map_or(DEFAULT_USER, User::name)
+    }
+
     fn hold(&mut self, buffers: BufferSizes) {
         self.buffers = buffers;
         self.output_peak = self.output_peak.max(buffers.output);
@@ -132,6 +140,7 @@ impl Filter {
         };
         !self.match_none
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
+            && self.user.as_ref().is_none_or(|user| user == client.state.lock().user_name())
             && is(&self.peer, Some(peer))
             && is(&self.local, local)
     }
@@ -223,6 +232,10 @@ fn millis(time: Duration) -> u64 {
 }
 
 impl Client {
+    pub(super) fn address(&self) -> SocketAddr {
+        self.endpoints.peer
+    }
+
     pub(super) fn update(&self, change: impl FnOnce(&mut ClientState)) {
         change(&mut self.state.lock());
     }
@@ -277,12 +290,13 @@ impl Client {
             "id={id} addr={peer} laddr={local} fd={fd} name={} age={} idle={} flags={flags} db={} sub=0 \
              psub=0 ssub=0 multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={arguments} \
              multi-mem={queued} rbs={output_capacity} rbp={} obl={output} oll=0 omem=0 tot-mem={all} \
-             events={events} cmd={command} user=default redir=-1 resp={}",
+             events={events} cmd={command} user={} redir=-1 resp={}",
             state.name,
             age_ms / 1_000,
             idle_ms / 1_000,
             state.database,
             state.output_peak,
+            state.user_name(),
             state.protocol.number(),
         );
         for (name, value) in [("lib-name", state.library), ("lib-ver", state.library_version)] {

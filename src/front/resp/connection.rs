@@ -13,6 +13,7 @@ use std::time::Duration;
 use raftcache_core::codec::resp::parse::{Parsed, Parser, ProtocolError};
 use raftcache_core::types::Reason;
 use raftcache_core::types::RespValue;
+use raftcache_core::types::limits::UNAUTHENTICATED_BYTES_MAX;
 
 use super::action::Action;
 use super::budget::BufferShare;
@@ -119,6 +120,9 @@ impl<S: Execute> RespConnection<S> {
                 }
                 self.wire.shrink_input();
                 let partial = !(self.parser.is_between_requests() && self.wire.input.is_empty());
+                if partial && let Some(exit) = self.limit_stranger().await {
+                    return Ok(exit);
+                }
                 self.activity.set_partial_request(partial);
                 let next = self.wire.next(output_bytes_max);
                 match closing.run_until_cancelled(next).await.transpose()? {
@@ -179,7 +183,7 @@ impl<S: Execute> RespConnection<S> {
             if client.closing.is_cancelled() {
                 requests.extend(behind);
                 if resp.cancel.is_cancelled() {
-                    self.refuse_all(requests);
+                    Box::pin(self.refuse_all(requests)).await;
                 }
                 return Ok(Some(self.exit_reason()));
             }
@@ -203,6 +207,25 @@ impl<S: Execute> RespConnection<S> {
         Ok(None)
     }
 
+    async fn renew_login(&mut self) {
+        let auth = self.resp.front.service.auth();
+        if !self.session.login.is_current(auth) {
+            Box::pin(self.session.login.renew(auth, Some(&self.activity))).await;
+        }
+    }
+
+    /// Ends the connection of a client that begins a long command before it has authenticated.
+    async fn limit_stranger(&mut self) -> Option<Exit> {
+        if self.parser.announced_bytes().max(self.wire.input.len()) <= UNAUTHENTICATED_BYTES_MAX {
+            return None;
+        }
+        self.renew_login().await;
+        let RespValue::Error(text) = self.session.login.refusal()? else { return None };
+        Some(Exit::Refused(format!(
+            "{text} (before AUTH, a command may have {UNAUTHENTICATED_BYTES_MAX} bytes)"
+        )))
+    }
+
     /// Why the server closes the connection.
     fn exit_reason(&self) -> Exit {
         if self.resp.cancel.is_cancelled() { Exit::Stopped } else { Exit::Killed }
@@ -217,7 +240,7 @@ impl<S: Execute> RespConnection<S> {
         loop {
             let (requests, broken) = self.parse();
             let silent = requests.is_empty();
-            notified |= self.refuse_all(requests) || (!silent && now() >= opened);
+            notified |= Box::pin(self.refuse_all(requests)).await || (!silent && now() >= opened);
             if notified {
                 self.set_busy(true);
             }
@@ -241,15 +264,30 @@ impl<S: Execute> RespConnection<S> {
 
     /// At shutdown, refuses data commands and answers the others, which client libraries send when they connect and
     /// before they move to another node. Returns true if a command was refused.
-    fn refuse_all(&mut self, requests: impl IntoIterator<Item = Parsed>) -> bool {
+    async fn refuse_all(&mut self, requests: impl IntoIterator<Item = Parsed>) -> bool {
         let mut refused = false;
         for request in requests {
+            self.renew_login().await;
             let silent = self.session.begin();
             let reply = match dispatch::dispatch(&self.resp, &mut self.session, request) {
                 Action::Reply(reply) => reply,
                 Action::Switch(switch) => switch(&mut self.session),
                 Action::Info(args) => server::info(&self.resp, &args),
-                Action::Plan(..) | Action::Watch(_) | Action::Exec | Action::Sleep(_) => {
+                Action::LogIn(credentials, then) if !refused => {
+                    let logged_in = self
+                        .session
+                        .login
+                        .log_in(self.resp.front.service.auth(), *credentials)
+                        .await;
+                    refused = logged_in.is_err();
+                    logged_in.map_or_else(|error| error_reply(&error), |()| then(&mut self.session))
+                }
+                Action::LogIn(..)
+                | Action::Acl(..)
+                | Action::Plan(..)
+                | Action::Watch(_)
+                | Action::Exec
+                | Action::Sleep(_) => {
                     refused = true;
                     // Commands after a refused `EXEC` must not be queued.
                     self.session.queue = None;

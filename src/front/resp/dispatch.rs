@@ -48,7 +48,9 @@ pub(super) fn dispatch<S: Execute>(
         }
     };
     session.registration.client.update(|state| state.last_command = command.name);
-    if let Some(error) = redirect::check(resp, session, command, &args) {
+    let denied =
+        session.login.check(resp.front.service.auth(), command, &args, session.queue.is_some());
+    if let Some(error) = denied.or_else(|| redirect::check(resp, session, command, &args)) {
         session.usage.of(command.name).rejected += 1;
         if redirect::is_exec(command) {
             session.discard();
@@ -94,7 +96,7 @@ fn planned<S: Execute>(
     // Refused here, or the service would refuse every command that is joined with this one.
     let needed = plan.level();
     if needed > Level::ONE {
-        resp.front.table().level.allows(needed).map_err(|error| error_reply(&error))?;
+        resp.front.service.level().allows(needed).map_err(|error| error_reply(&error))?;
     }
     Ok(plan)
 }

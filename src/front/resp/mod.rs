@@ -9,6 +9,7 @@ mod budget;
 mod clients;
 mod connection;
 mod dispatch;
+mod login;
 mod parts;
 mod pause;
 mod pending;

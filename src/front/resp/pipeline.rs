@@ -17,19 +17,24 @@ use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{Consistency, TransactionStep};
 
-use super::action::Action;
+use super::action::{Action, SessionChange};
 use super::pending::{PendingReply, unexpected_reply};
 use super::reply_sink::ReplySink;
 use super::session::Session;
 use super::shared::Resp;
 use super::transaction::{self, Exec};
 use super::{dispatch, procedure, server};
-use crate::front::script_commands;
+use crate::auth::Credentials;
+use crate::front::access::Authorization;
+use crate::front::front_end::Call;
 use crate::front::socket::activity::Activity;
+use crate::front::{acl_commands, script_commands};
 use crate::reply_budget::HeldReplyBytes;
 use crate::runtime::clock::{Instant, now};
 use crate::service::{Execute, Response};
+use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::Plan;
+use raftcache_core::redis::row::Row;
 use raftcache_core::redis::scripts::ScriptPlan;
 
 pub(super) struct Pipeline<'a, S, O> {
@@ -79,7 +84,11 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
     /// the others.
     pub(super) async fn run(&mut self, requests: &mut VecDeque<Parsed>) {
         let output_bytes_max = self.resp.front.limits.resp.output_size_max;
+        let auth = self.resp.front.service.auth();
         while let Some(request) = requests.pop_front() {
+            if !self.session.login.is_current(auth) {
+                Box::pin(self.renew_login()).await;
+            }
             self.session.begin();
             let action = dispatch::dispatch(self.resp, self.session, request);
             self.perform(action).await;
@@ -115,14 +124,15 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
                 self.flush().await;
                 PendingReply::Ready(switch(self.session))
             }
+            Action::LogIn(credentials, then) => {
+                PendingReply::Ready(Box::pin(self.log_in(*credentials, then)).await)
+            }
+            Action::Acl(row, args) => PendingReply::Ready(Box::pin(self.acl(row, &args)).await),
             Action::Watch(keys) => {
                 self.flush().await;
                 PendingReply::Ready(Box::pin(self.watch(keys)).await)
             }
-            Action::Exec => {
-                self.flush().await;
-                PendingReply::Ready(Box::pin(self.exec()).await)
-            }
+            Action::Exec => PendingReply::Ready(Box::pin(self.exec()).await),
             Action::Info(args) => {
                 self.flush().await;
                 PendingReply::Ready(server::info(self.resp, &args))
@@ -139,6 +149,48 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         self.queue.push_back(QueuedReply { reply, protocol, silent, command });
     }
 
+    async fn renew_login(&mut self) {
+        self.flush().await;
+        self.session.login.renew(self.resp.front.service.auth(), self.activity).await;
+    }
+
+    /// Finishes the earlier commands. Returns the error reply if that has outdated the check of the current one.
+    async fn wait_for_earlier(&mut self) -> Option<RespValue> {
+        self.flush().await;
+        self.session
+            .login
+            .check_not_outdated(&*self.resp.front.service)
+            .err()
+            .map(|error| error_reply(&error))
+    }
+
+    async fn log_in(&mut self, credentials: Credentials, then: SessionChange) -> RespValue {
+        self.flush().await;
+        // Failures are slow, and a connection that is closed must not work through a pipeline of them.
+        self.session.yields = true;
+        let log_in = self.session.login.log_in(self.resp.front.service.auth(), credentials);
+        match self.sink.write_during(log_in).await {
+            Ok(()) => then(self.session),
+            Err(error) => error_reply(&error),
+        }
+    }
+
+    async fn acl(&mut self, row: &Row, args: &[Bytes]) -> RespValue {
+        if let Some(refused) = self.wait_for_earlier().await {
+            return refused;
+        }
+        let (login, deadline) = (&self.session.login, self.call().deadline);
+        let run = acl_commands::run(
+            &*self.resp.front.service,
+            row,
+            args,
+            (login.user(), login.requester(false)),
+            deadline,
+        );
+        self.waited = Duration::ZERO;
+        self.sink.write_during(run).await.unwrap_or_else(|error| error_reply(&error))
+    }
+
     async fn watch(&mut self, keys: Vec<Bytes>) -> RespValue {
         let operations_max = self.resp.front.limits.commands.transaction_operations_max;
         match transaction::watch(self.session, keys, operations_max) {
@@ -151,6 +203,10 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
     }
 
     async fn exec(&mut self) -> RespValue {
+        if let Some(refused) = self.wait_for_earlier().await {
+            self.session.discard();
+            return refused;
+        }
         let database = self.session.database;
         let reply = self.exec_queued().await;
         // Planning has run any `SELECT` of the transaction. It stays only if the transaction was applied.
@@ -194,8 +250,12 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
                 PendingReply::Ready(render(self.execute(operation).await))
             }
             Plan::Procedure(procedure) => {
-                self.flush().await;
-                let (call, budget) = (self.call(), self.reply_budget(usize::MAX));
+                if let Some(refused) = self.wait_for_earlier().await {
+                    return PendingReply::Ready(refused);
+                }
+                let authorization = Authorization::Checked(self.session.login.user());
+                let (call, budget) =
+                    (Call { authorization, ..self.call() }, self.reply_budget(usize::MAX));
                 let run = Box::pin(procedure::run(procedure, self.resp, call, &budget));
                 let done = self.sink.write_during(run).await;
                 self.waited = Duration::ZERO;
@@ -206,12 +266,17 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
 
     /// A script runs alone: its limits must not fail other commands, and its retry must not pass them.
     async fn script(&mut self, script: ScriptPlan) -> RespValue {
-        self.flush().await;
+        if let Some(refused) = self.wait_for_earlier().await {
+            return refused;
+        }
         let (context, deadline) =
             (dispatch::context(self.resp, self.session, true), self.call().deadline);
-        let resolve =
-            pin!(script_commands::resolve(&*self.resp.front.service, script, &context, deadline));
-        match self.sink.write_during(resolve).await {
+        let (service, user) = (&*self.resp.front.service, self.session.login.user());
+        let resolved = {
+            let resolve = pin!(script_commands::resolve(service, script, user, &context, deadline));
+            self.sink.write_during(resolve).await
+        };
+        match resolved {
             Ok(Plan::Step { step, render }) => {
                 let operation = self.join_steps(vec![step]);
                 render(self.execute(operation).await.and_then(Response::into_shard))

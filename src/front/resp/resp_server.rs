@@ -14,7 +14,7 @@ use super::connection::RespConnection;
 use super::shared::Resp;
 use crate::front::front_end::FrontEnd;
 use crate::front::front_handle::quiet_after;
-use crate::front::socket::listen::Listener;
+use crate::front::socket::listen::{ClientPort, Listener};
 use crate::front::{FrontHandle, FrontLimits};
 use crate::metrics::Metrics;
 use crate::runtime::clock::SystemClock;
@@ -25,14 +25,14 @@ use crate::service::Execute;
 #[derive(Debug)]
 pub struct RespListeners {
     /// `listen.resp`.
-    pub plain: TcpListener,
+    pub plain: ClientPort,
     /// `listen.resp_cluster`.
-    pub cluster: Option<TcpListener>,
+    pub cluster: Option<ClientPort>,
 }
 
 impl From<TcpListener> for RespListeners {
     fn from(plain: TcpListener) -> Self {
-        RespListeners { plain, cluster: None }
+        RespListeners { plain: plain.into(), cluster: None }
     }
 }
 
@@ -51,7 +51,7 @@ pub fn serve_resp<S: Execute>(
     let quiet = quiet_after(&cancel, &limits);
     let clients = Arc::<Clients>::default();
     let budget = BufferBudget::new(limits.resp.buffers_size_max, metrics);
-    let state_of = |socket: &TcpListener, is_cluster_port: bool| {
+    let state_of = |port: &ClientPort, is_cluster_port: bool| {
         Arc::new(Resp {
             front: FrontEnd::new(Arc::clone(&service), limits, metrics),
             node,
@@ -59,7 +59,7 @@ pub fn serve_resp<S: Execute>(
             budget: Arc::clone(&budget),
             metrics: Arc::clone(metrics),
             clock: Arc::new(SystemClock),
-            port: socket.local_addr().map_or(0, |address| address.port()),
+            port: port.socket.local_addr().map_or(0, |address| address.port()),
             is_cluster_port,
             cancel: cancel.clone(),
         })

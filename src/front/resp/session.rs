@@ -4,18 +4,22 @@
 //! request. The node's own retries carry ids from its pool (`service::request_ids`); an id per connection would
 //! only add another limit.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{Database, Watch};
 
 use super::clients::Registration;
+use super::login::Login;
 use super::resp_options::Redirect;
 use super::usage::Usage;
 use raftcache_core::redis::row::Row;
 
 pub(super) struct Session {
     pub(super) registration: Registration,
+    pub(super) login: Login,
     pub(super) protocol: Protocol,
     pub(super) database: Database,
     /// Reads may be answered by any replica, as old as the configuration allows.
@@ -86,6 +90,7 @@ impl Session {
 
     pub(super) fn new(registration: Registration, redirect: Redirect) -> Self {
         Session {
+            login: Login::new(Arc::clone(&registration.client)),
             registration,
             protocol: Protocol::default(),
             database: Database::ZERO,
@@ -106,6 +111,7 @@ impl Session {
 
     /// `RESET`. The client stays registered.
     pub(super) fn reset(&mut self) {
+        self.login = Login::new(Arc::clone(&self.registration.client));
         self.protocol = Protocol::default();
         self.select(Database::ZERO);
         self.readonly = false;

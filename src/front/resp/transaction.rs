@@ -104,15 +104,23 @@ impl Exec {
             let text = "EXECABORT Transaction discarded because of previous errors.";
             return Err(RespValue::error(text));
         }
+        // The user's rights may have changed since the commands were queued.
+        let auth = resp.front.service.auth();
+        if let Some(denied) =
+            queue.requests.iter().find_map(|(row, args)| session.login.check(auth, row, args, true))
+        {
+            session.publish_queued();
+            return Err(denied);
+        }
         let (mut steps, mut commands) = (Vec::new(), Vec::with_capacity(queue.requests.len()));
         for (row, args) in queue.requests {
             let action = match dispatch::call(resp, session, row, args) {
                 Action::Plan(Plan::Script(script), consistency) => {
                     let context = dispatch::context(resp, session, true);
                     // If the store does not answer, the transaction must not run without its script.
+                    let (service, user) = (&*resp.front.service, session.login.user());
                     let plan =
-                        script_commands::resolve(&*resp.front.service, script, &context, deadline)
-                            .await;
+                        script_commands::resolve(service, script, user, &context, deadline).await;
                     let plan = plan.inspect_err(|_| session.publish_queued());
                     Action::Plan(plan.map_err(|error| error_reply(&error))?, consistency)
                 }
@@ -173,6 +181,8 @@ fn pending(
         }
         // Not queued in the first place.
         Action::Plan(Plan::Operation { .. } | Plan::Procedure(_) | Plan::Script(_), _)
+        | Action::LogIn(..)
+        | Action::Acl(..)
         | Action::Watch(_)
         | Action::Exec
         | Action::Info(_)

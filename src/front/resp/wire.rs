@@ -219,7 +219,7 @@ impl ReplySink for Wire {
     {
         let mut work = pin!(work);
         poll_fn(|cx| {
-            if !self.output.is_empty() && self.failed.is_none() {
+            if (!self.output.is_empty() || self.dirty) && self.failed.is_none() {
                 // A pending write does not matter here: only `work` is awaited.
                 self.failed = self.poll_write(cx).err();
             }

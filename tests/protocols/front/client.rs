@@ -18,7 +18,7 @@ use crate::front::fake::FrontEnds;
 
 fn target(fronts: &FrontEnds, json: bool) -> Target {
     let addrs = vec![fronts.grpc_addr.to_string()];
-    Target { addrs, timeout: Duration::from_secs(10), json }
+    Target { security: Default::default(), addrs, timeout: Duration::from_secs(10), json }
 }
 
 fn set(value: &[u8]) -> Set {

@@ -220,7 +220,13 @@ async fn a_deadline_that_passed_on_the_way_is_rejected_without_asking_the_servic
     let limits = FrontLimits::default();
     let front = FrontEnd::new(Arc::clone(&fake), limits, &metrics);
     let checked = set("k").check(&limits).map(|(operation, id)| (operation.into(), id));
-    let call = Call { arrived: now(), deadline: now(), trace: None, activity: None };
+    let call = Call {
+        arrived: now(),
+        deadline: now(),
+        trace: None,
+        activity: None,
+        authorization: Default::default(),
+    };
     let error =
         front.run(OperationKind::Set, checked, call, &ReplyBudget::default()).await.unwrap_err();
     assert_eq!(error.reason, Reason::DeadlineBeforePropose);

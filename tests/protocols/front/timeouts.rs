@@ -170,7 +170,13 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
             ..pb::SetRequest::default()
         };
         let deadline = now() + Duration::from_secs(60);
-        let call = Call { arrived: now(), deadline, trace: None, activity: Some(&activity) };
+        let call = Call {
+            arrived: now(),
+            deadline,
+            trace: None,
+            activity: Some(&activity),
+            authorization: Default::default(),
+        };
         let checked = set.check(&limits).map(|(operation, id)| (operation.into(), id));
         front.run(OperationKind::Set, checked, call, &share.budget(usize::MAX)).await
     };

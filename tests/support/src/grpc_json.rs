@@ -103,7 +103,17 @@ impl JsonClient {
         json: &str,
         prepare: impl FnOnce(&mut Request<Bytes>),
     ) -> Result<serde_json::Value, Status> {
-        let descriptor = self.method(method).await?;
+        self.call_described(&self.method(method).await?, json, prepare).await
+    }
+
+    /// The same without reflection.
+    pub async fn call_described(
+        &self,
+        descriptor: &MethodDescriptor,
+        json: &str,
+        prepare: impl FnOnce(&mut Request<Bytes>),
+    ) -> Result<serde_json::Value, Status> {
+        let method = format!("{}/{}", descriptor.parent_service().full_name(), descriptor.name());
         // Without -d, grpcurl sends an empty message.
         let json = if json.is_empty() { "{}" } else { json };
         let mut input = serde_json::Deserializer::from_str(json);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use raftcache_core::types::Error;
 
 use super::Pipeline;
+use crate::front::access::Authorization;
 use crate::front::front_end::Call;
 use crate::front::resp::reply_sink::ReplySink;
 use crate::reply_budget::{ReplyBudget, is_over_budget};
@@ -61,8 +62,10 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         deadline: Instant,
         budget: &ReplyBudget,
     ) -> Result<Response, Error> {
+        self.session.login.check_not_outdated(&*self.resp.front.service)?;
         let kind = operation.kind();
-        let call = Call { deadline, ..self.call() };
+        let authorization = Authorization::Checked(self.session.login.user());
+        let call = Call { deadline, authorization, ..self.call() };
         // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
         let run = std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
         let result = self.sink.write_during(run).await;
@@ -75,6 +78,12 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         let at = now();
         let arrived = at.checked_sub(self.waited).unwrap_or(at);
         let deadline = self.resp.front.deadline(arrived, None);
-        Call { arrived, deadline, trace: None, activity: self.activity }
+        Call {
+            arrived,
+            deadline,
+            trace: None,
+            activity: self.activity,
+            authorization: Authorization::default(),
+        }
     }
 }

@@ -5,11 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_core::types::RespValue;
 
+use crate::auth::Authenticator;
 use crate::front::resp::action::Action;
 use crate::front::resp::clients::{ClientState, Filter};
 use crate::front::resp::resp_options::Redirect;
 use crate::front::resp::session::{ReplyMode, Session};
 use crate::front::resp::shared::Resp;
+use crate::service::Execute;
 use raftcache_core::redis::parse::printable;
 use raftcache_core::redis::parse::{is, parse_i64, syntax_error};
 use raftcache_core::redis::row::Row;
@@ -17,7 +19,7 @@ use raftcache_core::redis::row::Row;
 /// Longest name of a client or its library, bytes: each is kept.
 const NAME_BYTES_MAX: usize = 256;
 
-pub(super) fn run<S>(
+pub(super) fn run<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
     command: &Row,
@@ -114,7 +116,7 @@ fn list_filter(args: &[Bytes]) -> Result<Filter, RespValue> {
 }
 
 /// The options of `CLIENT KILL`, and whether the connection that asks is left out.
-fn kill_filter(mut args: &[Bytes]) -> Result<(Filter, bool), RespValue> {
+fn kill_filter(auth: &Authenticator, mut args: &[Bytes]) -> Result<(Filter, bool), RespValue> {
     let (mut filter, mut skips_own) = (Filter::default(), true);
     while !args.is_empty() {
         let [option, value, rest @ ..] = args else { return Err(syntax_error()) };
@@ -130,7 +132,8 @@ fn kill_filter(mut args: &[Bytes]) -> Result<(Filter, bool), RespValue> {
             option if is(option, "addr") => filter.peer = text(value),
             option if is(option, "laddr") => filter.local = text(value),
             option if is(option, "user") => {
-                if value != "default" {
+                filter.user = text(value);
+                if auth.user(value).is_none() {
                     let user = printable(value);
                     return Err(RespValue::error(format!("ERR No such user '{user}'")));
                 }
@@ -148,10 +151,10 @@ fn kill_filter(mut args: &[Bytes]) -> Result<(Filter, bool), RespValue> {
 }
 
 /// `CLIENT KILL ip:port`, which may be the connection that asks, or `CLIENT KILL option value ...`.
-fn kill<S>(resp: &Resp<S>, session: &mut Session, args: &[Bytes]) -> RespValue {
+fn kill<S: Execute>(resp: &Resp<S>, session: &mut Session, args: &[Bytes]) -> RespValue {
     let (filter, skips_own, counts) = match args {
         [address] => (Filter { peer: text(address), ..Filter::default() }, false, false),
-        args => match kill_filter(args) {
+        args => match kill_filter(resp.front.service.auth(), args) {
             Ok((filter, skips_own)) => (filter, skips_own, true),
             Err(error) => return error,
         },

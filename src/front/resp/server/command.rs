@@ -1,8 +1,8 @@
 //! `COMMAND`: which commands there are, from the one table.
 
 use bytes::Bytes;
-use raftcache_core::shard::glob;
 use raftcache_core::types::RespValue;
+use raftcache_core::types::glob;
 
 use crate::front::validate;
 use raftcache_core::redis::command_table::{self, commands};

@@ -2,9 +2,9 @@
 //! configuration.
 
 use bytes::Bytes;
-use raftcache_core::shard::glob;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::database::DATABASES;
+use raftcache_core::types::glob;
 use raftcache_core::types::limits::CONFIG_PATTERNS_MAX;
 
 use crate::front::resp::shared::Resp;

@@ -1,10 +1,11 @@
-//! `PING`, `HELLO`, `AUTH`, `SELECT`, `READONLY`, as in a Redis without a password.
+//! `PING`, `HELLO`, `AUTH`, `SELECT` and `READONLY`.
 
 use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::{Level, RespValue};
 
 use super::client::set_name;
+use crate::auth::{Authenticator, Credentials, DEFAULT_USER};
 use crate::front::resp::action::Action;
 use crate::front::resp::session::Session;
 use raftcache_core::redis::error_reply::error_reply;
@@ -22,24 +23,21 @@ pub(super) fn ping(args: &[Bytes]) -> RespValue {
     }
 }
 
-/// `AUTH`, where no password is set.
-pub(super) fn auth(args: &[Bytes]) -> RespValue {
-    match args {
-        [_, _] => RespValue::error(
-            "ERR AUTH <password> called without any password configured for the default user. Are \
-             you sure your configuration is correct?",
-        ),
-        [_, user, _] => login(user),
-        _ => syntax_error(),
-    }
-}
-
-/// The default user has every password; there is no other.
-fn login(user: &Bytes) -> RespValue {
-    match &user[..] {
-        b"default" => RespValue::OK,
-        _ => RespValue::error("WRONGPASS invalid username-password pair or user is disabled."),
-    }
+/// `AUTH [user] password`.
+pub(super) fn auth(auth: &Authenticator, args: &[Bytes]) -> Action {
+    let default = DEFAULT_USER.as_bytes();
+    let credentials = match args {
+        [_, _] if auth.user(default).is_some_and(|user| user.is_open()) => {
+            return Action::error(
+                "ERR AUTH <password> called without any password configured for the default user. Are \
+                 you sure your configuration is correct?",
+            );
+        }
+        [_, password] => Credentials::password(default, password),
+        [_, user, password] => Credentials::password(user, password),
+        _ => return Action::Reply(syntax_error()),
+    };
+    Action::LogIn(Box::new(credentials), Box::new(|_| RespValue::OK))
 }
 
 /// `SELECT database`, in a cluster at this level.
@@ -66,41 +64,50 @@ pub(super) fn set_readonly(readonly: bool) -> Action {
     }))
 }
 
-/// `HELLO [version [AUTH user password] [SETNAME name]]`. Nothing changes if any part is wrong.
-pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> RespValue {
+/// `HELLO [version [AUTH user password] [SETNAME name]]`. After an error, protocol and name are unchanged.
+pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Action {
     let mut protocol = session.protocol;
     if let Some(version) = args.get(1) {
         protocol = match parse_i64(version) {
             Ok(2) => Protocol::Resp2,
             Ok(3) => Protocol::Resp3,
-            Ok(_) => return RespValue::error("NOPROTO unsupported protocol version"),
+            Ok(_) => return Action::error("NOPROTO unsupported protocol version"),
             Err(_) => {
-                return RespValue::error("ERR Protocol version is not an integer or out of range");
+                return Action::error("ERR Protocol version is not an integer or out of range");
             }
         };
     }
     let mut rest = args.get(2..).unwrap_or_default();
-    let mut name = None;
+    let (mut name, mut credentials) = (None, None);
     loop {
         rest = match rest {
             [] => break,
-            [arg, user, _password, after @ ..] if is(arg, "auth") => {
-                if let error @ RespValue::Error(_) = login(user) {
-                    return error;
-                }
+            [arg, user, password, after @ ..] if is(arg, "auth") => {
+                credentials = Some(Box::new(Credentials::password(user, password)));
                 after
             }
             [arg, given, after @ ..] if is(arg, "setname") => {
-                name = Some(given);
+                name = Some(given.clone());
                 after
             }
             [arg, ..] => {
                 let arg = printable(arg);
-                return RespValue::error(format!("ERR Syntax error in HELLO option '{arg}'"));
+                return Action::error(format!("ERR Syntax error in HELLO option '{arg}'"));
             }
         };
     }
-    if let Some(name) = name
+    match credentials {
+        Some(credentials) => {
+            Action::LogIn(credentials, Box::new(move |session| greet(session, protocol, name)))
+        }
+        None => {
+            Action::Reply(session.login.refusal().unwrap_or_else(|| greet(session, protocol, name)))
+        }
+    }
+}
+
+fn greet(session: &mut Session, protocol: Protocol, name: Option<Bytes>) -> RespValue {
+    if let Some(name) = &name
         && let error @ RespValue::Error(_) = set_name(session, name)
     {
         return error;

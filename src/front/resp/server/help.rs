@@ -12,6 +12,7 @@ pub(super) fn of(command: &Row) -> RespValue {
 /// The lines before Redis's last ones. `None` for a container that answers its own.
 fn lines(container: &str) -> Option<&'static [&'static str]> {
     Some(match container {
+        "acl" => ACL,
         "client" => CLIENT,
         "cluster" => CLUSTER,
         "command" => COMMAND,
@@ -25,6 +26,34 @@ fn help(container: &str) -> Option<RespValue> {
     let all = lines(container)?.iter().chain(&["HELP", "    Prints this help."]);
     Some(RespValue::Array(all.map(|line| RespValue::Simple(line)).collect()))
 }
+
+const ACL: &[&str] = &[
+    "ACL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CAT [<category>]",
+    "    List the categories, or the commands of one.",
+    "DELUSER <user> [<user> ...]",
+    "    Remove users from the cluster.",
+    "DRYRUN <user> <command> [<arg> ...]",
+    "    Tell whether the user may run the command.",
+    "GENPASS [<bits>]",
+    "    Return a random password, of 256 bits by default.",
+    "GETUSER <user>",
+    "    Return the rules of a user.",
+    "LIST",
+    "    Return all users, as the lines of an ACL file.",
+    "LOAD",
+    "    Refused; a node reads auth.acl_file when it starts.",
+    "LOG [<count> | RESET]",
+    "    Return or forget the requests that this node has denied.",
+    "SAVE",
+    "    Do nothing; the cluster stores every change.",
+    "SETUSER <user> [<rule> ...]",
+    "    Create or change a user on all nodes.",
+    "USERS",
+    "    Return the names of all users.",
+    "WHOAMI",
+    "    Return the user of this connection.",
+];
 
 const CLIENT: &[&str] = &[
     "CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",

@@ -33,9 +33,10 @@ pub(super) fn run<S: Execute>(
         ServerCommand::Echo => {
             Action::Reply(args.into_iter().nth(1).map_or(RespValue::Null, RespValue::Bulk))
         }
-        ServerCommand::Hello => Action::Reply(hello::hello(session, &args)),
-        ServerCommand::Auth => Action::Reply(hello::auth(&args)),
-        ServerCommand::Select => hello::select(&args, resp.front.table().level),
+        ServerCommand::Hello => hello::hello(session, &args),
+        ServerCommand::Auth => hello::auth(resp.front.service.auth(), &args),
+        ServerCommand::Acl => Action::Acl(command, args),
+        ServerCommand::Select => hello::select(&args, resp.front.service.level()),
         ServerCommand::Asking => Action::Reply(RespValue::OK),
         ServerCommand::Quit => {
             session.close_after_reply = true;

@@ -1,9 +1,9 @@
 //! Small languages: glob patterns, and decimal numbers by way of the machine.
 
 use bytes::Bytes;
-use raftcache_core::shard::glob::matches;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::types::Level;
+use raftcache_core::types::glob::matches;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{
     Batch, Command, Condition, Expiry, IncrementFloat, Reply, Set, Value, ValueKind, Write,

@@ -2,6 +2,7 @@
 //! where a promise is broken, and tells whether it understood. `tests/protocols/fuzz.rs` feeds them random
 //! input in every run of the tests, `tests/fuzz/guided` lets libFuzzer look for new ways through them.
 
+mod access;
 mod grammars;
 mod grpc;
 mod http;
@@ -61,6 +62,8 @@ targets! {
     remembered_replies: peers::remembered_replies,
     cluster_records: peers::cluster_records,
     raft_frames: peers::raft_frames,
+    acl_rules: access::acl_rules,
+    authorization_headers: access::authorization_headers,
     globs: grammars::globs,
     decimals: grammars::decimals,
 }

@@ -1,0 +1,120 @@
+//! Passwords as they are kept: argon2id of their SHA-256. So Redis's `#<sha256>` and `>password` give the same hash.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use argon2::{Algorithm, Argon2, Params, Version};
+use subtle::ConstantTimeEq as _;
+
+/// Names the parameters below in a user's text. Other parameters need another prefix.
+const PREFIX: &str = "argon2id:";
+/// The least that OWASP's Password Storage Cheat Sheet recommends with two passes.
+const MEMORY_KIB: u32 = 19 * 1024;
+const PASSES: u32 = 2;
+
+pub type Salt = [u8; 16];
+
+/// The SHA-256 of a password. It lives only in memory.
+#[derive(Clone, Copy)]
+pub struct PasswordDigest([u8; 32]);
+
+impl PasswordDigest {
+    pub fn of(password: &[u8]) -> Self {
+        let digest = ring::digest::digest(&ring::digest::SHA256, password);
+        PasswordDigest(digest.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }
+
+    /// Reads 64 hexadecimal digits in lower case.
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        from_hex(text).map(PasswordDigest)
+    }
+}
+
+impl fmt::Debug for PasswordDigest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<hidden>")
+    }
+}
+
+/// A salted hash. Its clones share a cache of the password that fits.
+#[derive(Clone)]
+pub struct PasswordHash {
+    salt: Salt,
+    hash: [u8; 32],
+    verified: Arc<OnceLock<PasswordDigest>>,
+}
+
+impl PasswordHash {
+    /// Blocks for tens of milliseconds.
+    pub fn new(digest: PasswordDigest, salt: Salt) -> Self {
+        let mut hash = [0; 32];
+        let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("valid constants");
+        let hashed = Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+            .hash_password_into(&digest.0, &salt, &mut hash);
+        hashed.expect("the lengths are fixed");
+        PasswordHash { salt, hash, verified: Arc::new(digest.into()) }
+    }
+
+    /// Reads what `Display` writes.
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        let (salt, hash) = str::from_utf8(text).ok()?.strip_prefix(PREFIX)?.split_once(':')?;
+        Some(PasswordHash {
+            salt: from_hex(salt.as_bytes())?,
+            hash: from_hex(hash.as_bytes())?,
+            verified: Arc::default(),
+        })
+    }
+
+    pub fn salt(&self) -> Salt {
+        self.salt
+    }
+
+    /// `None` until the right password was seen once.
+    pub(super) fn cached_match(&self, digest: PasswordDigest) -> Option<bool> {
+        self.verified.get().map(|known| known.0.ct_eq(&digest.0).into())
+    }
+
+    /// Blocks as `new` does, unless the cache has the answer.
+    pub fn matches(&self, digest: PasswordDigest) -> bool {
+        self.cached_match(digest)
+            .unwrap_or_else(|| self.learn_from(&PasswordHash::new(digest, self.salt)))
+    }
+
+    /// Takes over the cache of an equal hash. False if it is another.
+    pub(super) fn learn_from(&self, other: &PasswordHash) -> bool {
+        let is_equal = self == other;
+        if let Some(digest) = other.verified.get().filter(|_| is_equal) {
+            self.verified.get_or_init(|| *digest);
+        }
+        is_equal
+    }
+}
+
+impl fmt::Debug for PasswordHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<hidden>")
+    }
+}
+
+impl PartialEq for PasswordHash {
+    fn eq(&self, other: &Self) -> bool {
+        self.salt == other.salt && self.hash.ct_eq(&other.hash).into()
+    }
+}
+
+impl fmt::Display for PasswordHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PREFIX}{}:{}", to_hex(&self.salt), to_hex(&self.hash))
+    }
+}
+
+pub fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn from_hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
+    let digit =
+        |digit: u8| b"0123456789abcdef".iter().position(|known| *known == digit).map(|at| at as u8);
+    let bytes = text.chunks(2).map(|pair| Some(digit(pair[0])? << 4 | digit(*pair.get(1)?)?));
+    bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
+}

@@ -1,0 +1,43 @@
+//! The category of each route.
+
+use axum::extract::ConnectInfo;
+use axum::http::Method;
+use axum::http::request::Parts;
+
+use crate::front::access::{Category, Sender, authorization};
+use crate::front::socket::tracking::ConnectionHandle;
+
+pub fn category(method: &Method, path: &str) -> Option<Category> {
+    let reads = matches!(*method, Method::GET | Method::HEAD);
+    Some(match path {
+        _ if path.starts_with("/cache/") => Category::Data,
+        "/cache" | "/call" => Category::Data,
+        "/health" | "/live" | "/ready" => Category::Probe,
+        "/openapi.json" => Category::Connection,
+        "/metrics" => Category::Metrics,
+        "/status"
+        | "/admin/alarms"
+        | "/admin/nodes"
+        | "/admin/cluster/status"
+        | "/admin/upgrade"
+            if reads =>
+        {
+            Category::Monitor
+        }
+        "/admin/alarms/ack"
+        | "/admin/nodes"
+        | "/admin/leaders"
+        | "/admin/rebalance"
+        | "/admin/check"
+        | "/admin/slots"
+        | "/admin/controller/recover"
+        | "/admin/shards/recover"
+        | "/admin/upgrade/finish" => Category::Admin(None),
+        _ => return None,
+    })
+}
+
+pub(super) fn sender(head: &Parts) -> Sender<'_> {
+    let activity = head.extensions.get::<ConnectInfo<ConnectionHandle>>().map(|info| &*info.0.0);
+    Sender { authorization: authorization(&head.headers), activity }
+}

@@ -1,0 +1,81 @@
+//! The requests that this node has denied: a counter, and the entries of `ACL LOG`.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus::IntCounterVec;
+
+use crate::runtime::clock::{Instant, now};
+
+/// Both as in Redis.
+const ENTRIES_MAX: usize = 128;
+const MERGED_WITHIN: Duration = Duration::from_secs(60);
+
+/// Where a request came from.
+#[derive(Clone, Copy, Debug)]
+pub struct Requester {
+    /// `toplevel`, `multi` or `lua`.
+    pub context: &'static str,
+    /// Unknown inside a script.
+    pub address: Option<SocketAddr>,
+}
+
+/// Equal denials, with the requester and the time of the last.
+#[derive(Clone, Debug)]
+pub struct DenialEntry {
+    pub count: u64,
+    /// `auth`, `command` or `key`.
+    pub reason: &'static str,
+    pub object: String,
+    pub user: String,
+    pub from: Requester,
+    pub at: Instant,
+}
+
+#[derive(Debug)]
+pub struct DenialLog {
+    /// The newest first. parking_lot: never held across an await.
+    entries: Mutex<VecDeque<DenialEntry>>,
+    total: IntCounterVec,
+}
+
+impl DenialLog {
+    pub(super) fn new(total: IntCounterVec) -> Self {
+        DenialLog { entries: Mutex::default(), total }
+    }
+
+    pub fn record(&self, user: &str, (reason, object): (&'static str, &str), from: Requester) {
+        self.total.with_label_values(&[reason]).inc();
+        let (mut entries, at) = (self.entries.lock(), now());
+        let same = entries.iter().position(|entry| {
+            (entry.reason, &*entry.object, &*entry.user, entry.from.context)
+                == (reason, object, user, from.context)
+                && at < entry.at + MERGED_WITHIN
+        });
+        let count = same.and_then(|same| entries.remove(same)).map_or(0, |entry| entry.count) + 1;
+        entries.push_front(DenialEntry {
+            count,
+            reason,
+            object: object.to_owned(),
+            user: user.to_owned(),
+            from,
+            at,
+        });
+        entries.truncate(ENTRIES_MAX);
+    }
+
+    /// Counts a request without credentials. It gets no entry.
+    pub fn count_unauthenticated(&self) {
+        self.total.with_label_values(&["unauthenticated"]).inc();
+    }
+
+    pub fn latest(&self, count: usize) -> Vec<DenialEntry> {
+        self.entries.lock().iter().take(count).cloned().collect()
+    }
+
+    pub fn clear(&self) {
+        self.entries.lock().clear();
+    }
+}

@@ -1,0 +1,7 @@
+//! TLS, users and rights.
+
+mod secure_clients;
+mod tls_peers;
+mod tls_ports;
+mod user_rights;
+mod user_storage;

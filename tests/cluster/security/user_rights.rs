@@ -1,0 +1,367 @@
+//! What strangers and restricted users can do, on every protocol.
+
+use std::sync::LazyLock;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use prost_reflect::DescriptorPool;
+use raftcache::front::access::Category;
+use raftcache::front::grpc::rpc_access;
+use raftcache::front::http::{OPENAPI, route_access};
+use raftcache::pb;
+use raftcache_core::redis::command_table;
+use raftcache_test_support::client;
+use raftcache_test_support::grpc_json::{JsonClient, Reflection};
+use raftcache_test_support::harness::{FORMS, Member, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tonic::Code;
+
+use crate::half_a_turn;
+
+/// Of every user.
+const PASSWORD: &str = "correct-horse";
+const STRANGER: &str = "";
+
+static POOL: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap());
+
+struct Redis(BufReader<TcpStream>);
+
+impl Redis {
+    async fn connect(node: &Member, user: &str) -> Redis {
+        let mut redis = Redis(BufReader::new(TcpStream::connect(&node.resp).await.unwrap()));
+        if user != STRANGER {
+            redis.wait_for(&format!("AUTH {user} {PASSWORD}"), "OK").await;
+        }
+        redis
+    }
+
+    /// The strings and numbers of the reply, separated by spaces.
+    async fn ask(&mut self, command: &str) -> String {
+        self.0.write_all(format!("{command}\r\n").as_bytes()).await.unwrap();
+        let (mut parts, mut missing) = (Vec::new(), 1);
+        while missing > 0 {
+            let mut line = String::new();
+            self.0.read_line(&mut line).await.unwrap();
+            let (kind, text) = line.trim_end().split_at(1);
+            missing -= 1;
+            match (kind, text.parse::<usize>()) {
+                ("*", Ok(count)) => missing += count,
+                ("$", Ok(length)) => {
+                    let mut bulk = vec![0; length + 2];
+                    self.0.read_exact(&mut bulk).await.unwrap();
+                    parts.push(String::from_utf8_lossy(&bulk[..length]).into_owned());
+                }
+                _ => parts.push(text.to_owned()),
+            }
+        }
+        parts.join(" ")
+    }
+
+    /// Each line is `command => reply`. With `...` in front, the reply is a part of the real one.
+    async fn expect(&mut self, lines: &str) {
+        for line in lines.lines() {
+            let (command, expected) = line.trim().split_once(" => ").unwrap();
+            let reply = self.ask(command).await;
+            let fits =
+                expected.strip_prefix("...").map_or(reply == expected, |part| reply.contains(part));
+            assert!(fits, "{line}: {reply}");
+        }
+    }
+
+    async fn wait_for(&mut self, command: &str, reply: &str) {
+        until(command, FORMS, async || self.ask(command).await.starts_with(reply).then_some(()))
+            .await;
+    }
+}
+
+fn basic(user: &str) -> Option<String> {
+    (user != STRANGER)
+        .then(|| format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{PASSWORD}"))))
+}
+
+async fn http(node: &Member, user: &str, request: &str, body: &str) -> (u16, String) {
+    let authorization =
+        basic(user).map(|value| format!("authorization: {value}\r\n")).unwrap_or_default();
+    let request = format!(
+        "{request} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-type: application/json\r\n\
+         idempotency-key: same\r\n{authorization}content-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let (mut socket, mut response) = (TcpStream::connect(&node.http).await.unwrap(), String::new());
+    socket.write_all(request.as_bytes()).await.unwrap();
+    socket.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    assert_eq!(head.contains("www-authenticate: Basic"), &head[9..12] == "401");
+    (head[9..12].parse().unwrap(), body.to_owned())
+}
+
+async fn grpc(node: &Member, user: &str, method: &str, message: Value) -> Result<Value, Code> {
+    let method = POOL
+        .services()
+        .find_map(|service| service.methods().find(|known| known.name() == method))
+        .unwrap();
+    let client = JsonClient::connect(&node.grpc, Reflection::V1).await.unwrap();
+    let prepare = |request: &mut tonic::Request<_>| {
+        if let Some(value) = basic(user) {
+            request.metadata_mut().insert("authorization", value.parse().unwrap());
+        }
+    };
+    client
+        .call_described(&method, &message.to_string(), prepare)
+        .await
+        .map_err(|status| status.code())
+}
+
+/// Three nodes with one more user, and a connection of the admin to the first.
+async fn start(user: &str, rules: &str) -> (ProcessCluster, Redis) {
+    let flags = &["--set", "auth.password=correct-horse"];
+    let cluster = ProcessCluster::start(Shape { shards: 1, flags, ..Shape::new("memory") }).await;
+    let mut admin = Redis::connect(&cluster.members[0], "default").await;
+    admin
+        .expect(&format!(
+            "ACL SETUSER {user} on >{PASSWORD} {rules} => OK\nMSET k 1 mine 2 theirs 3 => OK"
+        ))
+        .await;
+    (cluster, admin)
+}
+
+async fn walk_commands(node: &Member) {
+    for row in command_table::commands().iter().copied().chain(command_table::subcommands()) {
+        let mut words = Vec::from_iter(row.name.split('|'));
+        if row.has_flag("no_auth") || (!row.subcommands.is_empty() && row.arity != -1) {
+            continue;
+        }
+        words.resize(row.arity.unsigned_abs() as usize, "1");
+        let command = words.join(" ");
+        assert_eq!(
+            Redis::connect(node, STRANGER).await.ask(&command).await,
+            "NOAUTH Authentication required."
+        );
+        let reply = Redis::connect(node, "reader").await.ask(&command).await;
+        let denied =
+            format!("NOPERM User reader has no permissions to run the '{}' command", row.name);
+        let reads = row.has_flag("readonly") && !row.name.starts_with("eval");
+        assert!(
+            if reads { !reply.starts_with("NOPERM") } else { reply == denied },
+            "{command}: {reply}"
+        );
+        let called = grpc(node, "reader", "Call", json!({ "args": words })).await;
+        assert_eq!(called == Err(Code::PermissionDenied), !reads, "{command}");
+    }
+}
+
+async fn walk_rpcs(node: &Member) {
+    let (set, ttl) = (json!({ "key": "k", "value": "v" }), json!({ "seconds": 9 }));
+    let fields = json!({
+        "key": "k", "keys": [{ "key": "k" }], "value": "v", "owner": "eA==", "ttl": ttl, "token": 1, "delta": "1",
+        "args": ["del", "k"], "entries": [set], "operations": [{ "set": set }], "set": set,
+    });
+    for method in POOL.services().flat_map(|service| Vec::from_iter(service.methods())) {
+        let (name, path) =
+            (method.name(), format!("/{}/{}", method.parent_service().full_name(), method.name()));
+        let category =
+            rpc_access::category(&path).unwrap_or_else(|| panic!("{path} has no category"));
+        let mut message = fields.clone();
+        let is_field = |field: &str| {
+            category == Category::Data && method.input().get_field_by_name(field).is_some()
+        };
+        message.as_object_mut().unwrap().retain(|field, _| is_field(field));
+        let expected = if name == "Health" {
+            Ok(json!({ "status": "SERVING" }))
+        } else {
+            Err(Code::Unauthenticated)
+        };
+        assert_eq!(grpc(node, STRANGER, name, message.clone()).await, expected, "{path}");
+        let reply = grpc(node, "reader", name, message).await;
+        match name {
+            "Get" | "Inspect" | "GetRange" | "MultiGet" | "Scan" | "Size" | "Health"
+            | "Routing" => assert!(reply.is_ok(), "{path}: {reply:?}"),
+            "Pipeline" => {
+                assert_eq!(reply.unwrap()["failure"]["detail"]["reason"], "permission_denied")
+            }
+            _ => assert_eq!(reply, Err(Code::PermissionDenied), "{path}"),
+        }
+    }
+    for version in [Reflection::V1, Reflection::V1Alpha] {
+        let client = JsonClient::connect(&node.grpc, version).await.unwrap();
+        assert_eq!(client.services().await.unwrap_err().code(), Code::Unauthenticated);
+    }
+}
+
+/// Another test holds the OpenAPI document to the routes that are served.
+async fn walk_routes(node: &Member) {
+    let document: Value = serde_json::from_str(OPENAPI).unwrap();
+    for (path, item) in document["paths"].as_object().unwrap() {
+        for method in
+            item.as_object().unwrap().keys().filter(|name| item[name]["responses"].is_object())
+        {
+            let (method, path) = (method.to_uppercase(), path.replace("{key}", "k"));
+            let request = format!("{method} {path}");
+            assert!(
+                route_access::category(&method.parse().unwrap(), &path).is_some(),
+                "{request} has no category"
+            );
+            let body = match request.as_str() {
+                "POST /call" => r#"{"args": ["del", "k"]}"#,
+                "POST /cache/batch" => r#"{"operations": [{"op": "delete", "key": "k"}]}"#,
+                _ if method == "PUT" => r#"{"value": 7}"#,
+                _ => "",
+            };
+            let request =
+                if request == "DELETE /cache" { request + "?confirm=flush" } else { request };
+            let (stranger, reader) = (
+                http(node, STRANGER, &request, body).await,
+                http(node, "reader", &request, body).await,
+            );
+            let expected = match (method.as_str(), path.as_str()) {
+                (_, "/health" | "/live" | "/ready") => (200, 200),
+                ("GET" | "HEAD", "/cache/batch") => (401, 404),
+                ("GET" | "HEAD", "/cache" | "/cache/k" | "/openapi.json") => (401, 200),
+                _ => (401, 403),
+            };
+            assert_eq!((stranger.0, reader.0), expected, "{request}: {reader:?}");
+        }
+    }
+    let health: Value =
+        serde_json::from_str(&http(node, STRANGER, "GET /health", "").await.1).unwrap();
+    assert_eq!(health, json!({ "status": "ok", "node": 0, "version": "" }));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_command_rpc_and_route_is_walked_as_a_stranger_and_as_a_reader() {
+    let _turn = half_a_turn().await;
+    let (cluster, mut admin) = start("reader", "%R~* +@read").await;
+    let node = &cluster.members[1];
+    walk_commands(node).await;
+    walk_rpcs(node).await;
+    walk_routes(node).await;
+    admin.expect("DBSIZE => 3\nGET k => 1\nTTL k => -1").await;
+    let mut stranger = Redis::connect(node, STRANGER).await;
+    stranger
+        .expect(
+            "HELLO 2 => ...NOAUTH
+        HELLO 2 AUTH reader wrong => ...WRONGPASS
+        HELLO 2 AUTH reader correct-horse => ...proto 2
+        GET k => 1
+        RESET => RESET
+        GET k => ...NOAUTH",
+        )
+        .await;
+    assert!(stranger.ask("*2\r\n$4\r\nAUTH\r\n$9000").await.contains("may have 8192 bytes"));
+    assert_eq!(stranger.0.read(&mut [0]).await.unwrap(), 0);
+    Redis::connect(node, "default")
+        .await
+        .expect("ACL LOG 1 => ...reason auth context toplevel object AUTH username reader")
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
+    let _turn = half_a_turn().await;
+    let (mut cluster, mut admin) = start("app", "~mine* +@all").await;
+    // One node leads, and the others forward.
+    for node in &cluster.members {
+        Redis::connect(node, "app").await.expect(
+            r#"MGET mine theirs => NOPERM User app has no permissions to access the 'theirs' key
+            KEYS * => mine
+            SCAN 0 COUNT 100 => 0 mine
+            RANDOMKEY => mine
+            FLUSHALL => ...all keys
+            EVAL "return redis.call('get', 'mine')" 0 => 2
+            EVAL "return redis.call('get', 'theirs')" 1 mine => ...the 'theirs' key
+            EVAL "return {redis.acl_check_cmd('get', 'mine'), redis.acl_check_cmd('get', 'k')}" 0 => 1 -1
+            MULTI => OK
+            EVAL "return redis.call('del', 'theirs')" 0 => QUEUED
+            EXEC => ...the 'theirs' key
+            MULTI => OK
+            DEL theirs => ...NOPERM
+            EXEC => ...EXECABORT
+            SELECT 1 => OK
+            MSET mine1 1 => OK
+            KEYS * => mine1
+            CLIENT INFO => ...user=app"#,
+        ).await;
+    }
+    let node = &cluster.members[0];
+    let delete = |key| json!({ "delete": { "key": key } });
+    for (method, message) in [
+        ("Batch", json!({ "operations": [delete("mine"), delete("theirs")] })),
+        (
+            "Batch",
+            json!({ "operations": [delete("mine")], "atomic": true, "watches": [{ "key": "theirs", "version": 1 }] }),
+        ),
+        ("Lock", json!({ "key": "other", "owner": "eA==", "ttl": { "seconds": 9 } })),
+        ("GetOrFill", json!({ "key": "theirs" })),
+        ("Flush", json!({})),
+        ("Backup", json!({})),
+        ("Restore", json!({})),
+    ] {
+        assert_eq!(
+            grpc(node, "app", method, message).await,
+            Err(Code::PermissionDenied),
+            "{method}"
+        );
+    }
+    let scanned = http(node, "app", "GET /cache", "").await.1;
+    assert!(scanned.contains("mine") && !scanned.contains("theirs"), "{scanned}");
+    let script = r#"{"args": ["eval", "return redis.call('del', 'theirs')", "0"]}"#;
+    assert!(http(node, "app", "POST /call", script).await.1.contains("ACL failure"));
+    admin.expect("MGET mine theirs => 2 3").await;
+
+    let id = json!({ "session": BASE64_STANDARD.encode([7; 16]), "sequence": 1 });
+    for (user, count) in [("default", 1), ("app", 2), ("app", 2), ("default", 1)] {
+        let reply =
+            grpc(node, user, "Increment", json!({ "key": "mine2", "delta": 1, "request_id": id }))
+                .await;
+        assert_eq!(reply.unwrap()["value"], count.to_string());
+        let reply = http(node, user, "POST /cache/mine3/increment", "").await.1;
+        assert_eq!(serde_json::from_str::<Value>(&reply).unwrap()["value"], count);
+    }
+    grpc(node, "app", "Rebalance", json!({})).await.unwrap();
+    let log = cluster.process(0).err();
+    for (user, order) in [("default", "ACL SETUSER app"), ("app", "Rebalance")] {
+        let who = format!(r#""user":"{user}","from":"127.0.0.1:"#);
+        assert!(log.lines().any(|line| line.contains(&who) && line.contains(order)), "{log}");
+    }
+    assert!(
+        !(log + &admin.ask("ACL LIST").await + &admin.ask("CLIENT LIST").await).contains(PASSWORD)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_reaches_open_connections_transactions_and_streams() {
+    let _turn = half_a_turn().await;
+    let (cluster, mut admin) = start("app", "~* +@all").await;
+    let node = &cluster.members[2];
+    let (mut open, mut queued) =
+        (Redis::connect(node, "app").await, Redis::connect(node, "app").await);
+    let (requests, stream) = tokio::sync::mpsc::channel(1);
+    let mut request = tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(stream));
+    request.metadata_mut().insert("authorization", basic("app").unwrap().parse().unwrap());
+    let mut replies = client::client(&node.grpc).pipeline(request).await.unwrap().into_inner();
+    for (change, redis, reason) in [
+        ("SETUSER app resetkeys", "NOPERM", "permission_denied"),
+        ("SETUSER app off", "NOAUTH", "wrong_password"),
+        ("SETUSER app resetpass >other", "NOAUTH", "wrong_password"),
+        ("DELUSER app", "NOAUTH", "wrong_password"),
+    ] {
+        admin.expect("ACL SETUSER app on >correct-horse ~* => OK").await;
+        open.wait_for("GET k", "1").await;
+        queued.expect("MULTI => OK\nDEL k => QUEUED").await;
+        admin.ask(&format!("ACL {change}")).await;
+        open.wait_for("GET k", redis).await;
+        queued.expect(&format!("EXEC => ...{redis}")).await;
+        let operation = Some(pb::pipeline_request::Operation::Get(client::get("k")));
+        requests.send(pb::PipelineRequest { operation, ..Default::default() }).await.unwrap();
+        match replies.message().await.unwrap().unwrap().result {
+            Some(pb::pipeline_response::Result::Failure(failure)) => {
+                assert_eq!(failure.detail.unwrap().reason, reason)
+            }
+            other => panic!("{change}: {other:?}"),
+        }
+    }
+    admin.expect("GET k => 1\nACL USERS => default").await;
+}
