@@ -3,11 +3,12 @@
 use std::fmt;
 use std::io::IsTerminal;
 
-use tracing::{Dispatch, Event, Subscriber};
+use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::ParseError;
+use tracing_subscriber::filter::{ParseError, filter_fn};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
+use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -73,6 +74,12 @@ where
     }
 }
 
+/// The HTTP libraries trace the headers of requests, passwords included. No filter enables these lines.
+fn may_hold_headers(event: &Metadata<'_>) -> bool {
+    *event.level() == Level::TRACE
+        && matches!(event.target().split("::").next(), Some("h2" | "hyper" | "tonic" | "axum"))
+}
+
 /// Builds the subscriber that filters, formats and writes log lines.
 fn subscriber<W>(log: &Log, json: bool, ansi: bool, to: W) -> Result<Dispatch, ParseError>
 where
@@ -86,11 +93,16 @@ where
     // The subscriber would report a failed write on standard error. That ends the process if standard error is the
     // stream that fails, for example on a full disk.
     let builder = builder.log_internal_errors(false);
+    let safe = filter_fn(|event| !may_hold_headers(event));
     Ok(if json {
         let builder = builder.json().flatten_event(true);
-        Dispatch::new(builder.map_event_format(|line| NodePrefix { line, json }).finish())
+        Dispatch::new(
+            builder.map_event_format(|line| NodePrefix { line, json }).finish().with(safe),
+        )
     } else {
-        Dispatch::new(builder.map_event_format(|line| NodePrefix { line, json }).finish())
+        Dispatch::new(
+            builder.map_event_format(|line| NodePrefix { line, json }).finish().with(safe),
+        )
     })
 }
 
@@ -152,6 +164,19 @@ mod tests {
         });
         let logged = std::fs::read_to_string(file.path()).unwrap();
         assert!(!logged.contains("Corruption") && logged.lines().count() == 2, "{logged}");
+    }
+
+    #[test]
+    fn no_filter_shows_the_headers_of_requests() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = Log { filter: "trace,h2::hpack=trace".to_owned(), ..Log::default() };
+        let lines = subscriber(&log, false, false, Arc::new(file.reopen().unwrap()));
+        tracing::dispatcher::with_default(&lines.unwrap(), || {
+            tracing::trace!(target: "h2::hpack::decoder", "authorization");
+            tracing::debug!(target: "h2::codec", "received");
+        });
+        let logged = std::fs::read_to_string(file.path()).unwrap();
+        assert!(logged.contains("received") && !logged.contains("authorization"), "{logged}");
     }
 
     #[test]

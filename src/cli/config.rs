@@ -19,7 +19,8 @@ pub enum Command {
 
 pub fn run(command: Command) -> ExitCode {
     let Command::Check { file } = command;
-    match config::load_for_process(Some(file), Vec::new()) {
+    let loaded = config::load_for_process(Some(file), Vec::new());
+    match loaded.and_then(|loaded| loaded.config.load_security().map(|_| loaded)) {
         Ok(loaded) => {
             for warning in &loaded.warnings {
                 eprintln!("warning: {warning}");

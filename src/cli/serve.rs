@@ -1,5 +1,6 @@
 //! `raftcache serve`: one node.
 
+use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -73,13 +74,35 @@ pub struct Args {
     #[arg(long, value_name = "DIRECTIVES")]
     log_filter: Option<String>,
     /// Any other key, for example --set raft.heartbeat=100ms
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    // Several values, so that clap does not quote the last word of `--set auth.password WORD` as unexpected.
+    #[arg(long, value_name = "KEY=VALUE", num_args = 1.., value_parser = KeyValueParser)]
     set: Vec<(String, String)>,
 }
 
+/// Unlike clap's own parsers, it does not repeat a bad argument, which may hold a password.
+#[derive(Clone)]
+struct KeyValueParser;
+
+impl clap::builder::TypedValueParser for KeyValueParser {
+    type Value = (String, String);
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        _: Option<&clap::Arg>,
+        input: &OsStr,
+    ) -> Result<Self::Value, clap::Error> {
+        input.to_str().ok_or_else(|| "not UTF-8".to_owned()).and_then(key_value).map_err(|why| {
+            let message = format!("a value of --set is {why}\n");
+            clap::Error::raw(clap::error::ErrorKind::ValueValidation, message).with_cmd(command)
+        })
+    }
+}
+
 fn key_value(input: &str) -> Result<(String, String), String> {
+    let is_key = |key: &str| !key.is_empty() && !key.trim().contains([':', ' ']);
     match input.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        Some((key, value)) if is_key(key) => Ok((key.to_owned(), value.to_owned())),
         _ => Err("not KEY=VALUE".to_owned()),
     }
 }

@@ -7,6 +7,7 @@ use serde::Serialize;
 use toml::{Table, Value};
 
 use super::Config;
+use super::security::{HIDDEN, is_secret};
 
 /// Values by key, such as `node.id`.
 pub(super) type Values = BTreeMap<String, Value>;
@@ -75,8 +76,15 @@ fn bounds<S: Section + Serialize>(name: &str, section: &S) -> Vec<KeyRange> {
 }
 
 impl Config {
+    /// Secrets are hidden here, so that nothing can print them.
     pub(super) fn values(&self) -> Values {
-        flat(table(self))
+        let mut values = flat(table(self));
+        for (key, value) in &mut values {
+            if is_secret(key) && value.as_str() != Some("") {
+                *value = HIDDEN.into();
+            }
+        }
+        values
     }
 
     /// Every key with its value as TOML, sorted: `("node.id", "0")`.

@@ -11,6 +11,7 @@ use toml::{Table, Value};
 
 use super::keys::{Values, flat, plain, read};
 use super::names::{SHARD_BYTES_FLAG, closest, deprecated, new_name, retired, with_unit};
+use super::security::{SECRET_KEYS, readings_of, secret_problem};
 use super::spelling::{self, readings};
 use super::variables::{self, VariableKind, variable};
 use super::{Config, Error, Problem, data_dir, short, toml_file};
@@ -121,12 +122,14 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
         reader.variable(name, value);
     }
     for Override { flag, key, value } in &sources.flags {
-        reader.assign(&spelling::key(key), &readings(value), ValueSource::Flag(flag.clone()));
+        let key = spelling::key(key);
+        reader.assign(&key, &readings_of(&key, value), ValueSource::Flag(flag.clone()));
     }
     if short_names {
         reader.reply_limit(&sources.env);
     }
     reader.fit_old_keys();
+    reader.warn_of_empty_secrets();
     let SourceReader {
         values,
         mut value_sources,
@@ -252,7 +255,7 @@ impl SourceReader {
     fn variable(&mut self, name: &str, value: &str) {
         match variables::meaning(name, value, &self.defaults) {
             VariableKind::Key(key) => {
-                self.assign(&key, &readings(value), ValueSource::Variable(name.to_owned()))
+                self.assign(&key, &readings_of(&key, value), ValueSource::Variable(name.to_owned()))
             }
             VariableKind::Misspelled(meant) => {
                 let problem = format!("is no setting; did you mean {meant}?");
@@ -313,6 +316,19 @@ impl SourceReader {
             .insert(key.to_owned(), Assignment { name: name.to_owned(), value, origin });
     }
 
+    /// An unset shell variable gives an empty secret, which protects nothing.
+    fn warn_of_empty_secrets(&mut self) {
+        for key in SECRET_KEYS {
+            if let Some(Assignment { value, origin, .. }) = self.assignments.get(key)
+                && value.as_str() == Some("")
+                && !matches!(origin, ValueSource::File(_))
+            {
+                let problem = "is empty, which means not set".to_owned();
+                self.ignored.push(Problem::of(&origin.spelled(key), problem));
+            }
+        }
+    }
+
     /// Adjusts values that were valid under their old names and would break a rule of today.
     fn fit_old_keys(&mut self) {
         let config = read(self.values.clone()).expect("each of the values was read by itself");
@@ -352,6 +368,10 @@ impl SourceReader {
         let Some(default) = self.defaults.get(key) else {
             return self.unknown(key, readings, &origin);
         };
+        if let Some(problem) = secret_problem(key, &readings[0]) {
+            let from = origin.to_string();
+            return self.problems.push(Problem { from, ..Problem::of(key, problem.to_owned()) });
+        }
         match spelling::value(key, default, readings) {
             Ok(value) => {
                 self.values.insert(key.to_owned(), value);

@@ -19,6 +19,7 @@ mod names;
 mod print;
 mod rules;
 mod sections;
+mod security;
 mod short;
 mod spelling;
 #[cfg(test)]

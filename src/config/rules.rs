@@ -73,7 +73,7 @@ impl fmt::Display for Problem {
 }
 
 /// Collects problems.
-struct Validator<'a> {
+pub(super) struct Validator<'a> {
     values: Values,
     /// Keys whose values could not be parsed. Their rules are skipped, because they would only test the defaults.
     unparsed: &'a BTreeSet<String>,
@@ -86,7 +86,7 @@ impl Validator<'_> {
     }
 
     /// Records a problem for the first of `keys` unless the rule `holds`. `keys` are all keys of the rule.
-    fn require(&mut self, holds: bool, keys: &[&str], problem: impl FnOnce() -> String) {
+    pub(super) fn require(&mut self, holds: bool, keys: &[&str], problem: impl FnOnce() -> String) {
         if !holds && !keys.iter().any(|key| self.unparsed.contains(*key)) {
             let value = self.value_text(keys[0]);
             let value = if value.is_empty() { "empty" } else { &value };
@@ -144,6 +144,7 @@ impl Config {
         }
         ORDER.into_iter().for_each(|order| check.order(order));
         self.check_sums(&mut check);
+        self.check_security(&mut check);
         check.problems
     }
 
@@ -245,7 +246,7 @@ impl Config {
 
     /// Settings that are allowed but probably unintended.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings = self.security_warnings();
         let (own, seeds) = (self.advertised().peer, &self.cluster.seeds);
         if !seeds.is_empty() && !seeds.contains(&own) {
             warnings.push(format!(

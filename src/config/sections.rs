@@ -11,6 +11,7 @@ use raftcache_core::types::units::{size, time};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::auth::AuthSettings;
 use crate::controller::Cluster;
 use crate::front::front_handle::Shutdown;
 use crate::front::front_limits::ClientLimits;
@@ -20,6 +21,7 @@ use crate::metrics::legacy::MetricsOptions;
 use crate::raft::settings::RaftSettings;
 use crate::runtime::watchdog;
 use crate::service::{AdmissionLimits, ForwardLimits};
+use crate::tls::TlsSettings;
 use crate::transport::transport_options::PeerOptions;
 
 /// The whole configuration of one node.
@@ -33,6 +35,8 @@ pub struct Config {
     pub advertise: Addresses,
     /// Must be the same on every node when the cluster forms.
     pub cluster: Cluster,
+    pub auth: AuthSettings,
+    pub tls: TlsSettings,
     /// Unused in durability `memory`.
     pub wal: Wal,
     /// Should be the same on every node.

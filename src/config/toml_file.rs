@@ -8,6 +8,8 @@ use raftcache_core::types::units::size;
 use toml::Table;
 
 use super::keys::flat;
+use super::security::is_secret;
+use super::{Config, spelling};
 
 /// Far above any configuration. Bounds the read of a device or a log that was named by mistake.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -72,5 +74,18 @@ fn not_toml(text: &str, error: &toml::de::Error) -> String {
     let line = lines.nth(before.matches('\n').count()).unwrap_or_default();
     let cause = LOOKALIKES.iter().find(|(chars, _)| line.contains(*chars));
     let cause = cause.map_or(String::new(), |(_, cause)| format!("\nthe line has {cause}"));
-    format!("is not TOML: {}{cause}", error.to_string().trim_end())
+    if is_printable(line) {
+        return format!("is not TOML: {}{cause}", error.to_string().trim_end());
+    }
+    let row = before.matches('\n').count() + 1;
+    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+    format!("is not TOML: line {row}, column {column}: {}{cause}", error.message().trim_end())
+}
+
+/// Whether the line sets one known key that is no secret. Any other line may hold a password.
+fn is_printable(line: &str) -> bool {
+    let Some((name, value)) = line.split_once('=') else { return false };
+    let ending = format!(".{}", spelling::key(name.trim()));
+    let is_it = |key: &String| !is_secret(key) && format!(".{key}").ends_with(&ending);
+    !value.contains(['=', '#']) && Config::default().values().keys().any(is_it)
 }

@@ -13,6 +13,17 @@ const SEPARATOR: &str = "__";
 const ADDR: &str = "RAFTCACHE_ADDR";
 /// Our variables that are not configuration keys.
 const OTHERS: [&str; 3] = [ADDR, "RAFTCACHE_CONFIG", short::SWITCH];
+/// Read by the command line client too; without the prefix.
+const OF_CLIENTS: [&str; 8] =
+    ["TLS", "CACERT", "CERT", "KEY", "TLS_SERVER_NAME", "USER", "PASSWORD", "PASSWORD_FILE"];
+/// A variable of the client that may be meant for the node: the key to suggest, and others that have its effect.
+const MISTAKEN_FOR: [(&str, &[&str]); 3] = [
+    ("RAFTCACHE_PASSWORD", &["auth.password", "auth.password_file", "auth.acl_file"]),
+    ("RAFTCACHE_PASSWORD_FILE", &["auth.password_file", "auth.password", "auth.acl_file"]),
+    ("RAFTCACHE_TLS", &["tls.cert"]),
+];
+/// Earlier releases start with a misspelled variable for these keys, so it stays a warning.
+const LATER_KEYS: [&str; 3] = ["auth.", "tls.", "cluster.secret"];
 
 /// The variables of `docker-compose.yml` other than its ports, without the prefix, each with the key that it sets
 /// there. If that key is not set, the user meant the variable for the node itself.
@@ -87,14 +98,15 @@ pub(super) fn meaning(name: &str, value: &str, defaults: &Values) -> VariableKin
         let has_prefix = name.trim().to_ascii_uppercase().starts_with(PREFIX);
         return if has_prefix { VariableKind::Unknown } else { VariableKind::Foreign };
     };
-    if OTHERS.contains(&name) || is_service_link(name, value) {
+    if OTHERS.contains(&name) || OF_CLIENTS.contains(&rest) || is_service_link(name, value) {
         return VariableKind::Foreign;
     }
     let key = rest.to_ascii_lowercase();
     if key.contains(SEPARATOR) || defaults.contains_key(&key) {
         return VariableKind::Key(key.replace(SEPARATOR, "."));
     }
-    let mut known = defaults.keys().map(|key| variable(key)).chain(OTHERS.map(str::to_owned));
+    let keys = defaults.keys().filter(|key| !LATER_KEYS.iter().any(|later| key.starts_with(later)));
+    let mut known = keys.map(|key| variable(key)).chain(OTHERS.map(str::to_owned));
     let meant = known.find(|known| near(name, &known.replace(SEPARATOR, "_")));
     meant.map_or(VariableKind::Unknown, VariableKind::Misspelled)
 }
@@ -131,6 +143,14 @@ pub(super) fn ignored(
     is_given: impl Fn(&str) -> bool,
 ) -> Vec<Problem> {
     let warning = |(name, value): &(String, String)| {
+        if let Some((_, keys)) = MISTAKEN_FOR.iter().find(|(known, _)| known == name)
+            && !keys.iter().any(|key| is_given(key))
+        {
+            let meant = variable(keys[0]);
+            let problem =
+                format!("is for clients and does not protect this node; did you mean {meant}?");
+            return Some(Problem::of(name, problem));
+        }
         if name == data_dir::VARIABLE
             || !matches!(meaning(name, value, defaults), VariableKind::Unknown)
         {

@@ -1,5 +1,6 @@
 //! How a cluster is formed.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
@@ -7,6 +8,8 @@ use raftcache_core::section;
 use raftcache_core::types::limits;
 use raftcache_core::types::units::{size, time};
 use serde::{Deserialize, Deserializer};
+
+use crate::runtime::secret::Secret;
 
 section! {
     /// Section `cluster`. Most keys apply only when the cluster is formed.
@@ -34,10 +37,21 @@ section! {
         /// other nodes. Unlike the other keys it applies at any time. The same on every node.
         #[serde(with = "time")]
         replace_after: Duration = time::secs(300), time::secs(10)..=time::secs(7 * 24 * 3600);
+        /// Nodes prove to each other that they know it, on connections without TLS. With several lines, a node dials
+        /// with the first and accepts each.
+        secret: Secret = Secret::default();
+        /// A file that holds this secret.
+        secret_file: PathBuf = PathBuf::new();
+        /// False while a running cluster gets its secret: nodes without one are still served.
+        secret_required: bool = true;
     }
 }
 
 impl Cluster {
+    pub fn has_secret(&self) -> bool {
+        !self.secret.is_empty() || !self.secret_file.as_os_str().is_empty()
+    }
+
     /// The number of nodes that form the cluster: `expected_nodes`, or the number of seeds if that is 0.
     pub fn expected(&self) -> usize {
         match self.expected_nodes {

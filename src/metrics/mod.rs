@@ -2,6 +2,7 @@
 //! `docs/reference/metrics.md` lists them for operators.
 
 pub mod budgets;
+pub mod denials;
 pub mod legacy;
 pub mod process;
 
@@ -16,6 +17,7 @@ use prometheus::{
 use raftcache_core::types::ids::GroupId;
 
 use self::budgets::Budgets;
+use self::denials::DenialLog;
 
 /// Prefix of all metric names except the process metrics.
 const PREFIX: &str = "raftcache";
@@ -81,6 +83,13 @@ pub struct Metrics {
     pub build_level: IntGauge,
     /// 1 if the upgrade could finish, and has not.
     pub upgrade_pending: IntGauge,
+    pub denials: Arc<DenialLog>,
+    /// Unix time at which the certificate in use expires, by file.
+    pub tls_expiry: IntGaugeVec,
+    /// 1 while the TLS files are unusable and the node keeps the previous ones.
+    pub tls_reload_failing: IntGauge,
+    /// Connections that failed the TLS handshake or the proof of a peer, by protocol.
+    pub handshakes_failed: IntCounterVec,
     /// Scripts in this node's cache.
     pub scripts_cached: IntGauge,
     /// Bytes of their texts.
@@ -344,6 +353,22 @@ impl Metrics {
             cluster_level: r.gauge("cluster_level", "The cluster's level"),
             build_level: r.gauge("build_level", "The highest level of this node's build"),
             upgrade_pending: r.gauge("upgrade_pending", "1 if raftcache upgrade finish is due"),
+            denials: Arc::new(DenialLog::new(r.counters(
+                "access_denied_total",
+                "Requests without a valid user or a right",
+                &["reason"],
+            ))),
+            tls_expiry: r.gauges(
+                "tls_expiry_timestamp_seconds",
+                "Unix time at which the certificate expires",
+                &["file"],
+            ),
+            tls_reload_failing: r.gauge("tls_reload_failing", "1 while the TLS files are unusable"),
+            handshakes_failed: r.counters(
+                "handshakes_failed_total",
+                "Connections that failed TLS or the proof of a peer",
+                &["protocol"],
+            ),
             scripts_cached: r.gauge("scripts_cached", "Scripts in this node's cache"),
             scripts_cached_bytes: r.gauge("scripts_cached_bytes", "Bytes of cached script texts"),
             shard_bytes: r.gauges("shard_bytes", "Logical bytes held", shard),

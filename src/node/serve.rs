@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use raftcache_core::types::NodeId;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
@@ -16,14 +18,20 @@ use super::memory_guard;
 use crate::config::Config;
 use crate::controller::JoinState;
 use crate::front::front_handle::Shutdown;
+use crate::front::socket::listen::ClientPort;
 use crate::front::{
     FrontHandle, FrontLimits, RespListeners, serve_grpc, serve_http_with, serve_resp,
 };
+use crate::runtime::task::spawn;
 use crate::service::Execute;
-use crate::transport::server;
+use crate::tls::ClientProtocol;
+use crate::transport::peer_security::PeerSecurity;
+use crate::transport::server::PeerService;
+use crate::transport::tcp_peer::TcpTransport;
 
 /// Connections that wait to be accepted; the system may allow fewer.
 const BACKLOG: u32 = 1024;
+const NO_THREAD: &str = "cannot start the thread for TLS handshakes";
 
 /// A node whose front ends are open.
 pub struct RunningNode {
@@ -32,20 +40,30 @@ pub struct RunningNode {
     grpc: FrontHandle,
     http: FrontHandle,
     resp: FrontHandle,
-    peers: tokio::task::JoinHandle<Option<()>>,
+    /// The peer server and the reload of certificates; `peers_cancel` ends both.
+    tasks: Vec<tokio::task::JoinHandle<Option<()>>>,
     fronts_cancel: CancellationToken,
     peers_cancel: CancellationToken,
     times: Shutdown,
 }
 
+/// Opens the environment, with a transport that proves this node to its peers.
+async fn open(config: Config) -> anyhow::Result<(Environment, DataDir, Arc<PeerSecurity>)> {
+    let opened = tokio::task::spawn_blocking(move || {
+        // First, so that a bad certificate leaves the data directory unchanged.
+        let security = Arc::new(config.load_security()?);
+        let (environment, data) = Environment::open(&config)?;
+        let (id, metrics) = (NodeId(config.node.id), Arc::clone(&environment.metrics));
+        let transport = TcpTransport::secured(id, metrics, config.peer, Arc::clone(&security));
+        Ok((Environment { transport, ..environment }, data, security))
+    });
+    opened.await?
+}
+
 /// Opens the data directory and the front ends, and starts the node.
 pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
     let config = &memory_guard::fitted(config);
-    let opened = {
-        let config = config.clone();
-        tokio::task::spawn_blocking(move || Environment::open(&config)).await?
-    };
-    let (environment, data) = opened?;
+    let (environment, data, security) = open(config.clone()).await?;
     let listen = &config.listen;
     let peer = Port::bind("listen.peer", listen.peer)?.listen()?;
     let grpc = Port::bind("listen.grpc", listen.grpc)?;
@@ -55,11 +73,23 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
     let resp_cluster = resp_cluster.transpose()?;
     let metrics = Arc::clone(&environment.metrics);
     let node = Node::start(config, environment).await?;
-    let ports = || {
-        let (plain, cluster) = (resp.listen()?, resp_cluster.map(Port::listen).transpose()?);
-        anyhow::Ok((grpc.listen()?, http.listen()?, RespListeners { plain, cluster }))
+    let (fronts_cancel, peers_cancel) = (CancellationToken::new(), CancellationToken::new());
+    let (id, options, cancel) = (NodeId(config.node.id), config.peer.clone(), peers_cancel.clone());
+    let peers = PeerService::new(id, node.handler(), Arc::clone(&metrics), options, cancel);
+    let open = |port: Port, protocol| {
+        ClientPort::new(port.listen()?, protocol, security.certificates.as_ref(), &metrics)
+            .context(NO_THREAD)
     };
-    let (grpc, http, resp) = match ports() {
+    let ports = || {
+        let cluster = resp_cluster.map(|port| open(port, ClientProtocol::Resp)).transpose()?;
+        anyhow::Ok((
+            open(grpc, ClientProtocol::Grpc)?,
+            open(http, ClientProtocol::Http)?,
+            RespListeners { plain: open(resp, ClientProtocol::Resp)?, cluster },
+            peers.secured(Arc::clone(&security)).context(NO_THREAD)?,
+        ))
+    };
+    let (grpc, http, resp, peers) = match ports() {
         Ok(ports) => ports,
         // Another process has started to listen on the address since the bind.
         Err(error) => {
@@ -67,10 +97,11 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
             return Err(error);
         }
     };
-    let (fronts_cancel, peers_cancel) = (CancellationToken::new(), CancellationToken::new());
-    let id = NodeId(config.node.id);
-    let (handler, options, cancel) = (node.handler(), config.peer.clone(), peers_cancel.clone());
-    let peers = server::serve(id, peer, handler, Arc::clone(&metrics), options, cancel);
+    let mut tasks = vec![peers.serve(peer)];
+    tasks.extend(security.certificates.clone().map(|certificates| {
+        let watch = certificates.watch(Arc::clone(&metrics));
+        spawn("certificate reload", peers_cancel.clone().run_until_cancelled_owned(watch).map(drop))
+    }));
     let service = Arc::new(node.service().clone());
     let front = FrontLimits {
         commands: config.limits,
@@ -90,7 +121,7 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
     );
     let resp = serve_resp(resp, service, front, id, &metrics, fronts_cancel.clone());
     let times = config.shutdown;
-    Ok(RunningNode { node, data, grpc, http, resp, peers, fronts_cancel, peers_cancel, times })
+    Ok(RunningNode { node, data, grpc, http, resp, tasks, fronts_cancel, peers_cancel, times })
 }
 
 /// Runs one node until `cancel`, then stops it gracefully.
@@ -164,7 +195,7 @@ impl RunningNode {
         self.node.stop().await;
         self.peers_cancel.cancel();
         // A panicked task has been logged by its guard.
-        let _ = self.peers.await;
+        join_all(self.tasks).await;
         let data = self.data;
         tokio::task::spawn_blocking(move || data.close()).await?
     }

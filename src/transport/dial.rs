@@ -8,20 +8,22 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use raftcache_core::types::NodeId;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::frame::{Frame, HELLO_BYTES, Hello};
+use super::frame::{Frame, Hello};
 use super::frame_socket::FrameSocket;
 use super::link::{Link, QueueStatus};
+use super::peer_security::PeerSecurity;
 use super::transport_options::PeerOptions;
 use super::yield_once::YieldOnce;
 use super::{other_cluster, other_protocol};
 use crate::metrics::Metrics;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::now;
+use crate::runtime::log_limit::LogLimit;
+use crate::tls::{MaybeTls, explain};
 
 /// A peer is logged as unreachable only after this time, which exceeds a restart or a staggered start.
 const LOG_UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
@@ -34,6 +36,9 @@ pub struct Dialer {
     pub metrics: Arc<Metrics>,
     /// The cluster we belong to; 0 while we know none.
     pub cluster: watch::Receiver<u128>,
+    pub security: Arc<PeerSecurity>,
+    /// Limits the log lines about refused handshakes.
+    pub warned: Arc<LogLimit<String>>,
 }
 
 impl Dialer {
@@ -107,14 +112,13 @@ impl Dialer {
         let generation = link.connecting();
         let connected = TcpStream::connect(address).await;
         let connected = connected.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
-        let mut stream =
-            connected.map_err(|error| format!("cannot connect to {address}: {error}"))?;
+        let socket = connected.map_err(|error| format!("cannot connect to {address}: {error}"))?;
         let ours = *self.cluster.borrow();
         let PeerOptions { protocol, .. } = self.options;
-        let hello = Hello { protocol, node: self.self_node.0, cluster_id: ours };
-        let theirs = exchange_hellos(&mut stream, hello).await;
-        let hello =
-            theirs.map_err(|error| format!("{address} did not complete the handshake: {error}"))?;
+        let own = Hello { protocol, node: self.self_node.0, cluster_id: ours };
+        let failed = |error| self.handshake_failed(address, &error);
+        let mut dialed = self.security.dial(socket).await.map_err(failed)?;
+        let hello = dialed.exchange_hellos(own).await.map_err(failed)?;
         let hello =
             hello.ok_or_else(|| format!("{address} is not the peer port of a raftcache node"))?;
         if hello.protocol != protocol {
@@ -130,6 +134,7 @@ impl Dialer {
                 return Err(other_cluster(&format!("{expected} at {address}"), theirs, ours));
             }
         }
+        let stream = dialed.finish(own, hello).await.map_err(failed)?;
         Ok(OutboundConnection {
             socket: FrameSocket::new(stream, &self.options),
             link: Arc::clone(link),
@@ -139,20 +144,21 @@ impl Dialer {
             step: YieldOnce::default(),
         })
     }
-}
 
-/// Sends our hello and reads the peer's; `None` if its bytes are not a hello.
-async fn exchange_hellos(stream: &mut TcpStream, ours: Hello) -> io::Result<Option<Hello>> {
-    stream.write_all(&ours.encode()).await?;
-    let mut theirs = [0; HELLO_BYTES];
-    stream.read_exact(&mut theirs).await?;
-    Ok(Hello::decode(theirs))
+    /// Describes the failure. A refusal is logged at once, because a joining node retries its seeds silently.
+    fn handshake_failed(&self, address: &str, error: &io::Error) -> String {
+        let detail = format!("{address} did not complete the handshake: {}", explain(error));
+        if error.kind() == io::ErrorKind::InvalidData && self.warned.allows(detail.clone()) {
+            tracing::warn!("{detail}");
+        }
+        detail
+    }
 }
 
 /// An established connection: writes queued frames in batches and reads replies. Resolves to the reason when it
 /// breaks.
 struct OutboundConnection {
-    socket: FrameSocket<TcpStream>,
+    socket: FrameSocket<MaybeTls>,
     link: Arc<Link>,
     generation: u64,
     metrics: Arc<Metrics>,

@@ -195,11 +195,12 @@ mod tests {
             Confirm,
             Level,
             Script,
+            Users,
         ];
         for (tag, kind) in (1..).zip(kinds) {
             assert_eq!(kind.tag(), tag);
             assert_eq!(FrameKind::from_tag(tag), Some(kind));
         }
-        assert!([0, 15, u8::MAX].iter().all(|tag| FrameKind::from_tag(*tag).is_none()));
+        assert!([0, 16, u8::MAX].iter().all(|tag| FrameKind::from_tag(*tag).is_none()));
     }
 }

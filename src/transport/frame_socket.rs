@@ -42,6 +42,8 @@ pub struct FrameSocket<S> {
     silence_max: Duration,
     /// The last write found the socket full.
     is_blocked: bool,
+    /// The stream has taken bytes that the kernel has not; only with TLS.
+    is_buffering: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
@@ -63,6 +65,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
             peer_active_at: now(),
             silence_max: options.keepalive_interval + options.keepalive_timeout,
             is_blocked: false,
+            is_buffering: false,
         }
     }
 
@@ -145,6 +148,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
     /// # Errors
     /// If the connection broke.
     pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.is_buffering {
+            // First: a write into the stream's buffer would count as progress of the peer.
+            ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+            (self.is_buffering, self.is_blocked, self.peer_active_at) = (false, false, now());
+        }
         if !self.gathered.is_empty() {
             self.pieces.push_back(self.gathered.split().freeze());
         }
@@ -177,7 +185,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
                 piece.advance(written);
             }
         }
-        Poll::Ready(Ok(()))
+        let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+        if flushed.is_pending() {
+            (self.is_buffering, self.is_blocked) = (true, true);
+        }
+        flushed
     }
 
     /// Queues a keepalive if nothing was sent recently, and checks that the peer is alive. Incoming bytes show that

@@ -2,15 +2,17 @@
 //!
 //! The path of a call: [`tcp_peer`] -> [`link`] (queue) -> [`dial`] (one write for all queued frames) -> the peer's
 //! [`server`] and [`peer_connection`] -> its [`Handler`] -> back over the same connection -> [`dial`] -> [`link`]
-//! (the waiting caller). [`frame`] defines the wire format, and [`frame_socket`] carries it over TCP; TLS would go
-//! there. [`sim`] replaces all of it under virtual time.
+//! (the waiting caller). [`frame`] defines the wire format, and [`frame_socket`] carries it after the handshake of
+//! [`peer_security`]. [`sim`] replaces all of it under virtual time.
 
 pub mod cluster_clock;
+pub mod cluster_secret;
 pub mod dial;
 pub mod frame;
 pub mod frame_socket;
 pub mod link;
 pub mod peer_connection;
+pub mod peer_security;
 pub mod server;
 #[cfg(feature = "testing")]
 pub mod sim;
@@ -61,6 +63,8 @@ pub enum FrameKind {
     Level = 13,
     /// Read a loaded script at the controller's leader. Sent from level 2 on.
     Script = 14,
+    /// Exchange the newest users. A build of level 1 refuses it as unknown.
+    Users = 15,
 }
 
 impl FrameKind {
@@ -81,6 +85,7 @@ impl FrameKind {
             12 => FrameKind::Confirm,
             13 => FrameKind::Level,
             14 => FrameKind::Script,
+            15 => FrameKind::Users,
             _ => return None,
         })
     }

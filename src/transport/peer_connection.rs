@@ -13,8 +13,6 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, Stream as _};
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use raftcache_core::types::{GroupId, NodeId};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::UNKNOWN_KIND;
 use super::frame::{Frame, Status};
@@ -23,6 +21,7 @@ use super::transport_options::PeerOptions;
 use super::yield_once::YieldOnce;
 use super::{FrameKind, Handler, PeerRefusal, other_cluster};
 use crate::metrics::Metrics;
+use crate::tls::{MaybeTls, close_gracefully};
 
 /// Reads per turn, before the replies so far are sent.
 const READS_PER_TURN: usize = 16;
@@ -36,7 +35,7 @@ pub struct InboundConnection {
     /// The cluster that the peer named when it connected; 0 if it knew none. The peer reconnects when it learns its
     /// cluster.
     cluster_id: u128,
-    socket: FrameSocket<TcpStream>,
+    socket: FrameSocket<MaybeTls>,
     handler: Arc<dyn Handler>,
     metrics: Arc<Metrics>,
     in_flight_max: usize,
@@ -77,7 +76,7 @@ impl InboundConnection {
     /// Serves the peer `from` after the handshake.
     pub fn new(
         (from, cluster_id): (NodeId, u128),
-        stream: TcpStream,
+        stream: MaybeTls,
         handler: Arc<dyn Handler>,
         metrics: Arc<Metrics>,
         options: &PeerOptions,
@@ -268,14 +267,6 @@ impl InboundConnection {
         if std::future::poll_fn(|cx| self.socket.poll_flush(cx)).await.is_ok() {
             close_gracefully(self.socket.into_stream()).await;
         }
-    }
-}
-
-/// Closes this side, and waits until the other one has read all and closes its own. Further input is discarded.
-pub async fn close_gracefully(mut stream: TcpStream) {
-    let mut rest = vec![0; GATHERED_BYTES];
-    if stream.shutdown().await.is_ok() {
-        while stream.read(&mut rest).await.is_ok_and(|read| read > 0) {}
     }
 }
 

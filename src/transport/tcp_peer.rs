@@ -13,10 +13,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::dial::Dialer;
 use super::link::Link;
+use super::peer_security::PeerSecurity;
+use super::server::REFUSAL_LOG_INTERVAL;
 use super::transport_options::PeerOptions;
 use super::{Error, FrameKind, Pieces, Transport};
 use crate::metrics::Metrics;
 use crate::runtime::clock::Instant;
+use crate::runtime::log_limit::LogLimit;
 use crate::runtime::task::spawn;
 
 /// Calls peers over TCP. Dropping it ends its connections.
@@ -40,10 +43,28 @@ struct Peer {
 impl TcpTransport {
     /// A transport that knows no peer yet.
     pub fn new(self_node: NodeId, metrics: Arc<Metrics>, options: PeerOptions) -> Arc<Self> {
+        Self::secured(self_node, metrics, options, Arc::default())
+    }
+
+    /// As `new`, with proofs in each handshake.
+    pub fn secured(
+        self_node: NodeId,
+        metrics: Arc<Metrics>,
+        options: PeerOptions,
+        security: Arc<PeerSecurity>,
+    ) -> Arc<Self> {
+        let warned = Arc::new(LogLimit::new(REFUSAL_LOG_INTERVAL));
         let cancel = CancellationToken::new();
         let cluster = watch::Sender::new(0);
         Arc::new(TcpTransport {
-            dialer: Dialer { self_node, options, metrics, cluster: cluster.subscribe() },
+            dialer: Dialer {
+                self_node,
+                options,
+                metrics,
+                cluster: cluster.subscribe(),
+                security,
+                warned,
+            },
             cluster,
             peers: RwLock::new(HashMap::new()),
             _cancel_on_drop: cancel.clone().drop_guard(),

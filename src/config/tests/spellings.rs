@@ -154,7 +154,8 @@ fn an_unknown_variable_changes_nothing_and_is_warned_of() {
         assert_eq!((&loaded.config, loaded.warnings), (&unchanged, vec![warning]));
     }
     let secret = ("RAFTCACHE_PASSWORD", "secret");
-    let warning = "RAFTCACHE_PASSWORD is no setting and is ignored";
+    let warning = "RAFTCACHE_PASSWORD is for clients and does not protect this node; \
+        did you mean RAFTCACHE_AUTH__PASSWORD?";
     assert_eq!(with_variables(&[secret]).warnings, [warning]);
     assert_eq!(told("cluster.shards = 0", &[secret], vec![])[1], warning, "beside an error too");
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 use raftcache_core::types::Error;
 
+use super::client_identity::ClientIdentity;
 use crate::front::front_limits::ClientLimits;
 use crate::reply_budget::ConnectionReplyBudget;
 use crate::runtime::clock::{Instant, now};
@@ -87,6 +88,7 @@ impl CloseReason {
 /// The activity of one connection. Times are microseconds since it was accepted.
 #[derive(Debug)]
 pub struct Activity {
+    pub client: ClientIdentity,
     accepted: Instant,
     timeouts: ConnTimeouts,
     operations_max: usize,
@@ -123,6 +125,7 @@ impl Activity {
         replies: Arc<ConnectionReplyBudget>,
     ) -> Self {
         Activity {
+            client: ClientIdentity::default(),
             accepted: now(),
             timeouts,
             operations_max,

@@ -10,7 +10,6 @@ use std::task::{Context, Poll, ready};
 use prometheus::{IntCounterVec, IntGauge};
 use raftcache_client::shared::cork::Corked;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
@@ -18,11 +17,13 @@ use tonic::transport::server::Connected;
 use super::activity::{Activity, CloseReason};
 use super::limiter::ConnectionPermit;
 use super::tracking::ConnectionHandle;
+use super::wrong_transport::refuse_tls;
 use crate::runtime::clock::Instant;
+use crate::tls::{MaybeTls, TLS_PREFIX};
 
 /// A client's connection. Dropping it releases its permit.
 pub struct Connection {
-    socket: Corked,
+    socket: Corked<MaybeTls>,
     activity: Arc<Activity>,
     /// Fires when the next verdict is due.
     timer: Pin<Box<Sleep>>,
@@ -40,7 +41,7 @@ pub struct Connection {
 impl Connection {
     /// A connection accepted now.
     pub(super) fn new(
-        socket: TcpStream,
+        socket: MaybeTls,
         activity: Arc<Activity>,
         open: IntGauge,
         closed: IntCounterVec,
@@ -72,12 +73,12 @@ impl Connection {
 
     /// The address that the client connected to, if the connection is still there.
     pub fn local_address(&self) -> Option<SocketAddr> {
-        self.socket.as_ref().local_addr().ok()
+        self.socket.as_ref().tcp().local_addr().ok()
     }
 
     /// The connection's file descriptor.
     pub fn descriptor(&self) -> i32 {
-        self.socket.as_ref().as_raw_fd()
+        self.socket.as_ref().tcp().as_raw_fd()
     }
 
     /// Ready when the connection is to be closed; otherwise the task is woken when it may be.
@@ -175,7 +176,15 @@ impl AsyncRead for Connection {
         }
         let before = buf.filled().len();
         if let Poll::Ready(read) = Pin::new(&mut this.socket).poll_read(cx, buf) {
-            this.silent = None;
+            if this.silent.is_some() {
+                this.silent = None;
+                if let MaybeTls::Plain(socket) = this.socket.as_ref()
+                    && buf.filled()[before..].starts_with(&TLS_PREFIX)
+                {
+                    buf.set_filled(before);
+                    return Poll::Ready(Err(refuse_tls(socket)));
+                }
+            }
             let (now_us, stall_us) = this.activity.has_read(buf.filled().len() - before);
             // It may be a request, whose answer must be taken.
             this.check_by(now_us.saturating_add(stall_us));
@@ -219,10 +228,13 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx)
+        let flushed = Pin::new(&mut self.socket).poll_flush(cx);
+        // A flush of plain TCP always succeeds, so it shows no progress of the client.
+        if self.socket.as_ref().is_tls() { self.written(cx, flushed) } else { flushed }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(cx)
+        let closed = Pin::new(&mut self.socket).poll_shutdown(cx);
+        self.written(cx, closed)
     }
 }

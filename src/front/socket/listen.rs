@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
-use futures_util::{Stream, stream};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use prometheus::{IntCounter, IntCounterVec, IntGauge};
 use rustix::io::Errno;
 use rustix::net::sockopt::{self, set_socket_send_buffer_size};
@@ -15,12 +15,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use super::activity::{Activity, CloseReason, ConnTimeouts};
+use super::client_handshake::ClientHandshake;
 use super::connection::Connection;
 use super::limiter::{ConnectionLimiter, ConnectionPermit, Full};
 use super::tracking::ConnectionHandle;
 use crate::front::front_limits::ClientLimits;
 use crate::metrics::Metrics;
 use crate::reply_budget::NodeReplyBudget;
+use crate::runtime::task::guarded;
+use crate::tls::{Certificates, ClientProtocol, HandshakeThread, MaybeTls, PortTls};
 
 /// What the kernel holds of replies for one client: by itself it takes up to 4 MiB, which no budget counts and a
 /// container pays for. Enough for 500 MB/s with a round trip of a millisecond.
@@ -32,11 +35,59 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(100);
 const KEEPALIVE_PROBES: u32 = 3;
+/// Handshakes get about a quarter of a processor that serves requests, and all of an idle one. With much less, new
+/// clients and probes time out on a busy machine.
+const HANDSHAKE_NICE: i32 = 5;
+
+/// A listening socket for clients.
+#[derive(Debug)]
+pub struct ClientPort {
+    pub socket: TcpListener,
+    tls: Option<(ClientHandshake, HandshakeThread)>,
+}
+
+impl ClientPort {
+    /// A port with TLS, if the settings of `certificates` enable it. Fails if no thread can be started.
+    pub fn new(
+        socket: TcpListener,
+        protocol: ClientProtocol,
+        certificates: Option<&Arc<Certificates>>,
+        metrics: &Metrics,
+    ) -> io::Result<Self> {
+        let Some(certificates) = certificates.filter(|it| it.mode(protocol) != PortTls::Off) else {
+            return Ok(socket.into());
+        };
+        let handshake = ClientHandshake::new(Arc::clone(certificates), protocol, metrics);
+        Ok(ClientPort { socket, tls: Some((handshake, HandshakeThread::start(HANDSHAKE_NICE)?)) })
+    }
+}
+
+impl From<TcpListener> for ClientPort {
+    fn from(socket: TcpListener) -> Self {
+        ClientPort { socket, tls: None }
+    }
+}
 
 /// A listening socket with a limit of connections.
-#[derive(Debug)]
 pub struct Listener {
-    socket: TcpListener,
+    acceptor: Acceptor,
+    /// With TLS, until the first connection is asked for.
+    tls: Option<(ClientHandshake, HandshakeThread)>,
+    /// From then on: the connections that have finished their handshakes.
+    established: Option<BoxStream<'static, (Connection, SocketAddr)>>,
+}
+
+/// An accepted connection within the limits. It counts towards them during its handshake too.
+struct AdmittedClient {
+    peer: SocketAddr,
+    activity: Arc<Activity>,
+    permit: ConnectionPermit,
+}
+
+/// Accepts sockets within the limits.
+#[derive(Clone)]
+struct Acceptor {
+    socket: Arc<TcpListener>,
     protocol: &'static str,
     limits: ClientLimits,
     timeouts: ConnTimeouts,
@@ -56,15 +107,15 @@ impl Listener {
     /// has one. When `cancel` is cancelled, connections that have sent nothing are closed: the server would wait for
     /// their first request.
     pub fn new(
-        socket: TcpListener,
+        ClientPort { socket, tls }: ClientPort,
         protocol: &'static str,
         greeting_bytes: Option<usize>,
         limits: ClientLimits,
         metrics: &Metrics,
         cancel: CancellationToken,
     ) -> Self {
-        Listener {
-            socket,
+        let acceptor = Acceptor {
+            socket: Arc::new(socket),
             protocol,
             limits,
             timeouts: ConnTimeouts::new(&limits, greeting_bytes),
@@ -80,41 +131,86 @@ impl Listener {
             refused: metrics.refused.with_label_values(&["connections"]),
             refused_address: metrics.refused.with_label_values(&["address_connections"]),
             cancel,
-        }
+        };
+        Listener { acceptor, tls, established: None }
     }
 
     /// Leaves quiet connections open, unless an operator has set a time-out or connections run short.
     #[must_use]
-    pub fn keeping_quiet(self) -> Self {
-        Listener { timeouts: ConnTimeouts::keeping_quiet(&self.limits), keeps_quiet: true, ..self }
+    pub fn keeping_quiet(mut self) -> Self {
+        self.acceptor.timeouts = ConnTimeouts::keeping_quiet(&self.acceptor.limits);
+        self.acceptor.keeps_quiet = true;
+        self
     }
 
     /// A listener on another socket. The connections of both count towards the same limits and budgets.
     #[must_use]
-    pub fn sharing_limits(&self, socket: TcpListener) -> Self {
-        Listener {
-            socket,
-            protocol: self.protocol,
-            limits: self.limits,
-            timeouts: self.timeouts,
-            keeps_quiet: self.keeps_quiet,
-            limiter: Arc::clone(&self.limiter),
-            replies: Arc::clone(&self.replies),
-            open: self.open.clone(),
-            closed: self.closed.clone(),
-            refused: self.refused.clone(),
-            refused_address: self.refused_address.clone(),
-            cancel: self.cancel.clone(),
+    pub fn sharing_limits(&self, ClientPort { socket, tls }: ClientPort) -> Self {
+        let acceptor = Acceptor { socket: Arc::new(socket), ..self.acceptor.clone() };
+        Listener { acceptor, tls, established: None }
+    }
+
+    /// The next connection within the limits, after its TLS handshake. Cancelling it loses no connection.
+    pub async fn next(&mut self) -> (Connection, SocketAddr) {
+        if let Some((handshake, thread)) = self.tls.take() {
+            self.established = Some(thread.run(self.acceptor.clone().handshakes(handshake)));
+        }
+        if let Some(established) = &mut self.established {
+            return established.next().await.expect("the thread accepts until it is dropped");
+        }
+        let (socket, client) = self.acceptor.accept().await;
+        self.acceptor.connection(socket.into(), client)
+    }
+
+    /// The connections as tonic takes them.
+    pub fn into_stream(self) -> impl Stream<Item = io::Result<Connection>> {
+        stream::unfold(self, |mut listener| async move {
+            let (connection, _) = listener.next().await;
+            Some((Ok(connection), listener))
+        })
+    }
+}
+
+impl Acceptor {
+    fn handshakes(
+        self,
+        handshake: ClientHandshake,
+    ) -> BoxStream<'static, (Connection, SocketAddr)> {
+        let started = stream::unfold(Arc::new((self, handshake)), |port| async {
+            let ((socket, client), own) = (port.0.accept().await, Arc::clone(&port));
+            let established = async move { own.0.establish(&own.1, socket, client).await };
+            Some((guarded("client handshake", established), port))
+        });
+        // Each handshake holds a permit, which bounds their number.
+        let finished = started.buffer_unordered(usize::MAX);
+        finished.filter_map(|established| std::future::ready(established.flatten())).boxed()
+    }
+
+    async fn establish(
+        &self,
+        handshake: &ClientHandshake,
+        socket: TcpStream,
+        client: AdmittedClient,
+    ) -> Option<(Connection, SocketAddr)> {
+        let deadline = client.activity.at(0) + self.limits.handshake_timeout.duration();
+        match handshake.run(socket, &client.activity.client, deadline).await {
+            Ok(stream) => Some(self.connection(stream, client)),
+            Err(error) => {
+                if error.kind() == io::ErrorKind::TimedOut {
+                    self.closed.with_label_values(&[CloseReason::Handshake.name()]).inc();
+                }
+                tracing::debug!(protocol = self.protocol, peer = %client.peer, %error, "no handshake");
+                None
+            }
         }
     }
 
-    /// The next connection within the limits.
-    pub async fn next(&mut self) -> (Connection, SocketAddr) {
+    async fn accept(&self) -> (TcpStream, AdmittedClient) {
         loop {
             match self.socket.accept().await {
                 Ok((socket, peer)) => {
-                    if let Some(connection) = self.admit(socket, peer) {
-                        return (connection, peer);
+                    if let Some(admitted) = self.admit(socket, peer) {
+                        return admitted;
                     }
                 }
                 Err(error) if is_of_the_peer(&error) => {}
@@ -147,9 +243,10 @@ impl Listener {
         })
     }
 
-    fn admit(&self, socket: TcpStream, peer: SocketAddr) -> Option<Connection> {
+    fn admit(&self, socket: TcpStream, peer: SocketAddr) -> Option<(TcpStream, AdmittedClient)> {
         let (in_flight_max, replies) = (self.limits.connection_in_flight_max, self.replies.share());
         let activity = Arc::new(Activity::new(self.timeouts, in_flight_max, replies));
+        activity.client.address.get_or_init(|| peer);
         let permit = match self.permit(peer.ip(), &activity) {
             Ok(permit) => permit,
             Err(full) => {
@@ -173,16 +270,13 @@ impl Listener {
         {
             tracing::debug!(protocol = self.protocol, %peer, %error, "no TCP keepalive");
         }
-        let (open, closed) = (self.open.clone(), self.closed.clone());
-        Some(Connection::new(socket, activity, open, closed, self.cancel.clone(), permit))
+        Some((socket, AdmittedClient { peer, activity, permit }))
     }
 
-    /// The connections as tonic takes them.
-    pub fn into_stream(self) -> impl Stream<Item = io::Result<Connection>> {
-        stream::unfold(self, |mut listener| async move {
-            let (connection, _) = listener.next().await;
-            Some((Ok(connection), listener))
-        })
+    fn connection(&self, stream: MaybeTls, client: AdmittedClient) -> (Connection, SocketAddr) {
+        let AdmittedClient { peer, activity, permit } = client;
+        let (open, closed) = (self.open.clone(), self.closed.clone());
+        (Connection::new(stream, activity, open, closed, self.cancel.clone(), permit), peer)
     }
 }
 
@@ -213,7 +307,7 @@ impl axum::serve::Listener for Listener {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
+        self.acceptor.socket.local_addr()
     }
 }
 

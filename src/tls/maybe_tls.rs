@@ -1,0 +1,127 @@
+//! A TCP connection with or without TLS.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsStream;
+
+use super::x509::CertificateInfo;
+
+/// The first bytes of every TLS client: a handshake record, major version 3 (RFC 8446, section 5.1).
+pub const TLS_PREFIX: [u8; 2] = [0x16, 3];
+
+/// With TLS a successful write may leave up to 64 KiB in a buffer, so a writer must poll the flush to its end.
+#[derive(Debug)]
+pub enum MaybeTls {
+    Plain(TcpStream),
+    Tls(Box<TlsStream<BufReader<TcpStream>>>),
+}
+
+impl From<TcpStream> for MaybeTls {
+    fn from(socket: TcpStream) -> Self {
+        MaybeTls::Plain(socket)
+    }
+}
+
+impl MaybeTls {
+    pub fn tcp(&self) -> &TcpStream {
+        match self {
+            MaybeTls::Plain(socket) => socket,
+            MaybeTls::Tls(stream) => stream.get_ref().0.get_ref(),
+        }
+    }
+
+    #[inline]
+    pub fn is_tls(&self) -> bool {
+        matches!(self, MaybeTls::Tls(_))
+    }
+
+    /// The verified certificate of the other side, if it showed one.
+    pub fn peer_certificate(&self) -> io::Result<Option<CertificateInfo>> {
+        let MaybeTls::Tls(stream) = self else { return Ok(None) };
+        let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let info = leaf.map(|der| CertificateInfo::parse(der)).transpose();
+        info.map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+    }
+}
+
+/// Waits for the first byte, and leaves it in the socket. No plaintext protocol of a node starts as TLS does.
+pub async fn starts_tls(socket: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    match socket.peek(&mut first).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(first[0] == TLS_PREFIX[0]),
+    }
+}
+
+/// Closes this side, and discards input until the other side closes too. Closing with unread input would reset the
+/// connection, and the other side could lose the last bytes.
+pub async fn close_gracefully(mut stream: MaybeTls) {
+    let mut rest = vec![0; 8 * 1024];
+    if stream.shutdown().await.is_ok() {
+        while stream.read(&mut rest).await.is_ok_and(|read| read > 0) {}
+    }
+}
+
+impl AsyncRead for MaybeTls {
+    #[inline]
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            MaybeTls::Plain(socket) => Pin::new(socket).poll_read(cx, buf),
+            MaybeTls::Tls(stream) => Pin::new(stream).poll_read(cx, buf).map(|read| match read {
+                // Many clients close without `close_notify`. Each protocol detects a truncated message itself.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+                read => read,
+            }),
+        }
+    }
+}
+
+macro_rules! delegate {
+    ($stream:ident.$method:ident($($argument:ident),*)) => {
+        match $stream.get_mut() {
+            MaybeTls::Plain(socket) => Pin::new(socket).$method($($argument),*),
+            MaybeTls::Tls(stream) => Pin::new(stream).$method($($argument),*),
+        }
+    };
+}
+
+impl AsyncWrite for MaybeTls {
+    #[inline]
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        delegate!(self.poll_write(cx, data))
+    }
+
+    #[inline]
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        delegate!(self.poll_write_vectored(cx, parts))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    #[inline]
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        delegate!(self.poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        delegate!(self.poll_shutdown(cx))
+    }
+}
