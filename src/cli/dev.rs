@@ -10,7 +10,7 @@ use raftcache_core::types::limits;
 use raftcache_core::types::units::size;
 
 use super::exit::Error;
-use super::signals;
+use super::{cert, signals};
 use crate::config::dev_cluster::DevOptions;
 use crate::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, deprecated};
 use crate::node;
@@ -53,6 +53,9 @@ pub struct Args {
     /// With durability memory, move existing logs to the subdirectory set-aside and start without them
     #[arg(long)]
     discard_logs: bool,
+    /// Use TLS on every port and require a password; creates both in the subdirectory tls of the data directory
+    #[arg(long)]
+    tls: bool,
     /// Log filter, for example info,raftcache::raft=debug
     #[arg(long, value_name = "DIRECTIVES", default_value = "warn,openraft=error")]
     log_filter: String,
@@ -120,6 +123,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         drop_busy_cluster_ports(&mut configs);
     }
     check_ports(&configs)?;
+    if args.tls {
+        secure(&mut configs, &options.data_dir)?;
+    }
     let mut log = Log { filter: args.log_filter, ..Log::default() };
     let mut warnings = log.normalize();
     warnings.extend(crate::config::ignored_by_dev());
@@ -133,6 +139,29 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     // All nodes are in this process, each on a runtime of its own.
     signals::run_until_signal(&Runtime::default(), |cancel| node::dev::run(configs, cancel))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Turns on TLS and a password. A data directory keeps its certificates and its password across restarts.
+fn secure(configs: &mut [Config], data_dir: &Path) -> anyhow::Result<()> {
+    // The printed commands must work in any directory.
+    let dir = std::path::absolute(data_dir.join("tls")).context("--data-dir")?;
+    let (certificate, password_file) = (dir.join("node.crt"), dir.join("password"));
+    if !certificate.exists() {
+        cert::create_for_localhost(&dir)?;
+    }
+    if !password_file.exists() {
+        let password = format!("{:032x}\n", rand::random::<u128>());
+        cert::write_new(&password_file, &password, cert::PRIVATE)?;
+    }
+    for config in configs {
+        config.tls.cert.clone_from(&certificate);
+        config.tls.key = dir.join("node.key");
+        config.tls.ca = dir.join("ca.crt");
+        config.auth.password_file.clone_from(&password_file);
+        config.auth.required = true;
+        config.validate()?;
+    }
+    Ok(())
 }
 
 fn announce(configs: &[Config], options: &DevOptions) {

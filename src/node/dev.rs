@@ -1,6 +1,7 @@
 //! `raftcache dev`: several nodes in one process, each on threads of its own.
 
 use std::io::{IsTerminal, Write};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -99,30 +100,65 @@ async fn wait_formed(nodes: &[RunningNode], out: &mut impl Write) -> anyhow::Res
     }
 }
 
+/// A path as one word of a POSIX shell.
+fn shell_word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        return text.into_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// The parts of the example commands that depend on TLS. They name the password's file, never the password.
+struct Invocations {
+    grpcurl: String,
+    raftcache_flags: String,
+    redis_cli: String,
+    /// Up to the address.
+    curl: String,
+}
+
+impl Invocations {
+    fn new(config: &Config) -> Self {
+        if config.tls.cert.as_os_str().is_empty() {
+            return Invocations {
+                grpcurl: "grpcurl -plaintext".to_owned(),
+                raftcache_flags: String::new(),
+                redis_cli: "redis-cli".to_owned(),
+                curl: "curl -s ".to_owned(),
+            };
+        }
+        let (ca, file) = (shell_word(&config.tls.ca), shell_word(&config.auth.password_file));
+        let login = format!(r#""default:$(cat {file})""#);
+        Invocations {
+            grpcurl: format!(
+                r#"grpcurl -cacert {ca} -H "authorization: Basic $(printf %s {login} | base64)""#
+            ),
+            raftcache_flags: format!(" --cacert {ca} --password-file {file}"),
+            redis_cli: format!("REDISCLI_AUTH=$(cat {file}) redis-cli --tls --cacert {ca}"),
+            curl: format!("curl -s --cacert {ca} -u {login} https://"),
+        }
+    }
+}
+
 fn greet(configs: &[Config], out: &mut impl Write) -> std::io::Result<()> {
-    let grpc = |i: usize| &configs[i % configs.len()].listen.grpc;
-    let http = configs.first().map(|config| config.listen.http);
-    let resp = configs.first().map(|config| config.listen.resp);
-    writeln!(out, "\nTalk to any node, for any key:\n")?;
+    let Some(config) = configs.first() else { return Ok(()) };
+    let [first, second, third] = [0, 1, 2].map(|i| configs[i % configs.len()].listen.grpc);
+    let (http, resp_port) = (config.listen.http, config.listen.resp.port());
+    let Invocations { grpcurl, raftcache_flags, redis_cli, curl } = Invocations::new(config);
     writeln!(
         out,
-        "  grpcurl -plaintext -d '{{\"key\": \"test\", \"value\": \"hello\"}}' {} cache.CacheService/Set",
-        grpc(0)
+        r#"
+Talk to any node, for any key:
+
+  {grpcurl} -d '{{"key": "test", "value": "hello"}}' {first} cache.CacheService/Set
+  {grpcurl} -d '{{"key": "test"}}' {second} cache.CacheService/Get
+  raftcache set{raftcache_flags} --addr {first} greeting hello
+  raftcache get{raftcache_flags} --addr {third} greeting
+  {redis_cli} -p {resp_port} set test hello
+  raftcache status{raftcache_flags} --addr {first}
+  {curl}{http}/metrics | grep cache_
+"#
     )?;
-    writeln!(
-        out,
-        "  grpcurl -plaintext -d '{{\"key\": \"test\"}}' {} cache.CacheService/Get",
-        grpc(1)
-    )?;
-    writeln!(out, "  raftcache set --addr {} greeting hello", grpc(0))?;
-    writeln!(out, "  raftcache get --addr {} greeting", grpc(2))?;
-    if let Some(resp) = resp {
-        writeln!(out, "  redis-cli -p {} set test hello", resp.port())?;
-    }
-    writeln!(out, "  raftcache status --addr {}", grpc(0))?;
-    if let Some(http) = http {
-        writeln!(out, "  curl -s {http}/metrics | grep cache_")?;
-    }
-    writeln!(out)?;
     out.flush()
 }

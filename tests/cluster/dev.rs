@@ -1,6 +1,10 @@
 //! `raftcache dev` as a newcomer meets it: its output, the printed commands, the largest value, the shutdown.
+//! Also `raftcache cert create`, on which `dev --tls` builds.
 
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use raftcache::front::http::gather::http_get;
@@ -19,14 +23,18 @@ use crate::half_a_turn;
 /// `dev` with its ports.
 struct Dev {
     process: Process,
+    ports: Vec<u16>,
     grpc: Vec<String>,
     http: Vec<String>,
 }
 
 impl Dev {
     async fn start(dir: &Path, name: &str, flags: &[&str]) -> Dev {
+        Dev::on_ports(dir, name, flags, free_ports(15, 1)).await
+    }
+
+    async fn on_ports(dir: &Path, name: &str, flags: &[&str], ports: Vec<u16>) -> Dev {
         // Two apart, as dev counts them: gRPC on even places, HTTP on odd ones.
-        let ports = free_ports(15, 1);
         let (grpc, http, peer) = (ports[0].to_string(), ports[1].to_string(), ports[6].to_string());
         let (resp, resp_cluster) = (ports[9].to_string(), ports[12].to_string());
         let fronts = ["--grpc-port", &grpc, "--http-port", &http, "--resp-port", &resp];
@@ -48,7 +56,7 @@ impl Dev {
         let addrs = |first: usize| {
             (0..3).map(|i| format!("127.0.0.1:{}", ports[first + 2 * i])).collect::<Vec<_>>()
         };
-        Dev { process, grpc: addrs(0), http: addrs(1) }
+        Dev { process, grpc: addrs(0), http: addrs(1), ports }
     }
 
     async fn json(&self, node: usize, reflection: Reflection) -> JsonClient {
@@ -94,6 +102,131 @@ async fn the_printed_commands_work_at_every_node_and_a_signal_ends_it() {
     }
     // Nothing that its user would have to look up.
     assert!(!log.contains("\"WARN\"") && !log.contains("\"ERROR\""), "{log}");
+}
+
+/// Runs a line in a shell that finds the binary under test. Returns the exit code and all output.
+fn shell(dir: &Path, line: &str) -> (i32, String) {
+    let binaries = Path::new(env!("CARGO_BIN_EXE_raftcache")).parent().unwrap();
+    let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap());
+    let mut command = Command::new("sh");
+    command.args(["-c", line]).current_dir(dir).env_clear().env("PATH", path);
+    let output = command.output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+#[track_caller]
+fn assert_shell(dir: &Path, line: &str, code: i32, text: &str) {
+    let ended = shell(dir, line);
+    assert!(ended.0 == code && ended.1.contains(text), "{line}: {ended:?}");
+}
+
+fn is_installed(program: &str) -> bool {
+    let found = shell(Path::new("/"), &format!("command -v {program}")).0 == 0;
+    if !found {
+        // Past the capture of the test's output.
+        writeln!(std::io::stderr(), "SKIPPED, a part of dev: there is no {program}").unwrap();
+    }
+    found
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_tls_the_printed_commands_work_in_a_shell_also_after_a_restart() {
+    let _turn = half_a_turn().await;
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("it's $my data");
+    let flags = ["--tls", "--shards=1", "--durability=wal", "--data-dir", data.to_str().unwrap()];
+    let expected = [
+        ("grpcurl", "\"applied\": true"),
+        ("grpcurl", "hello"),
+        ("raftcache", ""),
+        ("raftcache", "hello"),
+        ("redis-cli", "OK"),
+        ("raftcache", "READY"),
+        ("curl", "cache_"),
+    ];
+    let mut dev = Dev::start(dir.path(), "dev", &flags).await;
+    shows_only_ports_progress_and_examples(&dev);
+    let out = dev.process.out();
+    let lines = Vec::from_iter(out.lines().filter(|line| line.starts_with("  ")));
+    assert_eq!(lines.len(), expected.len(), "{out}");
+    for (line, (program, text)) in lines.iter().zip(expected) {
+        if is_installed(program) {
+            assert_shell(dir.path(), line, 0, text);
+        }
+    }
+    let stranger = format!("raftcache get --cacert tls/ca.crt --addr {} greeting", dev.grpc[0]);
+    let (code, refusal) = shell(&data, &stranger);
+    assert!(code > 1 && refusal.contains("password"), "{refusal}");
+    let secrets = shell(&data, "cat tls/*");
+    for name in ["ca.key", "node.key", "password"] {
+        let path = data.join("tls").join(name);
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{name}");
+        let secret = std::fs::read_to_string(path).unwrap();
+        assert!(!out.contains(secret.trim()) && !dev.process.err().contains(secret.trim()));
+    }
+    dev.process.signal("TERM");
+    assert!(dev.process.exit(Duration::from_secs(30)).await.success());
+
+    let again = Dev::on_ports(dir.path(), "again", &flags, dev.ports.clone()).await;
+    assert_shell(dir.path(), lines[3], 0, "hello");
+    assert_eq!(shell(&data, "cat tls/*"), secrets);
+    drop(again);
+}
+
+#[test]
+fn certificates_pass_a_strict_verifier_and_only_those_of_nodes_are_marked() {
+    if !is_installed("openssl") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let expect = |line: &str, code, text| assert_shell(dir.path(), line, code, text);
+    let create = "raftcache cert create --dir";
+    expect(&format!("{create} a --node n1,n2 --host '*.cache.test,10.0.0.1'"), 0, "a/n2.crt");
+    expect(&format!("{create} b --days 2"), 0, "b/node.crt");
+    // As during a rotation: the key belongs to the second CA of the file.
+    expect("cat b/ca.crt a/ca.crt > both && cp both a/ca.crt", 0, "");
+    expect(&format!("{create} a --client app --days 36500 && test ! -e a/node.crt"), 0, "user app");
+    for (flags, code, text) in [
+        ("-purpose sslserver -verify_hostname n1 -verify_ip 10.0.0.1 a/n1.crt", 0, "OK"),
+        ("-purpose sslserver -verify_hostname x.cache.test -verify_ip ::1 a/n2.crt", 0, "OK"),
+        ("-purpose sslclient -verify_hostname node.raftcache.internal b/node.crt", 0, "OK"),
+        ("-purpose sslclient a/client-app.crt", 0, "OK"),
+        ("-purpose sslserver a/client-app.crt", 2, "purpose"),
+        ("-verify_hostname node.raftcache.internal a/client-app.crt", 2, "mismatch"),
+    ] {
+        expect(&format!("openssl verify -x509_strict -CAfile both {flags}"), code, text);
+    }
+    for (file, days, code) in [("b/node", 1, 0), ("b/node", 3, 1), ("a/client-app", 3651, 1)] {
+        expect(&format!("openssl x509 -in {file}.crt -checkend {}", days * 86_400), code, "expire");
+    }
+    let issuer = |file| shell(dir.path(), &format!("openssl x509 -noout -issuer -in {file}"));
+    assert_ne!(issuer("a/n1.crt"), issuer("b/node.crt"));
+}
+
+#[test]
+fn a_refused_cert_create_changes_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let prepare = "raftcache cert create --dir a --client app && mkdir keyless mixed leaf \
+        && cp a/ca.crt keyless && cp a/ca.crt mixed && cp a/node.key mixed/ca.key \
+        && cp a/node.crt leaf/ca.crt && cp a/node.key leaf/ca.key";
+    assert_shell(dir.path(), prepare, 0, "");
+    let before = shell(dir.path(), "grep -r ''");
+    for (args, why) in [
+        ("a", "a/node.key exists"),
+        ("a --node new --client app", "a/client-app.key exists"),
+        ("a --node ../up", "letters, digits"),
+        (&format!("a --client {}", "x".repeat(65)), "1 to 64"),
+        ("a --node CA", "files of the CA"),
+        ("a --host cache:7001", "without a port"),
+        ("a --days 0", "1..=36500"),
+        ("keyless", "cannot read ca.key"),
+        ("mixed", "does not match"),
+        ("leaf", "not the certificate of a CA"),
+    ] {
+        assert_shell(dir.path(), &format!("raftcache cert create --dir {args}"), 2, why);
+    }
+    assert_eq!(shell(dir.path(), "grep -r ''"), before);
 }
 
 fn shows_only_ports_progress_and_examples(dev: &Dev) {
