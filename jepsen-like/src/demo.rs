@@ -82,10 +82,11 @@ async fn work(client: Client, seen: Arc<Seen>, key: String) -> u64 {
 async fn table(nodes: &[Node]) -> String {
     let mut text = String::from("  NODE  STATE        REPLICAS  LEADS\n");
     for node in nodes {
-        let Ok(all) = listed(&node.http).await else { continue };
+        let Ok(all) = listed(node).await else { continue };
         for one in all {
             let http = one["http_addr"].as_str().unwrap_or_default();
-            let own = page(http, "/status", DRAW_EVERY).await;
+            let listed = Node { http: http.to_owned(), ..node.clone() };
+            let own = page(&listed, "/status", DRAW_EVERY).await;
             let replicas =
                 own.ok().and_then(|(_, own)| own["status"]["replicas"].as_array().cloned());
             let leads = replicas
@@ -152,6 +153,7 @@ pub async fn run(binary: PathBuf) -> anyhow::Result<ExitCode> {
         shard_bytes: None,
         durability,
         own_clocks: false,
+        tls: false,
     };
     println!("three nodes start");
     let mut cluster = Cluster::Processes(Processes::launch(shape).await?);

@@ -1,12 +1,15 @@
 """The workload `counter` through redis-py or grpcio; foreign.rs starts it. Prints lines of a history."""
 
+import base64
 import json
+import os
 import random
 import signal
 import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 # Seconds in which some node must answer the last read of each key.
 LAST_S = 120
@@ -15,6 +18,11 @@ library, name, began_us, deadline_s, *addresses = sys.argv[1:]
 keys = [f"{name}:{library}:{number}" for number in range(6)]
 # Behind the run's clock by the time that Python took to start. No verdict depends on it: nobody else has these keys.
 zero_us = time.monotonic_ns() // 1000 - int(began_us)
+tls = os.environ["RAFTCACHE_TLS"] == "true"
+cacert, cert, cert_key, server_name, user = (
+    os.environ[f"RAFTCACHE_{setting}"] or None for setting in ["CACERT", "CERT", "KEY", "TLS_SERVER_NAME", "USER"]
+)
+password = os.environb[b"RAFTCACHE_PASSWORD"]
 ended = threading.Event()
 printing = threading.Lock()
 
@@ -38,8 +46,10 @@ class RedisPy:
         from redis.retry import Retry
 
         host, port = address.rsplit(":", 1)
+        options = dict(username=user, password=password, ssl=tls, ssl_check_hostname=True)
+        options.update(ssl_ca_certs=cacert, ssl_certfile=cert, ssl_keyfile=cert_key)
         # By default redis-py sends again what got no answer, and an increment would count twice.
-        self.client = Redis(host, int(port), socket_timeout=float(deadline_s), retry=Retry(NoBackoff(), 0))
+        self.client = Redis(host, int(port), socket_timeout=float(deadline_s), retry=Retry(NoBackoff(), 0), **options)
 
     def ask(self, op, key):
         from redis import RedisError, ResponseError
@@ -52,6 +62,21 @@ class RedisPy:
             return failure(op, refused, type(error).__name__)
 
 
+def with_password(channel):
+    """By an interceptor: call credentials need TLS, and reflection takes no metadata."""
+    import grpc
+
+    metadata = [("authorization", "Basic " + base64.b64encode(f"{user}:".encode() + password).decode())]
+
+    class Authorize(grpc.UnaryUnaryClientInterceptor, grpc.StreamStreamClientInterceptor):
+        def intercept_unary_unary(self, proceed, details, request):
+            return proceed(details._replace(metadata=metadata), request)
+
+        intercept_stream_stream = intercept_unary_unary
+
+    return grpc.intercept_channel(channel, Authorize())
+
+
 class Grpcio:
     protocol = "grpc"
     first_process = 200_000
@@ -62,7 +87,15 @@ class Grpcio:
         from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
         # By default the pause before a new connection grows to two minutes.
-        self.channel = grpc.insecure_channel(address, [("grpc.max_reconnect_backoff_ms", 1000)])
+        options = [("grpc.max_reconnect_backoff_ms", 1000)]
+        if server_name:
+            options.append(("grpc.ssl_target_name_override", server_name))
+        if tls:
+            files = [path and Path(path).read_bytes() for path in [cacert, cert_key or cert, cert]]
+            channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), options)
+        else:
+            channel = grpc.insecure_channel(address, options)
+        self.channel = with_password(channel) if user else channel
         self.pool = DescriptorPool(ProtoReflectionDescriptorDatabase(self.channel))
 
     def call(self, rpc, **fields):

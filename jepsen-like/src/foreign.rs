@@ -72,7 +72,9 @@ impl Foreign {
         let addresses: Vec<_> = nodes.iter().filter_map(|node| library.address(node)).collect();
         ensure!(!addresses.is_empty(), "--{} needs --resp", library.name());
         let history = tempfile::tempfile()?;
-        let python = Command::new("python3")
+        let python = nodes[0]
+            .clients
+            .export(&mut Command::new("python3"))
             .args(["-c", include_str!("foreign.py"), library.name(), name])
             .args([book.now_us().to_string(), deadline.as_secs_f64().to_string()])
             .args(addresses)

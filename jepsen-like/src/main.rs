@@ -4,13 +4,16 @@
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::error::ErrorKind;
-use clap::{Args, Parser, Subcommand};
+use clap::{ArgGroup, Args, Parser, Subcommand};
 use raftcache_jepsen::check::{Judgement, Told, overall};
-use raftcache_jepsen::cluster::{Cluster, Compose, Node, Processes, Shape, Table};
+use raftcache_jepsen::cluster::{
+    ClientSettings, Cluster, Compose, Node, Processes, SecurityArgs, Shape, Table,
+};
 use raftcache_jepsen::foreign::Library;
 use raftcache_jepsen::history::History;
 use raftcache_jepsen::nemesis::Nemesis;
@@ -133,6 +136,7 @@ struct RunArgs {
 
 /// Which cluster. Without --addr and --compose-project one of processes is started, and stopped at the end.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("running").args(["addr", "compose_project"]).multiple(true))]
 struct ClusterArgs {
     /// gRPC addresses of nodes that run already, with commas. Nothing is done to them, unless --compose-project names
     /// their containers.
@@ -160,6 +164,8 @@ struct ClusterArgs {
     /// Durability of the cluster that is started.
     #[arg(long, default_value = "wal", value_parser = ["memory", "wal", "wal-async"])]
     durability: String,
+    #[command(flatten)]
+    security: SecurityArgs,
 }
 
 /// Names with commas.
@@ -285,6 +291,9 @@ impl RunArgs {
                     .to_owned(),
             );
         }
+        if self.cluster.security.tls {
+            return Err("--tls: the nemesis upgrade starts at level 1, which has no TLS".to_owned());
+        }
         if *nodes < upgrade::NODES_MIN {
             return Err(format!("--nodes: upgrade needs at least {}", upgrade::NODES_MIN));
         }
@@ -337,10 +346,18 @@ impl ClusterArgs {
         self.addr.is_empty() || self.compose_project.is_some()
     }
 
+    /// A cluster that is started here has settings of its own.
+    fn client_settings(&self) -> Result<ClientSettings, String> {
+        if self.addr.is_empty() && self.compose_project.is_none() {
+            return Ok(ClientSettings::default());
+        }
+        ClientSettings::of_running(&self.security).map_err(|error| error.to_string())
+    }
+
     /// The nodes that --addr leads to.
-    async fn nodes(&self) -> anyhow::Result<Option<Vec<Node>>> {
+    async fn nodes(&self, clients: &Arc<ClientSettings>) -> anyhow::Result<Option<Vec<Node>>> {
         let Some(first) = self.addr.first() else { return Ok(None) };
-        let mut nodes: Vec<Node> = Table::ask(first).await?.nodes();
+        let mut nodes: Vec<Node> = Table::ask(first, &clients.security).await?.nodes(clients);
         if !self.resp.is_empty() && self.resp.len() != nodes.len() {
             bail!("--resp: {} addresses for {} nodes", self.resp.len(), nodes.len());
         }
@@ -351,11 +368,11 @@ impl ClusterArgs {
     }
 
     /// One that suits the faults and workloads of the plan, if it is started here.
-    async fn cluster(&self, plan: &Plan) -> anyhow::Result<Cluster> {
+    async fn cluster(&self, plan: &Plan, clients: &Arc<ClientSettings>) -> anyhow::Result<Cluster> {
         let Plan { nemeses, workloads, .. } = plan;
-        let nodes = self.nodes().await?;
+        let nodes = self.nodes(clients).await?;
         if let Some(project) = &self.compose_project {
-            return Ok(Cluster::Compose(Compose::find(project, nodes)?));
+            return Ok(Cluster::Compose(Compose::find(project, nodes, clients)?));
         }
         if let Some(nodes) = nodes {
             return Ok(Cluster::Addresses(nodes));
@@ -370,6 +387,7 @@ impl ClusterArgs {
             shard_bytes: workloads.contains(&Kind::Capacity).then_some(capacity::SHARD_BYTES),
             durability: self.durability.clone(),
             own_clocks: nemeses.contains(&Nemesis::Clock),
+            tls: self.security.tls,
         };
         Ok(Cluster::Processes(Processes::launch(shape).await?))
     }
@@ -409,9 +427,10 @@ fn write(page: &Path, history: &History, judgements: &[Judgement]) -> anyhow::Re
 
 async fn run_it(args: &RunArgs) -> anyhow::Result<ExitCode> {
     let wrong = |why| clap::Error::raw(ErrorKind::ArgumentConflict, format!("{why}\n")).exit();
-    let plan = args.plan().unwrap_or_else(wrong);
+    let checked = args.plan().and_then(|plan| Ok((plan, args.cluster.client_settings()?)));
+    let (plan, clients) = checked.unwrap_or_else(wrong);
     eprintln!("seed {}", plan.seed);
-    let mut cluster = args.cluster.cluster(&plan).await?;
+    let mut cluster = args.cluster.cluster(&plan, &Arc::new(clients)).await?;
     let ended = run(&plan, &mut cluster).await;
     let valid = matches!(&ended, Ok(ended) if overall(&ended.judgements) == "valid");
     if let Cluster::Processes(processes) = &mut cluster {
@@ -490,6 +509,9 @@ mod tests {
         let run =
             |args: &[&str]| Cli::try_parse_from([&["raftcache-jepsen", "run"], args].concat());
         assert!(run(&["--resp", "a:1"]).is_err());
+        assert!(run(&["--tls"]).is_ok() && run(&["--cacert", "ca.crt"]).is_err());
+        let secured = run(&["--compose-project", "p", "--password", "sesame"]).unwrap();
+        assert!(!format!("{secured:?}").contains("sesame"));
     }
 
     #[test]
@@ -514,6 +536,7 @@ mod tests {
             ("--nemesis upgrade --old-binary OLD --compose-project p", "only without --addr"),
             ("--nemesis upgrade,damage --old-binary OLD", "only with kill"),
             ("--nemesis upgrade --old-binary OLD --nodes 2", "at least 3"),
+            ("--nemesis upgrade --old-binary OLD --tls", "has no TLS"),
             ("--nemesis upgrade --old-binary OLD --workload capacity", "capacity"),
         ] {
             assert!(plan(args).unwrap_err().contains(why), "{args}");

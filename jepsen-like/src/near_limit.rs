@@ -76,7 +76,7 @@ pub async fn count_moves<T>(
         for node in nodes.iter().cycle() {
             tokio::time::sleep(POLL).await;
             // A node may be down, or cut off with an old table: the next one is asked.
-            if let Ok(new) = Table::ask(&node.grpc).await
+            if let Ok(new) = node.table().await
                 && new.epoch() > table.epoch()
             {
                 moves += tags.iter().filter(|tag| new.shard_of(tag) != table.shard_of(tag)).count();
@@ -101,9 +101,10 @@ pub async fn restored_copy(cluster: &Cluster, book: &Book) -> anyhow::Result<Clu
     let dir = source.dir().join("backup");
     let dir = dir.to_str().context("the temporary directory has no UTF-8 name")?;
     let backup = |verb: &str, of: &Cluster| {
+        let Cluster::Processes(of) = of else { bail!("only processes are backed up") };
         let addrs = Vec::from_iter(of.nodes().into_iter().map(|node| node.grpc)).join(",");
         let (args, from_us) = (["backup", verb, dir, "--addr", &addrs], book.now_us());
-        let said = tokio::task::block_in_place(|| source.command(&args, TIMEOUT))?;
+        let said = tokio::task::block_in_place(|| of.command(&args, TIMEOUT))?;
         eprintln!("{:>6.1} s  backup {verb}: {said}", from_us as f64 / 1e6);
         book.fault("backup", verb, from_us);
         anyhow::Ok(())

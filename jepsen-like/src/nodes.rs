@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use raftcache_client::shared::clock::now;
 use serde_json::{Value, json};
 
-use crate::cluster::Processes;
+use crate::cluster::{Node, Processes};
 use crate::wire::{order, page};
 
 /// Longest that replicas may take to move.
@@ -68,8 +68,8 @@ impl Step {
 ///
 /// # Errors
 /// If it does not answer.
-pub async fn listed(http: &str) -> anyhow::Result<Vec<Value>> {
-    let (_, answer) = page(http, "/admin/nodes", ANSWERS).await?;
+pub async fn listed(node: &Node) -> anyhow::Result<Vec<Value>> {
+    let (_, answer) = page(node, "/admin/nodes", ANSWERS).await?;
     answer["nodes"].as_array().cloned().context("no list of nodes")
 }
 
@@ -121,13 +121,13 @@ pub async fn perform(processes: &mut Processes, step: Step) -> anyhow::Result<()
 async fn tell(processes: &Processes, about: usize, change: Value) -> anyhow::Result<()> {
     let nodes = processes.nodes();
     let asked = nodes.iter().enumerate().find(|(at, _)| *at != about).context("one node alone")?.1;
-    order(&asked.http, "/admin/nodes", change, ANSWERS).await.map(|_| ())
+    order(asked, "/admin/nodes", change, ANSWERS).await.map(|_| ())
 }
 
 async fn ready(processes: &Processes, at: usize) -> anyhow::Result<()> {
     let (nodes, ends) = (processes.nodes(), now() + SETTLES);
     loop {
-        let why = match page(&nodes[at].http, "/ready", ANSWERS).await {
+        let why = match page(&nodes[at], "/ready", ANSWERS).await {
             Ok((200, _)) => return Ok(()),
             Ok((_, page)) => page["not_ready_because"].to_string(),
             Err(error) => format!("{error:#}"),
@@ -145,8 +145,8 @@ async fn holds(processes: &Processes, about: usize, some: bool) -> anyhow::Resul
         let Some((_, other)) = asked.next() else { bail!("one node alone") };
         let look = async {
             let moves = json!({ "dry_run": true });
-            let moves = order(&other.http, "/admin/rebalance", moves, ANSWERS).await?;
-            anyhow::Ok((listed(&other.http).await?, moves["moves"].clone()))
+            let moves = order(other, "/admin/rebalance", moves, ANSWERS).await?;
+            anyhow::Ok((listed(other).await?, moves["moves"].clone()))
         };
         let seen = match look.await {
             Ok((all, moves)) => {

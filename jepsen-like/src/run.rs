@@ -86,7 +86,7 @@ pub async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Ended> {
     eprintln!("waiting for {}", cluster.describe());
     cluster.ready(FORMS).await?;
     let nodes = cluster.nodes();
-    let (client, table) = (connect(plan, &nodes).await?, Table::ask(&nodes[0].grpc).await?);
+    let (client, table) = (connect(plan, &nodes).await?, nodes[0].table().await?);
     std::fs::create_dir_all(&plan.out)?;
     let path = plan.out.join("history.jsonl");
     let file = File::create(&path).with_context(|| path.display().to_string())?;
@@ -128,8 +128,9 @@ pub fn judge(path: &Path, limit: Duration) -> anyhow::Result<(History, Vec<Judge
 
 fn facts(plan: &Plan, cluster: &Cluster) -> Facts {
     let names = |all: &[Nemesis]| all.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let facts: [(&str, Value); 6] = [
+    let facts: [(&str, Value); 7] = [
         ("cluster", cluster.describe().into()),
+        ("tls", cluster.nodes().iter().all(|node| node.clients.security.has_tls()).into()),
         ("seed", plan.seed.into()),
         ("nemeses", names(&plan.nemeses).into()),
         ("rate", plan.rate.into()),
@@ -155,7 +156,7 @@ async fn connect(plan: &Plan, nodes: &[Node]) -> anyhow::Result<Client> {
         attempts_max: if plan.retries { options.attempts_max } else { 1 },
         ..options
     };
-    Ok(Client::connect(options).await?)
+    Ok(Client::connect_with(options, nodes[0].clients.security.clone()).await?)
 }
 
 /// Clients and faults, until all is over and read a last time.
@@ -265,8 +266,8 @@ async fn work_near_limit(
 fn wire(plan: &Plan, nodes: &[Node], client: &Client, number: usize) -> Wire {
     let node = &nodes[(number / 3 + number) % nodes.len()];
     match (number % 3, &node.resp) {
-        (1, Some(resp)) => Wire::Resp(Resp::new(resp, plan.deadline)),
-        (2, _) => Wire::Http(Http::new(&node.http, plan.deadline, plan.retries)),
+        (1, Some(resp)) => Wire::Resp(Resp::new(resp, &node.clients.security, plan.deadline)),
+        (2, _) => Wire::Http(Http::new(node, plan.deadline, plan.retries)),
         _ => Wire::Grpc(Grpc(client.clone())),
     }
 }

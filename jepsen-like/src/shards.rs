@@ -42,9 +42,9 @@ struct Seen {
     epoch: u64,
 }
 
-async fn look(http: &str) -> anyhow::Result<Seen> {
-    let slots = order(http, "/admin/slots", json!({}), ANSWERS).await?;
-    let (_, status) = page(http, "/status", ANSWERS).await?;
+async fn look(node: &Node) -> anyhow::Result<Seen> {
+    let slots = order(node, "/admin/slots", json!({}), ANSWERS).await?;
+    let (_, status) = page(node, "/status", ANSWERS).await?;
     let shards = status["table"]["shards"].as_array().context("no list of shards")?;
     let rests = slots["left"] == 0 && slots["migrations"].as_array().is_some_and(Vec::is_empty);
     let epoch = status["table"]["epoch"].as_u64().context("no epoch")?;
@@ -76,14 +76,14 @@ async fn perform(
     let (mut before, ends) = (None, now() + SETTLES);
     for node in nodes.iter().cycle() {
         let done = async {
-            let Seen { shards, rests, epoch } = look(&node.http).await?;
+            let Seen { shards, rests, epoch } = look(node).await?;
             ensure!(epoch >= *newest, "{} is cut off, and has an old table", node.name);
             *newest = epoch;
             let before: &Vec<u64> = before.get_or_insert_with(|| shards.clone());
             let orders = orders(step, before, usual, &shards);
             let done = rests && orders.is_empty();
             for (at, wanted) in orders.into_iter().enumerate() {
-                match order(&node.http, "/admin/slots", wanted, ANSWERS).await {
+                match order(node, "/admin/slots", wanted, ANSWERS).await {
                     // Slots that move take room twice: a later attempt may be accepted.
                     Err(error) if rests && at == 0 && error.is::<NoRoom>() => {
                         eprintln!("shards: refused: {error}");
@@ -110,7 +110,7 @@ async fn perform(
 /// If one does not end in time.
 pub async fn run(nodes: &[Node], timing: Timing, book: &Book) -> anyhow::Result<()> {
     let first = nodes.first().context("no node")?;
-    let Seen { shards, epoch: mut newest, .. } = look(&first.http).await?;
+    let Seen { shards, epoch: mut newest, .. } = look(first).await?;
     let usual = shards.len();
     for step in STEPS.iter().cycle() {
         if now() + timing.calm > timing.ends && *step != Step::Shrink {

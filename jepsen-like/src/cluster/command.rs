@@ -13,14 +13,19 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Standard output of a program that must succeed within `limit`. It must not say more than a pipe holds
 /// (64 KiB).
 pub fn output(program: &str, args: &[&str], limit: Duration) -> anyhow::Result<String> {
-    let said = || format!("{program} {}", args.join(" "));
-    let mut child = Command::new(program)
-        .args(args)
+    run(Command::new(program).args(args), limit)
+}
+
+/// As [`output`]. Errors leave out the environment, which may hold a password.
+pub fn run(command: &mut Command, limit: Duration) -> anyhow::Result<String> {
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    let line = Vec::from_iter(words.map(|word| word.to_string_lossy())).join(" ");
+    let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .with_context(said)?;
+        .with_context(|| line.clone())?;
     let ends = now() + limit;
     let status = loop {
         if let Some(status) = child.try_wait()? {
@@ -29,7 +34,7 @@ pub fn output(program: &str, args: &[&str], limit: Duration) -> anyhow::Result<S
         if now() >= ends {
             child.kill()?;
             child.wait()?;
-            bail!("{}: still running after {limit:?}", said());
+            bail!("{line}: still running after {limit:?}");
         }
         std::thread::sleep(LOOK);
     };
@@ -37,7 +42,7 @@ pub fn output(program: &str, args: &[&str], limit: Duration) -> anyhow::Result<S
     child.stdout.take().map(|mut pipe| pipe.read_to_string(&mut out)).transpose()?;
     child.stderr.take().map(|mut pipe| pipe.read_to_string(&mut err)).transpose()?;
     if !status.success() {
-        bail!("{}: {status}: {}", said(), err.trim());
+        bail!("{line}: {status}: {}", err.trim());
     }
     Ok(out.trim().to_owned())
 }

@@ -1,12 +1,13 @@
 //! Containers of a project of Docker Compose that runs already. Whatever was done to them is undone when this
 //! is dropped; they go on running.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
 use super::command::output;
-use super::{Cuts, Node};
+use super::{ClientSettings, Cuts, Node};
 
 /// Time for one command to the engine: more than `stop_grace_period` of `docker-compose.yml`.
 const COMMAND: Duration = Duration::from_secs(120);
@@ -85,13 +86,14 @@ fn published(id: &str, port: u16) -> anyhow::Result<String> {
 }
 
 /// A container at the ports that it publishes on this machine.
-fn local(id: &str, service: &str) -> anyhow::Result<Node> {
+fn local(id: &str, service: &str, clients: &Arc<ClientSettings>) -> anyhow::Result<Node> {
     let port = |port| published(id, port).with_context(|| format!("{service}, port {port}"));
     Ok(Node {
         name: service.to_owned(),
         grpc: port(8080)?,
         http: port(8081)?,
         resp: Some(port(7001)?),
+        clients: Arc::clone(clients),
     })
 }
 
@@ -101,7 +103,11 @@ impl Compose {
     ///
     /// # Errors
     /// If none runs, or not as many as `nodes` are, or a port that is needed is not published.
-    pub fn find(project: &str, nodes: Option<Vec<Node>>) -> anyhow::Result<Compose> {
+    pub fn find(
+        project: &str,
+        nodes: Option<Vec<Node>>,
+        clients: &Arc<ClientSettings>,
+    ) -> anyhow::Result<Compose> {
         let label = format!("label=com.docker.compose.project={project}");
         let format = "{{.ID}} {{.Label \"com.docker.compose.service\"}}";
         let listed = docker(&["ps", "--filter", &label, "--format", format])?;
@@ -114,7 +120,7 @@ impl Compose {
             Some(nodes) => nodes,
             None => services
                 .iter()
-                .map(|(id, service)| local(id, service))
+                .map(|(id, service)| local(id, service, clients))
                 .collect::<anyhow::Result<_>>()?,
         };
         ensure!(

@@ -1,5 +1,6 @@
 //! The cluster under test, and what can be done to it.
 
+mod client_settings;
 mod command;
 mod compose;
 mod processes;
@@ -7,23 +8,27 @@ mod proxy;
 mod slow_disk;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+pub use client_settings::{ClientSettings, SecurityArgs};
 pub use compose::Compose;
 pub use processes::{Build, Damage, Processes, Shape};
 pub use proxy::Impairment;
-use raftcache_client::pb;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
+use raftcache_client::shared::channel::Channel;
 use raftcache_client::shared::clock::now;
 use raftcache_client::shared::slot::slot_of;
+use raftcache_client::{Security, pb};
 use rand::rngs::SmallRng;
 pub use slow_disk::SlowDisk;
+use tonic::transport::Endpoint;
 
 use crate::wire;
 
 /// Where clients reach a node.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct Node {
     /// For people.
     pub name: String,
@@ -33,6 +38,15 @@ pub struct Node {
     pub http: String,
     /// For Redis clients; nothing if it is not known.
     pub resp: Option<String>,
+    /// The same for all nodes of a cluster.
+    pub clients: Arc<ClientSettings>,
+}
+
+impl Node {
+    /// The routing table, as this node knows it.
+    pub async fn table(&self) -> anyhow::Result<Table> {
+        Table::ask(&self.grpc, &self.clients.security).await
+    }
 }
 
 /// Links between nodes that are cut: what the first sends does not reach the second.
@@ -206,9 +220,10 @@ impl Cluster {
                 if let Cluster::Processes(processes) = self {
                     processes.alive()?;
                 }
-                let why = match wire::page(&node.http, "/ready", PAGE).await {
+                let why = match wire::page(&node, "/ready", PAGE).await {
                     Ok((200, _)) => break,
                     Ok((_, page)) => page["not_ready_because"].to_string(),
+                    Err(error) if error.is::<wire::TlsRefused>() => return Err(error),
                     Err(error) => format!("{error:#}"),
                 };
                 ensure!(now() < ends, "{} is not ready after {within:?}: {why}", node.name);
@@ -232,9 +247,11 @@ impl Table {
     ///
     /// # Errors
     /// If it does not answer.
-    pub async fn ask(address: &str) -> anyhow::Result<Table> {
+    pub async fn ask(address: &str, security: &Security) -> anyhow::Result<Table> {
         let ask = async {
-            let mut client = CacheServiceClient::connect(format!("http://{address}")).await?;
+            let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
+            let mut client =
+                CacheServiceClient::new(Channel::connect(&endpoint, security, PAGE).await?);
             let table = client.routing(pb::RoutingRequest { known_epoch: 0 }).await?;
             anyhow::Ok(Table(table.into_inner()))
         };
@@ -246,12 +263,13 @@ impl Table {
     }
 
     /// Its nodes. The ports for Redis clients are not among what it tells.
-    pub fn nodes(&self) -> Vec<Node> {
+    pub fn nodes(&self, clients: &Arc<ClientSettings>) -> Vec<Node> {
         let node = |node: &pb::RoutingNode| Node {
             name: format!("node {}", node.node_id),
             grpc: node.grpc_address.clone(),
             http: node.http_address.clone(),
             resp: None,
+            clients: Arc::clone(clients),
         };
         self.0.nodes.iter().map(node).collect()
     }

@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -14,7 +15,7 @@ use rand::rngs::SmallRng;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
 use super::proxy::Proxy;
-use super::{Cuts, Impairment, Node, SlowDisk};
+use super::{ClientSettings, Cuts, Impairment, Node, SlowDisk};
 
 /// Shape of a cluster.
 #[derive(Clone, Debug)]
@@ -35,6 +36,8 @@ pub struct Shape {
     pub durability: String,
     /// Each node has a wall clock of its own, which can be set: needs libfaketime.
     pub own_clocks: bool,
+    /// TLS on all ports, mutual TLS between the nodes, and a password.
+    pub tls: bool,
 }
 
 /// Which of the two servers of a [`Shape`] a node runs.
@@ -190,6 +193,9 @@ impl Processes {
             "nemesis: clock needs libfaketime (Debian: apt install libfaketime)"
         );
         let dir = tempfile::Builder::new().prefix("raftcache-jepsen-").tempdir()?;
+        let secure = || ClientSettings::create(&shape.binary, &dir.path().join("tls"));
+        let (clients, security) = shape.tls.then(secure).transpose()?.unwrap_or_default();
+        let clients = Arc::new(clients);
         let ports = free_ports(4 * (shape.nodes + shape.spares))?;
         let own = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let peers: Vec<SocketAddr> = ports.chunks(4).map(|ports| own(ports[3])).collect();
@@ -210,11 +216,12 @@ impl Processes {
                  [listen]\ngrpc = {grpc:?}\nhttp = {http:?}\nresp = {resp:?}\npeer = {peer:?}\n\
                  [advertise]\npeer = {advertised:?}\n\
                  [cluster]\nseeds = {seeds:?}\nexpected_nodes = {}\nshards = {}\n\
-                 replace_after = {REPLACE_AFTER:?}\n{limit}",
+                 replace_after = {REPLACE_AFTER:?}\n{limit}{security}",
                 shape.durability, shape.nodes, shape.shards
             );
             std::fs::write(&config, text)?;
-            let node = Node { name: format!("node {id}"), grpc, http, resp: Some(resp) };
+            let (name, clients) = (format!("node {id}"), Arc::clone(&clients));
+            let node = Node { name, grpc, http, resp: Some(resp), clients };
             let [log, clock] = ["log", "clock"].map(|of| dir.path().join(format!("node{id}.{of}")));
             // Also of a spare node that never starts: a log that cannot be read is a failure.
             std::fs::write(&log, "")?;
@@ -259,8 +266,8 @@ impl Processes {
 
     /// Standard output of a command of the server's binary, which must succeed within `limit`. It blocks.
     pub fn command(&self, args: &[&str], limit: Duration) -> anyhow::Result<String> {
-        let binary = self.shape.binary.to_str().context("--binary: its name is not UTF-8")?;
-        super::command::output(binary, args, limit)
+        let mut command = Command::new(&self.shape.binary);
+        super::command::run(self.node(0).clients.export(&mut command).args(args), limit)
     }
 
     /// Where the nodes' logs and data are.

@@ -46,7 +46,7 @@ pub(super) fn finish_is_refused(processes: &Processes, node: &Node) -> anyhow::R
 
 /// One attempt. Any failure means that it is to be repeated.
 pub(super) async fn order_finish(node: &Node) -> Progress {
-    match order(&node.http, "/admin/upgrade/finish", json!({}), ANSWERS).await {
+    match order(node, "/admin/upgrade/finish", json!({}), ANSWERS).await {
         Ok(answer) if answer["finished"] == true => Progress::Reached,
         Ok(answer) => Progress::NotYet(answer.to_string()),
         Err(error) => Progress::NotYet(format!("{error:#}")),
@@ -60,7 +60,7 @@ pub(super) async fn finish(processes: &Processes) -> anyhow::Result<()> {
     finish_command(processes, &nodes[1])?;
     for node in &nodes {
         let look = async || {
-            let (_, page) = page(&node.http, "/admin/upgrade", ANSWERS).await?;
+            let (_, page) = page(node, "/admin/upgrade", ANSWERS).await?;
             let raised = page["finished"] == true && page["level"].as_u64() >= Some(2);
             Ok(if raised { Progress::Reached } else { Progress::NotYet(page.to_string()) })
         };

@@ -16,7 +16,7 @@ use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 pub use replica_states::digests_agree;
 
-use crate::cluster::{Build, Cluster, Processes, Table};
+use crate::cluster::{Build, Cluster, Processes};
 use crate::history::UPGRADED_US;
 use crate::nemesis::{Nemesis, Timing, Turns, begin, stand};
 use crate::nodes::{Step, perform};
@@ -95,7 +95,7 @@ pub async fn run(
 impl Upgrade<'_> {
     async fn steps(&mut self) -> anyhow::Result<()> {
         let nodes = self.cluster.nodes();
-        let keys = level::key_of_each_shard(&Table::ask(&nodes[0].grpc).await?);
+        let keys = level::key_of_each_shard(&nodes[0].table().await?);
         let mut order = Vec::from_iter(0..nodes.len());
         order.shuffle(&mut self.random);
         let (first, last) = (order[0], order[nodes.len() - 1]);

@@ -33,7 +33,7 @@ pub(super) async fn is_refused(processes: &mut Processes, at: usize) -> anyhow::
     processes.start_as(at, Build::New)?;
 
     does_not_join(processes, nodes.len()).await?;
-    let registered = listed(&nodes[(at + 1) % nodes.len()].http).await?;
+    let registered = listed(&nodes[(at + 1) % nodes.len()]).await?;
     ensure!(registered.len() == nodes.len(), "the old build has registered: {registered:?}");
     Ok(())
 }
@@ -63,7 +63,7 @@ async fn does_not_join(processes: &mut Processes, at: usize) -> anyhow::Result<(
     processes.start_as(at, Build::Old)?;
     let mut refused_at = None;
     let look = async || {
-        let ready = matches!(page(&node.http, "/ready", ANSWERS).await, Ok((200, _)));
+        let ready = matches!(page(&node, "/ready", ANSWERS).await, Ok((200, _)));
         let (exited, said) = (processes.exited(at)?, processes.logged(at)?.split_off(from));
         ensure!(!ready, "the old build has joined as {}:\n{said}", node.name);
         if said.contains(NEWER_CLUSTER) {

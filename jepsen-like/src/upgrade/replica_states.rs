@@ -68,7 +68,7 @@ impl Groups {
 }
 
 async fn groups(node: &Node) -> anyhow::Result<Groups> {
-    let (status, body) = page(&node.http, "/admin/cluster/status", ANSWERS).await?;
+    let (status, body) = page(node, "/admin/cluster/status", ANSWERS).await?;
     ensure!(status == 200, "the cluster's status at {}: {body}", node.name);
     serde_json::from_value(body).with_context(|| format!("the cluster's status at {}", node.name))
 }
@@ -118,7 +118,7 @@ pub(super) async fn applied(node: &Node) -> anyhow::Result<BTreeMap<u64, u64>> {
 /// Checks that the node has a shard's replica whose snapshot, if any, ends before that shard's index in `old_entries`.
 /// So the replica has applied entries of the old level from its log.
 pub(super) async fn replayed(node: &Node, old_entries: &BTreeMap<u64, u64>) -> anyhow::Result<()> {
-    let (_, page) = page(&node.http, "/status", ANSWERS).await?;
+    let (_, page) = page(node, "/status", ANSWERS).await?;
     let replicas = page["status"]["replicas"].as_array().context("no list of replicas")?;
     let has = |replica: &Value| {
         let last_old = old_entries.get(&replica["shard"].as_u64()?)?;

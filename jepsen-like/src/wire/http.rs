@@ -8,12 +8,14 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use raftcache_client::Security;
 use raftcache_client::shared::clock::{Instant, now};
+use raftcache_client::shared::stream::{Stream, TlsFailure};
 use raftcache_client::shared::task;
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
 
-use super::{Answered, Command, Failure, Reply, beginning};
+use super::{Answered, Command, Failure, Reply, TLS_REASON, beginning};
+use crate::cluster::Node;
 
 /// Largest answer that is read.
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -24,6 +26,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub struct Http {
     address: String,
+    security: Security,
     /// For one operation, all its attempts together.
     deadline: Duration,
     /// Whether a write is tried again under its key.
@@ -48,16 +51,29 @@ struct Answer {
     body: Value,
 }
 
+/// The TLS settings of the clients do not fit those of the node.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct TlsRefused(String);
+
+fn error_of(node: &Node, path: &str, failure: &Failure) -> anyhow::Error {
+    let text = format!("{}{path}: {}", node.http, failure.reason);
+    if failure.reason.starts_with(TLS_REASON) {
+        TlsRefused(text).into()
+    } else {
+        anyhow::anyhow!(text)
+    }
+}
+
 /// A page that a node shows to operators, and its status.
 ///
 /// # Errors
 /// If none comes in time.
-pub async fn page(address: &str, path: &str, within: Duration) -> anyhow::Result<(u16, Value)> {
-    let mut http = Http::new(address, within, false);
+pub async fn page(node: &Node, path: &str, within: Duration) -> anyhow::Result<(u16, Value)> {
+    let mut http = Http::new(node, within, false);
     let asked = Asked::new(Method::GET, path.to_owned());
     let answer = http.once(&asked, now() + within).await;
-    let answer =
-        answer.map_err(|failure| anyhow::anyhow!("{address}{path}: {}", failure.reason))?;
+    let answer = answer.map_err(|failure| error_of(node, path, &failure))?;
     Ok((answer.status.as_u16(), answer.body))
 }
 
@@ -71,12 +87,12 @@ pub struct NoRoom(pub String);
 /// # Errors
 /// If it refuses, or does not answer in time. A refusal for lack of room is a [`NoRoom`].
 pub async fn order(
-    address: &str,
+    node: &Node,
     path: &str,
     order: Value,
     within: Duration,
 ) -> anyhow::Result<Value> {
-    let mut http = Http::new(address, within, false);
+    let mut http = Http::new(node, within, false);
     let asked = Asked::new(Method::POST, path.to_owned()).body(order);
     let answer = http.once(&asked, now() + within).await;
     let detail = answer.as_ref().ok().and_then(|answer| answer.body["detail"].as_str());
@@ -85,8 +101,7 @@ pub async fn order(
         return Err(NoRoom(detail.to_owned()).into());
     }
     let answer = answer.and_then(Answer::good);
-    let answer =
-        answer.map_err(|failure| anyhow::anyhow!("{address}{path}: {}", failure.reason))?;
+    let answer = answer.map_err(|failure| error_of(node, path, &failure))?;
     Ok(answer.body)
 }
 
@@ -155,8 +170,9 @@ impl Answer {
 
 impl Http {
     /// Connects when it is first used.
-    pub fn new(address: &str, deadline: Duration, retries: bool) -> Http {
-        Http { address: address.to_owned(), deadline, retries, sender: None }
+    pub fn new(node: &Node, deadline: Duration, retries: bool) -> Http {
+        let (address, security) = (node.http.clone(), node.clients.security.clone());
+        Http { address, security, deadline, retries, sender: None }
     }
 
     pub(super) fn address(&self) -> &str {
@@ -164,8 +180,7 @@ impl Http {
     }
 
     async fn connect(&self) -> std::io::Result<SendRequest<Full<Bytes>>> {
-        let socket = TcpStream::connect(&self.address).await?;
-        socket.set_nodelay(true)?;
+        let socket = Stream::connect(&self.address, &self.security, self.deadline).await?;
         let (sender, connection) =
             handshake(TokioIo::new(socket)).await.map_err(std::io::Error::other)?;
         // Its errors reach us through the sender.
@@ -179,7 +194,7 @@ impl Http {
             Some(sender) => sender,
             None => match tokio::time::timeout_at(ends, self.connect()).await {
                 Ok(Ok(sender)) => sender,
-                Ok(Err(_)) => return Err(Failure::rejected("connect")),
+                Ok(Err(error)) => return Err(Failure::of_connect(&error)),
                 Err(_) => return Err(Failure::rejected("connect: timeout")),
             },
         };
@@ -200,7 +215,11 @@ impl Http {
                 self.sender = Some(sender);
                 Ok(answer)
             }
-            Ok(Err(_)) => Err(Failure::unknown("lost")),
+            // In TLS 1.3 a node refuses the client's certificate after the handshake.
+            Ok(Err(error)) => Err(match TlsFailure::find(error.as_ref()) {
+                Some(failure) => Failure::unknown(format!("{TLS_REASON}{failure}")),
+                None => Failure::unknown("lost"),
+            }),
             Err(_) => Err(Failure::unknown("timeout")),
         }
     }
@@ -212,6 +231,9 @@ impl Http {
             .uri(&asked.path)
             .header(header::HOST, &self.address)
             .header("request-timeout", format!("{left:.3}"));
+        if let Some(authorization) = self.security.authorization() {
+            request = request.header(header::AUTHORIZATION, authorization);
+        }
         for (name, value) in &asked.headers {
             request = request.header(*name, value);
         }

@@ -7,10 +7,14 @@ mod resp;
 use std::time::Duration;
 
 pub use grpc::Grpc;
-pub use http::{Http, NoRoom, order, page};
+pub use http::{Http, NoRoom, TlsRefused, order, page};
+use raftcache_client::shared::stream::TlsFailure;
 pub use resp::Resp;
 
 use crate::history::Protocol;
+
+/// Begins the reason of a failure that only other TLS settings can fix.
+const TLS_REASON: &str = "TLS: ";
 
 /// Why there is no answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,6 +34,16 @@ impl Failure {
     /// Perhaps applied.
     pub fn unknown(reason: impl Into<String>) -> Failure {
         Failure { unknown: true, reason: reason.into() }
+    }
+
+    fn of_connect(error: &std::io::Error) -> Failure {
+        match TlsFailure::find(error) {
+            Some(failure) => Failure::rejected(format!("{TLS_REASON}{failure}")),
+            None if error.kind() == std::io::ErrorKind::TimedOut => {
+                Failure::rejected("connect: timeout")
+            }
+            None => Failure::rejected("connect"),
+        }
     }
 
     /// The same of something that changes nothing.

@@ -2,27 +2,27 @@
 
 use std::time::Duration;
 
-use raftcache_client::shared::clock::{Instant, now};
-use redis::{Cmd, Connection, RedisError, Value, cmd};
+use raftcache_client::Security;
+use raftcache_client::shared::clock::now;
+use raftcache_client::shared::stream::Stream;
+use redis::{Cmd, RedisError, Value, cmd, parse_redis_value_async};
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::timeout_at;
 
 use super::{Answered, Command, Failure, Reply, Script, ScriptMode, beginning};
 
-/// One connection, opened when it is needed. It blocks, so it lives on threads for that.
+/// One connection, opened when it is needed.
 #[derive(Debug)]
 pub struct Resp {
     address: String,
+    security: Security,
     /// For one exchange, connecting included.
     deadline: Duration,
     connection: Option<Open>,
 }
 
-struct Open(Connection);
-
-impl std::fmt::Debug for Open {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Open")
-    }
-}
+#[derive(Debug)]
+struct Open(Stream);
 
 /// What a server refuses says so by its first word; the rest is a connection that broke.
 fn failure(error: &RedisError) -> Failure {
@@ -41,37 +41,41 @@ fn failure(error: &RedisError) -> Failure {
 }
 
 impl Open {
-    fn new(address: &str, ends: Instant) -> Answered<Open> {
-        let refused = |error: RedisError| {
-            Failure::rejected(if error.is_timeout() { "connect: timeout" } else { "connect" })
-        };
-        let client = redis::Client::open(format!("redis://{address}/")).map_err(refused)?;
-        let connection = client.get_connection_with_timeout(left(ends)).map_err(refused)?;
-        Ok(Open(connection))
+    async fn new(address: &str, security: &Security, timeout: Duration) -> Answered<Open> {
+        let stream = Stream::connect(address, security, timeout).await;
+        let mut open = Open(stream.map_err(|error| Failure::of_connect(&error))?);
+        if let Some((user, password)) = security.credentials() {
+            let mut auth = cmd("AUTH");
+            auth.arg(user).arg(password);
+            // No command of the operation has been sent.
+            let refused = |failure: Failure| Failure::rejected(format!("AUTH: {}", failure.reason));
+            open.exchange(&[auth])
+                .await
+                .and_then(|mut answers| answers.remove(0))
+                .map_err(refused)?;
+        }
+        Ok(open)
     }
 
     /// Sends all, and reads as many answers. After an error of its own the connection is of no use.
-    fn exchange(&mut self, commands: &[Cmd], ends: Instant) -> Answered<Vec<Answered<Value>>> {
-        let lost = |error: RedisError| failure(&error);
-        self.0.set_write_timeout(Some(left(ends))).map_err(lost)?;
+    async fn exchange(&mut self, commands: &[Cmd]) -> Answered<Vec<Answered<Value>>> {
+        let lost = |_| Failure::unknown("lost");
         let packed: Vec<u8> = commands.iter().flat_map(Cmd::get_packed_command).collect();
-        self.0.send_packed_command(&packed).map_err(lost)?;
-        let answer = |_| {
-            self.0.set_read_timeout(Some(left(ends))).map_err(lost)?;
-            let value = self.0.recv_response().map_err(lost)?;
+        self.0.write_all(&packed).await.map_err(lost)?;
+        self.0.flush().await.map_err(lost)?;
+        let (mut decoder, mut answers) = (Default::default(), Vec::new());
+        for _ in commands {
+            let value = parse_redis_value_async(&mut decoder, &mut self.0).await;
             // An error within a transaction's answers is another matter: its other steps were done.
-            match value {
-                Value::ServerError(_) => Ok(value.extract_error().map_err(|error| failure(&error))),
-                value => Ok(Ok(value)),
-            }
-        };
-        commands.iter().map(answer).collect()
+            answers.push(match value.map_err(|error| failure(&error))? {
+                value @ Value::ServerError(_) => {
+                    value.extract_error().map_err(|error| failure(&error))
+                }
+                value => Ok(value),
+            });
+        }
+        Ok(answers)
     }
-}
-
-/// Never zero, which would be for ever.
-fn left(ends: Instant) -> Duration {
-    ends.saturating_duration_since(now()).max(Duration::from_millis(1))
 }
 
 fn text(value: Value) -> Option<String> {
@@ -133,8 +137,8 @@ fn reply(command: &Command, value: Value) -> Answered<Reply> {
 
 impl Resp {
     /// Connects when it is first used.
-    pub fn new(address: &str, deadline: Duration) -> Resp {
-        Resp { address: address.to_owned(), deadline, connection: None }
+    pub fn new(address: &str, security: &Security, deadline: Duration) -> Resp {
+        Resp { address: address.to_owned(), security: security.clone(), deadline, connection: None }
     }
 
     pub(super) fn address(&self) -> &str {
@@ -143,15 +147,18 @@ impl Resp {
 
     /// One answer for each command.
     async fn exchange(&mut self, commands: Vec<Cmd>) -> Answered<Vec<Answered<Value>>> {
-        let (open, address) = (self.connection.take(), self.address.clone());
         let ends = now() + self.deadline;
-        let work = move || -> Answered<(Open, Vec<Answered<Value>>)> {
-            let mut open = open.map_or_else(|| Open::new(&address, ends), Ok)?;
-            let answers = open.exchange(&commands, ends)?;
-            Ok((open, answers))
+        let mut open = match self.connection.take() {
+            Some(open) => open,
+            None => {
+                let connect = Box::pin(Open::new(&self.address, &self.security, self.deadline));
+                timeout_at(ends, connect)
+                    .await
+                    .map_err(|_| Failure::rejected("connect: timeout"))??
+            }
         };
-        let done = tokio::task::spawn_blocking(work).await;
-        let (open, answers) = done.map_err(|error| Failure::unknown(error.to_string()))??;
+        let answers = timeout_at(ends, open.exchange(&commands)).await;
+        let answers = answers.map_err(|_| Failure::unknown("timeout"))??;
         // A node that stops closes the connection behind its refusal.
         let refused = |answer: &Answered<Value>| answer.is_err();
         self.connection = (!answers.iter().any(refused)).then_some(open);
