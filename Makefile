@@ -42,6 +42,12 @@ OLD_COMMIT ?= c01588b
 OLD_BINARY ?=
 # The Compose that is there: v2, else v1.
 COMPOSE ?= $(shell if docker compose version > /dev/null 2>&1; then echo docker compose; else echo docker-compose; fi)
+# 1: `make up` and `make test-partition` use TLS and a password.
+TLS ?=
+# Directory for the certificates and the password of `make up TLS=1`.
+TLS_DIR ?= $(or $(RAFTCACHE_SECRETS_DIR),$(RUN_DIR)/tls)
+# Empty without TLS. A value such as `yes` must not mean plaintext.
+WITH_TLS = $(if $(filter-out 0 1,$(TLS)),$(error TLS is $(TLS), but must be 0 or 1),$(filter 1,$(TLS)))
 # 1: `make down` removes the data too.
 VOLUMES ?=
 # Seconds that make fuzz spends on each target, and the targets (empty: all).
@@ -132,7 +138,7 @@ test-partition: ## Cut off, stop and kill nodes while clients work, then check w
 	echo "test-partition: on $$on"
 	run=(run --time "$(PARTITION_TIME)" --nemesis partition,kill,pause --out "$(RUN_DIR)/partition-$$on")
 	if [[ "$$on" == processes ]]; then
-	  exec "$$jepsen" "$${run[@]}" --binary "$$binary"
+	  exec "$$jepsen" "$${run[@]}" --binary "$$binary" $(if $(WITH_TLS),--tls)
 	fi
 	export COMPOSE_PROJECT_NAME="raftcache-partition-$$$$" RAFTCACHE_DURABILITY=wal RAFTCACHE_MEMORY=1g
 	export RAFTCACHE_BIND=127.0.0.1 RAFTCACHE_HOST=127.0.0.1
@@ -141,8 +147,12 @@ test-partition: ## Cut off, stop and kill nodes while clients work, then check w
 	  export RAFTCACHE_GRPC_PORT_$$id=$$first RAFTCACHE_HTTP_PORT_$$id=$$((first + 1)) RAFTCACHE_RESP_PORT_$$id=$$((first + 2))
 	  export RAFTCACHE_RESP_CLUSTER_PORT_$$id=$$(($(PARTITION_PORT) + 8 + id))
 	done
-	make=($(MAKE) --no-print-directory IMAGE="$$COMPOSE_PROJECT_NAME:local")
-	trap '"$${make[@]}" down VOLUMES=1; docker image rm "$$COMPOSE_PROJECT_NAME:local" > /dev/null' EXIT
+	secrets="$(RUN_DIR)/$$COMPOSE_PROJECT_NAME-tls"
+	make=($(MAKE) --no-print-directory IMAGE="$$COMPOSE_PROJECT_NAME:local" TLS_DIR="$$secrets")
+	# These may be set for another cluster.
+	unset RAFTCACHE_{TLS,CACERT,CERT,KEY,TLS_SERVER_NAME,USER,PASSWORD,PASSWORD_FILE}
+	if [[ -n "$(WITH_TLS)" ]]; then run+=(--cacert "$$secrets/ca.crt" --password-file "$$secrets/password"); fi
+	trap '"$${make[@]}" down VOLUMES=1; rm -rf "$$secrets"; docker image rm "$$COMPOSE_PROJECT_NAME:local" > /dev/null' EXIT
 	"$${make[@]}" image up BINARY="$$binary"
 	"$$jepsen" "$${run[@]}" --compose-project "$$COMPOSE_PROJECT_NAME"
 
@@ -296,7 +306,7 @@ image: ## Build the container image without a registry, from a binary of this ma
 docker: image ## The same as image
 
 up: export RAFTCACHE_IMAGE = $(IMAGE)
-up: ## Start three containers of that image, or those that are down; wait until all are healthy
+up: ## Start three containers of that image, or those that are down; wait until all are healthy (TLS=1: secured)
 	@started=$$SECONDS
 	if ! docker image inspect "$(IMAGE)" > /dev/null; then
 	  echo "there is no image $(IMAGE): make image builds it" >&2
@@ -318,6 +328,19 @@ up: ## Start three containers of that image, or those that are down; wait until 
 	  plain="RAFTCACHE_RESP_PORT_$$id" cluster="RAFTCACHE_RESP_CLUSTER_PORT_$$id"
 	  if [[ -n "$${!plain:-}" && -z "$${!cluster:-}" ]]; then export "$$cluster=$$(($${!plain} + 100))"; fi
 	done
+	if [[ -n "$(WITH_TLS)" ]]; then
+	  deploy/secrets.sh "$(IMAGE)" "$(TLS_DIR)"
+	  export RAFTCACHE_SECRETS_DIR="$$(cd "$(TLS_DIR)" && pwd)"
+	  export COMPOSE_FILE="$${COMPOSE_FILE:-docker-compose.yml$(addprefix :,$(wildcard docker-compose.override.yml))}:docker-compose.tls.yml"
+	elif [[ -z "$(TLS)" ]]; then
+	  for container in $$($(COMPOSE) ps --all --quiet); do
+	    if [[ "$$(docker inspect --format '{{.Config.Env}}' "$$container")" == *RAFTCACHE_TLS__CERT=* &&
+	      "$$($(COMPOSE) config)" != *RAFTCACHE_TLS__CERT* ]]; then
+	      echo "the containers use TLS: make up TLS=1 keeps it, and make up TLS=0 turns it off" >&2
+	      exit 2
+	    fi
+	  done
+	fi
 	$(COMPOSE) up --detach --no-build
 	for id in $(NODES); do
 	  until
@@ -334,6 +357,9 @@ up: ## Start three containers of that image, or those that are down; wait until 
 	  ports="$$(docker port "$$container" | sed -nE 's/^808[01].* -> //p' | paste -sd ' ')"
 	  echo "node $$id is healthy: gRPC and HTTP on $$ports"
 	done
+	if [[ -n "$(WITH_TLS)" ]]; then
+	  printf 'for the command line: export RAFTCACHE_CACERT=%q RAFTCACHE_PASSWORD_FILE=%q\n' "$$RAFTCACHE_SECRETS_DIR"/{ca.crt,password}
+	fi
 
 down: export RAFTCACHE_IMAGE = $(IMAGE)
 down: ## Stop and remove the containers; the data stays, unless VOLUMES=1

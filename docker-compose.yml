@@ -6,6 +6,8 @@
 # Clients on this machine reach the nodes as those of `raftcache dev`: gRPC on 8080, 8082, 8084,
 # HTTP on 8081, 8083, 8085, Redis on 7001, 7002, 7003, Redis Cluster on 7101, 7102, 7103.
 # docs/operate/deploy.md describes the variables.
+#
+# This file alone sets neither TLS nor a password. docker-compose.tls.yml adds both: make up TLS=1
 
 x-node: &node
   image: ${RAFTCACHE_IMAGE:-raftcache:local}

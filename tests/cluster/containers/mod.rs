@@ -6,6 +6,7 @@ mod little_memory;
 mod stack;
 
 use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Duration;
 
@@ -77,6 +78,32 @@ async fn three_containers_survive_a_kill_and_keep_their_data() {
     stack.down();
     up(&stack, "new containers on the old volumes");
     serve(&stack, &[0, 1, 2], "meanwhile", CALL).await;
+}
+
+#[tokio::test]
+async fn secured_containers_need_the_password_and_never_see_the_key_of_the_ca() {
+    let _turn = crate::half_a_turn().await;
+    if skipped() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let secrets = dir.path().join("tls");
+    let stack = Stack::build();
+    stack.make(&["up", "TLS=1", "WAIT_S=180", &format!("TLS_DIR={}", secrets.display())]).unwrap();
+    stack.is_confined();
+    assert_eq!(secrets.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    let binds = r#"{{range .Mounts}}{{if eq .Type "bind"}}{{.Source}} {{.RW}}{{end}}{{end}}"#;
+    assert_eq!(stack.inspect(0, binds), format!("{}/mounted false", secrets.display()));
+    assert!(!secrets.join("mounted/ca.key").exists());
+
+    let refusal = stack.make(&["up"]).unwrap_err();
+    assert!(refusal.contains("the containers use TLS"), "{refusal}");
+    for (login, is_served) in [(Some("--password-file=password"), true), (None, false)] {
+        let mut set = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+        set.args(["set", "k", "v", "--cacert=ca.crt", "--addr", &stack.grpc[0]]).args(login);
+        let output = set.current_dir(&secrets).env_clear().output().unwrap();
+        assert_eq!(output.status.success(), is_served, "{output:?}");
+    }
 }
 
 fn up(stack: &Stack, when: &str) {

@@ -172,12 +172,12 @@ impl Stack {
     }
 
     /// `make ARGS`, for this project and image.
-    fn make(&self, args: &[&str]) -> Result<String, String> {
+    pub fn make(&self, args: &[&str]) -> Result<String, String> {
         let mut command = bounded("make", &["--no-print-directory"]);
         // Variables of a make or a shell that this test was started from are none of ours.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
-            let prefixes = ["RAFTCACHE_", "COMPOSE", "MAKE", "MFLAGS"];
+            let prefixes = ["RAFTCACHE_", "COMPOSE", "MAKE", "MFLAGS", "TLS"];
             if prefixes.iter().any(|prefix| text.starts_with(prefix)) {
                 command.env_remove(&name);
             }
@@ -226,7 +226,7 @@ impl Stack {
         found
     }
 
-    fn inspect(&self, at: usize, format: &str) -> String {
+    pub fn inspect(&self, at: usize, format: &str) -> String {
         docker(&["inspect", "--format", format, &self.container(at)]).unwrap()
     }
 

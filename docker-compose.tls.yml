@@ -1,0 +1,30 @@
+# On top of docker-compose.yml: TLS on every port, mutual TLS between the nodes, and a password.
+#
+#     make image up TLS=1
+#
+# Without make:
+#
+#     docker compose build && deploy/secrets.sh raftcache:local run/tls
+#     docker compose -f docker-compose.yml -f docker-compose.tls.yml up --detach
+#
+# docs/operate/deploy.md describes the files.
+
+x-secured: &secured
+  environment:
+    RAFTCACHE_TLS__CERT: /etc/raftcache/node.crt
+    RAFTCACHE_TLS__KEY: /etc/raftcache/node.key
+    RAFTCACHE_TLS__CA: /etc/raftcache/ca.crt
+    RAFTCACHE_AUTH__PASSWORD_FILE: /etc/raftcache/password
+    RAFTCACHE_AUTH__REQUIRED: "true"
+  volumes:
+    # A directory, so that the nodes see replaced files. The key of the CA is not in it.
+    - ${RAFTCACHE_SECRETS_DIR:-./run/tls}/mounted:/etc/raftcache:ro,z
+  healthcheck:
+    # Readiness needs no password.
+    test: ["CMD", "/usr/bin/raftcache", "health", "--cacert", "/etc/raftcache/ca.crt"]
+
+services:
+  node1: *secured
+  node2: *secured
+  node3: *secured
+  node4: *secured
