@@ -14,6 +14,7 @@ use raftcache_core::types::{Error, GroupId, Level, NodeId, Outcome, Reason};
 use tokio::time::{sleep, timeout_at};
 
 use super::handle::Controller;
+use super::join_state::JoinState;
 use super::messages::{LevelAnswer, LevelRequest, decode, encode};
 use super::propose::epoch_of;
 use super::timing::{ATTEMPT_TIMEOUT, RETRY_PAUSE};
@@ -196,6 +197,16 @@ impl Controller {
                 self.ask_levels(&table.stores(), Level::ONE, now() + ATTEMPT_TIMEOUT).await;
             let all_upgraded = lowest(&builds).is_ok_and(|level| level > table.level);
             self.inner.all_upgraded.store(all_upgraded, Ordering::Relaxed);
+        }
+    }
+
+    /// The highest level that the cluster may have; `None` once the table shows this incarnation.
+    pub fn possible_level(&self) -> Option<Level> {
+        let (settings, table) = (&self.inner.settings, Arc::clone(&self.inner.table.borrow()));
+        match *self.inner.join_state.borrow() {
+            JoinState::Registered { epoch } if table.epoch >= epoch => None,
+            _ if table.cluster_id == 0 => Some(settings.level_max),
+            _ => Some(settings.directory.level()),
         }
     }
 

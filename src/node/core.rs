@@ -11,7 +11,7 @@ use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::machine::{LoadScript, Order};
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::types::script::ScriptSha;
-use raftcache_core::types::{Error, NodeId, ReplicaId, RoutingEpoch, ShardId};
+use raftcache_core::types::{Error, Level, NodeId, ReplicaId, RoutingEpoch, ShardId};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -104,6 +104,10 @@ impl StatusSource for NodeStatusSource {
 
     fn levels(&self) -> NodeLevels {
         self.controller.levels()
+    }
+
+    fn possible_level(&self) -> Option<Level> {
+        self.controller.possible_level()
     }
 
     fn move_stalled(&self) -> Option<String> {

@@ -63,6 +63,11 @@ pub trait Execute: Send + Sync + 'static {
         true
     }
 
+    /// The highest level that the cluster may have. It is above the table's while a starting node catches up.
+    fn level(&self) -> Level {
+        self.table().level
+    }
+
     /// The users that this node knows.
     fn auth(&self) -> &Authenticator {
         Authenticator::without_users()

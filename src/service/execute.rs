@@ -53,8 +53,8 @@ use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
 use crate::transport::{PeerRefusal, SharedTransport};
 
-/// How often a request that waits for the users checks whether any shard is within reach.
-const REACH_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a request at a starting node checks what has no change notification.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The dependencies of a [`Service`].
 pub struct ServiceParts<G> {
@@ -239,6 +239,10 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.shards.router.is_connected(node)
     }
 
+    fn level(&self) -> Level {
+        self.inner.level()
+    }
+
     fn auth(&self) -> &Authenticator {
         self.inner.users.auth()
     }
@@ -264,6 +268,7 @@ impl<G: LocalGroup> Execute for Service<G> {
     async fn load_script(&self, source: ScriptSource, deadline: Instant) -> Result<(), Error> {
         let _permit = self.inner.admission.admit(1, source.text.len())?;
         self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
         self.inner.scripts.load(source, deadline).await
     }
 
@@ -274,12 +279,14 @@ impl<G: LocalGroup> Execute for Service<G> {
     ) -> Result<Option<ScriptSource>, Error> {
         let _permit = self.inner.admission.admit(1, 0)?;
         self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
         self.inner.scripts.find(sha, deadline).await
     }
 
     async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error> {
         let _permit = self.inner.admission.admit(1, 0)?;
         self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
         self.inner.scripts.flush(deadline).await
     }
 }
@@ -371,6 +378,30 @@ impl<G: LocalGroup> Inner<G> {
         status::not_ready_because(*node, &router.table(), registry, stopping, status.as_ref())
     }
 
+    fn level(&self) -> Level {
+        let level = || self.shards.router.table().level;
+        if level() == Level::MAX {
+            return Level::MAX;
+        }
+        // The table is read last: it may just have caught up.
+        self.shards.status.possible_level().unwrap_or(Level::ONE).max(level())
+    }
+
+    /// Waits until the table has the level, or the cluster is known to lack it.
+    async fn wait_for_level(&self, needed: Level, deadline: Instant) -> Result<(), Error> {
+        let router = &self.shards.router;
+        loop {
+            let seen = router.seen();
+            if router.table().level >= needed || self.level() < needed {
+                return Ok(());
+            }
+            if now() >= deadline {
+                return Err(Reason::NotReady.into());
+            }
+            router.changed(None, None, seen, deadline.min(now() + START_POLL_INTERVAL)).await;
+        }
+    }
+
     /// Holds a request until this node has caught up with the cluster's users, and refuses it if they differ from those
     /// that it was checked against.
     async fn confirm_users(&self, arrived: Instant, deadline: Instant) -> Result<(), Error> {
@@ -390,7 +421,7 @@ impl<G: LocalGroup> Inner<G> {
                 }
                 .into());
             }
-            let until = deadline.min(now() + REACH_POLL_INTERVAL);
+            let until = deadline.min(now() + START_POLL_INTERVAL);
             let _ = tokio::time::timeout_at(until, self.users.wait_confirmed()).await;
         }
         self.users.check_arrival(arrived)
@@ -416,7 +447,8 @@ impl<G: LocalGroup> Inner<G> {
         check(limits, &request.operation)?;
         // Before it is forwarded: an older build could not decode it.
         let needed = request.operation.level();
-        if needed > Level::ONE {
+        if needed > Level::ONE && needed > shards.router.table().level {
+            Box::pin(self.wait_for_level(needed, request.deadline)).await?;
             shards.router.table().level.allows(needed)?;
         }
         if request.operation.may_increase_size() {

@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{GroupId, NodeId};
+use raftcache_core::types::{GroupId, Level, NodeId};
 
 use super::api::{NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified};
 use super::registry::Registry;
@@ -55,6 +55,11 @@ pub trait StatusSource: Send + Sync + 'static {
     /// The cluster knows this node with another store: its logs are gone, and so are its replicas.
     fn has_lost_store(&self) -> bool {
         false
+    }
+
+    /// The highest level that the cluster may have, while this node's table may be older than its start.
+    fn possible_level(&self) -> Option<Level> {
+        None
     }
 
     /// The disk failure that keeps local replicas from running, if any.

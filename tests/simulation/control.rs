@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use raftcache::runtime::clock::now;
-use raftcache::service::{Admin, Execute, NodeStatus};
+use raftcache::service::{Admin, Execute, NodeStatus, Operation, Request};
 use raftcache::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Order};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
-use raftcache_core::types::{Error, GroupId, NodeId, Outcome, ShardId};
+use raftcache_core::types::{Error, GroupId, Level, NodeId, Outcome, Reason, ShardId};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -319,4 +319,33 @@ fn no_shard_is_created_with_too_few_replicas() {
             assert!(refused.to_string().contains("a new one needs 3 nodes"), "{refused}");
         }
     });
+}
+
+#[test]
+fn a_restarted_node_waits_for_its_table_before_it_judges_the_level() {
+    for first_build in [Level::ONE, Level::MAX] {
+        simulate(Plan { first_build, ..plan(1, 1) }, async |cluster| {
+            for id in [1, 4] {
+                cluster.crash(id);
+                cluster.install(id, Level::MAX);
+                cluster.start(id).await;
+                let service = &cluster.life(id).unwrap().service;
+                let request = Request {
+                    operation: Operation::KillScripts,
+                    request_id: None,
+                    arrived: now(),
+                    deadline: now() + secs(10),
+                    trace: 0,
+                    budget: Default::default(),
+                };
+                let reason = service.execute(request).await.err().map(|error| error.reason);
+                assert_eq!(
+                    matches!(reason, Some(Reason::LevelTooLow { .. })),
+                    first_build == Level::ONE,
+                    "{reason:?}"
+                );
+                assert_eq!(service.level(), first_build);
+            }
+        });
+    }
 }
