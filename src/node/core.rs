@@ -268,6 +268,7 @@ impl Node {
         let _ = host.join_state.set(controller.join_state());
         let (stops, move_alarm) = (Arc::new(Mutex::new(ShutdownPhase::No)), MoveAlarm::default());
         let epoch_seen = Arc::new(watch::Sender::new(RoutingEpoch(0)));
+        let control = NodeControl { controller: controller.clone(), host: Arc::clone(&host) };
         let service = Service::new(ServiceParts {
             node: NodeId(config.node.id),
             options: service_options(config),
@@ -282,10 +283,7 @@ impl Node {
                 stops: Arc::clone(&stops),
                 move_alarm: move_alarm.clone(),
             }),
-            control: Arc::new(NodeControl {
-                controller: controller.clone(),
-                host: Arc::clone(&host),
-            }),
+            control: Arc::new(control),
             session_seed: environment.session_seed,
         });
         let handler = Arc::new(PeerHandler {

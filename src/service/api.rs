@@ -73,6 +73,11 @@ pub trait Execute: Send + Sync + 'static {
         Authenticator::without_users()
     }
 
+    /// False while a starting node may have missed users.
+    fn has_current_users(&self) -> bool {
+        true
+    }
+
     /// Whether a command that was checked at this `Authenticator::version`, and then queued, may still run.
     ///
     /// # Errors

@@ -247,6 +247,10 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.users.auth()
     }
 
+    fn has_current_users(&self) -> bool {
+        self.inner.users.is_confirmed() || self.inner.level() == Level::ONE
+    }
+
     fn check_users_version(&self, checked: u64) -> Result<(), Error> {
         self.inner.users.check_version(checked)
     }

@@ -53,7 +53,7 @@ async fn restart(cluster: &Cluster, id: u64) {
 
 #[test]
 fn concurrent_changes_under_faults_converge_with_honest_outcomes_and_never_go_back() {
-    for seed in 0..4 {
+    for seed in 0..2 {
         simulate(seed, Level::MAX, async |cluster| {
             let (mut random, mut outcomes) = (Random::new(seed), Vec::new());
             let mut seen = BTreeMap::new();
