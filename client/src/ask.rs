@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use prost::Message as _;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::error::Failure;
@@ -12,6 +11,7 @@ use crate::pb;
 use crate::pb::cache_service_client::CacheServiceClient;
 use crate::pb::pipeline_request::Operation;
 use crate::pb::pipeline_response::Result as Reply;
+use crate::shared::channel::Channel;
 use crate::shared::clock::{Instant, now};
 
 /// A request to a node.

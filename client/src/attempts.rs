@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::error::{Error, Failure};
+use super::error::{Error, Failure, TLS};
 use super::options::Options;
 use crate::Outcome;
 use crate::shared::backoff::Backoff;
@@ -14,6 +14,9 @@ const HINTS_IN_A_ROW_MAX: u32 = 3;
 /// Up to this many `no_quorum` errors, a minority of five replicas, are blamed on the node, and their `retry_after` is
 /// ignored.
 const CUT_OFF_MAX: u32 = 2;
+
+/// TLS failures in a row that are blamed on single nodes. One more ends the operation: waiting does not help.
+const TLS_FAILURES_MAX: u32 = 2;
 
 /// What to do after an attempt that failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,6 +38,7 @@ pub(super) struct Attempts {
     hints_in_a_row: u32,
     /// Answers `no_quorum` so far.
     cut_off: u32,
+    tls_failures_in_a_row: u32,
     backoff: Backoff,
     /// The first failure after which a write may have been applied. Once set it stays: a later
     /// attempt that is rejected says nothing of the earlier one.
@@ -50,6 +54,7 @@ impl Attempts {
             made: 0,
             hints_in_a_row: 0,
             cut_off: 0,
+            tls_failures_in_a_row: 0,
             backoff: Backoff::new(options.pause_min, options.pause_max),
             unknown: None,
             last: None,
@@ -85,7 +90,10 @@ impl Attempts {
         if self.write && self.unknown.is_none() && failure.outcome == Outcome::Unknown {
             self.unknown = Some(failure.clone());
         }
+        self.tls_failures_in_a_row =
+            if failure.reason == TLS { self.tls_failures_in_a_row + 1 } else { 0 };
         let next = match &failure.leader {
+            _ if self.tls_failures_in_a_row > TLS_FAILURES_MAX => None,
             _ if !failure.again() || self.made >= self.attempts_max => None,
             Some((node, address))
                 if !address.is_empty() && self.hints_in_a_row < HINTS_IN_A_ROW_MAX =>
@@ -248,6 +256,15 @@ mod tests {
             assert!(matches!(next, Next::Pause(pause) if pause < asked / 10), "{next:?}");
         }
         assert_eq!(write.failed(cut_off, 0.0), Next::Pause(asked));
+    }
+
+    #[test]
+    fn a_refused_certificate_is_tried_at_few_nodes() {
+        let (mut write, expired) = (attempts(true), Failure::tls(false, "expired".to_owned()));
+        for _ in 0..TLS_FAILURES_MAX {
+            assert!(matches!(write.failed(expired.clone(), 0.5), Next::Pause(_)));
+        }
+        assert_eq!(answer(write.failed(expired, 0.5)).reason, TLS);
     }
 
     #[test]

@@ -10,12 +10,15 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::ask::{Answer, Ask};
 use super::attempts::{Attempts, Next};
+use super::commands::generic::changes_users;
 use super::error::{Error, Failure};
 use super::node::Node;
 use super::options::Options;
 use super::requests::Consistency;
 use super::router::{Choice, Router};
+use super::security::Security;
 use super::sessions::Sessions;
+use crate::Outcome;
 use crate::shared::clock::{Instant, now};
 use crate::shared::task;
 
@@ -76,6 +79,13 @@ impl Task {
         Task { ask, slot, write: true, any: false, hedge: false, wait: Duration::ZERO }
     }
 
+    /// Makes an unknown outcome final if a retry could apply the request twice.
+    pub fn limit_retry(&self, failure: Failure) -> Failure {
+        let is_final = failure.outcome == Outcome::Unknown
+            && matches!(&self.ask, Ask::Call(call) if changes_users(&call.args_bytes));
+        Failure { retryable: failure.retryable && !is_final, ..failure }
+    }
+
     /// Sets and returns the remaining wait at the node. An eighth of the time to the deadline is kept for the reply.
     fn wait_left(&mut self, started: Instant, ends: Instant) -> Duration {
         let now = now();
@@ -105,9 +115,24 @@ impl Client {
     /// # Errors
     /// If an option is invalid, or no seed answers. Each seed is tried once.
     pub async fn connect(options: Options) -> Result<Client, Error> {
+        Client::connect_with(options, Security::default()).await
+    }
+
+    /// As [`Client::connect`], with TLS or a user.
+    ///
+    /// # Errors
+    /// As [`Client::connect`]; also `tls`, `unauthenticated` and `wrong_password`.
+    pub async fn connect_with(options: Options, security: Security) -> Result<Client, Error> {
         options.check().map_err(|problem| Error::rejected("invalid_argument", problem))?;
-        let router = Router::new(options.clone())?;
-        router.refresh().await.map_err(|failure| {
+        // A busy node's handshake and first check of a password can outlast an attempt, and no retry follows here.
+        let is_secured = security.has_tls() || security.credentials().is_some();
+        let share = options.deadline.div_f64(options.seeds.len() as f64);
+        let per_seed = if is_secured { options.attempt.max(share) } else { options.attempt };
+        let router = Router::new(options.clone(), security)?;
+        router.refresh_within(per_seed).await.map_err(|failure| {
+            if failure.is_of_security() {
+                return Error::rejected(&failure.reason, failure.message);
+            }
             let seeds = options.seeds.join(", ");
             let message = format!("no seed of {seeds} answers: {}", failure.message);
             Error { retry_after: failure.retry_after, ..Error::rejected("unreachable", message) }
@@ -165,7 +190,7 @@ impl Client {
             let pick = || router.pick(task.slot, task.any, &avoid);
             let choice = follow.take().or_else(pick);
             let failure = match &choice {
-                None => Failure::silent(false, "every node is left alone for a while"),
+                None => router.no_node(),
                 Some(choice) => {
                     if attempts.made() > 0 {
                         task.ask.sent_before(started.elapsed());
@@ -185,7 +210,7 @@ impl Client {
                 }
             };
             let elsewhere = failure.raises_doubt() || failure.reason == "too_stale";
-            match attempts.failed(failure, rand::random()) {
+            match attempts.failed(task.limit_retry(failure), rand::random()) {
                 Next::Answer(error) => return Err(error),
                 Next::Follow(id, address) => follow = router.hinted(task.slot, id, &address),
                 Next::Pause(pause) => {

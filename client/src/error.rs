@@ -6,6 +6,7 @@ use prost::Message as _;
 use tonic::{Code, Status};
 
 use super::answers::duration;
+use crate::shared::stream::TlsFailure;
 use crate::{Outcome, pb};
 
 /// A failed operation.
@@ -14,7 +15,7 @@ use crate::{Outcome, pb};
 pub struct Error {
     /// Whether the operation may have been applied, now or later (INV-5). A failed read never was.
     pub outcome: Outcome,
-    /// Short stable name: one of `docs/reference/errors.md`, or `deadline`, `unreachable`, `lost`,
+    /// Short stable name: one of `docs/reference/errors.md`, or `deadline`, `unreachable`, `lost`, `tls`,
     /// `bad_answer` or `too_many_in_flight` of the client itself.
     pub reason: String,
     /// A description for people.
@@ -74,6 +75,9 @@ pub struct Failure {
 /// Reason of a failure to reach a node at all.
 pub(super) const UNREACHABLE: &str = "unreachable";
 
+/// Reason of a refused certificate, or of TLS on one side only.
+pub(super) const TLS: &str = "tls";
+
 /// Longest pause that a node may ask for; also keeps any number from overflowing the clock.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3_600);
 
@@ -93,6 +97,17 @@ impl Failure {
             silent: true,
             unasked: false,
         }
+    }
+
+    /// TLS failed with one node. Another may have a valid certificate.
+    pub fn tls(sent: bool, message: String) -> Self {
+        Failure { reason: TLS.to_owned(), ..Failure::silent(sent, message) }
+    }
+
+    /// Whether certificates or credentials are at fault.
+    pub fn is_of_security(&self) -> bool {
+        [TLS, "unauthenticated", "wrong_password", "permission_denied"]
+            .contains(&self.reason.as_str())
     }
 
     /// The stream closed before the operation was sent. The next attempt opens a new one, possibly to the same node.
@@ -174,6 +189,9 @@ impl Failure {
             return Failure::told(status.message().to_owned(), detail);
         }
         let sent = !never_sent(status);
+        if let Some(failure) = TlsFailure::of_status(status) {
+            return Failure::tls(sent, failure.to_string());
+        }
         match status.code() {
             Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded => {
                 Failure::silent(sent, describe(status))
@@ -224,6 +242,8 @@ fn detail_of(status: &Status) -> Option<pb::ErrorDetail> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Security;
+    use crate::shared::channel::Channel;
 
     #[test]
     fn what_no_node_called_rejected_is_unknown() {
@@ -246,7 +266,8 @@ mod tests {
     #[tokio::test]
     async fn a_connection_that_was_never_made_sent_nothing() {
         let endpoint = tonic::transport::Endpoint::from_static("http://127.0.0.1:1");
-        let mut client = pb::cache_service_client::CacheServiceClient::new(endpoint.connect_lazy());
+        let channel = Channel::lazy(&endpoint, &Security::default(), Duration::from_secs(60));
+        let mut client = pb::cache_service_client::CacheServiceClient::new(channel);
         let status = client.get(pb::GetRequest::default()).await.unwrap_err();
         let failure = Failure::of_status(&status);
         assert_eq!((failure.outcome, failure.silent), (Outcome::Rejected, true), "{status:?}");

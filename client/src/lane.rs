@@ -12,13 +12,13 @@ use std::time::Duration;
 use futures_util::Stream;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::error::Failure;
 use crate::pb;
 use crate::pb::cache_service_client::CacheServiceClient;
 use crate::pb::pipeline_request::Operation;
+use crate::shared::channel::Channel;
 use crate::shared::claim::Claim;
 use crate::shared::clock::{Instant, now};
 use crate::shared::task;

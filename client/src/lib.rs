@@ -26,7 +26,7 @@
 //! ```
 //!
 //! The client needs a tokio runtime. [`Options`] sets the deadline, the retries and the connections. For calls that the
-//! client lacks, use the generated gRPC types in [`pb`].
+//! client lacks, use the generated gRPC types in [`pb`]. [`Security`] sets the user and, with the feature `tls`, TLS.
 //!
 //! In the source, `attempts` has the retry rules, `lane` the shared stream, and `table` and `router` the routing.
 #![forbid(unsafe_code)]
@@ -51,10 +51,13 @@ mod options;
 pub mod pb;
 mod requests;
 mod router;
+mod security;
 mod sessions;
 #[doc(hidden)]
 pub mod shared;
 mod table;
+#[cfg(feature = "tls")]
+mod tls;
 
 pub use answers::{Found, Value};
 pub use batch::{Batch, Watch};
@@ -79,4 +82,5 @@ pub use requests::{
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub use router::Router;
+pub use security::{Security, SecurityBuilder};
 pub use shared::outcome::Outcome;

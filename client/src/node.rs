@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftcache_common::limits::READS_REPLY_BYTES_MAX;
 use tokio::sync::Semaphore;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
 use super::ask::{self, Answer, Answered, Ask};
 use super::breaker::Breaker;
@@ -17,13 +17,17 @@ use super::options::{CallMode, Options};
 use crate::pb::cache_service_client::CacheServiceClient;
 use crate::pb::pipeline_request::Operation;
 use crate::pb::pipeline_response::Result as Reply;
+use crate::shared::channel::Channel;
 use crate::shared::clock::{Instant, now};
-use crate::{Outcome, pb};
+use crate::{Outcome, Security, pb};
 
 /// How often a keepalive probe is sent on a silent connection, and how long its answer may take. Servers
 /// of gRPC do not like to be asked more often.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A TLS handshake may outlast its attempt. Starting it again would only add to the load of a busy node.
+const HANDSHAKE_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// Largest reply, bytes: the limit for the reads of one request, plus the last read, which may exceed it.
 const ANSWER_BYTES_MAX: usize = 2 * READS_REPLY_BYTES_MAX;
@@ -31,6 +35,7 @@ const ANSWER_BYTES_MAX: usize = 2 * READS_REPLY_BYTES_MAX;
 #[derive(Debug)]
 struct Connection {
     client: CacheServiceClient<Channel>,
+    channel: Channel,
     /// Not async: held for a clone.
     lane: Mutex<Option<Arc<Lane>>>,
     /// Async: held while a stream is opened, so that one caller does it and the others wait.
@@ -56,19 +61,22 @@ pub struct Node {
 
 impl Node {
     /// Connects when it is first used, and again after each failure. Needs a runtime of tokio.
-    pub fn new(address: &str, options: &Options) -> Result<Arc<Node>, Error> {
+    pub fn new(address: &str, options: &Options, security: &Security) -> Result<Arc<Node>, Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"));
         let endpoint = endpoint.map_err(|error| {
             Error::rejected("invalid_argument", format!("{address} is not an address: {error}"))
         })?;
-        let endpoint = endpoint
-            .connect_timeout(options.attempt)
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(KEEPALIVE)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT);
-        let connection = |_| Connection {
-            client: CacheServiceClient::new(endpoint.connect_lazy())
+        let endpoint =
+            endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE_TIMEOUT);
+        let connect_timeout = if security.has_tls() {
+            options.attempt.max(HANDSHAKE_TIMEOUT_MIN)
+        } else {
+            options.attempt
+        };
+        let connection = |channel: Channel| Connection {
+            client: CacheServiceClient::new(channel.clone())
                 .max_decoding_message_size(ANSWER_BYTES_MAX),
+            channel,
             lane: Mutex::new(None),
             opening: tokio::sync::Mutex::new(()),
             waiting: Semaphore::new(options.in_flight_max),
@@ -77,7 +85,9 @@ impl Node {
             address: address.to_owned(),
             call_mode: options.effective_call_mode(),
             in_flight_max: options.in_flight_max,
-            connections: (0..options.connections).map(connection).collect(),
+            connections: (0..options.connections)
+                .map(|_| connection(Channel::lazy(&endpoint, security, connect_timeout)))
+                .collect(),
             turn: AtomicUsize::new(0),
             breaker: Mutex::new(Breaker::new(options.breaker_failures, options.breaker_open)),
             heard_out: Arc::new(Semaphore::new(options.breaker_failures as usize)),
@@ -92,6 +102,13 @@ impl Node {
     /// Whether the breaker is closed. Unlike [`Node::allows`], this spends no probe.
     pub fn in_good_standing(&self) -> bool {
         self.breaker.lock().is_closed()
+    }
+
+    /// Why TLS failed on a connection, if it did at the latest attempt.
+    pub fn tls_failure(&self) -> Option<Failure> {
+        let failure =
+            self.connections.iter().find_map(|connection| connection.channel.last_failure())?;
+        Some(Failure::tls(false, format!("{}: {failure}", self.address)))
     }
 
     /// Records the result of a call. True if that opened the breaker.

@@ -14,8 +14,8 @@ use super::error::{Error, Failure};
 use super::node::Node;
 use super::options::Options;
 use super::table::Table;
-use crate::pb;
 use crate::shared::clock::now;
+use crate::{Security, pb};
 
 /// Least time between two refreshes of the routing table.
 const REFRESH_PAUSE: Duration = Duration::from_millis(20);
@@ -50,6 +50,7 @@ impl Choice {
 #[derive(Debug)]
 pub struct Router {
     options: Options,
+    security: Security,
     /// Not async: held for a clone.
     table: RwLock<Arc<Table>>,
     /// By address. Not async: held for a look-up.
@@ -64,13 +65,14 @@ pub struct Router {
 
 impl Router {
     /// Knows the seeds and nothing else.
-    pub fn new(options: Options) -> Result<Arc<Router>, Error> {
+    pub fn new(options: Options, security: Security) -> Result<Arc<Router>, Error> {
         let mut nodes = BTreeMap::new();
         for seed in &options.seeds {
-            nodes.insert(seed.clone(), Node::new(seed, &options)?);
+            nodes.insert(seed.clone(), Node::new(seed, &options, &security)?);
         }
         Ok(Arc::new(Router {
             options,
+            security,
             table: RwLock::default(),
             nodes: Mutex::new(nodes),
             turn: AtomicUsize::new(0),
@@ -107,7 +109,7 @@ impl Router {
             };
             nodes.retain(|address, _| known(address));
         }
-        let node = Node::new(address, &self.options).ok()?;
+        let node = Node::new(address, &self.options, &self.security).ok()?;
         nodes.insert(address.to_owned(), Arc::clone(&node));
         Some(node)
     }
@@ -153,6 +155,12 @@ impl Router {
         last.filter(|choice| choice.node.allows())
     }
 
+    /// The failure of an attempt for which every breaker is open.
+    pub fn no_node(&self) -> Failure {
+        let of_tls = self.nodes.lock().values().find_map(|node| node.tls_failure());
+        of_tls.unwrap_or_else(|| Failure::silent(false, "every node is left alone for a while"))
+    }
+
     /// Picks the node for a hedge: another one of the table, whose breaker is closed. `None` if there is none, or if
     /// `first` is a seed, which may be any node of the table.
     pub fn other(&self, slot: Slot, any: bool, first: &Choice) -> Option<Choice> {
@@ -195,11 +203,11 @@ impl Router {
     }
 
     /// Fetches the table from one node and keeps what is newer. Fails if that node is behind the newest epoch seen.
-    async fn refresh_from(&self, node: &Node) -> Result<(), Failure> {
+    async fn refresh_from(&self, node: &Node, within: Duration) -> Result<(), Failure> {
         let table = self.table();
         // Loaded before the call: the node cannot be expected to know epochs seen later.
         let seen = self.epoch_seen.load(Ordering::Relaxed);
-        let until = now() + self.options.attempt;
+        let until = now() + within;
         let response = node.routing(table.epoch, until).await?;
         self.counts.refreshes.fetch_add(1, Ordering::Relaxed);
         if response.epoch == 0 && table.epoch > 0 {
@@ -241,6 +249,10 @@ impl Router {
 
     /// Asks nodes in turn until one knows the newest epoch seen; the failure of the last if none does.
     pub async fn refresh(&self) -> Result<(), Failure> {
+        self.refresh_within(self.options.attempt).await
+    }
+
+    pub(crate) async fn refresh_within(&self, per_node: Duration) -> Result<(), Failure> {
         let table = self.table();
         let seen = self.epoch_seen.load(Ordering::Relaxed);
         let known: Vec<String> = table.nodes.values().cloned().collect();
@@ -257,8 +269,10 @@ impl Router {
             let Some(node) = self.at(address, &table).filter(|node| node.allows()) else {
                 continue;
             };
-            match self.refresh_from(&node).await {
+            match self.refresh_from(&node, per_node).await {
                 Ok(()) => return Ok(()),
+                // A node that is down must not hide a wrong password.
+                Err(_) if failed.is_of_security() => {}
                 Err(failure) => failed = failure,
             }
         }

@@ -98,16 +98,25 @@ fn read(answer: Answer, attempts: &Attempts) -> Result<CallReply, Failure> {
     }
 }
 
+/// Nodes ignore the request id of such a command, so a retry could undo another admin's change.
+pub(crate) fn changes_users(args: &[Bytes]) -> bool {
+    let is = |at: usize, word: &str| {
+        args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    is(0, "acl") && (is(1, "setuser") || is(1, "deluser"))
+}
+
 impl Client {
     /// Runs a Redis data command in database 0, for example `client.call(["SETBIT", "k", "7", "1"])`. The command's own
     /// error, such as a syntax error or `WRONGTYPE`, is a [`CallReply::Error`].
     ///
     /// The client does not know a command's keys, or whether it writes. So it sends every command to any node, which
-    /// forwards it, and retries it under a request id. A script must declare its keys.
+    /// forwards it, and retries it under a request id. A script must declare its keys. `ACL SETUSER` and
+    /// `ACL DELUSER` are not retried once they may have been applied.
     ///
     /// # Errors
     /// As [`Client::set`]: the outcome can be `Unknown` for a read too. `invalid_argument` for `KEYS`, `RANDOMKEY` and
-    /// commands about the connection or the server.
+    /// commands about the connection or the server, except `ACL`.
     pub async fn call(
         &self,
         args: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -129,6 +138,8 @@ impl Client {
         let start = args_bytes.first().and_then(|name| name.get(..4));
         let is_script = start.is_some_and(|start| start.eq_ignore_ascii_case(b"eval"));
         let wait = if is_script { SCRIPT_WAIT } else { Duration::ZERO };
+        // Its only attempt gets the whole deadline.
+        let wait = if changes_users(&args_bytes) { self.deadline } else { wait };
         let (consistency, max_staleness) = messages::consistency(options.consistency);
         let ticket = self.ticket()?;
         let ask = Ask::Call(pb::CallRequest {
@@ -146,6 +157,27 @@ impl Client {
 mod tests {
     use super::*;
     use crate::Options;
+
+    #[test]
+    fn a_change_of_users_is_not_sent_again_after_a_lost_attempt() {
+        for (words, sent, is_retried) in [
+            (["ACL", "SETUSER"], true, false),
+            (["acl", "deluser"], true, false),
+            (["ACL", "SETUSER"], false, true),
+            (["ACL", "LIST"], true, true),
+        ] {
+            let args_bytes = words.map(Bytes::from).to_vec();
+            let task = Task::of_all_keys(
+                Ask::Call(pb::CallRequest { args_bytes, ..Default::default() }),
+                true,
+            );
+            assert_eq!(
+                task.limit_retry(Failure::silent(sent, "reset")).again(),
+                is_retried,
+                "{words:?}"
+            );
+        }
+    }
 
     #[test]
     fn a_missing_script_is_no_reply_after_a_lost_attempt() {

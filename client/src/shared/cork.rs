@@ -8,29 +8,27 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 #[cfg(feature = "server")]
 use tonic::transport::server::{Connected, TcpConnectInfo};
-use tonic::transport::{Channel, Endpoint, Error};
 
 use super::yield_once::YieldOnce;
 
 /// A write of this many bytes has gathered enough.
 const ENOUGH_BYTES: usize = 16 * 1024;
 
-/// A TCP socket that coalesces writes.
+/// A socket that coalesces writes.
 #[derive(Debug)]
-pub struct Corked {
-    socket: TcpStream,
+pub struct Corked<S = TcpStream> {
+    socket: S,
     /// Yields once after each flush.
     step: YieldOnce,
 }
 
-impl Corked {
+impl<S> Corked<S> {
     /// Wraps a connected socket.
-    pub fn new(socket: TcpStream) -> Self {
+    pub fn new(socket: S) -> Self {
         Corked { socket, step: YieldOnce::default() }
     }
 
@@ -40,23 +38,10 @@ impl Corked {
     }
 }
 
-impl AsRef<TcpStream> for Corked {
-    fn as_ref(&self) -> &TcpStream {
+impl<S> AsRef<S> for Corked<S> {
+    fn as_ref(&self) -> &S {
         &self.socket
     }
-}
-
-/// Connects to `endpoint` over such a socket, without Nagle's delay. Its other settings hold.
-pub async fn connect(endpoint: &Endpoint) -> Result<Channel, Error> {
-    let dial = tower::service_fn(|uri: http::Uri| async move {
-        let authority = uri.authority().ok_or_else(|| io::Error::other("an address has a host"))?;
-        // An IPv6 address stands in brackets.
-        let host = authority.host().trim_matches(['[', ']']);
-        let socket = TcpStream::connect((host, authority.port_u16().unwrap_or(80))).await?;
-        socket.set_nodelay(true)?;
-        Ok::<_, io::Error>(TokioIo::new(Corked::new(socket)))
-    });
-    endpoint.connect_with_connector(dial).await
 }
 
 #[cfg(feature = "server")]
@@ -68,7 +53,7 @@ impl Connected for Corked {
     }
 }
 
-impl AsyncRead for Corked {
+impl<S: AsyncRead + Unpin> AsyncRead for Corked<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -78,7 +63,7 @@ impl AsyncRead for Corked {
     }
 }
 
-impl AsyncWrite for Corked {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -2,12 +2,16 @@
 //! in any version.
 
 pub mod backoff;
+pub mod channel;
 pub mod claim;
 pub mod clock;
 pub mod codec;
 #[cfg(feature = "cork")]
 pub mod cork;
+#[cfg(feature = "tls")]
+pub mod pem;
 pub mod random;
+pub mod stream;
 pub mod task;
 #[cfg(feature = "cork")]
 pub mod yield_once;

@@ -13,7 +13,7 @@ async fn a_node_that_is_behind_does_not_satisfy() {
     nodes.publish(2);
     for first in 0..3 {
         let options = Options { seeds: vec![nodes.addrs[0].clone()], ..nodes.options() };
-        let router = Router::new(options).unwrap();
+        let router = Router::new(options, Default::default()).unwrap();
         router.refresh().await.unwrap();
         assert_eq!(router.table().epoch, 1, "the seed is behind, and nothing newer was seen");
         router.take_turns(first);
@@ -26,7 +26,7 @@ async fn a_node_that_is_behind_does_not_satisfy() {
 #[tokio::test]
 async fn an_epoch_that_nobody_knows_any_more_is_given_up() {
     let nodes = Nodes::start().await;
-    let router = Router::new(nodes.options()).unwrap();
+    let router = Router::new(nodes.options(), Default::default()).unwrap();
     router.refresh().await.unwrap();
     router.saw_epoch(9);
     let before = router.counts.refreshes.load(std::sync::atomic::Ordering::Relaxed);
