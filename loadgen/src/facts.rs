@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use raftcache_client::Security;
 use raftcache_client::pb;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame as _};
@@ -82,19 +83,22 @@ impl Facts {
 
 /// Queries a target. Facts that it does not report are unknown, and a note says why.
 pub async fn ask(target: &Target) -> Facts {
+    let security = &target.security;
     let addr = target.addrs.first().map_or("", String::as_str);
     let asked = match (target.system, target.via) {
-        (System::Etcd, _) => etcd_facts(addr).await,
-        (System::Raftcache, Via::Http) => raftcache_facts(addr).await,
-        (System::Raftcache, Via::Resp | Via::RespCluster) => raftcache_by_resp(addr).await,
-        (System::Raftcache, _) => raftcache_by_grpc(addr).await,
-        (System::Redis | System::RedisCluster, _) => redis_facts(addr).await,
+        (System::Etcd, _) => etcd_facts(addr, security).await,
+        (System::Raftcache, Via::Http) => raftcache_facts(addr, security).await,
+        (System::Raftcache, Via::Resp | Via::RespCluster) => {
+            raftcache_by_resp(addr, security).await
+        }
+        (System::Raftcache, _) => raftcache_by_grpc(addr, security).await,
+        (System::Redis | System::RedisCluster, _) => redis_facts(addr, security).await,
     };
     asked.unwrap_or_else(|error| Facts::unknown(format!("{}: {error:#}", target.name())))
 }
 
-async fn etcd_facts(addr: &str) -> anyhow::Result<Facts> {
-    let (version, members) = etcd::describe(grpc::connect(addr).await?).await?;
+async fn etcd_facts(addr: &str, security: &Security) -> anyhow::Result<Facts> {
+    let (version, members) = etcd::describe(grpc::connect(addr, security).await?).await?;
     Ok(Facts {
         version,
         copies: Copies::MajorityOf(members as u64),
@@ -107,15 +111,15 @@ async fn etcd_facts(addr: &str) -> anyhow::Result<Facts> {
     })
 }
 
-async fn raftcache_by_grpc(addr: &str) -> anyhow::Result<Facts> {
-    let mut client = CacheServiceClient::new(grpc::connect(addr).await?);
+async fn raftcache_by_grpc(addr: &str, security: &Security) -> anyhow::Result<Facts> {
+    let mut client = CacheServiceClient::new(grpc::connect(addr, security).await?);
     let routing = client.routing(pb::RoutingRequest { known_epoch: 0 }).await?.into_inner();
     let me = routing.nodes.into_iter().find(|node| !node.http_address.is_empty());
-    raftcache_facts(&me.context("the nodes have no HTTP address")?.http_address).await
+    raftcache_facts(&me.context("the nodes have no HTTP address")?.http_address, security).await
 }
 
-async fn raftcache_by_resp(addr: &str) -> anyhow::Result<Facts> {
-    let mut connection = Connection::open(addr).await?;
+async fn raftcache_by_resp(addr: &str, security: &Security) -> anyhow::Result<Facts> {
+    let mut connection = Connection::open(addr, security).await?;
     raftcache_info(&text(&connection.ask(&["INFO"]).await?)).context("INFO does not tell")
 }
 
@@ -146,8 +150,8 @@ fn durability_of(name: Option<&str>) -> Durability {
     }
 }
 
-async fn raftcache_facts(http_addr: &str) -> anyhow::Result<Facts> {
-    let page = tokio::time::timeout(TIMEOUT, http::page(http_addr, "/status")).await;
+async fn raftcache_facts(http_addr: &str, security: &Security) -> anyhow::Result<Facts> {
+    let page = tokio::time::timeout(TIMEOUT, http::page(http_addr, security, "/status")).await;
     let page = page.with_context(|| format!("{http_addr} did not answer in {TIMEOUT:?}"))??;
     raftcache_status(&serde_json::from_slice(&page)?).context("no status page")
 }
@@ -164,8 +168,8 @@ fn raftcache_status(page: &serde_json::Value) -> Option<Facts> {
     })
 }
 
-async fn redis_facts(addr: &str) -> anyhow::Result<Facts> {
-    let mut connection = Connection::open(addr).await?;
+async fn redis_facts(addr: &str, security: &Security) -> anyhow::Result<Facts> {
+    let mut connection = Connection::open(addr, security).await?;
     let server = text(&connection.ask(&["INFO", "server"]).await?);
     let replication = text(&connection.ask(&["INFO", "replication"]).await?);
     // A server may refuse to show its configuration.

@@ -46,6 +46,8 @@ const FILL_DEPTH: usize = 128;
 const FILL_CALLERS: usize = 64;
 /// At a rate: how long answers are waited for after the end.
 const DRAIN: Duration = Duration::from_secs(5);
+/// For each step of opening a connection: TCP, TLS and `AUTH`.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Stretch of a sample of throughput.
 const SAMPLE: Duration = Duration::from_secs(1);
 
@@ -139,13 +141,13 @@ async fn load(
     let slots = |lane: usize, lanes: usize| {
         options.callers / lanes + usize::from(lane < options.callers % lanes)
     };
-    let streams = options.connections.min(options.callers);
+    let (streams, security) = (options.connections.min(options.callers), &target.security);
     let mut crew = Crew::new(options, work)?;
     match (target.system, target.via) {
         (System::Etcd, _) | (_, Via::Unary) => {
             let mut channels = Vec::new();
             for i in 0..streams.min(64) {
-                channels.push(grpc::connect(addr(i)).await?);
+                channels.push(grpc::connect(addr(i), security).await?);
             }
             crew.begin();
             for caller in 0..options.callers {
@@ -158,7 +160,8 @@ async fn load(
             }
         }
         (_, Via::Smart | Via::SmartUnary) => {
-            let client = Client::connect(smart_options(target, streams.min(64))).await?;
+            let client =
+                Client::connect_with(smart_options(target, streams), security.clone()).await?;
             crew.begin();
             for _ in 0..options.callers {
                 crew.add(Single::new(smart::Smart(client.clone())), 1);
@@ -167,14 +170,14 @@ async fn load(
         (_, Via::Http) => {
             let mut callers = Vec::new();
             for i in 0..options.callers {
-                callers.push(http::Http::open(addr(i)).await?);
+                callers.push(http::Http::open(addr(i), security).await?);
             }
             crew.add_all(callers.into_iter().map(Single::new).collect(), |_| 1);
         }
         (_, Via::Pipeline) => {
             let mut lanes = Vec::new();
             for i in 0..streams {
-                let channel = grpc::connect(addr(i)).await?;
+                let channel = grpc::connect(addr(i), security).await?;
                 lanes.push(grpc::Pipeline::open(channel, slots(i, streams)).await?);
             }
             crew.add_all(lanes, |lane| slots(lane, streams));
@@ -184,14 +187,14 @@ async fn load(
             for i in 0..streams {
                 let mut seeds = target.addrs.clone();
                 seeds.rotate_left(i % target.addrs.len());
-                lanes.push(resp_cluster::RespCluster::open(&seeds).await?);
+                lanes.push(resp_cluster::RespCluster::open(&seeds, security).await?);
             }
             crew.add_all(lanes, |lane| slots(lane, streams));
         }
         (_, Via::Resp) => {
             let mut lanes = Vec::new();
             for i in 0..streams {
-                lanes.push(resp::Resp::open(addr(i)).await?);
+                lanes.push(resp::Resp::open(addr(i), security).await?);
             }
             crew.add_all(lanes, |lane| slots(lane, streams));
         }
@@ -202,7 +205,7 @@ async fn load(
 /// As many connections in all as the other ways take, spread over the nodes.
 fn smart_options(target: &Target, connections: usize) -> raftcache_client::Options {
     raftcache_client::Options {
-        connections: connections.div_ceil(target.addrs.len().max(1)),
+        connections: connections.min(64).div_ceil(target.addrs.len().max(1)),
         call_mode: if target.via == Via::Smart { CallMode::Pipeline } else { CallMode::Unary },
         ..raftcache_client::Options::new(target.addrs.clone())
     }

@@ -3,7 +3,8 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
+use raftcache_client::Security;
 use raftcache_client::shared::limits;
 
 use super::keys::Distribution;
@@ -68,12 +69,13 @@ names! {
 }
 
 /// A system to put load on.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct Target {
     pub system: System,
     pub via: Via,
     /// Addresses, `host:port`, used in turns.
     pub addrs: Vec<String>,
+    pub security: Security,
 }
 
 impl Target {
@@ -105,7 +107,7 @@ impl FromStr for Target {
         let system: System = system.parse()?;
         let via = via.map_or(Ok(Target::via_default(system)), Via::from_str)?;
         let addrs = addrs.split(',').map(str::to_owned).collect();
-        Ok(Target { system, via, addrs })
+        Ok(Target { system, via, addrs, security: Security::default() })
     }
 }
 
@@ -184,6 +186,11 @@ impl Options {
             };
             let (system, via) = (target.system.name(), target.via.name());
             ensure!(fits, "--via: {system} is not spoken to through {via}");
+            let has_user = target.security.credentials().is_some();
+            ensure!(
+                !has_user || target.system != System::Etcd,
+                "--user, --password: not for etcd; use --cert"
+            );
             ensure!(target.addrs.iter().all(|addr| addr.contains(':')), "--addr: HOST:PORT,...");
         }
         ensure!(!self.targets.is_empty(), "--target: at least one");
@@ -207,13 +214,6 @@ impl Options {
             _ => "mixed",
         }
     }
-}
-
-/// Host and port of an address.
-pub(super) fn authority(addr: &str) -> anyhow::Result<(String, u16)> {
-    let (host, port) = addr.rsplit_once(':').with_context(|| format!("{addr}: no port"))?;
-    let port = port.parse().with_context(|| format!("{addr}: bad port"))?;
-    Ok((host.trim_matches(['[', ']']).to_owned(), port))
 }
 
 #[cfg(test)]

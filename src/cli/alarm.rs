@@ -11,7 +11,6 @@ use raftcache_core::types::{Generation, NodeId, ReplicaId, ShardId};
 use super::target::{Target, TargetArgs, refused};
 use super::{block_on, exit, http_addr, render};
 use crate::front::alarm_ack::Ack;
-use crate::front::http::gather::fetch;
 use crate::front::http::page::AlarmsPage;
 use crate::pb;
 
@@ -38,10 +37,10 @@ pub(super) struct AckArgs {
 
 pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List(target) => block_on(run_list(&target.into(), &mut stdout())),
+        Command::List(target) => block_on(run_list(&target.try_into()?, &mut stdout())),
         Command::Ack(args) => {
             let ack = Ack { ids: args.ids, all: args.all };
-            block_on(run_ack(&args.target.into(), ack, &mut stdout()))
+            block_on(run_ack(&args.target.try_into()?, ack, &mut stdout()))
         }
     }
 }
@@ -53,7 +52,9 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
 pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let page = match target.diagnose(target.page()).await {
         Ok(page) => page,
-        Err(error) => fetch(http_addr::instead(target, error).await?, target.timeout)
+        Err(error) => target
+            .http()
+            .fetch(http_addr::instead(target, error).await?)
             .await
             .map_err(|error| exit::Error::Unavailable(format!("{error:#}")))?,
     };
@@ -72,7 +73,7 @@ pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow:
         Ok(admin) => admin,
         Err(error) => {
             let addr = http_addr::instead(target, error).await?;
-            show(target, &http_addr::ack(addr, &ack, target.timeout).await?, out)?;
+            show(target, &http_addr::ack(addr, &ack, target).await?, out)?;
             return Ok(ExitCode::SUCCESS);
         }
     };

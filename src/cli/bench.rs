@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use raftcache_client::Security;
 use raftcache_core::types::units::{size, time};
 use raftcache_loadgen::keys::Distribution;
 use raftcache_loadgen::{Options, Sizes, System, Target, Via, plot};
@@ -13,6 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::ports::{self, PortKind};
 use super::render;
+use super::security_args::SecurityArgs;
 use crate::config::parse_address;
 use crate::runtime::clock::{Clock as _, SystemClock};
 
@@ -84,6 +86,8 @@ pub struct Args {
     /// Plot latency by percentile and throughput over time
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
+    #[command(flatten)]
+    security: SecurityArgs,
 }
 
 /// One size or a range, each with or without a unit.
@@ -114,20 +118,32 @@ fn port_of(via: Via) -> PortKind {
     }
 }
 
-fn options(args: Args) -> Options {
+fn options(args: Args) -> anyhow::Result<Options> {
     let via = args.via.unwrap_or(Target::via_default(args.target));
     let addrs = if args.addr.is_empty() {
         addr_default(args.target, via).iter().map(|addr| (*addr).to_owned()).collect()
     } else {
         args.addr
     };
-    let mut targets = vec![Target { system: args.target, via, addrs }];
+    let mut targets =
+        vec![Target { system: args.target, via, addrs, security: Security::default() }];
     targets.extend(args.compare);
+    for target in &mut targets {
+        // One program's password must not reach another.
+        let flags = if target.system == args.target {
+            args.security.clone()
+        } else {
+            SecurityArgs::default()
+        };
+        let builder = Security::builder();
+        let builder = if target.system == System::Raftcache { builder.env() } else { builder };
+        target.security = flags.load(builder, &mut target.addrs)?;
+    }
     let connections = args.depth.map_or(args.connections, |depth| {
         // A depth of 0 gives a number of connections that is refused.
         args.callers.checked_div(depth).map_or(0, |count| count.max(1))
     });
-    Options {
+    Ok(Options {
         targets,
         reads: args.reads.unwrap_or(match args.op.as_str() {
             "set" => 0.0,
@@ -145,7 +161,7 @@ fn options(args: Args) -> Options {
         seed: args.seed,
         fill: !args.no_fill,
         pids: args.pids,
-    }
+    })
 }
 
 fn runtime(threads: Option<NonZeroUsize>) -> std::io::Result<Runtime> {
@@ -160,9 +176,9 @@ fn runtime(threads: Option<NonZeroUsize>) -> std::io::Result<Runtime> {
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (json, plot_path) = (args.json, args.plot.clone());
     let runtime = runtime(args.threads)?;
-    let options = options(args);
+    let options = options(args)?;
     for target in options.targets.iter().filter(|target| target.system == System::Raftcache) {
-        runtime.block_on(ports::check(&target.addrs, port_of(target.via)))?;
+        runtime.block_on(ports::check(&target.addrs, &target.security, port_of(target.via)))?;
     }
     let report = runtime.block_on(raftcache_loadgen::run(options))?;
     if let Some(path) = plot_path {
@@ -192,7 +208,7 @@ mod tests {
     #[test]
     fn sizes_and_durations_may_have_units() {
         let read = |line: &str| {
-            let options = options(Line::try_parse_from(line.split(' ')).unwrap().args);
+            let options = options(Line::try_parse_from(line.split(' ')).unwrap().args).unwrap();
             (options.sizes.to_string(), options.warmup, options.duration)
         };
         let plain = read("bench --value-bytes 100 --warmup 0 --duration 30");

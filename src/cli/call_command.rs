@@ -13,7 +13,11 @@ use super::keys::connect;
 use super::target::{Target, TargetArgs};
 
 /// The flags of `raftcache call`. After the command's name they would be sent as arguments.
-const FLAGS: [&str; 4] = ["--addr", "--timeout-ms", "--json", "--help"];
+#[rustfmt::skip]
+const FLAGS: [&str; 12] = [
+    "--addr", "--timeout-ms", "--json", "--help", "--tls", "--cacert", "--cert", "--key", "--tls-server-name", "--user",
+    "--password", "--password-file",
+];
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -38,7 +42,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let command = args.command.into_iter().chain(args.escaped);
     let command: Vec<Vec<u8>> = command.map(OsString::into_encoded_bytes).collect();
-    let target = Target::from(args.target);
+    let target = Target::try_from(args.target)?;
     block_on(async {
         let reply = connect(&target).await?.call(&command).await?;
         let written = match &reply {

@@ -14,7 +14,7 @@ use crate::pb;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) fn run(target: TargetArgs) -> anyhow::Result<ExitCode> {
-    block_on(check(&target.into(), &mut stdout()))
+    block_on(check(&target.try_into()?, &mut stdout()))
 }
 
 /// Runs the check on every node and writes the results. Exit code 1 if a replica is damaged or a node does not reply.
@@ -24,7 +24,7 @@ pub(super) fn run(target: TargetArgs) -> anyhow::Result<ExitCode> {
 pub async fn check(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let nodes = target.diagnose(target.page()).await?.table.nodes;
     let ask = |addr: String| async move {
-        let mut admin = connect_admin(&addr, target.timeout, CHECK_TIMEOUT).await?;
+        let mut admin = connect_admin(&addr, target, CHECK_TIMEOUT).await?;
         let answer = admin.check(pb::CheckRequest {}).await;
         let answer = answer.map_err(|status| refused(&status, "checked"))?;
         json::<CheckPage>(&answer.into_inner().json)
@@ -36,6 +36,10 @@ pub async fn check(target: &Target, out: &mut impl Write) -> anyhow::Result<Exit
             Ok(page) => {
                 intact &= page.replicas.iter().all(|replica| replica.intact);
                 pages.push(page);
+            }
+            // A missing right is no damage.
+            Err(error) if matches!(error.downcast_ref(), Some(exit::Error::Usage(_))) => {
+                return Err(error);
             }
             Err(error) => {
                 eprintln!("node {}: {error:#}", node.node.0);

@@ -39,7 +39,7 @@ pub(super) struct RecoverArgs {
 pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let Command::Recover(RecoverArgs { from, gone, accept_data_loss, target }) = command;
     let order = pb::ControllerRecoverRequest { gone_node_ids: gone, accept_data_loss };
-    block_on(run_recover(&target.into(), NodeId(from), order, &mut stdout()))
+    block_on(run_recover(&target.try_into()?, NodeId(from), order, &mut stdout()))
 }
 
 /// Forces a new controller on `from`, and writes the nodes.

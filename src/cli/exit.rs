@@ -12,7 +12,7 @@ pub(super) const HELP: &str = "\
 Exit codes:
   0  success
   1  the key is absent, or the condition does not hold; an alarm is active; memory is damaged
-  2  invalid arguments or configuration
+  2  invalid arguments or configuration; a refused certificate or password; a missing right
   3  the cluster did not reply, or is temporarily unable to run the command
 `status` and `health` use only 0 and 1. They also exit with 1 if the node does not reply.";
 
@@ -23,13 +23,16 @@ pub const USAGE: u8 = 2;
 /// The cluster did not reply, or is temporarily unable to run the command.
 pub const UNAVAILABLE: u8 = 3;
 
-/// A failure of a command. Each variant has the exit code of the same name.
+/// A failure of a command. `Usage` and `Unavailable` have the exit codes of those names.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
     Usage(String),
     #[error("{0}")]
     Unavailable(String),
+    /// A refused certificate or password, or a missing right. Its exit code is `USAGE`: a retry does not help.
+    #[error("{0}")]
+    Denied(String),
 }
 
 /// Prints the error and returns its exit code. A health check exits with 0 or 1 only.
@@ -60,7 +63,7 @@ fn code(error: &anyhow::Error) -> u8 {
         return of_reason(&error.reason);
     }
     match find::<Error>(error) {
-        Some(Error::Usage(_)) => USAGE,
+        Some(Error::Usage(_) | Error::Denied(_)) => USAGE,
         Some(Error::Unavailable(_)) => UNAVAILABLE,
         None if find::<config::Error>(error).is_some() => USAGE,
         None => NO,
@@ -71,6 +74,7 @@ fn code(error: &anyhow::Error) -> u8 {
 pub(super) fn of_reason(reason: &str) -> u8 {
     match reason {
         "invalid_argument" | "too_large" | "cross_shard" | "foreign_key" => USAGE,
+        "tls" | "unauthenticated" | "wrong_password" | "permission_denied" => USAGE,
         // The stored value does not allow the operation. This counts as a failed condition.
         "not_integer" | "overflow" | "wrong_kind" => NO,
         // As for an error that the script raises itself.

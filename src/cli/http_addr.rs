@@ -2,8 +2,6 @@
 //!
 //! The commands then use HTTP alone, because the gRPC ports may not be reachable from where they run.
 
-use std::time::Duration;
-
 use anyhow::Context as _;
 use http::Method;
 use serde::Deserialize;
@@ -13,7 +11,6 @@ use super::ports;
 use super::target::Target;
 use crate::config::deprecated;
 use crate::front::alarm_ack::Ack;
-use crate::front::http::gather::{http_call, http_get};
 use crate::front::http::page::{AlarmsPage, ReadyPage};
 
 /// The address to ask over HTTP after a gRPC call failed with `error`. Prints the warning.
@@ -24,7 +21,7 @@ pub(super) async fn instead(target: &Target, error: anyhow::Error) -> anyhow::Re
     // `Target::diagnose` reports a wrong kind of port as a usage error. Other failures need no second probe.
     let is_wrong_port = matches!(error.downcast_ref(), Some(Error::Usage(_)));
     let [addr] = &target.addrs[..] else { return Err(error) };
-    if !is_wrong_port || !ports::is_http(addr).await {
+    if !is_wrong_port || !ports::is_http(addr, &target.security).await {
         return Err(error);
     }
     let old = format!("an HTTP address in --addr ({addr})");
@@ -33,32 +30,31 @@ pub(super) async fn instead(target: &Target, error: anyhow::Error) -> anyhow::Re
 }
 
 /// Why the node is not ready; `None` if it is.
-pub(super) async fn not_ready(
-    addr: &str,
-    timeout: Duration,
-) -> anyhow::Result<Option<Vec<String>>> {
-    let (code, body) = http_get(addr, "/ready", timeout).await?;
+pub(super) async fn not_ready(addr: &str, target: &Target) -> anyhow::Result<Option<Vec<String>>> {
+    let (code, body) = target.http().get(addr, "/ready").await?;
     let page: ReadyPage = serde_json::from_slice(&body)
         .with_context(|| format!("{addr} answered {code} without a readiness page"))?;
     Ok((code != 200 || !page.ready).then_some(page.not_ready_because))
 }
 
 /// Acknowledges alarms and returns those that remain active.
-pub(super) async fn ack(addr: &str, ack: &Ack, timeout: Duration) -> anyhow::Result<AlarmsPage> {
+pub(super) async fn ack(addr: &str, ack: &Ack, target: &Target) -> anyhow::Result<AlarmsPage> {
     #[derive(Deserialize)]
     struct ProblemBody {
         detail: String,
         outcome: String,
     }
     let body = serde_json::to_vec(ack)?.into();
-    let (code, body) = http_call(addr, Method::POST, "/admin/alarms/ack", body, timeout)
-        .await
-        .map_err(|error| Error::Unavailable(format!("{error:#} (may have been acknowledged)")))?;
+    let (code, body) =
+        target.http().call(addr, Method::POST, "/admin/alarms/ack", body).await.map_err(
+            |error| Error::Unavailable(format!("{error:#} (may have been acknowledged)")),
+        )?;
     if code == 200 {
         return serde_json::from_slice(&body).with_context(|| format!("{addr} sent no alarms"));
     }
     let problem: ProblemBody = serde_json::from_slice(&body)
         .with_context(|| format!("{addr} answered {code} without a problem description"))?;
     let text = format!("{addr} answered {code}: {} ({})", problem.detail, problem.outcome);
-    Err(if code == 400 { Error::Usage(text) } else { Error::Unavailable(text) }.into())
+    Err(if matches!(code, 400 | 401 | 403) { Error::Usage(text) } else { Error::Unavailable(text) }
+        .into())
 }

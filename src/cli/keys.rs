@@ -140,7 +140,7 @@ pub(super) fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
         (ConsistencyArg::Lease, None) => Consistency::Lease,
         (ConsistencyArg::Stale, None) => Consistency::Stale,
     };
-    let target = args.target.into();
+    let target = args.target.try_into()?;
     block_on(run_get(&target, &args.key, GetOptions { consistency }, streams()))
 }
 
@@ -162,24 +162,26 @@ pub(super) fn set(args: SetArgs) -> anyhow::Result<ExitCode> {
     };
     let options = SetOptions { only, expiry };
     let set = Set { key: args.key, value, as_bytes, options };
-    block_on(run_set(&args.target.into(), set, streams()))
+    block_on(run_set(&args.target.try_into()?, set, streams()))
 }
 
 pub(super) fn del(args: DelArgs) -> anyhow::Result<ExitCode> {
     let only = args.if_version.map_or(Only::Always, Only::IfVersion);
-    let target = args.target.into();
+    let target = args.target.try_into()?;
     block_on(run_del(&target, &args.key, DeleteOptions { only }, streams()))
 }
 
 pub(super) fn incr(args: IncrArgs) -> anyhow::Result<ExitCode> {
-    block_on(run_incr(&args.target.into(), &args.key, args.by, &mut stdout()))
+    block_on(run_incr(&args.target.try_into()?, &args.key, args.by, &mut stdout()))
 }
 
 /// A process runs one operation, so one connection is enough.
 pub(super) async fn connect(target: &Target) -> anyhow::Result<Client> {
     let options =
         Options { deadline: target.timeout, connections: 1, ..Options::new(target.addrs.clone()) };
-    target.diagnose(async { Ok(Client::connect(options).await?) }).await
+    target
+        .diagnose(async { Ok(Client::connect_with(options, target.security.clone()).await?) })
+        .await
 }
 
 /// Reads a key and writes its value. Exit code 1, and nothing written, if there is none.

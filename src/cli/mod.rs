@@ -5,6 +5,7 @@ pub mod alarm;
 pub mod backup;
 mod bench;
 mod call_command;
+mod cert;
 pub mod check;
 mod config;
 pub mod controller;
@@ -14,12 +15,14 @@ mod format3;
 mod http_addr;
 pub mod keys;
 mod manual;
+mod new_password;
 pub mod node;
 mod ports;
 pub mod progress;
 pub mod rebalance;
 pub mod render;
 pub mod scan;
+mod security_args;
 mod serve;
 pub mod shard;
 mod signals;
@@ -27,6 +30,7 @@ pub mod status;
 mod store;
 pub mod target;
 mod upgrade;
+mod users;
 
 use std::io;
 use std::path::PathBuf;
@@ -80,6 +84,11 @@ enum Command {
     /// Show or raise the cluster's level during a rolling upgrade.
     #[command(subcommand)]
     Upgrade(upgrade::Command),
+    /// Add, list or remove users, or change a password.
+    #[command(subcommand)]
+    User(users::Command),
+    /// Create a CA and TLS certificates.
+    Cert(cert::CertArgs),
     /// Read a key. Exit code 1 if it is absent.
     Get(keys::GetArgs),
     /// Set a key. Exit code 1 if the condition does not hold.
@@ -136,6 +145,8 @@ impl Command {
             Command::Backup(command) => backup::run(command),
             Command::Controller(command) => controller::run(command),
             Command::Upgrade(command) => upgrade::run(command),
+            Command::User(command) => users::run(command),
+            Command::Cert(args) => cert::run(args).map(|()| ExitCode::SUCCESS),
             Command::Get(args) => keys::get(args),
             Command::Set(args) => keys::set(args),
             Command::Del(args) => keys::del(args),
@@ -207,7 +218,7 @@ mod tests {
         let addrs = |arguments: &[&str]| {
             let parsed = Cli::try_parse_from(["raftcache", "status"].iter().chain(arguments));
             let Command::Status(target) = parsed.unwrap().command else { panic!("it is status") };
-            target::Target::from(target).addrs
+            target::Target::try_from(target).unwrap().addrs
         };
         assert_eq!(addrs(&["--addr", "a:1,b:2"]), ["a:1", "b:2"]);
         if std::env::var_os("RAFTCACHE_ADDR").is_none() {

@@ -66,7 +66,7 @@ pub(super) struct ReplaceArgs {
 pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let mut accept_data_loss = false;
     let (args, change, wait) = match command {
-        Command::List(target) => return block_on(run_list(&target.into(), &mut stdout())),
+        Command::List(target) => return block_on(run_list(&target.try_into()?, &mut stdout())),
         Command::Replace(replace) => {
             accept_data_loss = replace.accept_data_loss;
             (replace.args, Change::Replace, false)
@@ -79,7 +79,7 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let Args { node, dry_run, target } = args;
     let order = NodeOrder { node, change, accept_data_loss, dry_run };
     let (mut out, mut err) = (stdout(), stderr());
-    block_on(run_change(&target.into(), order, wait, &mut out, Progress::new(&mut err)))
+    block_on(run_change(&target.try_into()?, order, wait, &mut out, Progress::new(&mut err)))
 }
 
 /// Writes the nodes.

@@ -4,8 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_client::Security;
+use raftcache_client::shared::channel::Channel;
+use raftcache_client::shared::stream::{Stream, TlsFailure};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 
 use super::exit::Error;
@@ -52,8 +54,12 @@ impl PortKind {
 }
 
 /// Probes the addresses to explain why no node replies.
-pub(super) async fn explain(addrs: &[String], wanted: PortKind) -> Option<Error> {
-    let found = join_all(addrs.iter().map(|addr| port_at(addr))).await;
+pub(super) async fn explain(
+    addrs: &[String],
+    security: &Security,
+    wanted: PortKind,
+) -> Option<Error> {
+    let found = join_all(addrs.iter().map(|addr| port_at(addr, security))).await;
     if let Some(error) = wrong_port(addrs, &found, wanted) {
         return Some(error);
     }
@@ -65,14 +71,18 @@ pub(super) async fn explain(addrs: &[String], wanted: PortKind) -> Option<Error>
 }
 
 /// Fails if an address belongs to another kind of port than `wanted`.
-pub(super) async fn check(addrs: &[String], wanted: PortKind) -> Result<(), Error> {
-    let found = join_all(addrs.iter().map(|addr| port_at(addr))).await;
+pub(super) async fn check(
+    addrs: &[String],
+    security: &Security,
+    wanted: PortKind,
+) -> Result<(), Error> {
+    let found = join_all(addrs.iter().map(|addr| port_at(addr, security))).await;
     wrong_port(addrs, &found, wanted).map_or(Ok(()), Err)
 }
 
 /// Whether an HTTP server answers at the address.
-pub(super) async fn is_http(addr: &str) -> bool {
-    matches!(port_at(addr).await, Ok(Some(PortKind::Http)))
+pub(super) async fn is_http(addr: &str, security: &Security) -> bool {
+    matches!(port_at(addr, security).await, Ok(Some(PortKind::Http)))
 }
 
 fn wrong_port(
@@ -90,27 +100,34 @@ fn wrong_port(
 }
 
 /// The kind of port at an address; `None` if the server is not a raftcache node.
-async fn port_at(addr: &str) -> io::Result<Option<PortKind>> {
-    match &first_bytes(addr, HTTP_REQUEST).await?[..] {
-        b"HTTP" => return Ok(Some(PortKind::Http)),
+async fn port_at(addr: &str, security: &Security) -> io::Result<Option<PortKind>> {
+    match &first_bytes(addr, security, HTTP_REQUEST).await?[..] {
+        // Both the gRPC and the HTTP port answer so if they require TLS.
+        b"HTTP/1.1 400" => return Ok(None),
+        answer if answer.starts_with(b"HTTP") => return Ok(Some(PortKind::Http)),
         [b'-' | b'+', ..] => return Ok(Some(PortKind::Resp)),
         answer if *answer == MAGIC => return Ok(Some(PortKind::Peer)),
         _ => {}
     }
-    match first_bytes(addr, HTTP2_PREFACE).await?[..] {
-        [_, _, _, HTTP2_SETTINGS] => Ok(is_grpc(addr).await.then_some(PortKind::Grpc)),
+    match first_bytes(addr, security, HTTP2_PREFACE).await?[..] {
+        [_, _, _, HTTP2_SETTINGS] => Ok(is_grpc(addr, security).await.then_some(PortKind::Grpc)),
         _ => Ok(None),
     }
 }
 
-/// Sends `probe` and returns up to four bytes of the reply.
-async fn first_bytes(addr: &str, probe: &[u8]) -> io::Result<Vec<u8>> {
-    let connecting = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(addr));
-    let mut socket = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+/// Sends `probe` and returns up to four bytes of the reply; of HTTP, the version and the status code.
+async fn first_bytes(addr: &str, security: &Security, probe: &[u8]) -> io::Result<Vec<u8>> {
+    let mut socket = match Stream::connect(addr, security, PROBE_TIMEOUT).await {
+        // The command's own connection reports it.
+        Err(error) if TlsFailure::find(&error).is_some() => return Ok(Vec::new()),
+        socket => socket?,
+    };
     let mut answer = Vec::new();
     let exchange = async {
         socket.write_all(probe).await?;
-        socket.take(4).read_to_end(&mut answer).await
+        socket.flush().await?;
+        (&mut socket).take(4).read_to_end(&mut answer).await?;
+        socket.take(if answer == b"HTTP" { 8 } else { 0 }).read_to_end(&mut answer).await
     };
     // A closed or silent connection counts as an empty reply.
     let _ = tokio::time::timeout(PROBE_TIMEOUT, exchange).await;
@@ -118,9 +135,8 @@ async fn first_bytes(addr: &str, probe: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// Calls `Health`, because other servers speak HTTP/2 too.
-async fn is_grpc(addr: &str) -> bool {
+async fn is_grpc(addr: &str, security: &Security) -> bool {
     let Ok(endpoint) = Endpoint::from_shared(format!("http://{addr}")) else { return false };
-    let endpoint = endpoint.connect_timeout(PROBE_TIMEOUT).timeout(PROBE_TIMEOUT);
-    let Ok(channel) = endpoint.connect().await else { return false };
+    let channel = Channel::lazy(&endpoint.timeout(PROBE_TIMEOUT), security, PROBE_TIMEOUT);
     CacheServiceClient::new(channel).health(pb::HealthRequest {}).await.is_ok()
 }

@@ -32,7 +32,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { dry_run, no_wait, target } = args;
     let (mut out, mut err) = (stdout(), stderr());
     let progress = (!no_wait && !dry_run).then(|| Progress::new(&mut err));
-    block_on(rebalance(&target.into(), dry_run, progress, &mut out))
+    block_on(rebalance(&target.try_into()?, dry_run, progress, &mut out))
 }
 
 /// Spreads leaderships, and writes what moves. With `progress` it then waits until the replicas have moved.

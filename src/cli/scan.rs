@@ -38,7 +38,7 @@ pub enum KeyFormat {
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let target = Target::from(args.target);
+    let target = Target::try_from(args.target)?;
     let format = match target.json {
         true => KeyFormat::Json,
         false if stdout().is_terminal() => KeyFormat::Escaped,

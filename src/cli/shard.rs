@@ -128,7 +128,7 @@ pub(super) struct TransferArgs {
 
 pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List(target) => block_on(run_list(&target.into(), &mut stdout())),
+        Command::List(target) => block_on(run_list(&target.try_into()?, &mut stdout())),
         Command::Add(AddArgs { count, wait }) => {
             change(Change::AddShards(count.into()), false, wait)
         }
@@ -141,7 +141,7 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Recover(RecoverArgs { shard, from, allow_eviction, target, .. }) => {
             let from = from.map(NodeId);
             block_on(run_recover(
-                &target.into(),
+                &target.try_into()?,
                 ShardId(shard),
                 from,
                 allow_eviction,
@@ -155,13 +155,13 @@ fn change(change: Change, allow_eviction: bool, wait: WaitArgs) -> anyhow::Resul
     let (mut out, mut err) = (stdout(), stderr());
     let progress = (!wait.no_wait).then(|| Progress::new(&mut err));
     let order = pb::SlotsChangeRequest { change: Some(change), allow_eviction };
-    block_on(run_slots(&wait.target.into(), order, progress, &mut out))
+    block_on(run_slots(&wait.target.try_into()?, order, progress, &mut out))
 }
 
 pub(super) fn run_migrations(args: MigrationsArgs) -> anyhow::Result<ExitCode> {
     let change = args.cancel.then_some(Change::Stop(true));
     let order = pb::SlotsChangeRequest { change, allow_eviction: false };
-    block_on(run_slots(&args.target.into(), order, None, &mut stdout()))
+    block_on(run_slots(&args.target.try_into()?, order, None, &mut stdout()))
 }
 
 /// Submits the change, if any, and writes the migrations. With `progress`, first waits until they finish.
@@ -222,7 +222,7 @@ fn is_cancelled(
 
 pub(super) fn run_leader(command: LeaderCommand) -> anyhow::Result<ExitCode> {
     let LeaderCommand::Transfer(TransferArgs { shard, to, target }) = command;
-    block_on(run_transfer(&target.into(), ShardId(shard), NodeId(to), &mut stdout()))
+    block_on(run_transfer(&target.try_into()?, ShardId(shard), NodeId(to), &mut stdout()))
 }
 
 /// Writes the shards.

@@ -5,12 +5,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_client::Security;
 use raftcache_core::types::units::time;
 
+use super::security_args::SecurityArgs;
 use super::target::{Target, TargetArgs, health as health_of, page};
 use super::{block_on, exit, http_addr, render};
 use crate::config::parse_address;
-use crate::front::http::gather::{ClusterStatus, fetch, gather_from};
+use crate::front::http::gather::{ClusterStatus, gather_from};
 use crate::front::http::page::NodeSummary;
 use crate::pb::health_response::Status;
 
@@ -29,15 +31,18 @@ pub(super) struct HealthArgs {
     #[arg(long, value_name = "MS", default_value_t = HEALTH_TIMEOUT_MS,
           value_parser = time::parse_millis)]
     timeout_ms: u64,
+    #[command(flatten)]
+    security: SecurityArgs,
 }
 
 pub(super) fn status(args: TargetArgs) -> anyhow::Result<ExitCode> {
-    block_on(run_status(&args.into(), &mut stdout()))
+    block_on(run_status(&args.try_into()?, &mut stdout()))
 }
 
-pub(super) fn health(args: HealthArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn health(mut args: HealthArgs) -> anyhow::Result<ExitCode> {
     let timeout = Duration::from_millis(args.timeout_ms);
-    let target = Target { addrs: args.addr, timeout, json: false };
+    let security = args.security.load(Security::builder().env(), &mut args.addr)?;
+    let target = Target { addrs: args.addr, timeout, json: false, security };
     block_on(run_health(&target, &mut stdout()))
 }
 
@@ -50,9 +55,8 @@ pub async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result
     let status = match cluster_status(target).await {
         Ok(status) => status,
         Err(error) => {
-            let first = fetch(http_addr::instead(target, error).await?, target.timeout).await?;
-            let ask =
-                |node: NodeSummary| async move { fetch(&node.http_addr, target.timeout).await };
+            let first = target.http().fetch(http_addr::instead(target, error).await?).await?;
+            let ask = |node: NodeSummary| async move { target.http().fetch(&node.http_addr).await };
             gather_from(first, ask).await
         }
     };
@@ -66,7 +70,7 @@ pub async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result
 /// If none answers.
 pub(super) async fn cluster_status(target: &Target) -> anyhow::Result<ClusterStatus> {
     let first = target.diagnose(target.page()).await?;
-    let ask = |node: NodeSummary| async move { page(&node.grpc_addr, target.timeout).await };
+    let ask = |node: NodeSummary| async move { page(&node.grpc_addr, target).await };
     Ok(gather_from(first, ask).await)
 }
 
@@ -76,7 +80,7 @@ pub(super) async fn cluster_status(target: &Target) -> anyhow::Result<ClusterSta
 /// # Errors
 /// If one cannot be reached, or does not answer in time.
 pub async fn run_health(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let asked = join_all(target.addrs.iter().map(|addr| health_of(addr, target.timeout)));
+    let asked = join_all(target.addrs.iter().map(|addr| health_of(addr, target)));
     let answers = async { asked.await.into_iter().collect::<anyhow::Result<Vec<_>>>() };
     let not_ready: Vec<Option<Vec<String>>> = match target.diagnose(answers).await {
         Ok(answers) => answers
@@ -85,7 +89,7 @@ pub async fn run_health(target: &Target, out: &mut impl Write) -> anyhow::Result
             .collect(),
         Err(error) => {
             let addr = http_addr::instead(target, error).await?;
-            vec![http_addr::not_ready(addr, target.timeout).await?]
+            vec![http_addr::not_ready(addr, target).await?]
         }
     };
     let ready = not_ready.iter().all(Option::is_none);
@@ -93,6 +97,8 @@ pub async fn run_health(target: &Target, out: &mut impl Write) -> anyhow::Result
         let name = if target.addrs.len() > 1 { format!("{addr} ") } else { String::new() };
         match reasons {
             None => writeln!(out, "{name}ready")?,
+            // Only a user is told the reasons.
+            Some(reasons) if reasons.is_empty() => writeln!(out, "{name}not ready")?,
             Some(reasons) => writeln!(out, "{name}not ready: {}", reasons.join("; "))?,
         }
     }

@@ -4,20 +4,26 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures_util::future::{join_all, select_ok};
-use raftcache_client as client;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use raftcache_client::shared::channel::Channel;
+use raftcache_client::shared::stream::TlsFailure;
+use raftcache_client::{self as client, Security};
 use raftcache_core::types::NodeId;
 use raftcache_core::types::limits::{DEADLINE_MS_DEFAULT, FRAME_BYTES_MAX};
 use raftcache_core::types::units::time;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::transport::Endpoint;
+use tonic::{Code, Request, Status};
 
 use super::exit::{self, Error};
-use super::ports::{PortKind, explain};
+use super::ports::{self, PortKind, explain};
+use super::security_args::SecurityArgs;
 use crate::config::parse_address;
 use crate::front::grpc::error_status::detail_of;
+use crate::front::http::gather::HttpClient;
 use crate::front::http::page::StatusPage;
 use crate::pb;
 use crate::pb::admin_service_client::AdminServiceClient;
@@ -38,6 +44,7 @@ pub struct Target {
     pub timeout: Duration,
     /// Print results as JSON.
     pub json: bool,
+    pub security: Security,
 }
 
 #[derive(Debug, clap::Args)]
@@ -53,12 +60,17 @@ pub(super) struct TargetArgs {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    security: SecurityArgs,
 }
 
-impl From<TargetArgs> for Target {
-    fn from(args: TargetArgs) -> Self {
+impl TryFrom<TargetArgs> for Target {
+    type Error = Error;
+
+    fn try_from(mut args: TargetArgs) -> Result<Self, Error> {
+        let security = args.security.load(Security::builder().env(), &mut args.addr)?;
         let timeout = Duration::from_millis(args.timeout_ms);
-        Target { addrs: args.addr, timeout, json: args.json }
+        Ok(Target { addrs: args.addr, timeout, json: args.json, security })
     }
 }
 
@@ -73,9 +85,16 @@ impl Target {
     ) -> anyhow::Result<T> {
         let error = match work.await {
             Err(error) if is_unreachable(&error) => error,
+            // Another kind of TLS port refuses a handshake for gRPC.
+            Err(error) if self.security.has_tls() && is_denied(&error) => {
+                ports::check(&self.addrs, &self.security, PortKind::Grpc).await?;
+                return Err(error);
+            }
             other => return other,
         };
-        Err(explain(&self.addrs, PortKind::Grpc).await.map_or(error, anyhow::Error::from))
+        Err(explain(&self.addrs, &self.security, PortKind::Grpc)
+            .await
+            .map_or(error, anyhow::Error::from))
     }
 
     /// Writes an answer, as JSON or as text.
@@ -97,8 +116,11 @@ impl Target {
 
     /// The status page of the first node that replies.
     pub(super) async fn page(&self) -> anyhow::Result<StatusPage> {
-        let requests = self.addrs.iter().map(|addr| Box::pin(page(addr, self.timeout)));
-        Ok(select_ok(requests).await?.0)
+        Ok(self.first_node(|_| Ok(())).await?.1)
+    }
+
+    pub(super) fn http(&self) -> HttpClient<'_> {
+        HttpClient { security: &self.security, timeout: self.timeout }
     }
 
     /// Wraps a message in a request with the command's timeout.
@@ -119,11 +141,21 @@ impl Target {
         fits: impl Fn(&StatusPage) -> Result<(), &'static str>,
     ) -> anyhow::Result<(Admin, StatusPage)> {
         let ask = async |addr: &str| {
-            let (admin, page) = admin_with_page(addr, self.timeout).await?;
+            let (admin, page) = admin_with_page(addr, self).await?;
             fits(&page).map_err(|problem| Error::Unavailable(format!("{addr} {problem}")))?;
             anyhow::Ok((admin, page))
         };
-        Ok(select_ok(self.addrs.iter().map(|addr| Box::pin(ask(addr)))).await?.0)
+        let mut answers: FuturesUnordered<_> = self.addrs.iter().map(|addr| ask(addr)).collect();
+        let mut failure = anyhow::Error::from(Error::Usage("--addr names no node".to_owned()));
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(found) => return Ok(found),
+                // A node that is down must not hide a wrong password.
+                Err(_) if is_denied(&failure) => {}
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
     }
 
     /// Connects to a node by its id.
@@ -135,7 +167,7 @@ impl Target {
         node: NodeId,
         reply_timeout: Duration,
     ) -> anyhow::Result<AdminServiceClient<Channel>> {
-        let requests = self.addrs.iter().map(async |addr| (addr, page(addr, self.timeout).await));
+        let requests = self.addrs.iter().map(async |addr| (addr, page(addr, self).await));
         let pages: Vec<_> = join_all(requests).await;
         let pages = pages.iter().filter_map(|(addr, page)| Some((*addr, page.as_ref().ok()?)));
         let own = pages.clone().find(|(_, page)| page.status.node == node);
@@ -143,16 +175,16 @@ impl Target {
         let listed = listed.find(|summary| summary.node == node).map(|summary| &summary.grpc_addr);
         let addr = own.map(|(addr, _)| addr).or(listed);
         let addr = addr.with_context(|| format!("no node knows the address of node {}", node.0))?;
-        connect_admin(addr, self.timeout, reply_timeout).await
+        connect_admin(addr, self, reply_timeout).await
     }
 }
 
 pub(super) async fn connect_admin(
     addr: &str,
-    connect_timeout: Duration,
+    target: &Target,
     reply_timeout: Duration,
 ) -> anyhow::Result<AdminServiceClient<Channel>> {
-    let client = AdminServiceClient::new(connect(addr, connect_timeout, reply_timeout).await?);
+    let client = AdminServiceClient::new(connect(addr, target, reply_timeout).await?);
     Ok(client.max_decoding_message_size(FRAME_BYTES_MAX))
 }
 
@@ -164,6 +196,20 @@ pub(super) fn json<T: DeserializeOwned>(text: &str) -> anyhow::Result<T> {
     serde_json::from_str(text).context("cannot parse the node's reply; it may run another version")
 }
 
+/// The error for a call that failed on TLS, credentials or rights.
+pub(super) fn denial(addr: &str, status: &Status) -> Option<Error> {
+    let problem = match status.code() {
+        Code::Unauthenticated | Code::PermissionDenied => status.message().to_owned(),
+        _ => TlsFailure::of_status(status)?.to_string(),
+    };
+    Some(Error::Denied(format!("cannot ask {addr}: {problem}")))
+}
+
+fn is_denied(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(Error::Denied(_)))
+        || error.downcast_ref::<client::Error>().is_some_and(|error| error.reason == "tls")
+}
+
 /// Whether no node replied at all.
 fn is_unreachable(error: &anyhow::Error) -> bool {
     let client = error.chain().find_map(|cause| cause.downcast_ref::<client::Error>());
@@ -171,19 +217,20 @@ fn is_unreachable(error: &anyhow::Error) -> bool {
     client.map_or_else(ours, |error| error.reason == "unreachable")
 }
 
-async fn connect(
-    addr: &str,
-    connect_timeout: Duration,
-    reply_timeout: Duration,
-) -> anyhow::Result<Channel> {
+async fn connect(addr: &str, target: &Target, reply_timeout: Duration) -> anyhow::Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))
         .map_err(|error| Error::Usage(format!("{addr} is not an address: {error}")))?;
-    let endpoint = endpoint.connect_timeout(connect_timeout).timeout(reply_timeout);
-    endpoint.connect().await.map_err(|error| unavailable(addr, &error))
+    let endpoint = endpoint.timeout(reply_timeout);
+    Channel::connect(&endpoint, &target.security, target.timeout)
+        .await
+        .map_err(|error| unavailable(addr, &error))
 }
 
 /// Reports the innermost cause: tonic's own message is only "transport error".
 fn unavailable(addr: &str, error: &(dyn std::error::Error + 'static)) -> anyhow::Error {
+    if let Some(failure) = TlsFailure::find(error) {
+        return Error::Denied(format!("cannot ask {addr}: {failure}")).into();
+    }
     let causes = std::iter::successors(Some(error), |error| error.source());
     let cause = causes.last().map_or(String::new(), ToString::to_string);
     Error::Unavailable(format!("cannot ask {addr}: {cause}")).into()
@@ -201,6 +248,9 @@ pub(super) fn refused(status: &Status, done: &str) -> Error {
 }
 
 fn call_error(addr: &str, status: &Status) -> anyhow::Error {
+    if let Some(denial) = denial(addr, status) {
+        return denial.into();
+    }
     match std::error::Error::source(status) {
         Some(cause) => unavailable(addr, cause),
         None => Error::Unavailable(format!("cannot ask {addr}: {}", status.message())).into(),
@@ -211,12 +261,12 @@ fn call_error(addr: &str, status: &Status) -> anyhow::Error {
 ///
 /// # Errors
 /// If the node cannot be reached, does not answer in time, or answers something else.
-pub(super) async fn page(addr: &str, timeout: Duration) -> anyhow::Result<StatusPage> {
-    Ok(admin_with_page(addr, timeout).await?.1)
+pub(super) async fn page(addr: &str, target: &Target) -> anyhow::Result<StatusPage> {
+    Ok(admin_with_page(addr, target).await?.1)
 }
 
-async fn admin_with_page(addr: &str, timeout: Duration) -> anyhow::Result<(Admin, StatusPage)> {
-    let mut client = connect_admin(addr, timeout, timeout).await?;
+async fn admin_with_page(addr: &str, target: &Target) -> anyhow::Result<(Admin, StatusPage)> {
+    let mut client = connect_admin(addr, target, target.timeout).await?;
     let answer = client.status(pb::StatusRequest {}).await;
     let json = answer.map_err(|status| call_error(addr, &status))?.into_inner().json;
     let page = serde_json::from_str(&json).with_context(|| format!("{addr} sent no status"))?;
@@ -227,8 +277,8 @@ async fn admin_with_page(addr: &str, timeout: Duration) -> anyhow::Result<(Admin
 ///
 /// # Errors
 /// As `page`.
-pub(super) async fn health(addr: &str, timeout: Duration) -> anyhow::Result<pb::HealthResponse> {
-    let mut client = CacheServiceClient::new(connect(addr, timeout, timeout).await?);
+pub(super) async fn health(addr: &str, target: &Target) -> anyhow::Result<pb::HealthResponse> {
+    let mut client = CacheServiceClient::new(connect(addr, target, target.timeout).await?);
     let answer = client.health(pb::HealthRequest {}).await;
     Ok(answer.map_err(|status| call_error(addr, &status))?.into_inner())
 }

@@ -40,10 +40,10 @@ pub(super) struct FinishArgs {
 
 pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Status(target) => block_on(run_status(&target.into(), &mut stdout())),
+        Command::Status(target) => block_on(run_status(&target.try_into()?, &mut stdout())),
         Command::Finish(FinishArgs { yes, target }) => {
             confirm(yes)?;
-            block_on(run_finish(&target.into(), &mut stdout()))
+            block_on(run_finish(&target.try_into()?, &mut stdout()))
         }
     }
 }

@@ -1,7 +1,7 @@
 //! etcd v3, over unary calls of its own gRPC interface.
 
 use anyhow::Context;
-use tonic::transport::Channel;
+use raftcache_client::shared::channel::Channel;
 
 use self::pb::cluster_client::ClusterClient;
 use self::pb::kv_client::KvClient;

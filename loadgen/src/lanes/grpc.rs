@@ -1,26 +1,29 @@
 //! raftcache over gRPC: unary calls, and `Pipeline` streams.
 
 use anyhow::Context;
+use raftcache_client::Security;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::pb::pipeline_request::Operation;
 use raftcache_client::pb::pipeline_response::Result as Answer;
 use raftcache_client::pb::{
     GetRequest, PipelineRequest, PipelineResponse, SetRequest, get_request, set_request,
 };
-use raftcache_client::shared::cork;
+use raftcache_client::shared::channel::Channel;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
+use crate::CONNECT_TIMEOUT;
 use crate::drive::{Answered, Call, Lane, Outcome};
 use crate::workload::Op;
 
 /// Connects, as every gRPC lane does.
-pub async fn connect(addr: &str) -> anyhow::Result<Channel> {
-    let endpoint = Endpoint::from_shared(format!("http://{addr}"))?
-        .connect_timeout(std::time::Duration::from_secs(5));
-    cork::connect(&endpoint).await.with_context(|| format!("cannot reach {addr}"))
+pub async fn connect(addr: &str, security: &Security) -> anyhow::Result<Channel> {
+    let endpoint = Endpoint::from_shared(format!("http://{addr}"))?;
+    Channel::connect(&endpoint, security, CONNECT_TIMEOUT)
+        .await
+        .with_context(|| format!("cannot reach {addr}"))
 }
 
 fn message(op: Op) -> Operation {

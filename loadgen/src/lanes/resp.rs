@@ -1,5 +1,7 @@
 //! RESP to one node, as a client that knows nothing of clusters speaks it.
 
+use raftcache_client::Security;
+
 use super::resp_connection::{Connection, outcome};
 use crate::drive::{Answered, Lane};
 use crate::workload::Op;
@@ -8,11 +10,16 @@ use crate::workload::Op;
 pub struct Resp {
     connection: Connection,
     addr: String,
+    security: Security,
 }
 
 impl Resp {
-    pub async fn open(addr: &str) -> anyhow::Result<Resp> {
-        Ok(Resp { connection: Connection::open(addr).await?, addr: addr.to_owned() })
+    pub async fn open(addr: &str, security: &Security) -> anyhow::Result<Resp> {
+        Ok(Resp {
+            connection: Connection::open(addr, security).await?,
+            addr: addr.to_owned(),
+            security: security.clone(),
+        })
     }
 }
 
@@ -44,7 +51,7 @@ impl Lane for Resp {
     }
 
     async fn reopen(&mut self) -> anyhow::Result<()> {
-        self.connection = Connection::open(&self.addr).await?;
+        self.connection = Connection::open(&self.addr, &self.security).await?;
         Ok(())
     }
 }

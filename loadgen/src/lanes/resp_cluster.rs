@@ -5,6 +5,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use raftcache_client::Security;
 use raftcache_client::shared::slot::{SLOTS, slot_of};
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame as _};
 
@@ -27,6 +28,7 @@ pub struct RespCluster {
     seeds: Vec<String>,
     /// A node has said that a slot is elsewhere.
     moved: bool,
+    security: Security,
 }
 
 fn text(frame: &BytesFrame) -> anyhow::Result<String> {
@@ -72,13 +74,14 @@ fn ranges(reply: &BytesFrame, asked: &str) -> anyhow::Result<Vec<(usize, usize, 
 
 impl RespCluster {
     /// Asks the first node that answers for the slots, and connects to all.
-    pub async fn open(seeds: &[String]) -> anyhow::Result<RespCluster> {
+    pub async fn open(seeds: &[String], security: &Security) -> anyhow::Result<RespCluster> {
         let mut lane = RespCluster {
             nodes: Vec::new(),
             slots: Vec::new(),
             turn: 0,
             seeds: seeds.to_vec(),
             moved: false,
+            security: security.clone(),
         };
         lane.learn().await?;
         Ok(lane)
@@ -101,14 +104,14 @@ impl RespCluster {
     }
 
     async fn learn_from(&mut self, addr: &str) -> anyhow::Result<()> {
-        let mut asked = Connection::open(addr).await?;
+        let mut asked = Connection::open(addr, &self.security).await?;
         let reply = asked.ask(&["CLUSTER", "SLOTS"]).await?;
         let mut slots = vec![usize::MAX; usize::from(SLOTS)];
         for (first, last, addr) in ranges(&reply, addr)? {
             let at = match self.nodes.iter().position(|(known, _)| *known == addr) {
                 Some(at) => at,
                 None => {
-                    self.nodes.push((addr.clone(), Connection::open(&addr).await?));
+                    self.nodes.push((addr.clone(), Connection::open(&addr, &self.security).await?));
                     self.nodes.len() - 1
                 }
             };
@@ -177,7 +180,7 @@ impl Lane for RespCluster {
                 self.seeds.push(addr.clone());
             }
         }
-        *self = RespCluster::open(&self.seeds).await?;
+        *self = RespCluster::open(&self.seeds, &self.security).await?;
         Ok(())
     }
 }

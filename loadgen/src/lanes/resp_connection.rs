@@ -7,13 +7,14 @@ use std::task::{Context, Poll};
 
 use anyhow::Context as _;
 use bytes::{Buf as _, BufMut, BytesMut};
+use raftcache_client::Security;
+use raftcache_client::shared::stream::Stream;
 use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
-use tokio::net::TcpStream;
 
+use crate::CONNECT_TIMEOUT;
 use crate::drive::Outcome;
-use crate::options::authority;
 use crate::workload::{DIGITS_MAX, decimal};
 
 /// Room for what one read may bring, bytes.
@@ -21,7 +22,7 @@ const READ_BYTES: usize = 16 * 1024;
 
 #[derive(Debug)]
 pub struct Connection {
-    socket: TcpStream,
+    socket: Stream,
     written: BytesMut,
     read: BytesMut,
     /// Slots of the commands under way, oldest first.
@@ -29,12 +30,22 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub async fn open(addr: &str) -> anyhow::Result<Connection> {
-        let socket = TcpStream::connect(authority(addr)?).await;
+    pub async fn open(addr: &str, security: &Security) -> anyhow::Result<Connection> {
+        let socket = Stream::connect(addr, security, CONNECT_TIMEOUT).await;
         let socket = socket.with_context(|| format!("cannot reach {addr}"))?;
-        socket.set_nodelay(true)?;
         let (written, read) = (BytesMut::new(), BytesMut::new());
-        Ok(Connection { socket, written, read, under_way: VecDeque::new() })
+        let mut connection = Connection { socket, written, read, under_way: VecDeque::new() };
+        if let Some((user, password)) = security.credentials() {
+            connection.put(0, &[b"AUTH", user.as_bytes(), password]);
+            let reply = tokio::time::timeout(CONNECT_TIMEOUT, connection.reply()).await;
+            let reply = reply.with_context(|| format!("{addr} does not answer AUTH"))??;
+            if let BytesFrame::Error(error) = reply {
+                // The error for an unknown command quotes its arguments.
+                let error = error.split(", with args").next().unwrap_or_default();
+                anyhow::bail!("{addr} refuses the user {user}: {error}");
+            }
+        }
+        Ok(connection)
     }
 
     /// Puts a command into the buffer; `flush` sends it.
@@ -72,6 +83,9 @@ impl Connection {
                 Poll::Pending => std::task::ready!(self.poll_read(cx))?,
             }
         }
+        while Pin::new(&mut self.socket).poll_flush(cx)?.is_pending() {
+            std::task::ready!(self.poll_read(cx))?;
+        }
         Poll::Ready(Ok(()))
     }
 
@@ -107,13 +121,16 @@ impl Connection {
         }
     }
 
+    async fn reply(&mut self) -> anyhow::Result<BytesFrame> {
+        self.flush().await?;
+        Ok(std::future::poll_fn(|cx| self.poll(cx)).await?.1)
+    }
+
     /// One command and its reply.
     pub async fn ask(&mut self, words: &[&str]) -> anyhow::Result<BytesFrame> {
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         self.put(0, &words);
-        self.flush().await?;
-        let (_, frame) = std::future::poll_fn(|cx| self.poll(cx)).await?;
-        match frame {
+        match self.reply().await? {
             BytesFrame::Error(error) => anyhow::bail!("{error}"),
             frame => Ok(frame),
         }
@@ -140,7 +157,7 @@ mod tests {
     async fn commands_are_words_and_replies_find_their_slots_in_order() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        let mut near = Connection::open(&addr).await.unwrap();
+        let mut near = Connection::open(&addr, &Security::default()).await.unwrap();
         let (mut far, _) = listener.accept().await.unwrap();
         near.put(7, &[b"SET", b"k", b"v\r\n"]);
         near.put(3, &[b"GET", b"k"]);
@@ -166,7 +183,10 @@ mod tests {
     async fn replies_are_read_while_commands_are_written() {
         const COMMANDS: usize = 64;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut near = Connection::open(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        let mut near =
+            Connection::open(&listener.local_addr().unwrap().to_string(), &Security::default())
+                .await
+                .unwrap();
         let (mut far, _) = listener.accept().await.unwrap();
         let large = vec![b'v'; 1 << 20];
         (0..COMMANDS).for_each(|slot| near.put(slot, &[b"SET", b"k", &large]));

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use raftcache_client::shared::channel::Channel;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
 use crate::cli::exit::Error;
 use crate::cli::target::{Target, json};
@@ -131,10 +132,11 @@ impl<'a> Connections<'a> {
         let endpoint = Endpoint::from_shared(format!("http://{addr}"));
         let endpoint = endpoint
             .map_err(|error| innermost(&error))?
-            .connect_timeout(self.target.timeout)
             .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(self.target.timeout.max(PING_TIMEOUT_MIN));
-        let channel = endpoint.connect().await.map_err(|error| innermost(&error))?;
+        let channel = Channel::connect(&endpoint, &self.target.security, self.target.timeout)
+            .await
+            .map_err(|error| innermost(&error))?;
         let node = NodeConnection { addr: addr.to_owned(), channel };
         let answer = node.admin().status(pb::StatusRequest {}).await;
         let answer = answer.map_err(|status| describe(&status))?.into_inner();

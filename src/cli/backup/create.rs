@@ -19,7 +19,7 @@ use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart};
 use crate::cli::exit::Error;
 use crate::cli::progress::Progress;
-use crate::cli::target::Target;
+use crate::cli::target::{Target, denial};
 use crate::front::http::page::StatusPage;
 use crate::pb;
 use crate::runtime::clock::{Clock as _, SystemClock, now};
@@ -150,7 +150,10 @@ impl Backup<'_, '_> {
         request.set_timeout(CHUNK_TIMEOUT);
         let copied = match leader.admin().backup(request).await {
             Ok(chunks) => write_part(chunks.into_inner(), shard, &mut self.directory).await?,
-            Err(status) => Err(describe(&status)),
+            Err(status) => match denial(&leader.addr, &status) {
+                Some(denial) => return Err(denial.into()),
+                None => Err(describe(&status)),
+            },
         };
         Ok(copied.map_err(|problem| format!("{}: {problem}", leader.addr).into()))
     }

@@ -56,12 +56,12 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (mut out, mut err) = (stdout(), stderr());
     match command {
         Command::Create(Args { dir, target }) => {
-            let (target, progress) = (Target::from(target), Progress::new(&mut err));
+            let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
             block_on(run_create(&target, &dir, progress, &mut out))
         }
         Command::Verify { dir } => block_on(run_verify(&dir, &mut out)),
         Command::Restore { args: Args { dir, target }, allow_eviction } => {
-            let (target, progress) = (Target::from(target), Progress::new(&mut err));
+            let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
             block_on(run_restore(&target, &dir, allow_eviction, progress, &mut out))
         }
     }

@@ -22,7 +22,7 @@ use super::fit;
 use super::verify::Inventory;
 use crate::cli::exit::{Error, after_output};
 use crate::cli::progress::Progress;
-use crate::cli::target::{Target, refused};
+use crate::cli::target::{Target, denial, refused};
 use crate::front::grpc::DATABASE_METADATA;
 use crate::front::http::page::StatusPage;
 use crate::pb;
@@ -212,6 +212,10 @@ impl Importer<'_, '_> {
                 in_flight.push(send(self.node.clone(), entries));
             }
             let Some((addr, entries, answer)) = in_flight.next().await else { return Ok(()) };
+            if let Some(denial) = answer.as_ref().err().and_then(|status| denial(&addr, status)) {
+                let stopped = format!("stopped after {} keys", self.restored.written);
+                return Err(anyhow::Error::from(denial).context(stopped));
+            }
             let done = self.restored.done();
             let failure = self.restored.count(entries, answer, &mut retries);
             if self.restored.done() > done {
@@ -245,6 +249,8 @@ impl Importer<'_, '_> {
 async fn accepts_restore(node: NodeConnection, _: StatusPage) -> Result<NodeConnection, String> {
     match send(node.clone(), Vec::new()).await.2 {
         Ok(_) => Ok(node),
+        // Every node would deny it. The next call ends the command with that error.
+        Err(status) if status.code() == Code::PermissionDenied => Ok(node),
         Err(status) if status.code() == Code::Unimplemented => {
             Err("it runs an older release; upgrade it, or restore with that release".to_owned())
         }
