@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, mpsc};
 
 use prometheus::{Histogram, IntCounter, IntCounterVec};
+use raftcache_core::acl::Denial;
 use raftcache_core::shard::machine::{
     Machine, ScriptBatch, ScriptOutcome, ScriptShell, ScriptsRun,
 };
@@ -19,6 +20,7 @@ use tokio::sync::oneshot;
 
 use super::replica::Replica;
 use crate::metrics::Metrics;
+use crate::metrics::denials::{DenialLog, Requester};
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::task;
 
@@ -54,6 +56,7 @@ struct Shell {
     /// The usual outcome, resolved once.
     replied: IntCounter,
     seconds: Histogram,
+    denials: Arc<DenialLog>,
 }
 
 impl ScriptRunner {
@@ -65,7 +68,9 @@ impl ScriptRunner {
     ) -> Self {
         let (outcomes, seconds) = (metrics.scripts.clone(), metrics.script_seconds.clone());
         let replied = outcomes.with_label_values(&["replied"]);
-        let shell = Shell { replica, kill_switch, began: now(), outcomes, replied, seconds };
+        let denials = Arc::clone(&metrics.denials);
+        let shell =
+            Shell { replica, kill_switch, began: now(), outcomes, replied, seconds, denials };
         ScriptRunner { shell: Arc::new(shell), is_simulated, jobs: None }
     }
 
@@ -145,6 +150,14 @@ impl ScriptShell for Shell {
             ScriptOutcome::Stopped(cause) => cause.name(),
         };
         self.outcomes.with_label_values(&[name]).inc();
+    }
+
+    fn on_denied(&self, user: &str, denial: &Denial) {
+        self.denials.record(
+            user,
+            denial.reason_and_object(),
+            Requester { context: "lua", address: None },
+        );
     }
 
     fn report_fault(&self, detail: &str) {

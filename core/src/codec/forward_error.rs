@@ -121,6 +121,7 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
         | Reason::Internal { detail }
         | Reason::UpgradeWaits { detail }
         | Reason::ScriptStopped { detail }
+        | Reason::PermissionDenied { detail }
         | Reason::StorageFailed { detail } => {
             wire::put_bytes(out, detail.as_bytes());
         }
@@ -139,6 +140,8 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
         Reason::CrossShard { shards } => wire::put_varint(out, *shards),
         Reason::ForeignKey { slot } => wire::put_varint(out, slot.0.into()),
         Reason::NotReady
+        | Reason::Unauthenticated
+        | Reason::WrongPassword
         | Reason::ScriptNotRun
         | Reason::Stopping
         | Reason::DeadlineBeforePropose
@@ -180,6 +183,9 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
         ReasonTag::ForeignKey => Reason::ForeignKey { slot: get_slot(input)? },
         ReasonTag::ScriptStopped => Reason::ScriptStopped { detail: get_text(input)? },
         ReasonTag::NoLeader => Reason::NoLeader { group: get_group(input)? },
+        ReasonTag::Unauthenticated => Reason::Unauthenticated,
+        ReasonTag::WrongPassword => Reason::WrongPassword,
+        ReasonTag::PermissionDenied => Reason::PermissionDenied { detail: get_text(input)? },
         ReasonTag::NotReady => Reason::NotReady,
         ReasonTag::ResourceExhausted => {
             let what = known(&get_text(input)?).unwrap_or(LIMIT_GENERIC);

@@ -157,6 +157,15 @@ impl Parser {
         self.bytes - announced + self.arguments.len() * size_of::<Bytes>()
     }
 
+    /// Bytes that the current request has announced or sent outside the input buffer; `usize::MAX` while it is skipped.
+    pub fn announced_bytes(&self) -> usize {
+        if self.refused.is_some() {
+            usize::MAX
+        } else {
+            self.held_bytes() + self.length.unwrap_or(0)
+        }
+    }
+
     /// Whether the parser is between requests, with no array partly read.
     pub fn is_between_requests(&self) -> bool {
         self.missing == 0

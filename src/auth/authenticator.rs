@@ -1,0 +1,289 @@
+//! Finds the user that a client's credentials prove.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use raftcache_core::acl::Denial;
+use raftcache_core::types::error::RETRY_AFTER;
+use raftcache_core::types::{Error, Reason};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep_until, timeout};
+
+use super::auth_settings::AuthSettings;
+use super::credentials::Credentials;
+use super::failures::Failures;
+use super::password::PasswordDigest;
+use super::user::{DEFAULT_USER, User};
+use crate::metrics::Metrics;
+use crate::metrics::denials::{DenialLog, Requester};
+use crate::runtime::clock::now;
+
+/// A wrong password is answered this long after it came. That also hides whether the user exists.
+const FAILURE_DELAY: Duration = Duration::from_millis(250);
+/// Longest wait for the check of a password.
+const CHECK_WAIT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug)]
+struct Account {
+    user: Arc<User>,
+    /// Held while a password of this user waits to be hashed, so that guesses at one user starve no other. tokio: it is
+    /// held across awaits.
+    checking: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The users that this node knows.
+#[derive(Debug)]
+pub struct Authenticator {
+    /// `None` while the users are unknown. Invariant: otherwise it has `default`. parking_lot: never held across an await.
+    accounts: RwLock<Option<BTreeMap<String, Account>>>,
+    /// See `version`. Changed under the write lock of `accounts`.
+    version: AtomicU64,
+    installs: AtomicU64,
+    is_required: bool,
+    has_open_metrics: bool,
+    /// One hash at a time: it takes a core and 19 MiB.
+    hashing: Arc<Semaphore>,
+    failures: Failures,
+    denials: Arc<DenialLog>,
+}
+
+impl Authenticator {
+    /// Refuses every client until `install`.
+    pub fn new(settings: &AuthSettings, metrics: &Metrics) -> Self {
+        Authenticator {
+            accounts: RwLock::new(None),
+            version: AtomicU64::new(1),
+            installs: AtomicU64::new(1),
+            is_required: settings.required,
+            has_open_metrics: settings.open_metrics,
+            hashing: Arc::new(Semaphore::new(1)),
+            failures: Failures::new(),
+            denials: Arc::clone(&metrics.denials),
+        }
+    }
+
+    /// For a service without a cluster around it.
+    pub fn without_users() -> &'static Arc<Authenticator> {
+        static OPEN: LazyLock<Arc<Authenticator>> = LazyLock::new(|| {
+            let open = Authenticator::new(&AuthSettings::default(), &Metrics::new());
+            open.install(Vec::new());
+            Arc::new(open)
+        });
+        &OPEN
+    }
+
+    /// Replaces all users. `default` is open unless it is among them.
+    pub fn install(&self, users: Vec<User>) {
+        let default = User::open_default();
+        let has_users = self.is_required || users.iter().any(|user| *user != default);
+        let mut accounts = self.accounts.write();
+        let before = accounts.take().unwrap_or_default();
+        let account = |user: User| {
+            for known in
+                before.get(user.name()).into_iter().flat_map(|known| known.user.passwords())
+            {
+                for hash in user.passwords() {
+                    hash.learn_from(known);
+                }
+            }
+            (user.name().to_owned(), Account { user: Arc::new(user), checking: Arc::default() })
+        };
+        *accounts = Some(std::iter::once(default).chain(users).map(account).collect());
+        let installs = self.installs.fetch_add(1, Ordering::Relaxed) + 1;
+        self.version.store(if has_users { installs } else { 0 }, Ordering::Release);
+    }
+
+    /// Changes whenever the users do; 0 while there are none and nothing is checked. Read it before a look-up whose
+    /// result is kept.
+    #[inline]
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    #[inline]
+    pub fn has_users(&self) -> bool {
+        self.version() != 0
+    }
+
+    pub fn has_open_metrics(&self) -> bool {
+        self.has_open_metrics
+    }
+
+    pub fn denials(&self) -> &DenialLog {
+        &self.denials
+    }
+
+    /// In the order of their names.
+    pub fn users(&self) -> Vec<Arc<User>> {
+        self.accounts
+            .read()
+            .iter()
+            .flatten()
+            .map(|(_, account)| Arc::clone(&account.user))
+            .collect()
+    }
+
+    pub fn user(&self, name: &[u8]) -> Option<Arc<User>> {
+        Some(Arc::clone(&self.accounts.read().as_ref()?.get(str::from_utf8(name).ok()?)?.user))
+    }
+
+    fn account(&self, name: &str) -> Result<Option<Account>, Error> {
+        Ok(self.accounts.read().as_ref().ok_or(Reason::NotReady)?.get(name).cloned())
+    }
+
+    /// Checks credentials that a client has just sent. A wrong password is recorded and delayed.
+    ///
+    /// # Errors
+    /// As `verify`.
+    pub async fn log_in(
+        &self,
+        credentials: &Credentials,
+        from: Requester,
+    ) -> Result<Arc<User>, Error> {
+        let Credentials::Password { user, .. } = credentials else {
+            return self.verify(credentials).await;
+        };
+        let (address, delayed) = (from.address.map(|address| address.ip()), now() + FAILURE_DELAY);
+        if self.failures.is_guessing(address, user) {
+            // Or a guesser would take a slow answer for a wrong password, and not wait for it.
+            sleep_until(delayed).await;
+        }
+        let verified = self.verify(credentials).await;
+        if matches!(verified, Err(Error { reason: Reason::WrongPassword, .. })) {
+            self.failures.add(address, user);
+            self.denials.record(user, ("auth", "AUTH"), from);
+            sleep_until(delayed).await;
+        }
+        verified
+    }
+
+    /// The user that these credentials prove now.
+    ///
+    /// # Errors
+    /// `Unauthenticated`, `WrongPassword`; a retryable error if the users are unknown or too many passwords wait.
+    pub async fn verify(&self, credentials: &Credentials) -> Result<Arc<User>, Error> {
+        if let Credentials::Certificate(name) = credentials
+            && let Some(Account { user, .. }) = self.account(name)?
+        {
+            return if user.is_enabled() { Ok(user) } else { Err(Reason::Unauthenticated.into()) };
+        }
+        let Credentials::Password { user, digest } = credentials else {
+            let default = self.account(DEFAULT_USER)?.map(|account| account.user);
+            return Ok(default.filter(|user| self.is_open(user)).ok_or(Reason::Unauthenticated)?);
+        };
+        let account = self.account(user)?.filter(|account| account.user.is_enabled());
+        let account = account.ok_or(Reason::WrongPassword)?;
+        let fits = self.is_open(&account.user) || self.check(&account, *digest).await?;
+        if fits { Ok(account.user) } else { Err(Reason::WrongPassword.into()) }
+    }
+
+    fn is_open(&self, user: &User) -> bool {
+        user.is_open() && !self.is_required
+    }
+
+    async fn check(&self, account: &Account, digest: PasswordDigest) -> Result<bool, Error> {
+        if let Some(fits) = cached_match(&account.user, digest) {
+            return Ok(fits);
+        }
+        let check = async {
+            let _checking = account.checking.lock().await;
+            let user = Arc::clone(&account.user);
+            match cached_match(&user, digest) {
+                Some(fits) => Ok(fits),
+                None => {
+                    self.hash(move || user.passwords().iter().any(|hash| hash.matches(digest)))
+                        .await
+                }
+            }
+        };
+        let (what, limit) =
+            ("seconds of waiting for the check of a password", CHECK_WAIT.as_secs());
+        let busy = Error {
+            reason: Reason::ResourceExhausted { what, limit },
+            retry_after: Some(RETRY_AFTER),
+        };
+        timeout(CHECK_WAIT, check).await.unwrap_or(Err(busy))
+    }
+
+    /// Runs work that hashes passwords, off the runtime and one at a time.
+    ///
+    /// # Errors
+    /// `Stopping` if the work did not finish. The panic hook has logged a panic.
+    pub async fn hash<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let permit = Arc::clone(&self.hashing).acquire_owned().await.expect("it is never closed");
+        // The permit moves along: the work goes on when its caller leaves.
+        let done = tokio::task::spawn_blocking(move || (work(), permit).0).await;
+        done.map_err(|_| Reason::Stopping.into())
+    }
+
+    /// Records that a user lacks a right, and returns the caller's error.
+    pub fn deny(&self, user: &User, denial: &Denial, from: Requester) -> Error {
+        self.denials.record(user.name(), denial.reason_and_object(), from);
+        denial.error(user.name())
+    }
+}
+
+/// `None` if only hashing can tell.
+fn cached_match(user: &User, digest: PasswordDigest) -> Option<bool> {
+    let mut answer = Some(false);
+    for hash in user.passwords() {
+        match hash.cached_match(digest) {
+            Some(true) => return Some(true),
+            Some(false) => {}
+            None => answer = None,
+        }
+    }
+    answer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn log_in(auth: &Authenticator, user: &str, password: &str) -> (bool, Duration) {
+        let (credentials, began) =
+            (Credentials::password(user.as_bytes(), password.as_bytes()), now());
+        let from = Requester { context: "toplevel", address: None };
+        (auth.log_in(&credentials, from).await.is_ok(), now() - began)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn guesses_are_slowed_and_lock_nobody_out() {
+        let auth = Authenticator::new(&AuthSettings::default(), &Metrics::new());
+        auth.install(["a", "b"].map(|name| User::parse(name, "on >right").unwrap()).into());
+        assert_eq!(log_in(&auth, "a", "right").await, (true, Duration::ZERO));
+        for user in ["a", "nobody"].repeat(10) {
+            assert_eq!(log_in(&auth, user, "wrong").await, (false, FAILURE_DELAY));
+        }
+        assert_eq!(log_in(&auth, "a", "right").await, (true, FAILURE_DELAY));
+        assert_eq!(log_in(&auth, "b", "right").await, (true, Duration::ZERO));
+        assert_eq!(
+            Vec::from_iter(auth.denials().latest(9).iter().map(|entry| entry.count)),
+            [10, 10]
+        );
+    }
+
+    #[tokio::test]
+    async fn nobody_is_served_before_the_users_are_known_or_where_they_are_required() {
+        let auth = Authenticator::new(
+            &AuthSettings { required: true, ..AuthSettings::default() },
+            &Metrics::new(),
+        );
+        assert_eq!(auth.verify(&Credentials::None).await.unwrap_err().reason, Reason::NotReady);
+        auth.install(Vec::new());
+        assert!(auth.has_users());
+        for credentials in [
+            Credentials::None,
+            Credentials::Certificate("a".into()),
+            Credentials::password(b"", b"any"),
+        ] {
+            auth.verify(&credentials).await.unwrap_err();
+        }
+    }
+}
