@@ -25,6 +25,10 @@ pub async fn run<S: Execute>(
     (caller, from): (Option<&User>, Requester),
     deadline: Instant,
 ) -> Result<RespValue, Error> {
+    if matches!(row.name, "acl|list" | "acl|getuser" | "acl|users") && !service.has_current_users()
+    {
+        return Err(Reason::NotReady.into());
+    }
     let (change, order) = match (row.name, &args[2..]) {
         ("acl|setuser", [name, rules @ ..]) => (
             UserChange::Set { name: name.clone(), rules: rules.to_vec() },

@@ -7,7 +7,9 @@ use std::time::Duration;
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge};
 use raftcache_core::acl::{Access, Rights};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{CallerRequestId, Error, OperationKind, Reason, ShardOp};
+use raftcache_core::types::{
+    Answer, CallerRequestId, Error, Keys, OperationKind, Reason, ShardAnswer, ShardOp,
+};
 use tracing::{Instrument as _, Span};
 
 use super::FrontLimits;
@@ -200,10 +202,20 @@ impl<S: Execute> FrontEnd<S> {
         if let (Some(operation), Some(sender)) = (waiting, call.unchecked_sender()) {
             sender.authorize(auth, |rights| rights.check_operation(&operation)).await?;
         }
-        if let (Some(user), Response::Scanned { keys, .. }) = (user, &mut response) {
-            keys.retain(|key| user.rights().has_key(key, Access::READ));
+        if let Some(user) = user {
+            hide_unreadable_keys(user.rights(), &mut response);
         }
         Ok(response)
+    }
+}
+
+/// Filters the answers that list keys which the request did not name.
+fn hide_unreadable_keys(rights: &Rights, response: &mut Response) {
+    if let Response::Scanned { keys, .. }
+    | Response::Shard(ShardAnswer::Read { answer: Answer::Keys(Keys { keys, .. }), .. }) =
+        response
+    {
+        keys.retain(|key| rights.has_key(key, Access::READ));
     }
 }
 

@@ -324,7 +324,12 @@ impl<S: Execute> RespConnection<S> {
 
     /// Waits until the connection may hold more.
     async fn wait_for_capacity(&mut self) -> io::Result<Option<Exit>> {
-        let output_bytes_max = self.resp.front.limits.resp.output_size_max;
+        let mut output_bytes_max = self.resp.front.limits.resp.output_size_max;
+        self.renew_login().await;
+        if self.session.login.is_stranger() {
+            // Or a few strangers that read no replies would use up the reply budget of all users.
+            output_bytes_max = output_bytes_max.min(UNAUTHENTICATED_BYTES_MAX);
+        }
         let closing = self.session.registration.client.closing.clone();
         loop {
             let within = self.hold();

@@ -39,6 +39,10 @@ impl Login {
         self.user.as_ref().ok()?.as_deref()
     }
 
+    pub(super) fn is_stranger(&self) -> bool {
+        self.user.is_err()
+    }
+
     /// Why the connection may run nothing but `AUTH` and its kin.
     pub(super) fn refusal(&self) -> Option<RespValue> {
         self.user.as_ref().err().map(error_reply)

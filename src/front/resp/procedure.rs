@@ -92,20 +92,17 @@ async fn random_key<S: Execute>(
     let position = rand::random_range(slot_position(slot)..=slot_position_last(slot));
     let mut cursor = u64::from(position);
     let mut rounds = usize::from(cursor == 0);
+    let mut count = RANDOM_AMONG;
     while rounds < 2 {
-        let scan = ScanRequest {
-            scope: scope.clone(),
-            cursor,
-            count: RANDOM_AMONG,
-            pattern: None,
-            consistency,
-        };
+        let scan = ScanRequest { scope: scope.clone(), cursor, count, pattern: None, consistency };
         let (next, mut keys) = scanned(front, (&mut call, budget), scan).await?;
         if !keys.is_empty() {
             let key = keys.swap_remove(rand::random_range(0..keys.len()));
             return Ok(RespValue::Bulk(key));
         }
         cursor = next;
+        // Most keys may be those of other users or databases.
+        count = SCAN_KEYS_MAX.min(2 * count);
         rounds += usize::from(next == 0);
     }
     Ok(RespValue::Null)

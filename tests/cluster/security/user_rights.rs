@@ -286,6 +286,11 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
         ).await;
     }
     let node = &cluster.members[0];
+    let mut app = Redis::connect(node, "app").await;
+    for (key, listed) in [("mine", "mine"), ("theirs", "")] {
+        let slot = app.ask(&format!("CLUSTER KEYSLOT {key}")).await;
+        assert_eq!(app.ask(&format!("CLUSTER GETKEYSINSLOT {slot} 9")).await, listed);
+    }
     let delete = |key| json!({ "delete": { "key": key } });
     for (method, message) in [
         ("Batch", json!({ "operations": [delete("mine"), delete("theirs")] })),
@@ -329,6 +334,23 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
     assert!(
         !(log + &admin.ask("ACL LIST").await + &admin.ask("CLIENT LIST").await).contains(PASSWORD)
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stranger_that_reads_no_replies_holds_little_memory() {
+    let _turn = half_a_turn().await;
+    let flags = &["--set", "auth.password=correct-horse", "--set", "clients.stall_timeout=1s"];
+    let cluster =
+        ProcessCluster::start(Shape { nodes: 1, shards: 1, flags, ..Shape::new("memory") }).await;
+    let mut stranger = Redis::connect(&cluster.members[0], STRANGER).await;
+    // Ends when the node closes the stalled connection.
+    stranger.0.write_all(&b"PING\r\n".repeat(16 << 20)).await.unwrap_err();
+    let metrics = http(&cluster.members[0], "default", "GET /metrics", "").await.1;
+    let name = r#"raftcache_access_denied_total{reason="unauthenticated"} "#;
+    let refused: usize =
+        metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap();
+    // The kernel's buffers hold these. A user's connection would hold 16 MiB more.
+    assert!(refused * "-NOAUTH Authentication required.\r\n".len() < 12 << 20, "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache_core::types::RespValue;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::types::{Reason, RespValue};
 
 use crate::auth::Authenticator;
 use crate::front::resp::action::Action;
@@ -41,6 +42,10 @@ pub(super) fn run<S: Execute>(
             Ok(filter) => RespValue::verbatim(resp.clients.list(&filter)),
             Err(error) => error,
         },
+        // A starting node may not know yet that this client is a stranger.
+        ("client|kill" | "client|pause", _) if !resp.front.service.has_current_users() => {
+            error_reply(&Reason::NotReady.into())
+        }
         ("client|kill", Some(_)) => kill(resp, session, &args[2..]),
         ("client|pause", Some(length)) => pause(resp, session, length, args),
         ("client|unpause", _) => {
