@@ -13,6 +13,7 @@ mod dev;
 pub mod exit;
 mod format3;
 mod http_addr;
+pub mod http_client;
 pub mod keys;
 mod manual;
 mod new_password;

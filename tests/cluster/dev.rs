@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache::front::http::gather::http_get;
+use raftcache::cli::http_client::http_get;
 use raftcache::runtime::clock::now;
 use raftcache_core::types::limits::VALUE_BYTES_MAX;
 use raftcache_test_support::client::{client, get, set, value};
@@ -125,7 +125,8 @@ fn is_installed(program: &str) -> bool {
     let found = shell(Path::new("/"), &format!("command -v {program}")).0 == 0;
     if !found {
         // Past the capture of the test's output.
-        writeln!(std::io::stderr(), "SKIPPED, a part of dev: there is no {program}").unwrap();
+        let line = format!("SKIPPED, a part of dev: there is no {program}\n");
+        std::io::stderr().write_all(line.as_bytes()).unwrap();
     }
     found
 }

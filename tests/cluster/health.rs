@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raftcache::front::http::gather::http_get;
+use raftcache::cli::http_client::http_get;
 use raftcache::runtime::clock::{Instant, now};
 use raftcache::runtime::task::spawn;
 use raftcache_test_support::client::{client, set, within};

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use raftcache::front::http::gather::http_get;
+use raftcache::cli::http_client::http_get;
 use raftcache::runtime::clock::now;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;

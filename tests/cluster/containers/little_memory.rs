@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use raftcache::front::http::gather::http_get;
+use raftcache::cli::http_client::http_get;
 use raftcache::runtime::clock::now;
 use raftcache::runtime::task::spawn;
 use raftcache_test_support::client::{client, get, set, value, within};

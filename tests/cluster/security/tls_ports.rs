@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use raftcache::cli::http_client::HttpClient;
 use raftcache::config::Config;
-use raftcache::front::http::gather::HttpClient;
 use raftcache::tls::{NODE_NAME, TlsSettings};
 use raftcache_client::shared::stream::Stream;
 use raftcache_client::{Security, SecurityBuilder};

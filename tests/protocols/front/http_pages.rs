@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use raftcache::cli::http_client;
 use raftcache::front::FrontLimits;
-use raftcache::front::http::gather;
 use raftcache::front::http::page::StatusPage;
 use raftcache::pb;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use crate::front::fake::{FrontEnds, eventually};
 
 pub(super) async fn page(fronts: &FrontEnds, path: &str) -> (u16, String) {
     let addr = fronts.http_addr.to_string();
-    let (code, body) = gather::http_get(&addr, path, Duration::from_secs(60)).await.unwrap();
+    let (code, body) = http_client::http_get(&addr, path, Duration::from_secs(60)).await.unwrap();
     (code, String::from_utf8(body.to_vec()).unwrap())
 }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raftcache::front::http::gather::{fetch, http_get};
+use raftcache::cli::http_client::{fetch, http_get};
 use raftcache::front::http::page::StatusPage;
 use raftcache::runtime::clock::now;
 
