@@ -36,14 +36,14 @@ const PIECES: [Piece; 5] = [
         let mut parser = Parser::new(RequestLimits::default());
         assert_eq!(std::iter::from_fn(|| parser.next(&mut input).ok()?).count(), KEYS);
     }),
-    ("encode a set for the log", 834, |_, batch| drop(black_box(encode_batch(batch)))),
-    ("apply a set", 2_640, |machine, batch| machine.apply(batch, &mut Vec::new())),
-    ("look a key up", 496, |machine, batch| {
+    ("encode a set for the log", 835, |_, batch| drop(black_box(encode_batch(batch)))),
+    ("apply a set", 2_628, |machine, batch| machine.apply(batch, &mut Vec::new())),
+    ("look a key up", 584, |machine, batch| {
         for key in batch.writes.iter().filter_map(|write| write.command.key()) {
             black_box(machine.get(key, 0));
         }
     }),
-    ("encode a reply", 504, |_, _| {
+    ("encode a reply", 559, |_, _| {
         let mut output = Output::default();
         for _ in 0..KEYS {
             output.put(RespValue::Bulk(Bytes::from_static(VALUE)), Protocol::default());
