@@ -328,11 +328,19 @@ fn old_defaults_are_the_present_ones() {
     assert_eq!(kept.count() + renamed.len(), old.len());
     let since = [
         "advertise.resp_cluster",
+        "auth.acl_file",
+        "auth.open_metrics",
+        "auth.password",
+        "auth.password_file",
+        "auth.required",
         "cache.default_ttl",
         "clients.grpc_reply_max",
         "cluster.linearizable_reads",
         "cluster.on_majority_loss",
         "cluster.replace_after",
+        "cluster.secret",
+        "cluster.secret_file",
+        "cluster.secret_required",
         "http.allowed_hosts",
         "limits.script_memory_max",
         "limits.script_size_max",
@@ -347,6 +355,13 @@ fn old_defaults_are_the_present_ones() {
         "raft.snapshot_rate_max",
         "shutdown.heal_timeout",
         "shutdown.quiet",
+        "tls.ca",
+        "tls.cert",
+        "tls.grpc",
+        "tls.http",
+        "tls.key",
+        "tls.peer",
+        "tls.resp",
     ];
     assert_eq!(old.len() + since.len(), now.len(), "a key that is new since stands here");
     for (name, new) in RENAMED {

@@ -145,7 +145,10 @@ fn an_unknown_variable_changes_nothing_and_is_warned_of() {
         ("RAFTCACHE_LOG_LEVEL", "RAFTCACHE_LOG__FILTER"),
         ("RAFTCACHE_TTL", "RAFTCACHE_CACHE__DEFAULT_TTL"),
         ("RAFTCACHE_PORT", "RAFTCACHE_LISTEN__GRPC"),
-        ("RAFTCACHE_RESP", "RAFTCACHE_ADVERTISE__RESP or RAFTCACHE_LISTEN__RESP"),
+        (
+            "RAFTCACHE_RESP",
+            "RAFTCACHE_ADVERTISE__RESP or RAFTCACHE_LISTEN__RESP or RAFTCACHE_TLS__RESP",
+        ),
         ("RAFTCACHE_SHARD_SIZE_MAX", "RAFTCACHE_CLUSTER__SHARD_SIZE_MAX"),
         ("raftcache_node__zone", "RAFTCACHE_NODE__ZONE"),
     ] {
