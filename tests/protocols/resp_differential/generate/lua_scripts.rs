@@ -1,6 +1,6 @@
 //! Random Lua scripts, among the commands that load and run them and the bit commands.
 //!
-//! Scripts avoid the differences that `docs/reference/redis.md` names: a table has at most one key that is no index,
+//! Scripts avoid the differences that `docs/reference/scripts.md` names: a table has at most one key that is no index,
 //! a double has a short exact form, `..` joins no long number, and no command covers the whole keyspace.
 
 use bytes::Bytes;
@@ -62,6 +62,11 @@ const FAILURES: [&str; 12] = [
     "undefined = 1",
     "local x = out.absent.field",
 ];
+
+/// A function that describes a reply. A null of RESP3 leaves a hole in an array, and Lua defines no single length for that.
+const SHAPE: &str = "function(r) if type(r) ~= 'table' then return r == false end \
+    local holes = {} for at = 1, table.maxn(r) do if r[at] == nil then holes[#holes + 1] = at end end \
+    return r.ok or r.err or #holes == 0 and #r or {table.maxn(r), holes} end";
 
 /// A script and the arguments that it expects.
 #[derive(Clone, Default)]
@@ -216,9 +221,7 @@ impl Generator {
             0..=2 => format!("redis.call({parts})"),
             3 => format!("{{pcall(redis.call, {parts})}}"),
             4 => format!("type(redis.pcall({parts}))"),
-            5 => format!(
-                "(function(r) return type(r) == 'table' and (r.ok or r.err or #r) or r == false end)(redis.pcall({parts}))"
-            ),
+            5 => format!("({SHAPE})(redis.pcall({parts}))"),
             _ => format!("redis.pcall({parts})"),
         }
     }
