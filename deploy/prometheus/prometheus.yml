@@ -1,0 +1,18 @@
+# Scrapes the cluster of docker-compose.yml. For another cluster: docs/operate/monitoring.md.
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files: [alerts.yml]
+
+scrape_configs:
+  - job_name: raftcache
+    static_configs:
+      - targets: ["node1:8081", "node2:8081", "node3:8081"]
+      # Add the node of the profile `scale` when you start it.
+      # - targets: ["node4:8081"]
+    # Drops the old names, which would double the series.
+    metric_relabel_configs:
+      - source_labels: [__name__]
+        regex: (raftcache|process)_.*
+        action: keep
