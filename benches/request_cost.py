@@ -1,0 +1,122 @@
+"""Instructions and allocations of a Redis command in one node, from socket to socket, counted by callgrind.
+
+Usage: python3 benches/request_cost.py BINARY [PROFILE_DIRECTORY]
+
+The directory receives a flat profile of each row.
+"""
+
+import re
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from local_cluster import free_ports
+
+KEYS = 1_024
+ROUNDS = 5
+VALUE = b"v" * 64
+READY_S = 180
+# Timers are rare, so that the count does not depend on the machine's speed.
+SETTINGS = (
+    "runtime.worker_threads=1", "cluster.shards=1", "cluster.replicas=1", "cluster.expected_nodes=1",
+    "raft.heartbeat=1s", "raft.election_min=5s", "raft.election_max=8s",
+)
+ALLOCATIONS = re.compile(r"^cfn=mi_(?:malloc|zalloc|realloc)_aligned\ncalls=(\d+)", re.MULTILINE)
+
+
+class Cost(NamedTuple):
+    """Of one command."""
+
+    instructions: float
+    allocations: float
+
+
+def encode(*words: bytes) -> bytes:
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
+
+
+def run_on_all_keys(connection: socket.socket, name: str, depth: int) -> None:
+    arguments, reply = ([VALUE], b"+OK\r\n") if name == "SET" else ([], b"$64\r\n%s\r\n" % VALUE)
+    with connection.makefile("rb") as replies:
+        for first in range(0, KEYS, depth):
+            keys = (b"key-%012d" % number for number in range(first, first + depth))
+            connection.sendall(b"".join(encode(name.encode(), key, *arguments) for key in keys))
+            if (received := replies.read(len(reply) * depth)) != reply * depth:
+                raise RuntimeError(f"{name} was answered with {received!r}")
+
+
+def connect_when_ready(node: subprocess.Popen[bytes], port: int) -> socket.socket:
+    deadline = time.monotonic() + READY_S
+    while node.poll() is None and time.monotonic() < deadline:
+        connection = socket.socket()
+        connection.settimeout(READY_S)
+        if connection.connect_ex(("127.0.0.1", port)) == 0:
+            connection.sendall(encode(b"DEL", b"absent"))
+            if connection.recv(1024) == b":0\r\n":
+                return connection
+        connection.close()
+        time.sleep(0.2)
+    raise TimeoutError("the node did not become ready")
+
+
+@contextmanager
+def counted_node(binary: str, directory: Path) -> Iterator[tuple[int, socket.socket]]:
+    ports = {name: ports[0] for name, ports in free_ports().items()}
+    command = ["valgrind", "--quiet", "--tool=callgrind", "--compress-strings=no", f"--callgrind-out-file={directory}/dump"]
+    command += [binary, "serve", "--node-id=1", f"--data-dir={directory}/data", "--durability=memory", "--log-filter=error"]
+    command += [f"--{name}=127.0.0.1:{port}" for name, port in ports.items()]
+    with subprocess.Popen(command + [f"--set={setting}" for setting in SETTINGS]) as node:
+        try:
+            with connect_when_ready(node, ports["resp"]) as connection:
+                yield node.pid, connection
+        finally:
+            node.kill()
+
+
+def dump_counts(pid: int, directory: Path) -> str:
+    """The profile since the last call."""
+    subprocess.run(["vgdb", f"--pid={pid}", "dump"], check=True, capture_output=True, timeout=READY_S)
+    (file,) = directory.glob("dump.*")
+    profile = file.read_text()
+    file.unlink()
+    return profile
+
+
+def cost_of(profile: str) -> Cost:
+    (instructions,) = re.findall(r"^totals: (\d+)", profile, re.MULTILINE)
+    return Cost(int(instructions) / KEYS, sum(map(int, ALLOCATIONS.findall(profile))) / KEYS)
+
+
+def by_function(profile: str) -> str:
+    """Each function's own instructions for one command. callgrind_annotate misreads calls that span dumps."""
+    own: Counter[str] = Counter()
+    for function in re.sub(r"\ncalls=.*\n.*", "", profile).split("\nfn=")[1:]:
+        own[function.partition("\n")[0]] += sum(map(int, re.findall(r"^[-+*\d]+ (\d+)$", function, re.MULTILINE)))
+    return "".join(f"{count / KEYS:7.0f} {name}\n" for name, count in own.most_common())
+
+
+def main(binary: str, profiles: Path | None) -> None:
+    with tempfile.TemporaryDirectory() as directory, counted_node(binary, Path(directory)) as (pid, connection):
+        for depth in (16, 1):
+            for name in ("SET", "GET"):
+                rounds = []
+                for _ in range(ROUNDS):
+                    run_on_all_keys(connection, name, depth)
+                    rounds.append(dump_counts(pid, Path(directory)))
+                # Timers and first uses only add to a round.
+                cheapest = min(rounds, key=cost_of)
+                cost = cost_of(cheapest)
+                print(f"{name}, {depth:2} in flight: {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations")
+                if profiles:
+                    (profiles / f"{name}-{depth}").write_text(by_function(cheapest))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], Path(sys.argv[2]) if sys.argv[2:] else None)
