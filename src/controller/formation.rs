@@ -260,8 +260,12 @@ impl Formation {
                 return Err(founder.node);
             }
         }
+        // Each founder gets a replica of the controller, and the cluster cannot shrink below their number. So that
+        // number must not depend on which further nodes start early.
         for (node, store_id) in &self.callers {
-            known.entry(*node).or_insert(*store_id);
+            if known.len() < self.expected_nodes {
+                known.entry(*node).or_insert(*store_id);
+            }
         }
         Ok(known)
     }

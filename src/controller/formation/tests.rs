@@ -388,6 +388,17 @@ fn only_the_lowest_seed_founds_whoever_called() {
 }
 
 #[test]
+fn a_node_that_is_no_seed_founds_only_if_it_is_expected() {
+    for expected in [3, 4] {
+        let mut world = World { expected, ..World::new(5) };
+        world.seeds.truncate(3);
+        (1..=5).for_each(|node| world.start(node));
+        (1..=5).rev().for_each(|node| _ = world.round(node));
+        assert_eq!(world.decided[0].members().len(), expected);
+    }
+}
+
+#[test]
 fn two_nodes_with_one_id_both_fail() {
     let mut world = World::new(3);
     world.start(2);
