@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
+use raftcache_core::cluster::table::{ReplicaPlacement, RoutingTable};
 use raftcache_core::types::ids::names;
 use raftcache_core::types::{GroupId, NodeId};
 use tokio::time::sleep;
@@ -21,7 +21,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shards that would lose their data if `node` stopped now, but not a little later. `others` are the nodes that
-/// replied.
+/// replied. The controller counts too: the node may return with an empty directory, as a pod without a volume does.
 ///
 /// If all of them are stopping too, nothing can be saved. Of two nodes that wait for each other, the lower id goes
 /// first.
@@ -34,21 +34,23 @@ fn waits_for(table: &RoutingTable, node: NodeId, others: &[NodeStatus]) -> BTree
         ShutdownPhase::Waits => other.node > node,
         ShutdownPhase::Goes => false,
     };
-    let voters = |group: GroupId, placement: &ShardPlacement| {
+    let voters = |group: GroupId, placed: &[ReplicaPlacement]| {
         let running = others.iter().filter(stays).flat_map(|other| &other.replicas);
         let votes = running.filter(|replica| {
             replica.group == group && ["leader", "follower"].contains(&replica.role.as_str())
         });
-        votes.filter(|r| placement.all().any(|placed| placed.replica == r.replica)).count()
+        // A joining replica does not count: a joint configuration also needs a majority of the old voters.
+        votes.filter(|r| placed.iter().any(|placed| placed.replica == r.replica)).count()
     };
-    let waits = |group: GroupId, placement: &ShardPlacement| {
-        let (all, left) = (placement.replicas.len(), voters(group, placement));
+    let waits = |group: GroupId, placed: &[ReplicaPlacement]| {
+        let (all, left) = (placed.len(), voters(group, placed));
         // One or two replicas have no majority without this one in any case.
-        let can_spare = all > 2 && placement.replicas.iter().any(|placed| placed.node == node);
+        let can_spare = all > 2 && placed.iter().any(|placed| placed.node == node);
         can_spare && left <= all / 2 && left + 1 > all / 2
     };
-    let shards = table.shards.iter().map(|(shard, placed)| (GroupId::of_shard(*shard), placed));
-    shards.filter(|(group, placed)| waits(*group, placed)).map(|(group, _)| group).collect()
+    let shards = table.shards.iter().map(|(id, shard)| (GroupId::of_shard(*id), &shard.replicas));
+    let groups = shards.chain([(GroupId::CONTROLLER, &table.controller)]);
+    groups.filter(|(group, placed)| waits(*group, placed)).map(|(group, _)| group).collect()
 }
 
 /// Publishes this node's shutdown phase to its peers.
@@ -104,7 +106,7 @@ async fn poll_peers(service: &Service<ShardGroup>) -> BTreeSet<GroupId> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use raftcache_core::cluster::table::ReplicaPlacement;
+    use raftcache_core::cluster::table::{Replacing, ShardPlacement};
     use raftcache_core::types::{Generation, ReplicaId, ShardId};
 
     use super::*;
@@ -145,6 +147,20 @@ mod tests {
         assert!(!waits(2, 1, &[here(2)]) && !waits(1, 1, &[here(2)]));
         assert!(!waits(5, 1, &[here(2), here(3), here(4)]));
         assert!(waits(5, 1, &[here(2), here(3), joins(4)]));
+    }
+
+    #[test]
+    fn a_node_waits_for_the_controller_and_for_the_end_of_a_replacement() {
+        let at = |id, node| ReplicaPlacement { replica: ReplicaId(id), node: NodeId(node) };
+        let placed = vec![at(11, 1), at(12, 2), at(3, 3)];
+        let mut shard = ShardPlacement::new(Generation(1), 0, 0, placed.clone());
+        shard.replacing = Some(Replacing::new(at(13, 3), ReplicaId(3)));
+        let shards = BTreeMap::from([(ShardId(0), shard)]);
+        let table = RoutingTable { shards, controller: placed, ..RoutingTable::default() };
+        let mut others = [2, 3].map(|node| answers(node, "follower", ShutdownPhase::No));
+        let voter = ReplicaStatus { group: GroupId::CONTROLLER, ..others[0].replicas[0].clone() };
+        others[0].replicas.push(voter);
+        assert_eq!(waits_for(&table, NodeId(1), &others), [GroupId::CONTROLLER, SHARD].into());
     }
 
     #[test]
