@@ -56,6 +56,18 @@ impl HttpClient<'_> {
         path: &str,
         body: Bytes,
     ) -> anyhow::Result<(u16, Bytes)> {
+        self.call_as(self.security.authorization(), http_addr, method, path, body).await
+    }
+
+    /// `call` with another `Authorization` header than that of `security`.
+    pub(super) async fn call_as(
+        self,
+        authorization: Option<http::HeaderValue>,
+        http_addr: &str,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> anyhow::Result<(u16, Bytes)> {
         let HttpClient { security, timeout } = self;
         let call = async {
             let socket = Stream::connect(http_addr, security, timeout).await?;
@@ -70,7 +82,6 @@ impl HttpClient<'_> {
                 .header(http::header::CONNECTION, "close")
                 .header(http::header::CONTENT_TYPE, "application/json")
                 .body(Full::new(body))?;
-            let authorization = security.authorization();
             request
                 .headers_mut()
                 .extend(authorization.map(|value| (http::header::AUTHORIZATION, value)));

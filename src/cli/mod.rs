@@ -10,11 +10,15 @@ pub mod check;
 mod config;
 pub mod controller;
 mod dev;
+mod doctor;
+mod every_node;
 pub mod exit;
 mod format3;
 mod http_addr;
 pub mod http_client;
 pub mod keys;
+mod kubernetes;
+mod log_level;
 mod manual;
 mod new_password;
 pub mod node;
@@ -27,6 +31,7 @@ mod security_args;
 mod serve;
 pub mod shard;
 mod signals;
+mod slowlog;
 pub mod status;
 mod store;
 pub mod target;
@@ -76,6 +81,12 @@ enum Command {
     Migrations(shard::MigrationsArgs),
     /// Verify the memory of every node. Exit code 1 if a replica is damaged.
     Check(target::TargetArgs),
+    /// Check limits, clocks, disks, ports, addresses and certificates, and say what to do. Exit code 1 for an error.
+    Doctor(doctor::Args),
+    /// Show or change the log level of running nodes.
+    LogLevel(log_level::Args),
+    /// List the slow requests of all nodes, and where their time went. Exit code 1 if a node is missing.
+    Slowlog(slowlog::Args),
     /// Create, verify or restore a backup.
     #[command(subcommand)]
     Backup(backup::Command),
@@ -88,6 +99,9 @@ enum Command {
     /// Add, list or remove users, or change a password.
     #[command(subcommand)]
     User(users::Command),
+    /// Run a hook of the Helm chart.
+    #[command(subcommand)]
+    Kubernetes(kubernetes::Command),
     /// Create a CA and TLS certificates.
     Cert(cert::CertArgs),
     /// Read a key. Exit code 1 if it is absent.
@@ -143,10 +157,14 @@ impl Command {
             Command::Rebalance(args) => rebalance::run(args),
             Command::Migrations(args) => shard::run_migrations(args),
             Command::Check(target) => check::run(target),
+            Command::Slowlog(args) => slowlog::run(args),
+            Command::Doctor(args) => doctor::run(args),
+            Command::LogLevel(args) => log_level::run(args),
             Command::Backup(command) => backup::run(command),
             Command::Controller(command) => controller::run(command),
             Command::Upgrade(command) => upgrade::run(command),
             Command::User(command) => users::run(command),
+            Command::Kubernetes(command) => kubernetes::run(command),
             Command::Cert(args) => cert::run(args).map(|()| ExitCode::SUCCESS),
             Command::Get(args) => keys::get(args),
             Command::Set(args) => keys::set(args),

@@ -1,0 +1,58 @@
+{{/* Takes a dict to fill, a prefix, and settings that are nested or have dots. */}}
+{{- define "raftcache.flatten" -}}
+{{- range $key, $value := index . 2 -}}
+  {{- $key = print (index $ 1) $key -}}
+  {{- if kindIs "map" $value -}}
+    {{- include "raftcache.flatten" (list (first $) (print $key ".") $value) -}}
+  {{- else if not (kindIs "invalid" $value) -}}
+    {{- $text := ternary (join "," $value) (toJson $value) (has (kindOf $value) (list "slice" "string")) -}}
+    {{- /* Kubernetes expands $(NAME) in a variable. */ -}}
+    {{- $_ := set (first $) $key (replace "$" "$$" $text) -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* The node's settings as variables. None depends on replicaCount, so scaling restarts no pod. */}}
+{{- define "raftcache.settings" -}}
+{{- $domain := include "raftcache.domain" . -}}
+{{- $shard := get (include "raftcache.fixed" . | fromJson) "cluster.shardSize" -}}
+{{- $seeds := list -}}
+{{- range until (int .Values.cluster.replicas) -}}
+  {{- $seeds = append $seeds (printf "%s-%d.%s:9001" (include "raftcache.name" $) . $domain) -}}
+{{- end -}}
+{{- $own := dict "durability" .Values.durability "node.id" "from-hostname" "node.data_dir" "/var/lib/raftcache"
+  "cluster.seeds" (join "," $seeds) "cluster.expected_nodes" (len $seeds) "cluster.replicas" (len $seeds)
+  "cluster.shards" .Values.cluster.shards "cluster.shard_size_max" $shard
+  "shutdown.unready" "5s" "shutdown.heal_timeout" (printf "%vs" .Values.stopTimeoutSeconds) -}}
+{{- range $name, $port := include "raftcache.ports" . | fromYaml -}}
+  {{- $_ := set $own (print "listen." (snakecase $name)) (printf "%s:%v" (ternary "[::]" "0.0.0.0" $.Values.ipv6) $port) -}}
+  {{- $_ = set $own (print "advertise." (snakecase $name)) (printf "$(POD_NAME).%s:%v" $domain $port) -}}
+{{- end -}}
+{{- if .Values.tls.existingSecret -}}
+  {{- range $key, $file := dict "cert" "tls.crt" "key" "tls.key" "ca" "ca.crt" -}}
+    {{- $_ := set $own (print "tls." $key) (print "/etc/raftcache/tls/" $file) -}}
+  {{- end -}}
+{{- end -}}
+{{- $auth := .Values.auth -}}
+{{- if $auth.existingSecret -}}
+  {{- $own = merge $own (dict "auth.required" "true" "auth.open_metrics" (toString $auth.openMetrics)) -}}
+  {{- range $key, $file := dict "auth.password_file" $auth.passwordKey "auth.acl_file" $auth.aclKey "cluster.secret_file" $auth.clusterSecretKey -}}
+    {{- if $file }}{{ $_ := set $own $key (print "/etc/raftcache/auth/" $file) }}{{ end -}}
+  {{- end -}}
+{{- end -}}
+{{- $config := dict "memory.process_max" (printf "%dMi" (div (mul 85 (include "raftcache.mib" .Values.resources.limits.memory)) 100))
+  "limits.value_max" (printf "%dKi" (min 1024 (mul 16 (include "raftcache.mib" $shard)))) -}}
+{{- include "raftcache.flatten" (list $config "" .Values.config) -}}
+{{- range $key, $value := $config -}}
+  {{- if or (hasKey $own $key) (regexMatch "^(auth\\.|shutdown\\.|tls\\.(cert|key|ca)$|cluster\\.secret(_file)?$)" $key) -}}
+    {{- fail (printf "config: the chart manages %s; see values.yaml" $key) -}}
+  {{- end -}}
+  {{- if and (has $key (list "tls.http" "tls.grpc")) (not (has $value (list "auto" "on" "accept"))) -}}
+    {{- fail (printf "config: %s must be \"on\" or \"accept\", because probes and hooks use that port" $key) -}}
+  {{- end -}}
+{{- end -}}
+{{- range $key, $value := merge $own $config }}
+- name: RAFTCACHE_{{ $key | replace "." "__" | upper }}
+  value: {{ quote $value }}
+{{- end -}}
+{{- end }}

@@ -1,0 +1,16 @@
+{{- /* Rules between values. The schema would refuse these too vaguely. */ -}}
+{{- with .Values -}}
+{{- $minPods := max .cluster.minPods .cluster.replicas -}}
+{{- if and .replicaCount (lt (int .replicaCount) $minPods) -}}
+  {{- fail (printf "replicaCount is %v, but cluster.replicas and cluster.minPods need at least %d" .replicaCount $minPods) -}}
+{{- end -}}
+{{- if and (not .persistence.enabled) (or (ne .durability "memory") (eq (int .cluster.replicas) 1)) -}}
+  {{- fail "persistence.enabled=false needs durability=memory, and cluster.replicas of 3 or 5" -}}
+{{- end -}}
+{{- if and (or .auth.aclKey .auth.clusterSecretKey) (not .auth.existingSecret) -}}
+  {{- fail "auth.aclKey and auth.clusterSecretKey need auth.existingSecret" -}}
+{{- end -}}
+{{- if and .serviceMonitor.enabled .auth.existingSecret (not .auth.openMetrics) (not .serviceMonitor.basicAuthSecret) -}}
+  {{- fail "with auth.existingSecret, the ServiceMonitor needs serviceMonitor.basicAuthSecret or auth.openMetrics=true" -}}
+{{- end -}}
+{{- end -}}

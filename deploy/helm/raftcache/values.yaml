@@ -1,0 +1,120 @@
+# docs/operate/kubernetes.md explains these values.
+
+image:
+  # No image is published: build deploy/Dockerfile, and push it to your registry.
+  repository: raftcache
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Pods. 0 stops the cluster and drains nothing.
+replicaCount: 3
+
+# wal, wal-async or memory.
+durability: wal
+
+cluster:
+  # The fewest pods that you will run. The shards are sized to fit on them. 0: cluster.replicas.
+  minPods: 0
+  # The next three are fixed at the install.
+  # Replicas of each shard: 1, 3 or 5.
+  replicas: 3
+  shards: 6
+  # Empty: derived from the memory limit.
+  shardSize: ""
+
+resources:
+  requests:
+    cpu: 500m
+  limits:
+    # Kubernetes also uses it as the request.
+    memory: 2Gi
+
+# Fixed at the install.
+persistence:
+  # false needs durability memory. Then a cluster whose pods are all deleted starts empty, without an alarm.
+  enabled: true
+  # Empty: twice the memory limit, plus 1Gi.
+  size: ""
+  # Empty: the default class.
+  storageClass: ""
+
+# How long a stopping pod may drain, or wait for the replicas of other pods.
+stopTimeoutSeconds: 900
+# How long a starting pod may read its logs.
+startTimeoutSeconds: 600
+
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt. The certificate needs the name node.raftcache.internal.
+  existingSecret: ""
+
+auth:
+  # A Secret with the keys below.
+  existingSecret: ""
+  # The password of the user `default`. The hooks log in with it.
+  passwordKey: password
+  # An ACL file with further users.
+  aclKey: ""
+  # cluster.secret, which authenticates nodes without TLS.
+  clusterSecretKey: ""
+  # Serve /metrics without a user.
+  openMetrics: false
+
+zones:
+  label: topology.kubernetes.io/zone
+  # Place the replicas of a shard in different zones. Creates a ClusterRole that may get nodes.
+  fromNode: true
+  # ScheduleAnyway or DoNotSchedule, when pods cannot be spread evenly over zones.
+  whenUnsatisfiable: ScheduleAnyway
+# hard: never two pods on one Kubernetes node. soft: only if there is no other node.
+podAntiAffinity: soft
+
+service:
+  type: ClusterIP
+  annotations: {}
+clusterDomain: cluster.local
+# Listen on IPv6 as well.
+ipv6: false
+
+podDisruptionBudget:
+  enabled: true
+
+# These two need the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}
+  # A Secret with `username` and `password` of a user with the preset monitor.
+  basicAuthSecret: ""
+prometheusRule:
+  enabled: false
+  # Where your team reads the runbook.
+  runbookUrl: docs/operate/runbook.md
+  labels: {}
+
+# Other settings of docs/reference/configuration.md, nested or with dots: {log.filter: debug}.
+config: {}
+extraEnv: []
+
+fullnameOverride: ""
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+nodeAffinity: {}
+tolerations: []
+priorityClassName: ""
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  readOnlyRootFilesystem: true
+  allowPrivilegeEscalation: false
+  capabilities:
+    drop: [ALL]

@@ -1,0 +1,7 @@
+#!/bin/sh
+# Prints deploy/kubernetes/raftcache.yaml. `make manifests` writes that file.
+set -eu
+rendered="$(helm template raftcache "$(dirname "$0")/../helm/raftcache" --namespace raftcache --skip-tests)"
+echo "# Rendered from deploy/helm/raftcache by \`make manifests\`. Do not edit."
+# Helm versions differ in their empty lines.
+printf '%s\n' "$rendered" | sed '/^$/d'

@@ -1,0 +1,100 @@
+"""Checks the Helm chart without a cluster: python3 tests/kubernetes/chart.py BINARY"""
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+CHART = ROOT / "deploy/helm/raftcache"
+SECURED = ("tls.existingSecret=t,auth.existingSecret=a,auth.clusterSecretKey=password,serviceMonitor.enabled=true,"
+           "serviceMonitor.basicAuthSecret=m,prometheusRule.enabled=true")
+REFUSALS = {
+    "replicas=5": "replicas",
+    "durability=disk": "durability",
+    "cluster.replicas=2": "replicas",
+    "resources.limits.memory=512m": "memory",
+    "resources.limits.memory=128Mi": "at least 256Mi",
+    "replicaCount=2": "need at least 3",
+    "cluster.minPods=4": "need at least 4",
+    "cluster.shardSize=1GiB": "need 24576Mi",
+    "cluster.shards=1024": "below 1Mi",
+    "persistence.enabled=false": "needs durability=memory",
+    "auth.aclKey=users": "need auth.existingSecret",
+    "auth.existingSecret=a,serviceMonitor.enabled=true": "basicAuthSecret",
+    "config.cluster.seeds=a:1": "the chart manages cluster.seeds",
+    "config.auth.password=a": "the chart manages auth.password",
+    "config.tls.http=mutual": "probes and hooks",
+}
+# Values, and a line of the configuration that the node then has.
+SETTINGS = {
+    "durability=memory,persistence.enabled=false,ipv6=true": 'shard_size_max = "64MiB"',
+    "resources.limits.memory=1.5G": 'shard_size_max = "43MiB"',
+    "resources.limits.memory=268435456": 'shard_size_max = "4MiB"',
+    "replicaCount=9,cluster.minPods=9": 'shard_size_max = "192MiB"',
+    "replicaCount=5,cluster.replicas=5,cluster.shardSize=32 MB": 'shard_size_max = "32MiB"',
+    "config.http.allowed_hosts={a,b}": 'allowed_hosts = ["a", "b"]',
+    r"config.raft\.pre_vote=false": "pre_vote = false",
+    SECURED: "required = true",
+}
+
+
+def call(*command, **options):
+    return subprocess.run(command, capture_output=True, text=True, check=False, **options)
+
+
+def output(*command, **options):
+    done = call(*command, **options)
+    assert done.returncode == 0 and "warning:" not in done.stderr, done.stdout + done.stderr
+    return done.stdout
+
+
+def template(values):
+    return "helm", "template", "shop", CHART, "--namespace", "test", "--set", values
+
+
+class Chart(unittest.TestCase):
+    def test_lint(self):
+        output("helm", "lint", "--strict", CHART, "--set", SECURED)
+
+    def test_the_manifests_are_the_rendered_chart(self):
+        manifests = (ROOT / "deploy/kubernetes/raftcache.yaml").read_text()
+        self.assertEqual(manifests, output(ROOT / "deploy/kubernetes/render.sh"), "run make manifests")
+        self.assertIn(f'image: "raftcache:{output(BINARY, "--version").split()[1]}"', manifests)
+
+    def test_wrong_values_are_refused(self):
+        for values, message in REFUSALS.items():
+            done = call(*template(values))
+            self.assertTrue(done.returncode and message in done.stderr, f"{values}: {done.stderr}")
+
+    def test_scaling_restarts_no_pod(self):
+        three, five = (output(*template(f"replicaCount={count}")) for count in (3, 5))
+        self.assertEqual(three.replace("  replicas: 3\n", "  replicas: 5\n"), five)
+
+    def test_the_rules_select_the_job_of_the_release(self):
+        rendered = output(*template(SECURED))
+        self.assertIn("replacement: raftcache/test/shop-raftcache}", rendered)
+        self.assertEqual(set(re.findall(r'job=~?"([^"]*)"', rendered)), {"raftcache/test/shop-raftcache"})
+
+    def test_a_node_takes_the_settings(self):
+        with tempfile.TemporaryDirectory() as mounted:
+            output(BINARY, "cert", "create", "--dir", f"{mounted}/tls", "--node", "tls")
+            Path(mounted, "auth").mkdir()
+            Path(mounted, "auth/password").write_text("0123456789abcdef")
+            for values, line in SETTINGS.items():
+                rendered = output(*template(values)).replace("$(POD_NAME)", "shop-raftcache-0")
+                found = re.findall(r"name: (RAFTCACHE_\w+)\s+value: (.*)", rendered.replace("/etc/raftcache", mounted))
+                env = {name: json.loads(value) for name, value in found} | {"RAFTCACHE_NODE__ID": "1"}
+                self.assertIn(f"\n{line} ", output(BINARY, "serve", "--print-config", env=env), values)
+
+
+if __name__ == "__main__":
+    BINARY = Path(sys.argv.pop(1)).resolve()
+    if shutil.which("helm"):
+        unittest.main()
+    else:
+        print("skipped: helm is not installed")
