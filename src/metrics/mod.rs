@@ -4,7 +4,10 @@
 pub mod budgets;
 pub mod denials;
 pub mod legacy;
+pub mod node_counters;
+pub mod peer_metrics;
 pub mod process;
+pub mod table_metrics;
 
 use std::sync::Arc;
 
@@ -18,6 +21,8 @@ use raftcache_core::types::ids::GroupId;
 
 use self::budgets::Budgets;
 use self::denials::DenialLog;
+use self::peer_metrics::PeerMetrics;
+use self::table_metrics::TableMetrics;
 
 /// Prefix of all metric names except the process metrics.
 const PREFIX: &str = "raftcache";
@@ -84,6 +89,10 @@ pub struct Metrics {
     /// 1 if the upgrade could finish, and has not.
     pub upgrade_pending: IntGauge,
     pub denials: Arc<DenialLog>,
+    pub slow_requests: IntCounter,
+    pub spans_exported: IntCounter,
+    /// By reason.
+    pub spans_dropped: IntCounterVec,
     /// Unix time at which the certificate in use expires, by file.
     pub tls_expiry: IntGaugeVec,
     /// 1 while the TLS files are unusable and the node keeps the previous ones.
@@ -96,6 +105,15 @@ pub struct Metrics {
     pub scripts_cached_bytes: IntGauge,
     /// Logical bytes held, by shard.
     pub shard_bytes: IntGaugeVec,
+    /// Quota of logical bytes, by shard.
+    pub shard_max_bytes: IntGaugeVec,
+    /// 1 if this node's replica votes, by shard.
+    pub shard_voter: IntGaugeVec,
+    /// Entries that the slowest replica lacks, by shard that this node leads.
+    pub shard_follower_lag: IntGaugeVec,
+    pub snapshots_installed: IntCounter,
+    pub table: TableMetrics,
+    pub peers: PeerMetrics,
     /// Cache entries held, by shard.
     pub shard_keys: IntGaugeVec,
     /// Generation of the shard's group, from 1. A higher value means that the shard lost all its data (INV-7).
@@ -353,6 +371,10 @@ impl Metrics {
             cluster_level: r.gauge("cluster_level", "The cluster's level"),
             build_level: r.gauge("build_level", "The highest level of this node's build"),
             upgrade_pending: r.gauge("upgrade_pending", "1 if raftcache upgrade finish is due"),
+            slow_requests: r
+                .counter("slow_requests_total", "Requests that reached slowlog.threshold"),
+            spans_exported: r.counter("spans_exported_total", "Spans that the collector accepted"),
+            spans_dropped: r.counters("spans_dropped_total", "Spans that were lost", &["reason"]),
             denials: Arc::new(DenialLog::new(r.counters(
                 "access_denied_total",
                 "Requests without a valid user or a right",
@@ -372,6 +394,17 @@ impl Metrics {
             scripts_cached: r.gauge("scripts_cached", "Scripts in this node's cache"),
             scripts_cached_bytes: r.gauge("scripts_cached_bytes", "Bytes of cached script texts"),
             shard_bytes: r.gauges("shard_bytes", "Logical bytes held", shard),
+            shard_max_bytes: r.gauges("shard_max_bytes", "Quota of logical bytes", shard),
+            shard_voter: r.gauges("shard_voter", "1 if the replica of this node votes", shard),
+            shard_follower_lag: r.gauges(
+                "shard_follower_lag",
+                "Log entries that the slowest replica lacks, reported by the leader",
+                shard,
+            ),
+            snapshots_installed: r
+                .counter("snapshots_installed_total", "Snapshots that replaced a replica's state"),
+            table: TableMetrics::new(&mut r),
+            peers: PeerMetrics::new(&mut r),
             shard_keys: r.gauges("shard_keys", "Cache entries held", shard),
             shard_generation: r.gauges(
                 "shard_generation",
@@ -425,7 +458,24 @@ impl Metrics {
             registry,
             described: r.described,
         };
+        metrics.export_zeros();
         Arc::new(metrics)
+    }
+
+    /// `rate()` misses the first event of a series that does not start at 0, and these events are rare.
+    fn export_zeros(&self) {
+        for (counters, values) in [
+            (&self.storage_errors, &["log", "snapshot", "files"][..]),
+            (&self.connections_closed, &["handshake", "idle", "stalled", "reclaimed"]),
+            (&self.fill_answers, &["hit", "stale", "fill", "busy"]),
+            (&self.scripts, &["replied", "error"]),
+            (&self.handshakes_failed, &["peer"]),
+            (&self.spans_dropped, &["queue_full", "export_failed", "rejected"]),
+        ] {
+            for value in values {
+                counters.with_label_values(&[value]);
+            }
+        }
     }
 
     /// The metrics of a group, and the values of their labels.

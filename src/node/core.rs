@@ -15,6 +15,7 @@ use raftcache_core::types::{Error, Level, NodeId, ReplicaId, RoutingEpoch, Shard
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::checkup::Checkup;
 use super::environment::Environment;
 use super::handler::PeerHandler;
 use super::host::Host;
@@ -30,6 +31,7 @@ use crate::controller::{
     shard_levels,
 };
 use crate::front::front_handle::Shutdown;
+use crate::diagnostics::finding::Finding;
 use crate::metrics::Metrics;
 use crate::raft::heartbeat::Heartbeats;
 use crate::raft::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
@@ -52,6 +54,7 @@ const PROPAGATION_HEARTBEATS: u32 = 2;
 
 /// The host's status, extended by the controller's view and the shutdown phase.
 struct NodeStatusSource {
+    checkup: Checkup,
     host: Arc<Host>,
     controller: Controller,
     stops: Arc<Mutex<ShutdownPhase>>,
@@ -132,6 +135,10 @@ impl StatusSource for NodeStatusSource {
 
     fn storage_problem(&self) -> Option<String> {
         self.host.storage_problem()
+    }
+
+    fn examine(&self) -> BoxFuture<'static, Vec<Finding>> {
+        self.checkup.clone().run(self.replicas().iter().map(|it| it.bytes_max).sum()).boxed()
     }
 
     fn verify(&self) -> BoxFuture<'static, Vec<Verified>> {
@@ -278,6 +285,7 @@ impl Node {
             epoch_seen: Arc::clone(&epoch_seen),
             metrics: Arc::clone(&metrics),
             status: Arc::new(NodeStatusSource {
+                checkup: Checkup::new(config),
                 host: Arc::clone(&host),
                 controller: controller.clone(),
                 stops: Arc::clone(&stops),
@@ -450,7 +458,8 @@ fn spawn_clock_poller(
     let table = controller.table();
     let nodes = move || table.borrow().nodes.keys().copied().collect();
     let clocks = Arc::clone(&host.cluster_clock);
-    task::spawn("clocks", clocks.run(host.node, transport, nodes, cancel.clone()))
+    let metrics = Arc::clone(&host.metrics);
+    task::spawn("clocks", clocks.run(host.node, transport, nodes, metrics, cancel.clone()))
 }
 
 /// Reports newer epochs seen in replies to the controller, so that it fetches the table.
@@ -473,6 +482,8 @@ fn service_options(config: &Config) -> Options {
         cache: config.cache,
         forward: config.forward,
         raft: config.raft.clone(),
+        tracing: config.tracing.clone(),
+        slowlog: config.slowlog,
         ..Options::default()
     }
 }

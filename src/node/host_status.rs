@@ -95,6 +95,7 @@ fn replica_status<M: StateMachine>(replica: &Replica<M>) -> ReplicaStatus {
         digest: format!("{:016x}", replica.with_machine(StateMachine::digest)),
         log_bytes: progress.log_bytes,
         snapshot_index: progress.snapshot_index,
+        follower_lag: progress.follower_lag,
     }
 }
 

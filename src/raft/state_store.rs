@@ -15,6 +15,7 @@ use raftcache_core::types::LogKey;
 use super::applied_machine::{AppliedMachine, SharedMachine, undecodable_entry};
 use super::deferred_drop::drop_elsewhere;
 use super::digests::Digests;
+use super::entry_timer::EntryTimer;
 use super::snapshot_build::{BuildStatus, SnapshotBuilder};
 use super::snapshot_data::{OnDemandBuild, SnapshotData, SnapshotOf, current_snapshot};
 use super::snapshot_install::{check_install, restore_file};
@@ -22,6 +23,7 @@ use super::snapshot_meta::encode_meta;
 use super::state_machine::{Applied, Removed, StateMachine};
 use super::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::metrics::Metrics;
+use crate::runtime::clock::now;
 use crate::runtime::{task, watch};
 use crate::storage::health::Reporter;
 use crate::storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
@@ -45,6 +47,7 @@ pub struct StateStore<M: StateMachine> {
     installing: Arc<tokio::sync::Mutex<()>>,
     /// If set, counts the evictions and expirations caused by entries that this node proposed.
     counted: Option<Arc<Metrics>>,
+    timer: Option<Arc<EntryTimer>>,
     /// The log is in memory, so the replica never restarts from a snapshot. A file is written only when a follower
     /// needs one. Until then openraft gets a promise: metadata without a file, which lets it purge the log.
     on_demand: bool,
@@ -80,6 +83,7 @@ impl<M: StateMachine> StateStore<M> {
             digests,
             installing,
             counted: None,
+            timer: None,
             on_demand: false,
             promised: None,
             on_demand_build: None,
@@ -95,6 +99,11 @@ impl<M: StateMachine> StateStore<M> {
     /// entry, but the sum over the nodes counts it once.
     pub fn counting(self, metrics: &Arc<Metrics>) -> Self {
         StateStore { counted: Some(Arc::clone(metrics)), ..self }
+    }
+
+    /// Times the apply of entries that this node proposed.
+    pub(super) fn timed(self, timer: &Arc<EntryTimer>) -> Self {
+        StateStore { timer: Some(Arc::clone(timer)), ..self }
     }
 
     pub fn builds(&self) -> Arc<BuildStatus> {
@@ -196,7 +205,12 @@ impl<M: StateMachine> StateStore<M> {
     }
 
     fn apply_one(&self, entry: Entry, own: bool) -> Result<Applied, io::Error> {
+        let timed =
+            self.timer.as_ref().filter(|_| own).map(|timer| (timer, entry.log_id.index, now()));
         let (applied, dropped) = self.apply_locked(entry, own)?;
+        if let Some((timer, index, began)) = timed {
+            timer.on_applied(index, began, now());
+        }
         drop_elsewhere(&self.files, dropped);
         Ok(applied)
     }
@@ -304,6 +318,9 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         };
         drop(state);
         self.on_demand_build = None;
+        if let Some(metrics) = &self.counted {
+            metrics.snapshots_installed.inc();
+        }
         reached(Probe::SnapshotInstalled);
         Ok(())
     }

@@ -10,8 +10,10 @@ use raftcache_core::types::{CallerRequestId, Error, GroupId, Level, NodeId, Repl
 use serde::{Deserialize, Serialize};
 
 use crate::auth::{Authenticator, UserChange};
+use crate::metrics::node_counters::NodeCounters;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::Instant;
+use crate::trace::Tracer;
 
 /// One operation of a client.
 #[derive(Clone, Debug)]
@@ -66,6 +68,11 @@ pub trait Execute: Send + Sync + 'static {
     /// The highest level that the cluster may have. It is above the table's while a starting node catches up.
     fn level(&self) -> Level {
         self.table().level
+    }
+
+    /// The traces and the slow log that all front ends of the node share.
+    fn tracer(&self) -> Option<std::sync::Arc<Tracer>> {
+        None
     }
 
     /// The users that this node knows.
@@ -181,6 +188,14 @@ pub struct NodeStatus {
     pub levels: NodeLevels,
     /// Replicas running here.
     pub replicas: Vec<ReplicaStatus>,
+    /// Only from `Admin::peer_status_with_counters`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counters: Option<NodeCounters>,
+}
+
+impl NodeStatus {
+    /// The payload of a status frame that asks for `counters`. A build of level 1 ignores it.
+    pub const WITH_COUNTERS: &[u8] = b"counters";
 }
 
 /// The levels that a node knows. A build of level 1 reports none, which gives the defaults.
@@ -259,6 +274,9 @@ pub struct ReplicaStatus {
     pub log_bytes: u64,
     /// Index of the last snapshot.
     pub snapshot_index: u64,
+    /// At a leader, the log entries that its slowest replica lacks. Only for this node's metrics.
+    #[serde(skip)]
+    pub follower_lag: Option<u64>,
 }
 
 /// The result of verifying one replica's memory.

@@ -18,6 +18,7 @@ use raftcache_core::types::{GroupId, NodeId, wire};
 use tokio_util::sync::CancellationToken;
 
 use super::{FrameKind, SharedTransport};
+use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, SharedClock, now};
 use crate::runtime::task;
 
@@ -144,21 +145,21 @@ impl ClusterClock {
         out.freeze()
     }
 
-    /// Probes `peer` once. False if it did not reply.
-    async fn probe(&self, transport: &SharedTransport, peer: NodeId) -> bool {
+    /// Probes `peer` once. Returns the round trip, or `None` if it did not reply.
+    async fn probe(&self, transport: &SharedTransport, peer: NodeId) -> Option<Duration> {
         let sent_us = self.clock.boot_us();
         let (group, deadline) = (GroupId::CONTROLLER, now() + PROBE_TIMEOUT);
         let call = transport.call(peer, group, FrameKind::Clock, Bytes::new(), deadline);
-        let Ok(mut answer) = call.await else { return false };
+        let mut answer = call.await.ok()?;
         let boot_us = self.clock.boot_us();
         let peer_boot_us = wire::get_u64(&mut answer, "boot clock of a peer");
         let wall_us = wire::get_u64(&mut answer, "wall clock of a peer").map(u64::cast_signed);
-        let (Ok(peer_boot_us), Ok(wall_us)) = (peer_boot_us, wall_us) else { return false };
+        let (Ok(peer_boot_us), Ok(wall_us)) = (peer_boot_us, wall_us) else { return None };
         let round_trip_us = boot_us.saturating_sub(sent_us);
         let mut state = self.state.lock();
         state.peers.measured(peer, Pong { boot_us, round_trip_us, peer_boot_us, wall_us });
         state.wall_offset = None;
-        true
+        Some(Duration::from_micros(round_trip_us))
     }
 
     /// Probes all of `nodes` except `own`, until cancelled.
@@ -167,9 +168,10 @@ impl ClusterClock {
         own: NodeId,
         transport: SharedTransport,
         nodes: impl Fn() -> BTreeSet<NodeId>,
+        metrics: Arc<Metrics>,
         cancel: CancellationToken,
     ) {
-        let probe = || Arc::clone(&self).probe_all(own, &transport, &nodes, &cancel);
+        let probe = || Arc::clone(&self).probe_all(own, &transport, &nodes, &metrics, &cancel);
         task::restarted("clocks", probe).await;
     }
 
@@ -178,6 +180,7 @@ impl ClusterClock {
         own: NodeId,
         transport: &SharedTransport,
         nodes: &impl Fn() -> BTreeSet<NodeId>,
+        metrics: &Metrics,
         cancel: &CancellationToken,
     ) {
         // Consecutive replies, and the time of the next probe; `None` while a probe is in flight.
@@ -187,6 +190,8 @@ impl ClusterClock {
             let configured = nodes();
             self.configure(&configured);
             self.deviates.store(self.deviation().is_some(), Ordering::Relaxed);
+            let removed = peers.keys().filter(|peer| !configured.contains(peer));
+            removed.for_each(|peer| metrics.peers.on_remove(*peer));
             peers.retain(|peer, _| configured.contains(peer));
             let at = now();
             for peer in configured.into_iter().filter(|peer| *peer != own) {
@@ -201,9 +206,10 @@ impl ClusterClock {
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return,
-                Some((peer, answered)) = probes.next(), if !probes.is_empty() => {
+                Some((peer, round_trip)) = probes.next(), if !probes.is_empty() => {
                     if let Some((answers, next)) = peers.get_mut(&peer) {
-                        *answers = if answered { answers.saturating_add(1) } else { 0 };
+                        metrics.peers.on_probe(peer, round_trip);
+                        *answers = if round_trip.is_some() { answers.saturating_add(1) } else { 0 };
                         *next = Some(now() + match *answers {
                             0 => RETRY_INTERVAL,
                             1..INITIAL_PROBES => INITIAL_PROBE_INTERVAL,
@@ -261,7 +267,8 @@ mod tests {
         for (id, (_, cluster)) in ids.iter().zip(&nodes) {
             let (transport, configured) = (network.transport(*id), ids.clone());
             let nodes = move || configured.clone();
-            let run = Arc::clone(cluster).run(*id, transport, nodes, cancel.clone());
+            let run =
+                Arc::clone(cluster).run(*id, transport, nodes, Metrics::new(), cancel.clone());
             drop(task::spawn("clocks", run));
         }
         tokio::time::sleep(Duration::from_secs(3)).await;

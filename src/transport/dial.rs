@@ -172,6 +172,8 @@ impl OutboundConnection {
     fn read(&mut self, cx: &mut Context<'_>) -> Result<(), String> {
         while let Poll::Ready(read) = self.socket.poll_read(cx, &mut self.answers) {
             let is_open = read.map_err(lost)?;
+            let bytes: usize = self.answers.iter().map(Frame::size_bytes).sum();
+            self.metrics.peers.received_bytes.inc_by(bytes as u64);
             self.link.answer(self.answers.drain(..))?;
             if !is_open {
                 return Err("the peer closed the connection".to_owned());
@@ -194,6 +196,8 @@ impl OutboundConnection {
             self.metrics.peer_messages.inc();
             self.metrics.peer_frames.inc_by(frames.len() as u64);
             frames.into_iter().for_each(|frame| self.socket.push(frame));
+            // The socket was flushed, so it holds only these frames.
+            self.metrics.peers.sent_bytes.inc_by(self.socket.unsent_bytes() as u64);
         }
         Ok(())
     }

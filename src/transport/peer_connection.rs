@@ -221,6 +221,8 @@ impl InboundConnection {
                 Poll::Ready(read) => self.ended = !read?,
                 Poll::Pending => return Ok(false),
             }
+            let bytes: usize = self.inbox.iter().map(Frame::size_bytes).sum();
+            self.metrics.peers.received_bytes.inc_by(bytes as u64);
         }
         Ok(true)
     }
@@ -232,6 +234,7 @@ impl InboundConnection {
         }
         self.metrics.peer_messages.inc();
         self.metrics.peer_frames.inc_by(self.outbox.len() as u64);
+        self.metrics.peers.sent_bytes.inc_by(self.outbox_bytes as u64);
         self.outbox.drain(..).for_each(|frame| self.socket.push(frame));
         self.outbox_bytes = 0;
     }

@@ -98,7 +98,8 @@ async fn a_node_whose_disk_fills_up_steps_back_and_goes_on_without_a_restart() {
     assert!(cluster.process(SMALL).ended().is_none());
     let (_, metrics) = cluster.page(SMALL, "/metrics").await;
     assert!(metrics.contains("raftcache_storage_stalled 0"), "{metrics}");
-    assert!(metrics.contains("raftcache_storage_errors_total{what="), "{metrics}");
+    let mut errors = metrics.lines().filter(|line| line.starts_with("raftcache_storage_errors"));
+    assert!(errors.any(|line| !line.ends_with(" 0")), "{metrics}");
     let taken = metrics.lines().find_map(|line| line.strip_prefix("raftcache_storage_log_bytes "));
     println!("the logs take {} bytes", taken.unwrap());
     assert!(taken.unwrap().parse::<u64>().unwrap() > 0, "{metrics}");

@@ -253,8 +253,6 @@ fn every_configuration_key_is_documented_with_its_default_and_bounds() {
 fn every_metric_is_documented_with_its_type_and_labels() {
     let text = read("docs/reference/metrics.md");
     let mut rows = table(&text);
-    // The alerts at the top are no metrics.
-    rows.retain(|name, _| !name.contains(' '));
     for metric in Metrics::new().described() {
         let name = &metric.name;
         let row = rows.remove(name).unwrap_or_else(|| panic!("{name} is missing"));

@@ -29,6 +29,7 @@ fn replica(shard: u16, replica: u64, role: &str, term: u64, applied: u64) -> Rep
         digest: "00ff".to_owned(),
         log_bytes: 10,
         snapshot_index: 0,
+        follower_lag: None,
     }
 }
 
@@ -46,6 +47,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         peers_connected: 2,
         snapshot_rate_max: 0,
         levels: Default::default(),
+        counters: None,
         replicas,
     };
     NodeReport { node: NodeId(node), status: Some(status), error: None }

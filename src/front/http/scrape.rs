@@ -10,6 +10,7 @@ use raftcache_core::cluster::table::RoutingTable;
 
 use crate::metrics::Metrics;
 use crate::metrics::legacy::{self, MetricsOptions};
+use crate::metrics::node_counters::NodeCounters;
 use crate::runtime::task;
 use crate::service::{NodeStatus, ReplicaStatus};
 
@@ -27,6 +28,10 @@ impl Scrape {
         Scrape { metrics: Mutex::new(metrics), options }
     }
 
+    pub fn counters(&self) -> NodeCounters {
+        NodeCounters::read(&self.metrics.lock())
+    }
+
     /// The metrics in the text format of Prometheus, with `status` in the gauges of replicas and
     /// `table` in those of the cluster.
     ///
@@ -40,7 +45,14 @@ impl Scrape {
         let metrics = self.metrics.lock();
         metrics.panics.inc_by(task::panics().saturating_sub(metrics.panics.get()));
         metrics.reset_groups();
-        for counted in [&metrics.shard_bytes, &metrics.shard_keys] {
+        for counted in [
+            &metrics.shard_bytes,
+            &metrics.shard_max_bytes,
+            &metrics.shard_keys,
+            &metrics.shard_voter,
+            &metrics.shard_follower_lag,
+            &metrics.shard_generation,
+        ] {
             counted.reset();
         }
         metrics.node_ready.set(i64::from(status.ready));
@@ -55,6 +67,7 @@ impl Scrape {
             refresh(&metrics, replica);
         }
         refresh_cluster(&metrics, table);
+        metrics.table.refresh(table, status.node, &status.durability);
         let stalled = metrics.alarms_active.with_label_values(&["move_stalled"]);
         stalled.set(i64::from(status.move_stalled.is_some()));
         let mut families = metrics.gather();
@@ -94,6 +107,11 @@ fn refresh(metrics: &Metrics, replica: &ReplicaStatus) {
     if replica.group.shard().is_some() {
         set(&metrics.shard_bytes, replica.bytes);
         set(&metrics.shard_keys, replica.keys);
+        set(&metrics.shard_max_bytes, replica.bytes_max);
+        set(&metrics.shard_voter, u64::from(!matches!(&*replica.role, "learner" | "stopped")));
+        if let Some(lag) = replica.follower_lag {
+            set(&metrics.shard_follower_lag, lag);
+        }
         metrics.evictions.with_label_values(&labels).inc_by(replica.evictions);
         metrics.expirations.with_label_values(&labels).inc_by(replica.expirations);
     }

@@ -33,6 +33,8 @@ pub struct Progress {
     pub applied_index: u64,
     /// Index of the last snapshot.
     pub snapshot_index: u64,
+    /// At a leader, the log entries that its slowest replica lacks.
+    pub follower_lag: Option<u64>,
     /// Bytes of log kept in memory.
     pub log_bytes: u64,
 }
@@ -169,6 +171,10 @@ impl<M: StateMachine> Replica<M> {
             committed_index: seen.cluster_committed.map_or(0, |id| id.index),
             applied_index,
             snapshot_index: seen.snapshot.map_or(0, |id| id.index),
+            follower_lag: seen.replication.as_ref().and_then(|all| {
+                let slowest = all.values().map(|id| id.map_or(0, |id| id.index)).min()?;
+                Some(seen.last_log_index?.saturating_sub(slowest))
+            }),
             log_bytes: self.inner.log.bytes(),
         }
     }

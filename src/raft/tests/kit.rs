@@ -80,7 +80,7 @@ async fn serve_reads(group: &ShardGroup, payload: Bytes) -> Result<Bytes, PeerRe
         }
         Err(error) => Results::Failed(error),
     };
-    Ok(Response { epoch, results }.encode())
+    Ok(Response { epoch, results, times: None }.encode())
 }
 
 /// What becomes of a frame on its way out.
@@ -313,7 +313,8 @@ impl Cluster {
         let ids: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
         // The clocks of a node that crashes end with its network.
         let (peers, all) = (self.network.transport(node), move || ids.clone());
-        let run = Arc::clone(&clock).run(node, peers, all, self.cancel.clone());
+        let metrics = Arc::clone(&self.metrics);
+        let run = Arc::clone(&clock).run(node, peers, all, metrics, self.cancel.clone());
         drop(task::spawn("clocks", run));
         let interval = settings.heartbeat;
         let deps = ReplicaDeps {

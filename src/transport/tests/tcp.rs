@@ -109,6 +109,10 @@ async fn answers_10k_concurrent_calls_in_fewer_messages() {
     }
     assert_eq!(metrics.peer_frames.get(), 10_000);
     assert_eq!(node.metrics.peer_frames.get(), 10_000);
+    for (from, to) in [(&metrics, &node.metrics), (&node.metrics, &metrics)] {
+        assert!(from.peers.sent_bytes.get() > 10_000);
+        assert_eq!(from.peers.sent_bytes.get(), to.peers.received_bytes.get());
+    }
     // The first round was queued before anything could be sent; the second shares as it can.
     assert!(metrics.peer_messages.get() < 5_000, "{}", metrics.peer_messages.get());
     assert!(node.metrics.peer_messages.get() < 10_000, "{}", node.metrics.peer_messages.get());

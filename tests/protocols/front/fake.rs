@@ -209,6 +209,7 @@ impl Execute for Fake {
             digest: "d1".to_owned(),
             log_bytes: 40,
             snapshot_index: 0,
+            follower_lag: None,
         };
         NodeStatus {
             node: NodeId(1),
@@ -223,6 +224,7 @@ impl Execute for Fake {
             peers_connected: 1,
             snapshot_rate_max: 0,
             levels: Default::default(),
+            counters: None,
             replicas: vec![replica],
         }
     }

@@ -48,6 +48,7 @@ impl StatusSource for ShardStatus {
             digest: String::new(),
             log_bytes: 0,
             snapshot_index: 0,
+            follower_lag: None,
         }]
     }
 

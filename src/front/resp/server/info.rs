@@ -233,6 +233,7 @@ mod tests {
             digest: String::new(),
             log_bytes: 0,
             snapshot_index: 0,
+            follower_lag: None,
         }
     }
 
