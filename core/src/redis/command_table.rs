@@ -144,12 +144,12 @@ const UNSUPPORTED: &[&str] = &[
     "bzpopmin", "dump", "failover", "fcall", "fcall_ro", "function", "geoadd", "geodist", "geohash", "geopos",
     "georadius", "georadius_ro", "georadiusbymember", "georadiusbymember_ro", "geosearch", "geosearchstore",
     "hdel", "hexists", "hget", "hgetall", "hincrby", "hincrbyfloat", "hkeys", "hlen", "hmget", "hmset",
-    "hrandfield", "hscan", "hset", "hsetnx", "hstrlen", "hvals", "lastsave", "latency", "lcs", "lindex",
+    "hrandfield", "hscan", "hset", "hsetnx", "hstrlen", "hvals", "lastsave", "lcs", "lindex",
     "linsert", "llen", "lmove", "lmpop", "lolwut", "lpop", "lpos", "lpush", "lpushx", "lrange", "lrem", "lset",
     "ltrim", "migrate", "module", "monitor", "pfadd", "pfcount", "pfdebug", "pfmerge", "pfselftest",
     "psubscribe", "psync", "publish", "pubsub", "punsubscribe", "replconf", "replicaof", "restore",
     "restore-asking", "role", "rpop", "rpoplpush", "rpush", "rpushx", "sadd", "save", "scard", "sdiff",
-    "sdiffstore", "shutdown", "sinter", "sintercard", "sinterstore", "sismember", "slaveof", "slowlog",
+    "sdiffstore", "shutdown", "sinter", "sintercard", "sinterstore", "sismember", "slaveof",
     "smembers", "smismember", "smove", "sort", "sort_ro", "spop", "spublish", "srandmember", "srem", "sscan",
     "ssubscribe", "subscribe", "sunion", "sunionstore", "sunsubscribe", "swapdb", "sync", "unsubscribe", "xack",
     "xadd", "xautoclaim", "xclaim", "xdel", "xgroup", "xinfo", "xlen", "xpending", "xrange", "xread",
@@ -165,8 +165,8 @@ const UNSUPPORTED_SUBCOMMANDS: &[&str] = &[
     "cluster|addslots", "cluster|addslotsrange", "cluster|bumpepoch", "cluster|count-failure-reports",
     "cluster|delslots", "cluster|delslotsrange", "cluster|failover", "cluster|flushslots", "cluster|forget",
     "cluster|links", "cluster|meet", "cluster|replicas", "cluster|replicate", "cluster|reset", "cluster|saveconfig",
-    "cluster|set-config-epoch", "cluster|setslot", "cluster|slaves", "config|rewrite", "memory|doctor",
-    "memory|malloc-stats", "memory|purge", "memory|stats", "script|debug",
+    "cluster|set-config-epoch", "cluster|setslot", "cluster|slaves", "config|rewrite", "latency|doctor",
+    "latency|graph", "memory|doctor", "memory|malloc-stats", "memory|purge", "memory|stats", "script|debug",
 ];
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ pub enum ServerCommand {
     Hello,
     Help,
     Info,
+    Latency,
     Multi,
     Ping,
     Quit,
@@ -28,6 +29,7 @@ pub enum ServerCommand {
     ReadWrite,
     Reset,
     Select,
+    SlowLog,
     Time,
     Unwatch,
     Wait,
@@ -72,6 +74,9 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("info", -1, Info).flags(&["loading", "stale"])
         .about("server", "Get information and statistics about the server")
         .categories(&["@dangerous"]).not_in_multi(),
+    Row::server("latency", -2, Latency)
+        .about("server", "A container for latency diagnostics commands")
+        .subcommands(LATENCY),
     Row::server("multi", 1, Multi).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .about("transactions", "Mark the start of a transaction block"),
     Row::server("ping", -1, Ping).flags(&["fast"])
@@ -88,6 +93,9 @@ pub(super) const ROWS: &[Row] = &[
         .about("connection", "Reset the connection"),
     Row::server("select", 2, Select).flags(&["loading", "stale", "fast"])
         .about("connection", "Change the selected database for the current connection"),
+    Row::server("slowlog", -2, SlowLog)
+        .about("server", "A container for slow log commands")
+        .subcommands(SLOWLOG),
     Row::server("time", 1, Time).flags(&["loading", "stale", "fast"])
         .about("server", "Return the current server time"),
     Row::server("unwatch", 1, Unwatch).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
@@ -236,4 +244,30 @@ const CONFIG: &[Row] = &[
         .about("server", "Reset the stats returned by INFO"),
     Row::server("config|set", -4, Config).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Set configuration parameters to the given values"),
+];
+
+#[rustfmt::skip]
+const LATENCY: &[Row] = &[
+    Row::server("latency|help", 2, Help).flags(&["loading", "stale"])
+        .about("server", "Show helpful text about the different subcommands"),
+    Row::server("latency|histogram", -2, Latency).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Return the latency histograms of commands").not_in_multi(),
+    Row::server("latency|history", 3, Latency).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Return no samples: the latency monitor is off"),
+    Row::server("latency|latest", 2, Latency).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Return no events: the latency monitor is off"),
+    Row::server("latency|reset", -2, Latency).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Without effect: the latency monitor is off"),
+];
+
+#[rustfmt::skip]
+const SLOWLOG: &[Row] = &[
+    Row::server("slowlog|get", -2, SlowLog).flags(&["admin", "loading", "stale"])
+        .about("server", "Get the slow log's entries").not_in_multi(),
+    Row::server("slowlog|help", 2, Help).flags(&["loading", "stale"])
+        .about("server", "Show helpful text about the different subcommands"),
+    Row::server("slowlog|len", 2, SlowLog).flags(&["admin", "loading", "stale"])
+        .about("server", "Get the slow log's length"),
+    Row::server("slowlog|reset", 2, SlowLog).flags(&["admin", "loading", "stale"])
+        .about("server", "Clear all entries from the slow log"),
 ];

@@ -1,6 +1,9 @@
-//! How often each command was called, and how long it took: `INFO commandstats`.
+//! How often each command was called, and how long it took: `INFO commandstats` and `LATENCY HISTOGRAM`.
 
 use std::time::Duration;
+
+/// As in Redis, the last bucket ends at about a second, and also counts all slower calls.
+const BUCKETS: usize = 21;
 
 /// What is counted of one command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -13,14 +16,28 @@ pub(super) struct Calls {
     pub(super) rejected: u64,
     /// Of the calls, those answered with an error.
     pub(super) failed: u64,
+    /// Calls by their time. Bucket `n` ends at 2^n microseconds.
+    buckets: [u64; BUCKETS],
 }
 
 impl Calls {
-    fn add(&mut self, other: Calls) {
+    fn add(&mut self, other: &Calls) {
         self.calls += other.calls;
         self.time += other.time;
         self.rejected += other.rejected;
         self.failed += other.failed;
+        for (own, other) in self.buckets.iter_mut().zip(&other.buckets) {
+            *own = own.wrapping_add(*other);
+        }
+    }
+
+    /// For each bucket with calls, its bound in microseconds and the number of calls up to that bound.
+    pub(super) fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
+        let used = self.buckets.iter().enumerate().filter(|(_, count)| **count > 0);
+        used.scan(0, |total, (bucket, count)| {
+            *total += count;
+            Some((1 << bucket, *total))
+        })
     }
 }
 
@@ -42,7 +59,10 @@ impl Usage {
     pub(super) fn took(&mut self, time: Duration) {
         let calls = self.0.iter().map(|(_, calls)| calls.calls).sum::<u64>().max(1);
         let calls = u32::try_from(calls).unwrap_or(u32::MAX);
+        let each_us = (time / calls).as_micros();
+        let bucket = (each_us.next_power_of_two().ilog2() as usize).min(BUCKETS - 1);
         for (_, counted) in &mut self.0 {
+            counted.buckets[bucket] += counted.calls;
             let own = u32::try_from(counted.calls).unwrap_or(u32::MAX);
             counted.time += time * own / calls;
         }
@@ -50,9 +70,10 @@ impl Usage {
 
     /// Takes over what another counted, and leaves it empty.
     pub(super) fn take(&mut self, other: &mut Usage) {
-        for (name, calls) in other.0.drain(..) {
+        for (name, calls) in &other.0 {
             self.of(name).add(calls);
         }
+        other.0.clear();
     }
 
     /// In the order of the names.
@@ -79,11 +100,30 @@ mod tests {
         all.take(&mut usage);
         assert_eq!(usage, Usage::default());
         let us = Duration::from_micros;
+        let up_to_128_us = |count| std::array::from_fn(|at| if at == 7 { count } else { 0 });
         let expected = [
             ("del", Calls { rejected: 1, ..Calls::default() }),
-            ("get", Calls { calls: 2, failed: 1, time: us(100), rejected: 0 }),
-            ("set", Calls { calls: 3, time: us(300), ..Calls::default() }),
+            (
+                "get",
+                Calls { calls: 2, failed: 1, time: us(100), rejected: 0, buckets: up_to_128_us(1) },
+            ),
+            (
+                "set",
+                Calls { calls: 3, time: us(300), buckets: up_to_128_us(3), ..Calls::default() },
+            ),
         ];
         assert_eq!(all.sorted(), expected);
+    }
+
+    #[test]
+    fn buckets_are_cumulative_and_include_their_bound() {
+        let (mut all, mut batch) = (Usage::default(), Usage::default());
+        for us in [0, 3, 4, 5, 60_000_000] {
+            batch.of("get").calls += 1;
+            batch.took(Duration::from_micros(us));
+            all.take(&mut batch);
+        }
+        let buckets: Vec<_> = all.of("get").cumulative().collect();
+        assert_eq!(buckets, [(1, 1), (4, 3), (8, 4), (1 << 20, 5)]);
     }
 }

@@ -381,6 +381,10 @@ async fn info_tells_what_is_so() {
     assert_eq!(field(&info, "keyspace_hits"), hits.to_string());
     assert!(field(&info, "keyspace_misses").parse::<u64>().unwrap() >= 2);
     assert!(field(&info, "cmdstat_set").starts_with("calls=5,usec="));
+    let histograms = client.ask("LATENCY HISTOGRAM Set set nosuch").await;
+    assert_eq!((histograms.items().len(), &histograms.items()[0]), (2, &bulk("set")));
+    let refused = client.ask(&format!("LATENCY HISTOGRAM{}", " a".repeat(1_025))).await;
+    assert!(refused.text().contains("at most 1024"));
     let incr = field(&info, "cmdstat_incr");
     assert!(incr.starts_with("calls=1,") && incr.ends_with(",rejected_calls=1,failed_calls=1"));
     let run_id = field(&info, "run_id");

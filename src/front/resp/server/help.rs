@@ -17,6 +17,8 @@ fn lines(container: &str) -> Option<&'static [&'static str]> {
         "cluster" => CLUSTER,
         "command" => COMMAND,
         "config" => CONFIG,
+        "latency" => LATENCY,
+        "slowlog" => SLOWLOG,
         _ => return None,
     })
 }
@@ -140,12 +142,34 @@ const COMMAND: &[&str] = &[
     "    Return the keys and the access flags from a full command.",
 ];
 
+const LATENCY: &[&str] = &[
+    "LATENCY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "HISTOGRAM [<command> ...]",
+    "    Return cumulative latency histograms of these commands, or of all.",
+    "HISTORY <event>",
+    "LATEST",
+    "RESET [<event> ...]",
+    "    Find no events; the latency monitor is off. Use SLOWLOG.",
+];
+
+const SLOWLOG: &[&str] = &[
+    "SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "GET [<count>]",
+    "    Return this node's newest <count> entries (default: 10, -1 means all).",
+    "    Each has id, timestamp, microseconds, arguments, client address and client name.",
+    "    The last argument says where the time went.",
+    "LEN",
+    "    Return the length of the slowlog.",
+    "RESET",
+    "    Reset the slowlog.",
+];
+
 const CONFIG: &[&str] = &[
     "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "GET <pattern> [<pattern> ...]",
     "    Return parameters matching the glob-like <pattern> and their values.",
     "SET <directive> <value>",
-    "    Refused: settings are in the node's configuration file.",
+    "    Only loglevel and slowlog-*: other settings are in the node's configuration file.",
     "RESETSTAT",
     "    Accepted without effect: statistics are counters in /metrics.",
 ];
