@@ -79,7 +79,7 @@ PROGRAMS = binary="$(BINARY)"; jepsen="$(JEPSEN)"; \
 # alive PID NODE: true if that process lives and is that node (a number may have been given anew).
 ALIVE = alive() { kill -0 "$$1" 2>/dev/null && [[ "$$(ps -p "$$1" -o args=)" == *"$(RUN_DIR)/node$$2.toml"* ]]; }
 
-.PHONY: help build package run run-local stop-local test test-all test-unit test-chaos test-seeds test-campaign mutants test-partition test-libraries test-upgrade demo-membership fuzz fmt lint verify cover \
+.PHONY: help build package run run-local stop-local test test-all test-unit test-chaos test-seeds test-campaign mutants test-partition test-libraries test-console test-monitoring dashboards test-upgrade demo-membership fuzz fmt lint verify cover \
 	start-cluster stop-cluster image docker up down bench bench-instructions bench-load bench-table bench-compare bench-long profile
 
 help: ## Show this list
@@ -162,6 +162,39 @@ test-libraries: ## Run Redis client libraries while leaders are killed: docs/ref
 	@binary="$(BINARY)"
 	if [[ -z "$$binary" ]]; then $(BUILD); fi
 	exec tests/libraries/run.sh --binary "$$binary"
+
+# Quickly built, as for test-partition.
+test-monitoring: PROFILE = dev
+test-monitoring: ## Check alerts and dashboards with Prometheus (TIER=all: wait until alerts fire): docs/operate/monitoring.md
+	@binary="$(BINARY)"
+	if [[ -z "$$binary" ]]; then $(BUILD); fi
+	exec python3 -B -m tests.monitoring.check --binary "$$binary" $(if $(filter all,$(TIER)),--until-firing)
+
+dashboards: ## Write the Grafana dashboards from deploy/grafana/panels
+	@python3 deploy/grafana/generate.py
+
+# Quickly built, as for test-partition.
+test-console: PROFILE = dev
+test-console: ## Drive the console in headless Chromium: docs/operate/console.md
+	@binary="$(BINARY)"
+	if [[ -z "$$binary" ]]; then $(BUILD); fi
+	exec tests/console/run.sh --binary "$$binary"
+
+.PHONY: manifests test-chart test-kubernetes
+manifests: ## Render deploy/kubernetes from the Helm chart
+	@rendered="$$(deploy/kubernetes/render.sh)"
+	printf '%s\n' "$$rendered" > deploy/kubernetes/raftcache.yaml
+
+test-chart test-kubernetes: PROFILE = dev
+test-chart: ## Check the Helm chart without a cluster; wants helm
+	@binary="$(BINARY)"
+	if [[ -z "$$binary" ]]; then $(BUILD); fi
+	exec python3 tests/kubernetes/chart.py "$$binary"
+
+test-kubernetes: ## Install, scale and roll the chart on a real Kubernetes (SCENARIOS=wal): docs/operate/kubernetes.md
+	@binary="$(BINARY)"
+	if [[ -z "$$binary" ]]; then $(BUILD); fi
+	exec tests/kubernetes/run.sh "$$binary" $(SCENARIOS)
 
 # Quickly built, like the old server.
 test-upgrade: PROFILE = dev
@@ -363,7 +396,7 @@ up: ## Start three containers of that image, or those that are down; wait until 
 
 down: export RAFTCACHE_IMAGE = $(IMAGE)
 down: ## Stop and remove the containers; the data stays, unless VOLUMES=1
-	@$(COMPOSE) --profile scale down $(if $(filter 1,$(VOLUMES)),--volumes)
+	@$(COMPOSE) --profile scale --profile monitoring down $(if $(filter 1,$(VOLUMES)),--volumes)
 
 bench: ## Put load on a running cluster (make run) and measure it
 	@$(CARGO) run --release --locked -- bench

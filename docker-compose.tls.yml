@@ -28,3 +28,7 @@ services:
   node2: *secured
   node3: *secured
   node4: *secured
+  prometheus:
+    command: ["--config.file=/etc/prometheus/prometheus.tls.yml", "--storage.tsdb.path=/prometheus"]
+    volumes:
+      - ${RAFTCACHE_SECRETS_DIR:-./run/tls}/mounted:/etc/raftcache:ro,z

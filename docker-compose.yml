@@ -32,7 +32,7 @@ x-node: &node
   read_only: true
   cap_drop: ["ALL"]
   security_opt: ["no-new-privileges:true"]
-  logging:
+  logging: &logging
     driver: json-file
     options:
       max-size: 10m
@@ -44,6 +44,18 @@ x-environment: &environment
   RAFTCACHE_CLUSTER__SHARD_SIZE_MAX: ${RAFTCACHE_SHARD_SIZE_MAX:-160MiB}
   RAFTCACHE_LISTEN__RESP_CLUSTER: 0.0.0.0:7101
   RAFTCACHE_LOG__FILTER: ${RAFTCACHE_LOG__FILTER:-info,openraft=error}
+  # Passed on only if they are set.
+  RAFTCACHE_TRACING__ENDPOINT:
+  RAFTCACHE_TRACING__SAMPLE_RATIO:
+
+# docs/operate/monitoring.md. These services need a registry. Viewing needs no password, so their ports stay on loopback.
+x-monitoring: &monitoring
+  profiles: ["monitoring"]
+  restart: unless-stopped
+  mem_limit: 1g
+  cap_drop: ["ALL"]
+  security_opt: ["no-new-privileges:true"]
+  logging: *logging
 
 services:
   node1:
@@ -120,8 +132,40 @@ services:
       - ${RAFTCACHE_BIND:-127.0.0.1}:${RAFTCACHE_RESP_CLUSTER_PORT_4:-7104}:7101
     volumes: ["node4:/var/lib/raftcache"]
 
+  prometheus:
+    <<: *monitoring
+    image: prom/prometheus:v3.5.0
+    command: ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus"]
+    ports: ["127.0.0.1:${PROMETHEUS_PORT:-9090}:9090"]
+    volumes:
+      - ./deploy/prometheus:/etc/prometheus:ro,z
+      - prometheus:/prometheus
+
+  grafana:
+    <<: *monitoring
+    image: grafana/grafana:13.2.3
+    environment:
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/raftcache/cluster-overview.json
+    ports: ["127.0.0.1:${GRAFANA_PORT:-3000}:3000"]
+    volumes:
+      - ./deploy/grafana/provisioning/datasources:/etc/grafana/provisioning/datasources:ro,z
+      - ./deploy/grafana/provisioning/dashboards:/etc/grafana/provisioning/dashboards:ro,z
+      - ./deploy/grafana/dashboards:/etc/grafana/dashboards/raftcache:ro,z
+      - grafana:/var/lib/grafana
+
+  jaeger:
+    <<: *monitoring
+    image: jaegertracing/jaeger:2.15.1
+    ports:
+      - 127.0.0.1:${JAEGER_PORT:-16686}:16686
+      # For the spans of applications on the host.
+      - 127.0.0.1:${OTLP_PORT:-4317}:4317
+
 volumes:
   node1:
   node2:
   node3:
   node4:
+  prometheus:
+  grafana:

@@ -59,6 +59,8 @@ class Cluster:
         self.binary, self.shards = binary, shards
         self.nodes = [Node(number, ports, directory) for number in (1, 2, 3)]
         self.entry = self.nodes[0]
+        # Further settings of every node.
+        self.settings = {}
         # Keeps a restart from following `stop`, which another thread calls.
         self.lock, self.stopped = threading.Lock(), False
 
@@ -86,7 +88,7 @@ class Cluster:
         settings["cluster.shards"] = self.shards
         settings["runtime.worker_threads"] = 1
         settings["clients.deadline_default"] = f"{PATIENCE_S // 2}s"
-        for key, value in settings.items():
+        for key, value in (settings | self.settings).items():
             command += ["--set", f"{key}={value}"]
         with self.lock, node.log.open("ab") as log:
             assert not self.stopped, "the cluster has stopped"
