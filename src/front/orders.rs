@@ -2,18 +2,20 @@
 
 use std::sync::Arc;
 
+use raftcache_core::cluster::capacity::removal_shortage;
+use raftcache_core::cluster::machine::preview::{SlotsPlan, plan_slots};
 use raftcache_core::cluster::machine::{
     ChangeNode, ChangeShards, NODE_ID_MAX, NodeChange, Order, TransferLeader,
 };
 use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
 use raftcache_core::types::limits::SHARDS_MAX;
-use raftcache_core::types::{Error, NodeId, ReplicaId, ShardId};
+use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::validate::invalid;
-use crate::front::http::page::{MovesPage, NodesPage, ShardsPage, SlotsPage};
+use crate::front::http::page::{MovesPage, NodesPage, ShardsPage, SlotsPage, refused_plan};
 use crate::runtime::clock::Instant;
-use crate::service::{Admin, RecoverShard, ShardRecovery};
+use crate::service::{Admin, RecoverShard, ShardRecovery, capacity_error};
 
 /// Changes a node's membership: `/admin/nodes`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -45,14 +47,14 @@ pub enum Change {
     Replace,
 }
 
-/// The response to a `NodeOrder`.
+/// The response to an order that has a dry run.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
-pub enum NodeAnswer {
-    /// The nodes as they are then.
-    Changed(NodesPage),
+pub enum OrderAnswer<State, Plan = MovesPage> {
+    /// The state after the order.
+    Changed(State),
     /// Of a dry run.
-    Planned(MovesPage),
+    Planned(Plan),
 }
 
 /// Transfers a shard's leadership: `/admin/leaders`.
@@ -62,6 +64,9 @@ pub struct LeaderOrder {
     pub shard: u64,
     /// A node that holds a replica of it.
     pub node: u64,
+    /// Change nothing, and say what would move.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// Spreads leaders over the nodes: `/admin/rebalance`. Replicas are rebalanced automatically.
@@ -122,6 +127,9 @@ pub struct SlotsOrder {
     /// Remove the shard also if the others have no room for its keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_eviction: bool,
+    /// Change nothing, and say what would move.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// The response to a `ShardOrder`.
@@ -160,7 +168,7 @@ impl NodeOrder {
         self,
         service: &impl Admin,
         deadline: Instant,
-    ) -> Result<NodeAnswer, Error> {
+    ) -> Result<OrderAnswer<NodesPage>, Error> {
         let node = node_id("node", self.node)?;
         let accept_data_loss = self.accept_data_loss;
         if accept_data_loss && self.change != Change::Replace {
@@ -175,10 +183,10 @@ impl NodeOrder {
         };
         let order = Order::ChangeNode(ChangeNode { node, change });
         if self.dry_run {
-            return Ok(NodeAnswer::Planned(MovesPage::planned(service, Some(order))?));
+            return Ok(OrderAnswer::Planned(MovesPage::planned(service, Some(order))?));
         }
         let table = service.order(order, deadline).await?;
-        Ok(NodeAnswer::Changed(NodesPage::new(&table)))
+        Ok(OrderAnswer::Changed(NodesPage::new(&table)))
     }
 }
 
@@ -191,10 +199,13 @@ impl LeaderOrder {
         self,
         service: &impl Admin,
         deadline: Instant,
-    ) -> Result<ShardsPage, Error> {
+    ) -> Result<OrderAnswer<ShardsPage>, Error> {
         let node = node_id("node", self.node)?;
         let order = Order::TransferLeader(TransferLeader { shard: shard_id(self.shard)?, node });
-        Ok(ShardsPage::new(&*service.order(order, deadline).await?))
+        if self.dry_run {
+            return Ok(OrderAnswer::Planned(MovesPage::planned(service, Some(order))?));
+        }
+        Ok(OrderAnswer::Changed(ShardsPage::new(&*service.order(order, deadline).await?)))
     }
 }
 
@@ -225,8 +236,28 @@ impl SlotsOrder {
         self,
         service: &impl Admin,
         deadline: Instant,
-    ) -> Result<SlotsPage, Error> {
-        Ok(SlotsPage::new(&*self.execute(service, deadline).await?))
+    ) -> Result<OrderAnswer<SlotsPage, SlotsPlan>, Error> {
+        if self.dry_run {
+            return Ok(OrderAnswer::Planned(self.plan(service).await?));
+        }
+        Ok(OrderAnswer::Changed(SlotsPage::new(&*self.execute(service, deadline).await?)))
+    }
+
+    async fn plan(self, service: &impl Admin) -> Result<SlotsPlan, Error> {
+        let table = service.table();
+        if table.slots.is_empty() {
+            return Err(Reason::NotReady.into());
+        }
+        let order = self.order(&table)?;
+        let plan = plan_slots(&table, order).map_err(|problem| refused_plan(&problem))?;
+        if let Some(Order::ChangeShards(ChangeShards::Remove(shard))) = order
+            && !self.allow_eviction
+            && table.shards.get(&shard).is_some_and(|placement| !placement.leaves)
+            && let Some(shortage) = removal_shortage(&table, &service.usage().await.bytes(), shard)
+        {
+            return Err(capacity_error(&shortage));
+        }
+        Ok(plan)
     }
 
     /// As `perform`; answers the table that shows the order.
@@ -236,6 +267,17 @@ impl SlotsOrder {
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
         let table = service.table();
+        match self.order(&table)? {
+            None => Ok(table),
+            Some(Order::ChangeShards(ChangeShards::Remove(shard))) if !self.allow_eviction => {
+                service.remove_shard(shard, deadline).await
+            }
+            Some(order) => service.order(order, deadline).await,
+        }
+    }
+
+    /// `None` if the body names no change.
+    fn order(self, table: &RoutingTable) -> Result<Option<Order>, Error> {
         let fitting = |more: u64| {
             let shards = (table.shards.len() as u64).saturating_add(more);
             match u16::try_from(more) {
@@ -245,15 +287,12 @@ impl SlotsOrder {
         };
         let order = match self {
             SlotsOrder { add: None, remove: None, split: None, stop: false, .. } => {
-                return Ok(table);
+                return Ok(None);
             }
             SlotsOrder { add: Some(add), remove: None, split: None, stop: false, .. } => {
                 Order::AddShards(fitting(add)?)
             }
             SlotsOrder { add: None, remove: Some(shard), split: None, stop: false, .. } => {
-                if !self.allow_eviction {
-                    return service.remove_shard(shard_id(shard)?, deadline).await;
-                }
                 Order::ChangeShards(ChangeShards::Remove(shard_id(shard)?))
             }
             SlotsOrder { add: None, remove: None, split: Some(shard), stop: false, .. } => {
@@ -266,7 +305,7 @@ impl SlotsOrder {
             }
             _ => return Err(invalid("body", "names more than one change")),
         };
-        service.order(order, deadline).await
+        Ok(Some(order))
     }
 }
 

@@ -6,8 +6,9 @@ use raftcache_core::types::{GroupId, NodeId};
 
 use super::host::Host;
 use crate::controller::Controller;
+use crate::metrics::node_counters::NodeCounters;
 use crate::raft::shard_group::ShardGroup;
-use crate::service::{Execute as _, Registry, Service};
+use crate::service::{Execute as _, NodeStatus, Registry, Service};
 use crate::transport::{FrameKind, Handler, PeerRefusal};
 
 /// Routes each frame to a replica, the service or the controller.
@@ -55,7 +56,9 @@ impl Handler for PeerHandler {
                 Box::pin(async move { Ok(answer) })
             }
             FrameKind::Status => {
-                let status = serde_json::to_vec(&self.service.status());
+                let counters = (payload == NodeStatus::WITH_COUNTERS)
+                    .then(|| NodeCounters::read(&self.host.metrics));
+                let status = serde_json::to_vec(&NodeStatus { counters, ..self.service.status() });
                 Box::pin(async move {
                     status.map(Bytes::from).map_err(|error| PeerRefusal(error.to_string()))
                 })

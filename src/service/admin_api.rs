@@ -13,6 +13,7 @@ use super::api::{Execute, NodeStatus, Verified};
 use super::import::{Import, Imported};
 use super::shard_recovery::{RecoverShard, ShardRecovery};
 use super::usage::{ImportCheck, ShardUsage};
+use crate::diagnostics::finding::Finding;
 use crate::raft::replica::Chunks;
 use crate::runtime::clock::Instant;
 
@@ -134,6 +135,11 @@ pub trait Admin: Execute {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
+    /// Runs the checks of `raftcache doctor` on this machine.
+    fn examine(&self) -> impl Future<Output = Vec<Finding>> + Send {
+        std::future::ready(Vec::new())
+    }
+
     /// Verifies the memory of the local replicas; returns one result for each.
     fn verify(&self) -> impl Future<Output = Vec<Verified>> + Send {
         std::future::ready(Vec::new())
@@ -147,5 +153,14 @@ pub trait Admin: Execute {
     ) -> impl Future<Output = Result<NodeStatus, String>> + Send {
         let _ = deadline;
         std::future::ready(Err(format!("there is no connection to {node}")))
+    }
+
+    /// As `peer_status`, with the node's counters if its build has them.
+    fn peer_status_with_counters(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<NodeStatus, String>> + Send {
+        self.peer_status(node, deadline)
     }
 }

@@ -170,13 +170,14 @@ impl<G: LocalGroup> Router<G> {
     pub(super) async fn peer_status(
         &self,
         node: NodeId,
+        payload: &'static [u8],
         deadline: Instant,
     ) -> Result<NodeStatus, String> {
         let call = self.transport.call(
             node,
             GroupId::CONTROLLER,
             FrameKind::Status,
-            Bytes::new(),
+            Bytes::from_static(payload),
             deadline,
         );
         let answer = call.await.map_err(|error| error.to_string())?;

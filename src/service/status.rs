@@ -7,6 +7,7 @@ use raftcache_core::types::{GroupId, Level, NodeId};
 
 use super::api::{NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified};
 use super::registry::Registry;
+use crate::diagnostics::finding::Finding;
 
 /// The parts of the status that only higher layers know.
 pub trait StatusSource: Send + Sync + 'static {
@@ -65,6 +66,11 @@ pub trait StatusSource: Send + Sync + 'static {
     /// The disk failure that keeps local replicas from running, if any.
     fn storage_problem(&self) -> Option<String> {
         None
+    }
+
+    /// Runs the checks of `raftcache doctor` on this machine.
+    fn examine(&self) -> BoxFuture<'static, Vec<Finding>> {
+        std::future::ready(Vec::new()).boxed()
     }
 
     /// Verifies the memory of the local shard replicas.
@@ -132,5 +138,6 @@ pub(super) fn assemble(
         snapshot_rate_max: source.snapshot_rate_max(),
         levels: source.levels(),
         replicas: source.replicas(),
+        counters: None,
     }
 }

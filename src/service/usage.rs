@@ -101,7 +101,7 @@ impl<G: LocalGroup> Inner<G> {
             .keys()
             .filter(|node| **node != self.shards.node && router.is_connected(**node));
         // A node that is down says nothing; the other replicas of its shards do.
-        let others = join_all(others.map(|node| router.peer_status(*node, until))).await;
+        let others = join_all(others.map(|node| router.peer_status(*node, &[], until))).await;
         let replicas = others.into_iter().flatten().flat_map(|node| node.replicas);
         ShardUsage::new(&table, replicas.chain(self.shards.status.replicas()).collect())
     }

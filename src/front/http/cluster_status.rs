@@ -15,6 +15,7 @@ use super::handler::{Http, Shared};
 use super::page::{NodeSummary, ShardSummary, StatusPage};
 use super::problem::Problem;
 use crate::front::upgrade_page::UpgradePage;
+use crate::metrics::node_counters::NodeCounters;
 use crate::runtime::clock::now;
 use crate::service::{Admin, ReplicaStatus};
 
@@ -29,6 +30,8 @@ struct ClusterStatusPage {
     epoch: RoutingEpoch,
     /// The node that answers.
     answered_by: NodeId,
+    /// If false, the node ignores credentials.
+    has_users: bool,
     /// Keys in all shards, as their leaders count them.
     keys: u64,
     nodes: Vec<Node>,
@@ -50,6 +53,10 @@ struct Node {
     /// Replicas it runs, the controller's included, and how many of them lead.
     replicas: usize,
     leads: usize,
+    move_stalled: Option<String>,
+    upgrade_pending: bool,
+    /// Null if the node did not answer, or has a build of level 1.
+    counters: Option<NodeCounters>,
 }
 
 #[derive(Debug, Serialize)]
@@ -101,7 +108,7 @@ pub(super) async fn upgrade<S: Admin>(State(http): Shared<S>) -> Response {
 }
 
 impl<S: Admin> Http<S> {
-    fn admit_gather(&self) -> Result<SemaphorePermit<'_>, Error> {
+    pub(super) fn admit_gather(&self) -> Result<SemaphorePermit<'_>, Error> {
         self.gathers.try_acquire().map_err(|_| {
             self.refused_gathers.inc();
             Error::exhausted("callers of the cluster's status", GATHERS_MAX)
@@ -111,23 +118,25 @@ impl<S: Admin> Http<S> {
     async fn cluster_status(&self) -> Result<ClusterStatusPage, Problem> {
         let _permit = self.admit_gather().map_err(|error| self.problem(&error))?;
         let service = &self.front.service;
-        let own = StatusPage::new(service.status(), &service.table());
+        let mut own = StatusPage::new(service.status(), &service.table());
+        own.status.counters = Some(self.scrape.counters());
         let answered_by = own.status.node;
         let (table, deadline) = (&own.table.clone(), now() + NODE_TIMEOUT);
         // Over the peer connections. The advertised HTTP addresses are for clients: from inside a container
         // they may lead nowhere, or back to this node.
         let ask = |node: NodeSummary| async move {
-            let status = service.peer_status(node.node, deadline).await;
+            let status = service.peer_status_with_counters(node.node, deadline).await;
             Ok(StatusPage { status: status.map_err(anyhow::Error::msg)?, table: table.clone() })
         };
-        Ok(ClusterStatusPage::new(answered_by, &gather_from(own, ask).await))
+        let status = gather_from(own, ask).await;
+        Ok(ClusterStatusPage::new(answered_by, service.auth().has_users(), &status))
     }
 }
 
 type ReplicasByGroup<'a> = BTreeMap<GroupId, Vec<(NodeId, &'a ReplicaStatus)>>;
 
 impl ClusterStatusPage {
-    fn new(answered_by: NodeId, status: &ClusterStatus) -> Self {
+    fn new(answered_by: NodeId, has_users: bool, status: &ClusterStatus) -> Self {
         let mut by_group = ReplicasByGroup::new();
         for report in &status.nodes {
             for replica in report.status.iter().flat_map(|status| &status.replicas) {
@@ -143,6 +152,7 @@ impl ClusterStatusPage {
             cluster_id: table.cluster_id.clone(),
             epoch: table.epoch,
             answered_by,
+            has_users,
             keys: shards.iter().filter_map(|shard| shard.group.keys).sum(),
             nodes: table.nodes.iter().map(|node| Node::new(node, &status.nodes)).collect(),
             controller: Group::new(GroupId::CONTROLLER, &[], &by_group),
@@ -166,6 +176,9 @@ impl Node {
             error: report.and_then(|report| report.error.clone()),
             replicas: replicas.len(),
             leads: replicas.iter().filter(|replica| replica.role == "leader").count(),
+            move_stalled: status.and_then(|status| status.move_stalled.clone()),
+            upgrade_pending: status.is_some_and(|status| status.levels.upgrade_pending),
+            counters: status.and_then(|status| status.counters.clone()),
         }
     }
 }

@@ -185,6 +185,16 @@ impl CheckPage {
     }
 }
 
+/// The error of a dry run. The state machine begins `problem` with the field.
+pub fn refused_plan(problem: &str) -> Error {
+    match problem.split_once(": ") {
+        Some(("shard", problem)) => invalid("shard", problem),
+        Some(("shards", problem)) => invalid("shards", problem),
+        Some(("node", problem)) => invalid("node", problem),
+        _ => invalid("node", problem),
+    }
+}
+
 impl MovesPage {
     /// The moves that would follow from `order` alone, by this node's routing table.
     ///
@@ -195,9 +205,7 @@ impl MovesPage {
         if table.cluster_id == 0 {
             return Err(Reason::NotReady.into());
         }
-        let plan = plan(&table, order).map_err(|problem| {
-            invalid("node", problem.strip_prefix("node: ").unwrap_or(&problem))
-        })?;
+        let plan = plan(&table, order).map_err(|problem| refused_plan(&problem))?;
         let moves = plan.moves.iter().map(|next| {
             let here = status.replicas.iter().find(|replica| replica.group == next.group);
             let (shard, bytes) = (next.group.shard(), here.map(|replica| replica.bytes));

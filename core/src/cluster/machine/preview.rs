@@ -91,10 +91,61 @@ pub fn plan(table: &RoutingTable, order: Option<Order>) -> Result<Plan, String> 
     Ok(plan)
 }
 
+/// The predicted effect of an order that changes the shards.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct SlotsPlan {
+    /// The nodes of each new shard. Only the controller knows the number that a new shard gets.
+    pub new_shards: Vec<Vec<NodeId>>,
+    /// Slots that would migrate, including those of earlier orders.
+    pub slots: usize,
+    /// The shards that would give them.
+    pub sources: Vec<SlotSource>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+pub struct SlotSource {
+    pub shard: ShardId,
+    pub slots: usize,
+}
+
+/// Predicts the slots that migrate after `order`.
+///
+/// # Errors
+/// As `plan`.
+pub fn plan_slots(table: &RoutingTable, order: Option<Order>) -> Result<SlotsPlan, String> {
+    let mut machine = ClusterMachine::on_copy(table);
+    machine.state.next_shard = next_shard(table);
+    machine.state.table.slots.clone_from(&table.slots);
+    machine.state.table.target.clone_from(&table.target);
+    if let Some(ClusterCommand::ChangeShards(change)) = order.map(|order| order.command(table)) {
+        match machine.change_shards(change) {
+            None => {}
+            Some(ClusterReply::Invalid { problem }) => return Err(problem),
+            Some(other) => return Err(format!("order: {other:?}")),
+        }
+    }
+    let after = &machine.state.table;
+    let mut given = BTreeMap::new();
+    for (owner, _) in after.slots.iter().zip(&after.target).filter(|(now, then)| now != then) {
+        *given.entry(*owner).or_default() += 1;
+    }
+    let new = after.shards.iter().filter(|(shard, _)| !table.shards.contains_key(shard));
+    Ok(SlotsPlan {
+        new_shards: new.map(|(_, placement)| Vec::from_iter(placement.nodes())).collect(),
+        slots: after.slots_to_move(),
+        sources: given.into_iter().map(|(shard, slots)| SlotSource { shard, slots }).collect(),
+    })
+}
+
+/// Lower than the controller's number if the newest shard was removed.
+fn next_shard(table: &RoutingTable) -> u16 {
+    table.shards.keys().next_back().map_or(0, |last| last.0.saturating_add(1))
+}
+
 /// The nodes on which each of so many new shards would be placed.
 pub fn nodes_of_new_shards(table: &RoutingTable, count: u16) -> Vec<Vec<NodeId>> {
     let mut machine = ClusterMachine::on_copy(table);
-    let next = table.shards.keys().next_back().map_or(0, |last| last.0.saturating_add(1));
+    let next = next_shard(table);
     machine.state.next_shard = next;
     let place = |_| {
         let shard = machine.new_shard();
