@@ -1,4 +1,4 @@
-//! Keeps web pages away from the node. The node has no authentication, and a browser sends requests for any
+//! Keeps foreign web pages away from the node. A cluster may have no users, and a browser sends requests for any
 //! page to any address that it reaches, `localhost` included.
 //!
 //! Two kinds of request are refused: those for a page of another origin, and those under a host name that is
@@ -10,6 +10,7 @@
 use std::net::IpAddr;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use axum::response::Response;
 use raftcache_core::cluster::table::RoutingTable;
 
 use super::http_options::HttpOptions;
@@ -31,6 +32,18 @@ pub(super) fn is_browser(headers: &HeaderMap) -> bool {
     headers.contains_key(header::ORIGIN)
         || headers.contains_key(SEC_FETCH_SITE)
         || agent().is_some_and(|agent| agent.starts_with("Mozilla/") && agent.contains("Gecko"))
+}
+
+/// A browser answers a `Basic` challenge with its own password prompt. A page that has a sign-in form sends
+/// `X-Requested-With`, and gets a scheme that browsers do not know.
+pub(super) fn without_password_prompt(request: &HeaderMap, mut refusal: Response) -> Response {
+    if request.contains_key("x-requested-with")
+        && is_browser(request)
+        && let Some(challenge) = refusal.headers_mut().get_mut(header::WWW_AUTHENTICATE)
+    {
+        *challenge = HeaderValue::from_static(r#"xBasic realm="raftcache""#);
+    }
+    refusal
 }
 
 /// The host names under which a browser may reach this node, beside those of the routing table.

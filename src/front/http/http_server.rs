@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use prometheus::IntCounter;
 use tokio_util::sync::CancellationToken;
 
-use super::browser::{BrowserPolicy, is_browser};
+use super::browser::{BrowserPolicy, is_browser, without_password_prompt};
 use super::http_options::HttpOptions;
 use super::problem::Problem;
 use super::route_access::{category, sender};
@@ -97,7 +97,10 @@ async fn pass_gate<S: Execute>(
         let category = category(&head.method, head.uri.path()).unwrap_or(Category::UNLISTED);
         match sender(&head).admit(gate.service.auth(), category).await {
             Ok(()) => next.run(Request::from_parts(head, body)).await,
-            Err(error) => Problem::of(&error, &gate.service.table()).into_response(),
+            Err(error) => {
+                let refusal = Problem::of(&error, &gate.service.table()).into_response();
+                without_password_prompt(&head.headers, refusal)
+            }
         }
     } else {
         next.run(request).await

@@ -5,8 +5,11 @@
 //! [`idempotency`] derives its request id. Errors are rendered as a [`problem`].
 
 mod admin_alarms;
+mod admin_diagnosis;
 mod admin_nodes;
 mod admin_orders;
+mod admin_placement;
+pub mod admin_slowlog;
 mod batch;
 mod batch_operation;
 mod batch_results;
@@ -15,6 +18,8 @@ mod browser;
 mod cache;
 mod call_route;
 mod cluster_status;
+mod console;
+mod debug_pages;
 pub mod gather;
 mod handler;
 pub mod http_options;
@@ -69,15 +74,28 @@ pub fn router<S: Admin>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metr
         .route("/admin/check", post(admin_orders::check::<S>))
         .route("/admin/controller/recover", post(admin_orders::recover::<S>))
         .route("/admin/shards/recover", post(admin_orders::recover_shard::<S>))
+        .route("/admin/slowlog", get(admin_slowlog::list::<S>).delete(admin_slowlog::reset::<S>))
         .route("/admin/slots", post(admin_orders::change_slots::<S>))
+        .route("/admin/placement", get(admin_placement::page::<S>))
         .route("/admin/cluster/status", get(cluster_status::page::<S>))
         .route("/admin/upgrade", get(cluster_status::upgrade::<S>))
         .route("/admin/upgrade/finish", post(admin_orders::finish_upgrade::<S>))
+        .route("/admin/doctor", post(admin_diagnosis::doctor::<S>))
+        .route("/admin/log-level", get(admin_diagnosis::level).post(admin_diagnosis::set_level))
+        .route("/debug/pprof", get(debug_pages::index::<S>))
+        .route("/debug/pprof/", get(debug_pages::index::<S>))
+        .route("/debug/pprof/profile", get(debug_pages::profile::<S>))
+        .route("/debug/pprof/heap", get(debug_pages::heap::<S>))
+        .route("/debug/pprof/threads", get(debug_pages::threads::<S>))
         .route("/health", get(pages::health::<S>))
         .route("/live", get(pages::health::<S>))
         .route("/ready", get(pages::ready::<S>))
         .route("/metrics", get(pages::metrics_text::<S>))
         .route("/status", get(pages::status::<S>))
+        .route("/", get(console::redirect))
+        .route("/console", get(console::page))
+        .route("/console/", get(console::redirect))
+        .route("/console/{file}", get(console::file))
         .route("/openapi.json", get(openapi))
         // Covers the routes above only. Those below are about keys, which have versions.
         .route_layer(middleware::from_fn(unversioned))

@@ -13,12 +13,15 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         _ if path.starts_with("/cache/") => Category::Data,
         "/cache" | "/call" => Category::Data,
         "/health" | "/live" | "/ready" => Category::Probe,
+        "/" | "/console" => Category::Probe,
+        _ if path.starts_with("/console/") => Category::Probe,
         "/openapi.json" => Category::Connection,
         "/metrics" => Category::Metrics,
         "/status"
         | "/admin/alarms"
         | "/admin/nodes"
         | "/admin/cluster/status"
+        | "/admin/placement"
         | "/admin/upgrade"
             if reads =>
         {
@@ -30,9 +33,12 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         | "/admin/rebalance"
         | "/admin/check"
         | "/admin/slots"
+        | "/admin/slowlog"
         | "/admin/controller/recover"
         | "/admin/shards/recover"
         | "/admin/upgrade/finish" => Category::Admin(None),
+        "/admin/doctor" | "/admin/log-level" => Category::Admin(None),
+        _ if path.starts_with("/debug/pprof") => Category::Admin(None),
         _ => return None,
     })
 }

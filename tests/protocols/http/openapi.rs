@@ -41,7 +41,10 @@ fn template(path: &str) -> Option<&'static str> {
     for known in paths().keys() {
         let wanted = parts(known);
         let fits = wanted.len() == given.len()
-            && wanted.iter().zip(&given).all(|(w, g)| w == g || (w == "{key}" && !g.is_empty()));
+            && wanted
+                .iter()
+                .zip(&given)
+                .all(|(w, g)| w == g || (w.starts_with('{') && !g.is_empty()));
         // What has no variable is more exact.
         if fits && (found.is_none() || !known.contains('{')) {
             found = Some(known.as_str());
@@ -173,7 +176,7 @@ fn the_document_is_sound() {
                 let parameter = resolved(parameter);
                 assert!(parameter["name"].is_string() && parameter["schema"].is_object(), "{at}");
             }
-            let named = path.contains("{key}");
+            let named = path.contains('{');
             assert_eq!(item["parameters"].is_array(), named, "{at}: parameters of the path");
         }
     }
@@ -219,7 +222,7 @@ fn every_problem_has_its_place_in_the_document() {
 /// Every method on every path, and on some others: what is not documented is refused.
 pub async fn nothing_else_is_served(http: &Caller) {
     for path in paths().keys() {
-        let path = path.replace("{key}", "probe");
+        let path = path.replace("{key}", "probe").replace("{file}", "app.js");
         for method in METHODS {
             if operation(&path, method).is_some() {
                 continue;
@@ -235,7 +238,7 @@ pub async fn nothing_else_is_served(http: &Caller) {
         }
     }
     let others =
-        ["/", "/cache/", "/cache/a/", "/cache/a/b", "/cache/a/increment/b", "/admin", "/metrics/"];
+        ["/cache/", "/cache/a/", "/cache/a/b", "/cache/a/increment/b", "/admin", "/metrics/"];
     for path in others {
         http.get(path).await.is(404, "no_such_path");
     }
@@ -247,8 +250,13 @@ pub async fn nothing_else_is_served(http: &Caller) {
     assert_eq!(routes, documented);
 }
 
-/// What has no success on one node that is well; tests with several nodes ask for it.
-const ELSEWHERE: [&str; 2] = ["/admin/controller/recover", "/admin/shards/recover"];
+/// What has no success on one node that is well, or acts on the whole process; `tests/cluster` asks for it.
+const ELSEWHERE: [&str; 4] = [
+    "/admin/controller/recover",
+    "/admin/shards/recover",
+    "/admin/log-level",
+    "/debug/pprof/profile",
+];
 
 /// Every path and method of the document was asked for, successfully.
 pub fn all_was_asked_for() {

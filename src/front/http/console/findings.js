@@ -1,0 +1,172 @@
+// Decides what is wrong with a cluster, and what to do about it. Pure.
+
+import { compact, count, integer, named, percent, sentence } from "./format.js";
+import { rate } from "./history.js";
+
+/**
+ * @typedef {import("./types.js").Status} Status
+ * @typedef {import("./types.js").ClusterNode} ClusterNode
+ * @typedef {import("./types.js").Group} Group
+ * @typedef {"bad" | "warn" | "info" | "good"} Tone
+ */
+
+/**
+ * @typedef {object} Finding
+ * @property {Tone} tone
+ * @property {string} title
+ * @property {string} detail
+ * @property {string} advice Commands are in backticks. It holds no text from the server.
+ * @property {string} runbook A heading of docs/operate/runbook.md.
+ */
+
+/** Nodes answer at slightly different times, so a busy replica always seems a few entries behind. */
+export const LAG_HIGH = 1000;
+const FAILED_SHARE_HIGH = 0.05;
+
+/** @type {(replica: import("./types.js").Replica) => boolean} */
+export const isMissing = (replica) => replica.role === "unknown" || replica.role === "stopped";
+
+/** @type {(node: ClusterNode) => boolean} */
+export const isDrained = (node) => node.state === "draining" && node.holds === 0 && !node.controller;
+
+/** @type {(group: Group) => boolean} */
+const lacksQuorum = (group) =>
+  group.leader === null && 2 * group.replicas.filter(isMissing).length >= group.replicas.filter((it) => it.role !== "learner").length;
+
+/** @type {(groups: Group[]) => string} */
+const missingNodes = (groups) => named("node", [...new Set(groups.flatMap((it) => it.replicas.filter(isMissing).map(({ node }) => node)))]);
+
+/** @type {(status: Status) => (Finding | false)[]} */
+const ofShards = ({ shards, controller, answered_by }) => {
+  /** @type {(some: typeof shards) => string} */
+  const ids = (some) => named("shard", some.map((it) => it.shard));
+  const down = shards.filter(lacksQuorum);
+  const electing = shards.filter((it) => it.leader === null && !lacksQuorum(it));
+  const short = shards.filter((it) => it.leader !== null && it.replicas.some(isMissing));
+  const lagging = shards.filter((it) => it.replicas.some(({ role, lag }) => role === "follower" && Number(lag) > LAG_HIGH));
+  return [
+    shards.length === 0 && {
+      tone: "bad", title: "The cluster has not formed", detail: `Node ${answered_by} knows no shard, and serves no key.`,
+      advice: "Start all founding nodes. Check `cluster.seeds`, and that the peer ports are reachable.", runbook: "Joining the cluster",
+    },
+    down.length > 0 && {
+      tone: "bad", title: `No quorum in ${ids(down)}`, detail: `Requests for ${count(down.reduce((all, it) => all + it.slots, 0), "slot")} fail.`,
+      advice: `Bring back ${missingNodes(down)}. If they run, node ${answered_by} may be cut off: open the console of another node.`,
+      runbook: "Requests fail",
+    },
+    electing.length > 0 && {
+      tone: "bad", title: `No leader in ${ids(electing)}`, detail: "Most replicas answer. Requests wait for an election.",
+      advice: "Wait a few seconds. If this lasts, check the disks and the network between the nodes.", runbook: "Requests fail",
+    },
+    shards.length > 0 && controller.leader === null && {
+      tone: "warn", title: "The controller has no leader", detail: "Orders fail, and no replica or slot moves. Shards with a leader keep serving.",
+      advice: "Start the stopped nodes. Use `raftcache controller recover` only if their disks are lost for good.", runbook: "Force a new controller",
+    },
+    short.length > 0 && {
+      tone: "warn", title: `Replicas are missing in ${ids(short)}`, detail: "Their keys are served, but another failure may stop that.",
+      advice: `Stop no other node until the replicas of ${missingNodes(short)} are back or replaced.`, runbook: "Restart a node",
+    },
+    lagging.length > 0 && {
+      tone: "warn", title: `Replicas lag in ${ids(lagging)}`, detail: `A follower is more than ${integer(LAG_HIGH)} log entries behind.`,
+      advice: "Find its node under Shards. If the lag grows, check that node's disk, CPU and network.", runbook: "Requests are slow",
+    },
+  ];
+};
+
+/** @type {(messages: string[]) => string} */
+const summary = (messages) => messages.slice(0, 3).map(sentence).join(" ") + (messages.length > 3 ? ` And ${messages.length - 3} more.` : "");
+
+/** @type {(node: ClusterNode) => (Finding | false)[]} */
+const ofNode = (node) => {
+  const id = node.node;
+  return [
+    node.error !== null && !isDrained(node) && node.state !== "maintenance" && {
+      tone: "warn", title: `Node ${id} does not answer`, detail: sentence(node.error.replace(/^node \d+ is unreachable: /, "")),
+      advice: `Start it, or check the network. If its disk and address are gone for good, run \`raftcache node replace ${id}\`.`, runbook: "Replace a node",
+    },
+    node.error === null && !node.ready && {
+      tone: "warn", title: `Node ${id} is not ready`, detail: summary(node.not_ready_because),
+      advice: "A node that has just started needs a moment. Otherwise solve the problems above first, then read its log.", runbook: "Check health",
+    },
+    node.warnings.length > 0 && {
+      tone: "warn", title: `Node ${id} has a warning`, detail: summary(node.warnings),
+      advice: "Read its log, and run `raftcache doctor` on its machine.", runbook: "Look up a log message",
+    },
+    node.state === "maintenance" && {
+      tone: "info", title: `Node ${id} is in maintenance`, detail: "It keeps its replicas and leads no shard.",
+      advice: "When the work is done, rejoin it under Nodes.", runbook: "Take a node down for maintenance",
+    },
+    node.state === "draining" && !isDrained(node) && {
+      tone: "info", title: `Node ${id} is draining`, detail: `It still holds ${count(node.holds + Number(node.controller), "replica")}.`,
+      advice: "Keep it running, and follow the progress under Moves.", runbook: "Remove a node",
+    },
+    isDrained(node) && {
+      tone: "info", title: `Node ${id} is drained`, detail: "It holds no replica.",
+      advice: `Stop it, then run \`raftcache node remove ${id}\`.`, runbook: "Remove a node",
+    },
+  ];
+};
+
+/** @type {(alarm: import("./types.js").Alarm) => Finding} */
+export const ofAlarm = ({ kind, shard, generation, generation_before, replicas }) => {
+  if (kind === "majority_lost") {
+    const waits = generation === generation_before;
+    return {
+      tone: "bad", title: `Shard ${shard} lost its majority`, runbook: "Recover a shard",
+      detail: waits ? "It serves nothing until you recover it." : "It restarted empty: its keys and locks are gone.",
+      advice: `Run \`raftcache shard recover ${shard} --from NODE\` with a surviving node, or ${waits ? "pass `--empty`" : "refill the cache"}. Then acknowledge the alarm.`,
+    };
+  }
+  const where = replicas.length > 0 ? ` on ${named("node", replicas.map((it) => it.node))}` : "";
+  return kind === "digest_differs" ? {
+    tone: "bad", title: `A replica of shard ${shard} was corrupt`, detail: `The data${where} differed from what was written.`,
+    advice: "Test the machine's memory, or replace the node. Then acknowledge the alarm.", runbook: "Handle an alarm",
+  } : {
+    tone: "bad", title: `Alarm in shard ${shard}`, detail: `${kind}${where}.`, advice: "Run `raftcache alarm list`.", runbook: "Handle an alarm",
+  };
+};
+
+/**
+ * Each node raises this alarm by itself; one report is enough.
+ * @type {(status: Status) => Finding[]}
+ */
+export const ofStalledMove = (status) => status.nodes.filter((it) => it.move_stalled).slice(0, 1).map((node) => ({
+  tone: "warn", title: "A slot migration is stalled", detail: sentence(String(node.move_stalled)),
+  advice: "Restore the leaders of both shards, or run `raftcache migrations --cancel`. The alarm clears itself.", runbook: "Handle an alarm",
+}));
+
+/**
+ * The worst first.
+ * @type {(status: Status, readings: import("./history.js").Reading[]) => Finding[]}
+ */
+export const findings = (status, readings) => {
+  const failed = rate(readings, "requests_failed");
+  const share = failed / rate(readings, "requests");
+  /** @type {(Finding | false)[]} */
+  const all = [
+    ...status.nodes.filter((it) => it.error !== null).flatMap(ofNode),
+    ...ofShards(status),
+    ...status.alarms.map(ofAlarm),
+    ...ofStalledMove(status),
+    ...status.nodes.filter((it) => it.error === null).flatMap(ofNode),
+    failed >= 2 && share > FAILED_SHARE_HIGH && {
+      tone: "warn", title: "Requests fail", detail: `${percent(share)} of the requests end in an error, ${compact(failed)} per second.`,
+      advice: "Read the clients' errors. Under overload, `raftcache_requests_refused_total` names the limit.", runbook: "Requests fail",
+    },
+    status.nodes.some((it) => it.upgrade_pending) && {
+      tone: "info", title: "The upgrade is not finished", detail: "Every node has a build above the cluster's level.",
+      advice: "Run `raftcache upgrade finish` once you no longer need to roll back.", runbook: "",
+    },
+  ];
+  return ["bad", "warn", "info"].flatMap((tone) => all.flatMap((it) => (it && it.tone === tone ? [it] : [])));
+};
+
+/** @type {(status: Status, found: Finding[]) => {tone: Tone, word: string, detail: string}} */
+export const verdict = ({ shards }, found) => {
+  const led = shards.filter((it) => it.leader !== null).length;
+  if (led === 0) return { tone: "bad", word: "Unavailable", detail: "No shard has a leader." };
+  if (led < shards.length) return { tone: "bad", word: "Partly unavailable", detail: `Shards with a leader: ${led} of ${shards.length}.` };
+  if (found.some((it) => it.tone === "bad")) return { tone: "bad", word: "Alarm", detail: "Every shard is served, but data was lost or damaged." };
+  if (found.some((it) => it.tone === "warn")) return { tone: "warn", word: "Degraded", detail: "Every shard is served, but the cluster needs attention." };
+  return { tone: "good", word: "Healthy", detail: "Every shard has a leader and all its replicas. No alarm is active." };
+};

@@ -1,0 +1,60 @@
+// The page Moves: replicas that go to other nodes, and slots that go to other shards.
+
+import { h } from "./dom.js";
+import { ofStalledMove } from "./findings.js";
+import { bytes, count, groupName, integer, sum } from "./format.js";
+import { store } from "./store.js";
+import { badge, banner, card, empty, findingItem, progress, table } from "./widgets.js";
+
+/**
+ * @typedef {import("./types.js").Status} Status
+ * @typedef {import("./types.js").Placement} Placement
+ * @typedef {import("./dom.js").View} View
+ */
+
+const ROWS_MAX = 100;
+/** @type {Record<string, string>} */
+const PHASES = { running: "Copying", committed: "Cleaning up", aborted: "Rolling back" };
+
+/** @type {(label: string, done: number, total: number) => View} */
+const bar = (label, done, total) => h("div", {},
+  h("div.row.apart", {}, label, h("span.muted", {}, `${integer(done)} of ${integer(total)}`)), progress(label, done, total));
+
+/** @type {(status: Status, placement: Placement) => View} */
+const replicaMoves = (status, { moves }) => {
+  if (moves.length === 0) return card("Replicas", null, empty("No replica is moving", "Replicas move when a node joins, drains or stays silent."));
+  const rows = [...moves].sort((a, b) => Number(b.running) - Number(a.running)).slice(0, ROWS_MAX).map(({ shard, from, to, running }, key) => {
+    const group = status.shards.find((it) => it.shard === shard);
+    const blocked = status.nodes.some((it) => it.node === to && it.error !== null);
+    const state = blocked ? badge("warn", `Waits for node ${to}`) : running ? badge("info", "Moving") : badge("plain", "Queued");
+    return { key, cells: [groupName(shard), `Node ${from} → node ${to}`, state, bytes(group ? group.bytes : null)] };
+  });
+  return card("Replicas", `${count(moves.length, "move")} left`,
+    h("div.body", {}, bar("Moved while this console was open", store.movesPeak - moves.length, store.movesPeak)),
+    table(["Replica of", "Move", "State", ">Size"], rows));
+};
+
+/** @param {import("./types.js").SlotRange[]} ranges */
+const slotsIn = (ranges) => sum(ranges.map((it) => it.last - it.first + 1)) || 0;
+
+/** @type {(placement: Placement) => View} */
+const slotMoves = ({ ranges, slots: { left, migrations } }) => {
+  if (left + migrations.length === 0) return card("Slots", null, empty("No slot is migrating", "Slots migrate when you add, split or remove a shard."));
+  const targets = [...new Set(ranges.flatMap((it) => (it.target === undefined ? [] : [it.target])))].sort((a, b) => a - b);
+  return card("Slots", `${count(left, "slot")} left`,
+    h("div.body.stack", {}, targets.map((shard) => {
+      const owned = slotsIn(ranges.filter((it) => it.shard === shard && it.target === undefined));
+      return bar(`Slots of shard ${shard}`, owned, owned + slotsIn(ranges.filter((it) => it.target === shard)));
+    })),
+    migrations.length > 0 && table(["Migration", "Move", "State", "Slots"], migrations.map((it) => ({
+      key: it.migration,
+      cells: [it.migration, `Shard ${it.from} → shard ${it.to}`, badge("info", PHASES[it.phase]), h("span.clipped", { title: it.slots }, it.slots)],
+    }))));
+};
+
+/** @param {Status} status */
+export const movesPage = (status) => [
+  status.controller.leader === null && banner("warn", "Nothing moves while the controller has no leader."),
+  ofStalledMove(status).map((it) => h("ul.card", {}, findingItem(it))),
+  store.placement && [replicaMoves(status, store.placement), slotMoves(store.placement)],
+];

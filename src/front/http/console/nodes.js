@@ -1,0 +1,37 @@
+// The page Nodes.
+
+import { h } from "./dom.js";
+import { isDrained } from "./findings.js";
+import { bytes, compact, count, duration, integer, micros, UNKNOWN } from "./format.js";
+import { latency, latest, rate } from "./history.js";
+import { drain, rebalance, rejoin } from "./orders.js";
+import { badge, button, card, table } from "./widgets.js";
+
+const STATES = { draining: "Draining", maintenance: "Maintenance", silent: "Silent" };
+
+/** @param {import("./types.js").ClusterNode} node */
+const state = (node) => h("div.row", {},
+  node.error !== null ? badge("bad", "No answer") : node.ready ? badge("good", "Ready") : badge("warn", "Not ready"),
+  node.state !== "member" && badge("info", isDrained(node) ? "Drained" : STATES[node.state]),
+  node.warnings.length > 0 && h("a", { href: "#overview" }, count(node.warnings.length, "warning")));
+
+/** @param {import("./types.js").Status} status */
+export const nodesPage = (status) => card(count(status.nodes.length, "node"), button("Rebalance", rebalance), table(
+  ["Node", "State", "Zone", ">Replicas", ">Leads", ">Ops/s", ">p99", ">Clients", ">Memory", ">Uptime", ">Action"],
+  status.nodes.map((node) => {
+    const { node: id, counters } = node;
+    const isOut = node.state === "draining" || node.state === "maintenance";
+    return { key: id, cells: [
+      [h("strong", {}, `Node ${id}`), h("small", {}, node.http_addr)],
+      state(node),
+      node.zone || UNKNOWN,
+      [node.holds, node.controller && h("small", {}, "+ controller")],
+      status.shards.filter((it) => it.leader === id).length,
+      compact(rate(latest(id), "operations")),
+      micros(latency(latest(id), 0.99)),
+      integer(counters && counters.connections),
+      bytes(counters && counters.resident_bytes),
+      [duration(counters && counters.time_unix_ms - counters.started_unix_ms), node.version && h("small", {}, `v${node.version}`)],
+      isOut ? button("Rejoin", () => rejoin(id), `Rejoin node ${id}`) : button("Drain", () => drain(id), `Drain node ${id}`),
+    ] };
+  })));

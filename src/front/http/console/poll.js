@@ -1,0 +1,55 @@
+// Keeps the store up to date.
+
+import { ApiError, explain, messageOf, request } from "./api.js";
+import { record } from "./history.js";
+import { redraw, store, update } from "./store.js";
+
+const PAUSE_MS = 2000;
+
+/** @type {(status: import("./types.js").Status) => Promise<void>} */
+const refreshPlacement = async (status) => {
+  if (store.placement && store.placement.epoch === status.epoch && !store.placementFailure) return;
+  try {
+    const placement = await request("admin/placement");
+    const pending = placement.moves.length;
+    update({ placement, placementFailure: "", movesPeak: pending > 0 ? Math.max(store.movesPeak, pending) : 0 });
+  } catch (error) {
+    update({ placementFailure: messageOf(error) });
+  }
+};
+
+let newest = 0;
+
+/** Fetches the status once. Returns whether that succeeded. An answer that a later call has overtaken is dropped. */
+export const refresh = async () => {
+  const turn = ++newest;
+  try {
+    const status = await request("admin/cluster/status");
+    if (turn !== newest) return false;
+    record(status, Date.now());
+    update({ status, updatedMs: Date.now(), failure: "" });
+    await refreshPlacement(status);
+    return true;
+  } catch (error) {
+    if (turn !== newest) return false;
+    record(null, Date.now());
+    const failure = explain(error, "+info or +@admin");
+    if (error instanceof ApiError && error.unauthenticated) update({ signingIn: true, status: null, failure: store.user && "The user or the password is wrong, or the user is disabled." });
+    else if (error instanceof ApiError && error.denied) update({ signingIn: true, status: null, failure });
+    else update({ failure });
+    return false;
+  }
+};
+
+/**
+ * Rests during sign-in, because each refused request counts as a denial.
+ * @type {(loadPage: () => Promise<void>) => Promise<void>}
+ */
+export const poll = async (loadPage) => {
+  try {
+    if (!store.paused && !store.signingIn && (await refresh())) await loadPage();
+    redraw();
+  } finally {
+    setTimeout(() => poll(loadPage), PAUSE_MS);
+  }
+};

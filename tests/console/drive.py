@@ -1,0 +1,223 @@
+"""Drives the console in headless Chromium, on a cluster of four nodes that fail one after the other."""
+
+import argparse
+import base64
+import binascii
+import json
+import re
+import shutil
+import tempfile
+from pathlib import Path
+
+from playwright.sync_api import expect, sync_playwright
+
+from tests.libraries.cluster import PATIENCE_S, Cluster, Node, free_ports
+
+MARKUP = "<img src=x onerror=console.error(1)>"
+PAGES = ("Overview", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Slow log", "Keys")
+# The browser resolves no name, so it reaches only the nodes.
+BROWSER_FLAGS = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
+
+
+class Console:
+    def __init__(self, page, cluster):
+        self.page, self.cluster, self.errors = page, cluster, []
+        self.main, self.dialog = page.locator("main"), page.get_by_role("dialog")
+        page.set_default_timeout(PATIENCE_S * 1000)
+        page.on("pageerror", lambda error: self.errors.append(str(error)))
+        page.on("console", lambda line: self.errors.append(line.text) if line.type == "error" else None)
+
+    def get(self, path):
+        return json.loads(self.cluster.entry.request(path))
+
+    def call(self, *args):
+        encoded = [base64.b64encode(arg if isinstance(arg, bytes) else arg.encode()).decode() for arg in args]
+        assert json.loads(self.cluster.entry.request("/call", {"args_base64": encoded})) == {"reply": {"status": "OK"}}
+
+    def open(self, title):
+        self.page.locator("nav a", has_text=title).press("Enter")
+        expect(self.page.locator("h1")).to_have_text(title)
+
+    def button(self, name):
+        return self.main.get_by_role("button", name=name, exact=True)
+
+    def shows(self, text):
+        expect(self.main).to_contain_text(text)
+
+    def look_up(self, key, encoding="Text"):
+        self.page.select_option("[name=encoding]", encoding)
+        self.page.fill("[name=key]", key)
+        self.page.keyboard.press("Enter")
+
+    def plan(self, name, text):
+        self.button(name).press("Enter")
+        expect(self.dialog).to_contain_text(text)
+
+    def confirm(self):
+        self.dialog.locator(".primary:enabled").press("Enter")
+        self.shows("Accepted at")
+
+    def sign_in(self, user, password):
+        self.page.fill("[name=user]", user)
+        self.page.fill("[name=password]", password)
+        self.page.keyboard.press("Enter")
+
+
+def keys_and_values_stay_as_they_are(ui):
+    ui.open("Keys")
+    for key, value, shown in [
+        ("..", "18446744073709551615", "18446744073709551615"),
+        ("a/b?c#d%", "left\u202eright", r"left\u{202e}right"),
+        ("long", "€" * 6000, "€" * 5461),
+        (MARKUP, MARKUP, MARKUP),
+    ]:
+        ui.call("SET", key, value)
+        ui.look_up(key)
+        expect(ui.main.locator("pre")).to_have_text(shown)
+        expect(ui.main.locator("h2 code")).to_have_text(key)
+    expect(ui.main.locator("img")).to_have_count(0)
+    ui.call("SET", b"\0\xff{a}", b"\xfe\0A")
+    ui.look_up("00 FF 7b617d", "Hex")
+    ui.shows("fe 00 41")
+    ui.shows(f"{binascii.crc_hqx(b'a', 0) % 16384}, in shard")
+    ui.shows(ui.get("/cache/%00%FF%7Ba%7D")["version_str"])
+    ui.look_up("0", "Hex")
+    ui.shows("not hex")
+    ui.look_up("absent")
+    ui.shows("No such key")
+    ui.open("Slow log")
+    ui.shows(MARKUP)
+    expect(ui.main.locator("img")).to_have_count(0)
+
+
+def rates_include_other_nodes_and_keep_the_focus(ui):
+    ui.open("Nodes")
+    ui.button("Drain node 2").focus()
+    cell = ui.main.locator("tr", has_text="Node 2").locator("[data-name='Ops/s']")
+    ui.cluster.wait("a rate", lambda: ui.cluster.nodes[1].request("/cache/long") and re.search("[1-9]", cell.inner_text()))
+    expect(ui.button("Drain node 2")).to_be_focused()
+    figures = ui.page.evaluate("""async () => {
+        const { latency, rate } = await import("./console/history.js");
+        const before = { time_unix_ms: 0, requests: 0, latency_buckets: [] };
+        const now = { time_unix_ms: 2000, requests: 100, latency_buckets: [[100, 50], [200, 100]] };
+        const readings = [{ now, before }, { now, before }, { now, before: null }];
+        return [rate(readings, "requests"), latency(readings, 0.75)];
+    }""")
+    assert figures == [100, 150], figures
+
+
+def a_drain_waits_for_its_confirmation(ui):
+    ui.cluster.wait("node 4 to get its replicas", lambda: not ui.get("/admin/placement")["moves"])
+    ui.plan("Drain node 4", "node 4 → node")
+    ui.page.keyboard.press("Escape")
+    expect(ui.button("Drain node 4")).to_be_focused()
+    assert ui.get("/admin/nodes")["nodes"][3]["state"] == "member"
+    ui.plan("Drain node 4", "would move")
+    ui.confirm()
+    expect(ui.main.locator("tr", has_text="Node 4")).to_contain_text("Drained")
+    assert ui.get("/admin/nodes")["nodes"][3]["holds"] == 0
+
+
+def transfer_rebalance_and_add_a_shard(ui):
+    ui.open("Shards")
+    ui.plan("Transfer the leadership of shard 0", "would move")
+    (target,) = ui.dialog.locator("select").select_option(index=ui.dialog.locator("option").count() - 1)
+    ui.confirm()
+    ui.cluster.wait("the transfer", lambda: ui.get("/status")["table"]["shards"][0]["replicas"][0]["node"] == int(target))
+    ui.open("Nodes")
+    ui.plan("Rebalance", "would move")
+    ui.confirm()
+    ui.open("Shards")
+    ui.plan("Add a shard", "nodes 1, 2 and 3. 4,096 slots would migrate")
+    ui.confirm()
+    expect(ui.main.locator("tr", has_text="Shard 3")).to_contain_text("4,096")
+    expect(ui.main.locator(".ring .owned")).to_have_count(4)
+
+
+def a_killed_node_is_shown_and_no_error_is_logged(ui):
+    ui.cluster.nodes[2].kill()
+    ui.page.set_viewport_size({"width": 360, "height": 700})
+    ui.open("Overview")
+    ui.shows("Node 3 does not answer")
+    ui.shows("Degraded")
+    for title in PAGES:
+        ui.open(title)
+        assert ui.page.evaluate("document.documentElement.scrollWidth") <= 360, f"{title} is too wide"
+    assert ui.errors == []
+
+
+def a_user_signs_in_and_learns_which_right_is_missing(ui):
+    ui.cluster.wait("the controller", lambda: ui.get("/admin/cluster/status")["controller"]["leader"])
+    ui.call("ACL", "SETUSER", "viewer", "on", ">pässword", "+info", "+ttl", "+getrange", "%R~..")
+    ui.call("ACL", "SETUSER", "default", "off")
+    with ui.page.expect_response(lambda response: response.status == 401) as refused:
+        ui.sign_in("viewer", "wrong")
+    assert refused.value.headers["www-authenticate"].startswith("xBasic")
+    ui.shows("password is wrong")
+    ui.sign_in("viewer", "pässword")
+    ui.look_up("long")
+    ui.shows("read access to the key")
+    ui.open("Nodes")
+    ui.plan("Rebalance", "This needs a user with +@admin. Nothing was changed.")
+    expect(ui.dialog.locator(".primary")).to_be_disabled()
+    ui.page.keyboard.press("Escape")
+
+
+def a_lost_quorum_and_stale_figures_are_shown(ui):
+    ui.cluster.nodes[1].kill()
+    ui.open("Overview")
+    ui.shows("Bring back nodes 2 and 3")
+    ui.open("Keys")
+    ui.page.check("[name=stale]")
+    ui.look_up("..")
+    ui.shows("18446744073709551615")
+    ui.cluster.entry.kill()
+    ui.shows("These figures are stale")
+    ui.shows("Health unknown")
+    # Chromium itself logs each request that is refused or fails.
+    assert [it for it in ui.errors if not re.match("Failed to load resource: .*(401|403|net::)", it)] == []
+
+
+STEPS = (
+    keys_and_values_stay_as_they_are,
+    rates_include_other_nodes_and_keep_the_focus,
+    a_drain_waits_for_its_confirmation,
+    transfer_rebalance_and_add_a_shard,
+    a_killed_node_is_shown_and_no_error_is_logged,
+    a_user_signs_in_and_learns_which_right_is_missing,
+    a_lost_quorum_and_stale_figures_are_shown,
+)
+
+
+def drive(ui):
+    try:
+        ui.page.goto(f"http://{ui.cluster.entry.address['http']}/")
+        ui.shows("4 / 4")
+        for step in STEPS:
+            step(ui)
+            print(f"ok: {step.__name__}", flush=True)
+    except Exception as error:
+        error.add_note(f"logged: {ui.errors}\nshown: {ui.page.inner_text('body')[:4000]}")
+        raise
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--binary", required=True, type=Path)
+    binary, ports = parser.parse_args().binary.resolve(), free_ports()
+    expect.set_options(timeout=2 * PATIENCE_S * 1000)
+    with tempfile.TemporaryDirectory() as temporary, sync_playwright() as playwright:
+        directory = Path(temporary, "cluster")
+        cluster = Cluster(binary, 3, ports, directory)
+        cluster.settings["slowlog.threshold"] = "0s"
+        try:
+            cluster.start()
+            cluster.add(Node(4, ports, directory))
+            with playwright.chromium.launch(executable_path=shutil.which("chromium"), args=BROWSER_FLAGS) as browser:
+                drive(Console(browser.new_page(), cluster))
+        finally:
+            cluster.stop()
+
+
+if __name__ == "__main__":
+    main()
