@@ -15,7 +15,7 @@ ZONE = "zone-a"
 STATE = Path("/var/lib/test")
 RUNTIME = "/run/containerd/containerd.sock"
 # The kubelet writes these, and they belong to the whole host. So it gets files in their place.
-HOST_SETTINGS = "vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops".split()
+HOST_SETTINGS = ["vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops"]
 HOST_SETTINGS += ["kernel/keys/root_maxkeys", "kernel/keys/root_maxbytes"]
 
 

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method};
 use raftcache_client::Security;
 use serde_json::{Value, json};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
 use crate::cli::exit::Error;
 use crate::cli::http_client::HttpClient;
@@ -104,7 +106,10 @@ impl Pod {
     /// Records an event of the pod: Kubernetes shows no output of a running hook. `kind` is `Normal` or `Warning`.
     pub(super) async fn report(&self, kind: &str, reason: &str, message: &str) {
         let Pod { namespace, args: PodArgs { pod, pod_uid, .. }, .. } = self;
+        let mut time = String::new();
+        SystemTime.format_time(&mut Writer::new(&mut time)).expect("a string takes any text");
         let event = json!({
+            "firstTimestamp": time, "lastTimestamp": time, "count": 1,
             "metadata": {"generateName": format!("{pod}.stop-")},
             "involvedObject": {
                 "apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": pod, "uid": pod_uid,
