@@ -85,7 +85,7 @@ def check_data(cluster, prometheus, queries):
     del missing[ALERTS_PANEL]
 
     def without_data():
-        run(cluster.binary, "call", f"--addr={cluster.entry.address['grpc']}", "--timeout-ms=30000", "EVAL", "return 1", "1", "k")
+        cluster.entry.request("/call", {"args": ["EVAL", "return 1", 1, "k"]})
         for name, (query, labels) in list(missing.items()):
             if any(math.isfinite(value) and set(labels) <= set(found) for found, value in prometheus.query(query)):
                 del missing[name]
@@ -156,7 +156,8 @@ def check_cluster(binary, until_firing):
         stack.enter_context(prometheus.running(directory, cluster.nodes))
         cluster.start()
         queries = dashboard_queries(cluster.entry)
-        load = [f"--addr={cluster.entry.address['grpc']}", "--reads=0.5", "--rate=100", "--keys=100", "--no-fill", "--duration=600"]
+        load = ["--via=resp", f"--addr={cluster.entry.address['resp']}", "--connections=2", "--callers=8"]
+        load += ["--reads=0.5", "--rate=100", "--keys=100", "--no-fill", "--duration=600"]
         with background(directory / "load.log", binary, "bench", *load):
             expect("targets up", lambda: prometheus.values("up"), [1] * 3)
             check_data(cluster, prometheus, queries)
