@@ -47,14 +47,23 @@ pub enum Change {
     Replace,
 }
 
-/// The response to an order that has a dry run.
+/// The response to a `NodeOrder`.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
-pub enum OrderAnswer<State, Plan = MovesPage> {
-    /// The state after the order.
-    Changed(State),
+pub enum NodeAnswer {
+    /// The nodes as they are then.
+    Changed(NodesPage),
     /// Of a dry run.
-    Planned(Plan),
+    Planned(MovesPage),
+}
+
+/// The state after an order; for a dry run, the unchanged state and the plan.
+#[derive(Clone, Debug, Serialize)]
+pub struct WithPlan<State, Plan> {
+    #[serde(flatten)]
+    state: State,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plan: Option<Plan>,
 }
 
 /// Transfers a shard's leadership: `/admin/leaders`.
@@ -168,7 +177,7 @@ impl NodeOrder {
         self,
         service: &impl Admin,
         deadline: Instant,
-    ) -> Result<OrderAnswer<NodesPage>, Error> {
+    ) -> Result<NodeAnswer, Error> {
         let node = node_id("node", self.node)?;
         let accept_data_loss = self.accept_data_loss;
         if accept_data_loss && self.change != Change::Replace {
@@ -183,10 +192,10 @@ impl NodeOrder {
         };
         let order = Order::ChangeNode(ChangeNode { node, change });
         if self.dry_run {
-            return Ok(OrderAnswer::Planned(MovesPage::planned(service, Some(order))?));
+            return Ok(NodeAnswer::Planned(MovesPage::planned(service, Some(order))?));
         }
         let table = service.order(order, deadline).await?;
-        Ok(OrderAnswer::Changed(NodesPage::new(&table)))
+        Ok(NodeAnswer::Changed(NodesPage::new(&table)))
     }
 }
 
@@ -199,13 +208,14 @@ impl LeaderOrder {
         self,
         service: &impl Admin,
         deadline: Instant,
-    ) -> Result<OrderAnswer<ShardsPage>, Error> {
+    ) -> Result<WithPlan<ShardsPage, MovesPage>, Error> {
         let node = node_id("node", self.node)?;
         let order = Order::TransferLeader(TransferLeader { shard: shard_id(self.shard)?, node });
         if self.dry_run {
-            return Ok(OrderAnswer::Planned(MovesPage::planned(service, Some(order))?));
+            let plan = Some(MovesPage::planned(service, Some(order))?);
+            return Ok(WithPlan { state: ShardsPage::new(&service.table()), plan });
         }
-        Ok(OrderAnswer::Changed(ShardsPage::new(&*service.order(order, deadline).await?)))
+        Ok(WithPlan { state: ShardsPage::new(&*service.order(order, deadline).await?), plan: None })
     }
 }
 
@@ -236,11 +246,12 @@ impl SlotsOrder {
         self,
         service: &impl Admin,
         deadline: Instant,
-    ) -> Result<OrderAnswer<SlotsPage, SlotsPlan>, Error> {
+    ) -> Result<WithPlan<SlotsPage, SlotsPlan>, Error> {
         if self.dry_run {
-            return Ok(OrderAnswer::Planned(self.plan(service).await?));
+            let plan = Some(self.plan(service).await?);
+            return Ok(WithPlan { state: SlotsPage::new(&service.table()), plan });
         }
-        Ok(OrderAnswer::Changed(SlotsPage::new(&*self.execute(service, deadline).await?)))
+        Ok(WithPlan { state: SlotsPage::new(&*self.execute(service, deadline).await?), plan: None })
     }
 
     async fn plan(self, service: &impl Admin) -> Result<SlotsPlan, Error> {

@@ -89,13 +89,13 @@ async fn dry_runs(http: &Caller, owned: u64) {
     let split = plan("/admin/slots", json!({ "split": 1 })).await.json();
     let half = owned.div_ceil(2);
     let sources = json!([{ "shard": 1, "slots": half }]);
-    assert_eq!(split, json!({ "new_shards": [[1]], "slots": half, "sources": sources }));
-    assert_eq!(plan("/admin/slots", json!({ "add": 4 })).await.json()["slots"], 8192);
-    assert_eq!(plan("/admin/slots", json!({ "remove": 1 })).await.json()["slots"], owned);
+    assert_eq!(split["plan"], json!({ "new_shards": [[1]], "slots": half, "sources": sources }));
+    assert_eq!(plan("/admin/slots", json!({ "add": 4 })).await.json()["plan"]["slots"], 8192);
+    assert_eq!(plan("/admin/slots", json!({ "remove": 1 })).await.json()["plan"]["slots"], owned);
     plan("/admin/slots", json!({ "split": 99 })).await.names("shard");
     plan("/admin/leaders", json!({ "shard": 99, "node": 1 })).await.names("shard");
     let same = plan("/admin/leaders", json!({ "shard": 0, "node": 1 })).await.json();
-    assert_eq!(same["leaders"], json!([]));
+    assert_eq!(same["plan"]["leaders"], json!([]));
     let after = http.get("/admin/placement").await.json();
     assert_eq!((&after["ranges"], &after["slots"]), (&before["ranges"], &before["slots"]));
 }

@@ -58,12 +58,13 @@ export const rebalance = () => openOrder({
 
 /** @type {(shard: number, nodes: number[]) => void} */
 export const transfer = (shard, nodes) => openOrder({
-  title: `Transfer the leadership of shard ${shard}`, verb: "Transfer", path: "admin/leaders", body: { shard, node: nodes[0] }, showPlan: movesPlan,
+  title: `Transfer the leadership of shard ${shard}`, verb: "Transfer", path: "admin/leaders", body: { shard, node: nodes[0] },
+  showPlan: ({ plan }) => movesPlan(plan),
   effect: "The choice lasts until replicas move or you rebalance. A failed transfer costs at most one election.", nodes,
 });
 
 export const addShard = () => openOrder({
-  title: "Add a shard", verb: "Add", path: "admin/slots", body: { add: 1 }, showPlan: slotsPlan,
+  title: "Add a shard", verb: "Add", path: "admin/slots", body: { add: 1 }, showPlan: ({ plan }) => slotsPlan(plan),
   effect: "It takes its share of the slots while clients keep working. It needs memory on each of its nodes.",
 });
 
