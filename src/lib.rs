@@ -16,6 +16,8 @@
 //! L4  raft                    every openraft type: replica, batcher, read barrier
 //! L3  storage, transport      write-ahead log and snapshot files; connections to peers
 //! L2  auth, tls, reply_budget users; certificates; the memory that unsent replies may hold
+//!     trace                   the stages of a request: spans and the slow log
+//!     diagnostics             CPU profiles, threads, the log filter at run time
 //! L1  metrics                 every metric of a node
 //! L0  runtime                 clocks, tasks, watches
 //! ```
@@ -44,6 +46,7 @@ pub mod auth;
 pub mod cli;
 pub mod config;
 pub mod controller;
+pub mod diagnostics;
 pub mod front;
 pub mod metrics;
 pub mod node;
@@ -54,6 +57,7 @@ pub mod service;
 pub mod storage;
 pub mod telemetry;
 pub mod tls;
+pub mod trace;
 pub mod transport;
 
 /// The old path of the crate `raftcache-client`. New programs depend on that crate.

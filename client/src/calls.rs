@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use http::HeaderValue;
 use raftcache_common::limits::MESSAGE_BYTES_MAX;
 use raftcache_common::slot::Slot;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -16,11 +17,12 @@ use super::node::Node;
 use super::options::Options;
 use super::requests::Consistency;
 use super::router::{Choice, Router};
-use super::security::Security;
+use super::security::{Security, invalid};
 use super::sessions::Sessions;
 use crate::Outcome;
 use crate::shared::clock::{Instant, now};
 use crate::shared::task;
+use crate::shared::traceparent::Traceparent;
 
 #[derive(Debug)]
 pub(super) struct Inner {
@@ -37,6 +39,8 @@ pub(super) struct Inner {
 pub struct Client {
     pub(super) inner: Arc<Inner>,
     pub(super) deadline: Duration,
+    /// Only of a sampled trace.
+    pub(super) traceparent: Option<Arc<HeaderValue>>,
 }
 
 /// A client's counters.
@@ -142,13 +146,30 @@ impl Client {
         let deadline = options.deadline;
         let sessions = Sessions::default();
         let inner = Inner { options, router, sessions, _fresh: cancel.drop_guard() };
-        Ok(Client { inner: Arc::new(inner), deadline })
+        Ok(Client { inner: Arc::new(inner), deadline, traceparent: None })
     }
 
     /// A clone with another deadline for each operation, including retries and backoff.
     #[must_use]
     pub fn within(&self, deadline: Duration) -> Client {
         Client { deadline, ..self.clone() }
+    }
+
+    /// A clone whose operations belong to the caller's trace, given as a W3C `traceparent`.
+    ///
+    /// Operations of a sampled trace go as unary calls, which carry the header. The others stay on the shared stream,
+    /// without it.
+    ///
+    /// # Errors
+    /// `invalid_argument` if the text is no `traceparent`.
+    pub fn with_traceparent(&self, traceparent: &str) -> Result<Client, Error> {
+        let expected =
+            "expected 00-<32 hex digits>-<16 hex digits>-<2 hex digits>, with ids other than 0";
+        let parsed =
+            Traceparent::parse(traceparent).ok_or_else(|| invalid("traceparent", expected))?;
+        let header =
+            || Arc::new(HeaderValue::try_from(parsed.to_string()).expect("hex digits are ASCII"));
+        Ok(Client { traceparent: parsed.is_sampled.then(header), ..self.clone() })
     }
 
     /// The counters of this client and all its clones.

@@ -20,10 +20,11 @@ async fn attempt(
     router: Arc<Router>,
     choice: Choice,
     task: Task,
+    traceparent: Option<Arc<http::HeaderValue>>,
     until: Instant,
 ) -> Result<Answer, Failure> {
     router.counts.attempts.fetch_add(1, Ordering::Relaxed);
-    match choice.node.call(task.ask, until).await {
+    match choice.node.call(task.ask, traceparent, until).await {
         Ok((answer, epoch)) => {
             router.saw_epoch(epoch);
             Ok(answer)
@@ -67,8 +68,15 @@ impl Client {
         if made > 0 {
             router.counts.retries.fetch_add(1, Ordering::Relaxed);
         }
-        let asked =
-            |choice: &Choice| attempt(Arc::clone(router), choice.clone(), task.clone(), until);
+        let asked = |choice: &Choice| {
+            attempt(
+                Arc::clone(router),
+                choice.clone(),
+                task.clone(),
+                self.traceparent.clone(),
+                until,
+            )
+        };
         let Some(after) = self.inner.options.hedge_after.filter(|_| task.hedge) else {
             return asked(choice).await;
         };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use http::HeaderValue;
 use parking_lot::Mutex;
 use raftcache_common::limits::READS_REPLY_BYTES_MAX;
 use tokio::sync::Semaphore;
@@ -74,8 +75,7 @@ impl Node {
             options.attempt
         };
         let connection = |channel: Channel| Connection {
-            client: CacheServiceClient::new(channel.clone())
-                .max_decoding_message_size(ANSWER_BYTES_MAX),
+            client: client_of(channel.clone()),
             channel,
             lane: Mutex::new(None),
             opening: tokio::sync::Mutex::new(()),
@@ -134,15 +134,21 @@ impl Node {
     }
 
     /// One attempt of an operation.
-    pub(crate) async fn call(&self, ask: Ask, until: Instant) -> Result<Answered, Failure> {
+    pub(crate) async fn call(
+        &self,
+        ask: Ask,
+        traceparent: Option<Arc<HeaderValue>>,
+        until: Instant,
+    ) -> Result<Answered, Failure> {
         let connection = self.connection();
-        // Blocking requests could occupy the whole stream, so each goes as a unary call.
-        let waits = ask.waits();
+        // Blocking requests could occupy the whole stream, so each goes as a unary call. So does a request with
+        // a header of its own.
+        let is_alone = ask.waits() || traceparent.is_some();
         let result = match ask {
-            Ask::One(operation) if self.call_mode == CallMode::Pipeline && !waits => {
+            Ask::One(operation) if self.call_mode == CallMode::Pipeline && !is_alone => {
                 connection.pipeline(operation, until, self.in_flight_max).await
             }
-            ask => connection.unary(ask, until).await,
+            ask => connection.unary(ask, traceparent, until).await,
         };
         let opened = self.note(result.as_ref().err());
         if opened {
@@ -172,8 +178,17 @@ impl Node {
     }
 }
 
+fn client_of(channel: Channel) -> CacheServiceClient<Channel> {
+    CacheServiceClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+}
+
 impl Connection {
-    async fn unary(&self, ask: Ask, until: Instant) -> Result<Answered, Failure> {
+    async fn unary(
+        &self,
+        ask: Ask,
+        traceparent: Option<Arc<HeaderValue>>,
+        until: Instant,
+    ) -> Result<Answered, Failure> {
         // Servers limit the calls on one connection. One more would queue unseen, and the node would seem silent.
         let _place = if ask.waits() {
             let full = |_| Failure::too_many("as many wait for fills as may on one connection");
@@ -181,7 +196,11 @@ impl Connection {
         } else {
             None
         };
-        ask::call(self.client.clone(), ask, until).await
+        let client = match traceparent {
+            Some(header) => client_of(self.channel.with_traceparent(header)),
+            None => self.client.clone(),
+        };
+        ask::call(client, ask, until).await
     }
 
     async fn pipeline(

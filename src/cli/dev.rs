@@ -14,6 +14,7 @@ use super::{cert, signals};
 use crate::config::dev_cluster::DevOptions;
 use crate::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, deprecated};
 use crate::node;
+use crate::trace::{Collector, Ratio};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -56,6 +57,12 @@ pub struct Args {
     /// Use TLS on every port and require a password; creates both in the subdirectory tls of the data directory
     #[arg(long)]
     tls: bool,
+    /// Send a trace of every request to this collector of OTLP over gRPC, for example http://127.0.0.1:4317
+    #[arg(long, value_name = "URL", value_parser = |url: &str| Collector::parse(url).map(|_| url.to_owned()))]
+    tracing_endpoint: Option<String>,
+    /// off, error, warn, info or debug
+    #[arg(long, value_name = "LEVEL", conflicts_with = "log_filter", value_parser = Log::filter_of_level)]
+    log_level: Option<String>,
     /// Log filter, for example info,raftcache::raft=debug
     #[arg(long, value_name = "DIRECTIVES", default_value = "warn,openraft=error")]
     log_filter: String,
@@ -123,10 +130,15 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         drop_busy_cluster_ports(&mut configs);
     }
     check_ports(&configs)?;
+    if let Some(endpoint) = &args.tracing_endpoint {
+        for Config { tracing, .. } in &mut configs {
+            (tracing.endpoint, tracing.sample_ratio) = (endpoint.clone(), Ratio::percent(100));
+        }
+    }
     if args.tls {
         secure(&mut configs, &options.data_dir)?;
     }
-    let mut log = Log { filter: args.log_filter, ..Log::default() };
+    let mut log = Log { filter: args.log_level.unwrap_or(args.log_filter), ..Log::default() };
     let mut warnings = log.normalize();
     warnings.extend(crate::config::ignored_by_dev());
     let (old_flag, new_flag) = SHARD_BYTES_FLAG;
@@ -135,7 +147,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     crate::telemetry::init(&log).context("cannot set up logging")?;
     crate::telemetry::warn_of_settings(&warnings);
     crate::node::open_files::raise();
-    announce(&configs, &options);
+    announce(&configs, &options, args.tls);
     // All nodes are in this process, each on a runtime of its own.
     signals::run_until_signal(&Runtime::default(), |cancel| node::dev::run(configs, cancel))?;
     Ok(ExitCode::SUCCESS)
@@ -164,7 +176,7 @@ fn secure(configs: &mut [Config], data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn announce(configs: &[Config], options: &DevOptions) {
+fn announce(configs: &[Config], options: &DevOptions, tls: bool) {
     for config in configs {
         println!(
             "node {}: gRPC {}  HTTP {}  Redis {}  Redis Cluster {}  peers {}",
@@ -178,6 +190,10 @@ fn announce(configs: &[Config], options: &DevOptions) {
                 .map_or("off (see --resp-cluster-port)".to_owned(), |addr| addr.to_string()),
             config.listen.peer
         );
+    }
+    if let Some(first) = configs.first() {
+        let scheme = if tls { "https" } else { "http" };
+        println!("console: {scheme}://{}/console", first.listen.http);
     }
     if let Some(notice) = replication_notice(options) {
         println!("{notice}");

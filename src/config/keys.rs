@@ -115,6 +115,7 @@ impl Config {
             bounds("memory", &self.memory),
             bounds("runtime", &self.runtime),
             bounds("shutdown", &self.shutdown),
+            bounds("slowlog", &self.slowlog),
         ];
         sections.into_iter().flatten()
     }

@@ -14,7 +14,7 @@ use super::names::{SHARD_BYTES_FLAG, closest, deprecated, new_name, retired, wit
 use super::security::{SECRET_KEYS, readings_of, secret_problem};
 use super::spelling::{self, readings};
 use super::variables::{self, VariableKind, variable};
-use super::{Config, Error, Problem, data_dir, short, toml_file};
+use super::{Config, Error, Problem, data_dir, otel, short, toml_file};
 
 /// The inputs of a configuration. The environment is passed in, so that tests have their own.
 #[derive(Clone, Debug, Default)]
@@ -116,6 +116,7 @@ impl Loaded {
 pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     let mut reader =
         SourceReader { defaults: Config::default().values(), ..SourceReader::default() };
+    reader.otel(&sources.env);
     let is_file_readable = sources.file.as_ref().is_none_or(|path| reader.file(path));
     let short_names = reader.short_names(&sources.env);
     for (name, value) in &sources.env {
@@ -209,6 +210,18 @@ impl SourceReader {
             self.assign(&key, &[value], origin.clone());
         }
         true
+    }
+
+    /// Reads the variables of OpenTelemetry. Every other source wins.
+    fn otel(&mut self, env: &[(String, String)]) {
+        match otel::settings(env) {
+            Ok(settings) => {
+                for (key, name, value) in settings {
+                    self.set(key, &[value.into()], ValueSource::Variable(name.to_owned()));
+                }
+            }
+            Err(warning) => self.ignored.push(warning),
+        }
     }
 
     /// Reads the variable names of other caches, and returns whether they are enabled. The full names win.

@@ -16,6 +16,7 @@ mod keys;
 mod load;
 mod log_filter;
 mod names;
+mod otel;
 mod print;
 mod rules;
 mod sections;

@@ -145,6 +145,7 @@ impl Config {
         ORDER.into_iter().for_each(|order| check.order(order));
         self.check_sums(&mut check);
         self.check_security(&mut check);
+        self.check_tracing(&mut check);
         check.problems
     }
 

@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::auth::AuthSettings;
 use crate::controller::Cluster;
+use crate::diagnostics::DebugOptions;
 use crate::front::front_handle::Shutdown;
 use crate::front::front_limits::ClientLimits;
 use crate::front::http::http_options::HttpOptions;
@@ -22,6 +23,7 @@ use crate::raft::settings::RaftSettings;
 use crate::runtime::watchdog;
 use crate::service::{AdmissionLimits, ForwardLimits};
 use crate::tls::TlsSettings;
+use crate::trace::{SlowLogSettings, TraceSettings};
 use crate::transport::transport_options::PeerOptions;
 
 /// The whole configuration of one node.
@@ -58,9 +60,12 @@ pub struct Config {
     /// Memory limit and memory verification.
     pub memory: Memory,
     pub metrics: MetricsOptions,
+    pub tracing: TraceSettings,
+    pub slowlog: SlowLogSettings,
     pub runtime: Runtime,
     pub shutdown: Shutdown,
     pub log: Log,
+    pub debug: DebugOptions,
 }
 
 /// Which failures an acknowledged write survives, and what a node keeps across a restart.

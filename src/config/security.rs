@@ -9,7 +9,7 @@ use crate::transport::cluster_secret::ClusterSecret;
 use crate::transport::peer_security::PeerSecurity;
 
 /// The keys whose values no message contains.
-pub(super) const SECRET_KEYS: [&str; 2] = ["auth.password", "cluster.secret"];
+pub(super) const SECRET_KEYS: [&str; 3] = ["auth.password", "cluster.secret", "tracing.headers"];
 /// Printed instead of a secret.
 pub(super) const HIDDEN: &str = "<hidden>";
 
@@ -28,6 +28,9 @@ pub(super) fn readings_of(key: &str, text: &str) -> Vec<Value> {
 
 /// Why `key` cannot have `value`, if the message must not contain the value.
 pub(super) fn secret_problem(key: &str, value: &Value) -> Option<&'static str> {
+    if key == "tracing.endpoint" && value.to_string().contains('@') {
+        return Some("holds credentials: put them in tracing.headers");
+    }
     if !is_secret(key) {
         let is_pem = key.starts_with("tls.") && value.to_string().contains("-----BEGIN");
         return is_pem.then_some("holds PEM text, but must name a file");

@@ -341,6 +341,7 @@ fn old_defaults_are_the_present_ones() {
         "cluster.secret",
         "cluster.secret_file",
         "cluster.secret_required",
+        "debug.profiling",
         "http.allowed_hosts",
         "limits.script_memory_max",
         "limits.script_size_max",
@@ -355,6 +356,8 @@ fn old_defaults_are_the_present_ones() {
         "raft.snapshot_rate_max",
         "shutdown.heal_timeout",
         "shutdown.quiet",
+        "slowlog.entries_max",
+        "slowlog.threshold",
         "tls.ca",
         "tls.cert",
         "tls.grpc",
@@ -362,6 +365,10 @@ fn old_defaults_are_the_present_ones() {
         "tls.key",
         "tls.peer",
         "tls.resp",
+        "tracing.endpoint",
+        "tracing.headers",
+        "tracing.sample_ratio",
+        "tracing.service_name",
     ];
     assert_eq!(old.len() + since.len(), now.len(), "a key that is new since stands here");
     for (name, new) in RENAMED {

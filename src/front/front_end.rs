@@ -4,22 +4,27 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge};
+use raftcache_client::shared::traceparent::Traceparent;
 use raftcache_core::acl::{Access, Rights};
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::database::client_key;
 use raftcache_core::types::{
-    Answer, CallerRequestId, Error, Keys, OperationKind, Reason, ShardAnswer, ShardOp,
+    Answer, CallerRequestId, Error, Keys, NodeId, OperationKind, Reason, ShardAnswer, ShardOp,
 };
 use tracing::{Instrument as _, Span};
 
 use super::FrontLimits;
 use super::access::{Authorization, Sender};
 use super::socket::activity::Activity;
+use crate::auth::User;
 use crate::metrics::Metrics;
 use crate::reply_budget::ReplyBudget;
-use crate::runtime::clock::{Instant, now};
+use crate::runtime::clock::{Clock, Instant, SystemClock, now};
 use crate::runtime::task;
 use crate::service::{Execute, Operation, Request, Response};
+use crate::trace::{RequestSummary, SlowRequest, Timeline, Tracer};
 
 /// A reply is due this long before the caller's time-out (at most an eighth of it), so that the caller gets the
 /// true outcome.
@@ -36,6 +41,8 @@ pub type Checked = (Operation, Option<CallerRequestId>);
 pub struct FrontEnd<S> {
     pub service: Arc<S>,
     pub limits: FrontLimits,
+    pub tracer: Arc<Tracer>,
+    protocol: &'static str,
     /// Histograms by operation and outcome, resolved when first needed.
     seconds: Vec<[OnceLock<Histogram>; 4]>,
     all_seconds: HistogramVec,
@@ -53,6 +60,14 @@ pub struct Call<'a> {
     /// The connection it came on, if that is known.
     pub activity: Option<&'a Activity>,
     pub authorization: Authorization<'a>,
+    /// The Redis command, where the caller sent one. Spans and the slow log show it instead of the kind of operation.
+    pub command: Option<&'static str>,
+    pub client: Option<&'a dyn NamedClient>,
+}
+
+/// A client that may have given itself a name.
+pub trait NamedClient: Sync + std::fmt::Debug {
+    fn name(&self) -> String;
 }
 
 impl<'a> Call<'a> {
@@ -72,34 +87,97 @@ const OK: usize = 0;
 const CANCELLED: usize = 3;
 
 /// One call while it runs; counts it when dropped, also when the caller went away.
-struct Running<'a> {
-    seconds: &'a [OnceLock<Histogram>; 4],
-    all_seconds: &'a HistogramVec,
+struct Running<'a, S> {
+    front: &'a FrontEnd<S>,
+    call: &'a Call<'a>,
     kind: OperationKind,
-    in_flight: &'a IntGauge,
     started: Instant,
     outcome: usize,
+    /// The outcome and the reason of the first error, also if only a part of the request failed.
+    failure: Option<(&'static str, &'static str)>,
+    first_key: Option<Bytes>,
+    operations: usize,
+    /// The user that a header proved.
+    authorized: Option<Arc<User>>,
+    timeline: Timeline,
 }
 
-impl Drop for Running<'_> {
+impl<S> Drop for Running<'_, S> {
     fn drop(&mut self) {
-        self.in_flight.dec();
-        let seconds = self.seconds[self.outcome].get_or_init(|| {
-            self.all_seconds.with_label_values(&[self.kind.name(), OUTCOMES[self.outcome]])
+        let (front, ended) = (self.front, now());
+        front.in_flight.dec();
+        let seconds = front.seconds[self.kind as usize][self.outcome].get_or_init(|| {
+            front.all_seconds.with_label_values(&[self.kind.name(), OUTCOMES[self.outcome]])
         });
-        seconds.observe((now() - self.started).as_secs_f64());
+        seconds.observe((ended - self.started).as_secs_f64());
+        let is_slow = front.tracer.slow_log.is_slow(ended - self.call.arrived);
+        if is_slow || self.timeline.trace_id().is_some() {
+            self.record(ended, is_slow);
+        }
+    }
+}
+
+impl<S> Running<'_, S> {
+    #[cold]
+    fn record(&self, ended: Instant, is_slow: bool) {
+        let (call, tracer) = (self.call, &self.front.tracer);
+        let summary = RequestSummary {
+            protocol: self.front.protocol,
+            command: call.command.unwrap_or(self.kind.name()),
+            operations: self.operations,
+            client: call.activity.and_then(|activity| activity.client.address.get().copied()),
+            outcome: self.failure.map_or(OUTCOMES[self.outcome], |(outcome, _)| outcome),
+            error: self.failure.map(|(_, reason)| reason),
+            arrived: call.arrived,
+            started: self.started,
+            ended,
+        };
+        tracer.end_request(&self.timeline, &summary);
+        if !is_slow {
+            return;
+        }
+        let user = match call.authorization {
+            Authorization::Checked(user) => user,
+            Authorization::Header(_) => self.authorized.as_deref(),
+        };
+        tracer.slow_log.push(SlowRequest {
+            summary,
+            time_ms: SystemClock.wall_ms(),
+            key: self.first_key.as_deref().map(client_key).map(SlowRequest::shortened),
+            client_name: call.client.map(NamedClient::name).unwrap_or_default(),
+            user: user.map(|user| user.name().to_owned()),
+            trace_id: self.timeline.trace_id().or_else(|| call.trace.and_then(trace_id)),
+            last_wait: self.timeline.last,
+        });
     }
 }
 
 impl<S: Execute> FrontEnd<S> {
-    pub fn new(service: Arc<S>, limits: FrontLimits, metrics: &Metrics) -> Self {
+    pub fn new(
+        protocol: &'static str,
+        service: Arc<S>,
+        limits: FrontLimits,
+        metrics: &Metrics,
+    ) -> Self {
         let seconds =
             OperationKind::ALL.iter().map(|_| std::array::from_fn(|_| OnceLock::new())).collect();
         let all_seconds = metrics.request_seconds.clone();
         let refused = "connection_requests";
         let refused_on_connection = metrics.refused.with_label_values(&[refused]);
         let in_flight = metrics.in_flight.clone();
-        FrontEnd { service, limits, seconds, all_seconds, in_flight, refused_on_connection }
+        let own =
+            || Tracer::new(NodeId::default(), &Default::default(), Default::default(), 0, metrics);
+        let tracer = service.tracer().unwrap_or_else(own);
+        FrontEnd {
+            service,
+            limits,
+            tracer,
+            protocol,
+            seconds,
+            all_seconds,
+            in_flight,
+            refused_on_connection,
+        }
     }
 
     /// The deadline of an operation that arrived at `arrived`, given the caller's time-out.
@@ -136,19 +214,40 @@ impl<S: Execute> FrontEnd<S> {
         budget: &ReplyBudget,
     ) -> Result<Response, Error> {
         self.in_flight.inc();
+        let (started, operation) = (now(), checked.as_ref().ok().map(|(operation, _)| operation));
         let mut running = Running {
-            seconds: &self.seconds[kind as usize],
-            all_seconds: &self.all_seconds,
+            front: self,
+            call: &call,
             kind,
-            in_flight: &self.in_flight,
-            started: now(),
+            started,
             outcome: CANCELLED,
+            failure: None,
+            first_key: operation.and_then(Operation::first_key).cloned(),
+            operations: operation.map_or(1, Operation::weight),
+            authorized: None,
+            timeline: self.tracer.begin(call.trace),
         };
-        // A panic must cost neither the other streams of the connection nor the caller its answer.
-        let execute = pin!(self.execute(kind, checked, call, budget));
-        let result = task::guarded("request", execute).await.unwrap_or_else(|| {
+        let result = {
+            let sampled = running.timeline.trace_id();
+            let execute = pin!(self.execute(
+                kind,
+                checked,
+                &call,
+                budget,
+                (started, sampled),
+                &mut running.authorized
+            ));
+            // A panic must cost neither the other streams of the connection nor the caller its answer.
+            task::guarded("request", running.timeline.follow(execute)).await
+        };
+        let result = result.unwrap_or_else(|| {
             Err(Reason::Internal { detail: "the request's task panicked".to_owned() }.into())
         });
+        let error = match &result {
+            Ok(Response::Multi(parts)) => parts.iter().find_map(|part| part.as_ref().err()),
+            other => other.as_ref().err(),
+        };
+        running.failure = error.map(|error| (error.outcome().name(), error.reason.name()));
         running.outcome = match &result {
             Ok(_) => OK,
             Err(error) => {
@@ -163,20 +262,21 @@ impl<S: Execute> FrontEnd<S> {
         &self,
         kind: OperationKind,
         checked: Result<Checked, Error>,
-        call: Call<'_>,
+        call: &Call<'_>,
         budget: &ReplyBudget,
+        (started, sampled): (Instant, Option<u128>),
+        authorized: &mut Option<Arc<User>>,
     ) -> Result<Response, Error> {
-        let Call { arrived, deadline, trace, activity, authorization } = call;
+        let Call { arrived, deadline, trace, activity, authorization, .. } = *call;
         let held = activity.map(Activity::operation).transpose();
         let _held = held.inspect_err(|_| self.refused_on_connection.inc())?;
         let (operation, mut request_id) = checked?;
         let auth = self.service.auth();
-        let authorized;
         let user = match authorization {
             Authorization::Checked(user) => user,
             Authorization::Header(authorization) => {
                 let check = |rights: &Rights| rights.check_operation(&operation);
-                authorized = Sender { authorization, activity }.authorize(auth, check).await?;
+                *authorized = Sender { authorization, activity }.authorize(auth, check).await?;
                 authorized.as_deref()
             }
         };
@@ -187,18 +287,22 @@ impl<S: Execute> FrontEnd<S> {
         let waiting = matches!(operation, Operation::Shard(ShardOp::GetOrFill(_)))
             .then(|| Box::new(operation.clone()));
         budget.admit()?;
-        if deadline <= now() {
+        // The service checks again, so the time of a login need not count here.
+        if deadline <= started {
             return Err(Reason::DeadlineBeforePropose.into());
         }
-        let (span, trace) = span(kind, trace);
+        let (span, trace) = span(kind, sampled, trace);
         let budget = budget.clone();
         let request = Request { operation, request_id, arrived, deadline, trace, budget };
-        let execute = pin!(async {
-            let result = self.service.execute(request).await;
-            tracing::debug!(error = result.as_ref().err().map(tracing::field::display), "answered");
-            result
-        });
-        let mut response = execute.instrument(span).await?;
+        let execute = pin!(self.service.execute(request));
+        let mut response = if span.is_disabled() {
+            execute.await?
+        } else {
+            let result = execute.instrument(span.clone()).await;
+            let error = result.as_ref().err().map(tracing::field::display);
+            span.in_scope(|| tracing::debug!(error, "answered"));
+            result?
+        };
         if let (Some(operation), Some(sender)) = (waiting, call.unchecked_sender()) {
             sender.authorize(auth, |rights| rights.check_operation(&operation)).await?;
         }
@@ -221,41 +325,19 @@ fn hide_unreadable_keys(rights: &Rights, response: &mut Response) {
 
 /// A span with the caller's trace id, or one drawn here, and that id. Costs one branch while debug is off:
 /// then the id is 0, and no node follows the request.
-fn span(kind: OperationKind, trace: Option<&str>) -> (Span, u128) {
+fn span(kind: OperationKind, sampled: Option<u128>, trace: Option<&str>) -> (Span, u128) {
     let span =
         tracing::debug_span!("request", operation = kind.name(), trace = tracing::field::Empty);
     if span.is_disabled() {
         return (span, 0);
     }
-    let id = trace.and_then(trace_id).unwrap_or_else(|| rand::random::<u128>().max(1));
+    let id = sampled
+        .or_else(|| trace.and_then(trace_id))
+        .unwrap_or_else(|| rand::random::<u128>().max(1));
     span.record("trace", format!("{id:032x}"));
     (span, id)
 }
 
-/// The trace id of a `traceparent` (<https://www.w3.org/TR/trace-context/#traceparent-header>):
-/// version, 32 hex digits of trace id (not all zero), 16 of parent id, flags.
 fn trace_id(traceparent: &str) -> Option<u128> {
-    let mut parts = traceparent.split('-');
-    let (_version, id) = (parts.next()?, parts.next()?);
-    let wellformed = id.len() == 32 && id.bytes().all(|b| b.is_ascii_hexdigit());
-    let id = wellformed.then(|| u128::from_str_radix(id, 16).ok()).flatten()?;
-    (id != 0).then_some(id)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn trace_id_is_taken_only_from_a_wellformed_header() {
-        let id = "4bf92f3577b34da6a3ce929d0e0e4736";
-        assert_eq!(
-            trace_id(&format!("00-{id}-00f067aa0ba902b7-01")),
-            u128::from_str_radix(id, 16).ok()
-        );
-        assert_eq!(trace_id(&format!("00-{}-00f067aa0ba902b7-01", "0".repeat(32))), None);
-        assert_eq!(trace_id("00-4bf92f-00f067aa0ba902b7-01"), None);
-        assert_eq!(trace_id("00"), None);
-        assert_eq!(trace_id(&format!("00-{}-x", "z".repeat(32))), None);
-    }
+    Traceparent::parse(traceparent).map(|parsed| parsed.trace_id)
 }

@@ -87,6 +87,7 @@ pub async fn run<S: Execute>(
         return Box::pin(acl_commands::run(&*front.service, row, args, caller, call.deadline))
             .await;
     }
+    let call = Call { command: row.as_ref().ok().map(|row| row.name), ..call };
     match planned(front, row, &request) {
         Ok(planned) => execute(front, planned, user.as_deref(), call, budget).await,
         Err(error) => refuse(error).await,

@@ -15,8 +15,10 @@ use tokio_util::sync::CancellationToken;
 use super::core::Node;
 use super::environment::{DataDir, Environment};
 use super::memory_guard;
+use super::open_files::BACKLOG;
 use crate::config::Config;
 use crate::controller::JoinState;
+use crate::diagnostics::profiler::{self, ProfilerResources};
 use crate::front::front_handle::Shutdown;
 use crate::front::socket::listen::ClientPort;
 use crate::front::{
@@ -25,12 +27,11 @@ use crate::front::{
 use crate::runtime::task::spawn;
 use crate::service::Execute;
 use crate::tls::ClientProtocol;
+use crate::trace::Exporter;
 use crate::transport::peer_security::PeerSecurity;
 use crate::transport::server::PeerService;
 use crate::transport::tcp_peer::TcpTransport;
 
-/// Connections that wait to be accepted; the system may allow fewer.
-const BACKLOG: u32 = 1024;
 const NO_THREAD: &str = "cannot start the thread for TLS handshakes";
 
 /// A node whose front ends are open.
@@ -40,7 +41,7 @@ pub struct RunningNode {
     grpc: FrontHandle,
     http: FrontHandle,
     resp: FrontHandle,
-    /// The peer server and the reload of certificates; `peers_cancel` ends both.
+    /// The peer server, the reload of certificates and the export of traces; `peers_cancel` ends them.
     tasks: Vec<tokio::task::JoinHandle<Option<()>>>,
     fronts_cancel: CancellationToken,
     peers_cancel: CancellationToken,
@@ -53,6 +54,12 @@ async fn open(config: Config) -> anyhow::Result<(Environment, DataDir, Arc<PeerS
         // First, so that a bad certificate leaves the data directory unchanged.
         let security = Arc::new(config.load_security()?);
         let (environment, data) = Environment::open(&config)?;
+        if config.debug.profiling {
+            let limit = memory_guard::limit(config.memory.process_max);
+            let free = move || Some(limit.saturating_sub(memory_guard::resident_bytes()?));
+            let scratch_dir = config.node.data_dir.join("profiler.tmp");
+            profiler::provide(ProfilerResources { scratch_dir, free_memory: Box::new(free) });
+        }
         let (id, metrics) = (NodeId(config.node.id), Arc::clone(&environment.metrics));
         let transport = TcpTransport::secured(id, metrics, config.peer, Arc::clone(&security));
         Ok((Environment { transport, ..environment }, data, security))
@@ -72,6 +79,8 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
     let resp_cluster = listen.resp_cluster.map(|at| Port::bind("listen.resp_cluster", at));
     let resp_cluster = resp_cluster.transpose()?;
     let metrics = Arc::clone(&environment.metrics);
+    let exporter = Exporter::new(&config.tracing, config.node.id, &config.node.zone, &metrics)
+        .map_err(|problem| anyhow::anyhow!("tracing.endpoint: {problem}"))?;
     let node = Node::start(config, environment).await?;
     let (fronts_cancel, peers_cancel) = (CancellationToken::new(), CancellationToken::new());
     let (id, options, cancel) = (NodeId(config.node.id), config.peer.clone(), peers_cancel.clone());
@@ -103,12 +112,16 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
         spawn("certificate reload", peers_cancel.clone().run_until_cancelled_owned(watch).map(drop))
     }));
     let service = Arc::new(node.service().clone());
+    tasks.extend(exporter.zip(service.tracer()).map(|(exporter, tracer)| {
+        spawn("trace export", exporter.run(tracer, peers_cancel.clone()))
+    }));
     let front = FrontLimits {
         commands: config.limits,
         clients: config.clients,
         resp: config.resp,
         shutdown: config.shutdown,
         metrics: config.metrics,
+        debug: config.debug,
     };
     let grpc = serve_grpc(grpc, Arc::clone(&service), front, &metrics, fronts_cancel.clone());
     let http = serve_http_with(

@@ -16,10 +16,12 @@ use super::settings::RaftSettings;
 use super::state_machine::StateMachine;
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, now};
+use crate::trace::{self, Stage, WaitKind};
 
 struct QueuedRead {
     queued_at: Instant,
-    answer: oneshot::Sender<Result<(), Error>>,
+    /// When the barrier ended.
+    answer: oneshot::Sender<Result<Instant, Error>>,
 }
 
 /// Queue of reads that wait for a barrier.
@@ -55,26 +57,30 @@ impl Barrier {
     /// Waits for a barrier that begins after this call. At most `queue_operations_max` reads wait.
     pub async fn pass(&self, deadline: Instant) -> Result<(), Error> {
         let (answer, rx) = oneshot::channel();
+        let queued_at = now();
         {
             let mut waiting = self.waiting.lock();
             if waiting.len() >= self.limit {
                 return Err(Error::exhausted("reads queued at the shard", self.limit));
             }
-            waiting.push(QueuedRead { queued_at: now(), answer });
+            waiting.push(QueuedRead { queued_at, answer });
         }
         self.queued.notify_one();
-        match tokio::time::timeout_at(deadline, rx).await {
+        let passed = match tokio::time::timeout_at(deadline, rx).await {
             Ok(Ok(result)) => result,
             Ok(Err(_dropped)) => Err(Reason::Stopping.into()),
             Err(_late) => Err(Reason::ReadFailed { detail: "deadline passed".to_owned() }.into()),
-        }
+        };
+        let ended = passed.as_ref().map_or_else(|_| now(), |ended| *ended);
+        trace::report(queued_at, WaitKind::Stage(Stage::ReadBarrier, ended));
+        passed.map(drop)
     }
 
-    fn take(&self) -> Vec<QueuedRead> {
+    fn take(&self, at: Instant) -> Vec<QueuedRead> {
         let waiting = std::mem::take(&mut *self.waiting.lock());
         // The first has waited longest; one sample a barrier is enough.
         if let Some(first) = waiting.first() {
-            self.waited_seconds.observe((now() - first.queued_at).as_secs_f64());
+            self.waited_seconds.observe((at - first.queued_at).as_secs_f64());
         }
         waiting
     }
@@ -89,7 +95,8 @@ impl Barrier {
             self.queued.notified().await;
             // Lets ready tasks join this barrier, and sends the confirmations of all groups together.
             tokio::task::yield_now().await;
-            let waiting = self.take();
+            let began = now();
+            let waiting = self.take(began);
             if waiting.is_empty() {
                 continue;
             }
@@ -98,7 +105,7 @@ impl Barrier {
                 panic!("injected");
             }
             metrics.barrier_reads.observe(waiting.len() as f64);
-            let result = replica.confirm(now() + timeout).await;
+            let result = replica.confirm(began + timeout).await.map(|()| now());
             for waiter in waiting {
                 // A reader whose deadline passed is gone.
                 let _ = waiter.answer.send(result.clone());

@@ -44,6 +44,7 @@ use crate::metrics::Metrics;
 use crate::runtime::claim::Claim;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::task;
+use crate::trace::{self, EntryTimes, Stage, WaitKind};
 
 /// Turns of the scheduler an entry waits at most for operations that are about to be queued.
 const GATHER_TURNS_MAX: usize = 4;
@@ -59,6 +60,7 @@ const NEARLY_FULL_PERCENT: u64 = 85;
 const IDLE_TICK: Duration = Duration::from_secs(10);
 
 type UnitResult = Result<Vec<Reply>, Error>;
+type UnitSender = oneshot::Sender<Result<(Vec<Reply>, Option<EntryTimes>), Error>>;
 
 struct QueuedUnit {
     writes: Vec<Write>,
@@ -71,7 +73,7 @@ struct QueuedUnit {
     queued_at: Instant,
     /// Marked as sent when the unit is proposed.
     claim: Claim,
-    reply: oneshot::Sender<UnitResult>,
+    reply: UnitSender,
 }
 
 /// Queue in front of a batcher. Cheap to share.
@@ -106,7 +108,8 @@ impl BatchQueue {
         has_scripts: bool,
         deadline: Instant,
     ) -> UnitResult {
-        if now() >= deadline {
+        let queued_at = now();
+        if queued_at >= deadline {
             return Err(Reason::DeadlineBeforePropose.into());
         }
         let count = positions(&writes);
@@ -121,7 +124,6 @@ impl BatchQueue {
         }
         let claim = Claim::default();
         let (reply, answer) = oneshot::channel();
-        let (queued_at, claimed) = (now(), claim.clone());
         let unit = QueuedUnit {
             writes,
             positions: count,
@@ -129,7 +131,7 @@ impl BatchQueue {
             growth: 0,
             has_scripts,
             queued_at,
-            claim: claimed,
+            claim: claim.clone(),
             reply,
         };
         self.queued.fetch_add(count, Ordering::Relaxed);
@@ -142,8 +144,12 @@ impl BatchQueue {
                 mpsc::error::TrySendError::Closed(_) => Reason::Stopping.into(),
             });
         }
-        match tokio::time::timeout_at(deadline, answer).await {
-            Ok(Ok(replies)) => replies,
+        let untimed = match tokio::time::timeout_at(deadline, answer).await {
+            Ok(Ok(Ok((replies, Some(times))))) => {
+                trace::report(queued_at, WaitKind::Entry(times));
+                return Ok(replies);
+            }
+            Ok(Ok(result)) => result.map(|(replies, _)| replies),
             // The batcher was dropped, or panicked, with the write in hand.
             Ok(Err(_)) if claim.is_sent() => {
                 Err(Reason::Lost { detail: "the batcher stopped".to_owned() }.into())
@@ -153,7 +159,10 @@ impl BatchQueue {
                 Err(Reason::DeadlineBeforePropose.into())
             }
             Err(_) => Err(Reason::DeadlineAfterPropose.into()),
-        }
+        };
+        let stage = if claim.is_sent() { Stage::Replicate } else { Stage::BatchWait };
+        trace::report_stage(queued_at, stage);
+        untimed
     }
 }
 
@@ -199,9 +208,10 @@ fn is_tick(writes: &[Write]) -> bool {
 #[derive(Default)]
 struct Callers {
     /// How many replies each gets.
-    waiting: Vec<(usize, oneshot::Sender<UnitResult>)>,
+    waiting: Vec<(usize, UnitSender)>,
     /// Set if the entry has scripts.
     order: Option<ScriptOrder>,
+    scripts_began: Option<Instant>,
 }
 
 /// The task behind a `BatchQueue`.
@@ -225,7 +235,7 @@ pub struct Batcher {
     gate: LimitGate,
     scripts: ScriptRunner,
     backlog: VecDeque<QueuedUnit>,
-    in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Callers)>>,
+    in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Callers, Instant)>>,
     /// A panic dropped entries from `in_flight`, and no later one is applied yet.
     has_untracked_entries: bool,
     #[cfg(test)]
@@ -325,8 +335,8 @@ impl Batcher {
             let gather = !log_full && self.in_flight.is_empty();
             tokio::select! {
                 biased;
-                Some((result, callers)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
-                    self.answer(result, callers);
+                Some((result, callers, proposed)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                    self.answer(result, callers, proposed);
                 }
                 taken = self.rx.recv_many(&mut buffer, BATCH_WRITES_MAX), if gather => {
                     if taken == 0 {
@@ -432,6 +442,7 @@ impl Batcher {
         }
         self.limit_retry_ages(stamp.term, &mut writes);
         if has_scripts {
+            callers.scripts_began = Some(now());
             match Box::pin(self.run_scripts(&stamp, writes)).await {
                 Ok((results, order)) => (writes, callers.order) = (results, Some(order)),
                 Err(error) => {
@@ -522,7 +533,8 @@ impl Batcher {
         match self.replica.submit(payload).await {
             Ok(answer) => {
                 self.gate.on_proposed(&batch.writes);
-                self.in_flight.push_back(Box::pin(async move { (answer.await, callers) }));
+                let at = self.proposed_at;
+                self.in_flight.push_back(Box::pin(async move { (answer.await, callers, at) }));
             }
             Err(error) => {
                 self.opening = None;
@@ -531,7 +543,7 @@ impl Batcher {
         }
     }
 
-    fn answer(&mut self, result: Option<WriteResult>, callers: Callers) {
+    fn answer(&mut self, result: Option<WriteResult>, callers: Callers, proposed: Instant) {
         #[cfg(test)]
         self.panic_if_asked(2);
         self.gate.on_answered();
@@ -544,14 +556,16 @@ impl Batcher {
             self.replica.clock().opened(term);
         }
         match concluded {
-            Ok((_, Applied::Replies(mut replies))) => {
+            Ok((index, Applied::Replies(mut replies))) => {
+                let timer = self.replica.timer();
+                let times = timer.times(index, replies.len(), callers.scripts_began, proposed);
                 if let Some(order) = &callers.order {
                     replies = order.restore(replies);
                 }
                 let mut replies = replies.into_iter();
                 for (count, caller) in callers.waiting {
                     // A caller whose deadline passed is gone.
-                    let _ = caller.send(Ok(replies.by_ref().take(count).collect()));
+                    let _ = caller.send(Ok((replies.by_ref().take(count).collect(), times)));
                 }
             }
             Ok((index, other)) => {

@@ -18,8 +18,10 @@ use raftcache_core::types::limits::APPEND_BYTES_MAX;
 use tokio::sync::Notify;
 
 use super::entry_codec::{encode_log_id, encode_vote, entry_bytes, payload_parts};
+use super::entry_timer::EntryTimer;
 use super::log_state::{MemoryLog, restore};
 use super::types::{Entry, LogId, TypeConfig, Vote, term_of, vote_for_nobody};
+use crate::runtime::clock::now;
 use crate::storage::wal::{self, LogRecord, Recovered, Wal, WalOp};
 
 /// The log of one replica. Cheap to clone.
@@ -42,6 +44,7 @@ struct LogShared {
     /// Wakes the replication streams, which `grew` with its one waiter does not.
     appended: Notify,
     shrank: Notify,
+    timer: Arc<EntryTimer>,
 }
 
 impl LogStore {
@@ -55,6 +58,7 @@ impl LogStore {
         let shared = LogShared {
             key,
             state: Mutex::new(state),
+            timer: Arc::new(EntryTimer::new(wal.is_some())),
             wal,
             grew: Notify::new(),
             grown_bytes: AtomicU64::new(0),
@@ -106,6 +110,10 @@ impl LogStore {
     /// False in `memory` durability.
     pub fn is_durable(&self) -> bool {
         self.shared.wal.is_some()
+    }
+
+    pub(super) fn timer(&self) -> &Arc<EntryTimer> {
+        &self.shared.timer
     }
 
     /// Bytes of entries in memory.
@@ -352,9 +360,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             callback.io_completed(Ok(()));
             return Ok(());
         }
+        let timed = records
+            .first()
+            .zip(records.last())
+            .map(|(first, last)| (Arc::clone(&self.shared.timer), first.index..=last.index));
         // Persist, then acknowledge: the callback runs after the flush.
-        let done: wal::FlushCallback =
-            Box::new(move |result| callback.io_completed(result.map_err(io_error)));
+        let done: wal::FlushCallback = Box::new(move |result| {
+            if let Some((timer, indexes)) = timed {
+                timer.on_flushed(indexes, now());
+            }
+            callback.io_completed(result.map_err(io_error));
+        });
         self.submit(WalOp::Append(records), done);
         Ok(())
     }

@@ -12,6 +12,7 @@ mod deferred_drop;
 pub mod delay;
 mod digests;
 mod entry_codec;
+mod entry_timer;
 pub mod fill_tokens;
 mod frame_codec;
 mod freshness;

@@ -38,6 +38,7 @@ pub use self::observe::{Leader, Progress};
 use super::applied_machine::SharedMachine;
 use super::compactor;
 use super::digests::Digests;
+use super::entry_timer::EntryTimer;
 use super::freshness::FreshnessTracker;
 use super::heartbeat::{Beat, Heartbeats};
 use super::log_clock::{AppliedTime, LogClock};
@@ -176,7 +177,7 @@ impl<M: StateMachine> Replica<M> {
         let digests = Arc::new(Digests::default());
         let (files, storage) = (Arc::clone(&deps.files), deps.storage.clone());
         let store = StateStore::new(key, machine, files, Arc::clone(&digests), storage.clone());
-        let store = store.counting(&deps.metrics).on_demand(deps.wal.is_none());
+        let store = store.counting(&deps.metrics).timed(log.timer()).on_demand(deps.wal.is_none());
         let (machine, builds, life) = (store.shared(), store.builds(), store.life());
         let clock = log_clock(key.replica, &machine, &deps);
         let context = NetworkContext::new(
@@ -274,6 +275,10 @@ impl<M: StateMachine> Replica<M> {
     /// Log time at this replica.
     pub(in crate::raft) fn clock(&self) -> &Arc<LogClock> {
         &self.inner.context.clock
+    }
+
+    pub(in crate::raft) fn timer(&self) -> &EntryTimer {
+        self.inner.log.timer()
     }
 
     pub fn settings(&self) -> &RaftSettings {

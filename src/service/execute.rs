@@ -47,10 +47,12 @@ use super::shards::{Caller, NOT_CONNECTED_MS, Shards, Unit};
 use super::status::{self, StatusSource};
 use super::usage::{ImportCheck, ShardUsage};
 use crate::auth::{Authenticator, KnownUsers, UserChange};
+use crate::diagnostics::finding::Finding;
 use crate::metrics::Metrics;
 use crate::raft::replica::Chunks;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
+use crate::trace::Tracer;
 use crate::transport::{PeerRefusal, SharedTransport};
 
 /// How often a request at a starting node checks what has no change notification.
@@ -117,6 +119,8 @@ impl<G: LocalGroup> Service<G> {
             raft: options.raft.clone(),
             waited_seconds: metrics.queue_delay.with_label_values(&["forward"]),
         });
+        let tracer =
+            Tracer::new(node, &options.tracing, options.slowlog, parts.session_seed, &metrics);
         let inner = Inner {
             admission: Admission::new(
                 options.admission,
@@ -129,6 +133,7 @@ impl<G: LocalGroup> Service<G> {
                 forwarder,
                 ids: RequestIds::new(parts.session_seed),
                 measures: Measures::new(&metrics),
+                tracer,
                 options,
                 status: parts.status,
                 long_scan: tokio::sync::Mutex::default(),
@@ -241,6 +246,10 @@ impl<G: LocalGroup> Execute for Service<G> {
 
     fn level(&self) -> Level {
         self.inner.level()
+    }
+
+    fn tracer(&self) -> Option<Arc<Tracer>> {
+        Some(Arc::clone(&self.inner.shards.tracer))
     }
 
     fn auth(&self) -> &Authenticator {
@@ -366,12 +375,24 @@ impl<G: LocalGroup> Admin for Service<G> {
         self.inner.remove_shard(shard, deadline).await
     }
 
+    async fn examine(&self) -> Vec<Finding> {
+        self.inner.shards.status.examine().await
+    }
+
     async fn verify(&self) -> Vec<Verified> {
         self.inner.shards.status.verify().await
     }
 
     async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {
-        self.inner.shards.router.peer_status(node, deadline).await
+        self.inner.shards.router.peer_status(node, &[], deadline).await
+    }
+
+    async fn peer_status_with_counters(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<NodeStatus, String> {
+        self.inner.shards.router.peer_status(node, NodeStatus::WITH_COUNTERS, deadline).await
     }
 }
 

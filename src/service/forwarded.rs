@@ -2,6 +2,7 @@
 //!
 //! One hop only: a node that is not the leader replies with a hint, and the origin follows it.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use super::local_group::LocalGroup;
 use super::shards::Shards;
 use super::values;
 use crate::runtime::clock::{Instant, now};
+use crate::trace::{StageTimes, Timeline};
 use crate::transport::PeerRefusal;
 
 /// Upper bound of a forwarded frame's deadline.
@@ -50,8 +52,9 @@ pub(super) async fn serve_frame<G: LocalGroup>(
     if !span.is_disabled() && !request.traces.is_empty() {
         span.record("traces", trace_ids(&request.traces));
     }
-    let deadline = now() + Duration::from_millis(request.deadline_ms.min(DEADLINE_MS_MAX));
-    let serving = async {
+    let received = now();
+    let deadline = received + Duration::from_millis(request.deadline_ms.min(DEADLINE_MS_MAX));
+    let serving = pin!(async {
         let _permit = admission.admit(request.operations.len(), bytes)?;
         // A write that frees memory is served, and so is the rest of its frame.
         if let Operations::Writes(writes) = &request.operations
@@ -61,19 +64,28 @@ pub(super) async fn serve_frame<G: LocalGroup>(
         }
         let budget_bytes =
             usize::try_from(request.reply_budget_bytes).unwrap_or(usize::MAX).min(ANSWER_BYTES_MAX);
-        let served = serve(shards, group, request.operations, (deadline, budget_bytes)).await;
+        let served =
+            serve(shards, group, request.operations, received, (deadline, budget_bytes)).await;
         tracing::debug!(error = served.as_ref().err().map(tracing::field::display), "served");
         served
-    };
-    let served: Result<Results, Error> = serving.instrument(span).await;
+    });
+    let mut timeline = Timeline::default();
+    let served: Result<Results, Error> = timeline.follow(serving).instrument(span).await;
+    let times = request.timing.map(|parents| {
+        let (ended, last) = (now(), timeline.last.as_ref());
+        let error = served.as_ref().err().map(|error| error.reason.name());
+        shards.tracer.end_frame(&parents, (received, ended), last, error);
+        StageTimes::of_frame(received, ended, last)
+    });
     let results = served.unwrap_or_else(Results::Failed);
-    Ok(Response { epoch: shards.router.epoch(), results }.encode())
+    Ok(Response { epoch: shards.router.epoch(), results, times }.encode())
 }
 
 async fn serve<G: LocalGroup>(
     shards: &Shards<G>,
     group: GroupId,
     operations: Operations,
+    received: Instant,
     (deadline, budget_bytes): (Instant, usize),
 ) -> Result<Results, Error> {
     let Some(local) = shards.router.registry().get(group) else {
@@ -83,7 +95,7 @@ async fn serve<G: LocalGroup>(
         }
         return Err(absent(shards, group).into());
     };
-    if now() >= deadline {
+    if received >= deadline {
         return Err(Reason::DeadlineBeforePropose.into());
     }
     match operations {

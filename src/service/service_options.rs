@@ -7,6 +7,7 @@ use raftcache_core::types::units::size;
 
 use super::admission::AdmissionLimits;
 use crate::raft::settings::RaftSettings;
+use crate::trace::{SlowLogSettings, TraceSettings};
 
 /// The sections of the configuration that the service reads.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,6 +21,8 @@ pub struct Options {
     pub raft: RaftSettings,
     /// Give an id also to writes that this node's own replica proposes (see `execute`).
     pub local_ids: bool,
+    pub tracing: TraceSettings,
+    pub slowlog: SlowLogSettings,
 }
 
 impl Default for Options {
@@ -31,6 +34,8 @@ impl Default for Options {
             forward: ForwardLimits::default(),
             raft: RaftSettings::default(),
             local_ids: true,
+            tracing: TraceSettings::default(),
+            slowlog: SlowLogSettings::default(),
         }
     }
 }

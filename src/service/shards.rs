@@ -26,6 +26,7 @@ use super::status::StatusSource;
 use super::values::{self, Reservation};
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::{Instant, now};
+use crate::trace::{self, Stage, Tracer};
 
 /// The `silent_ms` reported for a remote shard without a connected majority: connections take at least this long to
 /// notice.
@@ -38,6 +39,7 @@ pub(super) struct Shards<G> {
     pub(super) forwarder: Forwarder,
     pub(super) ids: RequestIds,
     pub(super) measures: Measures,
+    pub(super) tracer: Arc<Tracer>,
     pub(super) options: Options,
     pub(super) status: Arc<dyn StatusSource>,
     /// Held by a scan of many keys while shards are asked, so a tokio lock: see `fan_out`.
@@ -145,6 +147,7 @@ impl<G: LocalGroup> Shards<G> {
                 }
                 Err(seen) => {
                     self.router.changed(None, None, seen, deadline).await;
+                    trace::report_stage(run.began, Stage::Route);
                     continue;
                 }
             };
@@ -346,13 +349,15 @@ impl<G: LocalGroup> Shards<G> {
         target: Target,
         believed: Option<NodeId>,
     ) {
+        let began = now();
         let leaderless = target == Target::Nowhere && at.local.is_some() && believed.is_none();
         let until = match leaderless && !run.doubt_local {
             true => self.router.leaderless_until(),
-            false => now() + run.attempts.pause(),
+            false => began + run.attempts.pause(),
         };
         let until = until.min(run.unit.caller.deadline);
         let changed = self.router.changed(Some(at), believed, at.seen, until).await;
+        trace::report_stage(began, Stage::Route);
         run.doubt_local = !changed && (leaderless || run.doubt_local);
     }
 

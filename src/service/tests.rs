@@ -447,6 +447,7 @@ async fn a_forwarded_operation_is_not_forwarded_again_and_garbage_is_refused() {
         reply_budget_bytes: 1 << 20,
         operations: frames::Operations::Writes(vec![Write { request_id: None, command }]),
         traces: Vec::new(),
+        timing: None,
     };
     let serve = |group, payload| {
         let service = cluster.node(2);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftcache::reply_budget::ReplyBudget;
 use raftcache::runtime::clock::{Instant, now};
 use raftcache::runtime::random::Random;
-use raftcache::service::{Execute, Operation, Request, Response};
+use raftcache::service::{Operation, Request, Response};
 use raftcache_core::types::limits::SESSION_REPLIES_MAX;
 use raftcache_core::types::{
     CallerRequestId, Consistency, Error, Outcome, Reason, RequestId, Sent,
@@ -261,7 +261,8 @@ impl Client {
             trace: 0,
             budget: ReplyBudget::default(),
         };
-        let execute = life.process.task("request", async { life.service.execute(request).await });
+        let execute =
+            life.process.task("request", crate::spans::execute(&life.service, request, &self.book));
         tokio::select! {
             biased;
             () = life.dead.cancelled() => Tried::Gone,

@@ -102,6 +102,7 @@ impl Disk for LifeFiles {
 
 /// Serves frames as tasks of the node: while it is paused they wait, as they would in its sockets.
 struct LifeHandler {
+    build: Level,
     handler: Arc<dyn Handler>,
     process: SimProcess,
 }
@@ -114,6 +115,13 @@ impl Handler for LifeHandler {
         kind: FrameKind,
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        if self.build == Level::ONE && kind == FrameKind::Forward {
+            let frame = raftcache_core::codec::forward::Request::decode(payload.clone());
+            assert!(
+                !frame.is_ok_and(|frame| frame.timing.is_some()),
+                "level 1 cannot read this frame"
+            );
+        }
         let handler = Arc::clone(&self.handler);
         let handle = async move { handler.handle(from, group, kind, payload).await };
         Box::pin(self.process.task("frame", handle))
@@ -244,12 +252,13 @@ impl Cluster {
     /// Starts a node on what its last life left.
     pub async fn start(&self, id: u64) {
         let (environment, files_dead) = self.environment(id);
-        let metrics = Arc::clone(&environment.metrics);
+        let (metrics, build) = (Arc::clone(&environment.metrics), environment.level_max);
         let (process, config) = (SimProcess::default(), self.config(id));
         let node = process.task("start", Node::start(&config, environment)).await;
         let node = node.expect("a node starts");
         self.metrics.lock().push(metrics);
-        let handler = Arc::new(LifeHandler { handler: node.handler(), process: process.clone() });
+        let handler =
+            Arc::new(LifeHandler { build, handler: node.handler(), process: process.clone() });
         self.network.register(NodeId(id), handler.clone());
         let service = node.service().clone();
         let life = Life {
@@ -335,6 +344,9 @@ impl Cluster {
             },
             ..Config::default()
         };
+        // No exporter runs: `spans` takes them.
+        config.tracing.endpoint = "simulated".to_owned();
+        config.tracing.sample_ratio = raftcache::trace::Ratio::percent(5);
         config.memory.verify_every = Duration::from_secs(10);
         config
     }

@@ -36,6 +36,7 @@ mod shard_group;
 mod shrink;
 mod slots;
 mod slots_model;
+mod spans;
 mod steps;
 mod trace;
 mod upgrades;

@@ -7,13 +7,15 @@ use crate::source::{Source, repository, sources};
 
 /// Layers from the bottom up; a module may use those of lower layers and itself. Those of L8
 /// (80 and above) build on each other in this order.
-const LAYERS: [(&str, u32); 16] = [
+const LAYERS: [(&str, u32); 18] = [
     ("runtime", 0),
     ("metrics", 10),
     ("reply_budget", 20),
     ("pb", 20),
     ("tls", 20),
     ("auth", 20),
+    ("diagnostics", 20),
+    ("trace", 20),
     ("storage", 30),
     ("transport", 30),
     ("raft", 40),

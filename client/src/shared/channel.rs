@@ -1,6 +1,7 @@
 //! A gRPC channel with the TLS and the credentials of a [`Security`].
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::Security;
 pub struct Channel {
     inner: transport::Channel,
     authorization: Option<HeaderValue>,
+    traceparent: Option<Arc<HeaderValue>>,
     last_failure: LastFailure,
 }
 
@@ -29,7 +31,7 @@ impl Channel {
     pub fn lazy(endpoint: &Endpoint, security: &Security, connect_timeout: Duration) -> Channel {
         let (dial, last_failure) = dialer(security, connect_timeout, std::convert::identity);
         let inner = endpoint.connect_with_connector_lazy(tower::service_fn(dial));
-        Channel { inner, authorization: security.authorization(), last_failure }
+        Channel { inner, authorization: security.authorization(), traceparent: None, last_failure }
     }
 
     /// Connects now, over a socket that gathers small writes.
@@ -41,7 +43,29 @@ impl Channel {
     ) -> Result<Channel, transport::Error> {
         let (dial, last_failure) = dialer(security, connect_timeout, super::cork::Corked::new);
         let inner = endpoint.connect_with_connector(tower::service_fn(dial)).await?;
-        Ok(Channel { inner, authorization: security.authorization(), last_failure })
+        Ok(Channel {
+            inner,
+            authorization: security.authorization(),
+            traceparent: None,
+            last_failure,
+        })
+    }
+
+    /// As `lazy`, without credentials. TLS trusts the system's root certificates.
+    #[cfg(feature = "server")]
+    pub fn anonymous(
+        endpoint: &Endpoint,
+        has_tls: bool,
+        connect_timeout: Duration,
+    ) -> Result<Channel, crate::Error> {
+        let security =
+            if has_tls { Security::builder().tls().build()? } else { Security::default() };
+        Ok(Channel::lazy(endpoint, &security, connect_timeout))
+    }
+
+    /// The same connection, with this header on each call.
+    pub(crate) fn with_traceparent(&self, traceparent: Arc<HeaderValue>) -> Channel {
+        Channel { traceparent: Some(traceparent), ..self.clone() }
     }
 
     pub(crate) fn last_failure(&self) -> Option<TlsFailure> {
@@ -83,6 +107,9 @@ impl Service<Request<Body>> for Channel {
     fn call(&mut self, mut request: Request<Body>) -> ChannelCall {
         if let Some(header) = &self.authorization {
             request.headers_mut().insert(http::header::AUTHORIZATION, header.clone());
+        }
+        if let Some(header) = &self.traceparent {
+            request.headers_mut().insert("traceparent", HeaderValue::clone(header));
         }
         ChannelCall { response: self.inner.call(request), last_failure: self.last_failure.clone() }
     }

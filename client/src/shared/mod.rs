@@ -13,6 +13,7 @@ pub mod pem;
 pub mod random;
 pub mod stream;
 pub mod task;
+pub mod traceparent;
 #[cfg(feature = "cork")]
 pub mod yield_once;
 

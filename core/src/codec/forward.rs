@@ -3,9 +3,10 @@
 //! Tags and field order are append only; a golden-bytes test guards them. All numbers are LEB128
 //! unless said otherwise. Input comes from a peer, so decoding returns errors and never panics.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::forward_error::{get_error, put_error};
+use super::forward_timing::{ServedTimes, SpanContext, TIMING};
 use super::log_record;
 use crate::types::commands::fields::{get_key, put_key};
 use crate::types::limits::BATCH_WRITES_MAX;
@@ -39,6 +40,8 @@ pub struct Request {
     pub operations: Operations,
     /// Trace ids of the traced operations, in order; empty if none is traced.
     pub traces: Vec<u128>,
+    /// Asks for `Response::times`, and lists the parent span of each sampled operation. `None` below level 2.
+    pub timing: Option<Vec<SpanContext>>,
 }
 
 /// The operations of a frame. All have the same kind and consistency, because a frame fails as a whole, and a failed
@@ -59,6 +62,8 @@ pub struct Response {
     /// Routing epoch of the answering node.
     pub epoch: RoutingEpoch,
     pub results: Results,
+    /// Only if the request asked for them.
+    pub times: Option<ServedTimes>,
 }
 
 /// The results of a frame's operations.
@@ -237,6 +242,11 @@ impl Request {
             wire::put_varint(&mut out, self.traces.len() as u64);
             self.traces.iter().for_each(|id| out.put_u128_le(*id));
         }
+        if let Some(spans) = &self.timing {
+            out.put_u8(TIMING);
+            wire::put_varint(&mut out, spans.len() as u64);
+            spans.iter().for_each(|span| span.encode(&mut out));
+        }
         out.freeze()
     }
 
@@ -265,8 +275,15 @@ impl Request {
             tag => return Err(Error::Tag { what: "forward.operations", tag: tag.into() }),
         };
         let traces = get_traces(input)?;
+        let timing = match input.first() {
+            Some(&TIMING) => {
+                input.advance(1);
+                Some(get_list(input, "forward.spans", SpanContext::decode)?)
+            }
+            _ => None,
+        };
         wire::finish(input, "forward.request")?;
-        Ok(Request { epoch, batch, deadline_ms, reply_budget_bytes, operations, traces })
+        Ok(Request { epoch, batch, deadline_ms, reply_budget_bytes, operations, traces, timing })
     }
 
     fn bytes_hint(&self) -> usize {
@@ -282,7 +299,7 @@ impl Request {
 impl Response {
     pub fn encode(&self) -> Bytes {
         // Reserve the full size at once: growth by doubling takes twice the memory.
-        let mut out = BytesMut::with_capacity(32 + self.results.bytes_hint());
+        let mut out = BytesMut::with_capacity(32 + ServedTimes::BYTES + self.results.bytes_hint());
         out.put_u8(FORMAT);
         wire::put_varint(&mut out, self.epoch.0);
         match &self.results {
@@ -323,6 +340,9 @@ impl Response {
                 put_error(&mut out, error);
             }
         }
+        if let Some(times) = &self.times {
+            times.encode(&mut out);
+        }
         out.freeze()
     }
 
@@ -354,8 +374,9 @@ impl Response {
             6 => Results::FillDeferred(wire::get_varint(input, "forward.fill_left")?),
             tag => return Err(Error::Tag { what: "forward.results", tag: tag.into() }),
         };
+        let times = ServedTimes::decode(input);
         wire::finish(input, "forward.response")?;
-        Ok(Response { epoch, results })
+        Ok(Response { epoch, results, times })
     }
 }
 
@@ -407,7 +428,7 @@ fn get_list<T>(
 
 fn get_traces(input: &mut Bytes) -> Result<Vec<u128>, Error> {
     const WHAT: &str = "forward.traces";
-    if input.is_empty() {
+    if matches!(input.first(), None | Some(&TIMING)) {
         return Ok(Vec::new());
     }
     match wire::get_u8(input, WHAT)? {

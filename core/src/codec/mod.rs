@@ -3,6 +3,7 @@
 pub mod cluster_record;
 pub mod forward;
 mod forward_error;
+pub mod forward_timing;
 pub mod log_record;
 pub mod resp;
 

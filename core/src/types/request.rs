@@ -97,6 +97,25 @@ impl Operation {
         }
     }
 
+    /// The first key that the caller named, as it is stored.
+    #[inline]
+    pub fn first_key(&self) -> Option<&Bytes> {
+        match self {
+            Operation::Shard(ShardOp::Write(super::Write {
+                command: Command::Script(script),
+                ..
+            })) if script.is_keyless => None,
+            Operation::Shard(ShardOp::Write(write)) => write.command.key(),
+            Operation::Shard(ShardOp::Read { query, .. }) => query.key(),
+            Operation::Shard(ShardOp::GetOrFill(ask)) => Some(&ask.key),
+            Operation::Multi(multi) => multi.steps.first().and_then(TransactionStep::key),
+            Operation::Scan(_)
+            | Operation::Size { .. }
+            | Operation::Flush { .. }
+            | Operation::KillScripts => None,
+        }
+    }
+
     /// How many operations this counts as in admission.
     pub fn weight(&self) -> usize {
         match self {

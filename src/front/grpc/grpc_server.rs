@@ -52,7 +52,7 @@ pub fn serve_grpc<S: Admin>(
     let quiet = quiet_after(&cancel, &limits);
     let listener =
         Listener::new(listener.into(), "grpc", greeting, limits.clients, metrics, quiet.clone());
-    let front = Arc::new(FrontEnd::new(service, limits, metrics));
+    let front = Arc::new(FrontEnd::new("grpc", service, limits, metrics));
     spawn("grpc front end", async move {
         tokio::select! {
             biased;

@@ -126,6 +126,8 @@ impl<S: Execute> CacheGrpc<S> {
             arrived: info.arrived,
             deadline: self.front.deadline(info.arrived, info.timeout),
             trace: traceparent(metadata),
+            command: None,
+            client: None,
             authorization: Authorization::Header(authorization(metadata.as_ref())),
             activity: info.handle.as_ref().map(|handle| handle.0.as_ref()),
         }

@@ -34,7 +34,7 @@ pub(super) type Shared<S> = axum::extract::State<Arc<Http<S>>>;
 impl<S: Execute> Http<S> {
     pub(super) fn new(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metrics>) -> Self {
         Http {
-            front: FrontEnd::new(service, limits, metrics),
+            front: FrontEnd::new("http", service, limits, metrics),
             scrape: Scrape::new(Arc::clone(metrics), limits.metrics),
             bodies: Bodies::new(&limits.clients, metrics),
             gathers: Semaphore::new(GATHERS_MAX),

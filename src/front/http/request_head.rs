@@ -72,6 +72,8 @@ impl RequestHead {
             arrived,
             deadline: front.deadline(arrived, timeout),
             trace: self.text("traceparent"),
+            command: None,
+            client: None,
             authorization: Authorization::Header(authorization(self.headers())),
             activity: self.handle.as_ref().map(|handle| handle.0.as_ref()),
         }

@@ -16,6 +16,7 @@ use super::pause::Pause;
 use super::rate::Rate;
 use super::usage::Usage;
 use crate::auth::{DEFAULT_USER, User};
+use crate::front::front_end::NamedClient;
 use crate::runtime::clock::{Instant, now};
 
 /// The clients of one front end.
@@ -119,6 +120,12 @@ pub(super) struct Filter {
     pub(super) user: Option<String>,
     /// The filter names a client type that does not exist here.
     pub(super) match_none: bool,
+}
+
+impl NamedClient for Client {
+    fn name(&self) -> String {
+        self.state.lock().name.clone()
+    }
 }
 
 impl ClientState {

@@ -254,8 +254,9 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
                     return PendingReply::Ready(refused);
                 }
                 let authorization = Authorization::Checked(self.session.login.user());
+                let client = Some(&*self.session.registration.client as _);
                 let (call, budget) =
-                    (Call { authorization, ..self.call() }, self.reply_budget(usize::MAX));
+                    (Call { authorization, client, ..self.call() }, self.reply_budget(usize::MAX));
                 let run = Box::pin(procedure::run(procedure, self.resp, call, &budget));
                 let done = self.sink.write_during(run).await;
                 self.waited = Duration::ZERO;

@@ -53,7 +53,7 @@ pub fn serve_resp<S: Execute>(
     let budget = BufferBudget::new(limits.resp.buffers_size_max, metrics);
     let state_of = |port: &ClientPort, is_cluster_port: bool| {
         Arc::new(Resp {
-            front: FrontEnd::new(Arc::clone(&service), limits, metrics),
+            front: FrontEnd::new("resp", Arc::clone(&service), limits, metrics),
             node,
             clients: Arc::clone(&clients),
             budget: Arc::clone(&budget),

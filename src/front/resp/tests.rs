@@ -101,7 +101,7 @@ fn read(query: &Query) -> ShardAnswer {
 pub(super) fn front(limits: FrontLimits) -> Resp<Noting> {
     let (service, metrics) = (Arc::<Noting>::default(), Metrics::new());
     Resp {
-        front: FrontEnd::new(service, limits, &metrics),
+        front: FrontEnd::new("resp", service, limits, &metrics),
         node: NodeId(1),
         clients: Arc::default(),
         budget: BufferBudget::new(limits.resp.buffers_size_max, &metrics),

@@ -11,6 +11,7 @@ use super::ShardGroup;
 use crate::raft::fill_tokens::{Acquired, FillWaiter};
 use crate::raft::runtime::draw;
 use crate::runtime::clock::{Instant, now};
+use crate::trace::{self, Stage};
 
 /// An answer leaves this much before its caller stops waiting, or an eighth of its time if that is
 /// less.
@@ -82,6 +83,7 @@ impl ShardGroup {
                         _ = self.leader_changed(leader) => {}
                         () = sleep_until(until.min(token_end)) => {}
                     }
+                    trace::report_stage(began, Stage::FillWait);
                     self.check_leader()?;
                 }
             }

@@ -76,6 +76,7 @@ impl ReadReports {
                 reply_budget_bytes: 0,
                 operations: Operations::Reads { consistency: Consistency::Stale, queries },
                 traces: Vec::new(),
+                timing: None,
             };
             let (group, deadline) = (replica.key().group, now() + IDLE_INTERVAL);
             let sent =

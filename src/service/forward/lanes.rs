@@ -16,10 +16,11 @@ use futures_util::stream::FuturesUnordered;
 use prometheus::{Histogram, IntCounter};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::forward::{Deferred, Operations, Request, Response};
+use raftcache_core::codec::forward_timing::{ServedTimes, SpanContext};
 use raftcache_core::codec::log_record::write_bytes;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
-    Consistency, Error, GroupId, NodeId, OperationKind, Outcome, Reason, RoutingEpoch, Sent,
+    Consistency, Error, GroupId, Level, NodeId, OperationKind, Outcome, Reason, RoutingEpoch, Sent,
     ShardAnswer, ShardId, ShardOp, Write,
 };
 use tokio::sync::{mpsc, oneshot};
@@ -34,6 +35,7 @@ use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
 use crate::service::service_options::ForwardLimits;
 use crate::service::values::{Reservation, may_be_applied};
+use crate::trace::FrameTimes;
 use crate::transport::{self, FrameKind, SharedTransport};
 
 /// One operation to forward.
@@ -48,6 +50,8 @@ pub(super) struct Outgoing {
     pub(super) deadline: Instant,
     /// 0 if the request is not traced.
     pub(super) trace: u128,
+    /// Set if the request is sampled. Boxed: every operation would carry its size.
+    pub(super) span: Option<Box<SpanContext>>,
     pub(super) claim: Claim,
     /// The peer served the operation, but its answer did not fit the frame.
     pub(super) served: bool,
@@ -55,7 +59,7 @@ pub(super) struct Outgoing {
     pub(super) budget: ReplyBudget,
     /// Reserved for a value that did not fit an earlier frame, at its length then.
     pub(super) reservation: Option<Reservation>,
-    pub(super) reply: oneshot::Sender<Result<ShardAnswer, Error>>,
+    pub(super) reply: oneshot::Sender<(Result<ShardAnswer, Error>, Option<FrameTimes>)>,
 }
 
 impl Outgoing {
@@ -88,7 +92,7 @@ impl Outgoing {
     }
 
     /// Delivers the peer's answer if it fits the reply budget. An operation that took effect is always answered.
-    fn answer_with(mut self, mut answer: ShardAnswer) {
+    fn answer_with(mut self, mut answer: ShardAnswer, times: FrameTimes) {
         drop(self.reservation.take());
         let bytes = answer.payload_bytes();
         let taken = match &answer {
@@ -103,7 +107,7 @@ impl Outgoing {
         if taken.is_ok() {
             answer.detach();
         }
-        self.answer(taken.map(|()| answer));
+        self.answer(taken.map(|()| answer), Some(times));
     }
 
     /// Prepares to resend an operation whose answer of `bytes` did not fit the frame, by reserving that much. If the
@@ -123,16 +127,16 @@ impl Outgoing {
             Ok(reservation) => self.reservation = Some(reservation),
             Err(error) => {
                 let error = keep_unknown(&self, error);
-                self.answer(Err(error));
+                self.answer(Err(error), None);
                 return None;
             }
         }
         Some(self)
     }
 
-    pub(super) fn answer(self, result: Result<ShardAnswer, Error>) {
+    pub(super) fn answer(self, result: Result<ShardAnswer, Error>, times: Option<FrameTimes>) {
         // A caller that went away needs no answer.
-        drop(self.reply.send(result));
+        drop(self.reply.send((result, times)));
     }
 }
 
@@ -181,6 +185,14 @@ pub(in crate::service) struct Links {
     pub(in crate::service) waited_seconds: Histogram,
 }
 
+impl Links {
+    /// The routing epoch, and whether every node reads `Request::timing`.
+    pub(super) fn epoch_and_timing(&self) -> (RoutingEpoch, bool) {
+        let table = self.table.borrow();
+        (table.epoch, table.level >= Level::TWO)
+    }
+}
+
 impl std::fmt::Debug for Links {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Links").field("node", &self.node).finish_non_exhaustive()
@@ -226,6 +238,7 @@ struct CompletedFrame {
     /// Bytes reserved for the frame's values.
     long_bytes: usize,
     sent: Vec<Outgoing>,
+    sent_at: Instant,
     answer: Result<Bytes, transport::Error>,
 }
 
@@ -330,9 +343,10 @@ impl Lanes {
     /// Delivers the answers of a frame and requeues the deferred operations: a read is repeated; a write then starts,
     /// or gets its remembered reply.
     fn complete(&mut self, completed: CompletedFrame) {
-        let CompletedFrame { lane: id, sent, answer, .. } = completed;
+        let CompletedFrame { lane: id, sent, sent_at, answer, .. } = completed;
         let Some(shard) = sent.first().map(|outgoing| outgoing.shard) else { return };
-        let answers = self.answers(id, shard, sent.len(), answer);
+        let mut times = FrameTimes { sent: sent_at, served: ServedTimes::default() };
+        let answers = self.answers(id, shard, sent.len(), answer, &mut times.served);
         let lane =
             self.lanes.get_mut(&id).expect("a lane lives while one of its frames is in flight");
         lane.in_flight -= 1;
@@ -342,7 +356,7 @@ impl Lanes {
             Err(error) => {
                 for outgoing in sent {
                     let error = keep_unknown(&outgoing, error.clone());
-                    outgoing.answer(Err(error));
+                    outgoing.answer(Err(error), Some(times));
                 }
                 return;
             }
@@ -356,7 +370,7 @@ impl Lanes {
         // In this order: a zip asks its first side first, and must not take an operation for which there is
         // no answer.
         for (answer, outgoing) in answers.into_iter().zip(sent.by_ref()) {
-            outgoing.answer_with(answer);
+            outgoing.answer_with(answer, times);
         }
         let again = sent.zip(deferred.bytes).enumerate();
         let again: Vec<Outgoing> = again
@@ -382,6 +396,7 @@ impl Lanes {
         shard: ShardId,
         asked: usize,
         answer: Result<Bytes, transport::Error>,
+        served: &mut ServedTimes,
     ) -> Result<(Vec<ShardAnswer>, Deferred), Error> {
         let bytes = answer.map_err(|error| match error {
             transport::Error::Unreachable { .. } | transport::Error::Refused { .. } => {
@@ -393,6 +408,7 @@ impl Lanes {
         let response =
             Response::decode(bytes).map_err(|error| lost(consistency, error.to_string()))?;
         (self.links.learn_epoch)(response.epoch);
+        *served = response.times.unwrap_or_default();
         let (answers, deferred) = response.results.into_answers()?;
         let fits = |answer: &ShardAnswer| match answer {
             ShardAnswer::Written(_) => consistency.is_none(),
@@ -453,7 +469,7 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
 /// Fails an operation that will not be sent, unless its caller has abandoned it.
 fn refuse(outgoing: Outgoing, error: Error) {
     if outgoing.claim.give_up() {
-        outgoing.answer(Err(error));
+        outgoing.answer(Err(error), None);
     }
 }
 
@@ -465,14 +481,17 @@ fn send(
 ) -> BoxFuture<'static, CompletedFrame> {
     let deadline = sent.iter().map(|outgoing| outgoing.deadline).max().unwrap_or_else(now);
     let batch = links.batches.fetch_add(1, Ordering::Relaxed);
+    let (sent_at, (epoch, has_timing)) = (now(), links.epoch_and_timing());
+    let spans = sent.iter().filter_map(|outgoing| outgoing.span.as_deref().copied());
     let request = Request {
-        epoch: links.table.borrow().epoch,
+        epoch,
         batch,
-        deadline_ms: left_ms(deadline),
+        deadline_ms: left_ms(sent_at, deadline),
         reply_budget_bytes: ANSWERS_FREE_BYTES.saturating_add(long_bytes) as u64,
         operations: Operations::of(sent.iter().map(|outgoing| outgoing.operation.clone()))
             .expect("a frame has operations"),
         traces: sent.iter().map(|outgoing| outgoing.trace).filter(|id| *id != 0).collect(),
+        timing: has_timing.then(|| spans.collect()),
     };
     links.forwarded.inc_by(sent.len() as u64);
     let span = tracing::debug_span!(
@@ -484,13 +503,13 @@ fn send(
         links.transport.call(to, lane.0, FrameKind::Forward, request.encode(), deadline)
     };
     Box::pin(
-        async move { CompletedFrame { lane, long_bytes, sent, answer: call.await } }
+        async move { CompletedFrame { lane, long_bytes, sent, sent_at, answer: call.await } }
             .instrument(span),
     )
 }
 
-pub(super) fn left_ms(deadline: Instant) -> u64 {
-    u64::try_from(deadline.saturating_duration_since(now()).as_millis()).unwrap_or(u64::MAX)
+pub(super) fn left_ms(at: Instant, deadline: Instant) -> u64 {
+    u64::try_from(deadline.saturating_duration_since(at).as_millis()).unwrap_or(u64::MAX)
 }
 
 fn lost(consistency: Option<Consistency>, detail: String) -> Error {

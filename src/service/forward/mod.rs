@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use raftcache_core::codec::forward::{Operations, Request, Response, Results};
+use raftcache_core::codec::forward_timing::ServedTimes;
 use raftcache_core::types::limits::WHAT_FORWARD_WAITING;
 use raftcache_core::types::{
     Error, FillAnswer, GetOrFill, GroupId, NodeId, Reason, ShardAnswer, ShardId, ShardOp,
@@ -24,6 +25,7 @@ use super::values::{self, Reservation};
 use crate::runtime::claim::Claim;
 use crate::runtime::clock::now;
 use crate::runtime::task::spawn;
+use crate::trace::{self, FrameTimes, WaitKind};
 use crate::transport::{self, FrameKind};
 
 /// Sends operations to other nodes.
@@ -74,14 +76,17 @@ impl Forwarder {
         let claim = Claim::default();
         let write = matches!(operation, ShardOp::Write(_));
         let (bytes, claimed) = (frame_bytes(&operation), claim.clone());
+        let (queued_at, span) = (now(), trace::forward_span().map(Box::new));
+        let span_id = span.as_ref().map_or(0, |span| span.span_id);
         let outgoing = |held| Outgoing {
             group,
             shard,
             operation,
-            queued_at: now(),
+            queued_at,
             held,
             deadline,
             trace: caller.trace,
+            span,
             claim: claimed,
             served: false,
             budget: caller.budget.clone(),
@@ -89,8 +94,14 @@ impl Forwarder {
             reply,
         };
         self.queue(to, bytes, outgoing)?;
-        match timeout_at(deadline, answer).await {
-            Ok(Ok(answer)) => answer,
+        let report =
+            |frame| trace::report(queued_at, WaitKind::Forward { to, shard, span_id, frame });
+        let untimed = match timeout_at(deadline, answer).await {
+            Ok(Ok((answer, frame @ Some(_)))) => {
+                report(frame);
+                return answer;
+            }
+            Ok(Ok((answer, None))) => answer,
             Ok(Err(_)) if claim.give_up() => Err(Reason::Stopping.into()),
             Ok(Err(_)) if write => {
                 Err(Reason::Lost { detail: "the node is stopping".to_owned() }.into())
@@ -98,7 +109,11 @@ impl Forwarder {
             Ok(Err(_)) => Err(Reason::Stopping.into()),
             Err(_) if claim.give_up() || !write => Err(Reason::DeadlineBeforePropose.into()),
             Err(_) => Err(Reason::DeadlineAfterPropose.into()),
-        }
+        };
+        report(
+            claim.is_sent().then(|| FrameTimes { sent: queued_at, served: ServedTimes::default() }),
+        );
+        untimed
     }
 
     fn queue(
@@ -176,13 +191,16 @@ impl Forwarder {
         if self.waiting.load(Ordering::Relaxed) > waiting_max {
             return Err(Error::exhausted(WHAT_FORWARD_WAITING, waiting_max));
         }
+        let (sent, span, (epoch, has_timing)) =
+            (now(), trace::forward_span(), links.epoch_and_timing());
         let request = Request {
-            epoch: links.table.borrow().epoch,
+            epoch,
             batch: links.batches.fetch_add(1, Ordering::Relaxed),
-            deadline_ms: left_ms(deadline),
+            deadline_ms: left_ms(sent, deadline),
             reply_budget_bytes: bytes_max as u64,
             operations: Operations::GetOrFill(ask),
             traces: if trace == 0 { Vec::new() } else { vec![trace] },
+            timing: has_timing.then(|| span.into_iter().collect()),
         };
         links.forwarded.inc();
         let call = links.transport.call(to, group, FrameKind::Forward, request.encode(), deadline);
@@ -198,8 +216,14 @@ impl Forwarder {
                 Reason::NoLeader { group: GroupId::of_shard(shard) }.into()
             }
             transport::Error::NoAnswer { .. } => failed(error.to_string()),
-        })?;
-        let response = Response::decode(bytes).map_err(|error| failed(error.to_string()))?;
+        });
+        let response = bytes
+            .and_then(|bytes| Response::decode(bytes).map_err(|error| failed(error.to_string())));
+        let served = response.as_ref().ok().and_then(|response| response.times).unwrap_or_default();
+        let (span_id, frame) =
+            (span.map_or(0, |span| span.span_id), Some(FrameTimes { sent, served }));
+        trace::report(sent, WaitKind::Forward { to, shard, span_id, frame });
+        let response = response?;
         (links.learn_epoch)(response.epoch);
         match response.results {
             Results::Fill(fill_answer) => Ok(Ok(fill_answer)),

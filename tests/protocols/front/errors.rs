@@ -199,7 +199,7 @@ async fn a_deadline_that_passes_says_what_may_have_happened() {
 #[tokio::test]
 async fn a_caller_that_does_not_wait_is_refused_before_its_message_is_read() {
     let (fake, metrics) = (Fake::new(), Metrics::new());
-    let front = FrontEnd::new(Arc::clone(&fake), FrontLimits::default(), &metrics);
+    let front = FrontEnd::new("grpc", Arc::clone(&fake), FrontLimits::default(), &metrics);
     let head = head(Arc::new(front));
     let asking = |timeout: &'static str| {
         let mut request = Request::new(());
@@ -218,12 +218,14 @@ async fn a_caller_that_does_not_wait_is_refused_before_its_message_is_read() {
 async fn a_deadline_that_passed_on_the_way_is_rejected_without_asking_the_service() {
     let (fake, metrics) = (Fake::new(), Metrics::new());
     let limits = FrontLimits::default();
-    let front = FrontEnd::new(Arc::clone(&fake), limits, &metrics);
+    let front = FrontEnd::new("grpc", Arc::clone(&fake), limits, &metrics);
     let checked = set("k").check(&limits).map(|(operation, id)| (operation.into(), id));
     let call = Call {
         arrived: now(),
         deadline: now(),
         trace: None,
+        command: None,
+        client: None,
         activity: None,
         authorization: Default::default(),
     };

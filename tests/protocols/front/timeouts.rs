@@ -160,7 +160,7 @@ async fn a_connection_that_takes_no_answers_is_refused_more_and_others_are_not()
 async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
     let (fake, metrics) = (Fake::new(), Metrics::new());
     let limits = FrontLimits::default();
-    let front = FrontEnd::new(Arc::clone(&fake), limits, &metrics);
+    let front = FrontEnd::new("grpc", Arc::clone(&fake), limits, &metrics);
     let share = NodeReplyBudget::new(64 << 20, 1_000, &metrics).share();
     let activity = Activity::new(ConnTimeouts::new(&limits.clients, None), 8, Arc::clone(&share));
     let run = async || {
@@ -174,6 +174,8 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
             arrived: now(),
             deadline,
             trace: None,
+            command: None,
+            client: None,
             activity: Some(&activity),
             authorization: Default::default(),
         };

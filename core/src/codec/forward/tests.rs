@@ -79,8 +79,11 @@ fn every_reason_keeps_its_fields_and_its_outcome() {
     for reason in reasons() {
         for retry_after in [None, Some(Duration::from_millis(250))] {
             let error = Failure { reason: reason.clone(), retry_after };
-            let response =
-                Response { epoch: RoutingEpoch(1), results: Results::Failed(error.clone()) };
+            let response = Response {
+                epoch: RoutingEpoch(1),
+                results: Results::Failed(error.clone()),
+                times: None,
+            };
             let decoded = Response::decode(response.encode()).unwrap();
             assert_eq!(decoded, response);
             let Results::Failed(back) = decoded.results else { unreachable!() };
@@ -92,7 +95,11 @@ fn every_reason_keeps_its_fields_and_its_outcome() {
 #[test]
 fn a_name_this_version_does_not_know_stays_readable() {
     let decode = |reason: Reason| {
-        let response = Response { epoch: RoutingEpoch(1), results: Results::Failed(reason.into()) };
+        let response = Response {
+            epoch: RoutingEpoch(1),
+            results: Results::Failed(reason.into()),
+            times: None,
+        };
         match Response::decode(response.encode()).unwrap().results {
             Results::Failed(error) => error.reason,
             other => panic!("{other:?}"),
@@ -118,18 +125,19 @@ fn golden_bytes() {
             queries: vec![Query::Get(Get { key: Bytes::from_static(b"ab") })],
         },
         traces: Vec::new(),
+        timing: None,
     };
     assert_eq!(hex(&reads.encode()), "01ac0202e8070902030701026162");
     let followed = Request { traces: vec![0x0102 << 64 | 3], ..reads };
     let traces = "0101030000000000000002010000000000 00".replace(' ', "");
     assert_eq!(hex(&followed.encode()), format!("01ac0202e8070902030701026162{traces}"));
     let results = Results::Writes { replies: replies(), deferred: Deferred::default() };
-    let response = Response { epoch: RoutingEpoch(1), results };
+    let response = Response { epoch: RoutingEpoch(1), results, times: None };
     let golden = "01010109010102ffffffffffffffffff010304050206070308040509 00";
     assert_eq!(hex(&response.encode()), golden.replace(' ', ""));
     let deferred = Deferred { bytes: vec![300, 5], done: 1 };
     let results = Results::Writes { replies: vec![Reply::Done], deferred: deferred.clone() };
-    let response = Response { epoch: RoutingEpoch(1), results };
+    let response = Response { epoch: RoutingEpoch(1), results, times: None };
     assert_eq!(hex(&response.encode()), "01010101 06 02 ac0205 01".replace(' ', ""));
     let value = Value { data: Bytes::from_static(b"v"), kind: ValueKind::Text };
     let some = Found { value, version: Version(9), ttl_ms: Some(5) };
@@ -139,12 +147,12 @@ fn golden_bytes() {
         freshness,
         deferred,
     };
-    let response = Response { epoch: RoutingEpoch(1), results };
+    let response = Response { epoch: RoutingEpoch(1), results, times: None };
     let golden = "0101020102030402000209010501 76 02 ac0205 01";
     assert_eq!(hex(&response.encode()), golden.replace(' ', ""));
     let answers = vec![Answer::Value(Some(some)), Answer::Size(7)];
     let results = Results::Reads { answers, freshness, deferred: Deferred::default() };
-    let response = Response { epoch: RoutingEpoch(1), results };
+    let response = Response { epoch: RoutingEpoch(1), results, times: None };
     assert_eq!(hex(&response.encode()), "010104010203040201020901050176 0407 00".replace(' ', ""));
     let mixed = vec![
         Query::Get(Get { key: Bytes::from_static(b"a") }),
@@ -153,6 +161,7 @@ fn golden_bytes() {
     let mixed = Request {
         operations: Operations::Reads { consistency: Consistency::Stale, queries: mixed },
         traces: Vec::new(),
+        timing: None,
         ..followed
     };
     assert_eq!(hex(&mixed.encode()), "01ac0202e8070903040201016105010100");
@@ -164,6 +173,7 @@ fn golden_bytes() {
         reply_budget_bytes: 9,
         operations: writes,
         traces: Vec::new(),
+        timing: None,
     };
     let golden =
         "01010203 09 01 1e 0101 01 07000000000000000000000000000000 03 01016b010176 0105 0309";
@@ -207,7 +217,7 @@ fn golden_bytes_of_failures() {
     assert_eq!(reasons().len(), golden.len());
     let encoded = |failure| {
         let results = Results::Failed(failure);
-        hex(&Response { epoch: RoutingEpoch(1), results }.encode())
+        hex(&Response { epoch: RoutingEpoch(1), results, times: None }.encode())
     };
     for (reason, golden) in reasons().into_iter().zip(golden) {
         assert_eq!(encoded(reason.into()), format!("01010300{}", golden.replace(' ', "")));
@@ -228,6 +238,7 @@ fn golden_bytes_of_leases() {
         reply_budget_bytes: 9,
         operations: Operations::GetOrFill(ask),
         traces: Vec::new(),
+        timing: None,
     };
     assert_eq!(hex(&request.encode()), "01010203090401 6bac0201e807".replace(' ', ""));
     let golden = [
@@ -238,10 +249,11 @@ fn golden_bytes_of_leases() {
     ];
     for (fill_answer, golden) in fill_answer().into_iter().zip(golden) {
         let results = Results::Fill(Box::new(fill_answer));
-        let response = Response { epoch: RoutingEpoch(1), results };
+        let response = Response { epoch: RoutingEpoch(1), results, times: None };
         assert_eq!(hex(&response.encode()), golden.replace(' ', ""), "{response:?}");
     }
-    let deferred = Response { epoch: RoutingEpoch(1), results: Results::FillDeferred(300) };
+    let deferred =
+        Response { epoch: RoutingEpoch(1), results: Results::FillDeferred(300), times: None };
     assert_eq!(hex(&deferred.encode()), "010106ac02");
 }
 
@@ -338,6 +350,32 @@ fn results() -> impl Strategy<Value = Results> {
     ]
 }
 
+#[test]
+fn timing_is_appended_to_the_bytes_of_level_1() {
+    let (epoch, operations) = (RoutingEpoch(1), Operations::Writes(Vec::new()));
+    let plain = Request {
+        epoch,
+        batch: 1,
+        deadline_ms: 1,
+        reply_budget_bytes: 1,
+        operations,
+        traces: vec![9],
+        timing: None,
+    };
+    let timed =
+        Request { timing: Some(vec![SpanContext { trace_id: 3, span_id: 4 }]), ..plain.clone() };
+    assert_eq!(
+        hex(&timed.encode()),
+        format!("{}0201{:0<32}{:0<16}", hex(&plain.encode()), "03", "04")
+    );
+    assert_eq!(Request::decode(timed.encode()), Ok(timed));
+    let timed =
+        Response { epoch, results: Results::FillDeferred(1), times: Some(ServedTimes([5; 8])) };
+    assert_eq!(hex(&timed.encode()), format!("0101060102{}", "05000000".repeat(8)));
+    assert!(Response::decode(timed.encode().slice(..20)).is_err());
+    assert_eq!(Response::decode(timed.encode()), Ok(timed));
+}
+
 proptest! {
     #[test]
     fn requests_round_trip_and_no_prefix_decodes(
@@ -346,7 +384,7 @@ proptest! {
     ) {
         let epoch = RoutingEpoch(epoch);
         let request = Request {
-            epoch, batch, deadline_ms, reply_budget_bytes, operations, traces: Vec::new(),
+            epoch, batch, deadline_ms, reply_budget_bytes, operations, traces: Vec::new(), timing: None,
         };
         let bytes = request.encode();
         prop_assert!(Request::decode(bytes.slice(..cut % bytes.len())).is_err());
@@ -362,7 +400,7 @@ proptest! {
 
     #[test]
     fn responses_round_trip_and_no_prefix_decodes(results in results(), epoch: u64, cut: usize) {
-        let response = Response { epoch: RoutingEpoch(epoch), results };
+        let response = Response { epoch: RoutingEpoch(epoch), results, times: None };
         let bytes = response.encode();
         prop_assert!(Response::decode(bytes.slice(..cut % bytes.len())).is_err());
         prop_assert_eq!(Response::decode(bytes), Ok(response));

@@ -65,13 +65,23 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         self.session.login.check_not_outdated(&*self.resp.front.service)?;
         let kind = operation.kind();
         let authorization = Authorization::Checked(self.session.login.user());
-        let call = Call { deadline, authorization, ..self.call() };
+        let client = Some(&*self.session.registration.client as _);
+        let call = Call { deadline, authorization, client, ..self.call() };
         // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
         let run = std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
         let result = self.sink.write_during(run).await;
         // Later commands have waited for this one, not for the node.
         self.waited = Duration::ZERO;
         result
+    }
+
+    /// The queue holds the commands of a batch. It is empty while a command runs alone.
+    fn command_name(&self) -> &'static str {
+        match self.queue.front() {
+            None => self.session.command,
+            Some(only) if self.queue.len() == 1 => only.command,
+            Some(_) => "pipeline",
+        }
     }
 
     pub(super) fn call(&self) -> Call<'a> {
@@ -82,6 +92,8 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             arrived,
             deadline,
             trace: None,
+            command: Some(self.command_name()),
+            client: None,
             activity: self.activity,
             authorization: Authorization::default(),
         }

@@ -6,7 +6,12 @@ use raftcache_core::types::RespValue;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::glob;
 use raftcache_core::types::limits::CONFIG_PATTERNS_MAX;
+use tracing::Level;
 
+use super::slowlog;
+use crate::diagnostics::live_filter;
+use crate::front::access::audit;
+use crate::front::resp::session::Session;
 use crate::front::resp::shared::Resp;
 use crate::front::validate;
 use crate::service::Execute;
@@ -14,11 +19,21 @@ use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::printable;
 use raftcache_core::redis::row::Row;
 
-pub(super) fn run<S: Execute>(resp: &Resp<S>, command: &Row, args: &[Bytes]) -> RespValue {
+pub(super) fn run<S: Execute>(
+    resp: &Resp<S>,
+    session: &Session,
+    command: &Row,
+    args: &[Bytes],
+) -> RespValue {
     let args = args.get(2..).unwrap_or_default();
     match command.name {
         "config|get" => get(resp, args),
-        "config|set" => set(resp, args),
+        "config|set" => match args {
+            [name, level] if name.eq_ignore_ascii_case(b"loglevel") => {
+                set_log_level(session, level)
+            }
+            _ => set(resp, args),
+        },
         "config|resetstat" => RespValue::OK,
         name => RespValue::error(format!("ERR '{name}' is not served here")),
     }
@@ -27,8 +42,9 @@ pub(super) fn run<S: Execute>(resp: &Resp<S>, command: &Row, args: &[Bytes]) -> 
 /// What Redis would say, where this cache has something like it.
 fn settings<S: Execute>(resp: &Resp<S>) -> Vec<(&'static str, String)> {
     let limits = &resp.front.limits;
-    let durability = resp.front.service.status().durability;
-    let (appendonly, appendfsync) = match durability.as_str() {
+    let status = resp.front.service.status();
+    let quotas: u64 = status.replicas.iter().map(|replica| replica.bytes_max).sum();
+    let (appendonly, appendfsync) = match status.durability.as_str() {
         "wal" => ("yes", "always"),
         "wal-async" => ("yes", "everysec"),
         _ => ("no", "no"),
@@ -40,13 +56,38 @@ fn settings<S: Execute>(resp: &Resp<S>) -> Vec<(&'static str, String)> {
         ("appendonly", appendonly.to_owned()),
         ("cluster-enabled", "yes".to_owned()),
         ("databases", DATABASES.to_string()),
+        ("latency-monitor-threshold", "0".to_owned()),
+        ("latency-tracking", "yes".to_owned()),
+        ("loglevel", log_level().to_owned()),
         ("maxclients", limits.clients.connections_max.to_string()),
+        ("maxmemory", quotas.to_string()),
         ("maxmemory-policy", "allkeys-lru".to_owned()),
         ("port", resp.port.to_string()),
         ("proto-max-bulk-len", limits.resp.command.bulk_max.to_string()),
         ("save", String::new()),
+        (slowlog::THRESHOLD, resp.front.tracer.slow_log.threshold_us().to_string()),
+        (slowlog::ENTRIES_MAX, resp.front.tracer.slow_log.entries_max().to_string()),
         ("timeout", idle_timeout.as_millis().div_ceil(1_000).to_string()),
     ]
+}
+
+/// The name in Redis for the level of this module.
+fn log_level() -> &'static str {
+    match () {
+        () if tracing::enabled!(Level::DEBUG) => "debug",
+        () if tracing::enabled!(Level::INFO) => "notice",
+        () if tracing::enabled!(Level::ERROR) => "warning",
+        () => "nothing",
+    }
+}
+
+fn set_log_level(session: &Session, level: &[u8]) -> RespValue {
+    let order = format!("CONFIG SET loglevel {}", printable(level));
+    audit(session.login.user(), session.login.requester(false), &order);
+    match live_filter::change(&String::from_utf8_lossy(level), None) {
+        Ok(_) => RespValue::OK,
+        Err(error) => error_reply(&error),
+    }
 }
 
 fn get<S: Execute>(resp: &Resp<S>, patterns: &[Bytes]) -> RespValue {
@@ -70,7 +111,11 @@ fn get<S: Execute>(resp: &Resp<S>, patterns: &[Bytes]) -> RespValue {
 }
 
 fn set<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespValue {
-    let name = args.first().map(|arg| printable(arg)).unwrap_or_default();
+    let immutable = args.iter().step_by(2).find(|name| !slowlog::is_setting(name));
+    if let (None, (pairs, [])) = (immutable, args.as_chunks()) {
+        return slowlog::configure(&resp.front.tracer.slow_log, pairs);
+    }
+    let name = immutable.or(args.first()).map(|arg| printable(arg)).unwrap_or_default();
     let known = settings(resp).iter().any(|(known, _)| known.eq_ignore_ascii_case(&name));
     if !known || !args.len().is_multiple_of(2) {
         return RespValue::error(format!(

@@ -7,6 +7,8 @@ mod config;
 mod hello;
 mod help;
 mod info;
+mod latency;
+mod slowlog;
 mod time;
 
 use bytes::Bytes;
@@ -61,8 +63,10 @@ pub(super) fn run<S: Execute>(
         ServerCommand::Client => client::run(resp, session, command, &args),
         ServerCommand::Cluster => cluster::run(resp, session, command, &args),
         ServerCommand::Command => Action::Reply(command::run(command, &args)),
-        ServerCommand::Config => Action::Reply(config::run(resp, command, &args)),
+        ServerCommand::Config => Action::Reply(config::run(resp, session, command, &args)),
         ServerCommand::Info => Action::Info(args),
+        ServerCommand::Latency => Action::Reply(latency::run(resp, command, &args)),
+        ServerCommand::SlowLog => slowlog::run(&resp.front.tracer, command, args),
         ServerCommand::Time => Action::Reply(time::time(resp)),
         ServerCommand::Wait => Action::Reply(time::wait(resp, &args)),
         ServerCommand::Debug => time::debug(resp, &args),

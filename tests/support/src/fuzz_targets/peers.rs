@@ -41,10 +41,17 @@ pub fn forward_frames() -> Target {
             reply_budget_bytes: 1 << 20,
             operations,
             traces,
+            timing: Some(vec![raftcache_core::codec::forward_timing::SpanContext {
+                trace_id: 1,
+                span_id: 2,
+            }]),
         };
         [&[0][..], &frame.encode()].concat()
     };
-    let answers = |results| [&[1][..], &forward::Response { epoch, results }.encode()].concat();
+    let answers = |results| {
+        [&[1][..], &forward::Response { epoch, results, times: Some(Default::default()) }.encode()]
+            .concat()
+    };
     let reads = |consistency| forward::Operations::Reads { consistency, queries: queries() };
     let key = Bytes::from_static(b"key");
     let lease = GetOrFill { key, wait_ms: 300, stale_ok: true, beta_milli: 1_000 };

@@ -1,0 +1,53 @@
+//! The optional ends of forwarded frames, from level 2 on: a request names its sampled spans, and the response says
+//! where the time went (docs/adr/0023-traces.md).
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use crate::types::wire::{self, Error};
+
+/// The tag of both ends.
+pub(super) const TIMING: u8 = 2;
+
+/// Identifies a span.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SpanContext {
+    pub trace_id: u128,
+    pub span_id: u64,
+}
+
+impl SpanContext {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        out.put_u128_le(self.trace_id);
+        out.put_u64_le(self.span_id);
+    }
+
+    pub(super) fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        let what = "forward.spans";
+        let trace_id = input.try_get_u128_le().map_err(|_| Error::Short { what })?;
+        Ok(SpanContext { trace_id, span_id: wire::get_u64(input, what)? })
+    }
+}
+
+/// Microseconds that a frame spent in each stage at the node that served it: batch wait, script, flush, replicate,
+/// apply, read barrier, fill wait, execute.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ServedTimes(pub [u32; 8]);
+
+impl ServedTimes {
+    /// With the tag.
+    pub(super) const BYTES: usize = 1 + size_of::<Self>();
+
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        let mut bytes = [TIMING; Self::BYTES];
+        bytes[1..].copy_from_slice(self.0.map(u32::to_le_bytes).as_flattened());
+        out.extend_from_slice(&bytes);
+    }
+
+    /// `None` if the input does not start with times.
+    pub(super) fn decode(input: &mut Bytes) -> Option<Self> {
+        let [TIMING, bytes @ ..] = input.first_chunk::<{ Self::BYTES }>()? else { return None };
+        let times = std::array::from_fn(|at| u32::from_le_bytes(bytes.as_chunks().0[at]));
+        input.advance(Self::BYTES);
+        Some(ServedTimes(times))
+    }
+}
