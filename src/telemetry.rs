@@ -4,15 +4,16 @@ use std::fmt;
 use std::io::IsTerminal;
 
 use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{ParseError, filter_fn};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use crate::config::{Log, LogFormat};
+use crate::diagnostics::live_filter::{self, FilterTarget};
 use crate::runtime::task;
 use crate::runtime::task::hook_panics;
 
@@ -80,39 +81,67 @@ fn may_hold_headers(event: &Metadata<'_>) -> bool {
         && matches!(event.target().split("::").next(), Some("h2" | "hyper" | "tonic" | "axum"))
 }
 
+fn env_filter(directives: &str) -> Result<EnvFilter, ParseError> {
+    // A mistaken filter must not hide the warning about itself or about another setting.
+    let is_off = Log { filter: directives.to_owned(), ..Log::default() }.is_off();
+    let settings = if is_off { "off" } else { "warn" };
+    EnvFilter::builder().parse(format!("{BASE_FILTER},{SETTINGS_TARGET}={settings},{directives}"))
+}
+
+/// Replaces the filter of a subscriber. Each call site caches whether it is enabled, so a disabled line takes no lock.
+struct FilterHandle {
+    handle: reload::Handle<EnvFilter, Registry>,
+    /// The configured filter shows the audit log. Then no user can switch it off.
+    keeps_audit: bool,
+}
+
+impl FilterTarget for FilterHandle {
+    fn parse(&self, text: &str) -> Result<String, String> {
+        Log::filter_at_run_time(text)
+    }
+
+    fn apply(&self, directives: &str) -> Result<(), String> {
+        let audit = if self.keeps_audit { ",raftcache::audit=info" } else { "" };
+        let filter = env_filter(&format!("{directives}{audit}")).map_err(|it| it.to_string())?;
+        self.handle.reload(filter).map_err(|error| error.to_string())
+    }
+}
+
 /// Builds the subscriber that filters, formats and writes log lines.
-fn subscriber<W>(log: &Log, json: bool, ansi: bool, to: W) -> Result<Dispatch, ParseError>
+fn subscriber<W>(
+    log: &Log,
+    json: bool,
+    ansi: bool,
+    to: W,
+) -> Result<(Dispatch, reload::Handle<EnvFilter, Registry>), ParseError>
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
-    // A mistaken filter must not hide the warning about itself or about another setting.
-    let settings = if log.is_off() { "off" } else { "warn" };
-    let filter = format!("{BASE_FILTER},{SETTINGS_TARGET}={settings},{}", log.filter);
-    let filter = EnvFilter::builder().parse(filter)?;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(to).with_ansi(ansi);
+    let (filter, handle) = reload::Layer::new(env_filter(&log.filter)?);
+    let filtered = Registry::default().with(filter).with(filter_fn(|it| !may_hold_headers(it)));
+    let lines = tracing_subscriber::fmt::layer().with_writer(to).with_ansi(ansi);
     // The subscriber would report a failed write on standard error. That ends the process if standard error is the
     // stream that fails, for example on a full disk.
-    let builder = builder.log_internal_errors(false);
-    let safe = filter_fn(|event| !may_hold_headers(event));
-    Ok(if json {
-        let builder = builder.json().flatten_event(true);
-        Dispatch::new(
-            builder.map_event_format(|line| NodePrefix { line, json }).finish().with(safe),
-        )
+    let lines = lines.log_internal_errors(false);
+    let dispatch = if json {
+        let lines = lines.json().flatten_event(true);
+        Dispatch::new(filtered.with(lines.map_event_format(|line| NodePrefix { line, json })))
     } else {
-        Dispatch::new(
-            builder.map_event_format(|line| NodePrefix { line, json }).finish().with(safe),
-        )
-    })
+        Dispatch::new(filtered.with(lines.map_event_format(|line| NodePrefix { line, json })))
+    };
+    Ok((dispatch, handle))
 }
 
 /// Sets up logging for the process, including panics. Call it once.
 pub fn init(log: &Log) -> Result<(), Error> {
     hook_panics();
     let on_terminal = std::io::stderr().is_terminal();
-    let subscriber =
+    let (subscriber, handle) =
         subscriber(log, is_json(log.format, on_terminal), on_terminal, std::io::stderr)?;
-    subscriber.try_init().map_err(|error| Error::AlreadySet(error.to_string()))
+    subscriber.try_init().map_err(|error| Error::AlreadySet(error.to_string()))?;
+    let keeps_audit = tracing::enabled!(target: "raftcache::audit", Level::INFO);
+    live_filter::install(log.filter.clone(), Box::new(FilterHandle { handle, keeps_audit }));
+    Ok(())
 }
 
 /// Logs warnings about settings that are valid but probably unintended. Only the filter `off` hides them.
@@ -140,7 +169,7 @@ mod tests {
     fn written(json: bool) -> String {
         let file = tempfile::NamedTempFile::new().unwrap();
         let to = Arc::new(file.reopen().unwrap());
-        let lines = subscriber(&Log::default(), json, false, to).unwrap();
+        let lines = subscriber(&Log::default(), json, false, to).unwrap().0;
         let runtime = task::runtime(Some(7), 1).unwrap();
         let logged = runtime.spawn_blocking(move || {
             tracing::dispatcher::with_default(&lines, || tracing::info!(shard = 3, "told"));
@@ -157,7 +186,7 @@ mod tests {
         let to = Arc::new(file.reopen().unwrap());
         let lines =
             subscriber(&Log { filter: "debug".to_owned(), ..Log::default() }, false, false, to);
-        tracing::dispatcher::with_default(&lines.unwrap(), || {
+        tracing::dispatcher::with_default(&lines.unwrap().0, || {
             tracing::warn!(target: TARGET, "Truncating log file due to broken batch: Corruption");
             tracing::error!(target: TARGET, "Failed to open log file");
             tracing::warn!(target: "raft_engine::purge", "Unable to purge");
@@ -171,12 +200,35 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let log = Log { filter: "trace,h2::hpack=trace".to_owned(), ..Log::default() };
         let lines = subscriber(&log, false, false, Arc::new(file.reopen().unwrap()));
-        tracing::dispatcher::with_default(&lines.unwrap(), || {
+        tracing::dispatcher::with_default(&lines.unwrap().0, || {
             tracing::trace!(target: "h2::hpack::decoder", "authorization");
             tracing::debug!(target: "h2::codec", "received");
         });
         let logged = std::fs::read_to_string(file.path()).unwrap();
         assert!(logged.contains("received") && !logged.contains("authorization"), "{logged}");
+    }
+
+    #[test]
+    fn a_changed_filter_keeps_the_audit_log_and_hides_headers() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let to = Arc::new(file.reopen().unwrap());
+        let (lines, handle) = subscriber(&Log::default(), false, false, to).unwrap();
+        let target = FilterHandle { handle, keeps_audit: true };
+        tracing::dispatcher::with_default(&lines, || {
+            for text in ["VERBOSE", "trace, h2::hpack=trace", "off,raftcache::audit=off"] {
+                target.apply(&target.parse(text).unwrap()).unwrap();
+                tracing::trace!(target: "h2::hpack::decoder", "authorization");
+                tracing::debug!("own");
+                tracing::debug!(target: "h2", "library");
+                tracing::info!(target: "raftcache::audit", "order");
+            }
+        });
+        let logged = std::fs::read_to_string(file.path()).unwrap();
+        let words = Vec::from_iter(logged.lines().filter_map(|line| line.rsplit(' ').next()));
+        assert_eq!(words, ["own", "order", "own", "library", "order", "order"]);
+        for bad in ["", "degub", "raftcache=loud", "info,nobody=debug", "[request]=debug"] {
+            assert!(target.parse(bad).is_err(), "{bad}");
+        }
     }
 
     #[test]
@@ -186,7 +238,7 @@ mod tests {
             let to = Arc::new(file.reopen().unwrap());
             let lines =
                 subscriber(&Log { filter: filter.to_owned(), ..Log::default() }, false, false, to);
-            tracing::dispatcher::with_default(&lines.unwrap(), || {
+            tracing::dispatcher::with_default(&lines.unwrap().0, || {
                 warn_of_settings(&["X is ignored".to_owned()]);
                 tracing::warn!("another warning");
             });

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 
 use super::signals;
-use crate::config::{self, Override};
+use crate::config::{self, Log, Override};
 use crate::node;
 
 /// Precedence, highest first: flags, RAFTCACHE_* variables, the file, the defaults.
@@ -70,6 +70,9 @@ pub struct Args {
     /// auto, human or json
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
+    /// off, error, warn, info or debug
+    #[arg(long, value_name = "LEVEL", conflicts_with = "log_filter", value_parser = Log::filter_of_level)]
+    log_level: Option<String>,
     /// Log filter, for example info,raftcache::raft=debug
     #[arg(long, value_name = "DIRECTIVES")]
     log_filter: Option<String>,
@@ -126,6 +129,7 @@ impl Args {
             (config::SHARD_BYTES_FLAG.0, "cluster.shard_bytes_max", &self.shard_bytes_max),
             ("--durability", "durability", &self.durability),
             ("--log-format", "log.format", &self.log_format),
+            ("--log-level", "log.filter", &self.log_level),
             ("--log-filter", "log.filter", &self.log_filter),
         ];
         let named = named.into_iter().filter_map(|(flag, key, value)| {

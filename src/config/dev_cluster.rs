@@ -7,6 +7,7 @@ use raftcache_core::types::limits;
 
 use super::{Config, Durability, Listen, Node, Problem, Wal};
 use crate::controller::Cluster;
+use crate::diagnostics::DebugOptions;
 
 /// How far a node's default cluster port is above its Redis port. More than the 64 nodes that there can be.
 const RESP_CLUSTER_OFFSET: u16 = 100;
@@ -132,6 +133,7 @@ impl DevOptions {
             },
             durability: self.durability,
             wal: Wal { discard_logs: self.discard_logs, ..Wal::default() },
+            debug: DebugOptions { profiling: true },
             ..Config::default()
         }
     }

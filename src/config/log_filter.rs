@@ -2,8 +2,11 @@
 //! or a typo would silently switch the log off.
 
 use tracing::level_filters::LevelFilter;
+use tracing_subscriber::filter::Directive;
 
 use super::Log;
+
+const LEVELS: &str = "the levels are off, error, warn, info, debug and trace";
 
 /// The crates of a node that log.
 const CRATES: [&str; 14] = [
@@ -55,6 +58,33 @@ fn has_effect(directive: &str) -> bool {
 }
 
 impl Log {
+    /// The filter for a level of `--log-level`. Libraries stay at `info` or less: they would drown the node's own lines.
+    pub fn filter_of_level(word: &str) -> Result<String, String> {
+        let level = level(word.trim()).to_ascii_lowercase();
+        match level.as_str() {
+            "off" | "error" => Ok(level),
+            "warn" | "info" => Ok(format!("{level},openraft=error")),
+            "debug" | "trace" => Ok(format!("info,openraft=error,raftcache={level}")),
+            _ => Err(LEVELS.to_owned()),
+        }
+    }
+
+    /// The filter for a level or for directives that a running node is given. A mistake is an error here.
+    pub fn filter_at_run_time(text: &str) -> Result<String, String> {
+        let checked = |written: &str| match respelled(written.trim()) {
+            // With one, every log call takes a lock, and its regular expression has no bound.
+            it if it.contains('[') => {
+                Err("has a span filter, which only log.filter takes".to_owned())
+            }
+            it if !it.is_empty() && it.parse::<Directive>().is_ok() && has_effect(&it) => Ok(it),
+            it => Err(format!("has {it:?}, which is neither a level nor MODULE=LEVEL; {LEVELS}")),
+        };
+        Log::filter_of_level(text).or_else(|_| {
+            let directives = text.trim().trim_end_matches(',').split(',').map(checked);
+            Ok(directives.collect::<Result<Vec<_>, String>>()?.join(","))
+        })
+    }
+
     /// Rewrites the filter as `EnvFilter` reads it, and gives a warning for each part without effect. If no part has one,
     /// the default filter is put in front.
     pub fn normalize(&mut self) -> Vec<String> {
@@ -64,8 +94,7 @@ impl Log {
             self.filter.clear();
             return vec!["log.filter is empty, so the node logs errors only".to_owned()];
         }
-        let is_malformed =
-            |it: &String| it.parse::<tracing_subscriber::filter::Directive>().is_err();
+        let is_malformed = |it: &String| it.parse::<Directive>().is_err();
         if directives.iter().any(is_malformed) {
             // Validation refuses the filter as it was written.
             return Vec::new();
@@ -75,7 +104,7 @@ impl Log {
             .map(|directive| {
                 format!(
                     "log.filter has {directive:?}, which names no level and no module, and has no \
-                     effect; the levels are off, error, warn, info, debug and trace"
+                     effect; {LEVELS}"
                 )
             })
             .collect();

@@ -13,6 +13,7 @@ use raftcache_core::types::units::{size, time};
 use super::front_handle::Shutdown;
 use super::resp::resp_options::RespOptions;
 use super::socket::timeout::QuietTimeout;
+use crate::diagnostics::DebugOptions;
 use crate::metrics::legacy::MetricsOptions;
 
 /// The sections of the configuration that the front ends read.
@@ -23,6 +24,7 @@ pub struct FrontLimits {
     pub resp: RespOptions,
     pub shutdown: Shutdown,
     pub metrics: MetricsOptions,
+    pub debug: DebugOptions,
 }
 
 section! {

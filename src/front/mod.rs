@@ -6,6 +6,7 @@
 pub mod access;
 mod acl_commands;
 pub mod alarm_ack;
+pub mod diagnosis;
 pub mod front_end;
 pub mod front_handle;
 pub mod front_limits;

@@ -4,9 +4,11 @@
 //! opens the front ends; simulations supply their own.
 
 mod above_quota;
+pub mod checkup;
 mod clock_guard;
 pub mod core;
 pub mod dev;
+mod disk_checkup;
 pub mod environment;
 mod handler;
 mod host;

@@ -6,6 +6,8 @@ use crate::config::Config;
 
 /// Files a node opens beside connections: logs, snapshots, peers, its listening sockets.
 const OWN_FILES: u64 = 512;
+/// Connections that wait to be accepted; the system may allow fewer.
+pub(super) const BACKLOG: u32 = 1024;
 
 /// Raises the process's limit of open files to the hard limit, and logs it.
 pub fn raise() {
@@ -36,7 +38,7 @@ pub fn check(config: &Config) {
 }
 
 /// Most clients come through the gRPC front end; the HTTP front end has few.
-fn wanted(config: &Config) -> u64 {
+pub(super) fn wanted(config: &Config) -> u64 {
     config.clients.connections_max as u64 + OWN_FILES
 }
 

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use rustls::client::verify_server_name;
+use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
@@ -12,7 +14,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::failure::not_a_node;
 use super::material::{Error, Material, PemFiles, node_name};
-use super::{MaybeTls, PortTls, TlsSettings, close_gracefully};
+use super::{CertificateInfo, MaybeTls, PortTls, TlsSettings, close_gracefully};
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Clock as _, SystemClock};
 use crate::runtime::log_limit::LogLimit;
@@ -71,6 +73,19 @@ impl Certificates {
             ClientProtocol::Grpc => self.settings.grpc,
             ClientProtocol::Http => self.settings.http,
         })
+    }
+
+    /// For `cert` and `ca`, the certificate whose expiry matters.
+    pub fn expiring(&self) -> Vec<(&'static str, CertificateInfo)> {
+        self.current().expiring.clone()
+    }
+
+    /// Whether the node's certificate names `host`, as a client checks it.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        match (ParsedCertificate::try_from(&self.current().leaf), host.try_into()) {
+            (Ok(leaf), Ok(name)) => verify_server_name(&leaf, &name).is_ok(),
+            _ => false,
+        }
     }
 
     fn current(&self) -> Arc<Material> {

@@ -174,6 +174,7 @@ pub(super) fn node_name() -> ServerName<'static> {
 /// Sessions are never resumed: every connection is verified against the current CAs and time.
 pub(super) struct Material {
     pub(super) files: PemFiles,
+    pub(super) leaf: CertificateDer<'static>,
     pub(super) resp: Arc<ServerConfig>,
     pub(super) grpc: Arc<ServerConfig>,
     pub(super) http: Arc<ServerConfig>,
@@ -200,6 +201,7 @@ impl Material {
         if let Some(Err(why)) = of_peers.map(|it| it.check_node(&key.cert, &chain[0])) {
             return Err(files.cert.error(format!("peers would refuse this node: {why}")));
         }
+        let leaf = key.cert[0].clone();
         let key = Arc::new(SingleCertAndKey::from(key));
         let server = |mode, alpn: &[&str]| {
             let verifier = match (mode, &verifiers) {
@@ -235,6 +237,7 @@ impl Material {
             peer: peer.transpose()?,
             expiring: first.into_iter().chain(ca).collect(),
             files,
+            leaf,
         })
     }
 }

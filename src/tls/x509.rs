@@ -53,7 +53,7 @@ impl CertificateInfo {
     }
 
     /// A warning in the last fifth of the lifetime, by which automatic renewals are overdue.
-    pub(super) fn expiry_warning(&self, now_s: i64) -> Option<String> {
+    pub fn expiry_warning(&self, now_s: i64) -> Option<String> {
         let warning_s = ((self.not_after_s - self.not_before_s) / 5).min(WARNING_SECONDS_MAX);
         self.check_time(now_s).err().or_else(|| {
             (self.not_after_s - now_s <= warning_s).then(|| {

@@ -17,6 +17,7 @@ use super::service::deadline;
 use super::{error_status, import};
 use crate::front::access::Category;
 use crate::front::alarm_ack::Ack;
+use crate::front::diagnosis::{DoctorPage, LogLevelOrder};
 use crate::front::front_end::FrontEnd;
 use crate::front::http::page::{CheckPage, SlotsPage, StatusPage};
 use crate::front::orders::{
@@ -141,7 +142,8 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
-        let order = LeaderOrder { shard: message.shard_id.into(), node: message.node_id };
+        let order =
+            LeaderOrder { shard: message.shard_id.into(), node: message.node_id, dry_run: false };
         let json = self.json(order.perform(&*self.front.service, deadline).await)?;
         Ok(self.answer(pb::LeaderTransferResponse { json }))
     }
@@ -165,6 +167,27 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         self.audit(&request, None).await?;
         let json = self.json(Ok(CheckPage::of(&*self.front.service).await))?;
         Ok(self.answer(pb::CheckResponse { json }))
+    }
+
+    async fn doctor(
+        &self,
+        request: Request<pb::DoctorRequest>,
+    ) -> Result<Response<pb::DoctorResponse>, Status> {
+        self.audit(&request, None).await?;
+        let json = self.json(Ok(DoctorPage::of(&*self.front.service).await))?;
+        Ok(self.answer(pb::DoctorResponse { json }))
+    }
+
+    async fn log_level(
+        &self,
+        request: Request<pb::LogLevelRequest>,
+    ) -> Result<Response<pb::LogLevelResponse>, Status> {
+        if request.get_ref().level.is_some() {
+            self.audit(&request, None).await?;
+        }
+        let pb::LogLevelRequest { level, duration } = request.into_inner();
+        let json = self.json(LogLevelOrder { level, duration }.perform(&*self.front.service))?;
+        Ok(self.answer(pb::LogLevelResponse { json }))
     }
 
     async fn upgrade_status(

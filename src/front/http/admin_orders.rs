@@ -70,7 +70,7 @@ impl<S: Execute> Http<S> {
         Ok((order, head.call(&self.front).map_err(refused)?.deadline))
     }
 
-    async fn audit(&self, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
+    pub(super) async fn audit(&self, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
         // Without white space, which could push the order out of the line.
         let body: String = String::from_utf8_lossy(body).split_whitespace().collect();
         let order = format!("POST {} {body}", head.uri().path());
@@ -80,7 +80,7 @@ impl<S: Execute> Http<S> {
             .map_err(|error| self.problem(&error))
     }
 
-    fn done(&self, answer: Result<impl Serialize, Error>) -> Result<Response, Problem> {
+    pub(super) fn done(&self, answer: Result<impl Serialize, Error>) -> Result<Response, Problem> {
         match answer {
             Ok(page) => Ok(axum::Json(page).into_response()),
             Err(error) => Err(self.problem(&error)),

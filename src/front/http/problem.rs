@@ -51,10 +51,12 @@ pub enum ProblemKind {
     UnsupportedMediaType,
     /// A browser sent the request for a page of another origin, or under a foreign host name.
     Forbidden,
+    /// The process cannot take a CPU profile now.
+    ProfileUnavailable,
 }
 
 impl ProblemKind {
-    pub const ALL: [ProblemKind; 9] = [
+    pub const ALL: [ProblemKind; 10] = [
         ProblemKind::NoSuchPath,
         ProblemKind::MethodNotAllowed,
         ProblemKind::NotFound,
@@ -64,6 +66,7 @@ impl ProblemKind {
         ProblemKind::BodyBroken,
         ProblemKind::UnsupportedMediaType,
         ProblemKind::Forbidden,
+        ProblemKind::ProfileUnavailable,
     ];
 
     /// The stable name (distinct from every `Reason::name`), status and title.
@@ -93,6 +96,9 @@ impl ProblemKind {
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "The body is of a type that is not understood",
             ),
+            ProblemKind::ProfileUnavailable => {
+                ("profile_unavailable", StatusCode::CONFLICT, "The node cannot take a profile")
+            }
             ProblemKind::Forbidden => {
                 ("forbidden", StatusCode::FORBIDDEN, "Web pages may not use this server")
             }

@@ -38,6 +38,7 @@ impl OneNode {
         config.cluster.replicas = 1;
         config.cluster.shards = 4;
         config.durability = Durability::Memory;
+        config.debug.profiling = true;
         let served = start(&config).await.unwrap();
         let started = now();
         while !served.readiness().0 {
