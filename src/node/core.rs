@@ -30,8 +30,8 @@ use crate::controller::{
     Controller, ControllerSettings, Driver, Migrations, MoveAlarm, Quotas, ReplicaHost,
     shard_levels,
 };
-use crate::front::front_handle::Shutdown;
 use crate::diagnostics::finding::Finding;
+use crate::front::front_handle::Shutdown;
 use crate::metrics::Metrics;
 use crate::raft::heartbeat::Heartbeats;
 use crate::raft::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
