@@ -238,7 +238,8 @@ fn shows_only_ports_progress_and_examples(dev: &Dev) {
         let ports = format!("node {}: gRPC {grpc}  HTTP {http}  Redis ", node + 1);
         assert!(lines[node].starts_with(&ports), "{out}");
     }
-    let [data, progress @ .., ready] = &lines[3..] else { panic!("{out}") };
+    let [console, data, progress @ .., ready] = &lines[3..] else { panic!("{out}") };
+    assert!(console.starts_with("console: http") && console.ends_with("/console"), "{out}");
     assert!(data.starts_with("data in ") && ready.starts_with("cluster ready after "), "{out}");
     assert!(
         progress.len() <= 1 && progress.iter().all(|line| line.starts_with("forming")),

@@ -199,6 +199,7 @@ async fn walk_routes(node: &Member) {
             item.as_object().unwrap().keys().filter(|name| item[name]["responses"].is_object())
         {
             let (method, path) = (method.to_uppercase(), path.replace("{key}", "k"));
+            let path = path.replace("{file}", "app.js");
             let request = format!("{method} {path}");
             assert!(
                 route_access::category(&method.parse().unwrap(), &path).is_some(),
@@ -217,7 +218,8 @@ async fn walk_routes(node: &Member) {
                 http(node, "reader", &request, body).await,
             );
             let expected = match (method.as_str(), path.as_str()) {
-                (_, "/health" | "/live" | "/ready") => (200, 200),
+                (_, "/health" | "/live" | "/ready" | "/console" | "/console/app.js") => (200, 200),
+                (_, "/" | "/console/") => (307, 307),
                 ("GET" | "HEAD", "/cache/batch") => (401, 404),
                 ("GET" | "HEAD", "/cache" | "/cache/k" | "/openapi.json") => (401, 200),
                 _ => (401, 403),
@@ -349,6 +351,7 @@ async fn a_stranger_that_reads_no_replies_holds_little_memory() {
     let name = r#"raftcache_access_denied_total{reason="unauthenticated"} "#;
     let refused: usize =
         metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap();
+    assert!(refused > 0);
     // The kernel's buffers hold these. A user's connection would hold 16 MiB more.
     assert!(refused * "-NOAUTH Authentication required.\r\n".len() < 12 << 20, "{refused}");
 }
