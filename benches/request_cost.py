@@ -75,6 +75,9 @@ def counted_node(binary: str, directory: Path) -> Iterator[tuple[int, socket.soc
     with subprocess.Popen(command + [f"--set={setting}" for setting in SETTINGS]) as node:
         try:
             with connect_when_ready(node, ports["resp"]) as connection:
+                # Under valgrind every request is slow. A build without a slow log refuses this, which does no harm.
+                connection.sendall(encode(b"CONFIG", b"SET", b"slowlog-log-slower-than", b"60000000"))
+                connection.recv(1024)
                 yield node.pid, connection
         finally:
             node.kill()
