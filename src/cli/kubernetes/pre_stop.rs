@@ -65,8 +65,11 @@ impl StopHook<'_> {
     async fn round(&mut self) -> StopRound {
         // Read in every round: the operator may take a scale-down back.
         let pods = match (self.pod.desired_pods().await, self.pods) {
-            // An uninstall deletes the role and the service account.
-            (Err(error), _) if matches!(error.downcast_ref(), Some(Error::Denied(_))) => {
+            // An uninstall deletes the role and the service account. A drain that has begun goes on without them.
+            (Err(error), known)
+                if matches!(error.downcast_ref(), Some(Error::Denied(_)))
+                    && known.is_none_or(|pods| self.pod.node <= pods) =>
+            {
                 return StopRound::Retry(format!("{error:#}"));
             }
             (Ok(pods), _) | (Err(_), Some(pods)) => *self.pods.insert(pods),
