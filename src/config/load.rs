@@ -117,6 +117,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     let mut reader =
         SourceReader { defaults: Config::default().values(), ..SourceReader::default() };
     reader.otel(&sources.env);
+    let otel_endpoint = reader.values.get("tracing.endpoint").cloned();
     let is_file_readable = sources.file.as_ref().is_none_or(|path| reader.file(path));
     let short_names = reader.short_names(&sources.env);
     for (name, value) in &sources.env {
@@ -128,6 +129,9 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     }
     if short_names {
         reader.reply_limit(&sources.env);
+    }
+    if otel_endpoint.is_some() && otel_endpoint.as_ref() != reader.values.get("tracing.endpoint") {
+        reader.drop_otel_headers();
     }
     reader.fit_old_keys();
     reader.warn_of_empty_secrets();
@@ -221,6 +225,15 @@ impl SourceReader {
                 }
             }
             Err(warning) => self.ignored.push(warning),
+        }
+    }
+
+    /// They may hold the credentials of a collector that the node does not use.
+    fn drop_otel_headers(&mut self) {
+        let source = self.value_sources.get("tracing.headers");
+        if matches!(source, Some(ValueSource::Variable(name)) if name.starts_with("OTEL_")) {
+            self.values.remove("tracing.headers");
+            self.value_sources.remove("tracing.headers");
         }
     }
 

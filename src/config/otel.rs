@@ -52,6 +52,7 @@ pub(super) fn settings(env: &[(String, String)]) -> Result<Vec<OtelSetting<'_>>,
     let is_other_exporter = get("OTEL_TRACES_EXPORTER")
         .is_some_and(|(_, names)| !names.to_ascii_lowercase().contains("otlp"));
     if is_other_exporter
+        || get("OTEL_TRACES_SAMPLER").is_some_and(|(_, it)| it.eq_ignore_ascii_case("always_off"))
         || get("OTEL_SDK_DISABLED").is_some_and(|(_, text)| switch(text) == Some(true))
     {
         return Ok(Vec::new());
@@ -128,6 +129,14 @@ mod tests {
         assert_eq!(tracing.sample_ratio, Ratio::percent(5));
         assert!(!loaded.render().contains("hush"));
         assert!(!with("OTEL_SDK_DISABLED=true").unwrap().config.tracing.is_on());
+        assert!(!with("OTEL_TRACES_SAMPLER=always_off").unwrap().config.tracing.is_on());
+    }
+
+    #[test]
+    fn the_headers_of_one_collector_do_not_go_to_another() {
+        let loaded =
+            with("OTEL_EXPORTER_OTLP_HEADERS=k=hush RAFTCACHE_TRACING__ENDPOINT=http://d:4317");
+        assert_eq!(loaded.unwrap().config.tracing.headers.expose(), "");
     }
 
     #[test]
