@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_core::cluster::machine::Order;
-use raftcache_core::shard::keyspace::Entry;
+use raftcache_core::shard::keyspace::EntryRef;
 use raftcache_core::shard::machine::{ExportLimits, Machine};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::units::time::millis;
@@ -158,12 +158,12 @@ impl<G: LocalGroup> Inner<G> {
         lost: &SlotSet,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let is_restored = |entry: &&Entry| {
+        let is_restored = |entry: &EntryRef<'_>| {
             !entry.is_lock()
                 && entry.is_alive(survivor.log_time_ms)
                 && lost.contains(slot_of(entry.key()))
         };
-        let entries: Vec<&Entry> = survivor.machine.entries().filter(is_restored).collect();
+        let entries: Vec<EntryRef<'_>> = survivor.machine.entries().filter(is_restored).collect();
         let mut slot_bytes = vec![0; usize::from(SLOTS)];
         for entry in &entries {
             slot_bytes[usize::from(slot_of(entry.key()).0)] += entry.bytes();

@@ -1,7 +1,7 @@
 //! Order-independent hashes of the replicated state (INV-3). Each is a wrapping sum of one well-mixed number per
 //! element, so an insert or a removal updates it in constant time.
 
-use super::keyspace::{Entry, Shape};
+use super::keyspace::{EntryRef, Shape};
 use crate::types::database::split_stored_key;
 
 /// A bijection in which every bit of the input moves about half the bits of the output
@@ -18,7 +18,7 @@ pub fn fold(values: &[u64]) -> u64 {
 }
 
 /// Hashes a cache entry: database, key, value, kind, shape, deadline and version.
-pub fn of_entry(entry: &Entry) -> u64 {
+pub fn of_entry(entry: &EntryRef<'_>) -> u64 {
     let of_shape = match entry.shape() {
         Shape::Plain => 0,
         Shape::Lock => 1 << 32,

@@ -4,9 +4,8 @@
 //! same order. That matters because reaping frees bytes and so decides evictions. Slot and version identify an
 //! entry: versions grow within a slot, whichever groups it belonged to.
 
-use std::collections::BTreeMap;
-
-use super::keyspace::{Entry, EntryId, NEVER};
+use super::bucket_set::BucketSet;
+use super::keyspace::{EntryId, EntryRef, NEVER};
 use crate::types::slot::{SLOTS, Slot, slot_of};
 
 /// The low bits of a sort key hold the slot, the high bits the deadline.
@@ -17,9 +16,34 @@ const DEADLINE_MS_MAX: u64 = u64::MAX >> SLOT_BITS;
 /// Deadlines of the entries that have one.
 #[derive(Debug, Default)]
 pub struct Deadlines {
-    by_deadline: BTreeMap<(u64, u64), EntryId>,
+    by_deadline: BucketSet<Expiring>,
     /// Invariant: the sum of all deadlines.
     sum_ms: u128,
+}
+
+/// Packed into 20 bytes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[repr(C, packed(4))]
+struct Expiring {
+    /// Deadline and slot.
+    place: u64,
+    version: u64,
+    /// Never decides the order.
+    id: EntryId,
+}
+
+impl Expiring {
+    fn of(entry: &EntryRef<'_>, id: EntryId) -> Self {
+        Expiring {
+            place: place(entry.deadline_ms, slot_of(entry.key())),
+            version: entry.version,
+            id,
+        }
+    }
+
+    fn deadline_ms(self) -> u64 {
+        self.place >> SLOT_BITS
+    }
 }
 
 fn place(deadline_ms: u64, slot: Slot) -> u64 {
@@ -28,47 +52,52 @@ fn place(deadline_ms: u64, slot: Slot) -> u64 {
 
 impl Deadlines {
     /// Does nothing if the entry never expires.
-    pub fn insert(&mut self, entry: &Entry, id: EntryId) {
+    #[inline]
+    pub fn insert(&mut self, entry: &EntryRef<'_>, id: EntryId) {
         if entry.deadline_ms != NEVER {
-            let place = place(entry.deadline_ms, slot_of(entry.key()));
-            let old = self.by_deadline.insert((place, entry.version), id);
-            assert!(old.is_none(), "a version names one entry of a slot");
+            let new = Expiring::of(entry, id);
+            debug_assert!(
+                (self.by_deadline.iter_from(Expiring { id: 0, ..new }).next())
+                    .is_none_or(|next| Expiring { id, ..next } != new),
+                "a version names one entry of a slot"
+            );
+            self.by_deadline.insert(new);
             self.sum_ms += u128::from(entry.deadline_ms);
         }
     }
 
     /// Does nothing if the entry never expires.
-    pub fn remove(&mut self, entry: &Entry) {
+    #[inline]
+    pub fn remove(&mut self, entry: &EntryRef<'_>, id: EntryId) {
         if entry.deadline_ms != NEVER {
-            let place = place(entry.deadline_ms, slot_of(entry.key()));
-            let old = self.by_deadline.remove(&(place, entry.version));
-            assert!(old.is_some(), "every deadline is kept here");
+            let was_kept = self.by_deadline.remove(Expiring::of(entry, id));
+            assert!(was_kept, "every deadline is kept here");
             self.sum_ms -= u128::from(entry.deadline_ms);
         }
     }
 
     /// The entry with the earliest deadline, if it has expired at this log time.
     pub fn first_due(&self, log_time_ms: u64) -> Option<EntryId> {
-        let (&(place, _), &id) = self.by_deadline.first_key_value()?;
-        (place >> SLOT_BITS <= log_time_ms).then_some(id)
+        let first = self.by_deadline.first()?;
+        (first.deadline_ms() <= log_time_ms).then_some(first.id)
     }
 
     /// The earliest deadline, whether or not it has passed.
     pub fn first(&self) -> Option<u64> {
-        self.by_deadline.first_key_value().map(|(key, _)| key.0 >> SLOT_BITS)
+        self.by_deadline.first().map(Expiring::deadline_ms)
     }
 
     /// The earliest deadline after this log time.
     pub fn first_after(&self, log_time_ms: u64) -> Option<u64> {
-        let after = (place(log_time_ms.checked_add(1)?, Slot(0)), 0);
-        self.by_deadline.range(after..).next().map(|(key, _)| key.0 >> SLOT_BITS)
+        let after =
+            Expiring { place: place(log_time_ms.checked_add(1)?, Slot(0)), version: 0, id: 0 };
+        self.by_deadline.iter_from(after).next().map(Expiring::deadline_ms)
     }
 
     /// The entries that have expired at this log time.
     pub fn due(&self, log_time_ms: u64) -> impl Iterator<Item = EntryId> {
-        self.by_deadline
-            .range(..=(place(log_time_ms, Slot(SLOTS - 1)), u64::MAX))
-            .map(|(_, id)| *id)
+        let all = self.by_deadline.iter_from(Expiring::default());
+        all.take_while(move |next| next.deadline_ms() <= log_time_ms).map(|due| due.id)
     }
 
     /// 0 if no entry has a deadline.
@@ -89,7 +118,7 @@ impl Deadlines {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::keyspace::{EntryParts, Keyspace};
+    use crate::shard::keyspace::{Entry, EntryParts, Keyspace};
     use crate::types::ValueKind;
 
     fn entry(deadline_ms: u64, version: u64) -> Entry {
@@ -102,10 +131,10 @@ mod tests {
         let mut deadlines = Deadlines::default();
         assert_eq!(deadlines.average_ttl_ms(5), 0);
         for (deadline_ms, version) in [(1_000, 1), (4_000, 2), (NEVER, 3), (10_000, 4)] {
-            deadlines.insert(&entry(deadline_ms, version), 0);
+            deadlines.insert(&entry(deadline_ms, version).view(), 0);
         }
         assert_eq!(deadlines.average_ttl_ms(2_000), 3_000);
-        deadlines.remove(&entry(10_000, 4));
+        deadlines.remove(&entry(10_000, 4).view(), 0);
         assert_eq!(deadlines.average_ttl_ms(2_000), 500);
         assert_eq!(deadlines.average_ttl_ms(9_000), 0, "due, and not yet reaped");
     }

@@ -1,156 +1,39 @@
-//! The cache entries of a group: a slab of entries in chunks, and an index from key to slab id.
+//! The cache entries of a group: packed records in a slab, and two indexes of their ids (docs/adr/0024).
 //!
-//! Slab ids are local to a replica: nothing that is replicated depends on them. The index hashes by
-//! the 4-byte key hash that touches carry, so a touch finds its keys by one probe.
+//! Ids are local to a replica: nothing that is replicated depends on them. The first index hashes by the 4-byte key
+//! hash that touches carry, so a touch finds its keys by one probe.
 //!
-//! A second index has the keys in an order that is the same on every replica: by slot, then by the
-//! highest bits of the hash. Scans walk it, and slots find their keys (docs/adr/0008).
+//! The second has the keys in an order that is the same on every replica: by slot, then by the highest bits of the
+//! hash. Scans walk it, and slots find their keys (docs/adr/0008).
 
-use std::collections::BTreeSet;
-
-use bytes::Bytes;
 use hashbrown::HashTable;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::bucket_set::BucketSet;
+use super::cache_entry::hash_key;
+pub use super::cache_entry::{Entry, EntryParts, EntryRef, NEVER};
+use super::eviction::{Link, Links};
+use super::packed;
 pub use super::shape::{Refill, Shape};
+pub use super::slab::EntryId;
+use super::slab::{CellClass, Slab};
 use super::snapshot_record::EntryRecord;
-use crate::types::database::{DATABASES, client_key, split_stored_key};
+use crate::types::database::DATABASES;
 pub use crate::types::limits::{ENTRY_OVERHEAD_BYTES, logical_bytes};
 use crate::types::slot::slot_of;
-use crate::types::{Database, Slot, ValueKind};
-
-/// Index of a cache entry in this replica's slab.
-pub type EntryId = u32;
-
-/// Deadline of an entry that never expires.
-pub const NEVER: u64 = u64::MAX;
+use crate::types::{Database, Slot};
 
 /// Bytes of key and value above which the work of changing an entry is counted.
 pub const LARGE_BYTES: usize = 16 * 1024;
 
 /// Most slab ids that one call of `verify` looks at.
-const VERIFIED_MAX: EntryId = 1024;
-
-/// Entries in one chunk of the slab: growing never moves entries.
-const CHUNK: usize = 4096;
+const VERIFIED_MAX: EntryId = 4096;
 
 /// Hash tables of the index. A table that grows moves all its elements. Many small tables grow one at a time, so no
 /// single insert takes milliseconds.
 const TABLES: usize = 64;
 
-/// A cache entry.
-#[derive(Clone, Debug)]
-pub struct Entry {
-    /// Key and value, copied out of the batch into one allocation of their own.
-    pub data: Bytes,
-    /// When it expires, log time in milliseconds; `NEVER` if it does not.
-    pub deadline_ms: u64,
-    /// Version of the last write.
-    pub version: u64,
-    /// Hash of `data` when the entry was created. It goes into the digest, and detects corrupted memory.
-    data_hash: u64,
-    hash: u32,
-    key_len: u16,
-    pub kind: ValueKind,
-    shape: Shape,
-}
-
-impl Entry {
-    pub fn shape(&self) -> Shape {
-        self.shape
-    }
-
-    pub fn is_lock(&self) -> bool {
-        self.shape == Shape::Lock
-    }
-
-    /// The hash of its key.
-    pub fn hash(&self) -> u32 {
-        self.hash
-    }
-
-    /// The hash of key and value when the entry was created.
-    pub fn data_hash(&self) -> u64 {
-        self.data_hash
-    }
-
-    /// The data of a `Shape::Filled` entry must end with a `Refill`.
-    pub fn with_shape(self, shape: Shape) -> Self {
-        Entry { shape, ..self }
-    }
-
-    pub fn with_deadline(self, deadline_ms: u64) -> Self {
-        Entry { deadline_ms, ..self }
-    }
-
-    /// The fill metadata, if the entry was written by a fill.
-    pub fn refill(&self) -> Option<Refill> {
-        let end = self.value_end();
-        if self.shape == Shape::Filled { Refill::from_bytes(&self.data[end..]) } else { None }
-    }
-
-    fn value_end(&self) -> usize {
-        match self.shape {
-            Shape::Plain | Shape::Lock => self.data.len(),
-            Shape::Filled => self.data.len() - Refill::BYTES,
-        }
-    }
-
-    /// The stored key.
-    #[inline]
-    pub fn key(&self) -> &[u8] {
-        &self.data[..usize::from(self.key_len)]
-    }
-
-    #[inline]
-    pub fn database(&self) -> Database {
-        Database::of(self.key())
-    }
-
-    /// The value: a cheap handle on the entry's allocation, which lives as long as the handle.
-    pub fn value(&self) -> Bytes {
-        self.data.slice(usize::from(self.key_len)..self.value_end())
-    }
-
-    /// The value, borrowed.
-    pub fn value_bytes(&self) -> &[u8] {
-        &self.data[usize::from(self.key_len)..self.value_end()]
-    }
-
-    pub fn value_len(&self) -> usize {
-        self.value_end() - usize::from(self.key_len)
-    }
-
-    /// Logical bytes, as the shard's limit counts them.
-    #[inline]
-    pub fn bytes(&self) -> u64 {
-        logical_bytes(self.client_bytes())
-    }
-
-    /// Bytes of `data` without the prefix of the stored key.
-    #[inline]
-    fn client_bytes(&self) -> usize {
-        self.data.len() - usize::from(self.key_len) + client_key(self.key()).len()
-    }
-
-    /// Whether it is alive at this log time (INV-4: at its deadline it is gone).
-    pub fn is_alive(&self, log_time_ms: u64) -> bool {
-        self.deadline_ms > log_time_ms
-    }
-}
-
-/// The input for creating an entry.
-#[derive(Clone, Copy, Debug)]
-pub struct EntryParts<'a> {
-    /// The key, at most `u16::MAX` bytes.
-    pub key: &'a [u8],
-    pub value: &'a [u8],
-    pub kind: ValueKind,
-    /// When it expires, log time in milliseconds.
-    pub deadline_ms: u64,
-    /// Version of the write.
-    pub version: u64,
-}
+/// A table shrinks when it has this many buckets for each element.
+const SPARSE_TABLE: usize = 8;
 
 /// Bits of a position below the slot.
 const POSITION_HASH_BITS: u32 = 18;
@@ -171,32 +54,18 @@ pub fn slot_of_position(position: u32) -> Slot {
 }
 
 /// A position orders keys in the same way on every replica: by slot, then by the highest bits of the key hash.
-pub fn position_of(entry: &Entry) -> u32 {
-    slot_position(slot_of(entry.key())) | (entry.hash >> (32 - POSITION_HASH_BITS))
+pub fn position_of(entry: &EntryRef<'_>) -> u32 {
+    position(entry.key(), entry.hash())
 }
 
-/// Position in the higher half, slab id in the lower. Only the higher half is the same on every replica, so entries
-/// that share a position are always returned together.
-fn placed(entry: &Entry, id: EntryId) -> u64 {
-    u64::from(position_of(entry)) << 32 | u64::from(id)
+fn position(key: &[u8], hash: u32) -> u32 {
+    slot_position(slot_of(key)) | (hash >> (32 - POSITION_HASH_BITS))
 }
 
-#[inline]
-fn is_large(entry: &Entry) -> bool {
-    entry.data.len() > LARGE_BYTES && entry.client_bytes() > LARGE_BYTES
-}
-
-/// Hashes data that begins with a stored key of `key_len` bytes. The database changes the seed, and the prefix is left
-/// out.
-#[inline]
-fn hash_data(data: &[u8], key_len: usize, seed: u64) -> u64 {
-    let (database, key) = split_stored_key(&data[..key_len]);
-    xxh3_64_with_seed(&data[key_len - key.len()..], seed_of(database, seed))
-}
-
-#[inline]
-fn seed_of(database: Database, seed: u64) -> u64 {
-    seed.wrapping_add(database.number().into())
+/// Position in the higher half, id in the lower. Only the higher half is the same on every replica, so entries that
+/// share a position are always returned together.
+fn placed(position: u32, id: EntryId) -> u64 {
+    u64::from(position) << 32 | u64::from(id)
 }
 
 /// Totals over the entries of one database, expired ones included.
@@ -208,20 +77,39 @@ pub struct DatabaseTotals {
     pub deadlines_ms: u128,
 }
 
-impl DatabaseTotals {
-    fn add(&mut self, deadline_ms: u64) {
-        self.keys += 1;
-        if deadline_ms != NEVER {
-            self.keys_with_deadline += 1;
-            self.deadlines_ms += u128::from(deadline_ms);
-        }
-    }
+/// Totals over all entries.
+#[derive(Debug, Default)]
+struct KeyspaceTotals {
+    /// Logical bytes.
+    bytes: u64,
+    /// How many entries are locks, and their logical bytes.
+    locks: (usize, u64),
+    /// Entries with more than `LARGE_BYTES` of key and value.
+    large: usize,
+    databases: Box<[DatabaseTotals; DATABASES]>,
+}
 
-    fn remove(&mut self, deadline_ms: u64) {
-        self.keys -= 1;
-        if deadline_ms != NEVER {
-            self.keys_with_deadline -= 1;
-            self.deadlines_ms -= u128::from(deadline_ms);
+impl KeyspaceTotals {
+    /// Adds an entry if `sign` is 1, and subtracts it if it is -1.
+    #[inline(always)]
+    fn count(&mut self, entry: &EntryRef<'_>, sign: i8) {
+        let add = |count: &mut usize| *count = count.strict_add_signed(sign.into());
+        let client_bytes = entry.client_bytes();
+        let bytes = logical_bytes(client_bytes).cast_signed() * i64::from(sign);
+        self.bytes = self.bytes.strict_add_signed(bytes);
+        if entry.is_lock() {
+            add(&mut self.locks.0);
+            self.locks.1 = self.locks.1.strict_add_signed(bytes);
+        }
+        if client_bytes > LARGE_BYTES {
+            add(&mut self.large);
+        }
+        let database = &mut self.databases[usize::from(entry.database().number())];
+        add(&mut database.keys);
+        if entry.deadline_ms != NEVER {
+            add(&mut database.keys_with_deadline);
+            let deadline_ms = i128::from(entry.deadline_ms) * i128::from(sign);
+            database.deadlines_ms = database.deadlines_ms.strict_add_signed(deadline_ms);
         }
     }
 }
@@ -230,21 +118,14 @@ impl DatabaseTotals {
 #[derive(Debug)]
 pub struct Keyspace {
     seed: u64,
-    chunks: Vec<Vec<Option<Entry>>>,
-    free: Vec<EntryId>,
+    slab: Slab,
     /// By the highest bits of the key hash.
     index: [HashTable<EntryId>; TABLES],
     /// Invariant: `placed` of every entry.
-    places: BTreeSet<u64>,
-    len: usize,
-    /// Invariant: the sum of `Entry::bytes` over all entries.
-    bytes: u64,
-    /// Invariant: how many entries are locks, and the sum of their bytes.
-    locks: (usize, u64),
-    /// Invariant: how many entries have more than `LARGE_BYTES` of key and value.
-    large: usize,
-    /// Invariant: the totals of each database, by its number.
-    databases: Box<[DatabaseTotals; DATABASES]>,
+    places: BucketSet<u64>,
+    totals: KeyspaceTotals,
+    /// Cells freed since `take_freed`.
+    freed: usize,
 }
 
 /// Spreads a 4-byte key hash over the 64 bits the index uses (it takes the highest 7 and the lowest).
@@ -256,9 +137,9 @@ fn table(hash: u32) -> usize {
     hash as usize >> (32 - TABLES.ilog2())
 }
 
-#[inline]
-fn slot(chunks: &[Vec<Option<Entry>>], id: EntryId) -> Option<&Entry> {
-    chunks.get(id as usize / CHUNK)?.get(id as usize % CHUNK)?.as_ref()
+#[inline(always)]
+fn entry_at(slab: &Slab, seed: u64, id: EntryId) -> EntryRef<'_> {
+    packed::read(slab.peek(id).expect("ids of held entries only"), seed)
 }
 
 impl Keyspace {
@@ -266,15 +147,11 @@ impl Keyspace {
     pub fn new(seed: u64) -> Self {
         Keyspace {
             seed,
-            chunks: Vec::new(),
-            free: Vec::new(),
+            slab: Slab::default(),
             index: std::array::from_fn(|_| HashTable::new()),
-            places: BTreeSet::new(),
-            len: 0,
-            bytes: 0,
-            locks: (0, 0),
-            large: 0,
-            databases: Box::default(),
+            places: BucketSet::default(),
+            totals: KeyspaceTotals::default(),
+            freed: 0,
         }
     }
 
@@ -284,67 +161,59 @@ impl Keyspace {
     }
 
     pub fn len(&self) -> usize {
-        self.len
+        self.places.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.places.is_empty()
     }
 
     /// Logical bytes of all entries.
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        self.totals.bytes
     }
 
     /// The number of locks, and their logical bytes.
     pub fn locks(&self) -> (usize, u64) {
-        self.locks
+        self.totals.locks
     }
 
     /// Entries of more than `LARGE_BYTES`.
     pub fn large(&self) -> usize {
-        self.large
+        self.totals.large
     }
 
     pub fn totals(&self, database: Database) -> &DatabaseTotals {
-        &self.databases[usize::from(database.number())]
+        &self.totals.databases[usize::from(database.number())]
     }
 
     /// Whether no other database has an entry.
     pub fn holds_only(&self, database: Database) -> bool {
-        self.totals(database).keys == self.len
+        self.totals(database).keys == self.places.len()
     }
 
-    fn totals_of(&mut self, entry: &Entry) -> &mut DatabaseTotals {
-        &mut self.databases[usize::from(entry.database().number())]
-    }
-
-    #[inline]
-    fn on_insert(&mut self, entry: &Entry) {
-        if entry.is_lock() {
-            self.locks = (self.locks.0 + 1, self.locks.1 + entry.bytes());
-        }
-        self.large += usize::from(is_large(entry));
-    }
-
-    #[inline]
-    fn on_remove(&mut self, entry: &Entry) {
-        if entry.is_lock() {
-            self.locks = (self.locks.0 - 1, self.locks.1 - entry.bytes());
-        }
-        self.large -= usize::from(is_large(entry));
+    /// Bytes of the slab's pages, without the data of large entries.
+    pub fn slab_bytes(&self) -> usize {
+        self.slab.bytes()
     }
 
     /// The 4-byte seeded hash of a key, as touches carry it.
+    #[inline]
     pub fn hash_of(&self, key: &[u8]) -> u32 {
-        let (database, key) = split_stored_key(key);
-        xxh3_64_with_seed(key, seed_of(database, self.seed)) as u32
+        hash_key(key, self.seed)
     }
 
     /// Finds a key, whose hash must be `hash_of(key)`.
+    #[inline]
     pub fn find(&self, hash: u32, key: &[u8]) -> Option<EntryId> {
-        let same = |id: &EntryId| self.peek(*id).is_some_and(|e| e.hash == hash && e.key() == key);
+        let same = |id: &EntryId| self.slab.peek(*id).is_some_and(|cell| packed::key(cell) == key);
         self.index[table(hash)].find(spread(hash), same).copied()
+    }
+
+    /// Loads both ends of an entry's cell into the processor's cache.
+    #[inline]
+    pub fn prefetch(&self, id: EntryId) {
+        std::hint::black_box(self.slab.peek(id).and_then(|(cell, _)| cell.last().copied()));
     }
 
     /// The first entry that `find` would compare with a key of this hash. Reads the index alone.
@@ -357,7 +226,7 @@ impl Keyspace {
     /// is not the same on every replica.
     pub fn find_hash(&self, hash: u32, found: &mut Vec<EntryId>) {
         found.clear();
-        let has = |id: &EntryId| self.get(*id).hash == hash;
+        let has = |id: &EntryId| self.get(*id).hash() == hash;
         found.extend(self.index[table(hash)].iter_hash(spread(hash)).copied().filter(has));
         if found.len() > 1 {
             // Within a slot no two entries have one version.
@@ -366,40 +235,37 @@ impl Keyspace {
     }
 
     /// Panics if the id is free.
-    #[inline]
-    pub fn get(&self, id: EntryId) -> &Entry {
-        self.peek(id).expect("ids of held entries only")
+    #[inline(always)]
+    pub fn get(&self, id: EntryId) -> EntryRef<'_> {
+        entry_at(&self.slab, self.seed, id)
     }
 
     #[inline]
-    pub fn peek(&self, id: EntryId) -> Option<&Entry> {
-        slot(&self.chunks, id)
+    pub fn peek(&self, id: EntryId) -> Option<EntryRef<'_>> {
+        self.slab.peek(id).map(|cell| packed::read(cell, self.seed))
     }
 
-    /// First id that was never used: every entry's id is below.
+    /// Every entry's id is below this one. Many ids below it are free.
     pub fn ids_end(&self) -> EntryId {
-        match self.chunks.last() {
-            Some(last) => ((self.chunks.len() - 1) * CHUNK + last.len()) as EntryId,
-            None => 0,
-        }
+        self.slab.ids_end()
     }
 
-    /// The id that the next `insert` will use.
-    pub fn next_id(&self) -> EntryId {
-        self.free.last().copied().unwrap_or_else(|| self.ids_end())
+    /// All entries, in an order that differs between replicas.
+    pub fn entries(&self) -> impl Iterator<Item = (EntryId, EntryRef<'_>)> {
+        (0..self.ids_end()).filter_map(|id| Some((id, self.peek(id)?)))
     }
 
     /// Entries at positions from `first` to `last`, in order. The order within a position differs between replicas.
-    pub fn walk(&self, first: u32, last: u32) -> impl Iterator<Item = (u32, &Entry)> {
+    pub fn walk(&self, first: u32, last: u32) -> impl Iterator<Item = (u32, EntryRef<'_>)> {
         self.places(first, last).map(|(position, id)| (position, self.get(id)))
     }
 
-    /// As `walk`, with slab ids in place of entries.
+    /// As `walk`, with ids in place of entries.
     pub fn places(&self, first: u32, last: u32) -> impl Iterator<Item = (u32, EntryId)> {
-        let range = u64::from(first) << 32..=u64::from(last) << 32 | u64::from(u32::MAX);
-        // An empty range must not panic.
-        let range = if first <= last { Some(self.places.range(range)) } else { None };
-        range.into_iter().flatten().map(|place| ((place >> 32) as u32, *place as EntryId))
+        let places = self.places.iter_from(placed(first, 0));
+        places
+            .map(|place| ((place >> 32) as u32, place as EntryId))
+            .take_while(move |(position, _)| *position <= last)
     }
 
     /// Creates an entry from a snapshot record.
@@ -414,35 +280,14 @@ impl Keyspace {
         self.make_joined(parts, &[])
     }
 
-    /// Clones an entry with another deadline and version. Key and value are shared.
+    /// Clones an entry with another deadline and version.
     pub fn clone_with_deadline(&self, id: EntryId, deadline_ms: u64, version: u64) -> Entry {
-        Entry { deadline_ms, version, ..self.get(id).clone() }
+        EntryRef { deadline_ms, version, ..self.get(id) }.to_entry()
     }
 
     /// As `make`, with `rest` appended to the value.
     pub fn make_joined(&self, parts: EntryParts<'_>, rest: &[&[u8]]) -> Entry {
-        self.make_hashed(self.hash_of(parts.key), parts, rest)
-    }
-
-    /// As `make_joined`, for a caller that has `hash_of(parts.key)` already.
-    pub fn make_hashed(&self, hash: u32, parts: EntryParts<'_>, rest: &[&[u8]]) -> Entry {
-        let key_len =
-            u16::try_from(parts.key.len()).expect("key length was checked at the front end");
-        let rest_len: usize = rest.iter().map(|piece| piece.len()).sum();
-        let mut data = Vec::with_capacity(parts.key.len() + parts.value.len() + rest_len);
-        data.extend_from_slice(parts.key);
-        data.extend_from_slice(parts.value);
-        rest.iter().for_each(|piece| data.extend_from_slice(piece));
-        Entry {
-            data_hash: hash_data(&data, parts.key.len(), self.seed),
-            data: data.into(),
-            deadline_ms: parts.deadline_ms,
-            version: parts.version,
-            hash,
-            key_len,
-            kind: parts.kind,
-            shape: Shape::Plain,
-        }
+        Entry::new(self.seed, parts, rest)
     }
 
     /// Detects corrupted memory: checks the hashes of entries from `first` on, up to `bytes_max` bytes or
@@ -457,7 +302,7 @@ impl Keyspace {
                 return Ok(Some(id));
             }
             let Some(entry) = self.peek(id) else { continue };
-            if hash_data(&entry.data, entry.key_len.into(), self.seed) != entry.data_hash {
+            if !entry.is_intact(self.seed) {
                 return Err(id);
             }
             bytes += entry.data.len();
@@ -466,79 +311,118 @@ impl Keyspace {
     }
 
     /// For tests: flips a bit of an entry, as faulty memory does.
-    #[cfg(feature = "testing")]
+    #[cfg(any(test, feature = "testing"))]
     pub fn damage(&mut self, id: EntryId) {
-        let place = self.chunks[id as usize / CHUNK][id as usize % CHUNK].as_mut();
-        let entry = place.expect("ids of held entries only");
-        let mut data = entry.data.to_vec();
+        let entry = self.get(id).to_entry();
+        let mut data = entry.view().data.to_vec();
         if let Some(last) = data.last_mut() {
             *last ^= 1;
         }
-        entry.data = data.into();
+        packed::write(
+            self.slab.cell_mut(id),
+            &EntryRef { data: &data, shared: None, ..entry.view() },
+        );
     }
 
-    /// The key must be absent.
-    pub fn insert(&mut self, entry: Entry) -> EntryId {
-        debug_assert!(self.find(entry.hash, entry.key()).is_none(), "key is held already");
-        self.bytes += entry.bytes();
-        self.len += 1;
-        self.totals_of(&entry).add(entry.deadline_ms);
-        self.on_insert(&entry);
-        let hash = entry.hash;
-        self.places.insert(placed(&entry, self.next_id()));
-        let id = match self.free.pop() {
-            Some(id) => {
-                self.chunks[id as usize / CHUNK][id as usize % CHUNK] = Some(entry);
-                id
-            }
-            None => self.append(entry),
-        };
-        let chunks = &self.chunks;
-        let rehash = |id: &EntryId| spread(slot(chunks, *id).expect("indexed ids are held").hash);
+    #[inline]
+    fn class_for(&self, entry: &EntryRef<'_>) -> CellClass {
+        // Cells with a handle are small, so they use nearly all ids of a page.
+        if self.slab.is_short_of_ids() { packed::WITH_HANDLE } else { packed::class_for(entry) }
+    }
+
+    /// The key must be absent. The entry's link is the default.
+    pub fn insert(&mut self, entry: &EntryRef<'_>) -> EntryId {
+        let hash = entry.hash();
+        debug_assert!(self.find(hash, entry.key()).is_none(), "key is held already");
+        self.totals.count(entry, 1);
+        let id = self.slab.allocate(self.class_for(entry));
+        packed::write(self.slab.cell_mut(id), entry);
+        self.update_link(id, |link| *link = Link::default());
+        self.places.insert(placed(position(entry.key(), hash), id));
+        let rehash = |id: &EntryId| spread(entry_at(&self.slab, self.seed, *id).hash());
         self.index[table(hash)].insert_unique(spread(hash), id, rehash);
         id
     }
 
-    fn append(&mut self, entry: Entry) -> EntryId {
-        let id = self.ids_end();
-        assert!(id < EntryId::MAX, "the byte limit keeps entries below 2^32");
-        if self.chunks.last().is_none_or(|last| last.len() == CHUNK) {
-            self.chunks.push(Vec::with_capacity(CHUNK));
+    /// Replaces an entry with another of the same key, which takes over its link. Returns its id: an entry of another
+    /// size gets a new one.
+    #[must_use]
+    pub fn replace(&mut self, id: EntryId, entry: &EntryRef<'_>) -> EntryId {
+        self.totals.count(&entry_at(&self.slab, self.seed, id), -1);
+        self.totals.count(entry, 1);
+        let class = self.class_for(entry);
+        if packed::fits(class, self.slab.class_of(id)) {
+            packed::write(self.slab.cell_mut(id), entry);
+            return id;
         }
-        self.chunks.last_mut().expect("pushed above").push(Some(entry));
-        id
+        let (to, old_link) = (self.slab.allocate(class), self.link(id));
+        packed::write(self.slab.cell_mut(to), entry);
+        self.update_link(to, |link| *link = old_link);
+        self.slab.free(id);
+        self.freed += 1;
+        self.index_again(id, to);
+        to
     }
 
-    /// Replaces an entry with another of the same key, and returns the old one.
-    pub fn replace(&mut self, id: EntryId, entry: Entry) -> Entry {
-        let (added, deadline_ms) = (entry.bytes(), entry.deadline_ms);
-        self.on_insert(&entry);
-        let place = self.chunks[id as usize / CHUNK][id as usize % CHUNK].as_mut();
-        let old = std::mem::replace(place.expect("ids of held entries only"), entry);
-        self.bytes = self.bytes - old.bytes() + added;
-        if deadline_ms != old.deadline_ms {
-            let totals = self.totals_of(&old);
-            totals.remove(old.deadline_ms);
-            totals.add(deadline_ms);
-        }
-        self.on_remove(&old);
-        old
-    }
-
-    pub fn remove(&mut self, id: EntryId) -> Entry {
-        let place = &mut self.chunks[id as usize / CHUNK][id as usize % CHUNK];
-        let old = place.take().expect("ids of held entries only");
-        self.index[table(old.hash)]
-            .find_entry(spread(old.hash), |other| *other == id)
+    pub fn remove(&mut self, id: EntryId) {
+        let old = entry_at(&self.slab, self.seed, id);
+        let hash = old.hash();
+        self.totals.count(&old, -1);
+        let is_placed = self.places.remove(placed(position(old.key(), hash), id));
+        assert!(is_placed, "held entries have a place");
+        let index = &mut self.index[table(hash)];
+        index
+            .find_entry(spread(hash), |other| *other == id)
             .expect("held entries are indexed")
             .remove();
-        let indexed = self.places.remove(&placed(&old, id));
-        debug_assert!(indexed, "held entries have a place");
-        self.free.push(id);
-        self.len -= 1;
-        self.totals_of(&old).remove(old.deadline_ms);
-        self.bytes -= old.bytes();
-        self.on_remove(&old);
-        old
+        if index.num_buckets() > SPARSE_TABLE * (index.len() + 1) {
+            let rehash = |id: &EntryId| spread(entry_at(&self.slab, self.seed, *id).hash());
+            index.shrink_to(index.len() + index.len() / 2, rehash);
+        }
+        self.slab.free(id);
+        self.freed += 1;
+    }
+
+    /// The number of holes that changes have left since the last call.
+    pub fn take_freed(&mut self) -> usize {
+        std::mem::take(&mut self.freed)
+    }
+
+    /// An entry to pass to `move_entry`, while there are many holes.
+    pub fn to_move(&mut self) -> Option<EntryId> {
+        self.slab.to_move()
+    }
+
+    /// Moves an entry with its link into a hole, and returns its new id.
+    pub fn move_entry(&mut self, id: EntryId) -> EntryId {
+        let to = self.slab.move_cell(id);
+        self.index_again(id, to);
+        to
+    }
+
+    fn index_again(&mut self, from: EntryId, to: EntryId) {
+        let entry = self.get(to);
+        let hash = entry.hash();
+        let position = position(entry.key(), hash);
+        let indexed = self.index[table(hash)].find_mut(spread(hash), |id| *id == from);
+        *indexed.expect("held entries are indexed") = to;
+        let is_placed = self.places.remove(placed(position, from));
+        assert!(is_placed, "held entries have a place");
+        self.places.insert(placed(position, to));
+    }
+}
+
+impl Links for Keyspace {
+    #[inline(always)]
+    fn link(&self, id: EntryId) -> Link {
+        packed::link(self.slab.peek(id).expect("ids of held entries only").0)
+    }
+
+    #[inline(always)]
+    fn update_link(&mut self, id: EntryId, change: impl FnOnce(&mut Link)) {
+        let (cell, _) = self.slab.cell_mut(id);
+        let mut link = packed::link(cell);
+        change(&mut link);
+        packed::set_link(cell, link);
     }
 }

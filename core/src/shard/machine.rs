@@ -30,9 +30,9 @@ pub use refill::{Refillable, Refilled};
 pub use script_batch::{ScriptBatch, ScriptOutcome, ScriptShell, ScriptsRun};
 
 use super::digest::{of_entry, of_mark};
-use super::eviction::{Eviction, Lru};
+use super::eviction::{Links, Lru};
 use super::expiry::Deadlines;
-use super::keyspace::{Entry, EntryId, Keyspace, NEVER, logical_bytes};
+use super::keyspace::{EntryId, EntryRef, Keyspace, NEVER, logical_bytes};
 use super::outgoing::OutgoingMigration;
 use super::ownership::Ownership;
 use super::removals::Removals;
@@ -131,7 +131,9 @@ pub struct Machine {
     walk: Option<SnapshotWalk>,
     /// Flushed data that has not been dropped yet; not replicated.
     garbage: Garbage,
+    /// Buffers that are kept for their capacity.
     touched: Vec<EntryId>,
+    joined: Vec<u8>,
     /// While a call or the scripts of an entry are applied, the limit may be exceeded. False between commands.
     evicts_later: bool,
     /// The outgoing migration, if this replica leads and sends one; not replicated.
@@ -167,6 +169,7 @@ impl Machine {
             walk: None,
             garbage: Garbage::default(),
             touched: Vec::new(),
+            joined: Vec::new(),
             evicts_later: false,
             outgoing: None,
             watcher: None,
@@ -224,11 +227,11 @@ impl Machine {
             ..Machine::new(config)
         };
         let mut versions: Vec<(u64, Slot)> = Vec::with_capacity(keyspace.len());
-        for (id, entry) in (0..keyspace.ids_end()).filter_map(|id| Some((id, keyspace.peek(id)?))) {
+        for (id, entry) in keyspace.entries() {
             versions.push((entry.version, slot_of(entry.key())));
-            machine.content_digest = machine.content_digest.wrapping_add(of_entry(entry));
+            machine.content_digest = machine.content_digest.wrapping_add(of_entry(&entry));
             if !entry.is_lock() {
-                let mark = of_mark(entry.version, order.export(id));
+                let mark = of_mark(entry.version, keyspace.link(id).mark);
                 machine.order_digest = machine.order_digest.wrapping_add(mark);
             }
         }
@@ -236,8 +239,8 @@ impl Machine {
         if versions.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err(wire::Error::Malformed { what: "snapshot versions" });
         }
-        for (id, entry) in (0..keyspace.ids_end()).filter_map(|id| Some((id, keyspace.peek(id)?))) {
-            machine.deadlines.insert(entry, id);
+        for (id, entry) in keyspace.entries() {
+            machine.deadlines.insert(&entry, id);
         }
         machine.keyspace = keyspace;
         machine.order = order;
@@ -273,6 +276,7 @@ impl Machine {
         }
         // After the writes: a retry among them is looked up before its reply can be dropped.
         self.retries.trim();
+        self.compact();
     }
 
     /// Advances log time and updates the wall offset.
@@ -415,7 +419,7 @@ pub fn entry_bytes_max(limit: u64) -> u64 {
     logical_bytes(KEY_BYTES_MAX + value_len).min(limit / 2)
 }
 
-fn condition_holds(condition: &Condition, current: Option<&Entry>) -> bool {
+fn condition_holds(condition: &Condition, current: Option<EntryRef<'_>>) -> bool {
     match condition {
         Condition::Always => true,
         Condition::IfAbsent => current.is_none(),

@@ -1,6 +1,8 @@
 //! The state machine of a shard ([`machine::Machine`]) and its parts: keyspace, expiry, eviction, remembered
 //! replies, slot ownership and snapshots.
 
+mod bucket_set;
+mod cache_entry;
 pub mod catch_up;
 pub mod digest;
 pub mod eviction;
@@ -9,6 +11,7 @@ pub mod keyspace;
 pub mod machine;
 pub mod outgoing;
 pub mod ownership;
+mod packed;
 pub mod removals;
 pub mod restore;
 pub mod retry_memory;
@@ -16,6 +19,7 @@ pub mod session;
 pub mod session_record;
 pub mod sessions;
 pub mod shape;
+mod slab;
 pub mod snapshot;
 pub mod snapshot_record;
 pub mod staging;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::BytesMut;
 
 use super::digest::of_entry;
-use super::keyspace::{Entry, logical_bytes, position_of, slot_of_position};
+use super::keyspace::{Entry, EntryRef, logical_bytes, position_of, slot_of_position};
 use super::snapshot_record::{put_entry, put_session_record};
 use super::staging::StagedSession;
 use crate::types::limits::{MIGRATION_PART_BYTES, MIGRATION_POSITIONS_MAX};
@@ -105,14 +105,14 @@ impl OutgoingMigration {
     }
 
     /// An entry was added to the keyspace.
-    pub fn on_insert(&mut self, entry: &Entry) {
+    pub fn on_insert(&mut self, entry: &EntryRef<'_>) {
         if self.mark_changed(position_of(entry), entry.bytes()) {
             self.count(entry);
         }
     }
 
     /// An entry was removed from the keyspace.
-    pub fn on_remove(&mut self, entry: &Entry) {
+    pub fn on_remove(&mut self, entry: &EntryRef<'_>) {
         if self.mark_changed(position_of(entry), logical_bytes(0)) {
             let (keys, digest) = self.totals;
             self.totals = (keys - 1, digest.wrapping_sub(of_entry(entry)));
@@ -134,7 +134,7 @@ impl OutgoingMigration {
     }
 
     /// Adds an entry to the totals: it was read for the first time, or inserted at a position that was read.
-    pub fn count(&mut self, entry: &Entry) {
+    pub fn count(&mut self, entry: &EntryRef<'_>) {
         let (keys, digest) = self.totals;
         self.totals = (keys + 1, digest.wrapping_add(of_entry(entry)));
     }
@@ -179,7 +179,7 @@ impl PartWriter {
     }
 
     /// Appends an entry. If one position is larger than a part, a further part adds to it.
-    pub fn entry(&mut self, position: u32, entry: &Entry, mark: u64) {
+    pub fn entry(&mut self, position: u32, entry: &EntryRef<'_>, mark: u64) {
         if self.records.len() >= MIGRATION_PART_BYTES {
             self.end(position);
             self.cut();
@@ -232,7 +232,7 @@ impl FinalDelta {
                 writer.cut();
             }
             writer.begin(*position);
-            entries.iter().for_each(|(entry, mark)| writer.entry(*position, entry, *mark));
+            entries.iter().for_each(|(entry, mark)| writer.entry(*position, &entry.view(), *mark));
             writer.end(*position);
         }
         for session in &self.sessions {

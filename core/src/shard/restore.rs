@@ -125,10 +125,10 @@ impl PartialMachine {
             return malformed;
         }
         let entry = self.keyspace.make_from_record(record);
-        if self.keyspace.bytes() + entry.bytes() > self.header.bytes {
+        if self.keyspace.bytes() + entry.view().bytes() > self.header.bytes {
             return malformed;
         }
-        let id = self.keyspace.insert(entry);
+        let id = self.keyspace.insert(&entry.view());
         if record.shape != Shape::Lock {
             self.marks.push((record.mark, id));
         }
@@ -151,7 +151,7 @@ impl PartialMachine {
         }
         let mut order = Lru::at_tick(header.tick);
         for (mark, id) in &self.marks {
-            order.import(*id, *mark);
+            order.import(&mut self.keyspace, *id, *mark);
         }
         let config = MachineConfig {
             bytes_max: header.bytes_max,

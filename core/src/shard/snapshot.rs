@@ -1,7 +1,7 @@
 //! A point-in-time walk over the machine while later entries are applied.
 //!
 //! The walk goes over the slab in chunks. An entry that changes before the walk reaches it is first saved as a
-//! pre-image (a pointer to the old value, not a copy), as in Dragonfly. A bitmap records which ids are dealt with.
+//! pre-image (a copy if it is small, else a pointer), as in Dragonfly. A bitmap records which ids are dealt with.
 //! So each entry of the snapshot's point is written exactly once, and there are never more pre-images than entries
 //! at that point (INV-8).
 
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::eviction::{Eviction, Lru};
+use super::eviction::Links;
 use super::keyspace::{Entry, EntryId, Keyspace};
 use super::removals::Removals;
 use super::session::Session;
@@ -21,13 +21,6 @@ use crate::types::{MigrationId, Origin};
 
 /// Slab ids looked at in one chunk: bounds the time of a chunk when the slab has many holes.
 const PLACES_PER_CHUNK_MAX: u32 = 64 * 1024;
-
-/// The entries and the eviction order that a walk reads.
-#[derive(Debug)]
-pub struct WalkSource {
-    pub keyspace: Keyspace,
-    pub order: Lru,
-}
 
 /// The walk's progress through the staged data of one migration.
 #[derive(Debug)]
@@ -59,7 +52,7 @@ impl StagingWalk {
             }
             for staged in all {
                 out.staged(self.migration);
-                out.entry(&staged.entry, staged.mark);
+                out.entry(&staged.entry.view(), staged.mark);
             }
         }
         self.next = Some(u64::from(u32::MAX) + 1);
@@ -94,7 +87,7 @@ pub struct SnapshotWalk {
     stagings: VecDeque<StagingWalk>,
     finished: bool,
     /// The machine's contents at the first flush since the snapshot's point. They no longer change.
-    flushed: Option<WalkSource>,
+    flushed: Option<Keyspace>,
 }
 
 impl SnapshotWalk {
@@ -130,7 +123,7 @@ impl SnapshotWalk {
     }
 
     /// Called on a flush: the walk continues in the flushed contents. Returns them if it does not need them.
-    pub fn flushed(&mut self, source: WalkSource) -> Option<WalkSource> {
+    pub fn flushed(&mut self, source: Keyspace) -> Option<Keyspace> {
         if self.finished || self.flushed.is_some() {
             return Some(source);
         }
@@ -139,20 +132,25 @@ impl SnapshotWalk {
     }
 
     /// Ends the walk and returns the flushed contents that it kept.
-    pub fn into_source(self) -> Option<WalkSource> {
+    pub fn into_source(self) -> Option<Keyspace> {
         self.flushed
     }
 
-    /// Called before the entry at `id` is changed, removed or inserted (`None`).
-    pub fn before_change(&mut self, id: EntryId, entry: Option<&Entry>, order: &impl Eviction) {
+    /// Called before the entry at `id` is changed, moved or removed.
+    pub fn before_change(&mut self, id: EntryId, keyspace: &Keyspace) {
+        if self.settle(id) {
+            self.preimages.push_back((keyspace.get(id).to_entry(), keyspace.link(id).mark));
+        }
+    }
+
+    /// Keeps the walk from reading `id`, which gets other contents. False if it would not have read it.
+    pub fn settle(&mut self, id: EntryId) -> bool {
         // Entries written after a flush are not part of the snapshot.
         if self.flushed.is_some() || id >= self.end || id < self.next || self.is_settled(id) {
-            return;
+            return false;
         }
         self.settled[id as usize / 64] |= 1 << (id % 64);
-        if let Some(entry) = entry {
-            self.preimages.push_back((entry.clone(), mark(entry, id, order)));
-        }
+        true
     }
 
     fn is_settled(&self, id: EntryId) -> bool {
@@ -165,13 +163,12 @@ impl SnapshotWalk {
     }
 
     /// Writes the next chunk of about `bytes_max` bytes; `None` after the last.
-    pub fn chunk(&mut self, keyspace: &Keyspace, order: &Lru, bytes_max: usize) -> Option<Bytes> {
+    pub fn chunk(&mut self, keyspace: &Keyspace, bytes_max: usize) -> Option<Bytes> {
         if self.finished {
             return None;
         }
         let flushed = self.flushed.take();
-        let (keyspace, order) =
-            flushed.as_ref().map_or((keyspace, order), |source| (&source.keyspace, &source.order));
+        let keyspace = flushed.as_ref().unwrap_or(keyspace);
         let mut out = ChunkWriter::new(self.tag, self.sequence, &self.header);
         self.sequence += 1;
         let bytes_max = bytes_max.max(1);
@@ -181,14 +178,14 @@ impl SnapshotWalk {
         // Pre-images first, so that they free their memory soon.
         while out.records_bytes() < bytes_max {
             let Some((entry, mark)) = self.preimages.pop_front() else { break };
-            out.entry(&entry, mark);
+            out.entry(&entry.view(), mark);
         }
         let places_end = self.end.min(self.next.saturating_add(PLACES_PER_CHUNK_MAX));
         while out.records_bytes() < bytes_max && self.next < places_end {
             if !self.is_settled(self.next)
                 && let Some(entry) = keyspace.peek(self.next)
             {
-                out.entry(entry, mark(entry, self.next, order));
+                out.entry(&entry, keyspace.link(self.next).mark);
             }
             self.next += 1;
         }
@@ -207,9 +204,4 @@ impl SnapshotWalk {
         self.flushed = flushed;
         Some(out.seal(self.finished))
     }
-}
-
-/// An entry's place in the eviction order; locks have none.
-fn mark(entry: &Entry, id: EntryId, order: &impl Eviction) -> u64 {
-    if entry.is_lock() { 0 } else { order.export(id) }
 }

@@ -11,7 +11,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::keyspace::{Entry, EntryParts, Refill, Shape};
+use super::keyspace::{EntryParts, EntryRef, Refill, Shape};
 use super::ownership::Ownership;
 use super::removals::Removals;
 use super::retry_memory::Ages;
@@ -184,7 +184,7 @@ impl ChunkWriter {
     }
 
     /// Appends a cache entry and its mark in the eviction order (0 for a lock, which has none).
-    pub fn entry(&mut self, entry: &Entry, mark: u64) {
+    pub fn entry(&mut self, entry: &EntryRef<'_>, mark: u64) {
         put_entry(&mut self.out, entry, mark);
     }
 
@@ -226,7 +226,7 @@ impl ChunkWriter {
 }
 
 /// Appends a cache entry as `ChunkWriter::entry` does.
-pub fn put_entry(out: &mut BytesMut, entry: &Entry, mark: u64) {
+pub fn put_entry(out: &mut BytesMut, entry: &EntryRef<'_>, mark: u64) {
     out.put_u8(match entry.shape() {
         Shape::Plain => RECORD_ENTRY,
         Shape::Lock => RECORD_LOCK,
@@ -463,10 +463,10 @@ mod tests {
         removals.note(3, 300);
         removals.note_all(4);
         let mut writer = ChunkWriter::new(0x0102, 1, &header());
-        writer.entry(&keyspace.make(parts), 8);
-        writer.entry(&keyspace.make(parts).with_shape(Shape::Lock), 0);
+        writer.entry(&keyspace.make(parts).view(), 8);
+        writer.entry(&keyspace.make(parts).with_shape(Shape::Lock).view(), 0);
         let filled = keyspace.make_joined(parts, &[&refill.to_bytes()]).with_shape(Shape::Filled);
-        writer.entry(&filled, 8);
+        writer.entry(&filled.view(), 8);
         writer.removals(&removals);
         let bytes = writer.seal(false);
         let golden = "5243534e 06 0201000000000000 01000000 00 \

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::digest::{fold, of_entry};
-use super::keyspace::{Entry, Keyspace, NEVER, position_of};
+use super::keyspace::{Entry, EntryRef, Keyspace, NEVER, position_of};
 use super::session::Session;
 use super::snapshot_record::{Record, get_record};
 use crate::types::wire::{Error, get_u8, get_u64, get_varint, put_varint};
@@ -87,7 +87,7 @@ impl DecodedPart {
             match get_record(&mut records)? {
                 Record::Entry(record) => {
                     let entry = keyspace.make_from_record(&record);
-                    let position = position_of(&entry);
+                    let position = position_of(&entry.view());
                     let mut ranges = part.positions.iter();
                     if !ranges.any(|(first, last)| (*first..=*last).contains(&position)) {
                         return Err(malformed());
@@ -103,8 +103,8 @@ impl DecodedPart {
         Ok(decoded)
     }
 
-    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.iter().map(|(_, staged)| &staged.entry)
+    pub fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        self.entries.iter().map(|(_, staged)| staged.entry.view())
     }
 }
 
@@ -130,9 +130,10 @@ impl Staging {
             let gone: Vec<u32> = self.entries.range(first..=last).map(|(at, _)| *at).collect();
             for staged in gone.iter().filter_map(|at| self.entries.remove(at)).flatten() {
                 self.keys -= 1;
-                self.bytes -= staged.entry.bytes();
-                self.lock_bytes -= if staged.entry.is_lock() { staged.entry.bytes() } else { 0 };
-                self.digest = self.digest.wrapping_sub(of_entry(&staged.entry));
+                self.bytes -= staged.entry.view().bytes();
+                self.lock_bytes -=
+                    if staged.entry.view().is_lock() { staged.entry.view().bytes() } else { 0 };
+                self.digest = self.digest.wrapping_sub(of_entry(&staged.entry.view()));
             }
         }
         decoded.entries.into_iter().for_each(|(position, staged)| self.add(position, staged));
@@ -143,9 +144,10 @@ impl Staging {
 
     fn add(&mut self, position: u32, staged: StagedEntry) {
         self.keys += 1;
-        self.bytes += staged.entry.bytes();
-        self.lock_bytes += if staged.entry.is_lock() { staged.entry.bytes() } else { 0 };
-        self.digest = self.digest.wrapping_add(of_entry(&staged.entry));
+        self.bytes += staged.entry.view().bytes();
+        self.lock_bytes +=
+            if staged.entry.view().is_lock() { staged.entry.view().bytes() } else { 0 };
+        self.digest = self.digest.wrapping_add(of_entry(&staged.entry.view()));
         self.entries.entry(position).or_default().push(staged);
     }
 
@@ -162,13 +164,15 @@ impl Staging {
     /// does.
     pub fn extend_locks(&mut self, before_ms: u64, guessed_ms: u64) {
         let Some((manifest, sealed_ms)) = self.sealed else { return };
-        for staged in self.entries.values_mut().flatten().filter(|staged| staged.entry.is_lock()) {
+        for staged in
+            self.entries.values_mut().flatten().filter(|staged| staged.entry.view().is_lock())
+        {
             let deadline_ms = staged.entry.deadline_ms;
             if to_target_time(deadline_ms, &manifest, sealed_ms) > before_ms {
-                self.digest = self.digest.wrapping_sub(of_entry(&staged.entry));
+                self.digest = self.digest.wrapping_sub(of_entry(&staged.entry.view()));
                 staged.entry =
                     staged.entry.clone().with_deadline(deadline_ms.saturating_add(guessed_ms));
-                self.digest = self.digest.wrapping_add(of_entry(&staged.entry));
+                self.digest = self.digest.wrapping_add(of_entry(&staged.entry.view()));
             }
         }
     }
@@ -232,7 +236,7 @@ impl Staging {
         match record {
             Record::Entry(record) => {
                 let entry = keyspace.make_from_record(&record);
-                self.add(position_of(&entry), StagedEntry { entry, mark: record.mark });
+                self.add(position_of(&entry.view()), StagedEntry { entry, mark: record.mark });
                 Ok(())
             }
             Record::Session(origin, id, session) => {

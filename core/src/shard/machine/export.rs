@@ -5,7 +5,7 @@ use std::iter::Peekable;
 use bytes::Bytes;
 
 use super::Machine;
-use crate::shard::keyspace::{Entry, EntryId, NEVER};
+use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
 use crate::types::Value;
 
 /// A cache entry outside its group. Its times are milliseconds since the Unix epoch, so they stay the same however long
@@ -35,7 +35,8 @@ pub struct ExportLimits {
 impl Machine {
     /// The slab ids in eviction order, next victim first. Locks are not included.
     pub fn ids_in_eviction_order(&self) -> Vec<EntryId> {
-        let mut places: Vec<EntryId> = self.order.by_recency().map(|(id, _)| id).collect();
+        let mut places: Vec<EntryId> =
+            self.order.by_recency(&self.keyspace).map(|(id, _)| id).collect();
         places.reverse();
         places
     }
@@ -59,8 +60,8 @@ impl Machine {
     }
 
     /// Every entry, also locks, expired keys and keys of slots that are not served.
-    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
-        (0..self.keyspace.ids_end()).filter_map(|id| self.keyspace.peek(id))
+    pub fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        self.keyspace.entries().map(|(_, entry)| entry)
     }
 
     /// Exports the next batch of `places` that are alive at log time `at_ms`; `taken_ms` as for `log_time_at`.
@@ -91,7 +92,7 @@ impl Machine {
         writes
     }
 
-    fn exported(&self, entry: &Entry, taken_ms: u64) -> ExportedEntry {
+    fn exported(&self, entry: EntryRef<'_>, taken_ms: u64) -> ExportedEntry {
         let wall_ms = |log_ms| self.wall_time_at(log_ms, taken_ms);
         let soft_ms = entry.refill().map(|refill| refill.soft_ms);
         ExportedEntry {
@@ -179,7 +180,8 @@ mod tests {
         let batch = Batch { stamp_ms: 1_000, writes, ..Batch::default() };
         machine.apply(&batch, &mut Vec::new());
         let all = |portion: ExportLimits| {
-            let mut places = (0..machine.places()).peekable();
+            let lock = machine.keyspace.entries().find(|(_, entry)| entry.is_lock()).unwrap().0;
+            let mut places = machine.ids_in_eviction_order().into_iter().chain([lock]).peekable();
             let mut portions = Vec::new();
             while places.peek().is_some() {
                 let writes = machine.export(&mut places, 1_600, 50_000, portion);

@@ -2,8 +2,10 @@
 //! state.
 
 use super::Machine;
-use crate::shard::eviction::Eviction;
-use crate::shard::keyspace::{Entry, EntryId, slot_of_position, slot_position, slot_position_last};
+use crate::shard::eviction::Links;
+use crate::shard::keyspace::{
+    EntryId, EntryRef, slot_of_position, slot_position, slot_position_last,
+};
 pub use crate::shard::outgoing::MigrationLag;
 use crate::shard::outgoing::{FinalDelta, OutgoingMigration, PartWriter};
 use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};
@@ -34,7 +36,7 @@ impl Machine {
                 && let Some(position) = outgoing.pop_changed()
             {
                 writer.begin(position);
-                self.at(position).for_each(|(entry, mark)| writer.entry(position, entry, mark));
+                self.at(position).for_each(|(entry, mark)| writer.entry(position, &entry, mark));
                 writer.end(position);
             }
         } else {
@@ -45,13 +47,12 @@ impl Machine {
     }
 
     /// Entries at a position, with their marks.
-    fn at(&self, position: u32) -> impl Iterator<Item = (&Entry, u64)> {
+    fn at(&self, position: u32) -> impl Iterator<Item = (EntryRef<'_>, u64)> {
         self.keyspace.places(position, position).map(|(_, id)| self.marked(id))
     }
 
-    fn marked(&self, id: EntryId) -> (&Entry, u64) {
-        let entry = self.keyspace.get(id);
-        (entry, if entry.is_lock() { 0 } else { self.order.export(id) })
+    fn marked(&self, id: EntryId) -> (EntryRef<'_>, u64) {
+        (self.keyspace.get(id), self.keyspace.link(id).mark)
     }
 
     /// Reads positions that were not read yet, all entries of each.
@@ -71,8 +72,8 @@ impl Machine {
                 }
                 reached = Some(position);
                 let (entry, mark) = self.marked(id);
-                outgoing.count(entry);
-                writer.entry(position, entry, mark);
+                outgoing.count(&entry);
+                writer.entry(position, &entry, mark);
             }
         }
         if writer.adds() {
@@ -91,7 +92,7 @@ impl Machine {
             return;
         };
         if outgoing.next.is_none() && outgoing.final_delta.is_none() {
-            let owned = |(entry, mark): (&Entry, u64)| (entry.clone(), mark);
+            let owned = |(entry, mark): (EntryRef<'_>, u64)| (entry.to_entry(), mark);
             let changed = std::iter::from_fn(|| outgoing.pop_changed());
             let changed = changed.map(|at| (at, self.at(at).map(owned).collect())).collect();
             let (keys, digest) = outgoing.totals();
@@ -113,18 +114,6 @@ impl Machine {
     pub fn take_final_delta(&mut self, migration: MigrationId) -> Option<FinalDelta> {
         let outgoing = self.outgoing.as_mut().filter(|out| out.migration == migration)?;
         outgoing.final_delta.take()
-    }
-
-    pub(super) fn on_insert(&mut self, entry: &Entry) {
-        if let Some(outgoing) = &mut self.outgoing {
-            outgoing.on_insert(entry);
-        }
-    }
-
-    pub(super) fn on_remove(&mut self, entry: &Entry) {
-        if let Some(outgoing) = &mut self.outgoing {
-            outgoing.on_remove(entry);
-        }
     }
 
     /// The first slots of `among` that together hold about `keys_max` keys and `bytes_max` logical bytes; at least

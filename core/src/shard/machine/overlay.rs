@@ -1,7 +1,7 @@
 //! The private state that a leader's scripts run on.
 //!
 //! It is a second machine that starts empty, at the log time of the scripts' entry. A key is copied into it when a
-//! script first uses it; the copy shares the value. Commands then run through the same code as at apply, so the script
+//! script first uses it; the copy shares a large value. Commands then run through the same code as at apply, so the script
 //! sees the replies that apply will compute.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::script_batch::ScriptShell;
 use super::{Machine, MachineConfig};
-use crate::shard::keyspace::{Entry, logical_bytes};
+use crate::shard::keyspace::{Entry, EntryRef, logical_bytes};
 use crate::shard::ownership::SlotState;
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::slot::slot_of;
@@ -65,14 +65,14 @@ impl Overlay {
         }
         let (entry, touch) = shell.with_machine(|shard| {
             shard.check_script_slot(slot_of(key))?;
-            Ok::<_, Refusal>((shard.entry(key).cloned(), shard.wants_touch(key)))
+            Ok::<_, Refusal>((shard.entry(key).map(EntryRef::to_entry), shard.wants_touch(key)))
         })?;
         self.loaded.insert(key.clone());
         self.loaded_bytes += logical_bytes(key.len());
         self.touches.extend(touch);
         if let Some(entry) = entry {
             // Also one that has expired: a watch must learn of its removal.
-            self.machine.insert(entry);
+            self.machine.insert(&entry.view());
         }
         Ok(())
     }
@@ -85,7 +85,7 @@ impl Overlay {
     /// Records the state of a loaded key before a write.
     pub(super) fn before_write(&mut self, key: &Bytes) {
         if !self.undo.contains_key(key) {
-            self.undo.insert(key.clone(), self.machine.entry(key).cloned());
+            self.undo.insert(key.clone(), self.machine.entry(key).map(EntryRef::to_entry));
         }
     }
 
@@ -96,10 +96,12 @@ impl Overlay {
 
     /// Logical bytes that the current script's writes add.
     pub(super) fn growth(&self) -> u64 {
-        let bytes = |entry: Option<&Entry>| entry.map_or(0, Entry::bytes);
+        let bytes = |entry: Option<EntryRef<'_>>| entry.map_or(0, |entry| entry.bytes());
         self.undo
             .iter()
-            .map(|(key, old)| bytes(self.machine.entry(key)).saturating_sub(bytes(old.as_ref())))
+            .map(|(key, old)| {
+                bytes(self.machine.entry(key)).saturating_sub(bytes(old.as_ref().map(Entry::view)))
+            })
             .sum()
     }
 
@@ -111,7 +113,7 @@ impl Overlay {
                 self.machine.remove(id);
             }
             if let Some(old) = old {
-                self.machine.insert(old);
+                self.machine.insert(&old.view());
             }
         }
     }
@@ -119,7 +121,7 @@ impl Overlay {
 
 impl Machine {
     /// The entry of a key, even if it has expired.
-    pub(super) fn entry(&self, key: &[u8]) -> Option<&Entry> {
+    pub(super) fn entry(&self, key: &[u8]) -> Option<EntryRef<'_>> {
         self.keyspace.find(self.keyspace.hash_of(key), key).map(|id| self.keyspace.get(id))
     }
 

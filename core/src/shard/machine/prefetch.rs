@@ -1,10 +1,8 @@
 //! Prefetches the memory of several keys into the processor's cache.
 //!
-//! A look-up is a chain of cache misses: index, slab, key. Done one key at a time, each miss stalls. Here one link
+//! A look-up is a chain of cache misses: index, then record. Done one key at a time, each miss stalls. Here one link
 //! of the chain is read for many keys in a short loop, so the misses overlap (group prefetching: Chen, Ailamaki,
 //! Gibbons and Mowry 2004). Prefetching changes no state and no result.
-
-use std::hint::black_box;
 
 use bytes::Bytes;
 
@@ -25,7 +23,7 @@ impl Machine {
         }));
     }
 
-    /// Prefetches the index, slab and key memory of these keys.
+    /// Prefetches the index and the records of these keys.
     pub fn prefetch<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) {
         loop {
             let (mut hashes, mut ids, mut count) = ([0; GROUP], [0; GROUP], 0);
@@ -43,13 +41,7 @@ impl Machine {
                     found += 1;
                 }
             }
-            for &id in &ids[..found] {
-                black_box(self.keyspace.get(id).version);
-                self.order.prefetch(id);
-            }
-            for &id in &ids[..found] {
-                black_box(self.keyspace.get(id).data.first().copied());
-            }
+            ids[..found].iter().for_each(|id| self.keyspace.prefetch(*id));
         }
     }
 }

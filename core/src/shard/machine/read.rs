@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Machine;
 use crate::shard::digest::fold;
 use crate::shard::eviction::Eviction;
-use crate::shard::keyspace::{Entry, EntryId, NEVER};
+use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
 use crate::shard::ownership::Ownership;
 use crate::types::Level;
 use crate::types::limits::LOCKS_BYTES_SHARE;
@@ -94,7 +94,7 @@ impl Machine {
         match self.lookup(key, leader_now_ms) {
             Err(Due(deadline_ms)) => Lookup::DueAt(deadline_ms),
             Ok(None) => Lookup::Absent,
-            Ok(Some(entry)) => Lookup::Found(self.to_found(entry, entry.value(), leader_now_ms)),
+            Ok(Some(entry)) => Lookup::Found(self.to_found(&entry, entry.value(), leader_now_ms)),
         }
     }
 
@@ -109,19 +109,19 @@ impl Machine {
         match query {
             Query::Get(Get { key }) => {
                 let entry = self.lookup(key, leader_now_ms)?;
-                if entry.is_some_and(Entry::is_lock) {
+                if entry.is_some_and(|entry| entry.is_lock()) {
                     return Ok(Answer::WrongKind);
                 }
-                Ok(Answer::Value(entry.map(|e| self.to_found(e, e.value(), leader_now_ms))))
+                Ok(Answer::Value(entry.map(|e| self.to_found(&e, e.value(), leader_now_ms))))
             }
             Query::GetRange(GetRange { key, start, end }) => {
                 let entry = self.lookup(key, leader_now_ms)?;
-                if entry.is_some_and(Entry::is_lock) {
+                if entry.is_some_and(|entry| entry.is_lock()) {
                     return Ok(Answer::WrongKind);
                 }
                 Ok(Answer::Value(entry.map(|entry| {
                     let range = byte_range(entry.value_len(), *start, *end);
-                    self.to_found(entry, entry.value().slice(range), leader_now_ms)
+                    self.to_found(&entry, entry.value().slice(range), leader_now_ms)
                 })))
             }
             Query::Inspect(Inspect { key }) => {
@@ -134,7 +134,7 @@ impl Machine {
                     version: Version(entry.version),
                     value_bytes: entry.value_len() as u64,
                     kind: entry.kind,
-                    ttl_ms: self.ttl_ms(entry, 0),
+                    ttl_ms: self.ttl_ms(&entry, 0),
                     deadline: Deadline::new(entry.deadline_ms, self.wall_offset_ms),
                 })))
             }
@@ -144,13 +144,18 @@ impl Machine {
         }
     }
 
-    pub(super) fn lookup(&self, key: &[u8], leader_now_ms: u64) -> Result<Option<&Entry>, Due> {
+    #[inline]
+    pub(super) fn lookup(
+        &self,
+        key: &[u8],
+        leader_now_ms: u64,
+    ) -> Result<Option<EntryRef<'_>>, Due> {
         let found = self.keyspace.find(self.keyspace.hash_of(key), key);
         let Some(entry) = found.map(|id| self.keyspace.get(id)) else { return Ok(None) };
-        self.alive(entry, leader_now_ms).map(|alive| alive.then_some(entry))
+        self.alive(&entry, leader_now_ms).map(|alive| alive.then_some(entry))
     }
 
-    pub(super) fn alive(&self, entry: &Entry, leader_now_ms: u64) -> Result<bool, Due> {
+    pub(super) fn alive(&self, entry: &EntryRef<'_>, leader_now_ms: u64) -> Result<bool, Due> {
         if !entry.is_alive(self.log_time_ms) {
             return Ok(false);
         }
@@ -160,7 +165,7 @@ impl Machine {
         Ok(true)
     }
 
-    pub(super) fn to_found(&self, entry: &Entry, data: Bytes, leader_now_ms: u64) -> Found {
+    pub(super) fn to_found(&self, entry: &EntryRef<'_>, data: Bytes, leader_now_ms: u64) -> Found {
         Found {
             value: Value { data, kind: entry.kind },
             version: Version(entry.version),
@@ -170,7 +175,7 @@ impl Machine {
 
     /// The TTL returned with a value is by the leader's clock, so that a read proposes no entry. Another leader may
     /// report a quarter of a second more.
-    fn ttl_ms(&self, entry: &Entry, leader_now_ms: u64) -> Option<u64> {
+    fn ttl_ms(&self, entry: &EntryRef<'_>, leader_now_ms: u64) -> Option<u64> {
         let expires = entry.deadline_ms != NEVER;
         expires.then(|| entry.deadline_ms - self.log_time_ms.max(leader_now_ms))
     }
@@ -181,7 +186,7 @@ impl Machine {
         let id = self.keyspace.find(hash, key)?;
         let entry = self.keyspace.get(id);
         let alive = entry.is_alive(self.log_time_ms) && !entry.is_lock();
-        (alive && self.order.wants_touch(id)).then_some(hash)
+        (alive && self.order.wants_touch(&self.keyspace, id)).then_some(hash)
     }
 
     /// Log time, milliseconds since the group began.
@@ -271,7 +276,7 @@ impl Machine {
 
     /// Keys from the most to the least recent, those not yet reaped included.
     pub fn keys_by_recency(&self) -> impl Iterator<Item = &[u8]> {
-        self.order.by_recency().map(|(id, _)| self.keyspace.get(id).key())
+        self.order.by_recency(&self.keyspace).map(|(id, _)| self.keyspace.get(id).key())
     }
 
     /// Entries evicted, and expired and reaped, since this replica started.

@@ -44,7 +44,7 @@ impl Machine {
         let plain = Refill { soft_ms: entry.deadline_ms, cost_ms: 0 };
         let Refill { soft_ms, cost_ms } = entry.refill().unwrap_or(plain);
         Ok(Refillable::Value(Refilled {
-            found: self.to_found(entry, entry.value(), leader_now_ms),
+            found: self.to_found(&entry, entry.value(), leader_now_ms),
             stale_ms: (soft_ms <= at_ms).then(|| at_ms - soft_ms),
             fresh_ms: (soft_ms != NEVER).then(|| soft_ms.saturating_sub(at_ms)),
             cost_ms,

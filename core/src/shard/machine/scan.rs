@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Due, Machine};
-use crate::shard::keyspace::{Entry, slot_of_position, slot_position, slot_position_last};
+use crate::shard::keyspace::{EntryRef, slot_of_position, slot_position, slot_position_last};
 use crate::types::database::split_stored_key;
 use crate::types::glob;
 use crate::types::limits::SCAN_BYTES_MAX;
@@ -49,9 +49,8 @@ impl Machine {
                     continue;
                 }
             }
-            if self.alive(entry, leader_now_ms)? {
+            if self.alive(&entry, leader_now_ms)? {
                 bytes += key.len();
-                // A copy: a handle would keep the value alive as well.
                 found.keys.push(Bytes::copy_from_slice(key));
                 found.positions.push(position);
             }
@@ -67,7 +66,7 @@ impl Machine {
         if held == 0 {
             return Ok(0);
         }
-        let is_counted = |entry: &Entry| entry.database() == size.database;
+        let is_counted = |entry: &EntryRef<'_>| entry.database() == size.database;
         let mut others = self.ownership.hidden();
         others.insert_all(self.ownership.owned());
         others.remove_all(slots);
@@ -81,14 +80,14 @@ impl Machine {
                 _ => {}
             }
             let due = self.deadlines.due(self.log_time_ms);
-            let due = due.filter(|id| is_counted(self.keyspace.get(*id))).count();
-            let alive = |(_, entry): &(u32, &Entry)| entry.is_alive(self.log_time_ms);
+            let due = due.filter(|id| is_counted(&self.keyspace.get(*id))).count();
+            let alive = |(_, entry): &(u32, EntryRef<'_>)| entry.is_alive(self.log_time_ms);
             let others = others.iter().flat_map(of_slot).filter(alive).count();
             return Ok((held - due - others) as u64);
         }
         let mut alive = 0;
         for (_, entry) in slots.iter().flat_map(of_slot) {
-            alive += u64::from(self.alive(entry, leader_now_ms)?);
+            alive += u64::from(self.alive(&entry, leader_now_ms)?);
         }
         Ok(alive)
     }

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use super::Machine;
 use crate::shard::digest::{of_entry, of_mark};
 use crate::shard::eviction::Eviction;
-use crate::shard::keyspace::{Entry, EntryId, NEVER};
+use crate::shard::keyspace::{EntryId, EntryParts, EntryRef, NEVER};
+use crate::shard::packed::PACKED_BYTES_MAX;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::{Found, Value, Version};
 
 /// Entries evicted by one insert beyond those it needs, on the way down to 99.5 % of the limit.
 const EVICT_AHEAD_MAX: usize = 16;
+/// Entries that one log entry may move in memory, besides one for each hole that it made.
+const COMPACT_STEP: usize = 16;
 
 impl Machine {
     /// Finds a key that is alive; one that has expired is reaped on the way (INV-4).
@@ -31,25 +34,22 @@ impl Machine {
         for id in touched.drain(..) {
             let entry = self.keyspace.get(id);
             if entry.is_alive(self.log_time_ms) && !entry.is_lock() {
+                let version = entry.version;
                 self.before_change(id);
-                self.promote(id, self.keyspace.get(id).version);
+                self.promote(id, version, version);
                 self.touches += 1;
             }
         }
         self.touched = touched;
     }
 
-    pub(super) fn insert(&mut self, entry: Entry) {
+    pub(super) fn insert(&mut self, entry: &EntryRef<'_>) {
         self.evict_to_fit(entry.bytes());
-        self.before_change(self.keyspace.next_id());
-        self.changed(entry.hash());
-        self.on_insert(&entry);
-        let (version, is_lock) = (entry.version, entry.is_lock());
-        self.content_digest = self.content_digest.wrapping_add(of_entry(&entry));
         let id = self.keyspace.insert(entry);
-        self.deadlines.insert(self.keyspace.get(id), id);
-        if !is_lock {
-            let mark = of_mark(version, self.order.insert(id));
+        self.after_allocation(id);
+        self.on_insert(entry, id);
+        if !entry.is_lock() {
+            let mark = of_mark(entry.version, self.order.insert(&mut self.keyspace, id));
             self.order_digest = self.order_digest.wrapping_add(mark);
         }
         assert!(
@@ -58,49 +58,88 @@ impl Machine {
         );
     }
 
-    pub(super) fn replace(&mut self, id: EntryId, entry: Entry) {
-        self.before_change(id);
-        self.changed(entry.hash());
-        self.on_insert(&entry);
-        self.content_digest = self.content_digest.wrapping_add(of_entry(&entry));
-        let old = self.keyspace.replace(id, entry);
-        self.on_remove(&old);
-        self.content_digest = self.content_digest.wrapping_sub(of_entry(&old));
-        self.deadlines.remove(&old);
-        self.deadlines.insert(self.keyspace.get(id), id);
-        if old.is_lock() {
-            // A renewed lock has the same size, and no place in the eviction order.
-            return;
+    /// Returns the entry's id, which may be a new one. The ids of other entries stay.
+    pub(super) fn replace(&mut self, old_id: EntryId, entry: &EntryRef<'_>) -> EntryId {
+        let old = self.before_removal(old_id);
+        let (old_version, was_lock) = (old.version, old.is_lock());
+        let id = self.keyspace.replace(old_id, entry);
+        if id != old_id {
+            self.after_move(id);
         }
-        self.promote(id, old.version);
+        self.on_insert(entry, id);
+        if was_lock {
+            // A renewed lock has the same size, and no place in the eviction order.
+            return id;
+        }
+        self.promote(id, old_version, entry.version);
         // The entry itself is the most recent and smaller than the limit: it is not a victim.
         self.evict_to_fit(0);
         assert!(
             self.keyspace.bytes() <= self.bytes_max || self.evicts_later,
             "eviction keeps the limit"
         );
+        id
     }
 
     pub(super) fn remove(&mut self, id: EntryId) {
-        self.before_change(id);
-        let entry = self.keyspace.remove(id);
-        self.on_remove(&entry);
-        self.content_digest = self.content_digest.wrapping_sub(of_entry(&entry));
+        let entry = self.before_removal(id);
+        let (hash, version) = (entry.hash(), entry.version);
         if !entry.is_lock() {
-            let mark = of_mark(entry.version, self.order.remove(id));
+            let mark = of_mark(version, self.order.remove(&mut self.keyspace, id));
             self.order_digest = self.order_digest.wrapping_sub(mark);
         }
-        self.changed(entry.hash());
+        self.keyspace.remove(id);
+        self.changed(hash);
         // A caller that read the key before this entry was written must not fill it.
-        self.removals.note(entry.hash(), entry.version);
-        self.deadlines.remove(&entry);
+        self.removals.note(hash, version);
+    }
+
+    #[inline]
+    fn on_insert(&mut self, entry: &EntryRef<'_>, id: EntryId) {
+        self.changed(entry.hash());
+        self.content_digest = self.content_digest.wrapping_add(of_entry(entry));
+        self.deadlines.insert(entry, id);
+        if let Some(outgoing) = &mut self.outgoing {
+            outgoing.on_insert(entry);
+        }
+    }
+
+    /// Undoes `on_insert` for an entry that is about to be removed or replaced.
+    #[inline]
+    fn before_removal(&mut self, id: EntryId) -> EntryRef<'_> {
+        self.before_change(id);
+        let entry = self.keyspace.get(id);
+        self.content_digest = self.content_digest.wrapping_sub(of_entry(&entry));
+        self.deadlines.remove(&entry, id);
+        if let Some(outgoing) = &mut self.outgoing {
+            outgoing.on_remove(&entry);
+        }
+        entry
+    }
+
+    /// Moves entries into holes, so that whole pages become free. One move for each new hole keeps up with any
+    /// load. It changes ids and no replicated state, so it runs only between log entries.
+    pub(super) fn compact(&mut self) {
+        for _ in 0..COMPACT_STEP + self.keyspace.take_freed() {
+            let Some(from) = self.keyspace.to_move() else { break };
+            self.before_change(from);
+            let to = self.keyspace.move_entry(from);
+            self.after_move(to);
+            let entry = self.keyspace.get(to);
+            self.deadlines.remove(&entry, from);
+            self.deadlines.insert(&entry, to);
+        }
+    }
+
+    fn after_move(&mut self, to: EntryId) {
+        self.after_allocation(to);
+        self.order.moved(&mut self.keyspace, to);
     }
 
     /// Moves an entry to the warm end. Its mark was digested under `old_version`.
-    pub(super) fn promote(&mut self, id: EntryId, old_version: u64) {
-        let (before, after) = self.order.touch(id);
-        let old = of_mark(old_version, before);
-        let new = of_mark(self.keyspace.get(id).version, after);
+    pub(super) fn promote(&mut self, id: EntryId, old_version: u64, version: u64) {
+        let (before, after) = self.order.touch(&mut self.keyspace, id);
+        let (old, new) = (of_mark(old_version, before), of_mark(version, after));
         self.order_digest = self.order_digest.wrapping_sub(old).wrapping_add(new);
     }
 
@@ -126,12 +165,12 @@ impl Machine {
         if self.keyspace.locks().0 == 0 {
             return;
         }
-        for id in 0..self.keyspace.ids_end() {
-            let held = self.keyspace.peek(id).filter(|entry| entry.is_lock());
-            let Some(lock) = held.filter(|lock| lock.is_alive(before_ms)) else { continue };
+        let held = self.keyspace.entries().filter(|(_, e)| e.is_lock() && e.is_alive(before_ms));
+        for id in held.map(|(id, _)| id).collect::<Vec<_>>() {
+            let lock = self.keyspace.get(id);
             let (deadline_ms, token) = (lock.deadline_ms.saturating_add(guessed_ms), lock.version);
             let longer = self.keyspace.clone_with_deadline(id, deadline_ms, token);
-            self.replace(id, longer);
+            self.replace(id, &longer.view());
         }
     }
 
@@ -206,16 +245,38 @@ impl Machine {
     }
 
     /// Replaces the entry at `found`, or inserts a new one.
-    pub(super) fn put(&mut self, found: Option<EntryId>, entry: Entry) {
-        match found {
-            Some(id) => self.replace(id, entry),
-            None => self.insert(entry),
+    pub(super) fn put(&mut self, found: Option<EntryId>, entry: &EntryRef<'_>) {
+        if let Some(id) = found {
+            self.replace(id, entry);
+        } else {
+            self.insert(entry);
         }
     }
 
+    /// As `put`, for a plain entry. A small one needs no allocation.
+    pub(super) fn put_parts(&mut self, found: Option<EntryId>, parts: EntryParts<'_>) {
+        if parts.key.len() + parts.value.len() > PACKED_BYTES_MAX {
+            return self.put(found, &self.keyspace.make(parts).view());
+        }
+        let mut data = std::mem::take(&mut self.joined);
+        data.clear();
+        data.extend_from_slice(parts.key);
+        data.extend_from_slice(parts.value);
+        let hash = self.keyspace.hash_of(parts.key);
+        self.put(found, &EntryRef::new(self.keyspace.seed(), hash, parts, &data));
+        self.joined = data;
+    }
+
+    #[inline]
     pub(super) fn before_change(&mut self, id: EntryId) {
         if let Some(walk) = &mut self.walk {
-            walk.before_change(id, self.keyspace.peek(id), &self.order);
+            walk.before_change(id, &self.keyspace);
+        }
+    }
+
+    fn after_allocation(&mut self, id: EntryId) {
+        if let Some(walk) = &mut self.walk {
+            walk.settle(id);
         }
     }
 }

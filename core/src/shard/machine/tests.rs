@@ -3,6 +3,7 @@
 mod bit_commands;
 mod call_rows;
 mod databases;
+mod layout;
 mod level_change;
 pub(crate) mod model;
 pub(crate) mod recency;
@@ -522,12 +523,12 @@ fn a_hash_of_two_keys_touches_both() {
     assert_eq!(value_of(&machine, &first).as_deref(), Some("v"));
 }
 
-/// An entry does not keep the buffer of its batch alive, and a read shares the entry's allocation.
+/// An entry does not keep the buffer of its batch alive, and a read shares the allocation of a large entry.
 #[test]
 fn values_are_copied_in_and_shared_out() {
     let mut machine = Machine::new(config(1 << 20));
     let buffer = Bytes::from(vec![b'v'; 4096]);
-    let value = Value { data: buffer.slice(..100), kind: ValueKind::Bytes };
+    let value = Value { data: buffer.slice(..1_000), kind: ValueKind::Bytes };
     let (key, expiry) = (Bytes::from_static(b"k"), Expiry::Never);
     let command = Command::Set(Set { key, value, expiry, condition: Condition::Always });
     apply(&mut machine, &at(0, vec![write(command)]));

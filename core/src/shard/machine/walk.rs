@@ -42,7 +42,7 @@ impl Machine {
     /// Next chunk of about `bytes_max` bytes (more by one entry at most); `None` when the walk is complete or none
     /// is under way.
     pub fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
-        self.walk.as_mut()?.chunk(&self.keyspace, &self.order, bytes_max)
+        self.walk.as_mut()?.chunk(&self.keyspace, bytes_max)
     }
 
     /// Pre-images waiting to be written; 0 if no walk is under way.

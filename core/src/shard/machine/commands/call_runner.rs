@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::redis::call::{CallFn, Db, Ttl, View, WriteFn};
 use crate::redis::error_reply::error_reply;
 use crate::redis::{TOO_LONG, command_table};
-use crate::shard::keyspace::{Entry, EntryId, EntryParts};
+use crate::shard::keyspace::{EntryId, EntryParts};
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Due, Machine};
 use crate::types::limits::TRANSACTION_WORK_BYTES_MAX;
@@ -75,8 +75,10 @@ impl Machine {
         for key in &call.keys {
             // `length` skips the look-up while no value is large, but many small ones add up.
             let held = self.entry(key).filter(|entry| entry.is_alive(self.log_time_ms));
-            let length =
-                self.length(key, work).max(held.map_or(0, Entry::value_len)).max(call.length_max);
+            let length = self
+                .length(key, work)
+                .max(held.map_or(0, |entry| entry.value_len()))
+                .max(call.length_max);
             (longest, total) = (longest.max(length), total + length);
         }
         work.touch(total);
@@ -153,9 +155,7 @@ impl Db for CallWriter<'_> {
             None => self.machine.deadline_after(self.call.new_ttl_ms),
         };
         let (kind, version) = (ValueKind::Bytes, self.next_version());
-        let entry =
-            self.machine.keyspace.make(EntryParts { key, value, kind, deadline_ms, version });
-        self.machine.put(found, entry);
+        self.machine.put_parts(found, EntryParts { key, value, kind, deadline_ms, version });
         Ok(())
     }
 

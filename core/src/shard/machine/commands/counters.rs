@@ -30,8 +30,7 @@ impl Machine {
         }
         let (key, value_text) = (&increment.key[..], text.as_bytes());
         let parts = EntryParts { key, value: value_text, kind, deadline_ms, version };
-        let entry = self.keyspace.make(parts);
-        self.put(found, entry);
+        self.put_parts(found, parts);
         Reply::Integer { version: Version(version), value }
     }
 }
@@ -77,8 +76,7 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         let (key, value) = (&increment.key[..], text.as_bytes());
-        let entry = self.keyspace.make(EntryParts { key, value, kind, deadline_ms, version });
-        self.put(found, entry);
+        self.put_parts(found, EntryParts { key, value, kind, deadline_ms, version });
         Reply::Float { version: Version(version), text }
     }
 }

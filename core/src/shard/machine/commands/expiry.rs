@@ -56,12 +56,11 @@ impl Machine {
         let persists = expire.expiry == Expiry::Never && kept_ms == NEVER;
         if matches!(expire.expiry, Expiry::Keep | Expiry::KeepOrAfterMs(_)) || persists {
             self.before_change(id);
-            self.promote(id, old_version);
-        } else {
-            let entry = self.keyspace.clone_with_deadline(id, deadline_ms, version);
-            self.replace(id, entry);
+            self.promote(id, old_version, old_version);
+            return Ok(ExpireOutcome::Alive(id));
         }
-        Ok(ExpireOutcome::Alive(id))
+        let entry = self.keyspace.clone_with_deadline(id, deadline_ms, version);
+        Ok(ExpireOutcome::Alive(self.replace(id, &entry.view())))
     }
 }
 

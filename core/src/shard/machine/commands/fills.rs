@@ -47,7 +47,7 @@ impl Machine {
             version,
         };
         let entry = self.keyspace.make_joined(parts, &[&refill]).with_shape(Shape::Filled);
-        self.put(found, entry);
+        self.put(found, &entry.view());
         Reply::Set { version: Version(version), created: found.is_none() }
     }
 

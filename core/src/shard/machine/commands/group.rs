@@ -11,7 +11,6 @@ use crate::shard::expiry::Deadlines;
 use crate::shard::keyspace::{EntryId, Keyspace, slot_position, slot_position_last};
 use crate::shard::machine::Machine;
 use crate::shard::ownership::SlotState;
-use crate::shard::snapshot::WalkSource;
 use crate::shard::staging::Staging;
 use crate::types::{
     Database, Flush, FlushTarget, RaiseVersions, Reply, SetLevel, SetLimit, SlotSet,
@@ -20,7 +19,7 @@ use crate::types::{
 /// Data that is no longer needed and takes long to drop.
 #[derive(Debug, Default)]
 pub struct Garbage {
-    sources: Vec<WalkSource>,
+    sources: Vec<Keyspace>,
     deadlines: Vec<Deadlines>,
     pub(super) stagings: Vec<Arc<Staging>>,
 }
@@ -66,11 +65,8 @@ impl Machine {
             outgoing.restart();
         }
         let keyspace = Keyspace::new(self.keyspace.seed());
-        let order = Lru::at_tick(self.order.tick());
-        let source = WalkSource {
-            keyspace: std::mem::replace(&mut self.keyspace, keyspace),
-            order: std::mem::replace(&mut self.order, order),
-        };
+        let source = std::mem::replace(&mut self.keyspace, keyspace);
+        self.order = Lru::at_tick(self.order.tick());
         self.garbage.deadlines.push(std::mem::take(&mut self.deadlines));
         (self.content_digest, self.order_digest) = (0, 0);
         match self.walk.as_mut() {

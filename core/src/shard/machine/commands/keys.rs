@@ -92,7 +92,7 @@ impl Machine {
             self.remove(from);
             self.note_removal(&copy.key, version);
         }
-        self.put(to, entry);
+        self.put(to, &entry.view());
         Reply::Set { version: Version(version), created: to.is_none() }
     }
 

@@ -45,17 +45,17 @@ impl Machine {
             version,
         });
         let entry = entry.with_shape(Shape::Lock);
-        if self.exceeded_lock_limit(lock, entry.bytes()).is_some() {
+        if self.exceeded_lock_limit(lock, entry.view().bytes()).is_some() {
             // Some locks may have expired.
             self.reap(LOCKS_REAPED);
         }
-        if let Some(limit) = self.exceeded_lock_limit(lock, entry.bytes()) {
+        if let Some(limit) = self.exceeded_lock_limit(lock, entry.view().bytes()) {
             return Reply::Refused(Refusal::Locks { limit });
         }
         if let Some(refusal) = self.too_large(&lock.key, lock.owner.len()) {
             return Reply::Refused(refusal);
         }
-        self.insert(entry);
+        self.insert(&entry.view());
         Reply::Locked {
             token: Version(version),
             deadline: Deadline::new(deadline_ms, self.wall_offset_ms),
@@ -81,7 +81,7 @@ impl Machine {
             return Reply::NotHeld { current: None };
         }
         let entry = self.keyspace.clone_with_deadline(id, deadline_ms, token);
-        self.replace(id, entry);
+        self.replace(id, &entry.view());
         Reply::Locked {
             token: Version(token),
             deadline: Deadline::new(deadline_ms, self.wall_offset_ms),

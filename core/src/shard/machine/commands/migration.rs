@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::shard::keyspace::{
-    Entry, EntryId, EntryParts, Refill, Shape, slot_position, slot_position_last,
+    Entry, EntryId, EntryParts, EntryRef, Refill, Shape, slot_position, slot_position_last,
 };
 use crate::shard::machine::Machine;
 use crate::shard::ownership::SlotState;
@@ -70,9 +70,9 @@ impl Machine {
         }
         let Ok(decoded) = DecodedPart::new(&self.keyspace, part) else { return false };
         let entry_max = self.largest_entry();
-        let incoming: u64 = decoded.entries().map(Entry::bytes).sum();
+        let incoming: u64 = decoded.entries().map(|entry| entry.bytes()).sum();
         let too_large = decoded.entries().any(|entry| entry.bytes() > entry_max);
-        let locks: u64 = decoded.entries().filter(|e| e.is_lock()).map(Entry::bytes).sum();
+        let locks: u64 = decoded.entries().filter(|e| e.is_lock()).map(|entry| entry.bytes()).sum();
         // As much as a shard may hold: one slot can hold all of another shard's data.
         let staged_max = self.first_bytes_max.saturating_mul(QUOTA_FACTOR_MAX);
         if too_large || staged + incoming > staged_max || self.exceeds_lock_budget(locks) {
@@ -138,14 +138,14 @@ impl Machine {
                 self.expirations += 1;
                 continue;
             }
-            let entry = match entry.refill() {
+            let entry = match entry.view().refill() {
                 Some(refill) => {
                     let refill = Refill { soft_ms: stale_at(refill.soft_ms), ..refill };
-                    self.with_refill(&entry, refill, deadline_ms)
+                    self.with_refill(entry.view(), refill, deadline_ms)
                 }
                 None => entry.with_deadline(deadline_ms),
             };
-            self.insert(entry);
+            self.insert(&entry.view());
         }
         let version = &mut self.version;
         let next_version = || {
@@ -157,7 +157,7 @@ impl Machine {
     }
 
     /// Copies a filled entry with other fill metadata and another deadline.
-    fn with_refill(&self, entry: &Entry, refill: Refill, deadline_ms: u64) -> Entry {
+    fn with_refill(&self, entry: EntryRef<'_>, refill: Refill, deadline_ms: u64) -> Entry {
         let (kind, version) = (entry.kind, entry.version);
         let value = entry.value_bytes();
         let parts = EntryParts { key: entry.key(), value, kind, deadline_ms, version };

@@ -1,6 +1,6 @@
 //! String commands: set, append and set a range.
 
-use crate::shard::keyspace::{Entry, EntryId, EntryParts, NEVER};
+use crate::shard::keyspace::{EntryId, EntryParts, NEVER};
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds};
 use crate::types::limits::VALUE_BYTES_MAX;
@@ -25,7 +25,7 @@ impl Machine {
         }
     }
 
-    /// The old value is a handle on its allocation, not a copy.
+    /// A large old value is a handle on its allocation, not a copy.
     pub(super) fn get_set(&mut self, set: &Set, version: u64) -> Reply {
         if let Some(refusal) = self.check_put(&set.key, set.value.data.len()) {
             return Reply::Refused(refusal);
@@ -47,7 +47,6 @@ impl Machine {
     /// Changes nothing if it is refused.
     fn put_set(&mut self, set: &Set, found: Option<EntryId>, version: u64) -> Result<(), Refusal> {
         let current = found.map(|id| self.keyspace.get(id));
-        let hash = current.map_or_else(|| self.keyspace.hash_of(&set.key), Entry::hash);
         let kept_ms = match (current, set.expiry) {
             (Some(entry), _) => entry.deadline_ms,
             (None, Expiry::KeepOrAfterMs(ttl_ms)) => self.deadline_after(Some(ttl_ms)),
@@ -69,7 +68,7 @@ impl Machine {
             deadline_ms,
             version,
         };
-        self.put(found, self.keyspace.make_hashed(hash, parts, &[]));
+        self.put_parts(found, parts);
         Ok(())
     }
 
@@ -98,7 +97,7 @@ impl Machine {
         let kind = if both_text { ValueKind::Text } else { ValueKind::Bytes };
         let parts = EntryParts { key: &append.key, value: old, kind, deadline_ms, version };
         let entry = self.keyspace.make_joined(parts, &[&append.value.data]);
-        self.put(found, entry);
+        self.put(found, &entry.view());
         Reply::Length { version: Version(version), value_bytes: value_len as u64 }
     }
 
@@ -148,10 +147,10 @@ impl Machine {
         };
         let mut entry = self.keyspace.make_joined(parts, &[&zeros, data, behind]);
         // An end of the range may have cut a character in two.
-        if both_text && std::str::from_utf8(entry.value_bytes()).is_ok() {
+        if both_text && std::str::from_utf8(entry.view().value_bytes()).is_ok() {
             entry.kind = ValueKind::Text;
         }
-        self.put(found, entry);
+        self.put(found, &entry.view());
         Reply::Length { version: Version(version), value_bytes: value_len as u64 }
     }
 
@@ -189,9 +188,9 @@ mod tests {
     }
 
     #[test]
-    fn the_old_value_is_not_copied() {
+    fn a_large_old_value_is_not_copied() {
         let mut machine = machine();
-        run(&mut machine, put("k", "value"));
+        run(&mut machine, put("k", &"v".repeat(1_000)));
         let before = get(&machine, "k").expect("it was set").value.data.as_ptr();
         let swap = Command::GetSet(set("k", "other", Expiry::Never, Condition::Always));
         let Reply::Swapped { old: Some(old), .. } = run(&mut machine, swap) else {

@@ -1,0 +1,248 @@
+//! A cache entry, owned (`Entry`) and borrowed (`EntryRef`), and its hashes.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::shape::{Refill, Shape};
+use crate::types::database::{client_key, split_stored_key};
+use crate::types::limits::logical_bytes;
+use crate::types::{Database, ValueKind};
+
+/// Deadline of an entry that never expires.
+pub const NEVER: u64 = u64::MAX;
+
+/// The input for creating an entry.
+#[derive(Clone, Copy, Debug)]
+pub struct EntryParts<'a> {
+    /// The key, at most `u16::MAX` bytes.
+    pub key: &'a [u8],
+    pub value: &'a [u8],
+    pub kind: ValueKind,
+    /// When it expires, log time in milliseconds.
+    pub deadline_ms: u64,
+    /// Version of the write.
+    pub version: u64,
+}
+
+/// A cache entry outside a keyspace.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// Key and value, in one allocation of their own.
+    data: Bytes,
+    /// When it expires, log time in milliseconds; `NEVER` if it does not.
+    pub deadline_ms: u64,
+    /// Version of the last write.
+    pub version: u64,
+    hashes: Hashes,
+    key_len: u16,
+    pub kind: ValueKind,
+    shape: Shape,
+}
+
+impl Entry {
+    /// Copies key, value and `rest`, so that the entry does not keep the batch's buffer alive.
+    pub(super) fn new(seed: u64, parts: EntryParts<'_>, rest: &[&[u8]]) -> Self {
+        let rest_len: usize = rest.iter().map(|piece| piece.len()).sum();
+        let mut data = Vec::with_capacity(parts.key.len() + parts.value.len() + rest_len);
+        data.extend_from_slice(parts.key);
+        data.extend_from_slice(parts.value);
+        rest.iter().for_each(|piece| data.extend_from_slice(piece));
+        let EntryRef { deadline_ms, version, hashes, key_len, kind, shape, .. } =
+            EntryRef::new(seed, hash_key(parts.key, seed), parts, &data);
+        Entry { data: data.into(), deadline_ms, version, hashes, key_len, kind, shape }
+    }
+
+    #[inline]
+    pub fn view(&self) -> EntryRef<'_> {
+        let Entry { ref data, deadline_ms, version, hashes, key_len, kind, shape } = *self;
+        EntryRef { data, shared: Some(data), deadline_ms, version, hashes, key_len, kind, shape }
+    }
+
+    /// The data of a `Shape::Filled` entry must end with a `Refill`.
+    pub fn with_shape(self, shape: Shape) -> Self {
+        Entry { shape, ..self }
+    }
+
+    pub fn with_deadline(self, deadline_ms: u64) -> Self {
+        Entry { deadline_ms, ..self }
+    }
+}
+
+/// The hash of an entry's key, and that of its key and value when it was created.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Hashes {
+    Known {
+        key: u32,
+        data: u64,
+    },
+    /// A small record keeps only the low half of the data hash. The rest is computed on demand.
+    Packed {
+        seed: u64,
+        data_low: u32,
+    },
+}
+
+/// A view of a cache entry.
+#[derive(Clone, Copy, Debug)]
+pub struct EntryRef<'a> {
+    /// The stored key, the value, and the `Refill` of a filled entry.
+    pub(super) data: &'a [u8],
+    /// A handle on `data`, if that has an allocation of its own.
+    pub(super) shared: Option<&'a Bytes>,
+    /// When it expires, log time in milliseconds; `NEVER` if it does not.
+    pub deadline_ms: u64,
+    /// Version of the last write.
+    pub version: u64,
+    pub(super) hashes: Hashes,
+    pub(super) key_len: u16,
+    pub kind: ValueKind,
+    pub(super) shape: Shape,
+}
+
+impl<'a> EntryRef<'a> {
+    /// A plain entry whose `data` begins with `parts.key`, which has the hash `key_hash`.
+    #[inline]
+    pub(super) fn new(seed: u64, key_hash: u32, parts: EntryParts<'_>, data: &'a [u8]) -> Self {
+        let EntryParts { key, kind, deadline_ms, version, .. } = parts;
+        EntryRef {
+            data,
+            shared: None,
+            deadline_ms,
+            version,
+            hashes: Hashes::Known { key: key_hash, data: hash_data(data, key.len(), seed) },
+            key_len: u16::try_from(key.len()).expect("key length was checked at the front end"),
+            kind,
+            shape: Shape::Plain,
+        }
+    }
+
+    /// Copies a small entry, and shares the data of a large one.
+    pub fn to_entry(self) -> Entry {
+        let EntryRef { deadline_ms, version, key_len, kind, shape, .. } = self;
+        let hashes = Hashes::Known { key: self.hash(), data: self.data_hash() };
+        Entry { data: self.data_handle(), deadline_ms, version, hashes, key_len, kind, shape }
+    }
+
+    pub(super) fn data_handle(&self) -> Bytes {
+        self.shared.map_or_else(|| Bytes::copy_from_slice(self.data), Bytes::clone)
+    }
+
+    #[inline]
+    pub fn shape(&self) -> Shape {
+        self.shape
+    }
+
+    #[inline]
+    pub fn is_lock(&self) -> bool {
+        self.shape == Shape::Lock
+    }
+
+    /// The hash of its key.
+    #[inline]
+    pub fn hash(&self) -> u32 {
+        match self.hashes {
+            Hashes::Known { key, .. } => key,
+            Hashes::Packed { seed, .. } => hash_key(self.key(), seed),
+        }
+    }
+
+    /// The hash of key and value, for digests. At least its low half dates from the entry's creation, so the digest
+    /// of a corrupted entry never matches that of a copy of it.
+    #[inline]
+    pub fn data_hash(&self) -> u64 {
+        match self.hashes {
+            Hashes::Known { data, .. } => data,
+            Hashes::Packed { seed, data_low } => {
+                hash_data(self.data, self.key_len.into(), seed) >> 32 << 32 | u64::from(data_low)
+            }
+        }
+    }
+
+    /// Whether key and value are still those that were written.
+    pub(super) fn is_intact(&self, seed: u64) -> bool {
+        let now = hash_data(self.data, self.key_len.into(), seed);
+        match self.hashes {
+            Hashes::Known { data, .. } => now == data,
+            Hashes::Packed { data_low, .. } => now as u32 == data_low,
+        }
+    }
+
+    /// The fill metadata, if the entry was written by a fill.
+    pub fn refill(&self) -> Option<Refill> {
+        Refill::from_bytes(&self.data[self.value_end()..])
+    }
+
+    #[inline]
+    fn value_end(&self) -> usize {
+        match self.shape {
+            Shape::Plain | Shape::Lock => self.data.len(),
+            Shape::Filled => self.data.len() - Refill::BYTES,
+        }
+    }
+
+    /// The stored key.
+    #[inline]
+    pub fn key(&self) -> &'a [u8] {
+        &self.data[..usize::from(self.key_len)]
+    }
+
+    #[inline]
+    pub fn database(&self) -> Database {
+        Database::of(self.key())
+    }
+
+    /// A copy of a small value, or a handle on a large one.
+    #[inline]
+    pub fn value(&self) -> Bytes {
+        self.shared_value().unwrap_or_else(|| Bytes::copy_from_slice(self.value_bytes()))
+    }
+
+    /// A handle on the value, if it has an allocation of its own.
+    #[inline]
+    pub fn shared_value(&self) -> Option<Bytes> {
+        self.shared.map(|data| data.slice(usize::from(self.key_len)..self.value_end()))
+    }
+
+    /// The value, borrowed.
+    #[inline]
+    pub fn value_bytes(&self) -> &'a [u8] {
+        &self.data[usize::from(self.key_len)..self.value_end()]
+    }
+
+    #[inline]
+    pub fn value_len(&self) -> usize {
+        self.value_end() - usize::from(self.key_len)
+    }
+
+    /// Logical bytes, as the shard's limit counts them.
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        logical_bytes(self.client_bytes())
+    }
+
+    /// Bytes of `data` without the prefix of the stored key.
+    #[inline]
+    pub(super) fn client_bytes(&self) -> usize {
+        self.data.len() - usize::from(self.key_len) + client_key(self.key()).len()
+    }
+
+    /// Whether it is alive at this log time (INV-4: at its deadline it is gone).
+    #[inline]
+    pub fn is_alive(&self, log_time_ms: u64) -> bool {
+        self.deadline_ms > log_time_ms
+    }
+}
+
+/// The 4-byte hash of a stored key, as touches carry it.
+#[inline]
+pub(super) fn hash_key(key: &[u8], seed: u64) -> u32 {
+    hash_data(key, key.len(), seed) as u32
+}
+
+/// Hashes data that begins with a stored key of `key_len` bytes. The database changes the seed, and the prefix is left
+/// out.
+#[inline]
+fn hash_data(data: &[u8], key_len: usize, seed: u64) -> u64 {
+    let (database, key) = split_stored_key(&data[..key_len]);
+    xxh3_64_with_seed(&data[key_len - key.len()..], seed.wrapping_add(database.number().into()))
+}
