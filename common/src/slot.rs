@@ -57,7 +57,20 @@ pub fn crc16(mut bytes: &[u8]) -> u16 {
 /// The slot of a key. If the key has a non-empty hash tag (the bytes between the first `{` and the next `}`), only the
 /// tag is hashed, so that a client can place keys together.
 pub fn slot_of(key: &[u8]) -> Slot {
-    Slot(crc16(hash_tag(key).unwrap_or(key)) % SLOTS)
+    let tag = if has_open_brace(key) { hash_tag(key) } else { None };
+    Slot(crc16(tag.unwrap_or(key)) % SLOTS)
+}
+
+/// Tests eight bytes in one step: most keys have no tag.
+#[inline]
+fn has_open_brace(key: &[u8]) -> bool {
+    const ONES: u64 = u64::MAX / 0xff;
+    let has = |word: &[u8; 8]| {
+        let zero_at_brace = u64::from_ne_bytes(*word) ^ (ONES * u64::from(b'{'));
+        zero_at_brace.wrapping_sub(ONES) & !zero_at_brace & (ONES << 7) != 0
+    };
+    key.last_chunk()
+        .map_or_else(|| key.contains(&b'{'), |last| has(last) || key.as_chunks().0.iter().any(has))
 }
 
 fn hash_tag(key: &[u8]) -> Option<&[u8]> {
@@ -76,6 +89,18 @@ mod tests {
     fn crc16_of_the_specification() {
         assert_eq!(crc16(b"123456789"), 0x31C3);
         assert_eq!(crc16(b""), 0);
+    }
+
+    #[test]
+    fn a_brace_is_found_at_every_place_among_any_bytes() {
+        for (length, other) in
+            (0..26).flat_map(|length| (0..=u8::MAX).map(move |byte| (length, byte)))
+        {
+            for at in 0..=length {
+                let key = Vec::from_iter((0..length).map(|n| if n == at { b'{' } else { other }));
+                assert_eq!(has_open_brace(&key), key.contains(&b'{'), "{key:?}");
+            }
+        }
     }
 
     /// Known from `CLUSTER KEYSLOT` of Redis.

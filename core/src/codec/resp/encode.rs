@@ -124,6 +124,7 @@ impl Output {
     /// `shared` grows by the bytes that leave the tail or bypass it.
     fn encode(&mut self, value: RespValue, resp3: bool, shared: &mut usize) {
         match value {
+            RespValue::Simple("OK") => self.tail.extend_from_slice(b"+OK\r\n"),
             RespValue::Simple(text) => self.line(b'+', text.as_bytes()),
             RespValue::Status(text) => self.line(b'+', &text),
             RespValue::Error(text) => self.line(b'-', text.as_bytes()),
@@ -190,6 +191,19 @@ impl Output {
     }
 
     fn number(&mut self, kind: u8, number: i64) {
+        match u8::try_from(number) {
+            Ok(n @ 0..10) => return self.tail.extend_from_slice(&[kind, b'0' + n, b'\r', b'\n']),
+            Ok(n @ 10..100) => {
+                return self.tail.extend_from_slice(&[
+                    kind,
+                    b'0' + n / 10,
+                    b'0' + n % 10,
+                    b'\r',
+                    b'\n',
+                ]);
+            }
+            _ => {}
+        }
         // The longest number has 20 characters.
         let mut digits = [0u8; 20];
         let mut at = digits.len();

@@ -300,7 +300,28 @@ impl Parser {
 
     /// Consumes a line and parses the number after its first byte: `None` if the line is incomplete, `Some(None)` if it
     /// is not a number. An incomplete line longer than `inline_max` fails with `too_long`.
+    #[inline(always)]
     fn take_number(
+        &mut self,
+        input: &mut BytesMut,
+        too_long: ProtocolError,
+    ) -> Result<Option<Option<i64>>, ProtocolError> {
+        let digit = |byte: u8| i64::from(byte - b'0');
+        // Nearly all counts and lengths are this short.
+        let (number, line_bytes) = match input[..] {
+            [_, a @ b'0'..=b'9', b'\r', _, ..] => (digit(a), 4),
+            [_, a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', _, ..] => (10 * digit(a) + digit(b), 5),
+            [_, a @ b'1'..=b'9', b @ b'0'..=b'9', c @ b'0'..=b'9', b'\r', _, ..] => {
+                (100 * digit(a) + 10 * digit(b) + digit(c), 6)
+            }
+            _ => return self.take_any_number(input, too_long),
+        };
+        input.advance(line_bytes);
+        self.searched = 0;
+        Ok(Some(Some(number)))
+    }
+
+    fn take_any_number(
         &mut self,
         input: &mut BytesMut,
         too_long: ProtocolError,
