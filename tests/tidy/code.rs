@@ -7,7 +7,8 @@ use crate::source::{Source, repository, sources};
 
 /// Layers from the bottom up; a module may use those of lower layers and itself. Those of L8
 /// (80 and above) build on each other in this order.
-const LAYERS: [(&str, u32); 18] = [
+const LAYERS: [(&str, u32); 19] = [
+    ("allocator", 0),
     ("runtime", 0),
     ("metrics", 10),
     ("reply_budget", 20),
