@@ -37,6 +37,7 @@ impl Handler for PeerHandler {
             | FrameKind::PreVote
             | FrameKind::TransferLeader
             | FrameKind::Confirm
+            | FrameKind::Applied
             | FrameKind::Snapshot => self.raft(from, group, kind, payload),
             FrameKind::Forward => {
                 let service = self.service.clone();

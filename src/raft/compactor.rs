@@ -2,13 +2,18 @@
 //!
 //! openraft counts entries; ours carry anything from one small operation to a quarter of a
 //! megabyte, so bytes decide.
+//!
+//! A log in memory alone needs no snapshot file. So it is also trimmed to a small reserve once every member has applied it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{Stream, StreamExt as _, stream};
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::Fatal;
 
+use super::applied_by_all;
 use super::applied_machine::SharedMachine;
 use super::network::NetworkContext;
 use super::snapshot_build::BuildStatus;
@@ -57,6 +62,49 @@ fn kept(threshold: u64, is_durable: bool) -> u64 {
     threshold - step.min(threshold / 2)
 }
 
+/// Bytes of log that a trim leaves. A trim costs a call to every member, so it waits for twice as many.
+fn reserve(snapshot_log_bytes: u64) -> u64 {
+    snapshot_log_bytes / 64
+}
+
+/// At every poll interval, the index up to which the log can be trimmed, if there is one.
+fn trim_points<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    context: &NetworkContext,
+    reserve: u64,
+) -> impl Stream<Item = Option<u64>> {
+    let log = &context.log;
+    stream::repeat(()).then(move |()| async move {
+        // The entries of this interval stay. Heavy writes then reach the budget, and reuse their memory: see `kept`.
+        let last = log.last_index();
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if log.is_durable() || log.bytes() <= 2 * reserve {
+            return None;
+        }
+        // One entry stays: openraft sends a snapshot if it has no entry to probe a follower with.
+        let wanted = log.purge_candidate(reserve)?.min(last.checked_sub(1)?);
+        if wanted <= log.purged_index() {
+            return None;
+        }
+        Some(applied_by_all::index(raft, context).await?.min(wanted))
+    })
+}
+
+/// Purges a log in memory up to `index`, which is applied.
+async fn trim<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    index: u64,
+    builds: &BuildStatus,
+) -> Result<(), Fatal<TypeConfig>> {
+    let covered = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
+    if covered < Some(index) {
+        raft.trigger().snapshot().await?;
+        // openraft never purges past its snapshot, should none come.
+        snapshot_past(raft, Some(index), builds).await;
+    }
+    raft.trigger().purge_log(index).await
+}
+
 /// Runs until dropped.
 pub async fn run<M: StateMachine>(
     raft: Raft<TypeConfig, StateStore<M>>,
@@ -70,13 +118,22 @@ pub async fn run<M: StateMachine>(
     let purge = |index: u64| trigger.purge_log(index.min(context.purge_limit().unwrap_or(index)));
     // Log size of the next check, while followers need the whole log.
     let mut next_check = 0;
+    let mut trim_points = std::pin::pin!(trim_points(&raft, &context, reserve(log_bytes)));
     loop {
         let live = machine.read().machine.live_bytes();
         // Polls too: a full log grows no more, and its entries may be applied only later.
-        tokio::select! {
+        let trim_point = tokio::select! {
             biased;
-            () = log.grown_over(budget(log_bytes, live).max(next_check)) => {}
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = log.grown_over(budget(log_bytes, live).max(next_check)) => None,
+            Some(point) = trim_points.next() => point,
+            // A member that does not answer must not delay the check.
+            () = tokio::time::sleep(POLL_INTERVAL) => None,
+        };
+        // In this task, because openraft drops the trigger of a snapshot while it builds another.
+        if let Some(index) = trim_point.filter(|index| *index > log.purged_index())
+            && trim(&raft, index, &builds).await.is_err()
+        {
+            return;
         }
         let (live, applied) = {
             let state = machine.read();
@@ -150,7 +207,70 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::super::settings::RaftSettings;
-    use crate::raft::tests::kit::{Cluster, Options, put};
+    use super::*;
+    use crate::raft::shard_group::ShardGroup;
+    use crate::raft::tests::kit::{Cluster, Options, Tapped, put};
+    use crate::transport::FrameKind;
+
+    const MIB: u64 = 1 << 20;
+
+    async fn write_mib(leader: &ShardGroup, count: u64) {
+        for _ in 0..128 * count {
+            put(leader, "key", &"v".repeat(8 << 10)).await.unwrap();
+        }
+    }
+
+    fn log_bytes(group: &ShardGroup) -> u64 {
+        group.replica().progress().log_bytes
+    }
+
+    fn is_trimmed(cluster: &Cluster) -> bool {
+        cluster.groups.values().all(|group| log_bytes(group) <= MIB / 4)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn logs_are_trimmed_and_a_failover_with_a_lagging_follower_needs_no_snapshot() {
+        let cluster = Cluster::with(Options::default()).await;
+        let (old, leader) = cluster.leader(&[]).await;
+        write_mib(&leader, 1).await;
+        cluster.until("all logs are trimmed", is_trimmed).await;
+
+        // It still reports its applied index.
+        let lagging = cluster.others(old)[0];
+        cluster.wires[&old].tap(move |to, kind, _| match kind {
+            FrameKind::Append if to == lagging => Tapped::Lose,
+            _ => Tapped::Pass,
+        });
+        write_mib(&leader, 1).await;
+        tokio::time::sleep(5 * POLL_INTERVAL).await;
+        cluster.isolate(old);
+        cluster.wires[&old].untap();
+        write_mib(&cluster.leader(&[old]).await.1, 1).await;
+        tokio::time::sleep(5 * POLL_INTERVAL).await;
+
+        cluster.network.heal();
+        cluster.wait_equal().await;
+        cluster.until("all logs are trimmed again", is_trimmed).await;
+        assert_eq!(cluster.metrics.snapshots_installed.get(), 0);
+    }
+
+    /// As a build of level 1 does.
+    #[tokio::test(start_paused = true)]
+    async fn the_budget_bounds_the_log_if_members_refuse_the_question() {
+        let settings = RaftSettings { snapshot_log_size: MIB, ..RaftSettings::default() };
+        let cluster = Cluster::with(Options { settings, ..Options::default() }).await;
+        for wire in cluster.wires.values() {
+            wire.tap(|_, kind, _| match kind {
+                FrameKind::Applied => Tapped::Replace(bytes::Bytes::new()),
+                _ => Tapped::Pass,
+            });
+        }
+        write_mib(&cluster.leader(&[]).await.1, 3).await;
+        tokio::time::sleep(5 * POLL_INTERVAL).await;
+        for bytes in cluster.groups.values().map(log_bytes) {
+            assert!((MIB / 2..=MIB).contains(&bytes), "{bytes} bytes of log");
+        }
+    }
 
     /// A snapshot writes the whole shard, and competes with the log for the disk.
     #[tokio::test(start_paused = true)]

@@ -400,6 +400,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let drop = state.position(id.index + 1);
             let dropped: u64 = state.entries.range(..drop).map(entry_bytes).sum();
             state.entries.drain(..drop);
+            let len = state.entries.len();
+            if len < state.entries.capacity() / 16 {
+                state.entries.shrink_to(4 * len);
+            }
             state.bytes -= dropped;
             if state.purged.is_none_or(|purged| purged.index < id.index) {
                 state.purged = Some(id);

@@ -2,6 +2,7 @@
 
 mod acknowledged;
 mod append_pipeline;
+mod applied_by_all;
 mod applied_machine;
 mod barrier;
 mod batcher;

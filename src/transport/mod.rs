@@ -65,6 +65,8 @@ pub enum FrameKind {
     Script = 14,
     /// Exchange the newest users. A build of level 1 refuses it as unknown.
     Users = 15,
+    /// Read a replica's applied index. A build of level 1 refuses it as unknown.
+    Applied = 16,
 }
 
 impl FrameKind {
@@ -86,6 +88,7 @@ impl FrameKind {
             13 => FrameKind::Level,
             14 => FrameKind::Script,
             15 => FrameKind::Users,
+            16 => FrameKind::Applied,
             _ => return None,
         })
     }

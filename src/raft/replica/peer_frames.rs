@@ -9,6 +9,7 @@ use raftcache_core::types::{NodeId, ReplicaId, wire};
 
 use super::members::BEHIND_MAX;
 use super::{Replica, StateMachine};
+use crate::raft::applied_by_all;
 use crate::raft::compactor;
 use crate::raft::digests::Mismatch;
 use crate::raft::entry_codec::decode_vote;
@@ -62,6 +63,7 @@ impl<M: StateMachine> Replica<M> {
             FrameKind::Confirm => {
                 decode_vote(payload).map(|vote| self.confirms(&vote)).map_err(refuse)
             }
+            FrameKind::Applied => Ok(applied_by_all::answer(&self.inner.context)),
             // Boxed: every frame would carry its size.
             FrameKind::Snapshot => Box::pin(self.inner.receiver.handle(raft, payload)).await,
             other => Err(PeerRefusal(format!("{other:?} is not a Raft frame"))),
