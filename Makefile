@@ -62,7 +62,7 @@ PARTITION_ON ?=
 PARTITION_PORT ?= 18080
 # More flags for `cargo package`, such as `--allow-dirty`.
 PACKAGE_FLAGS ?=
-# More flags for bench-compare and bench-long, such as `--rows 4-7 --no-write`; `--help` lists them.
+# More flags for bench-compare and bench-long, such as `--rows get,set --no-write`; `--help` lists them.
 BENCH_FLAGS ?=
 LINT = $(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 # Where cargo puts the binary of $(PROFILE); sets `binary`.
@@ -412,7 +412,7 @@ bench-table: ## Measure the table of docs/operate/performance.md (three processe
 	@$(CARGO) build --release --locked
 	benches/table.sh
 
-bench-compare: ## Measure beside etcd and Redis Cluster (as root: installs them); writes docs/operate/performance.md
+bench-compare: ## Measure beside etcd and Valkey, or else Redis (as root: installs etcd and Redis); writes docs/operate/performance.md
 	@$(BUILD)
 	exec python3 -m benches.compare --binary "$$binary" --rows compare $(BENCH_FLAGS)
 

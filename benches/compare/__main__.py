@@ -1,4 +1,4 @@
-"""Measures raftcache beside etcd and Redis Cluster, and writes the tables of docs/operate/performance.md.
+"""Measures raftcache beside etcd and Valkey (or else Redis), and writes the tables of docs/operate/performance.md.
 
 The exit code is 1 if an operation failed or a row ended with an error. A missed target is only reported.
 """
@@ -10,22 +10,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-from . import document, machine, report
+from . import builds, document, machine, report, row_names
 from .bench import Bench
 from .figures import sides, verdict
-from .rows import ROWS, SUITES, WITHOUT_PEER
-
-
-def rows(text):
-    if text in SUITES:
-        return SUITES[text]
-    chosen = set()
-    for part in text.split(","):
-        first, _, last = part.partition("-")
-        chosen.update(range(int(first), int(last or first) + 1))
-    if not chosen or not chosen <= ROWS.keys():
-        raise ValueError(text)
-    return sorted(chosen)
+from .rows import ROWS, WITHOUT_PEER
 
 
 def positive(text):
@@ -43,11 +31,12 @@ def arguments():
     add, target = parser.add_argument, document.ROOT / "target"
     add("--binary", type=path, default=target / "release/raftcache", help="server and load generator")
     add("--against", type=path, metavar="BINARY", help="another build of the server as the peer; writes nothing")
-    add("--rows", type=rows, default="compare", help="compare (default), long, or numbers such as 1,4-7")
-    add("--rounds", type=positive, default=3, help="runs of each side (3)")
+    add("--rows", type=row_names.parse, default="compare", help=f"{row_names.CHOICES} (compare)")
+    add("--rounds", type=positive, default=5, help="runs of each side (5)")
+    add("--fills", type=positive, default=5, help="turns of the rows key-memory and size-shift (5)")
     add("--seconds", type=positive, default=3, help="of a run, after a second of warm-up (3)")
-    add("--keys", type=positive, default=100_000, help="(100000); rows 12 and 15 take 10 and 100 times as many")
-    add("--kills", type=positive, default=20, help="of a leader in row 11 (20)")
+    add("--keys", type=positive, default=100_000, help="(100000); some rows take 10 or 100 times as many")
+    add("--kills", type=positive, default=20, help="of a leader in the row failover (20)")
     add("--threads", type=positive, default=max(1, machine.CORES // 2), help="of the generator (half the cores)")
     add("--data-dir", type=path, default=target, help="a directory on the disk to measure (target)")
     add("--no-write", action="store_true", help="only print")
@@ -56,19 +45,20 @@ def arguments():
 
 def measure(options, row, server):
     """Lines that were measured before a problem are kept."""
-    result = {"lines": [], "problem": None, "broken": False}
+    result = {"lines": [], "problem": None, "broken": False, "build": builds.identify(server)}
     with Bench(options, server) as bench:
         try:
             for line in ROWS[row](bench):
                 result["lines"].append(line)
                 medians = " / ".join(report.number(side["median"]) for side in sides(line))
                 met = f" (target {line['target']}: {verdict(line)})" if line["target"] and not options.against else ""
-                print(f"row {row}: {line['work']}: {medians} {line['unit']}{met}", file=sys.stderr)
+                print(f"{row_names.NAMES[row]}: {line['work']}: {medians} {line['unit']}{met}", file=sys.stderr)
         except (machine.LeftOut, RuntimeError, OSError, subprocess.TimeoutExpired) as error:
-            print(f"row {row}: {error}", file=sys.stderr)
+            print(f"{row_names.NAMES[row]}: {error}", file=sys.stderr)
             result.update(problem=str(error).partition("\n")[0], broken=not isinstance(error, machine.LeftOut))
     result["conditions"] = [
         f"{datetime.date.today()}, {machine.describe()}; the load generator runs on the same machine",
+        f"turns, each with new processes: {options.fills}" if row in row_names.FILLED_ONLY else
         f"{options.rounds} x {options.seconds} s a side, generator threads: {options.threads}; "
         f"{options.keys:,} uniform keys and values of 64 bytes unless said",
         *sorted(bench.systems),

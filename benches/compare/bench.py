@@ -5,7 +5,7 @@ import subprocess
 from contextlib import ExitStack
 
 from . import machine
-from .clusters import Etcd, Raftcache, RedisCluster
+from .clusters import Etcd, Raftcache, RedisCluster, SingleServer
 
 WARMUP_S = 1
 RUN_TIMEOUT_S = 1800
@@ -31,6 +31,7 @@ class Bench(ExitStack):
         key = ours if self.options.against else None
         if key not in self.peers:
             self.peers[key] = self._start(ours.with_binary(self.options.against) if key else make())
+            self.callback(self.peers.pop, key)
         return self.peers[key]
 
     def etcd(self, ours):
@@ -38,8 +39,12 @@ class Bench(ExitStack):
         return self._peer(ours, lambda: Etcd(ours.parent if ours.durability == "wal" else machine.tmpfs()))
 
     def redis(self, ours):
-        """The peer of `ours`: a Redis Cluster, or with --against the other build."""
+        """The peer of `ours`: a cluster of Valkey or Redis, or with --against the other build."""
         return self._peer(ours, lambda: RedisCluster(ours.parent))
+
+    def single_server(self, ours: Raftcache) -> Raftcache | SingleServer:
+        """The peer of `ours`: one process of Valkey or Redis, or with --against the other build."""
+        return self._peer(ours, lambda: SingleServer(ours.parent))
 
     def spawn(self, cluster, load):
         options = self.options
@@ -78,12 +83,12 @@ class Bench(ExitStack):
             report["background"] = self.finish(second)
         return report
 
-    def alternate(self, *sides):
+    def alternate(self, *sides, run=None):
         """Runs each side (arguments of `run`) once a round. Returns a list of reports for each side."""
         reports = [[] for _ in sides]
         order = list(zip(sides, reports))
         for _ in range(self.options.rounds):
             for side, runs in order:
-                runs.append(self.run(*side))
+                runs.append((run or self.run)(*side))
             order.reverse()
         return reports

@@ -134,6 +134,9 @@ class Raftcache(Cluster):
     def target(self, via):
         return ["--via", via, "--addr", addresses(self.ports["resp" if "resp" in via else "grpc"])]
 
+    def resp_ports(self) -> list[int]:
+        return self.ports["resp"]
+
     def leader(self, key):
         slot = binascii.crc_hqx(key.encode(), 0) % 16384
         for first, last, leader, *_ in resp(self.ports["resp"][0], "CLUSTER SLOTS"):
@@ -202,18 +205,17 @@ class Etcd(Cluster):
 
 
 class RedisCluster(Cluster):
-    name = "Redis Cluster"
     size = 6
 
     def __init__(self, parent):
-        machine.require("redis-server")
-        machine.require("redis-cli")
+        self.server, self.cli = machine.peer_program("server"), machine.peer_program("cli")
+        self.name = f"{self.server.removesuffix('-server').title()} Cluster"
         super().__init__(parent)
         self.ports = machine.free_ports(self.size)
 
     def command(self, node):
         return [
-            "redis-server", "--bind", "127.0.0.1", "--port", self.ports[node],
+            self.server, "--bind", "127.0.0.1", "--port", self.ports[node],
             "--save", "", "--appendonly", "no", "--dbfilename", f"{node}.rdb",
             "--cluster-enabled", "yes", "--cluster-config-file", f"{node}.conf",
             "--repl-diskless-sync-delay", 0,
@@ -224,7 +226,7 @@ class RedisCluster(Cluster):
     def form(self):
         self.wait(lambda: all(resp(port, "PING") for port in self.ports))
         nodes = addresses(self.ports).split(",")
-        machine.output("redis-cli", "--cluster", "create", *nodes, "--cluster-replicas", 1, "--cluster-yes")
+        machine.output(self.cli, "--cluster", "create", *nodes, "--cluster-replicas", 1, "--cluster-yes")
 
     def ready(self):
         replicas = sum("state=online" in resp(port, "INFO replication") for port in self.ports)
@@ -233,8 +235,32 @@ class RedisCluster(Cluster):
     def target(self, _via):
         return ["--target", "redis-cluster", "--addr", addresses(self.ports[:3])]
 
+    def resp_ports(self) -> list[int]:
+        return self.ports[:3]
+
     def describe(self):
         return (
-            f"Redis Cluster {version('redis-server')}: memory, 3 masters and 3 asynchronous replicas, "
+            f"{self.name} {version(self.server)}: memory, 3 masters and 3 asynchronous replicas, "
             "a write waits for no replica"
         )
+
+
+class SingleServer(Cluster):
+    size = 1
+
+    def __init__(self, parent: Path) -> None:
+        super().__init__(parent)
+        self.server, self.ports = machine.peer_program("server"), machine.free_ports(1)
+        self.name = self.server.removesuffix("-server").title()
+
+    def command(self, node: int) -> list[object]:
+        return [self.server, "--bind", "127.0.0.1", "--port", self.ports[node], "--save", ""]
+
+    def ready(self) -> bool:
+        return resp(self.ports[0], "PING") == "PONG"
+
+    def resp_ports(self) -> list[int]:
+        return self.ports
+
+    def describe(self) -> str:
+        return f"{self.name} {version(self.server)}: one process, without replicas"

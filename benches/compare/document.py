@@ -3,8 +3,8 @@
 import json
 from pathlib import Path
 
-from . import plots, report
-from .rows import SUITES
+from . import builds, plots
+from .row_names import TABLES
 
 ROOT = Path(__file__).resolve().parents[2]
 RESULTS = Path(__file__).with_name("results.json")
@@ -15,10 +15,10 @@ PLOTS = {
 }
 
 
-def _section(suite, results):
-    parts = [report.markdown(results)]
+def _section(suite, results, build):
+    parts = builds.tables(results, build)
     for name, (field, title) in PLOTS.items():
-        if svg := plots.bars(results, field, title):
+        if svg := plots.bars(builds.labelled(results, build), field, title):
             path = f"../images/bench-{suite}-{name}.svg"
             (DOCUMENT.parent / path).write_text(svg)
             parts.append(f"![{title}]({path})")
@@ -32,10 +32,10 @@ def update(row, result):
     entries = ",\n".join(f'"{number}": {json.dumps(results[number])}' for number in sorted(results))
     RESULTS.write_text(f"{{\n{entries}\n}}\n")
 
-    suite = next(name for name, rows in SUITES.items() if row in rows)
-    before, opening, rest = DOCUMENT.read_text().partition(f"<!-- bench-{suite} -->")
-    _, closing, after = rest.partition(f"<!-- /bench-{suite} -->")
-    if not closing:
-        raise SystemExit(f"{DOCUMENT} lacks the markers of bench-{suite}")
-    section = _section(suite, {number: results[number] for number in SUITES[suite] if number in results})
-    DOCUMENT.write_text(f"{before}{opening}\n\n{section}\n\n{closing}{after}")
+    for suite, rows in TABLES.items():
+        before, opening, rest = DOCUMENT.read_text().partition(f"<!-- bench-{suite} -->")
+        _, closing, after = rest.partition(f"<!-- /bench-{suite} -->")
+        if not closing:
+            raise SystemExit(f"{DOCUMENT} lacks the markers of bench-{suite}")
+        section = _section(suite, {number: results[number] for number in rows if number in results}, result["build"])
+        DOCUMENT.write_text(f"{before}{opening}\n\n{section}\n\n{closing}{after}")

@@ -10,7 +10,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-DEBIAN_PACKAGES = {"etcd": "etcd-server", "redis-server": "redis-server", "redis-cli": "redis-tools"}
+DEBIAN_PACKAGES = {
+    "etcd": "etcd-server", "redis-server": "redis-server", "redis-cli": "redis-tools", "redis-benchmark": "redis-tools",
+}
 CORES = len(os.sched_getaffinity(0))
 # Below the ports of outgoing connections, also with the 10000 that Redis adds for its cluster bus.
 _unused_ports = random.sample(range(10240, 20000), 9000)
@@ -38,6 +40,14 @@ def require(program):
             subprocess.run(["apt-get", "-qq", *words], env=environment, stdout=sys.stderr)
     if not shutil.which(program):
         raise LeftOut(f"{program} is not installed (apt-get install {package})")
+
+
+def peer_program(kind: str) -> str:
+    """The server, cli or benchmark of Valkey where that is installed, else of Redis."""
+    if all(shutil.which(f"valkey-{each}") for each in ("server", "cli", "benchmark")):
+        return f"valkey-{kind}"
+    require(f"redis-{kind}")
+    return f"redis-{kind}"
 
 
 def free_ports(count):

@@ -4,6 +4,7 @@ import re
 from string import ascii_lowercase
 
 from .figures import ratio, sides
+from .row_names import NAMES
 
 BUDGET_COLUMNS = ["SET P1", "GET P1", "SET P16", "GET P16"]
 
@@ -63,7 +64,7 @@ def _cells(work, line):
 def _problems(results):
     for row, result in sorted(results.items()):
         if result["problem"]:
-            yield f"**`--rows {row}` is not complete:** {result['problem']}"
+            yield f"**`--rows {NAMES[row]}` is not complete:** {result['problem']}"
     for _, line in lines(results):
         for side in sides(line):
             where = f"**{line['work']}, {side['name']}:**"

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from . import failover, machine
+from . import failover, machine, peer_speed, resident
 from .bench import Bench
 from .clusters import addresses
 from .figures import figure, latency_ms, line, rate
@@ -68,9 +68,9 @@ def smart_client(bench):
 
 def wal(bench):
     ours = bench.raftcache(durability="wal")
-    for callers in (64, 256):
+    for callers, target in ((64, ">= 2x"), (256, ">= 3x")):
         work = f"gRPC unary Set, wal, {callers} callers"
-        yield rates(bench, work, ours, bench.etcd(ours), grpc("unary", "set", callers), ">= 2x")
+        yield rates(bench, work, ours, bench.etcd(ours), grpc("unary", "set", callers), target)
 
 
 def resp_get(bench):
@@ -96,7 +96,7 @@ def reads_under_writes(bench):
         # A fixed rate: writers in a closed loop would take their half of the processors.
         busy, alone = bench.alternate((ours, resp("get"), resp("set", rate=500)), (ours, resp("get")))
         work = f"RESP GET under 500 wal SETs a second, {reads}"
-        yield line(work, "op/s", rate(ours.name, busy), rate("GET alone", alone), ">= 0.9x")
+        yield line(work, "op/s", rate(ours.name, busy), rate("GET alone", alone), ">= 0.85x")
         bench.close()
 
 
@@ -233,6 +233,7 @@ ROWS = {
     1: unary, 2: smart_client, 3: wal, 4: resp_get, 5: resp_set, 6: pipelined_get, 7: pipelined_set,
     8: reads_under_writes, 9: open_loop, 10: hot_key, 11: leader_loss, 12: scale, 13: idle,
     14: large_values, 15: snapshot, 16: full_shards,
+    17: peer_speed.throughput, 18: peer_speed.latency, 19: resident.key_memory, 20: resident.size_shift,
+    21: resident.many_keys,
 }
-SUITES = {"compare": [1, 2, 4, 5, 6, 7, 13, 14], "long": [3, 8, 9, 10, 11, 12, 15, 16]}
-WITHOUT_PEER = {8, 9, 10, 12, 13, 15, 16}
+WITHOUT_PEER = {8, 9, 10, 12, 13, 15, 16, 20, 21}

@@ -1,0 +1,52 @@
+"""Writes numbered keys of an exact size, each once, to the nodes that lead them."""
+
+import binascii
+import socket
+from collections.abc import Sequence
+from contextlib import ExitStack
+
+from .protocols import resp
+
+SLOTS = 16384
+IN_FLIGHT = 768
+TIMEOUT_S = 60
+ATTEMPTS_MAX = 100
+
+
+def _bulk(word: bytes) -> bytes:
+    return b"$%d\r\n%s\r\n" % (len(word), word)
+
+
+def _leaders(ports: Sequence[int]) -> list[int]:
+    """The port for each slot."""
+    leaders = [ports[0]] * SLOTS
+    if len(ports) > 1:
+        for first, last, leader, *_ in resp(ports[0], "CLUSTER SLOTS"):
+            leaders[first : last + 1] = [leader[1]] * (last + 1 - first)
+    return leaders
+
+
+def write_keys(ports: Sequence[int], pattern: bytes, keys: int, value_bytes: int, options: Sequence[bytes] = ()) -> None:
+    """Sets `pattern % n` for each n below `keys`. `options` are those of SET. Refused writes are sent again."""
+    head = b"*%d\r\n" % (3 + len(options)) + _bulk(b"SET")
+    tail = b"".join(map(_bulk, [b"v" * value_bytes, *options]))
+    with ExitStack() as held:
+        sockets = {port: held.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT_S)) for port in ports}
+        replies = {port: held.enter_context(sockets[port].makefile("rb")) for port in ports}
+        leaders = _leaders(ports)
+        for first in range(0, keys, IN_FLIGHT):
+            for _ in range(ATTEMPTS_MAX):
+                batches: dict[int, list[bytes]] = {port: [] for port in ports}
+                for number in range(first, min(first + IN_FLIGHT, keys)):
+                    key = pattern % number
+                    batches[leaders[binascii.crc_hqx(key, 0) % SLOTS]].append(head + _bulk(key) + tail)
+                for port, batch in batches.items():
+                    sockets[port].sendall(b"".join(batch))
+                errors = {replies[port].readline() for port, batch in batches.items() for _ in batch} - {b"+OK\r\n"}
+                if not errors:
+                    break
+                leaders = _leaders(ports)
+            else:
+                raise RuntimeError(f"SET failed {ATTEMPTS_MAX} times: {errors.pop()!r}")
+    if (found := resp(ports[0], "DBSIZE")) != keys:
+        raise RuntimeError(f"{keys} keys were written, but the server holds {found}")

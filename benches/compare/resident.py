@@ -1,0 +1,98 @@
+"""Resident memory of a server process that holds all keys. Each of --fills turns starts new processes."""
+
+import statistics
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from . import machine
+from .bench import Bench
+from .clusters import Cluster
+from .figures import figure, line, rate
+from .fill import write_keys
+
+MIB = 2**20
+# As `raftcache bench` names them.
+KEY_OF_16_BYTES = b"key-%012d"
+# A node trims its logs within two seconds, and returns the memory within one more.
+SETTLE_S = 4
+NO_EVICTION = ["cluster.shard_size_max=1GiB"]
+# Three replicas of a key with a value of 64 bytes, and room for logs.
+MEMORY_A_KEY_BYTES = 700
+
+
+def _process_bytes(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/status").read_text().partition("VmRSS:")[2].split()[0]) * 1024
+
+
+def _settled_bytes(*clusters: Cluster) -> list[float]:
+    """For each cluster, the mean of its processes."""
+    time.sleep(SETTLE_S)
+    return [statistics.fmean(map(_process_bytes, cluster.pids())) for cluster in clusters]
+
+
+def _note_method(bench: Bench) -> None:
+    bench.systems.add(f"resident memory of one process, its code included, after {SETTLE_S} s without load")
+
+
+def key_memory(bench: Bench) -> Iterator[dict[str, Any]]:
+    _note_method(bench)
+    keys = 10 * bench.options.keys
+    idle_mib: dict[str, list[float]] = defaultdict(list)
+    for kind, options, target in (("no TTL", [], "<= 1.2x"), ("with a TTL", [b"EX", b"3600"], "<= 1.1x")):
+        key_bytes: dict[str, list[float]] = defaultdict(list)
+        for _ in range(bench.options.fills):
+            ours = bench.raftcache(settings=NO_EVICTION)
+            sides = (ours, bench.single_server(ours))
+            idle = _settled_bytes(*sides)
+            for side in sides:
+                write_keys(side.resp_ports(), KEY_OF_16_BYTES, keys, 32, options)
+            for side, before, after in zip(sides, idle, _settled_bytes(*sides), strict=True):
+                idle_mib[side.name].append(before / MIB)
+                key_bytes[side.name].append((after - before) / keys)
+            bench.close()
+        work = f"memory a key, {keys:,} keys of 16 + 32 bytes, {kind}"
+        yield line(work, "B", *(figure(*side) for side in key_bytes.items()), target)
+    yield line("memory of an idle node", "MiB", *(figure(*side) for side in idle_mib.items()), "<= 30")
+
+
+def size_shift(bench: Bench) -> Iterator[dict[str, Any]]:
+    _note_method(bench)
+    keys = bench.options.keys
+    before: list[float] = []
+    large: list[float] = []
+    after: list[float] = []
+    for _ in range(bench.options.fills):
+        ours = bench.raftcache(settings=NO_EVICTION)
+        for value_bytes, mib in ((100, before), (4096, large), (100, after)):
+            write_keys(ours.resp_ports(), KEY_OF_16_BYTES, keys, value_bytes)
+            mib.append(_settled_bytes(ours)[0] / MIB)
+        bench.close()
+    yield line(f"memory after {keys:,} values grew from 100 B to 4 KiB", "MiB", figure("raftcache", large))
+    yield line("memory after they shrank to 100 B", "MiB", figure("raftcache", after), figure("at first", before), "<= 1.3x")
+
+
+def many_keys(bench: Bench) -> Iterator[dict[str, Any]]:
+    """One fill of each cluster, whatever --fills says."""
+    _note_method(bench)
+    counts = (100 * bench.options.keys, 10 * bench.options.keys)
+    needed_bytes = sum(counts) * MEMORY_A_KEY_BYTES
+    if machine.memory_bytes("MemAvailable") < needed_bytes:
+        raise machine.LeftOut(f"{counts[0]:,} keys need {needed_bytes / 2**30:.0f} GiB of free memory")
+    names = ("raftcache", f"{counts[1]:,} keys")
+    clusters = [bench.raftcache(settings=NO_EVICTION) for _ in counts]
+    idle = _settled_bytes(*clusters)
+    for cluster, keys in zip(clusters, counts, strict=True):
+        write_keys(cluster.resp_ports(), KEY_OF_16_BYTES, keys, 64)
+        cluster.filled_keys = keys
+    grown = zip(names, idle, _settled_bytes(*clusters), counts, strict=True)
+    sides = (figure(name, [(after - before) / keys]) for name, before, after, keys in grown)
+    yield line(f"memory a key, {counts[0]:,} keys, one fill", "B", *sides, "<= 1.3x")
+    for op in ("get", "set"):
+        load = {"via": "resp-cluster", "op": op, "callers": 51 * 16, "connections": 51}
+        runs = bench.alternate(*((cluster, {**load, "keys": cluster.filled_keys}) for cluster in clusters))
+        work = f"RESP {op.upper()}, 16 in flight, {counts[0]:,} keys"
+        # 1.3 times the time an operation.
+        yield line(work, "op/s", *map(rate, names, runs), ">= 0.77x")
