@@ -207,70 +207,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::super::settings::RaftSettings;
-    use super::*;
-    use crate::raft::shard_group::ShardGroup;
-    use crate::raft::tests::kit::{Cluster, Options, Tapped, put};
-    use crate::transport::FrameKind;
-
-    const MIB: u64 = 1 << 20;
-
-    async fn write_mib(leader: &ShardGroup, count: u64) {
-        for _ in 0..128 * count {
-            put(leader, "key", &"v".repeat(8 << 10)).await.unwrap();
-        }
-    }
-
-    fn log_bytes(group: &ShardGroup) -> u64 {
-        group.replica().progress().log_bytes
-    }
-
-    fn is_trimmed(cluster: &Cluster) -> bool {
-        cluster.groups.values().all(|group| log_bytes(group) <= MIB / 4)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn logs_are_trimmed_and_a_failover_with_a_lagging_follower_needs_no_snapshot() {
-        let cluster = Cluster::with(Options::default()).await;
-        let (old, leader) = cluster.leader(&[]).await;
-        write_mib(&leader, 1).await;
-        cluster.until("all logs are trimmed", is_trimmed).await;
-
-        // It still reports its applied index.
-        let lagging = cluster.others(old)[0];
-        cluster.wires[&old].tap(move |to, kind, _| match kind {
-            FrameKind::Append if to == lagging => Tapped::Lose,
-            _ => Tapped::Pass,
-        });
-        write_mib(&leader, 1).await;
-        tokio::time::sleep(5 * POLL_INTERVAL).await;
-        cluster.isolate(old);
-        cluster.wires[&old].untap();
-        write_mib(&cluster.leader(&[old]).await.1, 1).await;
-        tokio::time::sleep(5 * POLL_INTERVAL).await;
-
-        cluster.network.heal();
-        cluster.wait_equal().await;
-        cluster.until("all logs are trimmed again", is_trimmed).await;
-        assert_eq!(cluster.metrics.snapshots_installed.get(), 0);
-    }
-
-    /// As a build of level 1 does.
-    #[tokio::test(start_paused = true)]
-    async fn the_budget_bounds_the_log_if_members_refuse_the_question() {
-        let settings = RaftSettings { snapshot_log_size: MIB, ..RaftSettings::default() };
-        let cluster = Cluster::with(Options { settings, ..Options::default() }).await;
-        for wire in cluster.wires.values() {
-            wire.tap(|_, kind, _| match kind {
-                FrameKind::Applied => Tapped::Replace(bytes::Bytes::new()),
-                _ => Tapped::Pass,
-            });
-        }
-        write_mib(&cluster.leader(&[]).await.1, 3).await;
-        tokio::time::sleep(5 * POLL_INTERVAL).await;
-        for bytes in cluster.groups.values().map(log_bytes) {
-            assert!((MIB / 2..=MIB).contains(&bytes), "{bytes} bytes of log");
-        }
-    }
+    use crate::raft::tests::kit::{Cluster, Options, put};
 
     /// A snapshot writes the whole shard, and competes with the log for the disk.
     #[tokio::test(start_paused = true)]

@@ -5,3 +5,4 @@ mod expiry;
 mod recency;
 mod resurrection;
 mod ticks;
+mod trimming;
