@@ -6,10 +6,11 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 /// Every sender is gone, and the last value has been seen.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -25,6 +26,18 @@ struct Shared<T> {
     senders: AtomicUsize,
     receivers: AtomicUsize,
     changed: Notify,
+    /// A receiver may be waiting. Most of openraft's watches change with every log entry and are never awaited.
+    is_awaited: AtomicBool,
+}
+
+impl<T> Shared<T> {
+    /// Resolves at the next change. Call it before reading the version. Both sides swap `is_awaited`, so either the
+    /// sender sees the flag or the receiver sees the new version.
+    fn next_change(&self) -> Notified<'_> {
+        let changed = self.changed.notified();
+        self.is_awaited.swap(true, Ordering::AcqRel);
+        changed
+    }
 }
 
 #[derive(Debug)]
@@ -86,6 +99,7 @@ impl<T> Sender<T> {
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(0),
             changed: Notify::new(),
+            is_awaited: AtomicBool::new(false),
         };
         Sender { shared: Arc::new(shared) }
     }
@@ -116,7 +130,7 @@ impl<T> Sender<T> {
             }
             changed
         };
-        if changed {
+        if changed && self.shared.is_awaited.swap(false, Ordering::AcqRel) {
             self.shared.changed.notify_waiters();
         }
         changed
@@ -178,8 +192,7 @@ impl<T> Receiver<T> {
         // Yields even if the task always finds a change.
         tokio::task::coop::consume_budget().await;
         loop {
-            // Created before the check, so that a change between the check and the await is not missed.
-            let changed = self.shared.changed.notified();
+            let changed = self.shared.next_change();
             let open = self.shared.senders.load(Ordering::Acquire) > 0;
             let version = self.shared.version.load(Ordering::Acquire);
             if version != self.seen {
@@ -200,7 +213,7 @@ impl<T> Receiver<T> {
     ) -> Result<Ref<'_, T>, Closed> {
         tokio::task::coop::consume_budget().await;
         loop {
-            let changed = self.shared.changed.notified();
+            let changed = self.shared.next_change();
             let open = self.shared.senders.load(Ordering::Acquire) > 0;
             {
                 let value = self.shared.value.read();
