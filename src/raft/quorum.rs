@@ -183,6 +183,15 @@ fn majority(
     majority_time(&role.voters, seen)
 }
 
+/// Whether a majority of each voter set agrees. False without voters.
+pub(super) fn is_majority(
+    halves: &[BTreeSet<ReplicaId>],
+    agrees: impl Fn(&ReplicaId) -> bool,
+) -> bool {
+    let count = |half: &BTreeSet<ReplicaId>| half.iter().filter(|id| agrees(id)).count();
+    !halves.is_empty() && halves.iter().all(|half| count(half) > half.len() / 2)
+}
+
 /// The latest time that a majority of each voter set has reached, given each voter's time.
 pub(super) fn majority_time<T: Ord + Copy>(
     halves: &[BTreeSet<ReplicaId>],
@@ -210,6 +219,14 @@ mod tests {
             leads: false,
             acked: None,
         }
+    }
+
+    #[test]
+    fn a_majority_is_more_than_half_of_each_voter_set() {
+        let with_1_and_2 = |voters: &[&[u64]]| is_majority(&role(voters).voters, |id| id.0 <= 2);
+        assert!(with_1_and_2(&[&[1]]) && with_1_and_2(&[&[1, 2, 3], &[1, 2, 4]]));
+        assert!(!with_1_and_2(&[&[1, 2, 3, 4]]) && !with_1_and_2(&[&[1, 2, 3], &[1, 3, 4]]));
+        assert!(!with_1_and_2(&[]) && !with_1_and_2(&[&[]]));
     }
 
     async fn pass(ms: u64) {

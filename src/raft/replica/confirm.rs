@@ -17,6 +17,7 @@
 //! If they are slow or say no, the others are asked as well.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +31,7 @@ use tokio::time::timeout_at;
 use super::{Replica, StateMachine};
 use crate::raft::entry_codec::encode_vote;
 use crate::raft::frame_codec::addressed;
-use crate::raft::quorum::majority_time;
+use crate::raft::quorum::is_majority;
 use crate::raft::types::Vote;
 use crate::runtime::clock::{Instant, now};
 use crate::transport::FrameKind;
@@ -48,13 +49,6 @@ pub(super) struct Fastest {
     /// When that was, in heartbeats of the node's clock: its groups choose together, and then share their frames.
     beat: u128,
     voters: BTreeSet<ReplicaId>,
-}
-
-/// The voter sets: two in a joint configuration, otherwise one.
-struct Voters {
-    halves: Vec<BTreeSet<ReplicaId>>,
-    /// All but the leader.
-    others: Vec<(ReplicaId, NodeId)>,
 }
 
 impl<M: StateMachine> Replica<M> {
@@ -81,28 +75,32 @@ impl<M: StateMachine> Replica<M> {
         if is_disabled(Safeguard::ReadsConfirmed) {
             return true;
         }
-        let voters = self.voters();
+        // The published membership is at most one change behind the effective one, and majorities before and after one
+        // change share a voter.
+        let members =
+            Arc::clone(&self.inner.raft.server_metrics().borrow_watched().membership_config);
+        let halves = members.membership().get_joint_config();
         let (inner, payload) = (&self.inner, encode_vote(&vote));
         let asked = now();
-        let ask = |(replica, node): &(ReplicaId, NodeId)| {
-            let (replica, frame) = (*replica, addressed(*replica, &payload));
+        let ask = |(replica, node): (ReplicaId, NodeId)| {
+            let frame = addressed(replica, &payload);
             let context = &inner.context;
             let call =
-                context.transport.call(*node, context.group, FrameKind::Confirm, frame, until);
+                context.transport.call(node, context.group, FrameKind::Confirm, frame, until);
             async move { (replica, call.await) }
         };
         let beat = u128::from(self.clock().boot_us()) / inner.settings.heartbeat.as_micros();
         let (first, mut spared): (Vec<_>, Vec<_>) = {
             let fastest = inner.fastest.lock();
-            voters
-                .others
-                .iter()
+            let nodes = members.membership().nodes().map(|(id, node)| (*id, node.node));
+            nodes
+                .filter(|(id, _)| *id != inner.key.replica)
+                .filter(|(id, _)| halves.iter().any(|half| half.contains(id)))
                 .partition(|(id, _)| fastest.beat != beat || fastest.voters.contains(id))
         };
         let mut answers: FuturesUnordered<_> = first.into_iter().map(ask).collect();
         let mut confirmed = BTreeSet::from([inner.key.replica]);
-        while majority_time(&voters.halves, |id| confirmed.contains(id).then_some(asked)).is_none()
-        {
+        while !is_majority(halves, |id| confirmed.contains(id)) {
             let answer = match spared.is_empty() {
                 true => answers.next().await,
                 false => timeout_at(asked + HEDGE_AFTER, answers.next()).await.ok().flatten(),
@@ -126,21 +124,6 @@ impl<M: StateMachine> Replica<M> {
         let vote = leads(term, inner.key.replica);
         let knows = term > 0 && self.with_applied(|_, applied_term, _| applied_term == term);
         (knows && inner.log.holds_vote(&vote)).then_some(vote)
-    }
-
-    /// The voters of the effective membership. The published one is at most one change behind, and majorities before
-    /// and after one change share a voter.
-    fn voters(&self) -> Voters {
-        let metrics = self.inner.raft.server_metrics();
-        let seen = metrics.borrow_watched();
-        let members = seen.membership_config.membership();
-        let votes =
-            |id: &ReplicaId| members.get_joint_config().iter().any(|half| half.contains(id));
-        let others = members.nodes().filter(|(id, _)| **id != self.inner.key.replica && votes(id));
-        Voters {
-            halves: members.get_joint_config().clone(),
-            others: others.map(|(id, node)| (*id, node.node)).collect(),
-        }
     }
 
     /// Answers a leader that asks whether it still is one.
