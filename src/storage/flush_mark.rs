@@ -5,7 +5,8 @@
 //! log; a power loss may leave it some seconds behind, a process crash never does.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 const MARK_BYTES: usize = 12;
@@ -62,8 +63,7 @@ impl FlushMark {
     }
 
     fn write(&mut self, batch: u64) -> io::Result<()> {
-        self.file.seek(SeekFrom::Start(0))?;
-        self.file.write_all(&encode(batch))?;
+        self.file.write_all_at(&encode(batch), 0)?;
         self.batch = batch;
         Ok(())
     }
