@@ -23,10 +23,11 @@ use super::store_record::{self as record, Manifest};
 use super::wal::{Error, FlushCallback, FlushMode, WalOp};
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, now};
+use crate::runtime::task;
 
 /// After a batch, commit indexes wait this long for an append to be written with. By themselves they would cost a
 /// wake-up and a write for each entry.
-const LINGER: std::time::Duration = std::time::Duration::from_millis(5);
+const LINGER: std::time::Duration = std::time::Duration::from_millis(25);
 
 pub(super) enum Submission {
     Change { key: LogKey, op: WalOp, done: FlushCallback },
@@ -39,6 +40,8 @@ struct SubmitQueue {
     closing: bool,
     /// The flusher wakes by itself within `LINGER`.
     lingers: bool,
+    /// A task will end this linger.
+    is_wake_scheduled: bool,
     /// Set by the first failure of the device; every later change fails with it.
     broken: Option<Error>,
 }
@@ -76,14 +79,19 @@ impl FlusherShared {
     /// Over `WAL_QUEUE_MAX` it fails at once, and the log of a refused change is poisoned (later changes would
     /// leave a gap). The groups bound what they have in flight far below that, so only a device that hangs leads
     /// there.
-    pub(super) fn push(&self, item: Submission) {
+    pub(super) fn push(self: &Arc<Self>, item: Submission) {
         let refused = {
             let mut queue = self.queue.lock();
             match queue.refusal() {
                 None => {
-                    let wakes = item.is_urgent() || !queue.lingers;
+                    let (is_urgent, lingers) = (item.is_urgent(), queue.lingers);
                     queue.items.push_back(item);
-                    if wakes {
+                    let schedules = lingers && is_urgent && !queue.is_wake_scheduled;
+                    queue.is_wake_scheduled |= schedules;
+                    drop(queue);
+                    if schedules {
+                        self.wake_after_ready_tasks();
+                    } else if !lingers {
                         self.wake.notify_one();
                     }
                     return;
@@ -97,6 +105,20 @@ impl FlusherShared {
             log.poison(error.clone());
         }
         done(Err(error));
+    }
+
+    /// Lets the other groups of this scheduler turn join the flush. Only for a flusher that lingers, which wakes by
+    /// itself if the runtime stands still.
+    fn wake_after_ready_tasks(self: &Arc<Self>) {
+        if tokio::runtime::Handle::try_current().is_err() {
+            self.wake.notify_one();
+            return;
+        }
+        let shared = Arc::clone(self);
+        task::spawn("wake flusher", async move {
+            tokio::task::yield_now().await;
+            shared.wake.notify_one();
+        });
     }
 
     pub(super) fn begin_close(&self) {
@@ -285,7 +307,7 @@ impl<E: Engine> Flusher<E> {
             let left = self.flush_by.map_or(LINGER, |by| by.saturating_duration_since(now()));
             queue.lingers = true;
             self.shared.wake.wait_for(&mut queue, left.min(LINGER));
-            queue.lingers = false;
+            (queue.lingers, queue.is_wake_scheduled) = (false, false);
         }
         loop {
             if !queue.items.is_empty() {
@@ -429,3 +451,45 @@ const _: () = assert!(
     WAL_MANIFEST_FULL_EVERY * 2 <= WAL_MANIFESTS_KEPT,
     "one of the manifests kept names all logs"
 );
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::storage::raft_engine_wal::RaftEngineWal;
+    use crate::storage::tests::wal_suite::{entries, key, submit};
+    use crate::storage::wal::Wal;
+
+    #[tokio::test]
+    async fn the_changes_of_one_turn_share_a_wake_up() {
+        let shared = Arc::new(FlusherShared::new("/wal".into(), Metrics::new()));
+        let (flusher, (lingers, is_lingering)) = (Arc::clone(&shared), oneshot::channel());
+        let taken = tokio::task::spawn_blocking(move || {
+            let mut queue = flusher.queue.lock();
+            queue.lingers = true;
+            lingers.send(()).unwrap();
+            assert!(!flusher.wake.wait_for(&mut queue, 1_000 * LINGER).timed_out());
+            queue.take().len()
+        });
+        is_lingering.await.unwrap();
+        for group in 1..=3 {
+            shared.push(Submission::Remove { key: key(group, 1), done: Box::new(drop) });
+        }
+        assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 1);
+        assert_eq!(taken.await.unwrap(), 3);
+    }
+
+    #[test]
+    fn changes_are_flushed_while_their_runtime_stands_still() {
+        let dir = tempfile::tempdir().unwrap();
+        let wal = RaftEngineWal::open(dir.path(), Metrics::new(), FlushMode::Always).unwrap();
+        wal.open(key(1, 1)).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let _inside = runtime.enter();
+        for index in 0..3 {
+            let op = WalOp::Append(entries(1, index, 1, 8));
+            submit(wal.as_ref(), key(1, 1), op).blocking_recv().unwrap().unwrap();
+        }
+    }
+}

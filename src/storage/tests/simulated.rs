@@ -288,7 +288,7 @@ fn after_a_failure_of_the_device_every_log_of_raft_engine_is_refused() {
 
 #[test]
 fn a_queue_over_its_limit_refuses_at_once_and_poisons_the_log() {
-    let shared = FlusherShared::new("/wal".into(), Metrics::new());
+    let shared = Arc::new(FlusherShared::new("/wal".into(), Metrics::new()));
     shared.logs.lock().insert(key(1, 1), LogState::fresh(key(1, 1)));
     // Nobody takes from it: the device hangs.
     let push = |index| {
