@@ -213,18 +213,18 @@ impl ShardGroup {
     /// Reads keys at a consistency. `Linearizable`, `Quorum` and `Lease` only on the leader.
     pub async fn read(
         &self,
-        queries: Vec<Query>,
+        queries: impl AsRef<[Query]>,
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<(Vec<Answer>, Freshness), Error> {
-        let inner = &self.inner;
+        let (inner, queries) = (&self.inner, queries.as_ref());
         let found = match consistency {
             Consistency::Linearizable | Consistency::Quorum => {
-                self.read_at_leader(&queries, deadline).await?
+                self.read_at_leader(queries, deadline).await?
             }
-            Consistency::Lease => match self.read_leased(&queries) {
+            Consistency::Lease => match self.read_leased(queries) {
                 Some(found) => found,
-                None => self.read_at_leader(&queries, deadline).await?,
+                None => self.read_at_leader(queries, deadline).await?,
             },
             Consistency::Stale => {
                 inner.replica.check_running()?;
@@ -234,7 +234,7 @@ impl ShardGroup {
                         Reason::TooStale { age_ms: u64::MAX, staleness_ms_max: u64::MAX }.into()
                     );
                 }
-                self.read_here(&queries, inner.replica.age_ms().unwrap_or(u64::MAX))
+                self.read_here(queries, inner.replica.age_ms().unwrap_or(u64::MAX))
             }
             Consistency::Bounded { staleness_ms_max } => {
                 inner.replica.check_running()?;
@@ -243,7 +243,7 @@ impl ShardGroup {
                     reached(Probe::TooStale);
                     return Err(Reason::TooStale { age_ms, staleness_ms_max }.into());
                 }
-                self.read_here(&queries, age_ms)
+                self.read_here(queries, age_ms)
             }
         };
         // Checked after the read: a stopped replica may hold uncommitted entries (`Replica::leave_snapshot`).
@@ -313,8 +313,9 @@ impl ShardGroup {
     ) -> Result<(Vec<Answer>, Freshness), Due> {
         let inner = &self.inner;
         inner.replica.with_applied(|machine, term, index| {
-            let (answers, shows_time) = answer(machine, queries, began_ms, &inner.touches)?;
-            if shows_time && machine.log_time_ms() + TIME_SHOWN_BEHIND_MS < began_ms {
+            let answers = machine.read_all(queries, began_ms, |keys| self.touch(keys))?;
+            let shows_time = |answer: &Answer| matches!(answer, Answer::Meta(Some(meta)) if meta.ttl_ms.is_some());
+            if machine.log_time_ms() + TIME_SHOWN_BEHIND_MS < began_ms && answers.iter().any(shows_time) {
                 // Before a read has to wait for it.
                 inner.queue.want_tick();
             }
@@ -372,19 +373,17 @@ impl ShardGroup {
     fn read_here(&self, queries: &[Query], age_ms: u64) -> (Vec<Answer>, Freshness) {
         let (inner, leads) = (&self.inner, self.inner.replica.is_leader());
         inner.replica.with_applied(|machine, term, index| {
-            let answers = queries.iter().map(|query| {
-                let answer =
-                    machine.read(query, 0).expect("nothing is due before the beginning of time");
-                match wanted_touch(machine, query, &answer) {
-                    Some((hash, _)) if leads => inner.touches.push(hash),
-                    Some((hash, key)) => inner.read_reports.push(hash, key),
-                    None => {}
-                }
-                answer
+            let answers = machine.read_all(queries, 0, |keys| match leads {
+                true => self.touch(keys),
+                false => keys.iter().for_each(|(hash, key)| inner.read_reports.push(*hash, key)),
             });
             let freshness = Freshness { term, index, age_ms, version: machine.version() };
-            (answers.collect(), freshness)
+            (answers.expect("nothing is due before the beginning of time"), freshness)
         })
+    }
+
+    fn touch(&self, keys: &[(u32, &[u8])]) {
+        self.inner.touches.extend(keys.iter().map(|(hash, _)| *hash));
     }
 
     /// Stops queues and replica and awaits their tasks.
@@ -419,34 +418,4 @@ impl ShardGroup {
 
 fn late() -> Error {
     Reason::ReadFailed { detail: "deadline passed".to_owned() }.into()
-}
-
-/// The key that a read found, and its hash, if the read should be logged as a touch.
-fn wanted_touch<'q>(
-    machine: &Machine,
-    query: &'q Query,
-    answer: &Answer,
-) -> Option<(u32, &'q [u8])> {
-    let key = query.key().filter(|_| answer.hit() == Some(true))?;
-    Some((machine.wants_touch(key)?, key))
-}
-
-/// Answers all reads at the leader, and says whether any was for a remaining time.
-fn answer(
-    machine: &Machine,
-    queries: &[Query],
-    now_ms: u64,
-    touches: &Touches,
-) -> Result<(Vec<Answer>, bool), Due> {
-    let (mut answers, mut shows_time) = (Vec::with_capacity(queries.len()), false);
-    machine.prefetch(queries.iter().filter_map(Query::key));
-    for query in queries {
-        let answer = machine.read(query, now_ms)?;
-        if let Some((hash, _)) = wanted_touch(machine, query, &answer) {
-            touches.push(hash);
-        }
-        shows_time |= matches!(&answer, Answer::Meta(Some(meta)) if meta.ttl_ms.is_some());
-        answers.push(answer);
-    }
-    Ok((answers, shows_time))
 }

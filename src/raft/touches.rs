@@ -6,6 +6,7 @@
 mod read_reports;
 
 use std::collections::{HashSet, VecDeque};
+use std::hash::{BuildHasherDefault, Hasher};
 
 use parking_lot::Mutex;
 use raftcache_core::types::limits::{
@@ -14,6 +15,26 @@ use raftcache_core::types::limits::{
 pub use read_reports::ReadReports;
 
 const TOUCH_BYTES: usize = 4;
+
+type KeyHashes = HashSet<u32, BuildHasherDefault<Spread>>;
+
+/// Spreads a key hash over 64 bits. It is seeded already, so it needs no second strong hash.
+#[derive(Default)]
+struct Spread(u64);
+
+impl Hasher for Spread {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u32(u32::from(*byte)));
+    }
+
+    fn write_u32(&mut self, hash: u32) {
+        self.0 = (self.0 ^ u64::from(hash)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
 
 /// The ring of hints of one group.
 #[derive(Debug, Default)]
@@ -28,22 +49,29 @@ pub struct Touches {
 struct TouchQueue {
     order: VecDeque<u32>,
     /// Invariant: the hashes in `order`, which has each once. Never iterated.
-    members: HashSet<u32>,
+    members: KeyHashes,
 }
 
 impl Touches {
     /// Remembers that a key with this hash was read.
     pub fn push(&self, hash: u32) {
+        self.extend([hash]);
+    }
+
+    /// The same for several keys.
+    pub fn extend(&self, hashes: impl IntoIterator<Item = u32>) {
         let mut pending = self.pending.lock();
-        if !pending.members.insert(hash) {
-            return;
+        for hash in hashes {
+            if !pending.members.insert(hash) {
+                continue;
+            }
+            if pending.order.len() == TOUCHES_PENDING_MAX
+                && let Some(oldest) = pending.order.pop_front()
+            {
+                pending.members.remove(&oldest);
+            }
+            pending.order.push_back(hash);
         }
-        if pending.order.len() == TOUCHES_PENDING_MAX
-            && let Some(oldest) = pending.order.pop_front()
-        {
-            pending.members.remove(&oldest);
-        }
-        pending.order.push_back(hash);
     }
 
     /// Hints that may travel with `writes` operations of `bytes` bytes: at most 2 a write, and 4 %

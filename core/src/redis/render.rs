@@ -34,10 +34,12 @@ pub fn help(lines: &[&'static str]) -> Plan {
 
 /// The value read, or null.
 pub fn value(result: Result<ShardAnswer, Error>) -> RespValue {
-    answer(result, |answer| match answer {
-        ShardAnswer::Read { answer: Answer::Value(found), .. } => Some(bulk(found.as_ref())),
-        _ => None,
-    })
+    match result {
+        Ok(ShardAnswer::Read { answer: Answer::Value(found), .. }) => {
+            found.map_or(RespValue::Null, |found| RespValue::Bulk(found.value.data))
+        }
+        other => answer(other, |_| None),
+    }
 }
 
 /// A bulk string, or null.

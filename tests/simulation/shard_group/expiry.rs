@@ -26,7 +26,8 @@ struct Seen {
 impl Seen {
     /// Reads all keys; one that was absent must be absent. Says whether the read was answered.
     async fn linearizable(&mut self, node: NodeId, group: &ShardGroup) -> bool {
-        let queries = self.keys.iter().map(|key| Query::Get(Get { key: key.clone() })).collect();
+        let queries: Vec<_> =
+            self.keys.iter().map(|key| Query::Get(Get { key: key.clone() })).collect();
         let answer = group.read(queries, Consistency::Linearizable, within(2)).await;
         let Ok((found, fresh)) = answer else { return false };
         self.reads += found.len() as u64;
@@ -47,7 +48,7 @@ impl Seen {
     /// A stale read never shows a key that was absent at or before the index it shows.
     async fn stale(&mut self, cluster: &Cluster) {
         for (node, group) in &cluster.groups {
-            let queries =
+            let queries: Vec<_> =
                 self.keys.iter().map(|key| Query::Get(Get { key: key.clone() })).collect();
             let (found, fresh) = group.read(queries, Consistency::Stale, within(2)).await.unwrap();
             self.stale_reads += found.len() as u64;

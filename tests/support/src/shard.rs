@@ -222,7 +222,7 @@ pub async fn read(
     keys: &[Bytes],
     consistency: Consistency,
 ) -> Result<Vec<Option<Found>>, Error> {
-    let queries = keys.iter().map(|key| Query::Get(Get { key: key.clone() })).collect();
+    let queries: Vec<_> = keys.iter().map(|key| Query::Get(Get { key: key.clone() })).collect();
     let (answers, _) = group.read(queries, consistency, within(5)).await?;
     Ok(answers.into_iter().map(Answer::into_found).collect())
 }

@@ -10,7 +10,7 @@ use super::Machine;
 use crate::types::{Command, TransactionStep, Write};
 
 /// Keys at a time: about as many misses as a processor keeps in flight.
-const GROUP: usize = 16;
+pub(super) const GROUP: usize = 16;
 
 impl Machine {
     pub(super) fn prefetch_writes(&self, writes: &[Write]) {
@@ -24,9 +24,9 @@ impl Machine {
     }
 
     /// Prefetches the index and the records of these keys.
-    pub fn prefetch<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) {
+    fn prefetch<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) {
         loop {
-            let (mut hashes, mut ids, mut count) = ([0; GROUP], [0; GROUP], 0);
+            let (mut hashes, mut count) = ([0; GROUP], 0);
             for key in keys.by_ref().take(GROUP) {
                 hashes[count] = self.keyspace.hash_of(key);
                 count += 1;
@@ -34,14 +34,17 @@ impl Machine {
             if count < 2 {
                 return;
             }
-            let mut found = 0;
-            for hash in &hashes[..count] {
-                if let Some(id) = self.keyspace.candidate(*hash) {
-                    ids[found] = id;
-                    found += 1;
-                }
-            }
-            ids[..found].iter().for_each(|id| self.keyspace.prefetch(*id));
+            self.prefetch_group(&hashes[..count]);
         }
+    }
+
+    /// The same for the hashes of at most `GROUP` keys.
+    pub(super) fn prefetch_group(&self, hashes: &[u32]) {
+        let (mut ids, mut found) = ([0; GROUP], 0);
+        for id in hashes.iter().filter_map(|hash| self.keyspace.candidate(*hash)) {
+            ids[found] = id;
+            found += 1;
+        }
+        ids[..found].iter().for_each(|id| self.keyspace.prefetch(*id));
     }
 }

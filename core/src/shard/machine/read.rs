@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::Machine;
+use super::prefetch::GROUP;
 use crate::shard::digest::fold;
 use crate::shard::eviction::Eviction;
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
@@ -13,7 +14,7 @@ use crate::types::Level;
 use crate::types::limits::LOCKS_BYTES_SHARE;
 use crate::types::slot::slot_of;
 use crate::types::{
-    Answer, Database, Deadline, Found, Get, GetRange, Inspect, Meta, Query, Refusal, Value, Version,
+    Answer, Database, Deadline, Found, GetRange, Meta, Query, Refusal, Value, Version,
 };
 
 /// The result of looking up a key.
@@ -47,6 +48,15 @@ fn byte_range(len: usize, start: i64, end: i64) -> Range<usize> {
     }
     let at = |at: i64| usize::try_from(at).expect("between 0 and the length");
     at(start)..at(end) + 1
+}
+
+/// Copies the values into one buffer, and gives each answer its part. An empty one leaves its answer as it is.
+fn copy_values(values: &[&[u8]], answers: &mut [Answer]) {
+    let mut buffer = Bytes::from(values.concat());
+    for (value, answer) in values.iter().zip(answers).filter(|(value, _)| !value.is_empty()) {
+        let Answer::Value(Some(found)) = answer else { unreachable!("only a hit has a value") };
+        found.value.data = buffer.split_to(value.len());
+    }
 }
 
 /// Counters and gauges of a machine.
@@ -103,19 +113,78 @@ impl Machine {
     /// # Errors
     /// `Due` if a deadline that decides the answer lies between log time and the leader's clock.
     pub fn read(&self, query: &Query, leader_now_ms: u64) -> Result<Answer, Due> {
+        let id = query.key().and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
+        self.answer_query(query, id, leader_now_ms, EntryRef::value)
+    }
+
+    /// Answers each query as `read` does. The small values of up to 16 neighbours share one buffer. `touch` gets the
+    /// keys that were found and want a touch, with their hashes, some at a time.
+    ///
+    /// # Errors
+    /// As for `read`.
+    pub fn read_all(
+        &self,
+        queries: &[Query],
+        leader_now_ms: u64,
+        mut touch: impl FnMut(&[(u32, &[u8])]),
+    ) -> Result<Vec<Answer>, Due> {
+        let mut answers = Vec::with_capacity(queries.len());
+        for group in queries.chunks(GROUP) {
+            let mut hashes = [0; GROUP];
+            for (hash, query) in hashes.iter_mut().zip(group) {
+                *hash = query.key().map_or(0, |key| self.keyspace.hash_of(key));
+            }
+            if group.len() > 1 {
+                self.prefetch_group(&hashes[..group.len()]);
+            }
+            let (mut to_copy, first) = ([&[][..]; GROUP], answers.len());
+            let (mut touches, mut touched) = ([(0, &[][..]); GROUP], 0);
+            for ((query, hash), to_copy) in group.iter().zip(hashes).zip(&mut to_copy) {
+                let id = query.key().and_then(|key| self.keyspace.find(hash, key));
+                let answer = self.answer_query(query, id, leader_now_ms, |entry| {
+                    entry.shared_value().unwrap_or_else(|| {
+                        *to_copy = entry.value_bytes();
+                        Bytes::new()
+                    })
+                })?;
+                if let (Some(id), Some(key), Some(true)) = (id, query.key(), answer.hit())
+                    && self.entry_wants_touch(id)
+                {
+                    touches[touched] = (hash, key);
+                    touched += 1;
+                }
+                answers.push(answer);
+            }
+            copy_values(&to_copy[..group.len()], &mut answers[first..]);
+            if touched > 0 {
+                touch(&touches[..touched]);
+            }
+        }
+        Ok(answers)
+    }
+
+    /// `id` is the entry of the query's key, dead or alive. `value_of` gives the data for a `Get`.
+    #[inline]
+    fn answer_query<'a>(
+        &'a self,
+        query: &Query,
+        id: Option<EntryId>,
+        leader_now_ms: u64,
+        value_of: impl FnOnce(&EntryRef<'a>) -> Bytes,
+    ) -> Result<Answer, Due> {
         if !self.serves(query) {
             return Ok(Answer::NotOwner(self.ownership.epoch()));
         }
         match query {
-            Query::Get(Get { key }) => {
-                let entry = self.lookup(key, leader_now_ms)?;
+            Query::Get(_) => {
+                let entry = self.entry_if_alive(id, leader_now_ms)?;
                 if entry.is_some_and(|entry| entry.is_lock()) {
                     return Ok(Answer::WrongKind);
                 }
-                Ok(Answer::Value(entry.map(|e| self.to_found(&e, e.value(), leader_now_ms))))
+                Ok(Answer::Value(entry.map(|e| self.to_found(&e, value_of(&e), leader_now_ms))))
             }
-            Query::GetRange(GetRange { key, start, end }) => {
-                let entry = self.lookup(key, leader_now_ms)?;
+            Query::GetRange(GetRange { start, end, .. }) => {
+                let entry = self.entry_if_alive(id, leader_now_ms)?;
                 if entry.is_some_and(|entry| entry.is_lock()) {
                     return Ok(Answer::WrongKind);
                 }
@@ -124,8 +193,8 @@ impl Machine {
                     self.to_found(&entry, entry.value().slice(range), leader_now_ms)
                 })))
             }
-            Query::Inspect(Inspect { key }) => {
-                let entry = self.lookup(key, leader_now_ms)?;
+            Query::Inspect(_) => {
+                let entry = self.entry_if_alive(id, leader_now_ms)?;
                 let behind = leader_now_ms > self.log_time_ms.saturating_add(TTL_LAG_MS_MAX);
                 if behind && entry.is_some_and(|entry| entry.deadline_ms != NEVER) {
                     return Err(Due(leader_now_ms));
@@ -150,11 +219,20 @@ impl Machine {
         key: &[u8],
         leader_now_ms: u64,
     ) -> Result<Option<EntryRef<'_>>, Due> {
-        let found = self.keyspace.find(self.keyspace.hash_of(key), key);
-        let Some(entry) = found.map(|id| self.keyspace.get(id)) else { return Ok(None) };
+        self.entry_if_alive(self.keyspace.find(self.keyspace.hash_of(key), key), leader_now_ms)
+    }
+
+    #[inline(always)]
+    fn entry_if_alive(
+        &self,
+        id: Option<EntryId>,
+        leader_now_ms: u64,
+    ) -> Result<Option<EntryRef<'_>>, Due> {
+        let Some(entry) = id.map(|id| self.keyspace.get(id)) else { return Ok(None) };
         self.alive(&entry, leader_now_ms).map(|alive| alive.then_some(entry))
     }
 
+    #[inline]
     pub(super) fn alive(&self, entry: &EntryRef<'_>, leader_now_ms: u64) -> Result<bool, Due> {
         if !entry.is_alive(self.log_time_ms) {
             return Ok(false);
@@ -165,6 +243,7 @@ impl Machine {
         Ok(true)
     }
 
+    #[inline]
     pub(super) fn to_found(&self, entry: &EntryRef<'_>, data: Bytes, leader_now_ms: u64) -> Found {
         Found {
             value: Value { data, kind: entry.kind },
@@ -183,10 +262,15 @@ impl Machine {
     /// The hash to log as a touch after a read of `key`, if the policy wants one.
     pub fn wants_touch(&self, key: &[u8]) -> Option<u32> {
         let hash = self.keyspace.hash_of(key);
-        let id = self.keyspace.find(hash, key)?;
+        self.entry_wants_touch(self.keyspace.find(hash, key)?).then_some(hash)
+    }
+
+    #[inline]
+    fn entry_wants_touch(&self, id: EntryId) -> bool {
         let entry = self.keyspace.get(id);
-        let alive = entry.is_alive(self.log_time_ms) && !entry.is_lock();
-        (alive && self.order.wants_touch(&self.keyspace, id)).then_some(hash)
+        entry.is_alive(self.log_time_ms)
+            && !entry.is_lock()
+            && self.order.wants_touch(&self.keyspace, id)
     }
 
     /// Log time, milliseconds since the group began.
@@ -346,7 +430,9 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
-    use super::byte_range;
+    use super::*;
+    use crate::shard::machine::tests::{apply, at, config, set};
+    use crate::types::{Condition, Expiry, Get, Inspect};
 
     /// Of the documentation of `GETRANGE`, and what lies outside.
     #[test]
@@ -365,5 +451,37 @@ mod tests {
         assert_eq!(part(-100, -200), "");
         assert_eq!(part(i64::MIN, i64::MAX), text);
         assert_eq!(byte_range(0, 0, -1), 0..0);
+    }
+
+    #[test]
+    fn reads_together_answer_and_touch_as_each_alone() {
+        let mut machine = Machine::new(config(1 << 24));
+        let write = |n: usize| {
+            let expiry = [Expiry::Never, Expiry::AfterMs(10), Expiry::AfterMs(99)][n % 3];
+            let value = n.to_string().repeat([0, 1, 30, 160, 700][n % 5]);
+            set(&n.to_string(), &value, expiry, Condition::Always)
+        };
+        apply(&mut machine, &at(1, (0..200).map(write).collect()));
+        apply(&mut machine, &at(50, Vec::new()));
+        let queries = Vec::from_iter((0..500).map(|n| {
+            let key = Bytes::from((n * 13 % 230).to_string());
+            match n % 7 {
+                0 => Query::Inspect(Inspect { key }),
+                1 => Query::GetRange(GetRange { key, start: 1, end: -2 }),
+                _ => Query::Get(Get { key }),
+            }
+        }));
+        for queries in [1, 2, 16, 17, 500].into_iter().flat_map(|count| queries.chunks(count)) {
+            for now_ms in [0, 60, 100] {
+                let mut touched = Vec::new();
+                let all = machine.read_all(queries, now_ms, |keys| {
+                    touched.extend(keys.iter().map(|(hash, key)| (*hash, key.to_vec())));
+                });
+                assert_eq!(all, queries.iter().map(|query| machine.read(query, now_ms)).collect());
+                let keys = queries.iter().filter_map(Query::key);
+                let wanted = keys.filter_map(|key| Some((machine.wants_touch(key)?, key.to_vec())));
+                assert!(all.is_err() || wanted.eq(touched));
+            }
+        }
     }
 }
