@@ -151,6 +151,9 @@ impl HeldReplyBytes {
 
     /// Sets the held size without checking the limits.
     pub fn resize(&self, bytes: usize) {
+        if bytes == self.load() {
+            return;
+        }
         let before = self.bytes.swap(bytes, Ordering::Relaxed);
         match bytes.cmp(&before) {
             Greater => {
@@ -213,6 +216,20 @@ impl ReplyBudget {
     /// `ReplyTooLarge` if the reply would exceed its own limit; `ResourceExhausted` if the connection or the node
     /// holds too many unread reply bytes.
     pub fn reserve(&self, bytes: usize) -> Result<(), Error> {
+        self.try_reserve(bytes).inspect_err(|error| {
+            if !self.waits {
+                self.refused(error);
+            }
+        })
+    }
+
+    /// Reserves memory for values of all these lengths, or for none. A failure does not count as a refusal.
+    pub fn reserve_all(&self, lengths: impl Iterator<Item = usize>) -> bool {
+        let bytes = lengths.reduce(|sum, bytes| sum + ANSWER_OVERHEAD_BYTES + bytes);
+        bytes.is_none_or(|bytes| self.try_reserve(bytes).is_ok())
+    }
+
+    fn try_reserve(&self, bytes: usize) -> Result<(), Error> {
         let Some(held) = &self.held else { return Ok(()) };
         if bytes == 0 {
             self.force_reserve(0);
@@ -231,12 +248,9 @@ impl ReplyBudget {
             }
             false => held.share.check(own, connection, node, bytes),
         };
-        taken.inspect_err(|error| {
+        taken.inspect_err(|_| {
             held.bytes.fetch_sub(bytes, Ordering::Relaxed);
             held.share.subtract(bytes);
-            if !self.waits {
-                held.share.count(error);
-            }
         })
     }
 
@@ -369,5 +383,17 @@ mod tests {
         drop(budget);
         assert_eq!(replies.used.load(Ordering::Relaxed), 0);
         ReplyBudget::default().reserve(usize::MAX).expect("nobody counts");
+    }
+
+    #[test]
+    fn values_fit_together_if_they_fit_one_by_one() {
+        for bytes_max in 700..760 {
+            let (replies, metrics) = replies(MIB, MIB);
+            let [all, each] = [(); 2].map(|()| replies.share().budget(bytes_max).counted_twice());
+            let fits = all.reserve_all([100, 0, 500].into_iter());
+            assert_eq!(metrics.refused.with_label_values(&["reads_reply"]).get(), 0);
+            assert_eq!(fits, [100, 0, 500].iter().all(|bytes| each.reserve(*bytes).is_ok()));
+            assert_eq!(all.bytes(), if fits { each.bytes() } else { REPLY_OVERHEAD_BYTES });
+        }
     }
 }

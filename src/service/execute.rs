@@ -209,8 +209,8 @@ impl<G: LocalGroup> Service<G> {
 }
 
 impl<G: LocalGroup> Execute for Service<G> {
-    async fn execute(&self, request: Request) -> Result<Response, Error> {
-        self.inner.execute(request).await
+    fn execute(&self, request: Request) -> impl Future<Output = Result<Response, Error>> {
+        self.inner.execute(request)
     }
 
     fn status(&self) -> NodeStatus {

@@ -103,7 +103,7 @@ async fn serve<G: LocalGroup>(
             serve_writes(shards, &local, writes, (deadline, budget_bytes)).await
         }
         Operations::Reads { consistency, queries } => {
-            let (mut answers, freshness) = local.read(queries, consistency, deadline).await?;
+            let (mut answers, freshness) = local.read(&queries, consistency, deadline).await?;
             let deferred =
                 Deferred::not_started(truncate_to_fit(&mut answers, answer_bytes, budget_bytes));
             shards.measures.read(&answers);

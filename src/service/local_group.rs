@@ -23,7 +23,7 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
     /// Reads at a consistency. Ends by `deadline`. One answer for each query.
     fn read(
         &self,
-        queries: Vec<Query>,
+        queries: &[Query],
         consistency: Consistency,
         deadline: Instant,
     ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> + Send;
@@ -54,17 +54,21 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
 }
 
 impl LocalGroup for ShardGroup {
-    async fn write(&self, writes: Vec<Write>, deadline: Instant) -> Result<Vec<Reply>, Error> {
-        ShardGroup::write(self, writes, deadline).await
+    fn write(
+        &self,
+        writes: Vec<Write>,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Vec<Reply>, Error>> {
+        ShardGroup::write(self, writes, deadline)
     }
 
-    async fn read(
+    fn read(
         &self,
-        queries: Vec<Query>,
+        queries: &[Query],
         consistency: Consistency,
         deadline: Instant,
-    ) -> Result<(Vec<Answer>, Freshness), Error> {
-        ShardGroup::read(self, queries, consistency, deadline).await
+    ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> {
+        ShardGroup::read(self, queries, consistency, deadline)
     }
 
     async fn get_or_fill(&self, ask: &GetOrFill, deadline: Instant) -> Result<FillAnswer, Error> {

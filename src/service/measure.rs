@@ -43,6 +43,13 @@ fn label(what: &str) -> &'static str {
     LIMITS.iter().find(|(name, _)| *name == what).map_or("other", |(_, label)| label)
 }
 
+/// All threads share a counter, so even adding 0 is costly.
+fn add(counter: &IntCounter, count: usize) {
+    if count > 0 {
+        counter.inc_by(count as u64);
+    }
+}
+
 /// Handles resolved once, so that counting costs no look-up of labels.
 #[derive(Debug)]
 pub(super) struct Measures {
@@ -107,14 +114,15 @@ impl Measures {
 
     /// Counts writes that a local leader applied.
     pub(super) fn wrote(&self, replies: &[Reply]) {
+        let (mut sets, mut deletes) = (0, 0);
         for reply in replies {
             match reply {
                 Reply::Set { .. }
                 | Reply::Swapped { .. }
                 | Reply::Integer { .. }
                 | Reply::Float { .. }
-                | Reply::Length { .. } => self.sets.inc(),
-                Reply::Deleted { .. } | Reply::DeletedWithValue(_) => self.deletes.inc(),
+                | Reply::Length { .. } => sets += 1,
+                Reply::Deleted { .. } | Reply::DeletedWithValue(_) => deletes += 1,
                 Reply::Transaction(replies) => self.wrote(replies),
                 Reply::Read(answer) => self.read(std::slice::from_ref(answer)),
                 Reply::NotFound
@@ -131,6 +139,8 @@ impl Measures {
                 | Reply::Refused(_) => {}
             }
         }
+        add(&self.sets, sets);
+        add(&self.deletes, deletes);
     }
 
     /// Counts a `GetOrFill` that a local group answered.
@@ -148,8 +158,8 @@ impl Measures {
     /// Counts reads that a local group answered.
     pub(super) fn read(&self, answers: &[Answer]) {
         let count = |wanted| answers.iter().filter(|answer| answer.hit() == Some(wanted)).count();
-        self.hits.inc_by(count(true) as u64);
-        self.misses.inc_by(count(false) as u64);
+        add(&self.hits, count(true));
+        add(&self.misses, count(false));
     }
 }
 

@@ -1,9 +1,9 @@
 //! Several operations as one request: split by shard, or one transaction.
 
-use std::collections::BTreeMap;
+use std::iter::repeat;
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::limits::FIELD_WORK;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
@@ -13,12 +13,11 @@ use raftcache_core::types::{
 
 use super::api::{Multi, Response};
 use super::local_group::LocalGroup;
+use super::placed::Placed;
 use super::router::Route;
 use super::script_routing::route_keyless;
-use super::shards::{Caller, Shards, Unit};
+use super::shards::{Caller, Shards, StepResult, Unit};
 use crate::reply_budget::is_over_budget;
-
-type StepResults = Vec<(usize, Result<ShardAnswer, Error>)>;
 
 impl<G: LocalGroup> Shards<G> {
     pub(super) async fn multi(&self, multi: Multi, caller: Caller) -> Result<Response, Error> {
@@ -26,29 +25,22 @@ impl<G: LocalGroup> Shards<G> {
         let table = self.placed(caller.deadline).await?;
         let shard_of = |slot: Slot| table.owner(slot).unwrap_or_default();
         if atomic {
-            return self.atomic(steps, watches, caller, shard_of).await;
+            // Boxed: every pipeline would carry its size.
+            return Box::pin(self.atomic(steps, watches, caller, shard_of)).await;
         }
-        let mut parts: BTreeMap<ShardId, Vec<(usize, TransactionStep)>> = BTreeMap::new();
-        let count = steps.len();
-        let mut results: Vec<Option<Result<ShardAnswer, Error>>> = vec![None; count];
-        for (at, step) in steps.into_iter().enumerate() {
-            if let Err(error) = self.one_shard(step.key(), step.other_keys()) {
-                results[at] = Some(Err(error));
-                continue;
-            }
-            let slot = slot_of_step(&step)?;
-            parts.entry(shard_of(slot)).or_default().push((at, step));
-        }
+        let mut refused = Placed::with_capacity(0);
+        let mut parts = self.split_by_shard(&table, Placed::whole(steps), &mut refused);
         let budget = caller.budget.capped_at(self.options.limits.reads_reply_size_max);
         let caller = Caller { budget, ..caller };
-        let parts = parts
-            .into_iter()
-            .map(|(shard, part)| self.part(shard, part, consistency, caller.clone()));
-        for (at, result) in join_all(parts).await.into_iter().flatten() {
-            results[at] = Some(result);
+        let run = |(shard, part)| self.part(shard, part, consistency, &caller);
+        let mut results = match parts.len() {
+            1 => vec![run(parts.remove(0)).await],
+            _ => join_all(parts.into_iter().map(run)).await,
+        };
+        if !refused.places.is_empty() {
+            results.push(refused);
         }
-        let results = results.into_iter().map(|result| result.expect("each step is in one part"));
-        Ok(Response::Multi(results.collect()))
+        Ok(Response::Multi(Placed::merge(results)))
     }
 
     async fn atomic(
@@ -87,40 +79,23 @@ impl<G: LocalGroup> Shards<G> {
 
     /// Runs the steps of one shard. Reads alone need no log entry; with a write among them, all steps form one entry,
     /// in order and under one request id.
-    fn part(
+    async fn part(
         &self,
         shard: ShardId,
-        part: Vec<(usize, TransactionStep)>,
+        part: Placed<TransactionStep>,
         consistency: Consistency,
-        caller: Caller,
-    ) -> BoxFuture<'_, StepResults> {
-        if part.iter().all(|(_, step)| matches!(step, TransactionStep::Read(_))) {
-            return self.reads(shard, part, consistency, caller).boxed();
+        caller: &Caller,
+    ) -> Placed<StepResult> {
+        if part.items.iter().any(|step| step.write().is_some()) {
+            // Boxed: reads would carry its size.
+            return Box::pin(self.writes(part, consistency, caller)).await;
         }
-        self.writes(part, consistency, caller).boxed()
-    }
-
-    /// Reads together if this node serves the shard. Otherwise each read is routed alone, and forwarding batches them
-    /// again.
-    async fn reads(
-        &self,
-        shard: ShardId,
-        part: Vec<(usize, TransactionStep)>,
-        consistency: Consistency,
-        caller: Caller,
-    ) -> StepResults {
-        let queries = part.iter().filter_map(|(_, step)| match step {
-            TransactionStep::Read(query) => Some(query.clone()),
-            TransactionStep::Write(_) => None,
-        });
-        let queries = queries.collect();
-        if let Some(results) = self.read_here(shard, queries, consistency, &caller).await {
-            return part.iter().map(|(at, _)| *at).zip(results).collect();
-        }
-        let alone = |(at, step)| {
-            self.alone(step, consistency, caller.clone()).map(move |result| (at, result))
-        };
-        join_all(part.into_iter().map(alone)).await
+        let mut queries = Vec::with_capacity(part.items.len());
+        queries.extend(part.items.into_iter().map(|step| match step {
+            TransactionStep::Read(query) => query,
+            TransactionStep::Write(_) => unreachable!("no step writes"),
+        }));
+        Placed { places: part.places, items: self.reads(shard, queries, consistency, caller).await }
     }
 
     /// Runs the steps as one transaction. If it exceeds the work limit or the reply budget, runs its two halves in
@@ -128,77 +103,78 @@ impl<G: LocalGroup> Shards<G> {
     /// no later step runs.
     async fn writes(
         &self,
-        part: Vec<(usize, TransactionStep)>,
+        part: Placed<TransactionStep>,
         consistency: Consistency,
-        caller: Caller,
-    ) -> StepResults {
-        let (mut results, mut left) = (StepResults::with_capacity(part.len()), vec![part]);
-        while let Some(mut part) = left.pop() {
-            let caller = Caller { part: ordinal(&part), ..caller.clone() };
+        caller: &Caller,
+    ) -> Placed<StepResult> {
+        let mut results = Placed::with_capacity(part.places.len());
+        let (mut whole, mut left) = (Some(part), Vec::new());
+        while let Some(Placed { places, mut items }) = whole.take().or_else(|| left.pop()) {
+            let caller = Caller { part: ordinal(&places), ..caller.clone() };
             let has_caller_id = caller.request_id.is_some();
-            let error = if part.len() == 1 {
-                let (at, step) = part.pop().expect("there is one");
-                let result = self.alone(step, consistency, caller).await;
+            let error = if let [at] = places[..] {
+                let result = self.alone(items.remove(0), consistency, caller).await;
                 let error = result.as_ref().err().cloned();
-                results.push((at, result));
+                results.push(at, result);
                 error
             } else {
-                let (places, steps): (Vec<usize>, Vec<TransactionStep>) = part.into_iter().unzip();
-                match self.together(steps, caller).await {
+                match self.together(items, caller).await {
                     Ok(replies) => {
-                        let answers = replies.into_iter().map(result_of_step);
-                        results.extend(places.into_iter().zip(answers));
+                        results.extend(&places, replies.into_iter().map(result_of_step));
                         None
                     }
-                    Err((error, steps))
+                    Err((error, items))
                         if (is_too_much_work(&error) || is_over_budget(&error))
                             && !has_caller_id =>
                     {
-                        let mut first: Vec<(usize, TransactionStep)> =
-                            places.into_iter().zip(steps).collect();
-                        let second = first.split_off(first.len() / 2);
+                        let mut first = Placed { places, items };
+                        let second = first.split_off(first.places.len() / 2);
                         left.extend([second, first]);
                         None
                     }
                     // Slots have migrated: split the steps by shard again.
-                    Err((Error { reason: Reason::CrossShard { .. }, .. }, steps)) => {
-                        let part = places.into_iter().zip(steps).collect();
-                        left.extend(self.split_by_shard(part, &mut results));
+                    Err((Error { reason: Reason::CrossShard { .. }, .. }, items)) => {
+                        let (table, part) = (self.router.table(), Placed { places, items });
+                        let parts = self.split_by_shard(&table, part, &mut results);
+                        left.extend(parts.into_iter().map(|(_, part)| part));
                         None
                     }
                     Err((error, _)) => {
                         self.count_work(&error);
-                        results.extend(places.into_iter().map(|at| (at, Err(error.clone()))));
+                        results.extend(&places, repeat(Err(error.clone())));
                         Some(error)
                     }
                 }
             };
             if let Some(error) = error.filter(is_over_budget) {
-                let behind = left.drain(..).flatten();
-                results.extend(behind.map(|(at, _)| (at, Err(error.clone()))));
+                for behind in left.drain(..) {
+                    results.extend(&behind.places, repeat(Err(error.clone())));
+                }
             }
         }
         results
     }
 
-    /// Splits steps by their current shard. A step that spans two shards is refused.
+    /// Splits steps by their shard. A step that spans two shards is refused.
     fn split_by_shard(
         &self,
-        part: Vec<(usize, TransactionStep)>,
-        results: &mut StepResults,
-    ) -> Vec<Vec<(usize, TransactionStep)>> {
-        let table = self.router.table();
-        let mut parts: BTreeMap<Option<ShardId>, Vec<(usize, TransactionStep)>> = BTreeMap::new();
-        for (at, step) in part {
-            match self.one_shard(step.key(), step.other_keys()).and_then(|()| slot_of_step(&step)) {
-                Ok(slot) => parts.entry(table.owner(slot)).or_default().push((at, step)),
-                Err(error) => results.push((at, Err(error))),
-            }
-        }
-        parts.into_values().collect()
+        table: &RoutingTable,
+        steps: Placed<TransactionStep>,
+        refused: &mut Placed<StepResult>,
+    ) -> Vec<(ShardId, Placed<TransactionStep>)> {
+        let owner = |(at, step): (&usize, &TransactionStep)| {
+            let slot = match step.other_keys() {
+                [] => slot_of_step(step),
+                others => self.one_shard(step.key(), others).and_then(|()| slot_of_step(step)),
+            };
+            let slot = slot.map_err(|error| refused.push(*at, Err(error))).ok()?;
+            Some(table.owner(slot).unwrap_or_default())
+        };
+        let owners = Vec::from_iter(steps.places.iter().zip(&steps.items).map(owner));
+        steps.split(&owners)
     }
 
-    async fn alone(
+    pub(super) async fn alone(
         &self,
         step: TransactionStep,
         consistency: Consistency,
@@ -256,11 +232,12 @@ fn is_too_much_work(error: &Error) -> bool {
 }
 
 /// The part number: the position of the first step in the request.
-fn ordinal(part: &[(usize, TransactionStep)]) -> u16 {
-    let first = part.first().map_or(0, |(at, _)| *at);
+fn ordinal(places: &[usize]) -> u16 {
+    let first = places.first().copied().unwrap_or(0);
     u16::try_from(first).expect("operations of a request are bounded")
 }
 
+#[inline]
 fn slot_of_step(step: &TransactionStep) -> Result<Slot, Error> {
     let problem = || "an operation is not about one key".to_owned();
     let none = || Error::from(Reason::InvalidArgument { field: "operations", problem: problem() });

@@ -11,8 +11,8 @@ use raftcache_core::shard::session::Slots;
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Answer, CallerRequestId, Command, Consistency, Error, GetOrFill, GroupId, IdempotencyKey,
-    NodeId, Origin, Query, Reason, Sent, ShardAnswer, ShardId, ShardOp, Slot, Write,
+    CallerRequestId, Command, Consistency, Error, GetOrFill, GroupId, IdempotencyKey, NodeId,
+    Origin, Query, Reason, Sent, ShardAnswer, ShardOp, Slot, Write,
 };
 
 use super::attempts::{Attempts, RetryDecision};
@@ -31,6 +31,8 @@ use crate::trace::{self, Stage, Tracer};
 /// The `silent_ms` reported for a remote shard without a connected majority: connections take at least this long to
 /// notice.
 pub(super) const NOT_CONNECTED_MS: u64 = 500;
+
+pub(super) type StepResult = Result<ShardAnswer, Error>;
 
 /// The shards, as this node reaches them.
 pub(super) struct Shards<G> {
@@ -130,9 +132,10 @@ impl<G: LocalGroup> Shards<G> {
     /// The last attempt's error, a passed deadline, or the shard's refusal.
     pub(super) async fn run(&self, unit: &Unit) -> Result<ShardAnswer, Error> {
         let (mut run, deadline) = (Run::new(unit), unit.caller.deadline);
+        let mut first_time = Some(run.began);
         loop {
             let at = self.router.locate(unit.route);
-            if now() >= deadline {
+            if first_time.take().unwrap_or_else(now) >= deadline {
                 return Err(run.attempts.expired(at.ok().map(|at| at.shard)));
             }
             let at = match at {
@@ -231,7 +234,8 @@ impl<G: LocalGroup> Shards<G> {
             }
             ShardOp::Read { query, consistency } => {
                 let is_part = matches!(query, Query::GetRange(_));
-                let (answers, freshness) = local.read(vec![query], consistency, *deadline).await?;
+                let (answers, freshness) =
+                    local.read(std::slice::from_ref(&query), consistency, *deadline).await?;
                 let answer = answers.into_iter().next().ok_or_else(none)?;
                 let answer = values::read(budget, answer, is_part)?;
                 ShardAnswer::Read { answer, freshness }
@@ -244,38 +248,6 @@ impl<G: LocalGroup> Shards<G> {
         };
         self.measures.answered(&answer);
         Ok(answer)
-    }
-
-    /// Reads keys of one shard together if the local replica serves them, with one barrier or lease check for all.
-    /// `None` if each must go through `run`, which handles failures. A read may be done twice.
-    pub(super) async fn read_here(
-        &self,
-        shard: ShardId,
-        queries: Vec<Query>,
-        consistency: Consistency,
-        caller: &Caller,
-    ) -> Option<Vec<Result<ShardAnswer, Error>>> {
-        let local = self.router.registry().get(GroupId::of_shard(shard))?;
-        let serves = consistency.any_replica() || local.leader() == Some(self.node);
-        let has_part = queries.iter().any(|query| matches!(query, Query::GetRange(_)));
-        if !serves || has_part || now() >= caller.deadline {
-            return None;
-        }
-        let count = queries.len();
-        let read = local.read(queries, consistency, caller.deadline);
-        let (answers, freshness) = match read.await {
-            Ok(found) => found,
-            Err(error) => return (now() >= caller.deadline).then(|| vec![Err(error); count]),
-        };
-        if answers.iter().any(|answer| matches!(answer, Answer::NotOwner(_))) {
-            return None;
-        }
-        let result = |answer| {
-            let answer = values::read(&caller.budget, answer, false)?;
-            self.measures.read(std::slice::from_ref(&answer));
-            ShardAnswer::Read { answer, freshness }.into_result()
-        };
-        Some(answers.into_iter().map(result).collect())
     }
 
     /// Reserves reply budget for a write before it is proposed.

@@ -174,7 +174,7 @@ impl LocalGroup for MachineGroup {
 
     async fn read(
         &self,
-        queries: Vec<Query>,
+        queries: &[Query],
         _: Consistency,
         _: Instant,
     ) -> Result<(Vec<Answer>, Freshness), Error> {
@@ -182,7 +182,7 @@ impl LocalGroup for MachineGroup {
             tokio::task::yield_now().await;
         }
         let mut state = self.state.lock();
-        let answers = state.read(&queries);
+        let answers = state.read(queries);
         let version = state.machine.version();
         Ok((answers, Freshness { term: 1, index: state.index, age_ms: 0, version }))
     }

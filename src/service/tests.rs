@@ -2,6 +2,7 @@
 
 pub(crate) mod fake;
 pub(crate) mod fake_net;
+pub(crate) mod forwarded_reads;
 pub(crate) mod imports;
 pub(crate) mod locks;
 pub(crate) mod lost_quorum;

@@ -32,7 +32,7 @@ pub(super) async fn lengths<G: LocalGroup>(
         return writes.iter().map(of_scripts).collect();
     }
     // If this read fails, the write fails too and reports why.
-    let found = local.read(queries, Consistency::Stale, deadline).await;
+    let found = local.read(&queries, Consistency::Stale, deadline).await;
     let found = found.map_or_else(|_| Vec::new(), |(answers, _)| answers);
     let mut lengths = found.into_iter().map(|answer| match answer {
         Answer::Meta(Some(meta)) => usize::try_from(meta.value_bytes).unwrap_or(usize::MAX),

@@ -16,7 +16,7 @@ use crate::types::reply_record::{
 use crate::types::wire::{self, Error};
 use crate::types::{
     Answer, Consistency, Error as Failure, FillAnswer, Freshness, Get, GetOrFill, Query, Reply,
-    RoutingEpoch, ShardAnswer, ShardOp, Version, Write,
+    RoutingEpoch, ShardAnswer, Version, Write,
 };
 
 /// First byte of both frames; another layout gets another number.
@@ -126,32 +126,6 @@ impl Deferred {
 }
 
 impl Operations {
-    /// The operations of one frame. `None` if there are none.
-    ///
-    /// # Panics
-    /// If the operations differ in kind or consistency (`ShardOp::consistency`), or a `GetOrFill` is not alone.
-    pub fn of(operations: impl IntoIterator<Item = ShardOp>) -> Option<Self> {
-        let mut operations = operations.into_iter();
-        let mut frame = match operations.next()? {
-            ShardOp::Write(write) => Operations::Writes(vec![write]),
-            ShardOp::Read { query, consistency } => {
-                Operations::Reads { consistency, queries: vec![query] }
-            }
-            ShardOp::GetOrFill(ask) => Operations::GetOrFill(ask),
-        };
-        for operation in operations {
-            match (&mut frame, operation) {
-                (Operations::Writes(writes), ShardOp::Write(write)) => writes.push(write),
-                (
-                    Operations::Reads { consistency: one, queries },
-                    ShardOp::Read { query, consistency },
-                ) if *one == consistency => queries.push(query),
-                (_, other) => panic!("{} in a frame of others", other.kind().name()),
-            }
-        }
-        Some(frame)
-    }
-
     pub fn len(&self) -> usize {
         match self {
             Operations::Writes(writes) => writes.len(),

@@ -24,3 +24,5 @@ pub mod snapshot;
 pub mod snapshot_record;
 pub mod staging;
 pub mod watcher;
+
+pub use packed::PACKED_BYTES_MAX;

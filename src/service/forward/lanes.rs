@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -16,158 +16,25 @@ use futures_util::stream::FuturesUnordered;
 use prometheus::{Histogram, IntCounter};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::forward::{Deferred, Operations, Request, Response};
-use raftcache_core::codec::forward_timing::{ServedTimes, SpanContext};
-use raftcache_core::codec::log_record::write_bytes;
+use raftcache_core::codec::forward_timing::ServedTimes;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
-    Consistency, Error, GroupId, Level, NodeId, OperationKind, Outcome, Reason, RoutingEpoch, Sent,
-    ShardAnswer, ShardId, ShardOp, Write,
+    Consistency, Error, GroupId, Level, NodeId, OperationKind, Reason, RoutingEpoch, ShardAnswer,
+    ShardId,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
+use super::outgoing::{Outgoing, Payload, keep_unknown, lost};
 use crate::raft::delay::DelayWatch;
 use crate::raft::settings::RaftSettings;
-use crate::reply_budget::ReplyBudget;
-use crate::runtime::claim::Claim;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
 use crate::service::service_options::ForwardLimits;
-use crate::service::values::{Reservation, may_be_applied};
+use crate::service::values::Reservation;
 use crate::trace::FrameTimes;
 use crate::transport::{self, FrameKind, SharedTransport};
-
-/// One operation to forward.
-#[derive(Debug)]
-pub(super) struct Outgoing {
-    pub(super) group: GroupId,
-    pub(super) shard: ShardId,
-    pub(super) operation: ShardOp,
-    pub(super) queued_at: Instant,
-    /// Counts the operation's bytes until it is answered.
-    pub(super) held: CounterGuard,
-    pub(super) deadline: Instant,
-    /// 0 if the request is not traced.
-    pub(super) trace: u128,
-    /// Set if the request is sampled. Boxed: every operation would carry its size.
-    pub(super) span: Option<Box<SpanContext>>,
-    pub(super) claim: Claim,
-    /// The peer served the operation, but its answer did not fit the frame.
-    pub(super) served: bool,
-    /// The budget that the answer is charged to.
-    pub(super) budget: ReplyBudget,
-    /// Reserved for a value that did not fit an earlier frame, at its length then.
-    pub(super) reservation: Option<Reservation>,
-    pub(super) reply: oneshot::Sender<(Result<ShardAnswer, Error>, Option<FrameTimes>)>,
-}
-
-impl Outgoing {
-    pub(super) fn is_write(&self) -> bool {
-        matches!(self.operation, ShardOp::Write(_))
-    }
-
-    /// Whether its answer is known to be long.
-    fn is_long(&self) -> bool {
-        self.reservation.as_ref().is_some_and(|reservation| reservation.bytes() > SHORT_BYTES_MAX)
-    }
-
-    /// How many of a frame's positions the operation takes.
-    pub(super) fn positions(&self) -> usize {
-        match &self.operation {
-            ShardOp::Write(write) => write.command.positions(),
-            ShardOp::Read { .. } | ShardOp::GetOrFill(_) => 1,
-        }
-    }
-
-    /// Marks the operation as served and to be resent: a write may have been applied.
-    pub(super) fn mark_served(&mut self) {
-        self.served = true;
-        if let ShardOp::Write(Write { request_id: Some(idempotency_key), .. }) = &mut self.operation
-            && idempotency_key.age_ms_max.is_none()
-        {
-            idempotency_key.age_ms_max =
-                Sent::First.again_after(self.queued_at.elapsed()).age_ms_max();
-        }
-    }
-
-    /// Delivers the peer's answer if it fits the reply budget. An operation that took effect is always answered.
-    fn answer_with(mut self, mut answer: ShardAnswer, times: FrameTimes) {
-        drop(self.reservation.take());
-        let bytes = answer.payload_bytes();
-        let taken = match &answer {
-            ShardAnswer::Read { .. } => self.budget.reserve(bytes),
-            ShardAnswer::Written(_) | ShardAnswer::Fill(_) => {
-                if bytes > 0 {
-                    self.budget.force_reserve(bytes);
-                }
-                Ok(())
-            }
-        };
-        if taken.is_ok() {
-            answer.detach();
-        }
-        self.answer(taken.map(|()| answer), Some(times));
-    }
-
-    /// Prepares to resend an operation whose answer of `bytes` did not fit the frame, by reserving that much. If the
-    /// budget refuses, fails the operation and returns `None`.
-    fn defer(mut self, bytes: u64, done: bool) -> Option<Self> {
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        drop(self.reservation.take());
-        if done {
-            self.mark_served();
-        }
-        // A write that may have been applied must not be reported as rejected.
-        if matches!(&self.operation, ShardOp::Write(write) if may_be_applied(write)) {
-            self.reservation = Some(Reservation::forced(&self.budget, bytes));
-            return Some(self);
-        }
-        match Reservation::new(&self.budget, bytes) {
-            Ok(reservation) => self.reservation = Some(reservation),
-            Err(error) => {
-                let error = keep_unknown(&self, error);
-                self.answer(Err(error), None);
-                return None;
-            }
-        }
-        Some(self)
-    }
-
-    pub(super) fn answer(self, result: Result<ShardAnswer, Error>, times: Option<FrameTimes>) {
-        // A caller that went away needs no answer.
-        drop(self.reply.send((result, times)));
-    }
-}
-
-/// Bytes of an operation in a frame, at most.
-pub(super) fn frame_bytes(operation: &ShardOp) -> usize {
-    match operation {
-        ShardOp::Write(write) => write_bytes(write),
-        ShardOp::Read { query, .. } => query.encoded_bytes(),
-        ShardOp::GetOrFill(ask) => ask.encoded_bytes(),
-    }
-}
-
-/// Adds to a shared counter until dropped.
-#[derive(Debug)]
-pub(super) struct CounterGuard {
-    count: Arc<AtomicUsize>,
-    pub(super) bytes: usize,
-}
-
-impl CounterGuard {
-    pub(super) fn new(count: &Arc<AtomicUsize>, bytes: usize) -> Self {
-        count.fetch_add(bytes, Ordering::Relaxed);
-        CounterGuard { count: Arc::clone(count), bytes }
-    }
-}
-
-impl Drop for CounterGuard {
-    fn drop(&mut self) {
-        self.count.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
 
 /// What the forwarding tasks share.
 pub(in crate::service) struct Links {
@@ -215,8 +82,6 @@ struct Lane {
 /// Bytes of values that a response may carry without a reservation: lengths are unknown until the peer has read them.
 /// An operation with a longer value is resent with a reservation.
 pub(super) const ANSWERS_FREE_BYTES: usize = 256 * 1024;
-/// Answers up to this size never wait behind long ones.
-const SHORT_BYTES_MAX: usize = 16 * 1024;
 /// Bytes of values that a frame is to answer, not counting the one that crosses the line.
 const ANSWERS_BYTES_MAX: usize = 512 * 1024;
 /// Bytes of long values requested from a peer at once, beyond one frame per lane. In transit they take several times
@@ -298,8 +163,8 @@ impl Lanes {
 
     fn accept(&mut self, outgoing: Outgoing) -> LaneId {
         // `SCRIPT KILL` takes the second lane: the first is full of the writes that wait for the script.
-        let is_kill = outgoing.operation.kind() == OperationKind::KillScript;
-        let id = (outgoing.group, outgoing.operation.consistency(), is_kill);
+        let is_kill = matches!(&outgoing.payload, Payload::One(one) if one.kind() == OperationKind::KillScript);
+        let id = (outgoing.group, outgoing.payload.consistency(), is_kill);
         let (links, queue_max) = (&self.links, self.links.limits.queue_operations_max);
         let lane = self.lanes.entry(id).or_insert_with(|| Lane::new(links));
         if lane.queued.len() >= queue_max {
@@ -346,11 +211,10 @@ impl Lanes {
         let CompletedFrame { lane: id, sent, sent_at, answer, .. } = completed;
         let Some(shard) = sent.first().map(|outgoing| outgoing.shard) else { return };
         let mut times = FrameTimes { sent: sent_at, served: ServedTimes::default() };
-        let answers = self.answers(id, shard, sent.len(), answer, &mut times.served);
+        let answers = self.answers(id, shard, operation_count(&sent), answer, &mut times.served);
         let lane =
             self.lanes.get_mut(&id).expect("a lane lives while one of its frames is in flight");
         lane.in_flight -= 1;
-        let mut sent = sent.into_iter();
         let (answers, deferred) = match answers {
             Ok(answers) => answers,
             Err(error) => {
@@ -367,17 +231,7 @@ impl Lanes {
             deferred.bytes.iter().fold(total_bytes as u64, |sum, bytes| sum.saturating_add(*bytes));
         let average = usize::try_from(total_bytes).unwrap_or(usize::MAX) / count.max(1);
         lane.answer_bytes = average.max(lane.answer_bytes - lane.answer_bytes / 8);
-        // In this order: a zip asks its first side first, and must not take an operation for which there is
-        // no answer.
-        for (answer, outgoing) in answers.into_iter().zip(sent.by_ref()) {
-            outgoing.answer_with(answer, times);
-        }
-        let again = sent.zip(deferred.bytes).enumerate();
-        let again: Vec<Outgoing> = again
-            .filter_map(|(at, (outgoing, bytes))| {
-                outgoing.defer(bytes, (at as u64) < deferred.done)
-            })
-            .collect();
+        let again = deliver(sent, answers, deferred, times);
         // Writes keep their order, and a short read that stood behind a long one goes first.
         let (long, first): (Vec<_>, Vec<_>) =
             again.into_iter().partition(|outgoing| outgoing.is_long() && !outgoing.is_write());
@@ -422,17 +276,46 @@ impl Lanes {
     }
 }
 
+fn operation_count(sent: &[Outgoing]) -> usize {
+    sent.iter().map(|outgoing| outgoing.payload.count()).sum()
+}
+
+/// Hands the answers to the first operations to their callers. Returns the operations to resend.
+fn deliver(
+    sent: Vec<Outgoing>,
+    answers: Vec<ShardAnswer>,
+    deferred: Deferred,
+    times: FrameTimes,
+) -> Vec<Outgoing> {
+    let (answered, mut answers) = (answers.len(), answers.into_iter());
+    let (mut again, mut position) = (Vec::new(), 0);
+    for outgoing in sent {
+        let count = outgoing.payload.count();
+        if matches!(outgoing.payload, Payload::Reads { .. }) {
+            outgoing.answer_reads(&mut answers, times);
+        } else if let Some(answer) = answers.next() {
+            outgoing.answer_with(answer, times);
+        } else {
+            let at = position - answered;
+            again.extend(outgoing.defer(deferred.bytes[at], (at as u64) < deferred.done));
+        }
+        position += count;
+    }
+    again
+}
+
 /// Dequeues the operations of one frame. Drops abandoned ones, and refuses those that waited too long.
 fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
     let (mut taken, mut positions, mut bytes) = (Vec::new(), 0, 0);
     let (mut known, mut guessed) = (0_usize, 0_usize);
     while let Some(next) = lane.queued.front() {
         let next_positions = next.positions();
+        let guess = lane.answer_bytes.saturating_mul(next.payload.count());
         // A unit that is large by itself goes alone.
         let full = positions + next_positions > limits.batch_operations_max
             || bytes >= limits.batch_size_max
             || known >= ANSWERS_BYTES_MAX
-            || guessed >= ANSWERS_FREE_BYTES;
+            || guessed.saturating_add(guess - lane.answer_bytes) >= ANSWERS_FREE_BYTES;
         if full && !taken.is_empty() {
             break;
         }
@@ -455,7 +338,7 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
                 Some(reservation) => known = known.saturating_add(reservation.bytes()),
                 // Values this long are deferred anyway, so one frame fetches all their lengths.
                 None if lane.answer_bytes >= ANSWERS_FREE_BYTES && !outgoing.is_write() => {}
-                None => guessed = guessed.saturating_add(lane.answer_bytes),
+                None => guessed = guessed.saturating_add(guess),
             }
             taken.push(outgoing);
         }
@@ -477,25 +360,30 @@ fn send(
     links: &Arc<Links>,
     to: NodeId,
     lane: LaneId,
-    (sent, long_bytes): (Vec<Outgoing>, usize),
+    (mut sent, long_bytes): (Vec<Outgoing>, usize),
 ) -> BoxFuture<'static, CompletedFrame> {
     let deadline = sent.iter().map(|outgoing| outgoing.deadline).max().unwrap_or_else(now);
     let batch = links.batches.fetch_add(1, Ordering::Relaxed);
     let (sent_at, (epoch, has_timing)) = (now(), links.epoch_and_timing());
+    let count = operation_count(&sent);
+    let mut operations = match lane.1 {
+        None => Operations::Writes(Vec::with_capacity(count)),
+        Some(consistency) => Operations::Reads { consistency, queries: Vec::with_capacity(count) },
+    };
+    sent.iter_mut().for_each(|outgoing| outgoing.payload.add_to(&mut operations));
     let spans = sent.iter().filter_map(|outgoing| outgoing.span.as_deref().copied());
     let request = Request {
         epoch,
         batch,
         deadline_ms: left_ms(sent_at, deadline),
         reply_budget_bytes: ANSWERS_FREE_BYTES.saturating_add(long_bytes) as u64,
-        operations: Operations::of(sent.iter().map(|outgoing| outgoing.operation.clone()))
-            .expect("a frame has operations"),
+        operations,
         traces: sent.iter().map(|outgoing| outgoing.trace).filter(|id| *id != 0).collect(),
         timing: has_timing.then(|| spans.collect()),
     };
-    links.forwarded.inc_by(sent.len() as u64);
+    links.forwarded.inc_by(count as u64);
     let span = tracing::debug_span!(
-        "forward", origin = %links.node, %to, group = %lane.0, batch, operations = sent.len()
+        "forward", origin = %links.node, %to, group = %lane.0, batch, operations = count
     );
     // Queued here, before the future is polled, so frames leave in the order they were made.
     let call = {
@@ -512,25 +400,9 @@ pub(super) fn left_ms(at: Instant, deadline: Instant) -> u64 {
     u64::try_from(deadline.saturating_duration_since(at).as_millis()).unwrap_or(u64::MAX)
 }
 
-fn lost(consistency: Option<Consistency>, detail: String) -> Error {
-    match consistency {
-        None => Reason::Lost { detail }.into(),
-        Some(_) => Reason::ReadFailed { detail }.into(),
-    }
-}
-
-/// Turns the rejection of an already served write into `Unknown` (INV-5). The write has a request id, so it can be
-/// retried.
-fn keep_unknown(outgoing: &Outgoing, error: Error) -> Error {
-    if outgoing.served && outgoing.is_write() && error.outcome() == Outcome::Rejected {
-        return lost(None, format!("served, and then refused its answer: {error}"));
-    }
-    error
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::runtime::claim::Claim;
 
     #[test]
     fn one_side_decides_and_a_sent_operation_may_be_sent_again() {

@@ -1,6 +1,7 @@
 //! Forwards operations to peers: one task per peer batches them into frames.
 
 mod lanes;
+mod outgoing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use raftcache_core::codec::forward::{Operations, Request, Response, Results};
 use raftcache_core::codec::forward_timing::ServedTimes;
 use raftcache_core::types::limits::WHAT_FORWARD_WAITING;
 use raftcache_core::types::{
-    Error, FillAnswer, GetOrFill, GroupId, NodeId, Reason, ShardAnswer, ShardId, ShardOp,
+    Consistency, Error, FillAnswer, GetOrFill, GroupId, NodeId, Query, Reason, ShardAnswer,
+    ShardId, ShardOp,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -19,8 +21,9 @@ use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::lanes::Links;
-use self::lanes::{ANSWERS_FREE_BYTES, CounterGuard, Lanes, Outgoing, frame_bytes, left_ms};
-use super::shards::Caller;
+use self::lanes::{ANSWERS_FREE_BYTES, Lanes, left_ms};
+use self::outgoing::{CounterGuard, Delivered, Outgoing, Payload};
+use super::shards::{Caller, StepResult};
 use super::values::{self, Reservation};
 use crate::runtime::claim::Claim;
 use crate::runtime::clock::now;
@@ -65,23 +68,50 @@ impl Forwarder {
         operation: ShardOp,
         caller: &Caller,
     ) -> Result<ShardAnswer, Error> {
-        let operation = match operation {
-            ShardOp::GetOrFill(ask) => {
-                return self.call_alone(to, (group, shard), ask, caller).await;
-            }
-            queued => queued,
-        };
+        if let ShardOp::GetOrFill(ask) = operation {
+            // Boxed: every operation would carry its size.
+            return Box::pin(self.call_alone(to, (group, shard), ask, caller)).await;
+        }
+        match self.send(to, (group, shard), Payload::One(operation), caller).await? {
+            Delivered::One(answer) => Ok(answer),
+            Delivered::Reads(_) => Err(ShardAnswer::mismatch()),
+        }
+    }
+
+    /// Forwards one or more reads in one frame, and returns the results of the first ones. Fails as `call` does.
+    pub(super) async fn read(
+        &self,
+        to: NodeId,
+        shard: ShardId,
+        queries: &[Query],
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Result<Vec<StepResult>, Error> {
+        let reads = Payload::Reads { consistency, queries: queries.to_vec(), count: queries.len() };
+        match self.send(to, (GroupId::of_shard(shard), shard), reads, caller).await? {
+            Delivered::Reads(results) => Ok(results),
+            Delivered::One(_) => Err(ShardAnswer::mismatch()),
+        }
+    }
+
+    async fn send(
+        &self,
+        to: NodeId,
+        (group, shard): (GroupId, ShardId),
+        payload: Payload,
+        caller: &Caller,
+    ) -> Result<Delivered, Error> {
         let deadline = caller.deadline;
         let (reply, answer) = oneshot::channel();
         let claim = Claim::default();
-        let write = matches!(operation, ShardOp::Write(_));
-        let (bytes, claimed) = (frame_bytes(&operation), claim.clone());
+        let write = payload.consistency().is_none();
+        let (bytes, claimed) = (payload.frame_bytes(), claim.clone());
         let (queued_at, span) = (now(), trace::forward_span().map(Box::new));
         let span_id = span.as_ref().map_or(0, |span| span.span_id);
         let outgoing = |held| Outgoing {
             group,
             shard,
-            operation,
+            payload,
             queued_at,
             held,
             deadline,

@@ -150,7 +150,7 @@ impl LocalGroup for FakeGroup {
 
     async fn read(
         &self,
-        queries: Vec<Query>,
+        queries: &[Query],
         consistency: Consistency,
         _deadline: Instant,
     ) -> Result<(Vec<Answer>, Freshness), Error> {

@@ -1,0 +1,110 @@
+//! The reads of a request on one shard.
+//!
+//! The first attempt takes them together, so they share one barrier or lease check. Each read that it leaves unanswered
+//! goes through `Shards::run`, which handles failures. A read may thus be done twice.
+
+use futures_util::future::join_all;
+use raftcache_core::shard::PACKED_BYTES_MAX;
+use raftcache_core::types::{
+    Answer, Consistency, GroupId, NodeId, Query, ShardAnswer, ShardId, TransactionStep,
+};
+
+use super::attempts::{Attempts, RetryDecision};
+use super::local_group::LocalGroup;
+use super::shards::{Caller, Shards, StepResult};
+use super::values;
+use crate::runtime::clock::now;
+
+impl<G: LocalGroup> Shards<G> {
+    /// One result for each query.
+    pub(super) async fn reads(
+        &self,
+        shard: ShardId,
+        mut queries: Vec<Query>,
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Vec<StepResult> {
+        let group = GroupId::of_shard(shard);
+        let local = self.router.registry().get(group);
+        let server = match &local {
+            _ if consistency.any_replica() => Some(self.node),
+            Some(local) => local.leader(),
+            None => self.router.leader(group),
+        };
+        let mut results = match (server.filter(|_| now() < caller.deadline), &local) {
+            (Some(node), Some(local)) if node == self.node => {
+                self.read_here(local, &queries, consistency, caller).await
+            }
+            (Some(node), _) if node != self.node && self.router.is_connected(node) => {
+                self.read_there((node, shard), &queries, consistency, caller).await
+            }
+            _ => Vec::new(),
+        };
+        if results.len() < queries.len() {
+            let alone =
+                |query| self.alone(TransactionStep::Read(query), consistency, caller.clone());
+            let rest = join_all(queries.drain(results.len()..).map(alone)).await;
+            results.extend(rest);
+        }
+        results
+    }
+
+    /// The results of all queries, or of none.
+    async fn read_here(
+        &self,
+        local: &G,
+        queries: &[Query],
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Vec<StepResult> {
+        let (answers, freshness) = match local.read(queries, consistency, caller.deadline).await {
+            Ok(found) => found,
+            Err(error) if now() >= caller.deadline => return vec![Err(error); queries.len()],
+            Err(_) => return Vec::new(),
+        };
+        if answers.iter().any(|answer| matches!(answer, Answer::NotOwner(_))) {
+            return Vec::new();
+        }
+        let result = |answer| ShardAnswer::Read { answer, freshness }.into_result();
+        let is_part = |query: &Query| matches!(query, Query::GetRange(_));
+        if !queries.iter().any(is_part)
+            && caller.budget.reserve_all(answers.iter().map(Answer::payload_bytes))
+        {
+            self.measures.read(&answers);
+            return answers.into_iter().map(result).collect();
+        }
+        let charged = |(answer, query): (Answer, &Query)| {
+            // A small value shares its buffer with others, which the budget may refuse.
+            let is_part = is_part(query) || answer.payload_bytes() <= PACKED_BYTES_MAX;
+            let answer = values::read(&caller.budget, answer, is_part)?;
+            self.measures.read(std::slice::from_ref(&answer));
+            result(answer)
+        };
+        answers.into_iter().zip(queries).map(charged).collect()
+    }
+
+    /// The results of the first queries, from the leader on another node.
+    async fn read_there(
+        &self,
+        (node, shard): (NodeId, ShardId),
+        queries: &[Query],
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Vec<StepResult> {
+        let error = match self.forwarder.read(node, shard, queries, consistency, caller).await {
+            Ok(results) => return results,
+            Err(error) => error,
+        };
+        let mut attempts = Attempts::of_read();
+        let error = match attempts.failed(error) {
+            RetryDecision::Fail(error) => error,
+            _ if now() >= caller.deadline => attempts.expired(Some(shard)),
+            RetryDecision::Follow(_) | RetryDecision::Pause => {
+                self.router.forget_leader(GroupId::of_shard(shard), node);
+                self.measures.retried.inc_by(queries.len() as u64);
+                return Vec::new();
+            }
+        };
+        queries.iter().map(|_| Err(self.measures.refused(error.clone()))).collect()
+    }
+}
