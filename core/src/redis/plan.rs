@@ -95,9 +95,8 @@ impl Plan {
 
     /// Restricts a command over the whole keyspace to some slots. Any other plan stays as it is, and `slots` is not
     /// called.
-    #[must_use]
-    pub fn within_slots(mut self, slots: impl FnOnce() -> SlotSet) -> Plan {
-        let restriction = match &mut self {
+    pub fn restrict_to_slots(&mut self, slots: impl FnOnce() -> SlotSet) {
+        let restriction = match self {
             Plan::Operation {
                 operation:
                     Operation::Scan(ScanRequest { scope, .. }) | Operation::Size { scope, .. },
@@ -107,10 +106,9 @@ impl Plan {
                 &mut scope.slots
             }
             Plan::Operation { operation: Operation::Flush { slots, .. }, .. } => slots,
-            _ => return self,
+            _ => return,
         };
         *restriction = Some(slots());
-        self
     }
 
     pub fn one(

@@ -186,11 +186,13 @@ mod tests {
         let slots: SlotSet = [Slot(4711)].into_iter().collect();
         let restricted = format!("slots: {:?}", Some(&slots));
         for line in ["keys *", "scan 0", "randomkey", "dbsize", "flushdb", "flushall"] {
-            let plan = plan_of(&Vec::from_iter(line.split(' '))).within_slots(|| slots.clone());
+            let mut plan = plan_of(&Vec::from_iter(line.split(' ')));
+            plan.restrict_to_slots(|| slots.clone());
             assert!(format!("{plan:?}").contains(&restricted), "{plan:?}");
         }
         for words in [&["get", "k"][..], &["msetnx", "k", "v"]] {
-            let plan = plan_of(words).within_slots(|| panic!("{words:?} needs no slots"));
+            let mut plan = plan_of(words);
+            plan.restrict_to_slots(|| panic!("{words:?} needs no slots"));
             assert_eq!(format!("{plan:?}"), format!("{:?}", plan_of(words)));
         }
     }

@@ -38,6 +38,9 @@ impl BufferShare {
     /// grow its buffers then.
     pub(super) fn hold(&mut self, bytes: usize) -> bool {
         let bytes = bytes.saturating_sub(FREE_BYTES);
+        if bytes == 0 && self.held == 0 {
+            return true;
+        }
         let used = &self.budget.used;
         let all = if bytes >= self.held {
             let more = bytes - self.held;

@@ -251,11 +251,6 @@ impl Client {
         self.state.lock().clone()
     }
 
-    /// Resets the client's idle time.
-    pub(super) fn mark_active(&self) {
-        self.active_ms.store(millis(now() - self.since), Ordering::Relaxed);
-    }
-
     pub(super) fn set_buffers(&self, buffers: BufferSizes) {
         self.update(|state| state.hold(buffers));
     }
@@ -313,6 +308,20 @@ impl Client {
         }
         line.push('\n');
         line
+    }
+}
+
+impl Registration {
+    /// Records that commands arrived `at` this time: resets the client's idle time, and feeds the rate.
+    pub(super) fn received(&self, commands: usize, at: Instant) {
+        self.client.active_ms.store(millis(at - self.client.since), Ordering::Relaxed);
+        self.clients.rate.add(commands, millis(at - self.clients.started));
+    }
+
+    /// Counts dispatched commands, and shows the last one in `CLIENT LIST`.
+    pub(super) fn dispatched(&self, commands: u64, last: &'static str) {
+        self.clients.commands.fetch_add(commands, Ordering::Relaxed);
+        self.client.update(|state| state.last_command = last);
     }
 }
 

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use raftcache_core::types::limits::UNAUTHENTICATED_BYTES_MAX;
 
 use super::action::Action;
 use super::budget::BufferShare;
-use super::clients::{BufferSizes, Endpoints};
+use super::clients::{BufferSizes, Client, Endpoints};
+use super::closing::Closing;
 use super::pipeline::Pipeline;
 use super::session::Session;
 use super::shared::Resp;
@@ -44,6 +46,9 @@ pub(super) struct RespConnection<S> {
 
 /// How long a refused connection is still read: its client may never stop sending.
 const REFUSED_LINGER: Duration = Duration::from_secs(1);
+
+/// Most commands that get memory before they are parsed.
+const REQUESTS_RESERVED_MAX: usize = 128;
 
 /// Why a connection ends.
 enum Exit {
@@ -103,11 +108,12 @@ impl<S: Execute> RespConnection<S> {
     async fn work(&mut self) -> io::Result<Exit> {
         let resp = Arc::clone(&self.resp);
         let output_bytes_max = resp.front.limits.resp.output_size_max;
-        let closing = self.session.registration.client.closing.clone();
+        let client = Arc::clone(&self.session.registration.client);
+        let mut closing = Closing::new(&client.closing);
         // From the second round on, buffered input has waited for its own client, not for the node.
         let mut since = now();
         loop {
-            if closing.is_cancelled() {
+            if client.closing.is_cancelled() {
                 return Ok(self.exit_reason());
             }
             let (requests, broken) = self.parse();
@@ -124,8 +130,8 @@ impl<S: Execute> RespConnection<S> {
                     return Ok(exit);
                 }
                 self.activity.set_partial_request(partial);
-                let next = self.wire.next(output_bytes_max);
-                match closing.run_until_cancelled(next).await.transpose()? {
+                let event = closing.run(pin!(self.wire.next(output_bytes_max))).await;
+                match event.transpose()? {
                     None => return Ok(self.exit_reason()),
                     Some(Event::End) => return Ok(Exit::Done),
                     Some(Event::Read | Event::Drained) => since = self.activity.read_at(),
@@ -137,7 +143,7 @@ impl<S: Execute> RespConnection<S> {
             }
             self.activity.set_partial_request(false);
             self.set_busy(true);
-            let end = self.answer(requests.into(), &mut since).await?;
+            let end = self.answer(&resp, &client, requests.into(), &mut since).await?;
             self.batch_bytes = 0;
             if let Some(end) = end {
                 return Ok(end);
@@ -154,17 +160,19 @@ impl<S: Execute> RespConnection<S> {
     /// Executes a batch of commands, and sets `since` to the time of the last reply.
     async fn answer(
         &mut self,
+        resp: &Resp<S>,
+        client: &Client,
         mut requests: VecDeque<Parsed>,
         since: &mut Instant,
     ) -> io::Result<Option<Exit>> {
-        let resp = Arc::clone(&self.resp);
-        let (client, clients) = (Arc::clone(&self.session.registration.client), &resp.clients);
-        client.mark_active();
-        clients.rate.add(requests.len(), clients.uptime_ms());
+        let (clients, received) = (&resp.clients, now());
+        self.session.registration.received(requests.len(), received);
+        // The time, until something was waited for.
+        let mut time = Some(received);
         while let Some(first) = requests.front() {
             let mut behind = VecDeque::new();
             if clients.pause.is_on() && !client.closing.is_cancelled() {
-                let waiting = now();
+                let waiting = time.take().unwrap_or_else(now);
                 let passed =
                     client.closing.run_until_cancelled(clients.pause.pass(&self.session, first));
                 tokio::select! {
@@ -187,10 +195,10 @@ impl<S: Execute> RespConnection<S> {
                 }
                 return Ok(Some(self.exit_reason()));
             }
-            let (began, activity) = (now(), Some(&*self.activity));
-            let arrived = self.activity.read_at().max(*since);
+            let (began, activity) = (time.take().unwrap_or_else(now), Some(&*self.activity));
+            let waited = began.saturating_duration_since(self.activity.read_at().max(*since));
             let (session, wire) = (&mut self.session, &mut self.wire);
-            Pipeline::new(&resp, session, wire, activity, arrived).run(&mut requests).await;
+            Pipeline::new(resp, session, wire, activity, waited).run(&mut requests).await;
             self.wire.check()?;
             requests.extend(behind);
             *since = now();
@@ -269,7 +277,9 @@ impl<S: Execute> RespConnection<S> {
         for request in requests {
             self.renew_login().await;
             let silent = self.session.begin();
-            let reply = match dispatch::dispatch(&self.resp, &mut self.session, request) {
+            let action = dispatch::dispatch(&self.resp, &mut self.session, &request);
+            self.session.end_burst();
+            let reply = match action {
                 Action::Reply(reply) => reply,
                 Action::Switch(switch) => switch(&mut self.session),
                 Action::Info(args) => server::info(&self.resp, &args),
@@ -305,13 +315,19 @@ impl<S: Execute> RespConnection<S> {
     /// Parses the complete commands in the input, up to the first protocol error.
     fn parse(&mut self) -> (Vec<Parsed>, Option<ProtocolError>) {
         let limits = &self.resp.front.limits;
-        let mut requests = Vec::new();
+        let (mut requests, input_bytes) = (Vec::new(), self.wire.input.len());
         self.batch_bytes = 0;
         while requests.len() < limits.resp.pipeline_commands_max
             && self.batch_bytes < limits.commands.transaction_size_max
         {
             match self.parser.next(&mut self.wire.input) {
                 Ok(Some(request)) => {
+                    if requests.is_empty() {
+                        // Guesses that the others are as long as the first.
+                        let others =
+                            self.wire.input.len() / (input_bytes - self.wire.input.len()).max(1);
+                        requests.reserve_exact(1 + others.min(REQUESTS_RESERVED_MAX));
+                    }
                     self.batch_bytes += request.bytes();
                     requests.push(request);
                 }
@@ -330,7 +346,6 @@ impl<S: Execute> RespConnection<S> {
             // Or a few strangers that read no replies would use up the reply budget of all users.
             output_bytes_max = output_bytes_max.min(UNAUTHENTICATED_BYTES_MAX);
         }
-        let closing = self.session.registration.client.closing.clone();
         loop {
             let within = self.hold();
             let has_budget = within && self.activity.replies().has_capacity();
@@ -349,6 +364,7 @@ impl<S: Execute> RespConnection<S> {
                     bytes_max => self.wire.next(bytes_max).await,
                 }
             };
+            let closing = &self.session.registration.client.closing;
             match closing.run_until_cancelled(drained).await.transpose()? {
                 Some(_) => {}
                 // Send the finished replies before the node stops. `clients.stall_timeout` bounds the wait.

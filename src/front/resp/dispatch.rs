@@ -19,38 +19,39 @@ use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::row::{KeyPositions, Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 
-/// Looks up and checks one command, and returns the action that it needs.
+/// Looks up and checks one command, and returns the action that it needs. Call `Session::end_burst` before the next
+/// wait.
 pub(super) fn dispatch<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
-    request: Parsed,
+    request: &Parsed,
 ) -> Action {
-    resp.clients.commands.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+    session.burst.commands += 1;
     session.command = "";
     let args = match request {
-        Parsed::Arguments(args) => args,
+        Parsed::Arguments(args) => &args[..],
         Parsed::Refused(refusal) => {
             resp.metrics.refused.with_label_values(&["resp_command"]).inc();
-            return refuse(session, over_limit(&resp.front.limits, &refusal));
+            return refuse(session, over_limit(&resp.front.limits, refusal));
         }
     };
-    let command = match command_table::resolve(&args) {
+    let command = match command_table::resolve(args) {
         Some(Ok(command)) => command,
-        Some(Err(error)) => return refuse_malformed(session, &args, error),
+        Some(Err(error)) => return refuse_malformed(session, args, error),
         None => {
             // A cross-protocol request from a web page: close the connection, as Redis does.
             let http = |name: &Bytes| {
                 name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
             };
             session.close_after_reply |= args.first().is_some_and(http);
-            session.registration.client.update(|state| state.last_command = "");
-            return refuse(session, command_table::unknown(&args));
+            session.last_command = "";
+            return refuse(session, command_table::unknown(args));
         }
     };
-    session.registration.client.update(|state| state.last_command = command.name);
+    session.last_command = command.name;
     let denied =
-        session.login.check(resp.front.service.auth(), command, &args, session.queue.is_some());
-    if let Some(error) = denied.or_else(|| redirect::check(resp, session, command, &args)) {
+        session.login.check(resp.front.service.auth(), command, args, session.queue.is_some());
+    if let Some(error) = denied.or_else(|| redirect::check(resp, session, command, args)) {
         session.usage.of(command.name).rejected += 1;
         if redirect::is_exec(command) {
             session.discard();
@@ -69,41 +70,42 @@ pub(super) fn call<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
     command: &'static Row,
-    args: Vec<Bytes>,
+    args: &[Bytes],
 ) -> Action {
     session.usage.of(command.name).calls += 1;
     if let Run::Server(server_command) = command.run {
-        return server::run(resp, session, (command, server_command), args);
+        // The command may show the counts.
+        session.end_burst();
+        return server::run(resp, session, (command, server_command), args.to_vec());
     }
     let context = context(resp, session, command.writes);
-    match planned(resp, command, &args, &context) {
-        Ok(plan) if resp.is_cluster_port => {
-            Action::Plan(plan.within_slots(|| redirect::own_slots(resp)), context.consistency)
+    // A plan is large, so it is checked where it lies.
+    let mut planned = command.plan(args, &context);
+    if let Ok(plan) = &mut planned {
+        // Refused here, or the service would refuse every command that is joined with this one.
+        let needed = plan.level();
+        if needed > Level::ONE
+            && let Err(error) = resp.front.service.level().allows(needed)
+        {
+            return Action::Reply(error_reply(&error));
         }
+        if resp.is_cluster_port {
+            plan.restrict_to_slots(|| redirect::own_slots(resp));
+        }
+    }
+    match planned {
         Ok(plan) => Action::Plan(plan, context.consistency),
         Err(error) => Action::Reply(error),
     }
 }
 
-/// The plan of a data command.
-fn planned<S: Execute>(
-    resp: &Resp<S>,
-    command: &'static Row,
-    args: &[Bytes],
-    context: &Context<'_>,
-) -> Result<Plan, RespValue> {
-    let plan = command.plan(args, context)?;
-    // Refused here, or the service would refuse every command that is joined with this one.
-    let needed = plan.level();
-    if needed > Level::ONE {
-        resp.front.service.level().allows(needed).map_err(|error| error_reply(&error))?;
-    }
-    Ok(plan)
-}
-
 /// What a command of this connection is planned with. One that is flagged `write` is never stale, even when it only
 /// reads (`GETEX` without a time, an empty `SETRANGE`): clients take its reply as current.
-pub(super) fn context<'a, S>(resp: &'a Resp<S>, session: &Session, writes: bool) -> Context<'a> {
+pub(super) fn context<'a, S>(
+    resp: &'a Resp<S>,
+    session: &mut Session,
+    writes: bool,
+) -> Context<'a> {
     let limits = &resp.front.limits;
     let consistency = match writes || !session.readonly {
         true => Consistency::Linearizable,
@@ -111,7 +113,7 @@ pub(super) fn context<'a, S>(resp: &'a Resp<S>, session: &Session, writes: bool)
     };
     Context {
         limits: &limits.commands,
-        now_ms: resp.clock.wall_ms(),
+        now_ms: *session.burst.wall_ms.get_or_insert_with(|| resp.clock.wall_ms()),
         consistency,
         database: session.database,
     }
@@ -140,7 +142,7 @@ fn refuse_malformed(session: &mut Session, args: &[Bytes], error: RespValue) -> 
     // None where there is no such subcommand: nothing is counted then.
     let command = container.and_then(|container| container.named(args).ok());
     let name = command.map_or("", |command| command.name);
-    session.registration.client.update(|state| state.last_command = name);
+    session.last_command = name;
     if command.is_some() {
         session.usage.of(name).rejected += 1;
     }
@@ -189,11 +191,11 @@ fn queue<S: Execute>(
     resp: &Resp<S>,
     session: &mut Session,
     command: &'static Row,
-    args: Vec<Bytes>,
+    args: &[Bytes],
 ) -> Action {
     let limits = &resp.front.limits.commands;
     let bytes = args.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
-    let plan = planned(resp, command, &args, &context(resp, session, command.writes));
+    let plan = command.plan(args, &context(resp, session, command.writes));
     let Some(queue) = &mut session.queue else { return Action::error("ERR EXEC without MULTI") };
     let refused = match &plan {
         Ok(Plan::Operation { .. } | Plan::Procedure(_)) => Some(format!(
@@ -218,7 +220,7 @@ fn queue<S: Execute>(
     }
     queue.bytes += bytes;
     queue.writes |= may_write(command);
-    queue.requests.push((command, args.into_iter().map(detach).collect()));
+    queue.requests.push((command, args.iter().cloned().map(detach).collect()));
     session.publish_queued();
     Action::Reply(RespValue::Simple("QUEUED"))
 }

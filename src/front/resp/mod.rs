@@ -7,6 +7,7 @@
 mod action;
 mod budget;
 mod clients;
+mod closing;
 mod connection;
 mod dispatch;
 mod login;

@@ -18,7 +18,7 @@ type StepResult = Result<ShardAnswer, Error>;
 /// The steps and results of the commands being executed.
 pub(super) struct StepBatch {
     steps: Vec<TransactionStep>,
-    /// One for each step; `None` until it was done.
+    /// One for each step; `None` until it was done. Empty while all steps may go in the first request.
     results: Vec<Option<StepResult>>,
     /// The steps of each command that has any, from the first whose results were not taken.
     commands: VecDeque<Range<usize>>,
@@ -36,6 +36,14 @@ pub(super) struct Part {
     only_reads: bool,
 }
 
+fn fits_request(limits: &Limits, weight: usize, bytes: usize) -> bool {
+    weight <= limits.transaction_operations_max && bytes <= limits.transaction_size_max
+}
+
+fn is_left_out(result: &StepResult) -> bool {
+    result.as_ref().is_err_and(is_over_budget)
+}
+
 impl StepBatch {
     /// `counts` gives the number of steps of each command.
     pub(super) fn new(steps: Vec<TransactionStep>, counts: impl Iterator<Item = usize>) -> Self {
@@ -44,16 +52,53 @@ impl StepBatch {
             end += count;
             end - count..end
         };
-        let commands = counts.filter(|count| *count > 0).map(&mut range).collect();
+        let mut commands = VecDeque::with_capacity(steps.len().min(counts.size_hint().0));
+        commands.extend(counts.filter(|count| *count > 0).map(&mut range));
         assert_eq!(end, steps.len(), "each step belongs to a command");
-        let results = steps.iter().map(|_| None).collect();
-        StepBatch { steps, results, commands }
+        StepBatch { steps, results: Vec::new(), commands }
     }
 
     /// The steps of the next request; `None` if none are left. At most `value_replies_max` of its commands return a
     /// value. A command that fits into a request is never split, so its steps on one shard are one log entry. A
     /// part that continues a command holds no other, because only that command has already waited.
     pub(super) fn next_part(&mut self, limits: &Limits, value_replies_max: usize) -> Option<Part> {
+        if self.commands.is_empty() {
+            return None;
+        }
+        if self.results.is_empty() {
+            if let whole @ Some(_) = self.whole(limits, value_replies_max) {
+                return whole;
+            }
+            self.results.resize(self.steps.len(), None);
+        }
+        self.split_part(limits, value_replies_max)
+    }
+
+    /// All steps, if they fit one request, as they usually do.
+    fn whole(&mut self, limits: &Limits, value_replies_max: usize) -> Option<Part> {
+        let (mut weight, mut bytes, mut value_replies, mut only_reads) = (0, 0, 0, true);
+        for command in &self.commands {
+            let mut returns_value = false;
+            for step in &self.steps[command.clone()] {
+                weight += step.weight();
+                bytes += step.payload_bytes();
+                returns_value |= step.returned_key().is_some();
+                only_reads &= step.write().is_none();
+            }
+            value_replies += usize::from(returns_value);
+        }
+        (fits_request(limits, weight, bytes) && value_replies <= value_replies_max).then(|| {
+            let indices = (0..self.steps.len()).collect();
+            let steps = if value_replies > 0 {
+                self.steps.clone()
+            } else {
+                std::mem::take(&mut self.steps)
+            };
+            Part { steps, indices, continues: false, value_replies, only_reads }
+        })
+    }
+
+    fn split_part(&mut self, limits: &Limits, value_replies_max: usize) -> Option<Part> {
         let (mut indices, mut weight, mut bytes) = (Vec::new(), 0, 0);
         let (mut value_replies, mut continues) = (0, false);
         for command in &self.commands {
@@ -68,8 +113,7 @@ impl StepBatch {
             if count == 0 {
                 continue;
             }
-            let fits = weight + heavier <= limits.transaction_operations_max
-                && bytes + more <= limits.transaction_size_max;
+            let fits = fits_request(limits, weight + heavier, bytes + more);
             let begun = count < command.len();
             let returns_value = undone().any(|at| self.steps[at].returned_key().is_some());
             if !indices.is_empty()
@@ -116,6 +160,13 @@ impl StepBatch {
     /// part so do the steps after them, which would hold the budget that the first needs. Returns the error of the
     /// first step to retry.
     pub(super) fn record(&mut self, part: &Part, results: Vec<StepResult>) -> Option<Error> {
+        if self.results.is_empty() {
+            if results.len() == part.indices.len() && !results.iter().any(is_left_out) {
+                self.results = results.into_iter().map(Some).collect();
+                return None;
+            }
+            self.results.resize(part.indices.len(), None);
+        }
         let again: Vec<bool> =
             (0..results.len()).map(|i| self.can_retry(part, &results, i)).collect();
         let first = again.iter().position(|again| *again);
@@ -134,7 +185,10 @@ impl StepBatch {
     /// was executed and either of them writes; its error stands then. That happens when a value grew after its
     /// budget was reserved.
     fn can_retry(&self, part: &Part, results: &[StepResult], i: usize) -> bool {
-        let left_out = |result: &StepResult| result.as_ref().is_err_and(is_over_budget);
+        // The steps of a part without values were not kept.
+        if part.value_replies == 0 {
+            return false;
+        }
         let Some(step) = part.indices.get(i).map(|at| &self.steps[*at]) else { return false };
         let writes = |step: &TransactionStep| matches!(step, TransactionStep::Write(_));
         let depends = |other: &TransactionStep| {
@@ -142,9 +196,9 @@ impl StepBatch {
                 && other.keys().any(|key| step.keys().any(|own| own == key))
         };
         let mut behind = part.indices.iter().zip(results).skip(i + 1);
-        left_out(&results[i])
+        is_left_out(&results[i])
             && (part.only_reads
-                || !behind.any(|(at, done)| !left_out(done) && depends(&self.steps[*at])))
+                || !behind.any(|(at, done)| !is_left_out(done) && depends(&self.steps[*at])))
     }
 
     /// The index of the first step of the command that `step` belongs to.
@@ -162,19 +216,21 @@ impl StepBatch {
         }
     }
 
-    /// The results of the first command, if all are there.
-    pub(super) fn take_first(&mut self) -> Option<Vec<StepResult>> {
-        let first = self.commands.front()?.clone();
-        if self.results[first.clone()].iter().any(Option::is_none) {
-            return None;
+    /// The results of the next command, which has this many steps, if all are there.
+    #[inline]
+    pub(super) fn take_first(&mut self, steps: usize) -> Option<impl Iterator<Item = StepResult>> {
+        let first = if steps == 0 { 0..0 } else { self.commands.front()?.clone() };
+        let results = self.results.get_mut(first).filter(|all| all.iter().all(Option::is_some))?;
+        if steps > 0 {
+            self.commands.pop_front();
         }
-        self.commands.pop_front();
-        Some(self.results[first].iter_mut().filter_map(Option::take).collect())
+        Some(results.iter_mut().filter_map(Option::take))
     }
 
     /// Bytes of the results that are not yet rendered.
     pub(super) fn held_bytes(&self) -> usize {
-        let results = self.results.iter().flatten().flatten();
+        let Some(first) = self.commands.front() else { return 0 };
+        let results = self.results.iter().skip(first.start).flatten().flatten();
         results.map(|answer| answer.payload_bytes() + ANSWER_OVERHEAD_BYTES).sum()
     }
 }
@@ -190,6 +246,10 @@ mod tests {
         let get = Query::Get(Get { key: Bytes::from_static(b"k") });
         let steps = vec![TransactionStep::Read(get); commands.iter().sum()];
         StepBatch::new(steps, commands.iter().copied())
+    }
+
+    fn first(work: &mut StepBatch) -> Option<Vec<StepResult>> {
+        work.take_first(work.commands.front()?.len()).map(Iterator::collect)
     }
 
     fn found() -> StepResult {
@@ -231,17 +291,17 @@ mod tests {
         let part = work.next_part(&Limits::default(), usize::MAX).unwrap();
         let results = vec![found(), found(), left_out(), found(), found()];
         assert!(work.record(&part, results).is_some_and(|error| is_over_budget(&error)));
-        assert_eq!(work.take_first().map(|results| results.len()), Some(1));
-        assert!(work.take_first().is_none() && work.held_bytes() == 0);
+        assert_eq!(first(&mut work).map(|results| results.len()), Some(1));
+        assert!(first(&mut work).is_none() && work.held_bytes() == 0);
         let part = work.next_part(&Limits::default(), 1).unwrap();
         assert_eq!((part.steps.len(), part.value_replies, part.continues), (3, 1, false));
         // There is still no room, and nothing more to wait for.
         let error = work.record(&part, vec![left_out(); 3]).unwrap();
         work.fail_first(1, &error);
-        assert_eq!(work.take_first(), Some(vec![left_out(); 3]));
+        assert_eq!(first(&mut work), Some(vec![left_out(); 3]));
         let part = work.next_part(&Limits::default(), 1).unwrap();
         assert_eq!(work.record(&part, vec![found()]), None);
-        assert_eq!(work.take_first(), Some(vec![found()]));
+        assert_eq!(first(&mut work), Some(vec![found()]));
         assert!(work.next_part(&Limits::default(), 1).is_none());
     }
 
@@ -258,8 +318,8 @@ mod tests {
         let part = work.next_part(&Limits::default(), usize::MAX).unwrap();
         let done = Ok(ShardAnswer::Written(Reply::Done));
         assert_eq!(work.record(&part, vec![left_out(), done.clone()]), None);
-        assert_eq!(work.take_first(), Some(vec![left_out()]), "it is told");
-        assert_eq!(work.take_first(), Some(vec![done]));
+        assert_eq!(first(&mut work), Some(vec![left_out()]), "it is told");
+        assert_eq!(first(&mut work), Some(vec![done]));
     }
 
     /// A value that had no room is not taken after a read behind it was done.
@@ -269,8 +329,8 @@ mod tests {
         work.steps[0] = delete("k");
         let part = work.next_part(&Limits::default(), usize::MAX).unwrap();
         assert_eq!(work.record(&part, vec![left_out(), found()]), None);
-        assert_eq!(work.take_first(), Some(vec![left_out()]), "it is told");
-        assert_eq!(work.take_first(), Some(vec![found()]));
+        assert_eq!(first(&mut work), Some(vec![left_out()]), "it is told");
+        assert_eq!(first(&mut work), Some(vec![found()]));
     }
 
     /// What a write has changed is not done twice.
@@ -284,8 +344,35 @@ mod tests {
         let part = work.next_part(&Limits::default(), usize::MAX).unwrap();
         assert_eq!((part.steps.len(), part.indices[0]), (1, 0));
         assert_eq!(work.record(&part, vec![found()]), None);
-        assert_eq!(work.take_first(), Some(vec![found()]));
-        assert_eq!(work.take_first(), Some(vec![done]));
-        assert_eq!(work.take_first(), Some(vec![found()]));
+        assert_eq!(first(&mut work), Some(vec![found()]));
+        assert_eq!(first(&mut work), Some(vec![done]));
+        assert_eq!(first(&mut work), Some(vec![found()]));
+    }
+
+    #[test]
+    fn a_whole_batch_is_the_part_that_splitting_gives() {
+        for case in 0..16 * 27 {
+            let limits = Limits {
+                transaction_operations_max: 3 + case / 16 % 3,
+                transaction_size_max: 3 + case / 48 % 3,
+                ..Limits::default()
+            };
+            let [whole, split] = [0, 4].map(|results| {
+                let mut work = work(&[1, 2, 1]);
+                (0..4).filter(|at| case >> at & 1 == 1).for_each(|at| work.steps[at] = delete("k"));
+                work.results.resize(results, None);
+                let part = work.next_part(&limits, 1 + case / 144).unwrap();
+                (part.steps, part.indices, part.continues, part.value_replies, part.only_reads)
+            });
+            assert_eq!(whole, split, "case {case}");
+        }
+    }
+
+    #[test]
+    fn a_step_that_was_not_kept_is_not_retried() {
+        let mut work = StepBatch::new(vec![delete("k")], [1].into_iter());
+        let part = work.next_part(&Limits::default(), 1).unwrap();
+        assert_eq!(work.record(&part, vec![left_out()]), None);
+        assert_eq!(first(&mut work), Some(vec![left_out()]));
     }
 }

@@ -30,7 +30,6 @@ use crate::front::front_end::Call;
 use crate::front::socket::activity::Activity;
 use crate::front::{acl_commands, script_commands};
 use crate::reply_budget::HeldReplyBytes;
-use crate::runtime::clock::{Instant, now};
 use crate::service::{Execute, Response};
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::Plan;
@@ -72,12 +71,10 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         session: &'a mut Session,
         sink: &'a mut O,
         activity: Option<&'a Activity>,
-        arrived: Instant,
+        waited: Duration,
     ) -> Self {
         let (steps, reads, queue) = (Vec::new(), None, VecDeque::new());
-        let waited = now().saturating_duration_since(arrived);
-        let held = activity.map(|activity| activity.replies().hold(0));
-        Pipeline { resp, session, sink, activity, waited, steps, reads, queue, held }
+        Pipeline { resp, session, sink, activity, waited, steps, reads, queue, held: None }
     }
 
     /// Executes the commands in order. Returns early if the output must drain first, or a command may have paused
@@ -85,13 +82,18 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
     pub(super) async fn run(&mut self, requests: &mut VecDeque<Parsed>) {
         let output_bytes_max = self.resp.front.limits.resp.output_size_max;
         let auth = self.resp.front.service.auth();
-        while let Some(request) = requests.pop_front() {
+        self.steps.reserve_exact(requests.len());
+        self.queue.reserve_exact(requests.len());
+        while let Some(request) = requests.front() {
             if !self.session.login.is_current(auth) {
                 Box::pin(self.renew_login()).await;
             }
             self.session.begin();
-            let action = dispatch::dispatch(self.resp, self.session, request);
-            self.perform(action).await;
+            let waiting = self.dispatch(request);
+            requests.pop_front();
+            if let Some(action) = waiting {
+                self.perform(*action).await;
+            }
             self.session.end();
             if self.session.close_after_reply {
                 requests.clear();
@@ -101,13 +103,30 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
                 self.flush().await;
             }
             let yields = std::mem::take(&mut self.session.yields);
-            let has_budget = self.activity.is_none_or(|activity| activity.replies().has_capacity());
-            if yields || self.sink.len() > output_bytes_max || !(has_budget || self.sink.len() == 0)
+            let has_budget =
+                || self.activity.is_none_or(|activity| activity.replies().has_capacity());
+            if yields
+                || self.sink.len() > output_bytes_max
+                || !(self.sink.len() == 0 || has_budget())
             {
                 break;
             }
         }
         self.flush().await;
+    }
+
+    /// Dispatches a command, and adds it to the batch if that needs no wait. Otherwise returns its action.
+    fn dispatch(&mut self, request: &Parsed) -> Option<Box<Action>> {
+        match dispatch::dispatch(self.resp, self.session, request) {
+            Action::Plan(Plan::Step { step, render }, consistency)
+                if self.try_join(std::slice::from_ref(&step), consistency) =>
+            {
+                self.steps.push(step);
+                self.enqueue(PendingReply::One(render));
+                None
+            }
+            action => Some(Box::new(action)),
+        }
     }
 
     async fn perform(&mut self, action: Action) {
@@ -144,6 +163,11 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
                 PendingReply::Ready(RespValue::OK)
             }
         };
+        self.enqueue(reply);
+    }
+
+    #[inline]
+    fn enqueue(&mut self, reply: PendingReply) {
         let (protocol, silent) = (self.session.protocol, self.session.is_silent());
         let command = self.session.command;
         self.queue.push_back(QueuedReply { reply, protocol, silent, command });
@@ -289,13 +313,15 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
 
     /// A request has one read consistency, so the batch is flushed before a read with another.
     async fn set_read_consistency(&mut self, steps: &[TransactionStep], consistency: Consistency) {
-        if !steps.iter().any(|step| matches!(step, TransactionStep::Read(_))) {
-            return;
-        }
-        if self.reads.is_some_and(|reads| reads != consistency) {
+        while !self.try_join(steps, consistency) {
             self.flush().await;
         }
-        self.reads = Some(consistency);
+    }
+
+    /// Whether the steps may join the batch. If so, their reads set its consistency.
+    fn try_join(&mut self, steps: &[TransactionStep], consistency: Consistency) -> bool {
+        steps.iter().all(|step| step.write().is_some())
+            || *self.reads.get_or_insert(consistency) == consistency
     }
 }
 

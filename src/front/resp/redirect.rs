@@ -8,7 +8,7 @@ use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{NodeId, RespValue, SLOTS, ShardId, Slot, SlotSet};
 
-use super::session::Session;
+use super::session::{Burst, Session};
 use super::shared::Resp;
 use crate::service::Execute;
 use raftcache_core::redis::row::{Row, Run};
@@ -24,7 +24,7 @@ pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the
 /// queued. The caller discards the transaction then.
 pub(super) fn check<S: Execute>(
     resp: &Resp<S>,
-    session: &Session,
+    session: &mut Session,
     command: &Row,
     args: &[Bytes],
 ) -> Option<RespValue> {
@@ -35,9 +35,14 @@ pub(super) fn check<S: Execute>(
     if resp.is_cluster_port && is_exec(command) {
         let queued = &session.queue.as_ref().filter(|queue| !queue.dirty)?.requests;
         let keys = queued.iter().flat_map(|(command, args)| command.keys_of(args));
-        return check_keys(resp, keys, queued.iter().all(|(command, _)| may_be_stale(command)));
+        return check_keys(
+            resp,
+            &mut session.burst,
+            keys,
+            queued.iter().all(|(command, _)| may_be_stale(command)),
+        );
     }
-    check_keys(resp, command.keys_of(args), may_be_stale(command))
+    check_keys(resp, &mut session.burst, command.keys_of(args), may_be_stale(command))
 }
 
 pub(super) fn is_exec(command: &Row) -> bool {
@@ -46,6 +51,7 @@ pub(super) fn is_exec(command: &Row) -> bool {
 
 fn check_keys<'a, S: Execute>(
     resp: &Resp<S>,
+    burst: &mut Burst,
     mut keys: impl Iterator<Item = &'a Bytes>,
     may_be_stale: bool,
 ) -> Option<RespValue> {
@@ -53,18 +59,25 @@ fn check_keys<'a, S: Execute>(
     if keys.any(|key| slot_of(key) != slot) {
         return Some(RespValue::error(CROSS_SLOT));
     }
-    let table = resp.front.table();
+    let table = &**burst.table.get_or_insert_with(|| resp.front.table());
     let shard = table.owner(slot)?;
-    let has_replica = || replicas(&table, shard).any(|node| node == resp.node);
-    let target = match leader(resp, &table, shard) {
+    if burst.own_shards.contains(&shard) {
+        return None;
+    }
+    let has_replica = || replicas(table, shard).any(|node| node == resp.node);
+    let target = match leader(resp, table, shard) {
         Some(leader) => leader,
         // This node would not hear of the next leader. A replica does, and redirects the client again.
-        None if resp.is_cluster_port && !has_replica() => connected_replica(resp, &table, shard)?,
+        None if resp.is_cluster_port && !has_replica() => connected_replica(resp, table, shard)?,
         // The command waits for a leader and is forwarded, or fails with `CLUSTERDOWN`. Some clients do not retry
         // that error, so it is not sent at once.
         None => return None,
     };
-    if target == resp.node || (may_be_stale && has_replica()) {
+    if target == resp.node {
+        burst.own_shards.push(shard);
+        return None;
+    }
+    if may_be_stale && has_replica() {
         return None;
     }
     let (host, port) = address(table.nodes.get(&target)?)?;

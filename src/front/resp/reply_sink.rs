@@ -8,8 +8,11 @@ pub(super) trait ReplySink: Send {
     /// Bytes not yet written.
     fn len(&self) -> usize;
 
-    /// Appends a reply.
+    /// Appends a reply. Call `charge` before the next await.
     fn put(&mut self, value: RespValue, protocol: Protocol);
+
+    /// Counts the unwritten bytes against the reply budget.
+    fn charge(&self);
 
     /// Awaits `work`, and writes buffered replies meanwhile.
     fn write_during<F: Future + Send>(&mut self, work: F) -> impl Future<Output = F::Output> + Send

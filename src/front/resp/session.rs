@@ -7,9 +7,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::RespValue;
-use raftcache_core::types::{Database, Watch};
+use raftcache_core::types::{Database, ShardId, Watch};
 
 use super::clients::Registration;
 use super::login::Login;
@@ -44,6 +45,20 @@ pub(super) struct Session {
     pub(super) command: &'static str,
     /// Command statistics not yet published to the client registry.
     pub(super) usage: Usage,
+    /// The last command as `CLIENT LIST` shows it: also one that was refused.
+    pub(super) last_command: &'static str,
+    pub(super) burst: Burst,
+}
+
+/// What is looked up or counted once for commands that are dispatched without a wait between them.
+#[derive(Default)]
+pub(super) struct Burst {
+    pub(super) commands: u64,
+    pub(super) wall_ms: Option<u64>,
+    /// Decides only about redirects. The service routes by its own.
+    pub(super) table: Option<Arc<RoutingTable>>,
+    /// Shards whose commands were found to need no redirect.
+    pub(super) own_shards: Vec<ShardId>,
 }
 
 /// Small, because the sizes of the values are unknown at first.
@@ -106,7 +121,19 @@ impl Session {
             yields: false,
             command: "",
             usage: Usage::default(),
+            last_command: "",
+            burst: Burst::default(),
         }
+    }
+
+    /// Publishes what the burst counted, and forgets what it looked up.
+    pub(super) fn end_burst(&mut self) {
+        let Burst { commands, wall_ms, table, own_shards } = &mut self.burst;
+        if *commands > 0 {
+            self.registration.dispatched(*commands, self.last_command);
+        }
+        (*commands, *wall_ms, *table) = (0, None, None);
+        own_shards.clear();
     }
 
     /// `RESET`. The client stays registered.

@@ -123,6 +123,8 @@ impl ReplySink for Output {
         Output::put(self, value, protocol);
     }
 
+    fn charge(&self) {}
+
     async fn write_during<F: Future + Send>(&mut self, work: F) -> F::Output
     where
         F::Output: Send,
@@ -145,14 +147,13 @@ pub(super) fn session(resp: &Resp<Noting>) -> Session {
 
 /// Has the connection send these lines together; what is on the wire then.
 pub(super) async fn ask(resp: &Resp<Noting>, session: &mut Session, lines: &[&str]) -> String {
-    let words = |line: &&str| -> Vec<Bytes> {
-        line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
-    };
+    let words =
+        |line: &&str| line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
     let mut requests: VecDeque<Parsed> = lines.iter().map(words).map(Parsed::Arguments).collect();
     let mut text = Vec::new();
     while !requests.is_empty() {
         let mut output = Output::default();
-        Pipeline::new(resp, session, &mut output, None, now()).run(&mut requests).await;
+        Pipeline::new(resp, session, &mut output, None, Duration::ZERO).run(&mut requests).await;
         while !output.is_empty() {
             let mut slices = [std::io::IoSlice::new(&[]); SLICES_MAX];
             let count = output.slices(&mut slices);

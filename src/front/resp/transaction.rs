@@ -114,7 +114,7 @@ impl Exec {
         }
         let (mut steps, mut commands) = (Vec::new(), Vec::with_capacity(queue.requests.len()));
         for (row, args) in queue.requests {
-            let action = match dispatch::call(resp, session, row, args) {
+            let action = match dispatch::call(resp, session, row, &args) {
                 Action::Plan(Plan::Script(script), consistency) => {
                     let context = dispatch::context(resp, session, true);
                     // If the store does not answer, the transaction must not run without its script.

@@ -48,7 +48,8 @@ pub(super) struct Usage(Vec<(&'static str, Calls)>);
 impl Usage {
     /// What is counted of a command, by its name in the table.
     pub(super) fn of(&mut self, command: &'static str) -> &mut Calls {
-        let at = self.0.iter().position(|(name, _)| *name == command).unwrap_or_else(|| {
+        let is_named = |name: &str| std::ptr::eq(name, command) || name == command;
+        let at = self.0.iter().position(|(name, _)| is_named(name)).unwrap_or_else(|| {
             self.0.push((command, Calls::default()));
             self.0.len() - 1
         });

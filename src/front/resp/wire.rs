@@ -161,9 +161,15 @@ impl Wire {
 
     fn poll_write_output(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
         while !self.output.is_empty() {
-            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-            let count = self.output.slices(&mut slices);
-            match Pin::new(&mut self.socket).poll_write_vectored(cx, &slices[..count]) {
+            let socket = Pin::new(&mut self.socket);
+            let written = if let Some(all) = self.output.contiguous() {
+                socket.poll_write(cx, all)
+            } else {
+                let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+                let count = self.output.slices(&mut slices);
+                socket.poll_write_vectored(cx, &slices[..count])
+            };
+            match written {
                 Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(written)) => {
                     self.output.advance(written);
@@ -210,6 +216,9 @@ impl ReplySink for Wire {
 
     fn put(&mut self, value: RespValue, protocol: Protocol) {
         self.output.put(value, protocol);
+    }
+
+    fn charge(&self) {
         self.held.resize(self.output.len());
     }
 

@@ -78,6 +78,11 @@ impl Output {
         self.bytes += other.bytes;
     }
 
+    /// The pending output, if it is all in the open buffer.
+    pub fn contiguous(&self) -> Option<&[u8]> {
+        self.pieces.is_empty().then_some(&self.tail)
+    }
+
     /// Fills `into` with the first pending buffers, for one vectored write. Returns their number.
     pub fn slices<'a>(&'a self, into: &mut [IoSlice<'a>; SLICES_MAX]) -> usize {
         let tail = (!self.tail.is_empty()).then_some(&self.tail[..]);

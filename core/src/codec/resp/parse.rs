@@ -9,6 +9,7 @@
 //! ([`ProtocolError`]).
 
 use bytes::{Buf, Bytes, BytesMut};
+use smallvec::SmallVec;
 
 use super::line;
 use crate::section;
@@ -18,6 +19,8 @@ use crate::types::units::size;
 const BULK_BYTES_MAX: usize = 1 << 29;
 /// Most arguments that Redis accepts; more close the connection.
 const ARGUMENTS_MAX: usize = i32::MAX as usize;
+/// Most arguments that get memory before they arrive.
+const ARGUMENTS_RESERVED_MAX: usize = 8;
 /// Bytes that are kept of the name of a refused command.
 const NAME_BYTES_MAX: usize = 64;
 
@@ -39,11 +42,14 @@ section! {
     }
 }
 
+/// The arguments of a command. Those of `GET` and of a plain `SET` need no allocation.
+pub type Arguments = SmallVec<[Bytes; 3]>;
+
 /// One parsed request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Parsed {
     /// The arguments of a command, starting with its name; never empty.
-    Arguments(Vec<Bytes>),
+    Arguments(Arguments),
     /// A command that exceeds a raftcache limit; its arguments were dropped.
     Refused(OverLimit),
 }
@@ -118,7 +124,7 @@ pub struct Parser {
     /// Length of the next argument, once that was read.
     length: Option<usize>,
     /// The arguments read so far. Invariant: empty between requests and while a request is refused.
-    arguments: Vec<Bytes>,
+    arguments: Arguments,
     /// Bytes of `arguments`, plus `length`. Invariant: at most `request_max`.
     bytes: usize,
     /// Why the current request is skipped.
@@ -142,7 +148,7 @@ impl Parser {
             limits,
             missing: 0,
             length: None,
-            arguments: Vec::new(),
+            arguments: Arguments::new(),
             bytes: 0,
             refused: None,
             skip_bytes: 0,
@@ -209,6 +215,9 @@ impl Parser {
                 self.refuse(OverLimit::ArgumentCount { count });
             }
             self.missing = count;
+            if count > self.arguments.inline_size() {
+                self.arguments.reserve_exact(count.min(ARGUMENTS_RESERVED_MAX));
+            }
         }
         Ok(Progress::Complete(()))
     }
@@ -254,7 +263,7 @@ impl Parser {
 
     /// Drops the arguments of the current request.
     fn refuse(&mut self, refusal: OverLimit) {
-        (self.arguments, self.bytes) = (Vec::new(), 0);
+        (self.arguments, self.bytes) = (Arguments::new(), 0);
         self.refused = Some(refusal);
     }
 
@@ -362,7 +371,7 @@ impl Parser {
             count if count > self.limits.arguments_max => {
                 Parsed::Refused(OverLimit::ArgumentCount { count })
             }
-            _ => Parsed::Arguments(words),
+            _ => Parsed::Arguments(words.into()),
         }
     }
 }

@@ -10,13 +10,13 @@ use crate::front::resp::parts::{Part, StepBatch};
 use crate::front::resp::pending::missing_result;
 use crate::front::resp::reply_sink::ReplySink;
 use crate::reply_budget::ReplyBudget;
-use crate::runtime::clock::Instant;
 use crate::service::{Execute, Multi, Operation, Response};
 
 impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
     /// Executes the batched steps and encodes the replies. Each part gets a new deadline unless it continues a
     /// command, so a command has one deadline however many parts it takes.
     pub(super) async fn flush(&mut self) {
+        self.session.end_burst();
         let steps = std::mem::take(&mut self.steps);
         let mut work = StepBatch::new(steps, self.queue.iter().map(|queued| queued.reply.steps()));
         let limits = &self.resp.front.limits;
@@ -33,16 +33,16 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
                 self.drain(output_bytes_max).await;
                 deadline = None;
             }
-            let until: Instant =
-                deadline.filter(|_| part.continues).unwrap_or_else(|| self.call().deadline);
+            deadline = deadline.filter(|_| part.continues);
             let (budget, is_alone) = self.budget_of(&part, &work);
             let count = part.steps.len();
             let operation = self.join_steps(std::mem::take(&mut part.steps));
-            let results = step_results(self.execute_until(operation, until, &budget).await, count);
+            let results =
+                step_results(self.execute_until(operation, &mut deadline, &budget).await, count);
             let left_out = work.record(&part, results);
             self.resize_parts(&part, left_out.is_none());
-            deadline = left_out.is_none().then_some(until);
             if let Some(error) = left_out {
+                deadline = None;
                 Box::pin(self.prepare_retry(&mut work, (budget, is_alone), &error)).await;
             }
         }
@@ -94,18 +94,12 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
     /// Encodes the finished replies at the front of the queue.
     fn encode_ready(&mut self, work: &mut StepBatch) {
         while let Some(queued) = self.queue.front() {
-            let results = match queued.reply.steps() {
-                0 => Vec::new(),
-                _ => match work.take_first() {
-                    Some(results) => results,
-                    None => break,
-                },
-            };
+            let Some(mut results) = work.take_first(queued.reply.steps()) else { break };
             let Some(QueuedReply { reply, protocol, silent, command }) = self.queue.pop_front()
             else {
                 break;
             };
-            let value = reply.render(&mut results.into_iter());
+            let value = reply.render(&mut results);
             if !command.is_empty() && matches!(value, RespValue::Error(_)) {
                 self.session.usage.of(command).failed += 1;
             }
@@ -113,8 +107,13 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
                 self.sink.put(value, protocol);
             }
         }
-        if let Some(held) = &self.held {
-            held.resize(work.held_bytes());
+        self.sink.charge();
+        match (&self.held, work.held_bytes()) {
+            (Some(held), bytes) => held.resize(bytes),
+            (None, 0) => {}
+            (None, bytes) => {
+                self.held = self.activity.map(|activity| activity.replies().hold(bytes))
+            }
         }
     }
 

@@ -34,8 +34,8 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
     pub(super) async fn execute(&mut self, operation: Operation) -> Result<Response, Error> {
         let budget = self.reply_budget(usize::MAX);
         if self.sink.len() > 0 {
-            let (again, deadline) = (operation.clone(), self.call().deadline);
-            match self.execute_until(operation, deadline, &budget).await {
+            let again = operation.clone();
+            match self.execute_until(operation, &mut None, &budget).await {
                 Err(error) if is_over_budget(&error) => {
                     self.drain(0).await;
                 }
@@ -51,22 +51,23 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         operation: Operation,
         budget: &ReplyBudget,
     ) -> Result<Response, Error> {
-        let deadline = self.call().deadline;
-        let done = self.execute_until(operation, deadline, budget).await;
+        let done = self.execute_until(operation, &mut None, budget).await;
         done.inspect_err(|error| budget.refused(error))
     }
 
+    /// Sets `deadline` if there is none yet.
     pub(super) async fn execute_until(
         &mut self,
         operation: Operation,
-        deadline: Instant,
+        deadline: &mut Option<Instant>,
         budget: &ReplyBudget,
     ) -> Result<Response, Error> {
         self.session.login.check_not_outdated(&*self.resp.front.service)?;
         let kind = operation.kind();
         let authorization = Authorization::Checked(self.session.login.user());
         let client = Some(&*self.session.registration.client as _);
-        let call = Call { deadline, authorization, client, ..self.call() };
+        let mut call = Call { authorization, client, ..self.call() };
+        call.deadline = *deadline.get_or_insert(call.deadline);
         // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
         let run = std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
         let result = self.sink.write_during(run).await;

@@ -161,7 +161,7 @@ pub fn commands() -> Target {
         let mut requests = Vec::new();
         while let Ok(Some(request)) = parser.next(&mut held) {
             if let Parsed::Arguments(words) = request {
-                requests.push(words);
+                requests.push(words.to_vec());
             }
             if requests.len() == REQUESTS_MAX {
                 break;

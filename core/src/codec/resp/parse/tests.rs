@@ -147,7 +147,7 @@ proptest! {
         }
         let expected =
             all.into_iter().map(|r| r.into_iter().map(Bytes::from).collect());
-        let expected: Vec<Parsed> = expected.map(Parsed::Arguments).collect();
+        let expected: Vec<Parsed> = expected.map(|words: Vec<_>| Parsed::Arguments(words.into())).collect();
         prop_assert_eq!(parse(&bytes, step), Ok(expected));
     }
 
