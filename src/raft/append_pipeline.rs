@@ -1,7 +1,7 @@
 //! One append stream to a follower: several requests in flight, answered in order.
 
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, select};
@@ -9,23 +9,16 @@ use futures_util::stream::{BoxStream, FuturesOrdered};
 use futures_util::{Stream, StreamExt};
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use tokio::time::{Sleep, sleep_until, timeout_at};
 
 use super::entry_codec::entry_bytes;
 use super::network::{PeerNetwork, Rpc};
+use super::spare::AppendPause;
 use super::state_machine::StateMachine;
 use super::types::{LogId, TypeConfig};
-use crate::runtime::clock::{Instant, now};
+use crate::runtime::clock::now;
 
-/// A commit index that advanced waits this long for entries to travel with. openraft asks for an
-/// append of its own for it as soon as the stream is polled, which would double the frames of a
-/// busy group; followers need it only for stale reads.
-const COMMIT_WAIT: Duration = Duration::from_millis(10);
-
-/// A follower that answered when the entry was committed already is not needed for the majority. Its next append waits
-/// this long and carries all entries since: an append costs both nodes the same however many it holds. If another
-/// follower fails, a write waits this much longer, once (docs/adr/0009).
-const SPARE_WAIT: Duration = Duration::from_millis(5);
-/// Only after an append of at most so many bytes and entries: a follower that catches up never waits.
+/// A spare follower pauses only after an append of at most so many bytes and entries: one that catches up never does.
 const SPARE_BYTES_MAX: u64 = 32 * 1024;
 const SPARE_ENTRIES_MAX: usize = 64;
 
@@ -45,10 +38,13 @@ pub(super) struct AppendPipeline<'s, S, M> {
     soft_ttl: Duration,
     /// Newest log id that the follower confirmed on this stream.
     matched: Option<LogId>,
-    /// Last index sent. The stream waits for later entries before it polls openraft again (`COMMIT_WAIT`).
+    /// Last index sent. The stream waits for later entries, or `commit_due`, before it polls openraft again.
     idle_after: Option<u64>,
-    /// See `SPARE_WAIT`.
-    spare_until: Option<Instant>,
+    /// Until then a commit index waits for entries to travel with. openraft would send it alone, which doubles the
+    /// frames; followers need it only for stale reads. Reused, because a new timer can cost a system call.
+    commit_due: Pin<Box<Sleep>>,
+    pause: Option<AppendPause>,
+    skips_pause: bool,
 }
 
 impl<'s, S, M> AppendPipeline<'s, S, M>
@@ -65,7 +61,9 @@ where
             soft_ttl,
             matched: None,
             idle_after: None,
-            spare_until: None,
+            commit_due: Box::pin(sleep_until(now())),
+            pause: None,
+            skips_pause: false,
         }
     }
 
@@ -74,9 +72,7 @@ where
         let stream = futures_util::stream::unfold(Some(self), |state| async move {
             let mut pipeline = state?;
             let sent = pipeline.next().await?;
-            let is_spare = sent.is_small && sent.last <= pipeline.network.context.log.committed();
-            pipeline.spare_until =
-                is_spare.then(|| pipeline.spare_until.unwrap_or_else(|| now() + SPARE_WAIT));
+            pipeline.pause_if_spare(&sent);
             let checked = pipeline.check_response(&sent);
             let response = match checked.and(sent.response) {
                 Ok(response) => response,
@@ -93,11 +89,28 @@ where
         stream.boxed()
     }
 
+    fn pause_if_spare(&mut self, sent: &AppendOutcome) {
+        let (Some(last), Ok(AppendEntriesResponse::Success)) = (sent.last, &sent.response) else {
+            self.pause = None;
+            return;
+        };
+        let spares = &self.network.context.spares;
+        let is_spare = sent.last != sent.prev && spares.on_matched(self.network.target, last);
+        if std::mem::take(&mut self.skips_pause) || !is_spare || !sent.is_small {
+            self.pause = None;
+        } else if self.pause.is_none() && self.network.has_log_time() {
+            self.pause = Some(spares.pause(last.index));
+        }
+    }
+
     fn push(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|e| e.log_id).or(prev);
         // Heartbeats, and commit indices that waited, need no wait after them.
         self.idle_after = request.entries.last().map(|entry| entry.log_id.index);
+        if self.idle_after.is_some() {
+            self.commit_due.as_mut().reset(now() + self.network.context.spares.lag_max());
+        }
         let is_small = (1..=SPARE_ENTRIES_MAX).contains(&request.entries.len())
             && request.entries.iter().map(entry_bytes).sum::<u64>() <= SPARE_BYTES_MAX;
         let response = self.network.send_append(&request, self.soft_ttl);
@@ -123,14 +136,13 @@ where
         Ok(())
     }
 
-    /// Waits until there are entries after `sent`, at most `COMMIT_WAIT`; an answer comes first.
+    /// Waits until there are entries after `sent`, at most until `commit_due`; an answer comes first.
     async fn wait_for_entries(&mut self, sent: u64) -> Option<AppendOutcome> {
         let log = &self.network.context.log;
         let entries = pin!(log.reaches_past(sent));
-        let more = pin!(tokio::time::timeout(COMMIT_WAIT, entries));
+        let more = select(entries, self.commit_due.as_mut());
         if self.in_flight.is_empty() {
-            // Elapsed or not: the stream is asked now.
-            let _ = more.await;
+            more.await;
             return None;
         }
         match select(self.in_flight.next(), more).await {
@@ -141,12 +153,15 @@ where
 
     /// Next answer; `None` when the input has ended and everything is answered.
     async fn next(&mut self) -> Option<AppendOutcome> {
-        if let Some(until) = self.spare_until {
-            if let Ok(Some(sent)) = tokio::time::timeout_at(until, self.in_flight.next()).await {
+        while let Some(pause) = &mut self.pause {
+            if let Ok(Some(sent)) = timeout_at(pause.check_at, self.in_flight.next()).await {
                 return Some(sent);
             }
-            tokio::time::sleep_until(until).await;
-            self.spare_until = None;
+            sleep_until(pause.check_at).await;
+            if !self.network.context.spares.extend(pause) {
+                self.skips_pause = pause.ends_in_contest;
+                self.pause = None;
+            }
         }
         loop {
             let has_capacity = self.in_flight.len() < self.network.context.appends_in_flight.max(1);

@@ -36,6 +36,11 @@ impl EntryTimer {
         indexes.for_each(|index| flushed[index as usize % ENTRIES_KEPT] = Some((index, at)));
     }
 
+    /// Whether one of the latest entries waits for no flush. Only a hint: it does not see truncations.
+    pub fn is_flushed(&self, index: u64) -> bool {
+        !self.is_durable || find(&self.flushed, index).is_some()
+    }
+
     pub fn on_applied(&self, index: u64, began: Instant, ended: Instant) {
         self.applied.lock()[index as usize % ENTRIES_KEPT] = Some((index, (began, ended)));
     }

@@ -40,6 +40,7 @@ mod snapshot_install;
 mod snapshot_meta;
 mod snapshot_receive;
 mod snapshot_send;
+mod spare;
 pub mod state_machine;
 mod state_store;
 pub mod stored_formats;

@@ -40,6 +40,7 @@ use super::send_rate::SendRate;
 use super::settings::RaftSettings;
 use super::snapshot_data::{SnapshotData, SnapshotOf, stored_file};
 use super::snapshot_send::send_snapshot;
+use super::spare::Spares;
 use super::state_machine::StateMachine;
 use super::types::{LogId, ReplicaNode, TypeConfig, Vote, first_log_id, term_of};
 use crate::runtime::clock::{Instant, now};
@@ -72,6 +73,7 @@ pub struct NetworkContext {
     /// Lists followers whose log is shorter than what they acknowledged.
     lost: LostReplicas,
     pub(super) quorum: Arc<QuorumTracker>,
+    pub(super) spares: Arc<Spares>,
     /// Held for moments.
     followers: Arc<Mutex<BTreeMap<ReplicaId, Arc<FollowerLock>>>>,
     /// Shortest promise of this replica and of any follower that answered, milliseconds. Never grows: a follower's
@@ -89,6 +91,7 @@ struct FollowerState {
     clock: LifeClock,
     /// The follower would rather not lead.
     reluctant: bool,
+    has_log_time: bool,
     /// It did not answer the last heartbeat in time. As a leader it might hear nobody in time either.
     missed_heartbeat: bool,
     /// Its log is shorter than what it acknowledged. Stays: its id is lost.
@@ -163,7 +166,7 @@ impl FollowerState {
 
 impl NetworkContext {
     pub(super) fn new(
-        LogKey { group, replica: own }: LogKey,
+        key: LogKey,
         (transport, send_rate): (SharedTransport, SendRate),
         files: Arc<SnapshotFiles>,
         digests: Arc<Digests>,
@@ -172,8 +175,9 @@ impl NetworkContext {
         (lost, clock, settings): (LostReplicas, Arc<LogClock>, &RaftSettings),
     ) -> Self {
         NetworkContext {
-            own,
-            group,
+            own: key.replica,
+            group: key.group,
+            spares: Arc::new(Spares::new(key, log.clone(), Arc::clone(&clock))),
             transport,
             files,
             send_rate,
@@ -303,7 +307,7 @@ impl<M: StateMachine> RaftNetworkFactory<TypeConfig> for NetworkFactory<M> {
 pub struct PeerNetwork<M> {
     pub(super) context: NetworkContext,
     node: NodeId,
-    target: ReplicaId,
+    pub(super) target: ReplicaId,
     follower: Arc<FollowerLock>,
     machine: PhantomData<fn() -> M>,
 }
@@ -339,6 +343,11 @@ impl<M: StateMachine> PeerNetwork<M> {
             )
             .await
             .map_err(|e| unreachable_peer(&e))
+    }
+
+    /// Whether the follower's last answer had an estimate of log time. Without one, a failover takes longer.
+    pub(super) fn has_log_time(&self) -> bool {
+        self.follower.lock().has_log_time
     }
 
     /// The extra fields of an append of the leader of `term`.
@@ -444,6 +453,7 @@ impl<M: StateMachine> PeerNetwork<M> {
                 state.unanswered = None;
                 state.update_clock(answer.clock);
                 state.reluctant = answer.reluctant;
+                state.has_log_time = answer.estimate_us.is_some();
                 state.shortened |= answer.shortened || lacks;
                 if !state.shortened {
                     // Before the acknowledgement counts.
@@ -564,6 +574,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
             let error = io::Error::other("not implemented");
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }
+        self.context.spares.on_hand_over(request.from_leader().leader_id.term);
         let bytes =
             self.call(FrameKind::TransferLeader, encode(&request), option.soft_ttl()).await?;
         decode(&bytes, "transfer response").map_err(|e| malformed(&e))

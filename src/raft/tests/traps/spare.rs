@@ -55,3 +55,41 @@ async fn a_spare_follower_gets_entries_together_and_at_once_when_it_is_needed() 
     cluster.network.heal();
     cluster.wait_equal().await;
 }
+
+/// The leader reads both answers before openraft counts either.
+#[tokio::test(start_paused = true)]
+async fn one_of_two_equally_fast_followers_is_spare_and_no_write_waits_for_it() {
+    let cluster = Cluster::with(Options::default()).await;
+    let (leader, group) = cluster.leader(&[]).await;
+    cluster.network.set_delay(Duration::from_micros(100)..Duration::from_micros(101));
+    put(&group, "k", "v").await.unwrap();
+    let sent_to = |to| cluster.wires[&leader].calls(to, FrameKind::Append).calls;
+    let sent = || cluster.others(leader).into_iter().map(sent_to).sum::<u64>();
+    let before = sent();
+    for _ in 0..OPERATIONS {
+        let began = now();
+        put(&group, "k", "v").await.unwrap();
+        assert!(began.elapsed() < Duration::from_millis(5), "{:?}", began.elapsed());
+    }
+    assert!(sent() - before < OPERATIONS * 14 / 10, "{} appends", sent() - before);
+    cluster.wait_equal().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_follower_delays_a_write_by_two_checks_at_any_moment_of_a_pause() {
+    for writes in 4..16 {
+        let cluster = Cluster::with(Options::default()).await;
+        let (leader, group) = cluster.leader(&[]).await;
+        let [near, far] = cluster.others(leader)[..] else { panic!("two followers") };
+        cluster.network.set_delay(Duration::from_micros(100)..Duration::from_micros(200));
+        cluster.network.set_slow(far, Duration::from_millis(1)..Duration::from_micros(1_500));
+        for _ in 0..writes {
+            put(&group, "k", "v").await.unwrap();
+        }
+        cluster.network.cut(near, leader);
+        let began = now();
+        put(&group, "k", "last").await.unwrap();
+        // Two checks and a round trip.
+        assert!(began.elapsed() <= Duration::from_millis(17), "{writes}: {:?}", began.elapsed());
+    }
+}
