@@ -5,6 +5,7 @@
 
 mod crowd;
 mod raw;
+mod resident;
 mod slow;
 mod storm;
 mod untaken;
