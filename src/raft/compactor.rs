@@ -29,6 +29,9 @@ const FAILED_BUILD_PAUSE: Duration = Duration::from_secs(2);
 
 /// See `kept`.
 const PURGE_STEP_BYTES: u64 = 256 * 1024;
+/// A trim frees so many entries at a time, and then lets the group work. After an outage it frees a whole budget.
+const TRIM_STEP_ENTRIES: usize = 2_048;
+const TRIM_STEP_PAUSE: Duration = Duration::from_millis(1);
 /// Longest time between two checks of the log's size.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -90,9 +93,10 @@ fn trim_points<M: StateMachine>(
     })
 }
 
-/// Purges a log in memory up to `index`, which is applied.
+/// Purges a log in memory from `purged` up to `index`, which is applied.
 async fn trim<M: StateMachine>(
     raft: &Raft<TypeConfig, StateStore<M>>,
+    purged: u64,
     index: u64,
     builds: &BuildStatus,
 ) -> Result<(), Fatal<TypeConfig>> {
@@ -101,6 +105,10 @@ async fn trim<M: StateMachine>(
         raft.trigger().snapshot().await?;
         // openraft never purges past its snapshot, should none come.
         snapshot_past(raft, Some(index), builds).await;
+    }
+    for step in (purged..index).step_by(TRIM_STEP_ENTRIES).skip(1) {
+        raft.trigger().purge_log(step).await?;
+        tokio::time::sleep(TRIM_STEP_PAUSE).await;
     }
     raft.trigger().purge_log(index).await
 }
@@ -131,7 +139,7 @@ pub async fn run<M: StateMachine>(
         };
         // In this task, because openraft drops the trigger of a snapshot while it builds another.
         if let Some(index) = trim_point.filter(|index| *index > log.purged_index())
-            && trim(&raft, index, &builds).await.is_err()
+            && trim(&raft, log.purged_index(), index, &builds).await.is_err()
         {
             return;
         }
@@ -207,7 +215,31 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::super::settings::RaftSettings;
+    use super::*;
     use crate::raft::tests::kit::{Cluster, Options, put};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_log_of_an_outage_is_trimmed_in_steps() {
+        let cluster = Cluster::with(Options::default()).await;
+        let (node, leader) = cluster.leader(&[]).await;
+        cluster.isolate(cluster.others(node)[0]);
+        let step = TRIM_STEP_ENTRIES as u64;
+        for _ in 0..step + 500 {
+            put(&leader, "key", &"v".repeat(1 << 10)).await.unwrap();
+        }
+        tokio::time::sleep(5 * POLL_INTERVAL).await;
+        let bytes = || leader.replica().progress().log_bytes;
+        let whole = bytes();
+        cluster.network.heal();
+        let first = async {
+            while bytes() >= whole {
+                tokio::time::sleep(TRIM_STEP_PAUSE).await;
+            }
+        };
+        tokio::time::timeout(60 * POLL_INTERVAL, first).await.unwrap();
+        assert!(bytes() >= 500 << 10, "{} of {whole} bytes remain", bytes());
+        cluster.until("the rest is trimmed", |_| bytes() <= 256 << 10).await;
+    }
 
     /// A snapshot writes the whole shard, and competes with the log for the disk.
     #[tokio::test(start_paused = true)]

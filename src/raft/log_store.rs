@@ -186,9 +186,18 @@ impl LogStore {
         self.shared.shrank.notified().await;
     }
 
-    /// Highest index to purge so that at most `bytes_max` bytes of entries remain.
+    /// Highest index to purge so that at most `bytes_max` bytes of entries remain. Searches from the nearer end,
+    /// because a log can hold millions of entries and appends wait for the lock.
     pub fn purge_candidate(&self, bytes_max: u64) -> Option<u64> {
         let state = self.shared.state.lock();
+        if bytes_max < state.bytes / 2 {
+            let mut kept = 0;
+            let last = state.entries.iter().rfind(|entry| {
+                kept += entry_bytes(entry);
+                kept > bytes_max
+            });
+            return last.map(|entry| entry.log_id.index);
+        }
         let (mut kept, mut last) = (state.bytes, None);
         for entry in &state.entries {
             if kept <= bytes_max {
@@ -413,5 +422,26 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // Not awaited: entries that a crash brings back are covered by the snapshot, which is on the disk.
         self.submit_unawaited(purge_to(id));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::EntryPayload;
+    use raftcache_core::types::{GroupId, ReplicaId};
+
+    use super::*;
+    use crate::raft::types::log_id;
+
+    #[tokio::test]
+    async fn a_purge_keeps_as_many_entries_as_fit() {
+        let key = LogKey { group: GroupId(1), replica: ReplicaId(1) };
+        let mut log = LogStore::open(key, None, Recovered::default()).unwrap();
+        let blank = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };
+        log.append((0..10).map(blank), IOFlushed::noop()).await.unwrap();
+        let size = entry_bytes(&blank(0));
+        for bytes_max in 0..12 * size {
+            assert_eq!(log.purge_candidate(bytes_max), 9u64.checked_sub(bytes_max / size));
+        }
     }
 }
