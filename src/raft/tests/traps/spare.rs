@@ -93,3 +93,30 @@ async fn a_stalled_follower_delays_a_write_by_two_checks_at_any_moment_of_a_paus
         assert!(began.elapsed() <= Duration::from_millis(17), "{writes}: {:?}", began.elapsed());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_hand_over_ends_the_pause_of_the_successor() {
+    for writes in 4..16 {
+        let cluster = Cluster::with(Options::default()).await;
+        let (leader, group) = cluster.leader(&[]).await;
+        let far = cluster.others(leader)[1];
+        cluster.network.set_delay(Duration::from_micros(100)..Duration::from_micros(200));
+        cluster.network.set_slow(far, Duration::from_millis(1)..Duration::from_micros(1_500));
+        put(&group, "k", "v").await.unwrap();
+        cluster.wait_equal().await;
+        for _ in 0..writes {
+            put(&group, "k", "v").await.unwrap();
+        }
+        let (old, new) = (group.replica(), cluster.groups[&far].replica());
+        let last = old.progress().last_index;
+        let after_a_check = async {
+            tokio::time::sleep(Duration::from_millis(12)).await;
+            new.progress().last_index
+        };
+        let hand_over = old.hand_over_to(Some(new.key().replica), soon());
+        let (handed, held) = futures_util::future::join(hand_over, after_a_check).await;
+        handed.unwrap();
+        assert!(held >= last, "{writes}: {held} of {last}");
+        assert_eq!(cluster.leader(&[leader]).await.0, far);
+    }
+}
