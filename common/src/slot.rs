@@ -24,8 +24,9 @@ impl fmt::Debug for Slot {
 
 const POLYNOMIAL: u16 = 0x1021;
 
-/// `TABLES[n][byte]` is the CRC of `byte` followed by `n` zero bytes, so that four bytes take one step.
-static TABLES: [[u16; 256]; 4] = [table(0), table(1), table(2), table(3)];
+/// `TABLES[n][byte]` is the CRC of `byte` followed by `n` zero bytes, so that eight bytes take one step.
+static TABLES: [[u16; 256]; 8] =
+    [table(0), table(1), table(2), table(3), table(4), table(5), table(6), table(7)];
 
 const fn table(zero_bytes: u32) -> [u16; 256] {
     let mut table = [0u16; 256];
@@ -47,7 +48,12 @@ const fn table(zero_bytes: u32) -> [u16; 256] {
 pub fn crc16(mut bytes: &[u8]) -> u16 {
     let of = |table: usize, byte: u8| TABLES[table][usize::from(byte)];
     let mut crc = 0u16;
-    while let [a, b, c, d, rest @ ..] = bytes {
+    while let [a, b, c, d, e, f, g, h, rest @ ..] = bytes {
+        let later = of(5, *c) ^ of(4, *d) ^ of(3, *e) ^ of(2, *f) ^ of(1, *g) ^ of(0, *h);
+        crc = of(7, (crc >> 8) as u8 ^ *a) ^ of(6, crc as u8 ^ *b) ^ later;
+        bytes = rest;
+    }
+    if let [a, b, c, d, rest @ ..] = bytes {
         crc = of(3, (crc >> 8) as u8 ^ *a) ^ of(2, crc as u8 ^ *b) ^ of(1, *c) ^ of(0, *d);
         bytes = rest;
     }
