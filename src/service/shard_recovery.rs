@@ -163,10 +163,12 @@ impl<G: LocalGroup> Inner<G> {
                 && entry.is_alive(survivor.log_time_ms)
                 && lost.contains(slot_of(entry.key()))
         };
-        let entries: Vec<EntryRef<'_>> = survivor.machine.entries().filter(is_restored).collect();
+        let restored = survivor.machine.entries().filter(is_restored);
+        let entries: Vec<(&[u8], u64)> =
+            restored.map(|entry| (entry.key(), entry.bytes())).collect();
         let mut slot_bytes = vec![0; usize::from(SLOTS)];
-        for entry in &entries {
-            slot_bytes[usize::from(slot_of(entry.key()).0)] += entry.bytes();
+        for (key, bytes) in &entries {
+            slot_bytes[usize::from(slot_of(key).0)] += *bytes;
         }
         if self.check_import(&slot_bytes).await.shortage.is_none() {
             return Ok(());
@@ -174,10 +176,9 @@ impl<G: LocalGroup> Inner<G> {
         // Keys written since the loss need no further capacity.
         for entries in entries.chunks(PORTION.writes_max) {
             let keys: Vec<Bytes> =
-                entries.iter().map(|entry| Bytes::copy_from_slice(entry.key())).collect();
-            for (entry, exists) in entries.iter().zip(self.exist(&keys, deadline).await?) {
-                slot_bytes[usize::from(slot_of(entry.key()).0)] -=
-                    u64::from(exists) * entry.bytes();
+                entries.iter().map(|(key, _)| Bytes::copy_from_slice(key)).collect();
+            for ((key, bytes), exists) in entries.iter().zip(self.exist(&keys, deadline).await?) {
+                slot_bytes[usize::from(slot_of(key).0)] -= u64::from(exists) * *bytes;
             }
         }
         self.check_import(&slot_bytes)
