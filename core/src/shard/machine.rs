@@ -316,7 +316,13 @@ impl Machine {
             }
             RetryStatus::New => {}
         }
-        let reply = self.execute(&write.command, version);
+        // The most frequent writes do not compute their slots again.
+        let is_owned = slots.as_slice().iter().all(|slot| self.ownership.owned().contains(*slot));
+        let reply = match &write.command {
+            Command::Set(set) if is_owned => self.set_owned(set, version),
+            Command::Transaction(steps) if is_owned => self.transaction_owned(steps, version),
+            command => self.execute(command, version),
+        };
         // A refusal that may pass later is not remembered. Nothing was applied, so a retry must run: after the slot
         // has arrived, at its new owner, or once a lock fits.
         let later = Refusal::is_transient;

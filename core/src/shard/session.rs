@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use smallvec::SmallVec;
+
 use super::digest::fold;
 use crate::types::limits::{MIGRATION_REPLY_BYTES_MAX, SESSION_REPLIES_MAX};
 use crate::types::slot::slot_of;
@@ -38,14 +40,15 @@ impl Slots {
     }
 
     /// An empty iterator gives `All`.
-    pub fn from_slots(slots: impl Iterator<Item = Slot>) -> Self {
-        let mut slots: Vec<Slot> = slots.collect();
+    pub fn from_slots(unsorted: impl Iterator<Item = Slot>) -> Self {
+        let mut slots = SmallVec::<[Slot; 64]>::new();
+        unsorted.for_each(|slot| slots.push(slot));
         slots.sort_unstable();
         slots.dedup();
         match slots[..] {
             [] => Slots::All,
             [slot] => Slots::One(slot),
-            _ => Slots::Many(slots.into()),
+            _ => Slots::Many(slots[..].into()),
         }
     }
 

@@ -34,6 +34,8 @@ use crate::types::{IdempotencyKey, Refusal, Reply};
 
 /// Sessions dropped for idleness by one log entry.
 const EXPIRE_STEP: usize = 64;
+/// A larger buffer for encoding replies is freed after use.
+const ENCODED_BYTES_KEPT: usize = 4096;
 
 // Many sessions of the largest size fit: a transaction names at most two keys a step, and as many watches.
 const _: () = assert!(
@@ -61,44 +63,57 @@ pub struct Sessions {
     /// known here: the source may have dropped its part of that session.
     inherited_forgotten_ms: u64,
     totals: Totals,
+    /// The only session whose `Session::digest` may change; it need not exist. `totals` leaves that digest out, so a
+    /// run of writes in one session never computes it.
+    open: u128,
 }
 
 /// Sums over all sessions.
 #[derive(Debug, Default)]
 struct Totals {
-    /// Wrapping sum of `Session::digest` over the sessions and `of_reply` over their replies.
+    /// Wrapping sum of `Session::digest` over all sessions but the open one, and of `of_reply` over all replies.
     digest: u64,
     /// Of `Session::bytes`.
     bytes: usize,
-    /// Replies that carry values, oldest first: session and name by the version of the write.
-    heavy: BTreeMap<u64, (u128, (u64, u16))>,
+    /// Replies that carry values, oldest first: by the version of the write.
+    heavy: BTreeMap<u64, HeavyReply>,
     /// Invariant: the sum of `weight` over them, at most `SESSION_REPLY_BYTES_MAX`.
     heavy_bytes: usize,
+    /// The buffer of `of_reply`, kept for its capacity.
+    encoded: BytesMut,
+}
+
+/// Where a reply that carries values is, and what it adds to the sums.
+#[derive(Debug)]
+struct HeavyReply {
+    session: u128,
+    name: (u64, u16),
+    digest: u64,
+    weight: usize,
 }
 
 impl Totals {
     fn add(&mut self, id: u128, remembered: &RememberedReply, version: Option<u64>) {
-        self.digest = self.digest.wrapping_add(of_reply(id, remembered, version));
+        let digest = of_reply(id, remembered, version, &mut self.encoded);
+        self.digest = self.digest.wrapping_add(digest);
         if let Some(version) = version {
-            let other = self.heavy.insert(version, (id, remembered.name()));
+            let (name, weight) = (remembered.name(), weight(&remembered.reply));
+            let other =
+                self.heavy.insert(version, HeavyReply { session: id, name, digest, weight });
             assert!(other.is_none(), "a version is of one write");
-            self.heavy_bytes += weight(&remembered.reply);
+            self.heavy_bytes += weight;
         }
     }
 
     fn subtract(&mut self, id: u128, remembered: &RememberedReply, version: Option<u64>) {
-        self.digest = self.digest.wrapping_sub(of_reply(id, remembered, version));
-        if let Some(version) = version {
-            let removed = self.heavy.remove(&version);
-            assert!(removed.is_some(), "every heavy reply is kept here");
-            self.heavy_bytes -= weight(&remembered.reply);
-        }
-    }
-
-    /// Updates the sums after a session changed; `before` is its earlier digest and logical bytes.
-    fn changed(&mut self, before: (u64, usize), id: u128, session: &Session) {
-        self.digest = self.digest.wrapping_sub(before.0).wrapping_add(session.digest(id));
-        self.bytes = self.bytes - before.1 + session.bytes();
+        let digest = if let Some(version) = version {
+            let heavy = self.heavy.remove(&version).expect("every heavy reply is kept here");
+            self.heavy_bytes -= heavy.weight;
+            heavy.digest
+        } else {
+            of_reply(id, remembered, None, &mut self.encoded)
+        };
+        self.digest = self.digest.wrapping_sub(digest);
     }
 }
 
@@ -134,6 +149,7 @@ impl Sessions {
             forgotten_ms: 0,
             inherited_forgotten_ms: 0,
             totals: Totals::default(),
+            open: 0,
         }
     }
 
@@ -162,7 +178,33 @@ impl Sessions {
 
     /// Hash of all state that decides a later reply: the replies, the forgotten ages, and the order of use.
     pub fn digest(&self) -> u64 {
-        fold(&[self.totals.digest, self.forgotten_ms, self.inherited_forgotten_ms])
+        let sum = self.totals.digest.wrapping_add(self.digest_of(self.open));
+        fold(&[sum, self.forgotten_ms, self.inherited_forgotten_ms])
+    }
+
+    fn digest_of(&self, id: u128) -> u64 {
+        self.sessions.peek(&id).map_or(0, |session| session.digest(id))
+    }
+
+    /// Called before a session is added, changed or dropped.
+    #[inline]
+    fn open(&mut self, id: u128) {
+        if self.open != id {
+            let sum = self.totals.digest.wrapping_add(self.digest_of(self.open));
+            (self.totals.digest, self.open) = (sum.wrapping_sub(self.digest_of(id)), id);
+        }
+    }
+
+    /// Opens a session, which may be new, as the most recent one. The caller adds its bytes to the totals again.
+    fn begin_change(&mut self, id: u128) -> (&mut Session, &mut Totals) {
+        self.open(id);
+        let session = self.sessions.get_or_insert_mut(id, || {
+            let new = Session::new(self.forgotten_ms);
+            self.totals.bytes += new.bytes();
+            Arc::new(new)
+        });
+        self.totals.bytes -= session.bytes();
+        (Arc::make_mut(session), &mut self.totals)
     }
 
     /// Whether its session says that this part of a request, about these slots, was or may have been applied.
@@ -188,11 +230,10 @@ impl Sessions {
     ) -> RetryStatus {
         let id = idempotency_key.id.session;
         let forgotten_ms = (self.forgotten_ms, self.inherited_forgotten_ms);
+        self.open(id);
         let session = self.sessions.get_mut(&id).map(|session| {
-            let before = (session.digest(id), session.bytes());
             let session = Arc::make_mut(session);
             (session.used_version, session.used_age_ms) = (now.version, now.age_ms);
-            self.totals.changed(before, id, session);
             &*session
         });
         status(session, idempotency_key, slots, now.age_ms, forgotten_ms)
@@ -228,24 +269,18 @@ impl Sessions {
         let mut reply = reply.clone();
         // A value that is smaller than its key could keep more memory alive than is counted.
         reply.detach(KEY_BYTES_MAX);
-        let forgotten_ms = self.forgotten_ms;
-        let mut before = None;
-        let new = || Arc::new(Session::new(forgotten_ms));
-        if let Some(session) = self.sessions.peek(&id) {
-            before = Some((session.digest(id), session.bytes()));
-        }
-        let session = Arc::make_mut(self.sessions.get_or_insert_mut(id, new));
+        let (session, totals) = self.begin_change(id);
         (session.used_version, session.used_age_ms) = (now.version, now.age_ms);
         while let Some((dropped, version)) = session.evict_for(sequence) {
-            self.totals.subtract(id, &dropped, version);
+            totals.subtract(id, &dropped, version);
         }
         let remembered = RememberedReply { sequence, part: idempotency_key.part, slots, reply };
         let name = remembered.name();
         if session.remember(remembered, now.version) {
             let remembered = session.reply(name).expect("it was just remembered");
-            self.totals.add(id, remembered, session.heavy_version(name));
+            totals.add(id, remembered, session.heavy_version(name));
         }
-        self.totals.changed(before.unwrap_or_default(), id, session);
+        totals.bytes += session.bytes();
         while self.totals.heavy_bytes > SESSION_REPLY_BYTES_MAX {
             self.forget_oldest_heavy();
         }
@@ -253,7 +288,7 @@ impl Sessions {
 
     /// Replaces the oldest reply that carries values with a refusal.
     fn forget_oldest_heavy(&mut self) {
-        let (&version, &(id, name)) =
+        let (&version, &HeavyReply { session: id, name, .. }) =
             self.totals.heavy.first_key_value().expect("bytes are those of heavy replies");
         let session = self.sessions.peek_mut(&id).expect("heavy replies are of sessions held");
         let session = Arc::make_mut(session);
@@ -285,12 +320,13 @@ impl Sessions {
     }
 
     fn drop_oldest(&mut self) {
-        let Some((id, session)) = self.sessions.pop_lru() else { return };
+        let Some((&id, _)) = self.sessions.peek_lru() else { return };
+        self.open(id);
+        let session = self.sessions.pop(&id).expect("it was just seen");
         self.forgotten_ms = self.forgotten_ms.max(session.used_age_ms.saturating_add(1));
         for remembered in session.replies() {
             self.totals.subtract(id, remembered, session.heavy_version(remembered.name()));
         }
-        self.totals.digest = self.totals.digest.wrapping_sub(session.digest(id));
         self.totals.bytes -= session.bytes();
     }
 
@@ -322,32 +358,29 @@ impl Sessions {
         age_ms: u64,
         mut next_version: impl FnMut() -> u64,
     ) {
-        let forgotten_ms = self.forgotten_ms;
-        let before = self.sessions.peek(&id).map(|session| (session.digest(id), session.bytes()));
-        let new = || Arc::new(Session::new(forgotten_ms));
-        let session = Arc::make_mut(self.sessions.get_or_insert_mut(id, new));
+        let (session, totals) = self.begin_change(id);
         session.forgotten_below = session.forgotten_below.max(part.forgotten_below);
         let below = session.forgotten_below;
         // Lower sequences are forgotten from now on, also if `part` has no reply.
         while session.replies().next().is_some_and(|remembered| remembered.sequence < below)
             && let Some((dropped, version)) = session.evict_for(below)
         {
-            self.totals.subtract(id, &dropped, version);
+            totals.subtract(id, &dropped, version);
         }
         for remembered in part.replies() {
             if session.reply(remembered.name()).is_some() {
                 continue;
             }
             while let Some((dropped, version)) = session.evict_for(remembered.sequence) {
-                self.totals.subtract(id, &dropped, version);
+                totals.subtract(id, &dropped, version);
             }
             if session.remember(remembered.clone(), next_version()) {
                 let (name, heavy) = (remembered.name(), session.heavy_version(remembered.name()));
-                self.totals.add(id, session.reply(name).expect("just remembered"), heavy);
+                totals.add(id, session.reply(name).expect("just remembered"), heavy);
             }
         }
         (session.used_version, session.used_age_ms) = (next_version(), age_ms);
-        self.totals.changed(before.unwrap_or_default(), id, session);
+        totals.bytes += session.bytes();
         while self.totals.heavy_bytes > SESSION_REPLY_BYTES_MAX {
             self.forget_oldest_heavy();
         }
@@ -388,7 +421,8 @@ impl Sessions {
         for remembered in session.replies() {
             self.totals.add(id, remembered, session.heavy_version(remembered.name()));
         }
-        self.totals.changed((0, 0), id, &session);
+        self.open(id);
+        self.totals.bytes += session.bytes();
         self.sessions.put(id, Arc::new(session));
         true
     }
@@ -400,7 +434,12 @@ impl std::fmt::Debug for Sessions {
     }
 }
 
-fn of_reply(id: u128, remembered: &RememberedReply, heavy: Option<u64>) -> u64 {
+fn of_reply(
+    id: u128,
+    remembered: &RememberedReply,
+    heavy: Option<u64>,
+    encoded: &mut BytesMut,
+) -> u64 {
     let (tag, a, b) = match &remembered.reply {
         Reply::Set { version, created } => (1, version.0, u64::from(*created)),
         Reply::Deleted { version } => (2, version.0, 0),
@@ -412,10 +451,13 @@ fn of_reply(id: u128, remembered: &RememberedReply, heavy: Option<u64>) -> u64 {
         Reply::Refused(Refusal::NotOwner { epoch }) => (8, epoch.0, 0),
         Reply::Refused(Refusal::SessionExpired) => (9, 0, 0),
         other => {
-            // Enough for the replies to a short pipeline.
-            let mut bytes = BytesMut::with_capacity(256);
-            put_reply(&mut bytes, other);
-            (10, xxh3_64(&bytes), heavy.unwrap_or(0))
+            encoded.clear();
+            put_reply(encoded, other);
+            let hash = xxh3_64(encoded);
+            if encoded.capacity() > ENCODED_BYTES_KEPT {
+                *encoded = BytesMut::new();
+            }
+            (10, hash, heavy.unwrap_or(0))
         }
     };
     fold(&[id as u64, (id >> 64) as u64, remembered.digest(), tag, a, b])

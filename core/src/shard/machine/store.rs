@@ -19,7 +19,13 @@ const COMPACT_STEP: usize = 16;
 impl Machine {
     /// Finds a key that is alive; one that has expired is reaped on the way (INV-4).
     pub(super) fn find_alive(&mut self, key: &[u8]) -> Option<EntryId> {
-        let id = self.keyspace.find(self.keyspace.hash_of(key), key)?;
+        self.find_alive_hashed(self.keyspace.hash_of(key), key)
+    }
+
+    /// As `find_alive`, for a caller that has the key's hash.
+    #[inline]
+    pub(super) fn find_alive_hashed(&mut self, hash: u32, key: &[u8]) -> Option<EntryId> {
+        let id = self.keyspace.find(hash, key)?;
         if self.keyspace.get(id).is_alive(self.log_time_ms) {
             return Some(id);
         }
@@ -255,6 +261,12 @@ impl Machine {
 
     /// As `put`, for a plain entry. A small one needs no allocation.
     pub(super) fn put_parts(&mut self, found: Option<EntryId>, parts: EntryParts<'_>) {
+        self.put_hashed(found, self.keyspace.hash_of(parts.key), parts);
+    }
+
+    /// As `put_parts`, for a caller that has the key's hash.
+    #[inline]
+    pub(super) fn put_hashed(&mut self, found: Option<EntryId>, hash: u32, parts: EntryParts<'_>) {
         if parts.key.len() + parts.value.len() > PACKED_BYTES_MAX {
             return self.put(found, &self.keyspace.make(parts).view());
         }
@@ -262,7 +274,6 @@ impl Machine {
         data.clear();
         data.extend_from_slice(parts.key);
         data.extend_from_slice(parts.value);
-        let hash = self.keyspace.hash_of(parts.key);
         self.put(found, &EntryRef::new(self.keyspace.seed(), hash, parts, &data));
         self.joined = data;
     }

@@ -8,18 +8,27 @@ use crate::types::{Append, Expiry, Refusal, Reply, Set, SetRange, ValueKind, Ver
 
 impl Machine {
     pub(super) fn set(&mut self, set: &Set, version: u64) -> Reply {
-        if let Some(refusal) = self.check_put(&set.key, set.value.data.len()) {
+        match self.not_owned(&set.key) {
+            Some(refusal) => Reply::Refused(refusal),
+            None => self.set_owned(set, version),
+        }
+    }
+
+    /// As `set`, for a key whose slot is known to be owned.
+    pub(in crate::shard::machine) fn set_owned(&mut self, set: &Set, version: u64) -> Reply {
+        if let Some(refusal) = self.too_large(&set.key, set.value.data.len()) {
             return Reply::Refused(refusal);
         }
-        let found = self.find_alive(&set.key);
-        if self.wrong_kind(found) {
+        let hash = self.keyspace.hash_of(&set.key);
+        let found = self.find_alive_hashed(hash, &set.key);
+        let current = found.map(|id| self.keyspace.get(id));
+        if current.is_some_and(|entry| entry.is_lock()) {
             return Reply::Refused(Refusal::WrongKind);
         }
-        let current = found.map(|id| self.keyspace.get(id));
         if !condition_holds(&set.condition, current) {
             return Reply::ConditionFailed { current: current.map(|e| Version(e.version)) };
         }
-        match self.put_set(set, found, version) {
+        match self.put_set(set, hash, found, version) {
             Ok(()) => Reply::Set { version: Version(version), created: found.is_none() },
             Err(refusal) => Reply::Refused(refusal),
         }
@@ -30,7 +39,8 @@ impl Machine {
         if let Some(refusal) = self.check_put(&set.key, set.value.data.len()) {
             return Reply::Refused(refusal);
         }
-        let found = self.find_alive(&set.key);
+        let hash = self.keyspace.hash_of(&set.key);
+        let found = self.find_alive_hashed(hash, &set.key);
         if self.wrong_kind(found) {
             return Reply::Refused(Refusal::WrongKind);
         }
@@ -38,19 +48,26 @@ impl Machine {
         if !condition_holds(&set.condition, found.map(|id| self.keyspace.get(id))) {
             return Reply::NotSwapped { current: old };
         }
-        match self.put_set(set, found, version) {
+        match self.put_set(set, hash, found, version) {
             Ok(()) => Reply::Swapped { version: Version(version), old },
             Err(refusal) => Reply::Refused(refusal),
         }
     }
 
     /// Changes nothing if it is refused.
-    fn put_set(&mut self, set: &Set, found: Option<EntryId>, version: u64) -> Result<(), Refusal> {
-        let current = found.map(|id| self.keyspace.get(id));
-        let kept_ms = match (current, set.expiry) {
-            (Some(entry), _) => entry.deadline_ms,
+    fn put_set(
+        &mut self,
+        set: &Set,
+        hash: u32,
+        found: Option<EntryId>,
+        version: u64,
+    ) -> Result<(), Refusal> {
+        let kept_ms = match (found, set.expiry) {
+            (Some(id), Expiry::Keep | Expiry::KeepOrAfterMs(_)) => {
+                self.keyspace.get(id).deadline_ms
+            }
             (None, Expiry::KeepOrAfterMs(ttl_ms)) => self.deadline_after(Some(ttl_ms)),
-            (None, _) => NEVER,
+            _ => NEVER,
         };
         let deadline_ms = self.deadline(set.expiry, kept_ms)?;
         if deadline_ms <= self.log_time_ms {
@@ -68,7 +85,7 @@ impl Machine {
             deadline_ms,
             version,
         };
-        self.put_parts(found, parts);
+        self.put_hashed(found, hash, parts);
         Ok(())
     }
 

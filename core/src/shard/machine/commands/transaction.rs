@@ -13,14 +13,28 @@ impl Machine {
     /// here, a value is too large to be set, or the steps would block the shard for too long. Aborted if a watched
     /// key has changed.
     pub(super) fn transaction(&mut self, transaction: &Transaction, version: u64) -> Reply {
-        if let Some(reply) = self.check_transaction(transaction) {
+        match transaction.keys().find_map(|key| self.not_owned(key)) {
+            Some(refusal) => Reply::Refused(refusal),
+            None => self.transaction_owned(transaction, version),
+        }
+    }
+
+    /// As `transaction`, if all its slots are known to be owned. No step changes that.
+    pub(in crate::shard::machine) fn transaction_owned(
+        &mut self,
+        transaction: &Transaction,
+        version: u64,
+    ) -> Reply {
+        if let Some(reply) = self.check_owned_transaction(transaction) {
             return reply;
         }
         let mut bytes = 0;
-        let steps = transaction.steps.iter().zip(version..);
-        Reply::Transaction(
-            steps.map(|(step, version)| self.step(step, version, &mut bytes)).collect(),
-        )
+        let replies = transaction.steps.iter().zip(version..).map(|(step, version)| match step {
+            // Its reply carries no value.
+            TransactionStep::Write(Command::Set(set)) => self.set_owned(set, version),
+            step => self.step(step, version, &mut bytes),
+        });
+        Reply::Transaction(replies.collect())
     }
 
     /// The reply of a transaction that is refused or aborted as a whole.
@@ -31,6 +45,10 @@ impl Machine {
         if let Some(refusal) = transaction.keys().find_map(|key| self.not_owned(key)) {
             return Some(Reply::Refused(refusal));
         }
+        self.check_owned_transaction(transaction)
+    }
+
+    fn check_owned_transaction(&mut self, transaction: &Transaction) -> Option<Reply> {
         for (watch, at) in transaction.watches.iter().zip(0..) {
             let found = self.find_alive(&watch.key);
             let of_any = matches!(watch.condition, Condition::IfAbsent | Condition::IfVersion(_));
