@@ -146,16 +146,34 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// The hash of key and value, for digests. At least its low half dates from the entry's creation, so the digest
-    /// of a corrupted entry never matches that of a copy of it.
+    /// The hash of key and value at the entry's creation. So the digest of a corrupted entry never matches that of a
+    /// copy of it.
     #[inline]
     pub fn data_hash(&self) -> u64 {
         match self.hashes {
             Hashes::Known { data, .. } => data,
             Hashes::Packed { seed, data_low } => {
-                hash_data(self.data, self.key_len.into(), seed) >> 32 << 32 | u64::from(data_low)
+                let now = hash_data(self.data, self.key_len.into(), seed);
+                if now as u32 == data_low { now } else { self.hash_before_damage(seed, data_low) }
             }
         }
+    }
+
+    /// Finds the hash that a small entry had before one bit of its value flipped. So the removal of the entry takes
+    /// out of the shard's digest what its creation put in, and the replica is equal to the others again.
+    ///
+    /// # Panics
+    /// On other damage. A leader that went on with a wrong digest would stop its intact followers.
+    #[cold]
+    fn hash_before_damage(self, seed: u64, data_low: u32) -> u64 {
+        let (mut data, key_len) = (self.data.to_vec(), usize::from(self.key_len));
+        let mut hashes = (8 * key_len..8 * data.len()).map(|bit| {
+            data[bit / 8] ^= 1 << (bit % 8);
+            let hash = hash_data(&data, key_len, seed);
+            data[bit / 8] ^= 1 << (bit % 8);
+            hash
+        });
+        hashes.find(|hash| *hash as u32 == data_low).expect("memory holds what was written to it")
     }
 
     /// Whether key and value are still those that were written.

@@ -6,12 +6,11 @@
 //! The second has the keys in an order that is the same on every replica: by slot, then by the highest bits of the
 //! hash. Scans walk it, and slots find their keys (docs/adr/0008).
 
-use hashbrown::HashTable;
-
 use super::bucket_set::BucketSet;
 use super::cache_entry::hash_key;
 pub use super::cache_entry::{Entry, EntryParts, EntryRef, NEVER};
 use super::eviction::{Link, Links};
+use super::key_index::KeyIndex;
 use super::packed;
 pub use super::shape::{Refill, Shape};
 pub use super::slab::EntryId;
@@ -27,13 +26,6 @@ pub const LARGE_BYTES: usize = 16 * 1024;
 
 /// Most slab ids that one call of `verify` looks at.
 const VERIFIED_MAX: EntryId = 4096;
-
-/// Hash tables of the index. A table that grows moves all its elements. Many small tables grow one at a time, so no
-/// single insert takes milliseconds.
-const TABLES: usize = 64;
-
-/// A table shrinks when it has this many buckets for each element.
-const SPARSE_TABLE: usize = 8;
 
 /// Bits of a position below the slot.
 const POSITION_HASH_BITS: u32 = 18;
@@ -119,22 +111,12 @@ impl KeyspaceTotals {
 pub struct Keyspace {
     seed: u64,
     slab: Slab,
-    /// By the highest bits of the key hash.
-    index: [HashTable<EntryId>; TABLES],
+    index: KeyIndex,
     /// Invariant: `placed` of every entry.
     places: BucketSet<u64>,
     totals: KeyspaceTotals,
     /// Cells freed since `take_freed`.
     freed: usize,
-}
-
-/// Spreads a 4-byte key hash over the 64 bits the index uses (it takes the highest 7 and the lowest).
-fn spread(hash: u32) -> u64 {
-    u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-}
-
-fn table(hash: u32) -> usize {
-    hash as usize >> (32 - TABLES.ilog2())
 }
 
 #[inline(always)]
@@ -148,7 +130,7 @@ impl Keyspace {
         Keyspace {
             seed,
             slab: Slab::default(),
-            index: std::array::from_fn(|_| HashTable::new()),
+            index: KeyIndex::default(),
             places: BucketSet::default(),
             totals: KeyspaceTotals::default(),
             freed: 0,
@@ -207,19 +189,22 @@ impl Keyspace {
     #[inline]
     pub fn find(&self, hash: u32, key: &[u8]) -> Option<EntryId> {
         let same = |id: &EntryId| self.slab.peek(*id).is_some_and(|cell| packed::key(cell) == key);
-        self.index[table(hash)].find(spread(hash), same).copied()
+        self.index.find(hash, same)
     }
 
-    /// Loads both ends of an entry's cell into the processor's cache.
+    /// Loads both ends and the second cache line of an entry's cell into the processor's cache.
     #[inline]
     pub fn prefetch(&self, id: EntryId) {
-        std::hint::black_box(self.slab.peek(id).and_then(|(cell, _)| cell.last().copied()));
+        if let Some((cell, _)) = self.slab.peek(id) {
+            let last = cell.len() - 1;
+            std::hint::black_box(cell[last.min(64)] ^ cell[last]);
+        }
     }
 
     /// The first entry that `find` would compare with a key of this hash. Reads the index alone.
     #[inline]
     pub fn candidate(&self, hash: u32) -> Option<EntryId> {
-        self.index[table(hash)].find(spread(hash), |_| true).copied()
+        self.index.find(hash, |_| true)
     }
 
     /// Collects the entries whose key has this hash, oldest version first: the index's own order
@@ -227,7 +212,7 @@ impl Keyspace {
     pub fn find_hash(&self, hash: u32, found: &mut Vec<EntryId>) {
         found.clear();
         let has = |id: &EntryId| self.get(*id).hash() == hash;
-        found.extend(self.index[table(hash)].iter_hash(spread(hash)).copied().filter(has));
+        found.extend(self.index.candidates(hash).filter(has));
         if found.len() > 1 {
             // Within a slot no two entries have one version.
             found.sort_unstable_by_key(|id| (self.get(*id).version, slot_of(self.get(*id).key())));
@@ -339,8 +324,7 @@ impl Keyspace {
         packed::write(self.slab.cell_mut(id), entry);
         self.update_link(id, |link| *link = Link::default());
         self.places.insert(placed(position(entry.key(), hash), id));
-        let rehash = |id: &EntryId| spread(entry_at(&self.slab, self.seed, *id).hash());
-        self.index[table(hash)].insert_unique(spread(hash), id, rehash);
+        self.index.insert(hash, id, |id| entry_at(&self.slab, self.seed, id).hash());
         id
     }
 
@@ -348,8 +332,12 @@ impl Keyspace {
     /// size gets a new one.
     #[must_use]
     pub fn replace(&mut self, id: EntryId, entry: &EntryRef<'_>) -> EntryId {
-        self.totals.count(&entry_at(&self.slab, self.seed, id), -1);
-        self.totals.count(entry, 1);
+        let old = entry_at(&self.slab, self.seed, id);
+        let counted = |entry: &EntryRef<'_>| (entry.data.len(), entry.deadline_ms, entry.is_lock());
+        if counted(&old) != counted(entry) {
+            self.totals.count(&old, -1);
+            self.totals.count(entry, 1);
+        }
         let class = self.class_for(entry);
         if packed::fits(class, self.slab.class_of(id)) {
             packed::write(self.slab.cell_mut(id), entry);
@@ -370,15 +358,7 @@ impl Keyspace {
         self.totals.count(&old, -1);
         let is_placed = self.places.remove(placed(position(old.key(), hash), id));
         assert!(is_placed, "held entries have a place");
-        let index = &mut self.index[table(hash)];
-        index
-            .find_entry(spread(hash), |other| *other == id)
-            .expect("held entries are indexed")
-            .remove();
-        if index.num_buckets() > SPARSE_TABLE * (index.len() + 1) {
-            let rehash = |id: &EntryId| spread(entry_at(&self.slab, self.seed, *id).hash());
-            index.shrink_to(index.len() + index.len() / 2, rehash);
-        }
+        self.index.remove(hash, id, |id| entry_at(&self.slab, self.seed, id).hash());
         self.slab.free(id);
         self.freed += 1;
     }
@@ -404,8 +384,7 @@ impl Keyspace {
         let entry = self.get(to);
         let hash = entry.hash();
         let position = position(entry.key(), hash);
-        let indexed = self.index[table(hash)].find_mut(spread(hash), |id| *id == from);
-        *indexed.expect("held entries are indexed") = to;
+        self.index.replace(hash, from, to);
         let is_placed = self.places.remove(placed(position, from));
         assert!(is_placed, "held entries have a place");
         self.places.insert(placed(position, to));

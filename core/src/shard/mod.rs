@@ -7,6 +7,7 @@ pub mod catch_up;
 pub mod digest;
 pub mod eviction;
 pub mod expiry;
+mod key_index;
 pub mod keyspace;
 pub mod machine;
 pub mod outgoing;

@@ -71,11 +71,8 @@ fn replicas_with_different_layouts_stay_equal() {
         }
     }
     assert!(machine.stats().evictions > 0 && machine.stats().expirations > 0);
-    assert_eq!(
-        machine.digest(),
-        2_362_964_144_915_501_278,
-        "the digest of a keyspace with one allocation for each entry"
-    );
+    // Recorded from the packed keyspace. The fixtures in `codec::tests` hold the digests of level 1.
+    assert_eq!(machine.digest(), 2_362_964_144_915_501_278, "apply has changed");
 }
 
 #[test]
@@ -117,4 +114,42 @@ fn a_flipped_bit_stays_visible_when_the_entry_moves_or_is_copied() {
         };
         assert_ne!(of_entry(&machine.keyspace.make(parts).view()), of_entry(&held));
     }
+}
+
+#[test]
+fn overwriting_a_flipped_bit_makes_the_replica_equal_again() {
+    for length in [7, 500, 1_000] {
+        let [intact, damaged] = [false, true].map(|is_damaged| {
+            let mut machine = Machine::new(config(1 << 20));
+            apply(&mut machine, &at(0, vec![put("k", &"v".repeat(length))]));
+            if is_damaged {
+                machine.keyspace.damage(0);
+            }
+            apply(&mut machine, &at(0, vec![put("k", "new")]));
+            machine.digest()
+        });
+        assert_eq!(intact, damaged);
+    }
+}
+
+#[test]
+#[should_panic(expected = "memory holds what was written")]
+fn greater_damage_never_reaches_the_digest() {
+    let mut machine = Machine::new(config(1 << 20));
+    apply(&mut machine, &at(0, vec![put("k", "value")]));
+    of_entry(&crate::shard::keyspace::EntryRef { data: b"kVALUE", ..machine.keyspace.get(0) });
+}
+
+/// `shard recover` loads a replica anew for each call, and continues at an id.
+#[test]
+fn the_same_log_gives_the_same_ids() {
+    let [first, second] = [(); 2].map(|()| {
+        let mut machine = Machine::new(config(4 << 20));
+        for index in 180..280 {
+            let batch = shifting_batch(&machine, index);
+            apply(&mut machine, &batch);
+        }
+        machine.ids_in_eviction_order()
+    });
+    assert_eq!(first, second);
 }

@@ -1,0 +1,150 @@
+//! Entry ids by the 4-byte hash of their keys.
+//!
+//! A hash table that grows reads the key of every element. So a table of the largest size splits in two instead, and
+//! the work of one insert does not depend on the number of keys (extendible hashing: Fagin and others 1979).
+
+use hashbrown::HashTable;
+
+use super::slab::EntryId;
+
+const BUCKETS_MAX: usize = if cfg!(test) { 64 } else { 4096 };
+/// What `hashbrown` fills of these buckets.
+const TABLE_IDS_MAX: usize = BUCKETS_MAX / 8 * 7;
+/// A table whose hashes share this many bits grows instead: the other bits are needed to choose a bucket.
+const SHARED_BITS_MAX: u32 = 20;
+/// A table shrinks when it has this many buckets for each element.
+const SPARSE_TABLE: usize = 8;
+
+#[derive(Debug, Default)]
+struct IndexTable {
+    ids: HashTable<EntryId>,
+    /// How many of the highest bits its hashes have in common.
+    shared_bits: u32,
+}
+
+/// `hash_of`, where a method takes it, gives the hash of an id in the index.
+#[derive(Debug)]
+pub struct KeyIndex {
+    /// Numbers of tables, by the highest bits of a hash. Invariant: its length is a power of two.
+    directory: Vec<u32>,
+    tables: Vec<IndexTable>,
+}
+
+/// Spreads a hash over the 64 bits that a table uses (it takes the highest 7 and the lowest).
+fn spread(hash: u32) -> u64 {
+    u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+impl Default for KeyIndex {
+    fn default() -> Self {
+        KeyIndex { directory: vec![0], tables: vec![IndexTable::default()] }
+    }
+}
+
+impl KeyIndex {
+    #[inline(always)]
+    fn place(&self, hash: u32) -> usize {
+        ((u64::from(hash) * self.directory.len() as u64) >> 32) as usize
+    }
+
+    #[inline(always)]
+    fn table(&self, hash: u32) -> &IndexTable {
+        &self.tables[self.directory[self.place(hash)] as usize]
+    }
+
+    fn table_mut(&mut self, hash: u32) -> &mut IndexTable {
+        let number = self.directory[self.place(hash)];
+        &mut self.tables[number as usize]
+    }
+
+    /// The first of `candidates` that is wanted.
+    #[inline(always)]
+    pub fn find(&self, hash: u32, is_wanted: impl FnMut(&EntryId) -> bool) -> Option<EntryId> {
+        self.table(hash).ids.find(spread(hash), is_wanted).copied()
+    }
+
+    /// All ids with this hash, and maybe others.
+    pub fn candidates(&self, hash: u32) -> impl Iterator<Item = EntryId> {
+        self.table(hash).ids.iter_hash(spread(hash)).copied()
+    }
+
+    pub fn insert(&mut self, hash: u32, id: EntryId, hash_of: impl Fn(EntryId) -> u32) {
+        let IndexTable { ids, shared_bits } = self.table(hash);
+        // Removals use up capacity too. Below half, a table wins that back without growing.
+        let would_grow = ids.len() == ids.capacity() && ids.len() >= TABLE_IDS_MAX / 2;
+        if would_grow && ids.num_buckets() >= BUCKETS_MAX && *shared_bits < SHARED_BITS_MAX {
+            self.split(hash, &hash_of);
+        }
+        self.table_mut(hash).ids.insert_unique(spread(hash), id, |id| spread(hash_of(*id)));
+    }
+
+    #[cold]
+    fn split(&mut self, hash: u32, hash_of: &impl Fn(EntryId) -> u32) {
+        let shared_bits = self.table(hash).shared_bits + 1;
+        if self.directory.len() < 1 << shared_bits {
+            self.directory = self.directory.iter().flat_map(|number| [*number; 2]).collect();
+        }
+        let empty = || IndexTable { ids: HashTable::with_capacity(TABLE_IDS_MAX), shared_bits };
+        let full = std::mem::replace(self.table_mut(hash), empty());
+        let places = self.directory.len() >> shared_bits;
+        let first = self.place(hash) / places * places;
+        self.directory[first..first + places].fill(self.tables.len() as u32);
+        self.tables.push(empty());
+        for id in full.ids {
+            let hash = hash_of(id);
+            self.table_mut(hash).ids.insert_unique(spread(hash), id, |id| spread(hash_of(*id)));
+        }
+    }
+
+    pub fn remove(&mut self, hash: u32, id: EntryId, hash_of: impl Fn(EntryId) -> u32) {
+        let ids = &mut self.table_mut(hash).ids;
+        let found = ids.find_entry(spread(hash), |other| *other == id);
+        found.expect("held entries are indexed").remove();
+        if ids.num_buckets() > SPARSE_TABLE * (ids.len() + 1) {
+            ids.shrink_to(ids.len() + ids.len() / 2, |id| spread(hash_of(*id)));
+        }
+    }
+
+    pub fn replace(&mut self, hash: u32, from: EntryId, to: EntryId) {
+        let found = self.table_mut(hash).ids.find_mut(spread(hash), |id| *id == from);
+        *found.expect("held entries are indexed") = to;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::shard::digest::mix;
+
+    #[test]
+    fn no_change_reads_more_keys_than_one_table_holds() {
+        let (mut index, read) = (KeyIndex::default(), Cell::new(0));
+        let hash = |id: EntryId| mix(id.into()) as u32;
+        let counted = |id| {
+            read.set(read.get() + 1);
+            hash(id)
+        };
+        // It grows, is replaced twice, and shrinks.
+        for step in 0..80_000_u32 {
+            if step < 60_000 {
+                index.insert(hash(step), step, counted);
+                assert!(read.take() <= TABLE_IDS_MAX);
+            }
+            if let Some(old) = step.checked_sub(20_000) {
+                assert_eq!(index.find(hash(old), |id| *id == old), Some(old));
+                index.remove(hash(old), old, counted);
+                assert!(read.take() <= TABLE_IDS_MAX);
+            }
+        }
+        assert!(index.tables.iter().all(|table| table.ids.num_buckets() <= SPARSE_TABLE));
+    }
+
+    #[test]
+    fn equal_hashes_are_all_kept() {
+        let mut index = KeyIndex::default();
+        (0..1_000).for_each(|id| index.insert(7, id, |_| 7));
+        assert_eq!(index.candidates(7).count(), 1_000);
+    }
+}
