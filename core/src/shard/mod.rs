@@ -24,6 +24,7 @@ mod slab;
 pub mod snapshot;
 pub mod snapshot_record;
 pub mod staging;
+pub mod stored_reply;
 pub mod watcher;
 
 pub use packed::PACKED_BYTES_MAX;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use smallvec::SmallVec;
 
 use super::digest::fold;
+use super::stored_reply::StoredReply;
 use crate::types::limits::{MIGRATION_REPLY_BYTES_MAX, SESSION_REPLIES_MAX};
 use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;
@@ -101,7 +102,7 @@ pub struct RememberedReply {
     /// Which part of the request.
     pub part: u16,
     pub slots: Slots,
-    pub reply: Reply,
+    pub reply: StoredReply,
 }
 
 /// Logical bytes of a remembered reply beside the values in it.
@@ -152,14 +153,6 @@ pub struct Session {
     boxed_bytes: usize,
 }
 
-/// Bytes of values that a remembered reply counts for, 0 if it carries none.
-pub fn weight(reply: &Reply) -> usize {
-    match reply.payload_bytes() {
-        0 => 0,
-        bytes => bytes + 64,
-    }
-}
-
 impl Session {
     pub fn new(forgotten_ms: u64) -> Self {
         Session { forgotten_ms, ..Session::default() }
@@ -182,7 +175,7 @@ impl Session {
         for remembered in self.replies.range(first..).take_while(|reply| reply.sequence == sequence)
         {
             if remembered.part == part && remembered.slots == *slots {
-                return RetryStatus::Duplicate(remembered.reply.clone());
+                return RetryStatus::Duplicate(remembered.reply.to_reply().into_owned());
             }
             overlaps |= remembered.part == part || remembered.slots.intersects(slots);
         }
@@ -212,14 +205,15 @@ impl Session {
         for remembered in self.replies.iter().filter(|remembered| remembered.slots.are_in(slots)) {
             let mut remembered = remembered.clone();
             let mut version = self.heavy_version(remembered.name());
-            if weight(&remembered.reply) > MIGRATION_REPLY_BYTES_MAX {
-                (remembered.reply, version) = (Reply::Refused(Refusal::SessionExpired), None);
+            if remembered.reply.weight() > MIGRATION_REPLY_BYTES_MAX {
+                (remembered.reply, version) =
+                    (StoredReply::Whole(Reply::Refused(Refusal::SessionExpired)), None);
             }
             if bytes > MIGRATION_REPLY_BYTES_MAX {
                 parts.push(new());
                 bytes = 0;
             }
-            bytes += weight(&remembered.reply) + remembered.slots.boxed_bytes();
+            bytes += remembered.reply.weight() + remembered.slots.boxed_bytes();
             let valid = parts.last_mut().is_some_and(|part| part.import(remembered, version));
             debug_assert!(valid, "replies are in their order");
         }
@@ -264,7 +258,7 @@ impl Session {
             self.replies.reserve_exact(places - self.replies.len());
         }
         self.boxed_bytes += new.slots.boxed_bytes();
-        if weight(&new.reply) > 0 {
+        if new.reply.weight() > 0 {
             self.heavy.insert(new.name(), version);
         }
         self.replies.insert(at, new);
@@ -275,7 +269,7 @@ impl Session {
     pub fn replace_heavy(&mut self, name: (u64, u16), reply: Reply) -> Option<RememberedReply> {
         let at = self.replies.binary_search_by_key(&name, RememberedReply::name).ok()?;
         let old = self.replies[at].clone();
-        self.replies[at].reply = reply;
+        self.replies[at].reply = StoredReply::Whole(reply);
         self.heavy.remove(&name);
         Some(old)
     }
@@ -297,7 +291,7 @@ impl Session {
     /// Adds a reply of a snapshot; false if it is out of order or one too many.
     pub fn import(&mut self, reply: RememberedReply, version: Option<u64>) -> bool {
         let ascending = self.replies.back().is_none_or(|last| last.name() < reply.name());
-        let heavy = (weight(&reply.reply) > 0) == version.is_some();
+        let heavy = (reply.reply.weight() > 0) == version.is_some();
         let valid = ascending
             && heavy
             && reply.sequence >= self.forgotten_below
@@ -330,7 +324,7 @@ mod tests {
 
     fn reply(sequence: u64, part: u16, of: &[u16]) -> RememberedReply {
         let version = Version(sequence * 100 + u64::from(part));
-        let reply = Reply::Set { version, created: false };
+        let reply = StoredReply::of(&Reply::Set { version, created: false });
         RememberedReply { sequence, part, slots: slots(of), reply }
     }
 
@@ -371,11 +365,11 @@ mod tests {
         }
         assert_eq!(
             session.lookup(5, 0, &slots(&[1, 2]), None),
-            RetryStatus::Duplicate(reply(5, 0, &[]).reply)
+            RetryStatus::Duplicate(reply(5, 0, &[]).reply.to_reply().into_owned())
         );
         assert_eq!(
             session.lookup(5, 3, &slots(&[7]), None),
-            RetryStatus::Duplicate(reply(5, 3, &[]).reply)
+            RetryStatus::Duplicate(reply(5, 3, &[]).reply.to_reply().into_owned())
         );
         assert_eq!(
             session.lookup(5, 4, &slots(&[8]), None),

@@ -2,7 +2,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::session::{RememberedReply, Session, Slots, weight};
+use super::session::{RememberedReply, Session, Slots};
+use super::stored_reply::StoredReply;
 use crate::types::limits::{SESSION_REPLIES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::types::reply_record::{get_reply_of, put_reply};
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
@@ -26,7 +27,7 @@ pub fn put_session(out: &mut BytesMut, origin: Origin, id: u128, session: &Sessi
         let slots = remembered.slots.as_slice();
         put_varint(out, slots.len() as u64);
         slots.iter().for_each(|slot| out.put_u16_le(slot.0));
-        put_remembered(out, &remembered.reply);
+        put_remembered(out, &remembered.reply.to_reply());
         if let Some(version) = session.heavy_version(remembered.name()) {
             put_varint(out, version);
         }
@@ -62,8 +63,8 @@ pub fn get_session(input: &mut Bytes) -> Result<(Origin, u128, Session), Error> 
         let part = u16::try_from(get_varint(input, "session part")?);
         let part = part.map_err(|_| Error::Malformed { what })?;
         let slots = get_slots(input)?;
-        let reply = get_remembered(input)?;
-        let version = match weight(&reply) {
+        let reply = StoredReply::of(&get_remembered(input)?);
+        let version = match reply.weight() {
             0 => None,
             _ => Some(get_varint(input, "session reply version")?),
         };
@@ -129,7 +130,7 @@ mod tests {
 
     fn remembered(sequence: u64, part: u16, slots: &[u16], reply: Reply) -> RememberedReply {
         let slots = Slots::from_slots(slots.iter().map(|slot| Slot(*slot)));
-        RememberedReply { sequence, part, slots, reply }
+        RememberedReply { sequence, part, slots, reply: StoredReply::of(&reply) }
     }
 
     fn session() -> Session {

@@ -20,13 +20,12 @@ use lru::LruCache;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::digest::fold;
-use super::session::{
-    REPLY_BYTES, RememberedReply, RetryStatus, SESSION_BYTES, Session, Slots, weight,
-};
+use super::session::{REPLY_BYTES, RememberedReply, RetryStatus, SESSION_BYTES, Session, Slots};
+use super::stored_reply::StoredReply;
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::{
-    KEY_BYTES_MAX, SESSION_IDLE_MS_MAX, SESSION_REPLIES_MAX, SESSION_REPLY_BYTES_MAX,
-    SESSIONS_BYTES_MAX, SESSIONS_MAX, TRANSACTION_OPERATIONS_MAX,
+    SESSION_IDLE_MS_MAX, SESSION_REPLIES_MAX, SESSION_REPLY_BYTES_MAX, SESSIONS_BYTES_MAX,
+    SESSIONS_MAX, TRANSACTION_OPERATIONS_MAX,
 };
 use crate::types::reply_record::put_reply;
 use crate::types::slot_set::SlotSet;
@@ -94,10 +93,21 @@ struct HeavyReply {
 
 impl Totals {
     fn add(&mut self, id: u128, remembered: &RememberedReply, version: Option<u64>) {
-        let digest = of_reply(id, remembered, version, &mut self.encoded);
+        self.add_known(id, remembered, &remembered.reply.to_reply(), version);
+    }
+
+    /// As `add`, for a caller that still has the reply in full.
+    fn add_known(
+        &mut self,
+        id: u128,
+        remembered: &RememberedReply,
+        reply: &Reply,
+        version: Option<u64>,
+    ) {
+        let digest = of_reply(id, remembered, reply, version, &mut self.encoded);
         self.digest = self.digest.wrapping_add(digest);
         if let Some(version) = version {
-            let (name, weight) = (remembered.name(), weight(&remembered.reply));
+            let (name, weight) = (remembered.name(), remembered.reply.weight());
             let other =
                 self.heavy.insert(version, HeavyReply { session: id, name, digest, weight });
             assert!(other.is_none(), "a version is of one write");
@@ -111,7 +121,7 @@ impl Totals {
             self.heavy_bytes -= heavy.weight;
             heavy.digest
         } else {
-            of_reply(id, remembered, None, &mut self.encoded)
+            of_reply(id, remembered, &remembered.reply.to_reply(), None, &mut self.encoded)
         };
         self.digest = self.digest.wrapping_sub(digest);
     }
@@ -266,19 +276,21 @@ impl Sessions {
         now: WriteStamp,
     ) {
         let (id, sequence) = (idempotency_key.id.session, idempotency_key.id.sequence);
-        let mut reply = reply.clone();
-        // A value that is smaller than its key could keep more memory alive than is counted.
-        reply.detach(KEY_BYTES_MAX);
         let (session, totals) = self.begin_change(id);
         (session.used_version, session.used_age_ms) = (now.version, now.age_ms);
         while let Some((dropped, version)) = session.evict_for(sequence) {
             totals.subtract(id, &dropped, version);
         }
-        let remembered = RememberedReply { sequence, part: idempotency_key.part, slots, reply };
+        let remembered = RememberedReply {
+            sequence,
+            part: idempotency_key.part,
+            slots,
+            reply: StoredReply::of(reply),
+        };
         let name = remembered.name();
         if session.remember(remembered, now.version) {
             let remembered = session.reply(name).expect("it was just remembered");
-            totals.add(id, remembered, session.heavy_version(name));
+            totals.add_known(id, remembered, reply, session.heavy_version(name));
         }
         totals.bytes += session.bytes();
         while self.totals.heavy_bytes > SESSION_REPLY_BYTES_MAX {
@@ -402,7 +414,7 @@ impl Sessions {
     pub fn import(&mut self, id: u128, session: Session) -> bool {
         let versions = || session.replies().filter_map(|r| session.heavy_version(r.name()));
         let distinct: std::collections::BTreeSet<u64> = versions().collect();
-        let values: usize = session.replies().map(|remembered| weight(&remembered.reply)).sum();
+        let values: usize = session.replies().map(|remembered| remembered.reply.weight()).sum();
         let ordered = self
             .sessions
             .iter()
@@ -437,10 +449,11 @@ impl std::fmt::Debug for Sessions {
 fn of_reply(
     id: u128,
     remembered: &RememberedReply,
+    reply: &Reply,
     heavy: Option<u64>,
     encoded: &mut BytesMut,
 ) -> u64 {
-    let (tag, a, b) = match &remembered.reply {
+    let (tag, a, b) = match reply {
         Reply::Set { version, created } => (1, version.0, u64::from(*created)),
         Reply::Deleted { version } => (2, version.0, 0),
         Reply::NotFound => (3, 0, 0),

@@ -115,7 +115,7 @@ pub enum Reply {
 }
 
 /// Size charged for each reply in a transaction. A constant, so that it is the same on every platform.
-const STEP_REPLY_BYTES: usize = 32;
+pub(crate) const STEP_REPLY_BYTES: usize = 32;
 // Sessions remember millions of replies, so large variants are boxed.
 const _: () = assert!(size_of::<Reply>() <= STEP_REPLY_BYTES);
 
