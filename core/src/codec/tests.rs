@@ -20,6 +20,7 @@ use super::log_record::{decode_batch, encode_batch};
 use crate::cluster::machine::ClusterMachine;
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::shard::restore::MachineRestorer;
+use crate::shard::snapshot_record::{Chunk, Header, Record, get_record};
 use crate::types::Level;
 use crate::types::reply_record::put_reply;
 use crate::types::{Command, MigrationId, SlotSet};
@@ -53,6 +54,10 @@ fn entries(names: [&str; 4]) -> impl Iterator<Item = Bytes> {
 trait Pinned: Sized {
     fn restored(snapshot: Bytes) -> Self;
     fn snapshot(&mut self) -> Bytes;
+    /// The bytes of a snapshot in a form that is the same on every replica.
+    fn canonical(snapshot: Bytes) -> Vec<Bytes> {
+        vec![snapshot]
+    }
     /// Returns the digest and the hash of the replies.
     fn replay(&mut self, index: u64, entry: Bytes) -> (u64, u64);
 }
@@ -76,6 +81,30 @@ impl Pinned for Machine {
         }
         self.snapshot_end();
         out.into()
+    }
+
+    /// Each replica writes cache entries in the order of its own memory, and every release reads them in any order. So
+    /// they are sorted here. All other records keep their place.
+    fn canonical(snapshot: Bytes) -> Vec<Bytes> {
+        let (chunks, mut all) = (records(snapshot), Vec::new());
+        for (at, (_, bytes)) in chunks.iter().enumerate() {
+            let Chunk { level, tag, sequence, last, records: mut rest } =
+                Chunk::open(bytes.clone()).unwrap();
+            assert_eq!((level, sequence as usize, last), (Level::ONE, at, at + 1 == chunks.len()));
+            assert_eq!(tag, Chunk::open(chunks[0].1.clone()).unwrap().tag);
+            while !rest.is_empty() {
+                let before = rest.clone();
+                let is_entry = if all.is_empty() {
+                    assert_eq!(Header::decode(&mut rest, level).unwrap().tag(), tag);
+                    false
+                } else {
+                    matches!(get_record(&mut rest).unwrap(), Record::Entry(_))
+                };
+                all.push((is_entry, before.slice(..before.len() - rest.len())));
+            }
+        }
+        all.chunk_by_mut(|a, b| a.0 && b.0).for_each(<[_]>::sort);
+        all.into_iter().map(|(_, bytes)| bytes).collect()
     }
 
     fn replay(&mut self, index: u64, entry: Bytes) -> (u64, u64) {
@@ -111,7 +140,8 @@ fn replay_log<M: Pinned>(name: &str, machine: M, records: &[(u8, Bytes)]) -> usi
     let (mut replicas, mut index) = (vec![machine], 0);
     for (kind, mut body) in records.iter().cloned() {
         if kind == b'S' {
-            assert!(replicas[0].snapshot() == body, "{name}: snapshot after entry {index}");
+            let written = M::canonical(replicas[0].snapshot());
+            assert!(written == M::canonical(body.clone()), "{name}: snapshot after entry {index}");
             replicas.push(M::restored(body));
             continue;
         }
