@@ -215,8 +215,8 @@ impl Parser {
                 self.refuse(OverLimit::ArgumentCount { count });
             }
             self.missing = count;
-            if count > self.arguments.inline_size() {
-                self.arguments.reserve_exact(count.min(ARGUMENTS_RESERVED_MAX));
+            if count > self.arguments.inline_size() && count <= ARGUMENTS_RESERVED_MAX {
+                self.arguments.reserve_exact(count);
             }
         }
         Ok(Progress::Complete(()))

@@ -257,7 +257,9 @@ impl CommandBody for Transaction {
         for _ in 0..get_count(input, "watches", TRANSACTION_OPERATIONS_MAX)? {
             transaction.watches.push(Watch::decode(input)?);
         }
-        for _ in 0..get_count(input, "steps", TRANSACTION_OPERATIONS_MAX)? {
+        let count = get_count(input, "steps", TRANSACTION_OPERATIONS_MAX)?;
+        transaction.steps.reserve_exact(count.min(input.len()));
+        for _ in 0..count {
             transaction.steps.push(TransactionStep::decode(input)?);
         }
         let weight: usize = transaction.steps.iter().map(TransactionStep::weight).sum();

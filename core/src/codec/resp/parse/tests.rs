@@ -115,7 +115,7 @@ fn a_number_is_no_reason_to_allocate() {
     let mut parser = Parser::new(RequestLimits::default());
     let mut input = BytesMut::from(&b"*65536\r\n$4194304\r\n"[..]);
     assert_eq!(parser.next(&mut input), Ok(None));
-    assert_eq!(parser.arguments.capacity(), 0);
+    assert!(!parser.arguments.spilled());
     assert!(input.capacity() < 1024);
 }
 
