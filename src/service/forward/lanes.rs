@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use super::outgoing::{Outgoing, Payload, keep_unknown, lost};
+use super::payload::{Outgoing, Payload, keep_unknown, lost};
 use crate::raft::delay::DelayWatch;
 use crate::raft::settings::RaftSettings;
 use crate::runtime::clock::{Instant, now};

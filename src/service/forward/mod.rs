@@ -1,7 +1,7 @@
 //! Forwards operations to peers: one task per peer batches them into frames.
 
 mod lanes;
-mod outgoing;
+mod payload;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(super) use self::lanes::Links;
 use self::lanes::{ANSWERS_FREE_BYTES, Lanes, left_ms};
-use self::outgoing::{CounterGuard, Delivered, Outgoing, Payload};
+use self::payload::{CounterGuard, Delivered, Outgoing, Payload};
 use super::shards::{Caller, StepResult};
 use super::values::{self, Reservation};
 use crate::runtime::claim::Claim;
