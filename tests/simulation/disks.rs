@@ -149,6 +149,8 @@ fn one_full_disk_stops_one_node_which_forwards_and_comes_back_by_itself() {
 fn every_disk_full_is_told_at_once_and_nothing_acknowledged_is_lost() {
     simulate(true, |cluster| async move {
         write_keys(&cluster, "before").await;
+        // A spare follower would get the next entry too late to try its disk.
+        equal(&cluster, &Book::new()).await.unwrap();
         for id in cluster.ids() {
             cluster.set_disk(id, Some(ErrorKind::StorageFull));
         }
