@@ -25,6 +25,8 @@ RESP_CLUSTER_PORT ?= $(shell echo $$(($(RESP_PORT) + 100)))
 TIER ?= quick
 # Directory for what `make package` builds.
 DIST ?= dist
+# 0: `make package` skips profile-guided optimisation.
+PGO ?= 1
 # Cargo profile of the cluster's binary: release or dev.
 PROFILE ?= release
 SHARDS ?= 6
@@ -35,7 +37,7 @@ WORKERS ?= $(shell echo $$(( ($$(nproc) + 2) / 3 )))
 IMAGE ?= raftcache:local
 BINARY ?=
 # test-partition, test-campaign, test-upgrade and demo-membership take that binary too, and this raftcache-jepsen (empty: build one).
-# test-libraries takes only the binary.
+# test-libraries, package, bench-compare and bench-long take only the binary.
 JEPSEN ?=
 # The release that make test-upgrade starts from, and its server (empty: build it once, into a cache).
 OLD_COMMIT ?= c01588b
@@ -65,9 +67,10 @@ PACKAGE_FLAGS ?=
 # More flags for bench-compare and bench-long, such as `--rows get,set --no-write`; `--help` lists them.
 BENCH_FLAGS ?=
 LINT = $(CARGO) clippy --workspace --all-targets --locked -- -D warnings
+FIND_TARGET = target=$$($(CARGO) metadata --locked --no-deps --format-version 1 | sed -E 's/.*"target_directory":"([^"]*)".*/\1/')
 # Where cargo puts the binary of $(PROFILE); sets `binary`.
 BUILD = $(CARGO) build --profile $(PROFILE) --locked; \
-	target=$$($(CARGO) metadata --locked --no-deps --format-version 1 | sed -E 's/.*"target_directory":"([^"]*)".*/\1/'); \
+	$(FIND_TARGET); \
 	binary="$$target/$(patsubst dev,debug,$(PROFILE))/raftcache"
 # Sets `binary` and `jepsen`: BINARY and JEPSEN, or what is built now.
 PROGRAMS = binary="$(BINARY)"; jepsen="$(JEPSEN)"; \
@@ -90,7 +93,10 @@ build: ## Build the binary, optimised (PROFILE=dev: quickly), and say where it i
 	echo "$$binary"
 
 package: ## Build the crates, a tarball and a Debian package into DIST (dist)
-	@$(BUILD)
+	@binary="$(BINARY)"
+	if [[ -z "$$binary" && "$(PROFILE)" == release && "$(PGO)" != 0 ]]; then binary=$$(CARGO="$(CARGO)" deploy/build-optimised.sh); fi
+	if [[ -z "$$binary" ]]; then $(BUILD); fi
+	$(FIND_TARGET)
 	$(CARGO) package --workspace --locked --exclude raftcache-jepsen --exclude raftcache-test-support $(PACKAGE_FLAGS)
 	mkdir -p "$(DIST)"
 	cp "$$target"/package/raftcache-*.crate "$(DIST)"
@@ -413,12 +419,15 @@ bench-table: ## Measure the table of docs/operate/performance.md (three processe
 	benches/table.sh
 
 bench-compare: ## Measure beside etcd and Valkey, or else Redis (as root: installs etcd and Redis); writes docs/operate/performance.md
-	@$(BUILD)
+	@binary="$(BINARY)"
+	if [[ -z "$$binary" ]]; then $(BUILD); fi
 	exec python3 -m benches.compare --binary "$$binary" --rows compare $(BENCH_FLAGS)
 
-bench-instructions: ## Count the instructions of parse, apply, encode and look-up; wants valgrind
+bench-instructions: ## Count the instructions of GET and SET, in parts and from socket to socket; wants valgrind
 	CARGO_INCREMENTAL=0 $(CARGO) test --workspace --locked --bench instructions
+	python3 -B benches/request_cost.py --check "$${CARGO_TARGET_DIR:-target}/debug/raftcache"
 
 bench-long: ## The same for the disk, tail latency, failover, many keys and snapshots
-	@$(BUILD)
+	@binary="$(BINARY)"
+	if [[ -z "$$binary" ]]; then $(BUILD); fi
 	exec python3 -m benches.compare --binary "$$binary" --rows long $(BENCH_FLAGS)

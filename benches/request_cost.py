@@ -1,10 +1,10 @@
 """Instructions and allocations of a Redis command in one node, from socket to socket, counted by callgrind.
 
-Usage: python3 benches/request_cost.py BINARY [PROFILE_DIRECTORY]
-
-The directory receives a flat profile of each row.
+`make bench-instructions` runs it with --check.
 """
 
+import argparse
+import platform
 import re
 import socket
 import subprocess
@@ -36,6 +36,14 @@ class Cost(NamedTuple):
 
     instructions: float
     allocations: float
+
+
+PIPELINED = 16
+# Of pipelined commands: Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
+EXPECTED = {"SET": Cost(0, 0), "GET": Cost(0, 0)}
+# Either way, so that a gain is recorded too. The node's timers add a few percent on a slow machine.
+INSTRUCTIONS_TOLERANCE = 0.12
+ALLOCATIONS_TOLERANCE = 0.5
 
 
 def encode(*words: bytes) -> bytes:
@@ -105,21 +113,45 @@ def by_function(profile: str) -> str:
     return "".join(f"{count / KEYS:7.0f} {name}\n" for name, count in own.most_common())
 
 
-def main(binary: str, profiles: Path | None) -> None:
+def measure(binary: str, depths: list[int]) -> Iterator[tuple[str, int, str]]:
+    """Command, depth and profile of each row."""
     with tempfile.TemporaryDirectory() as directory, counted_node(binary, Path(directory)) as (pid, connection):
-        for depth in (16, 1):
-            for name in ("SET", "GET"):
+        for depth in depths:
+            for name in EXPECTED:
                 rounds = []
                 for _ in range(ROUNDS):
                     run_on_all_keys(connection, name, depth)
                     rounds.append(dump_counts(pid, Path(directory)))
                 # Timers and first uses only add to a round.
-                cheapest = min(rounds, key=cost_of)
-                cost = cost_of(cheapest)
-                print(f"{name}, {depth:2} in flight: {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations")
-                if profiles:
-                    (profiles / f"{name}-{depth}").write_text(by_function(cheapest))
+                yield name, depth, min(rounds, key=cost_of)
+
+
+def is_near(cost: Cost, expected: Cost) -> bool:
+    return (
+        abs(cost.instructions - expected.instructions) <= INSTRUCTIONS_TOLERANCE * expected.instructions
+        and abs(cost.allocations - expected.allocations) <= ALLOCATIONS_TOLERANCE
+    )
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary")
+    parser.add_argument("profiles", nargs="?", type=Path, help="a directory that receives a flat profile of each row")
+    parser.add_argument("--check", action="store_true", help="fail if a pipelined command is off its expected cost")
+    options = parser.parse_args()
+    off = {}
+    for name, depth, profile in measure(options.binary, [PIPELINED] if options.check else [PIPELINED, 1]):
+        cost = cost_of(profile)
+        print(f"{name}, {depth:2} in flight: {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations")
+        if options.profiles:
+            (options.profiles / f"{name}-{depth}").write_text(by_function(profile))
+        if options.check and not is_near(cost, EXPECTED[name]):
+            off[name] = EXPECTED[name]
+    if options.check and platform.machine() != "x86_64":
+        print("not compared: the expected costs are those of x86-64")
+    elif off:
+        sys.exit(f"off the costs that {__file__} expects: {off}")
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], Path(sys.argv[2]) if sys.argv[2:] else None)
+    main()
