@@ -23,8 +23,8 @@ use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::limits::QUOTA_FACTOR_MAX;
 use raftcache_core::types::units::time::millis;
 use raftcache_core::types::{
-    Command, Consistency, Error, Migrate, MigrationId, MigrationStep, Query, Reply, RoutingEpoch,
-    ShardId, Size, SlotSet, Write,
+    Command, Consistency, Error, Migrate, MigrationId, MigrationStep, Query, Reason, Reply,
+    RoutingEpoch, ShardId, Size, SlotSet, Write,
 };
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -36,6 +36,7 @@ use super::timing::REPORT_TIMEOUT;
 use crate::raft::runtime::draw;
 use crate::raft::shard_group::{Leaving, ShardGroup};
 use crate::runtime::clock::{Instant, now};
+use crate::runtime::task;
 use crate::service::{Execute as _, Service};
 
 /// Limits of one migration, in cache entries and logical bytes, unless a single slot is larger. The target installs
@@ -163,10 +164,15 @@ impl Migrations {
         role: MigrationRole,
         group: ShardGroup,
     ) -> (ShardId, MigrationRole) {
-        let done = match role {
-            MigrationRole::Source => self.run_source(&table, shard, &group).await,
-            MigrationRole::Target => self.run_target(&table, shard, &group).await,
+        let run = async {
+            match role {
+                MigrationRole::Source => self.run_source(&table, shard, &group).await,
+                MigrationRole::Target => self.run_target(&table, shard, &group).await,
+            }
         };
+        // A damaged entry of one shard must not end the migrations of the others.
+        let panicked = || Err(Reason::Internal { detail: "it panicked".to_owned() }.into());
+        let done = task::guarded("migration", run).await.unwrap_or_else(panicked);
         if let Err(error) = done {
             tracing::debug!(shard = shard.0, side = ?role, %error, "migration failed; will retry");
             sleep(FAILURE_PAUSE).await;

@@ -1,5 +1,5 @@
-//! Verifies the memory of local shard replicas: a little every second, and all of it on an operator's request. Faulty
-//! memory reports no error, so corrupt values would be served and replicated.
+//! Verifies the memory of local shard replicas: a little every second, and all of it on an operator's request or
+//! after a panic in a shard. Faulty memory reports no error, so corrupt values would be served and replicated.
 //!
 //! A corrupt replica is replaced like one that lost its log, if a majority of the others is available
 //! (`cluster::machine`). Until then it keeps running, and an alarm is active.
@@ -45,8 +45,11 @@ pub(super) async fn run(
     let mut cursor = CheckCursor::default();
     let mut next_alarm_at: BTreeMap<LogKey, Instant> = BTreeMap::new();
     while cancel.run_until_cancelled(sleep(STEP_INTERVAL)).await.is_some() {
-        // Places rather than entries, so that a pass ends however many were deleted.
         let groups = host.registry.all();
+        if groups.iter().any(|(_, group)| group.replica().take_suspicion()) {
+            verify(Arc::clone(&host)).await;
+        }
+        // Places rather than entries, so that a pass ends however many were deleted.
         let places = groups.iter().map(|(_, group)| group.replica().with_machine(|m| m.places()));
         let places: u64 = places.map(u64::from).sum();
         let mut left = places.checked_div(every.as_secs()).map_or(0, |share| share + 1);

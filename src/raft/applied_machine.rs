@@ -30,3 +30,15 @@ pub(super) fn undecodable_entry(key: LogKey, index: u64, error: &wire::Error) ->
     let message = format!("replica {key}: entry {index} cannot be decoded: {error}");
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
+
+/// Calls its function if a panic drops it. The machine panics when it meets damaged memory, and its lock is not poisoned.
+pub(super) struct OnPanic<F: Fn()>(pub F);
+
+impl<F: Fn()> Drop for OnPanic<F> {
+    #[inline]
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            (self.0)();
+        }
+    }
+}

@@ -155,6 +155,10 @@ struct Inner<M: StateMachine> {
     lost: LostReplicas,
     metrics: Arc<Metrics>,
     cancel: CancellationToken,
+    /// See `StateStore::broken`. It is the parent of `cancel`.
+    broken: CancellationToken,
+    /// See `take_suspicion`.
+    is_suspect: AtomicBool,
     tasks: TaskTracker,
 }
 
@@ -179,6 +183,7 @@ impl<M: StateMachine> Replica<M> {
         let store = StateStore::new(key, machine, files, Arc::clone(&digests), storage.clone());
         let store = store.counting(&deps.metrics).timed(log.timer()).on_demand(deps.wal.is_none());
         let (machine, builds, life) = (store.shared(), store.builds(), store.life());
+        let broken = store.broken.clone();
         let clock = log_clock(key.replica, &machine, &deps);
         let context = NetworkContext::new(
             key,
@@ -200,9 +205,8 @@ impl<M: StateMachine> Replica<M> {
             context.quorum.start_at(until);
         }
         let (leader_view_tx, leader_view) = watch::channel(LeaderView::default());
-        let files = Arc::clone(&deps.files);
         let receiver =
-            SnapshotReceiver::new((key, life), files, Arc::clone(&machine), log.clone(), storage);
+            SnapshotReceiver::new((key, life), deps.files, machine.clone(), log.clone(), storage);
         let inner = Arc::new(Inner {
             key,
             node,
@@ -225,11 +229,12 @@ impl<M: StateMachine> Replica<M> {
             shortened: AtomicBool::new(false),
             lost: deps.lost,
             metrics: deps.metrics,
-            cancel: CancellationToken::new(),
+            cancel: broken.child_token(),
+            broken,
+            is_suspect: AtomicBool::new(false),
             tasks: TaskTracker::new(),
         });
-        let beat: Arc<dyn Beat> = inner.clone();
-        deps.heartbeats.join(Arc::downgrade(&beat));
+        deps.heartbeats.join(Arc::downgrade(&inner) as std::sync::Weak<dyn Beat>);
         let replica = Replica { inner };
         replica.spawn_tasks(leader_view_tx);
         Ok(replica)
@@ -242,6 +247,14 @@ impl<M: StateMachine> Replica<M> {
             let watch =
                 task::restarted("leader watch", || publish_leader_view(&this, &leader_view));
             cancel.run_until_cancelled(watch).await;
+            if let Some(inner) = this.upgrade().filter(|inner| inner.broken.is_cancelled()) {
+                inner.is_suspect.store(true, Ordering::Relaxed);
+                leader_view.send_replace(LeaderView::default());
+                // openraft would go on leading until its next entry.
+                if let Err(error) = inner.raft.shutdown().await {
+                    tracing::error!(replica = %inner.key, %error, "replica did not stop cleanly");
+                }
+            }
         }));
         let (this, guard) = (Arc::downgrade(inner), inner.guard_until);
         let cancel = inner.cancel.clone();

@@ -149,11 +149,11 @@ impl ShardGroup {
         }
     }
 
-    /// Flips a bit of a value in the memory of this replica, as a broken module does: for tests. False if the key is
+    /// Flips bits of a value in the memory of this replica, as a broken module does: for tests. False if the key is
     /// not there.
     #[cfg(feature = "testing")]
-    pub fn damage(&self, key: &[u8]) -> bool {
-        self.inner.replica.tamper(|machine| machine.damage(key))
+    pub fn damage(&self, key: &[u8], bits: u8) -> bool {
+        self.inner.replica.tamper(|machine| machine.damage(key, bits))
     }
 
     pub fn replica(&self) -> &Replica<Machine> {

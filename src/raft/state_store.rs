@@ -11,8 +11,9 @@ use prometheus::Histogram;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::LogKey;
+use tokio_util::sync::CancellationToken;
 
-use super::applied_machine::{AppliedMachine, SharedMachine, undecodable_entry};
+use super::applied_machine::{AppliedMachine, OnPanic, SharedMachine, undecodable_entry};
 use super::deferred_drop::drop_elsewhere;
 use super::digests::Digests;
 use super::entry_timer::EntryTimer;
@@ -40,6 +41,8 @@ pub struct StateStore<M: StateMachine> {
     builds: Arc<BuildStatus>,
     storage: Reporter,
     shared: SharedMachine<M>,
+    /// Cancelled if apply panics: the machine then holds a part of an entry.
+    pub(super) broken: CancellationToken,
     files: Arc<SnapshotFiles>,
     digests: Arc<Digests>,
     /// Held while the current snapshot file and the machine change together. A tokio lock: held
@@ -82,6 +85,7 @@ impl<M: StateMachine> StateStore<M> {
             files,
             digests,
             installing,
+            broken: CancellationToken::new(),
             counted: None,
             timer: None,
             on_demand: false,
@@ -221,6 +225,8 @@ impl<M: StateMachine> StateStore<M> {
         own: bool,
     ) -> Result<(Applied, Option<Box<dyn Send>>), io::Error> {
         let mut state = self.shared.write();
+        // Dropped before the lock, so that every reader of a partial entry sees it.
+        let _guard = OnPanic(|| self.broken.cancel());
         // openraft's shutdown does not wait for its worker, which may still have entries to apply.
         if state.stopped {
             return Err(io::Error::other(format!("replica {} has stopped", self.key)));

@@ -276,7 +276,7 @@ fn a_flipped_bit_in_memory_is_found_and_the_replica_made_anew() {
         for id in cluster.ids() {
             let groups = cluster.groups().into_iter();
             let mut here = groups.filter(|(node, _)| *node == id).map(|(_, group)| group);
-            let damaged = here.find(|group| group.damage(b"key0")).expect("every node holds it");
+            let damaged = here.find(|group| group.damage(b"key0", 1)).expect("every node holds it");
             let before = damaged.replica().key();
             let now = || {
                 let registry = cluster.life(id).unwrap().service.registry().clone();
@@ -289,6 +289,36 @@ fn a_flipped_bit_in_memory_is_found_and_the_replica_made_anew() {
         let table = cluster.life(1).unwrap().service.table();
         let kinds: Vec<_> = table.alarms.active().iter().map(|alarm| alarm.kind).collect();
         assert_eq!(kinds, [AlarmKind::DigestDiffers]);
+        assert!(cluster.generations().values().all(|generation| generation.0 == 1));
+        equal(&cluster, &Book::new()).await.unwrap();
+    });
+}
+
+#[test]
+fn a_replica_that_overwrites_a_ruined_value_stops_and_is_made_anew() {
+    simulate(true, |cluster| async move {
+        write_keys(&cluster, "key").await;
+        for leads in [false, true] {
+            equal(&cluster, &Book::new()).await.unwrap();
+            let mut groups = cluster
+                .groups()
+                .into_iter()
+                .filter(|(_, group)| group.replica().is_leader() == leads);
+            let (id, damaged) = groups.find(|(_, group)| group.damage(b"key0", 0xff)).unwrap();
+            put(&cluster, id, "key0", "new").await.map(drop).unwrap_or_else(|error| {
+                assert_eq!((leads, error.outcome()), (true, Outcome::Unknown), "{error}");
+            });
+            assert!(!leads || damaged.replica().check_running().is_err());
+            let before = damaged.replica().key();
+            let is_replaced = || {
+                let running = cluster.life(id).unwrap().service.registry().get(before.group);
+                running.is_some_and(|group| group.replica().key() != before)
+            };
+            until("another replica is there", is_replaced).await;
+            formed(&cluster).await.unwrap();
+            write_keys(&cluster, "key").await;
+            read_keys(&cluster, "key").await;
+        }
         assert!(cluster.generations().values().all(|generation| generation.0 == 1));
         equal(&cluster, &Book::new()).await.unwrap();
     });

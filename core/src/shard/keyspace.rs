@@ -295,13 +295,13 @@ impl Keyspace {
         Ok(None)
     }
 
-    /// For tests: flips a bit of an entry, as faulty memory does.
+    /// For tests: flips bits of an entry's last byte, as faulty memory does.
     #[cfg(any(test, feature = "testing"))]
-    pub fn damage(&mut self, id: EntryId) {
+    pub fn damage(&mut self, id: EntryId, bits: u8) {
         let entry = self.get(id).to_entry();
         let mut data = entry.view().data.to_vec();
         if let Some(last) = data.last_mut() {
-            *last ^= 1;
+            *last ^= bits;
         }
         packed::write(
             self.slab.cell_mut(id),

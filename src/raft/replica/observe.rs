@@ -7,6 +7,7 @@ use raftcache_core::time::clock_rate::{EVEN_PPM, age_bound_ms};
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 
 use super::{Replica, StateMachine};
+use crate::raft::applied_machine::OnPanic;
 use crate::raft::compactor;
 use crate::raft::send_rate::SendRate;
 use crate::raft::types::term_of;
@@ -42,7 +43,17 @@ pub struct Progress {
 impl<M: StateMachine> Replica<M> {
     /// Reads the machine as applied now. Keep it short: applies wait.
     pub fn with_machine<T>(&self, look: impl FnOnce(&M) -> T) -> T {
+        let _guard = OnPanic(|| self.suspect());
         look(&self.inner.machine.read().machine)
+    }
+
+    fn suspect(&self) {
+        self.inner.is_suspect.store(true, Ordering::Relaxed);
+    }
+
+    /// True once after a panic in the machine: its memory should be verified.
+    pub fn take_suspicion(&self) -> bool {
+        self.inner.is_suspect.swap(false, Ordering::Relaxed)
     }
 
     /// `Stopping` once the replica was stopped, or is about to be: a replica that differs from its leader must serve no
@@ -61,6 +72,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Changes the machine's unreplicated state. Keep it short: applies wait.
     pub(in crate::raft) fn with_machine_mut<T>(&self, change: impl FnOnce(&mut M) -> T) -> T {
+        let _guard = OnPanic(|| self.suspect());
         change(&mut self.inner.machine.write().machine)
     }
 

@@ -71,6 +71,10 @@ impl<M: StateMachine> Replica<M> {
     /// # Errors
     /// If the disk fails.
     pub async fn leave_snapshot(&self) -> Result<(), io::Error> {
+        if self.inner.broken.is_cancelled() {
+            // It holds a part of an entry, so it is no survivor.
+            return Ok(());
+        }
         let (key, files) = (self.inner.key, Arc::clone(&self.inner.context.files));
         let (machine, mut log) = (Arc::clone(&self.inner.machine), self.inner.log.clone());
         let entries = log.try_get_log_entries(..).await?;

@@ -381,11 +381,11 @@ impl Machine {
         self.keyspace.ids_end()
     }
 
-    /// For tests: flips a bit of a value without a log entry. False if the key is absent.
+    /// For tests: flips bits of a value without a log entry. False if the key is absent.
     #[cfg(feature = "testing")]
-    pub fn damage(&mut self, key: &[u8]) -> bool {
+    pub fn damage(&mut self, key: &[u8], bits: u8) -> bool {
         let found = self.keyspace.find(self.keyspace.hash_of(key), key);
-        found.map(|id| self.keyspace.damage(id)).is_some()
+        found.map(|id| self.keyspace.damage(id, bits)).is_some()
     }
 
     /// For tests: changes the eviction order without a log entry.

@@ -99,7 +99,7 @@ fn a_flipped_bit_stays_visible_when_the_entry_moves_or_is_copied() {
         let mut machine = Machine::new(config(1 << 20));
         apply(&mut machine, &at(0, vec![put("k", &"v".repeat(length))]));
         assert_eq!(machine.verify(0, usize::MAX), Ok(None));
-        machine.keyspace.damage(0);
+        machine.keyspace.damage(0, 1);
         let expiring = machine.keyspace.clone_with_deadline(0, 50, 2);
         let id = machine.replace(0, &expiring.view());
         assert_eq!(machine.verify(0, usize::MAX), Err(id));
@@ -123,7 +123,7 @@ fn overwriting_a_flipped_bit_makes_the_replica_equal_again() {
             let mut machine = Machine::new(config(1 << 20));
             apply(&mut machine, &at(0, vec![put("k", &"v".repeat(length))]));
             if is_damaged {
-                machine.keyspace.damage(0);
+                machine.keyspace.damage(0, 1);
             }
             apply(&mut machine, &at(0, vec![put("k", "new")]));
             machine.digest()
