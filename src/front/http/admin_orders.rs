@@ -73,7 +73,7 @@ impl<S: Execute> Http<S> {
     pub(super) async fn audit(&self, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
         // Without white space, which could push the order out of the line.
         let body: String = String::from_utf8_lossy(body).split_whitespace().collect();
-        let order = format!("POST {} {body}", head.uri().path());
+        let order = format!("{} {} {body}", head.method(), head.uri().path());
         head.sender()
             .audit(self.front.service.auth(), None, order)
             .await

@@ -1,6 +1,7 @@
 //! `GET /admin/slowlog` lists this node's slow requests. `DELETE` forgets them.
 
 use axum::extract::State;
+use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use raftcache_core::types::NodeId;
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::handler::Shared;
 use super::path::Parameters;
+use super::request_head::RequestHead;
 use crate::service::Execute;
 use crate::trace::SlowEntry;
 
@@ -86,9 +88,12 @@ pub(super) async fn list<S: Execute>(State(http): Shared<S>, uri: Uri) -> Respon
     axum::Json(SlowLogPage { node, threshold_us: log.threshold_us(), entries }).into_response()
 }
 
-pub(super) async fn reset<S: Execute>(State(http): Shared<S>, uri: Uri) -> Response {
-    if let Err(error) = Parameters::of(&uri, &[]) {
+pub(super) async fn reset<S: Execute>(State(http): Shared<S>, head: Parts) -> Response {
+    if let Err(error) = Parameters::of(&head.uri, &[]) {
         return http.problem(&error).into_response();
+    }
+    if let Err(problem) = http.audit(&RequestHead::new(head), &[]).await {
+        return problem.into_response();
     }
     http.front.tracer.slow_log.reset();
     StatusCode::NO_CONTENT.into_response()

@@ -47,6 +47,10 @@ impl RequestHead {
         route_access::sender(&self.parts)
     }
 
+    pub(super) fn method(&self) -> &axum::http::Method {
+        &self.parts.method
+    }
+
     pub(super) fn uri(&self) -> &axum::http::Uri {
         &self.parts.uri
     }

@@ -7,6 +7,7 @@ use raftcache_core::redis::parse::{is, parse_i64};
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
 
+use crate::front::access::audit;
 use crate::front::resp::action::Action;
 use crate::trace::{SLOW_ENTRIES_MAX, SlowEntry, SlowLog, Tracer};
 
@@ -17,9 +18,10 @@ const COUNT_DEFAULT: usize = 10;
 /// Runs after the earlier commands of the pipeline, which may enter the log.
 pub(super) fn run(tracer: &Arc<Tracer>, command: &'static Row, args: Vec<Bytes>) -> Action {
     let tracer = Arc::clone(tracer);
-    Action::Switch(Box::new(move |_| match command.name {
+    Action::Switch(Box::new(move |session| match command.name {
         "slowlog|len" => RespValue::Integer(tracer.slow_log.count() as i64),
         "slowlog|reset" => {
+            audit(session.login.user(), session.login.requester(false), "SLOWLOG RESET");
             tracer.slow_log.reset();
             RespValue::OK
         }
