@@ -132,7 +132,7 @@ class Raftcache(Cluster):
         return {labels: float(value) for labels, value in found}
 
     def target(self, via):
-        return ["--via", via, "--addr", addresses(self.ports["resp" if "resp" in via else "grpc"])]
+        return ["--via", via, "--addr", addresses(self.ports["resp" if "resp" in via else "http" if via == "http" else "grpc"])]
 
     def resp_ports(self) -> list[int]:
         return self.ports["resp"]
