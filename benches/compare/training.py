@@ -11,9 +11,9 @@ from .fill import write_keys
 
 KEYS = 50_000
 LOADS: list[dict[str, object]] = [
-    *({"via": via, "callers": 48 * depth, "connections": 48} for via in ("resp-cluster", "resp") for depth in (1, 32)),
-    *({"via": via} for via in ("unary", "smart", "http")),
+    {"via": via, "callers": 48 * depth, "connections": 48} for via in ("resp-cluster", "resp") for depth in (1, 32)
 ]
+LOADS += [{"via": "unary"}, {"via": "smart"}, {"via": "http"}]
 
 
 def train(binary: Path, directory: Path, durability: str, reads: str) -> None:
