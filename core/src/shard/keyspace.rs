@@ -369,8 +369,8 @@ impl Keyspace {
     }
 
     /// An entry to pass to `move_entry`, while there are many holes.
-    pub fn to_move(&mut self) -> Option<EntryId> {
-        self.slab.to_move()
+    pub fn next_move(&mut self) -> Option<EntryId> {
+        self.slab.next_move()
     }
 
     /// Moves an entry with its link into a hole, and returns its new id.

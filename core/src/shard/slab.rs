@@ -1,7 +1,7 @@
 //! Cells of a few sizes, in pages of one size. See docs/adr/0024.
 //!
 //! A page holds cells of one class. New cells come from the lowest page of their class that has room, and an empty
-//! page goes back to the allocator. When a class has many holes, `to_move` names the cells whose move empties a page.
+//! page goes back to the allocator. When a class has many holes, `next_move` names the cells whose move empties a page.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +74,7 @@ pub struct Slab {
     classes: Vec<ClassPages>,
     /// Includes every sparse class.
     sparse: BTreeSet<usize>,
-    /// The last answer of `to_move`.
+    /// The last answer of `next_move`.
     moved: EntryId,
 }
 
@@ -201,7 +201,7 @@ impl Slab {
     }
 
     /// A used cell of the highest page with room in a sparse class. The lower pages have room for all of that page.
-    pub fn to_move(&mut self) -> Option<EntryId> {
+    pub fn next_move(&mut self) -> Option<EntryId> {
         while !self.classes[*self.sparse.first()?].is_sparse() {
             self.sparse.pop_first();
         }

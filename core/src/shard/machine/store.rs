@@ -127,7 +127,7 @@ impl Machine {
     /// load. It changes ids and no replicated state, so it runs only between log entries.
     pub(super) fn compact(&mut self) {
         for _ in 0..COMPACT_STEP + self.keyspace.take_freed() {
-            let Some(from) = self.keyspace.to_move() else { break };
+            let Some(from) = self.keyspace.next_move() else { break };
             self.before_change(from);
             let to = self.keyspace.move_entry(from);
             self.after_move(to);
