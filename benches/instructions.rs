@@ -30,20 +30,20 @@ const TOLERANCE_PERCENT: usize = 10;
 type Piece = (&'static str, usize, fn(&mut Machine, &Batch));
 
 const PIECES: [Piece; 5] = [
-    ("parse a SET", 2_223, |_, _| {
+    ("parse a SET", 1_336, |_, _| {
         let one = [b"*3\r\n$3\r\nSET\r\n$8\r\nkey-0001\r\n$64\r\n", VALUE, b"\r\n"].concat();
         let mut input = BytesMut::from(&one.repeat(KEYS)[..]);
         let mut parser = Parser::new(RequestLimits::default());
         assert_eq!(std::iter::from_fn(|| parser.next(&mut input).ok()?).count(), KEYS);
     }),
-    ("encode a set for the log", 835, |_, batch| drop(black_box(encode_batch(batch)))),
-    ("apply a set", 2_628, |machine, batch| machine.apply(batch, &mut Vec::new())),
-    ("look a key up", 584, |machine, batch| {
+    ("encode a set for the log", 831, |_, batch| drop(black_box(encode_batch(batch)))),
+    ("apply a set", 2_921, |machine, batch| machine.apply(batch, &mut Vec::new())),
+    ("look a key up", 978, |machine, batch| {
         for key in batch.writes.iter().filter_map(|write| write.command.key()) {
             black_box(machine.get(key, 0));
         }
     }),
-    ("encode a reply", 559, |_, _| {
+    ("encode a reply", 401, |_, _| {
         let mut output = Output::default();
         for _ in 0..KEYS {
             output.put(RespValue::Bulk(Bytes::from_static(VALUE)), Protocol::default());

@@ -40,7 +40,7 @@ class Cost(NamedTuple):
 
 PIPELINED = 16
 # Of pipelined commands: Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
-EXPECTED = {"SET": Cost(0, 0), "GET": Cost(0, 0)}
+EXPECTED = {"SET": Cost(50_000, 4.5), "GET": Cost(10_200, 1.8)}
 # Either way, so that a gain is recorded too. The node's timers add a few percent on a slow machine.
 INSTRUCTIONS_TOLERANCE = 0.12
 ALLOCATIONS_TOLERANCE = 0.5
