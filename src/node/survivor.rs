@@ -50,7 +50,7 @@ impl Host {
                 self.node.0, shard.0
             ),
         })?;
-        let (machine, permit) = self.read_set_aside(aside.key, permit).await?;
+        let (machine, permit) = self.read_set_aside(shard, aside.key, permit).await?;
         Ok(Survivor {
             permit,
             replica: aside.key.replica,
@@ -78,6 +78,7 @@ impl Host {
     /// Holds `permit` for the whole read, and returns it.
     async fn read_set_aside(
         &self,
+        shard: ShardId,
         key: LogKey,
         permit: OwnedMutexGuard<()>,
     ) -> Result<(Machine, OwnedMutexGuard<()>), Error> {
@@ -86,10 +87,13 @@ impl Host {
         // All groups of a cluster share one hash seed, so migrated keys keep their positions.
         let seed = |table: Arc<RoutingTable>| table.shards.values().next().map(|of| of.hash_seed);
         let hash_seed = self.table.get().and_then(|table| seed(Arc::clone(&table.borrow())));
-        // Used if the replica had no snapshot yet. No limit, so that replay evicts nothing that the replica may have
-        // kept.
+        // Used if the replica had no snapshot yet. Replay must refuse the writes that the replica refused. Under the
+        // default settings there were none, and without a limit replay evicts nothing that the replica may have kept.
+        let previous =
+            self.table.get().and_then(|table| table.borrow().shards.get(&shard)?.genesis.previous);
+        let (eviction, bytes_max) = previous.unwrap_or((Default::default(), u64::MAX));
         let config = MachineConfig {
-            bytes_max: u64::MAX,
+            bytes_max,
             hash_seed: hash_seed.unwrap_or(0),
             owned: SlotSet::all(),
             versions_from: 0,
@@ -103,7 +107,7 @@ impl Host {
                 key,
                 &files,
                 wal.as_deref(),
-                Machine::new(config).with_guessed_slots(),
+                Machine::new(config).with_eviction(eviction.into()).with_guessed_slots(),
             );
             machine.map(|machine| (machine, permit))
         };

@@ -53,8 +53,6 @@ const DELAY: &str = "milliseconds of queueing at the shard";
 
 /// Most touches in an entry that carries nothing else.
 const TOUCHES_ALONE_MAX: usize = 256;
-/// Above this percentage of the memory limit, touches get an entry of their own.
-const NEARLY_FULL_PERCENT: u64 = 85;
 /// Interval of ticks while a deadline exists and nothing is written. Bounds the log time that is lost when all replicas
 /// restart.
 const IDLE_TICK: Duration = Duration::from_secs(10);
@@ -451,7 +449,10 @@ impl Batcher {
                 }
             }
         }
-        let touches = self.touches.take_for(writes.len(), bytes);
+        // Where hints decide evictions, each step of a pipeline carries its share.
+        let steps = positions(&writes);
+        let by_steps = steps > writes.len() && !self.touches.is_empty() && self.needs_touches();
+        let touches = self.touches.take_for(if by_steps { steps } else { writes.len() }, bytes);
         self.propose(stamp, writes, touches, callers).await;
     }
 
@@ -484,8 +485,11 @@ impl Batcher {
     }
 
     /// Called once a second. Expires due keys without writes, and advances log time while any deadline exists. A group
-    /// without deadlines proposes nothing.
+    /// without deadlines proposes nothing, unless it has an excess to evict.
     async fn tick_if_due(&mut self) {
+        if self.replica.with_machine(Machine::has_excess) {
+            return self.propose_tick().await;
+        }
         let Some(next_ms) = self.replica.with_machine(Machine::next_deadline_ms) else { return };
         let Ok(Some(stamp)) = self.stamp() else { return };
         let has_clock_update = stamp.clock_update != ClockUpdate::default();
@@ -494,12 +498,15 @@ impl Batcher {
         }
     }
 
+    fn needs_touches(&self) -> bool {
+        self.replica.with_machine(Machine::needs_touches)
+    }
+
     async fn propose_touches(&mut self) {
         if !self.replica.is_leader() || self.touches.is_empty() {
             return;
         }
-        let stats = self.replica.with_machine(Machine::stats);
-        if stats.bytes.saturating_mul(100) > stats.bytes_max.saturating_mul(NEARLY_FULL_PERCENT) {
+        if self.needs_touches() {
             let Ok(Some(stamp)) = self.stamp() else { return };
             let touches = self.touches.take(TOUCHES_ALONE_MAX);
             self.propose(stamp, Vec::new(), touches, Callers::default()).await;

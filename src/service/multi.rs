@@ -12,7 +12,10 @@ use raftcache_core::types::{
 };
 
 use super::api::{Multi, Response};
+use super::hot_keys::HotSet;
+use super::hot_reads::HotRead;
 use super::local_group::LocalGroup;
+use super::mitigator::is_shared;
 use super::placed::Placed;
 use super::router::Route;
 use super::script_routing::route_keyless;
@@ -24,7 +27,9 @@ impl<G: LocalGroup> Shards<G> {
         let Multi { steps, atomic, watches, consistency } = multi;
         let table = self.placed(caller.deadline).await?;
         let shard_of = |slot: Slot| table.owner(slot).unwrap_or_default();
+        let hot = self.mitigator.hot_keys.hot_set();
         if atomic {
+            self.limit_steps(hot.as_deref(), &steps)?;
             // Boxed: every pipeline would carry its size.
             return Box::pin(self.atomic(steps, watches, caller, shard_of)).await;
         }
@@ -32,7 +37,7 @@ impl<G: LocalGroup> Shards<G> {
         let mut parts = self.split_by_shard(&table, Placed::whole(steps), &mut refused);
         let budget = caller.budget.capped_at(self.options.limits.reads_reply_size_max);
         let caller = Caller { budget, ..caller };
-        let run = |(shard, part)| self.part(shard, part, consistency, &caller);
+        let run = |(shard, part)| self.part(shard, part, consistency, &caller, hot.as_deref());
         let mut results = match parts.len() {
             1 => vec![run(parts.remove(0)).await],
             _ => join_all(parts.into_iter().map(run)).await,
@@ -85,7 +90,11 @@ impl<G: LocalGroup> Shards<G> {
         part: Placed<TransactionStep>,
         consistency: Consistency,
         caller: &Caller,
+        hot: Option<&HotSet>,
     ) -> Placed<StepResult> {
+        if let Err(error) = self.limit_steps(hot, &part.items) {
+            return Placed { items: vec![Err(error); part.places.len()], places: part.places };
+        }
         if part.items.iter().any(|step| step.write().is_some()) {
             // Boxed: reads would carry its size.
             return Box::pin(self.writes(part, consistency, caller)).await;
@@ -95,7 +104,18 @@ impl<G: LocalGroup> Shards<G> {
             TransactionStep::Read(query) => query,
             TransactionStep::Write(_) => unreachable!("no step writes"),
         }));
-        Placed { places: part.places, items: self.reads(shard, queries, consistency, caller).await }
+        let hot = hot.filter(|hot| queries.iter().any(|query| is_shared(hot, query, consistency)));
+        let items = match hot.map(|hot| HotRead { hot, shard, consistency, caller }) {
+            Some(read) => Box::pin(self.hot_reads(read, queries)).await,
+            None => self.reads(shard, queries, consistency, caller).await,
+        };
+        Placed { places: part.places, items }
+    }
+
+    #[inline]
+    fn limit_steps(&self, hot: Option<&HotSet>, steps: &[TransactionStep]) -> Result<(), Error> {
+        let Some(hot) = hot else { return Ok(()) };
+        self.mitigator.admit_steps(hot, steps).map_err(|error| self.measures.refused(error))
     }
 
     /// Runs the steps as one transaction. If it exceeds the work limit or the reply budget, runs its two halves in
@@ -130,6 +150,13 @@ impl<G: LocalGroup> Shards<G> {
                         let mut first = Placed { places, items };
                         let second = first.split_off(first.places.len() / 2);
                         left.extend([second, first]);
+                        None
+                    }
+                    Err((Error { reason: Reason::OutOfMemory, .. }, items))
+                        if !has_caller_id
+                            && items.iter().any(TransactionStep::may_increase_size) =>
+                    {
+                        left.extend(refuse_growth(Placed { places, items }, &mut results));
                         None
                     }
                     // Slots have migrated: split the steps by shard again.
@@ -242,6 +269,21 @@ fn slot_of_step(step: &TransactionStep) -> Result<Slot, Error> {
     let problem = || "an operation is not about one key".to_owned();
     let none = || Error::from(Reason::InvalidArgument { field: "operations", problem: problem() });
     step.key().map(|key| slot_of(key)).ok_or_else(none)
+}
+
+/// Refuses all steps that may add data to a full shard, so that `MSET` stays atomic. Returns the others.
+fn refuse_growth(
+    steps: Placed<TransactionStep>,
+    results: &mut Placed<StepResult>,
+) -> Option<Placed<TransactionStep>> {
+    let mut others = Placed::with_capacity(0);
+    for (at, step) in steps.places.into_iter().zip(steps.items) {
+        match step.may_increase_size() {
+            true => results.push(at, Err(Reason::OutOfMemory.into())),
+            false => others.push(at, step),
+        }
+    }
+    (!others.places.is_empty()).then_some(others)
 }
 
 fn result_of_step(reply: Reply) -> Result<ShardAnswer, Error> {

@@ -77,6 +77,7 @@ impl Rights {
             | Command::Migrate(_)
             | Command::SetLimit(_)
             | Command::SetLevel(_)
+            | Command::SetEviction(_)
             | Command::RaiseVersions(_)
             | Command::Tick => return Err(Denial::Command(command.name())),
         };

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::eviction_config::EvictionConfig;
+use super::hot_key_config::HotKeyConfig;
 use super::machine::alarms::Alarms;
 use super::placement::Site;
 use super::stored_users::StoredUsers;
@@ -70,9 +72,15 @@ pub struct RoutingTable {
     /// Invariant: empty at level 1.
     #[serde(skip)]
     pub users: Arc<StoredUsers>,
+    /// Invariant: the default at level 1.
+    #[serde(skip)]
+    pub eviction: EvictionConfig,
+    /// Invariant: the default at level 1.
+    #[serde(skip)]
+    pub hot_keys: HotKeyConfig,
 }
 
-/// Settings that are fixed when the cluster forms.
+/// Settings that are fixed when the cluster forms, except for `bytes_max`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Formed {
     /// Nodes that had to register before shards were placed.
@@ -81,7 +89,7 @@ pub struct Formed {
     pub shards: u16,
     /// Replicas of a shard wanted.
     pub replicas: u16,
-    /// Logical bytes of a shard.
+    /// The average quota of a shard, logical bytes. An operator can change it from level 2 on.
     pub bytes_max: u64,
     /// How leaders confirm linearizable reads.
     pub reads: LinearizableReads,
@@ -198,6 +206,9 @@ pub struct ShardPlacement {
     /// The level that the group is known to have reached. Invariant: at most the cluster's.
     #[serde(skip)]
     pub level: Level,
+    /// The last `EvictionConfig::epoch` that the group is known to have applied.
+    #[serde(skip)]
+    pub eviction_epoch: RoutingEpoch,
 }
 
 /// A shard's share of its nodes' memory, logical bytes: see `cluster::machine::quotas`.
@@ -242,6 +253,12 @@ pub struct Genesis {
     /// The level that the group begins with.
     #[serde(skip)]
     pub level: Level,
+    #[serde(skip)]
+    pub eviction: EvictionConfig,
+    /// The settings and the limit in bytes that the generation before began with: `shard recover` replays its log
+    /// under them. `None` while the cluster has the default settings.
+    #[serde(skip)]
+    pub previous: Option<(EvictionConfig, u64)>,
 }
 
 /// The replacement of a replica that is lost or must move. It is recorded before the group's voters change, so that the
@@ -288,13 +305,15 @@ impl ShardPlacement {
             genesis: Genesis::default(),
             version_epoch: 0,
             level: Level::ONE,
+            eviction_epoch: RoutingEpoch(0),
         }
     }
 
     /// Sets the initial state.
     pub fn with_genesis(self, genesis: Genesis) -> Self {
         let (version_epoch, level) = (genesis.version_epoch, genesis.level);
-        ShardPlacement { genesis, version_epoch, level, ..self }
+        let eviction_epoch = genesis.eviction.epoch;
+        ShardPlacement { genesis, version_epoch, level, eviction_epoch, ..self }
     }
 
     /// Replicas that may run: those placed, and the one that joins.

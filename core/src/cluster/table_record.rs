@@ -5,17 +5,55 @@
 //!
 //! ```text
 //! extension = level u8 | for each shard, by id: (first level u8 | level u8) | script flush epoch, varint
-//!             | the users, if there ever were any
+//!             | (0 | the settings, postcard), unless they are the defaults | the users, if there ever were any
 //! ```
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::eviction_config::EvictionConfig;
+use super::hot_key_config::HotKeyConfig;
 use super::stored_users::StoredUsers;
 use super::table::RoutingTable;
 use crate::types::wire::{Error, finish, get_u8, get_varint, put_varint};
 use crate::types::{Level, RoutingEpoch};
+
+/// Precedes the settings. The users begin with their epoch, which is not 0.
+const SETTINGS_TAG: u8 = 0;
+
+/// Those of the cluster; then for each shard those of its genesis, and the epoch that it has applied.
+type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
+type ShardSettingsRecord = (EvictionConfig, Option<(EvictionConfig, u64)>, RoutingEpoch);
+
+fn encode_settings(table: &RoutingTable, out: &mut Vec<u8>) {
+    if (table.hot_keys, table.eviction) != Default::default() {
+        let shards = table
+            .shards
+            .values()
+            .map(|of| (of.genesis.eviction, of.genesis.previous, of.eviction_epoch));
+        let settings: SettingsRecord = (table.hot_keys, table.eviction, shards.collect());
+        out.push(SETTINGS_TAG);
+        out.extend(postcard::to_stdvec(&settings).expect("plain data into a vector cannot fail"));
+    }
+}
+
+/// Returns the rest of the input; `None` if it is malformed.
+fn decode_settings<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
+    let [SETTINGS_TAG, input @ ..] = input else { return Some(input) };
+    let ((hot_keys, eviction, shards), rest) =
+        postcard::take_from_bytes::<SettingsRecord>(input).ok()?;
+    let is_valid = (hot_keys, eviction) != Default::default()
+        && hot_keys.check().is_ok()
+        && eviction.epoch <= table.epoch
+        && shards.len() == table.shards.len();
+    (table.hot_keys, table.eviction) = (hot_keys, eviction);
+    for (placement, settings) in table.shards.values_mut().zip(shards) {
+        (placement.genesis.eviction, placement.genesis.previous, placement.eviction_epoch) =
+            settings;
+    }
+    is_valid.then_some(rest)
+}
 
 /// Encodes a record and the extension of the table within it.
 pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
@@ -26,6 +64,7 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
             out.extend([placement.genesis.level.0, placement.level.0]);
         }
         put_varint(&mut out, table.script_flush_epoch.0);
+        encode_settings(table, &mut out);
         if table.users.epoch > RoutingEpoch(0) {
             out.extend_from_slice(&table.users.encode());
         }
@@ -52,6 +91,7 @@ pub fn decode<T: DeserializeOwned>(
             (placement.genesis.level, placement.level) = (next()?, next()?);
         }
         table.script_flush_epoch = RoutingEpoch(get_varint(&mut input, what)?);
+        input = input.slice_ref(decode_settings(table, &input).ok_or(Error::Malformed { what })?);
         if !input.is_empty() {
             table.users = StoredUsers::decode(&std::mem::take(&mut input))?.into();
             if !(1..=table.epoch.0).contains(&table.users.epoch.0) {

@@ -153,6 +153,7 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
         | Reason::NotFinite
         | Reason::WrongKind
         | Reason::OutdatedToken
+        | Reason::OutOfMemory
         | Reason::NoWallTime => {}
     }
 }
@@ -163,16 +164,7 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
     let tag = ReasonTag::from_u8(tag).ok_or(Error::Tag { what: WHAT, tag: tag.into() })?;
     let mut number = || wire::get_varint(input, WHAT);
     Ok(match tag {
-        ReasonTag::InvalidArgument => {
-            let (field, problem) = (get_text(input)?, get_text(input)?);
-            match known(&field) {
-                Some(field) => Reason::InvalidArgument { field, problem },
-                None => Reason::InvalidArgument {
-                    field: FIELD_GENERIC,
-                    problem: format!("{field}: {problem}"),
-                },
-            }
-        }
+        ReasonTag::InvalidArgument => invalid_argument(&get_text(input)?, get_text(input)?),
         ReasonTag::NotLeader => {
             let group = get_group(input)?;
             let leader = wire::get_varint(input, WHAT)?;
@@ -220,12 +212,22 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
             level: Level::decode(number()?)?,
         },
         ReasonTag::UpgradeWaits => Reason::UpgradeWaits { detail: get_text(input)? },
+        ReasonTag::OutOfMemory => Reason::OutOfMemory,
         ReasonTag::NoWallTime => Reason::NoWallTime,
         ReasonTag::NoReplica => {
             let node = NodeId(wire::get_varint(input, WHAT)?);
             Reason::NoReplica { node, lost: wire::get_u8(input, WHAT)? != 0 }
         }
     })
+}
+
+fn invalid_argument(field: &str, problem: String) -> Reason {
+    match known(field) {
+        Some(field) => Reason::InvalidArgument { field, problem },
+        None => {
+            Reason::InvalidArgument { field: FIELD_GENERIC, problem: format!("{field}: {problem}") }
+        }
+    }
 }
 
 fn known(name: &str) -> Option<&'static str> {

@@ -249,7 +249,14 @@ mod tests {
         assert!(matches!(step(words), TransactionStep::Read(Query::Inspect(_))));
         assert_eq!(read(words, Answer::Meta(None)), RespValue::Null);
         let (version, kind) = (Version(1), ValueKind::Bytes);
-        let meta = Meta { version, value_bytes: 1, kind, ttl_ms: None, deadline: Deadline::NEVER };
+        let meta = Meta {
+            version,
+            value_bytes: 1,
+            kind,
+            ttl_ms: None,
+            deadline: Deadline::NEVER,
+            frequency: None,
+        };
         let invalid = RespValue::error("ERR invalid expire time in 'getex' command");
         assert_eq!(read(words, Answer::Meta(Some(meta))), invalid);
     }
@@ -278,7 +285,14 @@ mod tests {
     #[test]
     fn times_are_shown_as_redis_does() {
         let (version, kind) = (Version(1), ValueKind::Bytes);
-        let never = Meta { version, value_bytes: 1, kind, ttl_ms: None, deadline: Deadline::NEVER };
+        let never = Meta {
+            version,
+            value_bytes: 1,
+            kind,
+            ttl_ms: None,
+            deadline: Deadline::NEVER,
+            frequency: None,
+        };
         let deadline = Deadline::new(2_000, Some(500));
         let ends = Meta { ttl_ms: Some(1_499), deadline, ..never };
         let expected = [("ttl", 1), ("pttl", 1_499), ("expiretime", 3), ("pexpiretime", 2_500)];

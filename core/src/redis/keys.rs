@@ -260,7 +260,13 @@ fn object(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Resul
             Ok(Plan::one(TransactionStep::Read(query), encoding))
         }
         "object|refcount" => if_exists(RespValue::Integer(1)),
-        "object|freq" => if_exists(RespValue::error(NO_FREQUENCY)),
+        "object|freq" => Ok(Plan::one(steps::inspect(key(&args[2], context)?), |result| {
+            render::meta(result, |meta| match meta.map(|meta| meta.frequency) {
+                None => RespValue::Null,
+                Some(None) => RespValue::error(NO_FREQUENCY),
+                Some(Some(frequency)) => RespValue::Integer(frequency.into()),
+            })
+        })),
         "object|idletime" => if_exists(RespValue::error(NO_IDLE_TIME)),
         _ => Ok(render::help(OBJECT_HELP)),
     }
@@ -317,7 +323,14 @@ mod tests {
 
     fn meta() -> Meta {
         let (version, kind) = (Version(1), ValueKind::Bytes);
-        Meta { version, value_bytes: 1, kind, ttl_ms: None, deadline: Deadline::NEVER }
+        Meta {
+            version,
+            value_bytes: 1,
+            kind,
+            ttl_ms: None,
+            deadline: Deadline::NEVER,
+            frequency: None,
+        }
     }
 
     #[test]
@@ -439,7 +452,14 @@ mod tests {
     #[test]
     fn what_is_not_kept_is_told_of_keys_that_are_there() {
         let (version, kind) = (Version(1), ValueKind::Bytes);
-        let meta = Meta { version, value_bytes: 9, kind, ttl_ms: None, deadline: Deadline::NEVER };
+        let meta = Meta {
+            version,
+            value_bytes: 9,
+            kind,
+            ttl_ms: None,
+            deadline: Deadline::NEVER,
+            frequency: None,
+        };
         let of = |words: &[&str]| read(words, Answer::Meta(Some(meta)));
         assert_eq!(of(&["object", "freq", "k"]), RespValue::error(NO_FREQUENCY));
         assert_eq!(of(&["object", "idletime", "k"]), RespValue::error(NO_IDLE_TIME));

@@ -1,253 +1,310 @@
 //! Chooses the cache entry to evict when the shard is full. The order is replicated state: it changes only inside
 //! apply, and every replica chooses the same victim (INV-3).
+//!
+//! All policies work on the same queues, so a change of policy rewrites no entry (docs/adr/0025).
 
-use super::keyspace::EntryId;
+mod arc;
+mod ghosts;
+mod lfu;
+mod lru;
+mod nearest_deadline;
+mod no_eviction;
+mod policy;
+mod queues;
+mod random_victim;
+mod s3_fifo;
+mod size_aware;
 
-/// A policy's state for one entry. It lies in the entry's record, so a look-up has loaded it already.
-#[derive(Clone, Copy, Default)]
-pub struct Link {
-    /// The replicated part, which goes into snapshots and the digest. 0 for an entry outside the order: a lock.
-    pub mark: u64,
-    pub older: EntryId,
-    pub newer: EntryId,
+use std::collections::VecDeque;
+
+pub use policy::EvictionHistory;
+pub use queues::{Grade, Link, Links, tick_of};
+
+use self::ghosts::{GhostPage, Ghosts};
+use self::policy::{Eviction, Resident, Reuse, has_aged};
+use self::queues::{RANKS, RankedQueues, USES_MAX, queue_of};
+use super::digest::fold;
+use super::expiry::Deadlines;
+use super::keyspace::{EntryId, EntryRef, Keyspace, NEVER};
+use crate::types::{EvictionPolicy, SetEviction};
+
+/// Most entries that are queued again for one eviction.
+pub const REQUEUES_MAX: usize = 64;
+
+/// One step of the search for a victim.
+#[derive(Clone, Copy, Debug)]
+pub enum EvictionStep {
+    Evict(EntryId),
+    Requeue(EntryId, Grade),
 }
 
-/// Stores a link for each entry.
-pub trait Links {
-    fn link(&self, id: EntryId) -> Link;
-    fn update_link(&mut self, id: EntryId, change: impl FnOnce(&mut Link));
+/// The state of the order without marks and ghosts, as a snapshot holds it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct EvictionRecord {
+    pub settings: SetEviction,
+    pub target: u64,
+    pub ghosts_first: [u32; 2],
 }
 
-/// An eviction policy over entry ids. The ids differ between replicas; the marks and the victims do not.
-pub trait Eviction {
-    /// Adds a new entry and returns its mark.
-    fn insert(&mut self, links: &mut impl Links, id: EntryId) -> u64;
-    /// The entry was read (a logged touch) or overwritten. Returns its mark before and after.
-    fn touch(&mut self, links: &mut impl Links, id: EntryId) -> (u64, u64);
-    /// Whether a read of the entry is worth a logged touch.
-    fn wants_touch(&self, links: &impl Links, id: EntryId) -> bool;
-    /// Removes an entry and returns its mark.
-    fn remove(&mut self, links: &mut impl Links, id: EntryId) -> u64;
-    /// An entry has moved to `id`, with its link. The order stays the same.
-    fn moved(&mut self, links: &mut impl Links, id: EntryId);
-    /// The entry to evict next. Bounded work.
-    fn victim(&self) -> Option<EntryId>;
-    /// Adds an entry of a snapshot; called in ascending order of marks.
-    fn import(&mut self, links: &mut impl Links, id: EntryId, mark: u64);
-}
-
-/// Least recently used. The mark is the policy's tick at the entry's last promotion, so the order
-/// of marks is the order of recency.
-///
-/// A doubly linked list through the entries: a hash table would cost two more cache misses per promotion
-/// (docs/adr/0004). A property test compares it with the crate `lru`.
+/// What a snapshot has yet to write of the order, besides the marks.
 #[derive(Debug)]
-pub struct Lru {
-    oldest: EntryId,
-    newest: EntryId,
-    len: usize,
-    /// Insertions and promotions so far.
-    tick: u64,
+pub struct EvictionExport {
+    /// `None` for the default, which is all that level 1 has.
+    pub record: Option<EvictionRecord>,
+    /// Each page with the number of its list.
+    pub ghosts: VecDeque<(u8, GhostPage)>,
 }
 
-/// The end of the list. No entry has this id.
-const END: EntryId = EntryId::MAX;
+/// The eviction order of a shard. It has all entries but the locks.
+#[derive(Debug)]
+pub struct VictimOrder {
+    settings: SetEviction,
+    queues: RankedQueues,
+    history: Box<EvictionHistory>,
+}
 
-impl Lru {
-    pub fn new() -> Self {
-        Lru::at_tick(0)
+impl VictimOrder {
+    /// An empty LRU order that goes on counting from `tick`.
+    pub fn at_tick(tick: u64) -> Self {
+        VictimOrder {
+            settings: SetEviction::default(),
+            queues: RankedQueues::at_tick(tick),
+            history: Box::default(),
+        }
     }
 
-    /// An empty order that goes on counting from `tick`.
-    pub fn at_tick(tick: u64) -> Self {
-        Lru { oldest: END, newest: END, len: 0, tick }
+    fn policy(&self) -> &'static dyn Eviction {
+        match self.settings.policy {
+            EvictionPolicy::Lru | EvictionPolicy::VolatileLru => &lru::Lru,
+            EvictionPolicy::Lfu | EvictionPolicy::VolatileLfu => &lfu::Lfu,
+            EvictionPolicy::Arc => &arc::AdaptiveReplacement,
+            EvictionPolicy::S3Fifo => &s3_fifo::S3Fifo,
+            EvictionPolicy::Ttl | EvictionPolicy::VolatileTtl => &nearest_deadline::NearestDeadline,
+            EvictionPolicy::Size => &size_aware::SizeAware,
+            EvictionPolicy::Random | EvictionPolicy::VolatileRandom => &random_victim::RandomVictim,
+            EvictionPolicy::NoEviction => &no_eviction::NoEviction,
+        }
+    }
+
+    #[inline]
+    pub fn is_lru(&self) -> bool {
+        self.settings.policy == EvictionPolicy::Lru
+    }
+
+    #[inline]
+    pub fn settings(&self) -> SetEviction {
+        self.settings
+    }
+
+    /// Returns the history of a policy that has ended. It takes long to drop.
+    pub fn configure(&mut self, settings: SetEviction) -> Option<EvictionHistory> {
+        let old = std::mem::replace(&mut self.settings, settings);
+        (old.policy != settings.policy).then(|| std::mem::take(&mut *self.history))
+    }
+
+    /// Forgets all entries, and returns the history.
+    pub fn clear(&mut self) -> EvictionHistory {
+        self.queues = RankedQueues::at_tick(self.queues.tick);
+        std::mem::take(&mut *self.history)
     }
 
     /// Insertions and promotions so far.
     pub fn tick(&self) -> u64 {
-        self.tick
-    }
-
-    /// Entries and their marks, most recent first.
-    pub fn by_recency(&self, links: &impl Links) -> impl Iterator<Item = (EntryId, u64)> {
-        let at = |id| (id != END).then(|| (id, links.link(id)));
-        std::iter::successors(at(self.newest), move |(_, link)| at(link.older))
-            .map(|(id, link)| (id, link.mark))
+        self.queues.tick
     }
 
     #[inline]
-    fn set_newer(&mut self, links: &mut impl Links, of: EntryId, newer: EntryId) {
-        match of {
-            END => self.oldest = newer,
-            of => links.update_link(of, |link| link.newer = newer),
+    pub fn keys(&self) -> u64 {
+        self.queues.len
+    }
+
+    /// The entries, the last to be queued first.
+    pub fn by_recency(&self, keyspace: &Keyspace) -> impl Iterator<Item = EntryId> {
+        self.queues.by_recency(keyspace)
+    }
+
+    fn resident<'a>(&self, keyspace: &'a Keyspace, id: EntryId) -> Resident<'a> {
+        let mark = keyspace.link(id).mark;
+        Resident { id, entry: keyspace.get(id), grade: Grade::of(mark), age: self.queues.age(mark) }
+    }
+
+    /// Whether the entry belongs in the queues that a volatile policy never searches.
+    fn protects(&self, entry: &EntryRef<'_>) -> bool {
+        self.settings.policy.is_volatile() && entry.deadline_ms == NEVER
+    }
+
+    /// Adds a new entry and returns its mark.
+    #[inline]
+    pub fn insert(&mut self, keyspace: &mut Keyspace, id: EntryId, entry: &EntryRef<'_>) -> u64 {
+        let bits = match self.is_lru() {
+            true => 0,
+            false => self
+                .policy()
+                .admit(&self.queues, &mut self.history, entry)
+                .bits(self.protects(entry)),
+        };
+        self.queues.push(keyspace, id, bits)
+    }
+
+    /// The entry was read (a logged touch) or overwritten. Returns its mark before and after.
+    #[inline]
+    pub fn touch(&mut self, keyspace: &mut Keyspace, id: EntryId) -> (u64, u64) {
+        match self.is_lru() {
+            true => (self.queues.remove(keyspace, id), self.queues.push(keyspace, id, 0)),
+            false => self.reuse(keyspace, id),
         }
     }
 
+    #[inline(never)]
+    fn reuse(&mut self, keyspace: &mut Keyspace, id: EntryId) -> (u64, u64) {
+        let (resident, before) = (self.resident(keyspace, id), keyspace.link(id).mark);
+        if let Reuse::Requeue(grade) = self.policy().reuse(&self.queues, &resident) {
+            return self.requeue(keyspace, id, grade);
+        }
+        let grade = Grade { uses: USES_MAX.min(resident.grade.uses + 1), ..resident.grade };
+        let after = grade.bits(self.protects(&resident.entry)) | tick_of(before);
+        if queue_of(after) != queue_of(before) {
+            return self.requeue(keyspace, id, grade);
+        }
+        keyspace.update_link(id, |link| link.mark = after);
+        (before, after)
+    }
+
+    /// Makes the entry the newest of a grade. Returns its mark before and after.
+    pub fn requeue(&mut self, keyspace: &mut Keyspace, id: EntryId, grade: Grade) -> (u64, u64) {
+        let bits = grade.bits(self.protects(&keyspace.get(id)));
+        (self.queues.remove(keyspace, id), self.queues.push(keyspace, id, bits))
+    }
+
+    /// Whether a read of the entry is worth a logged touch.
     #[inline]
-    fn set_older(&mut self, links: &mut impl Links, of: EntryId, older: EntryId) {
-        match of {
-            END => self.newest = older,
-            of => links.update_link(of, |link| link.older = older),
+    pub fn wants_touch(&self, keyspace: &Keyspace, id: EntryId) -> bool {
+        match self.is_lru() {
+            true => has_aged(&self.queues, self.queues.age(keyspace.link(id).mark)),
+            false => self.policy().wants_touch(&self.queues, &self.resident(keyspace, id)),
         }
     }
 
+    /// The entry's counter, under an LFU policy.
+    pub fn frequency(&self, keyspace: &Keyspace, id: EntryId) -> Option<u8> {
+        self.settings.policy.is_lfu().then(|| match self.resident(keyspace, id) {
+            lock if lock.entry.is_lock() => 0,
+            value => lfu::frequency(&self.queues, &value),
+        })
+    }
+
+    /// Removes an entry and returns its mark.
     #[inline]
-    fn push_newest(&mut self, links: &mut impl Links, id: EntryId, mark: u64) {
-        let older = std::mem::replace(&mut self.newest, id);
-        links.update_link(id, |link| {
-            assert!(link.mark == 0, "an entry is taken in once");
-            *link = Link { mark, older, newer: END };
-        });
-        self.set_newer(links, older, id);
-        self.len += 1;
+    pub fn remove(&mut self, keyspace: &mut Keyspace, id: EntryId) -> u64 {
+        self.queues.remove(keyspace, id)
     }
-}
 
-impl Default for Lru {
-    fn default() -> Self {
-        Self::new()
+    /// An entry has moved to `id`, with its link. The order stays the same.
+    pub fn moved(&mut self, keyspace: &mut Keyspace, id: EntryId) {
+        self.queues.moved(keyspace, id);
     }
-}
 
-impl Eviction for Lru {
+    /// The next step of an eviction that has had this many `requeues`; the caller must perform it. `None` if no entry
+    /// other than `spared` may be evicted.
     #[inline]
-    fn insert(&mut self, links: &mut impl Links, id: EntryId) -> u64 {
-        self.tick += 1;
-        self.push_newest(links, id, self.tick);
-        self.tick
-    }
-
-    #[inline]
-    fn touch(&mut self, links: &mut impl Links, id: EntryId) -> (u64, u64) {
-        (self.remove(links, id), self.insert(links, id))
-    }
-
-    /// Only if its last promotion is older than a quarter of the capacity's worth of promotions:
-    /// an entry that recent is far from the cold end.
-    #[inline]
-    fn wants_touch(&self, links: &impl Links, id: EntryId) -> bool {
-        self.tick - links.link(id).mark > self.len as u64 / 4
-    }
-
-    #[inline]
-    fn remove(&mut self, links: &mut impl Links, id: EntryId) -> u64 {
-        let mut taken = Link::default();
-        links.update_link(id, |link| std::mem::swap(link, &mut taken));
-        assert!(taken.mark > 0, "every entry has a mark");
-        self.set_newer(links, taken.older, taken.newer);
-        self.set_older(links, taken.newer, taken.older);
-        self.len -= 1;
-        taken.mark
-    }
-
-    fn moved(&mut self, links: &mut impl Links, id: EntryId) {
-        let Link { mark, older, newer } = links.link(id);
-        if mark > 0 {
-            self.set_newer(links, older, id);
-            self.set_older(links, newer, id);
-        }
-    }
-
-    fn victim(&self) -> Option<EntryId> {
-        (self.oldest != END).then_some(self.oldest)
-    }
-
-    fn import(&mut self, links: &mut impl Links, id: EntryId, mark: u64) {
-        assert!(mark <= self.tick, "marks are ticks of the past");
-        let newest = if self.newest == END { 0 } else { links.link(self.newest).mark };
-        assert!(mark > newest, "entries are imported in the order of their marks");
-        self.push_newest(links, id, mark);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    impl Links for Vec<Link> {
-        fn link(&self, id: EntryId) -> Link {
-            self[id as usize]
-        }
-
-        fn update_link(&mut self, id: EntryId, change: impl FnOnce(&mut Link)) {
-            change(&mut self[id as usize]);
-        }
-    }
-
-    fn no_links() -> Vec<Link> {
-        vec![Link::default(); 100]
-    }
-
-    fn coldest_first(order: &Lru, links: &impl Links) -> Vec<EntryId> {
-        let mut ids: Vec<_> = order.by_recency(links).map(|(id, _)| id).collect();
-        ids.reverse();
-        ids
-    }
-
-    #[test]
-    fn the_victim_is_the_least_recently_inserted_or_touched() {
-        let (mut order, links) = (Lru::new(), &mut no_links());
-        assert_eq!(order.victim(), None);
-        for id in [5, 3, 9] {
-            order.insert(links, id);
-        }
-        assert_eq!(order.touch(links, 5), (1, 4));
-        assert_eq!(coldest_first(&order, links), [3, 9, 5]);
-        assert_eq!(order.victim(), Some(3));
-        assert_eq!(order.remove(links, 3), 2);
-        assert_eq!(order.victim(), Some(9));
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn the_order_is_that_of_the_crate_lru(
-            steps in proptest::collection::vec((0..24_u32, proptest::bool::ANY), 0..300),
-        ) {
-            let (mut order, mut oracle) = (Lru::new(), lru::LruCache::unbounded());
-            let links = &mut no_links();
-            for (id, removes) in steps {
-                let next = order.tick() + 1;
-                match oracle.pop(&id) {
-                    Some(mark) if removes => assert_eq!(order.remove(links, id), mark),
-                    Some(mark) => assert_eq!(order.touch(links, id), (mark, *oracle.get_or_insert(id, || next))),
-                    None => assert_eq!(order.insert(links, id), *oracle.get_or_insert(id, || next)),
-                }
-                assert!(order.by_recency(links).eq(oracle.iter().map(|(id, mark)| (*id, *mark))));
-                assert_eq!(order.victim(), oracle.peek_lru().map(|(id, _)| *id));
-                assert_eq!(order.len, oracle.len());
+    pub fn step(
+        &mut self,
+        keyspace: &Keyspace,
+        deadlines: &Deadlines,
+        spared: Option<EntryId>,
+        requeues: usize,
+    ) -> Option<EvictionStep> {
+        match self.settings.policy {
+            EvictionPolicy::Lru if self.queues.occupied <= 1 => {
+                self.queues.oldest(keyspace, 0, spared).map(EvictionStep::Evict)
             }
+            EvictionPolicy::NoEviction => None,
+            _ => self.search(keyspace, deadlines, spared, requeues < REQUEUES_MAX),
         }
     }
 
-    #[test]
-    fn a_touch_is_wanted_after_a_quarter_of_the_capacity() {
-        let (mut order, links) = (Lru::new(), &mut no_links());
-        (0..100).for_each(|id| {
-            order.insert(links, id);
+    #[inline(never)]
+    fn search(
+        &mut self,
+        keyspace: &Keyspace,
+        deadlines: &Deadlines,
+        spared: Option<EntryId>,
+        may_requeue: bool,
+    ) -> Option<EvictionStep> {
+        let (policy, is_volatile) = (self.policy(), self.settings.policy.is_volatile());
+        let nearest = || deadlines.values().find(|id| Some(*id) != spared).map(EvictionStep::Evict);
+        if policy.follows_deadlines()
+            && let Some(step) = nearest()
+        {
+            return Some(step);
+        }
+        let mut searched =
+            self.queues.occupied & if is_volatile { (1 << RANKS) - 1 } else { u64::MAX };
+        let queues = std::iter::from_fn(|| {
+            let queue = searched.checked_ilog2()?;
+            searched ^= 1 << queue;
+            Some(queue as usize)
         });
-        assert!(order.wants_touch(links, 0));
-        assert!(order.wants_touch(links, 73), "26 promotions old");
-        assert!(!order.wants_touch(links, 74));
-        order.touch(links, 0);
-        assert!(!order.wants_touch(links, 0));
-        assert!(order.wants_touch(links, 74));
+        let victim = queues
+            .filter_map(|queue| self.queues.oldest(keyspace, queue, spared))
+            .map(|id| self.resident(keyspace, id))
+            .max_by_key(|oldest| (policy.score(&self.queues, &self.history, oldest), oldest.age))?;
+        if self.protects(&victim.entry) {
+            // An earlier policy queued it, and millions may follow it.
+            let fallback = nearest()?;
+            return Some(if may_requeue {
+                EvictionStep::Requeue(victim.id, victim.grade)
+            } else {
+                fallback
+            });
+        }
+        if may_requeue && let Some(grade) = policy.second_chance(&self.queues, &victim) {
+            return Some(EvictionStep::Requeue(victim.id, grade));
+        }
+        policy.on_evict(&self.queues, &mut self.history, &victim);
+        Some(EvictionStep::Evict(victim.id))
     }
 
-    #[test]
-    fn an_export_imported_goes_on_alike() {
-        let (mut order, links) = (Lru::new(), &mut no_links());
-        for id in [5, 3, 9, 4] {
-            order.insert(links, id);
+    /// Hash of all but the marks and the tick.
+    pub fn digest(&self) -> u64 {
+        let EvictionHistory { ghosts, target } = &*self.history;
+        fold(&[fold(&self.settings.numbers()), *target, ghosts[0].digest(), ghosts[1].digest()])
+    }
+
+    pub fn export(&self) -> EvictionExport {
+        let EvictionHistory { ghosts, target } = &*self.history;
+        let record = EvictionRecord {
+            settings: self.settings,
+            target: *target,
+            ghosts_first: ghosts.each_ref().map(Ghosts::first),
+        };
+        let pages = ghosts
+            .iter()
+            .zip(0..)
+            .flat_map(|(ghosts, list)| ghosts.pages().map(move |page| (list, page)));
+        EvictionExport {
+            record: (record != EvictionRecord::default()).then_some(record),
+            ghosts: pages.collect(),
         }
-        order.touch(links, 3);
-        let (mut copy, copied) = (Lru::at_tick(order.tick()), &mut no_links());
-        for id in coldest_first(&order, links) {
-            copy.import(copied, id, links.link(id).mark);
-        }
-        for (order, links) in [(&mut order, &mut *links), (&mut copy, &mut *copied)] {
-            order.touch(links, 9);
-            order.insert(links, 7);
-        }
-        assert!(order.by_recency(links).eq(copy.by_recency(copied)));
+    }
+
+    /// Called before `import_ghosts`.
+    pub fn import_record(&mut self, record: EvictionRecord) {
+        self.settings = record.settings;
+        *self.history = EvictionHistory {
+            ghosts: record.ghosts_first.map(Ghosts::starting_at),
+            target: record.target,
+        };
+    }
+
+    /// `list` is 0 or 1.
+    pub fn import_ghosts(&mut self, list: u8, hashes: &[u32]) {
+        hashes.iter().for_each(|hash| self.history.ghosts[usize::from(list)].import(*hash));
+    }
+
+    /// Adds an entry of a snapshot; called in ascending order of ticks.
+    pub fn import(&mut self, keyspace: &mut Keyspace, id: EntryId, mark: u64) {
+        assert!(tick_of(mark) <= self.queues.tick, "marks are ticks of the past");
+        self.queues.append(keyspace, id, mark);
     }
 }

@@ -16,7 +16,9 @@ const DEADLINE_MS_MAX: u64 = u64::MAX >> SLOT_BITS;
 /// Deadlines of the entries that have one.
 #[derive(Debug, Default)]
 pub struct Deadlines {
-    by_deadline: BucketSet<Expiring>,
+    values: BucketSet<Expiring>,
+    /// Apart, so that eviction by deadline passes over no locks.
+    locks: BucketSet<Expiring>,
     /// Invariant: the sum of all deadlines.
     sum_ms: u128,
 }
@@ -51,17 +53,41 @@ fn place(deadline_ms: u64, slot: Slot) -> u64 {
 }
 
 impl Deadlines {
+    #[inline]
+    fn set_of(&mut self, entry: &EntryRef<'_>) -> &mut BucketSet<Expiring> {
+        if entry.is_lock() { &mut self.locks } else { &mut self.values }
+    }
+
+    #[inline]
+    fn earliest(&self) -> Option<Expiring> {
+        let value = self.values.first();
+        if self.locks.is_empty() {
+            value
+        } else {
+            value.into_iter().chain(self.locks.first()).min()
+        }
+    }
+
+    /// The entries other than locks, the nearest deadline first.
+    pub fn values(&self) -> impl Iterator<Item = EntryId> {
+        self.values.iter_from(Expiring::default()).map(|next| next.id)
+    }
+
+    pub fn values_len(&self) -> usize {
+        self.values.len()
+    }
+
     /// Does nothing if the entry never expires.
     #[inline]
     pub fn insert(&mut self, entry: &EntryRef<'_>, id: EntryId) {
         if entry.deadline_ms != NEVER {
             let new = Expiring::of(entry, id);
             debug_assert!(
-                (self.by_deadline.iter_from(Expiring { id: 0, ..new }).next())
+                (self.set_of(entry).iter_from(Expiring { id: 0, ..new }).next())
                     .is_none_or(|next| Expiring { id, ..next } != new),
                 "a version names one entry of a slot"
             );
-            self.by_deadline.insert(new);
+            self.set_of(entry).insert(new);
             self.sum_ms += u128::from(entry.deadline_ms);
         }
     }
@@ -70,7 +96,7 @@ impl Deadlines {
     #[inline]
     pub fn remove(&mut self, entry: &EntryRef<'_>, id: EntryId) {
         if entry.deadline_ms != NEVER {
-            let was_kept = self.by_deadline.remove(Expiring::of(entry, id));
+            let was_kept = self.set_of(entry).remove(Expiring::of(entry, id));
             assert!(was_kept, "every deadline is kept here");
             self.sum_ms -= u128::from(entry.deadline_ms);
         }
@@ -78,26 +104,32 @@ impl Deadlines {
 
     /// The entry with the earliest deadline, if it has expired at this log time.
     pub fn first_due(&self, log_time_ms: u64) -> Option<EntryId> {
-        let first = self.by_deadline.first()?;
+        let first = self.earliest()?;
         (first.deadline_ms() <= log_time_ms).then_some(first.id)
     }
 
     /// The earliest deadline, whether or not it has passed.
     pub fn first(&self) -> Option<u64> {
-        self.by_deadline.first().map(Expiring::deadline_ms)
+        self.earliest().map(Expiring::deadline_ms)
     }
 
     /// The earliest deadline after this log time.
     pub fn first_after(&self, log_time_ms: u64) -> Option<u64> {
         let after =
             Expiring { place: place(log_time_ms.checked_add(1)?, Slot(0)), version: 0, id: 0 };
-        self.by_deadline.iter_from(after).next().map(Expiring::deadline_ms)
+        [&self.values, &self.locks]
+            .into_iter()
+            .filter_map(|set| set.iter_from(after).next())
+            .min()
+            .map(Expiring::deadline_ms)
     }
 
     /// The entries that have expired at this log time.
     pub fn due(&self, log_time_ms: u64) -> impl Iterator<Item = EntryId> {
-        let all = self.by_deadline.iter_from(Expiring::default());
-        all.take_while(move |next| next.deadline_ms() <= log_time_ms).map(|due| due.id)
+        [&self.values, &self.locks].into_iter().flat_map(move |set| {
+            let all = set.iter_from(Expiring::default());
+            all.take_while(move |next| next.deadline_ms() <= log_time_ms).map(|due| due.id)
+        })
     }
 
     /// 0 if no entry has a deadline.
@@ -107,11 +139,11 @@ impl Deadlines {
     }
 
     pub fn len(&self) -> usize {
-        self.by_deadline.len()
+        self.values.len() + self.locks.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.by_deadline.is_empty()
+        self.len() == 0
     }
 }
 

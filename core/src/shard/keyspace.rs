@@ -78,6 +78,8 @@ struct KeyspaceTotals {
     locks: (usize, u64),
     /// Entries with more than `LARGE_BYTES` of key and value.
     large: usize,
+    /// Logical bytes of the entries with a deadline, other than locks.
+    volatile_bytes: u64,
     databases: Box<[DatabaseTotals; DATABASES]>,
 }
 
@@ -99,6 +101,9 @@ impl KeyspaceTotals {
         let database = &mut self.databases[usize::from(entry.database().number())];
         add(&mut database.keys);
         if entry.deadline_ms != NEVER {
+            if !entry.is_lock() {
+                self.volatile_bytes = self.volatile_bytes.strict_add_signed(bytes);
+            }
             add(&mut database.keys_with_deadline);
             let deadline_ms = i128::from(entry.deadline_ms) * i128::from(sign);
             database.deadlines_ms = database.deadlines_ms.strict_add_signed(deadline_ms);
@@ -158,6 +163,11 @@ impl Keyspace {
     /// The number of locks, and their logical bytes.
     pub fn locks(&self) -> (usize, u64) {
         self.totals.locks
+    }
+
+    /// Logical bytes that a volatile policy may evict.
+    pub fn volatile_bytes(&self) -> u64 {
+        self.totals.volatile_bytes
     }
 
     /// Entries of more than `LARGE_BYTES`.

@@ -4,10 +4,12 @@
 //! Two replicas that applied the same entries hold the same entries, order and sessions (INV-3).
 
 mod commands;
+mod evict;
 mod export;
 mod outgoing;
 mod overlay;
 mod prefetch;
+mod protected_keys;
 mod read;
 mod refill;
 mod retry_horizon;
@@ -30,7 +32,7 @@ pub use refill::{Refillable, Refilled};
 pub use script_batch::{ScriptBatch, ScriptOutcome, ScriptShell, ScriptsRun};
 
 use super::digest::{of_entry, of_mark};
-use super::eviction::{Links, Lru};
+use super::eviction::{Links, VictimOrder};
 use super::expiry::Deadlines;
 use super::keyspace::{EntryId, EntryRef, Keyspace, NEVER, logical_bytes};
 use super::outgoing::OutgoingMigration;
@@ -95,7 +97,7 @@ pub fn versions_from(version_epoch: u32) -> u64 {
 pub(super) struct RestoredParts {
     pub(super) first_bytes_max: u64,
     pub(super) keyspace: Keyspace,
-    pub(super) order: Lru,
+    pub(super) order: VictimOrder,
     pub(super) retries: RetryMemory,
     pub(super) removals: Removals,
     pub(super) ownership: Ownership,
@@ -108,7 +110,7 @@ pub struct Machine {
     /// The rules and formats in force. Invariant: only grows, by `SetLevel`.
     level: Level,
     bytes_max: u64,
-    /// The group's initial limit. The largest value size follows from it, not from the current limit.
+    /// The group's initial limit, or `SetEviction::shard_bytes`. The largest value size follows from it.
     first_bytes_max: u64,
     ownership: Ownership,
     /// Data received for slots that are not served yet. Shared so that a snapshot is a list of pointers.
@@ -121,7 +123,7 @@ pub struct Machine {
     wall_offset_ms: Option<i64>,
     keyspace: Keyspace,
     deadlines: Deadlines,
-    order: Lru,
+    order: VictimOrder,
     retries: RetryMemory,
     removals: Removals,
     /// Invariant: the wrapping sum of `of_entry` over all entries.
@@ -161,7 +163,7 @@ impl Machine {
             wall_offset_ms: None,
             keyspace,
             deadlines: Deadlines::default(),
-            order: Lru::new(),
+            order: VictimOrder::at_tick(0),
             retries,
             removals: Removals::new(),
             content_digest: 0,
@@ -301,8 +303,12 @@ impl Machine {
         // Migration steps are idempotent, so their replies are not remembered. The sessions that they import get
         // later versions.
         let is_step = matches!(write.command, Command::Migrate(_));
+        let may_refuse = self.order.settings().policy.protects_keys();
         let Some(idempotency_key) = write.request_id.as_ref().filter(|_| !is_step) else {
-            return self.execute(&write.command, version);
+            return match may_refuse {
+                true => self.execute_if_fits(write, version),
+                false => self.execute(&write.command, version),
+            };
         };
         let slots = Slots::of(&write.command);
         match self.retries.lookup(idempotency_key, &slots, version) {
@@ -319,12 +325,13 @@ impl Machine {
         // The most frequent writes do not compute their slots again.
         let is_owned = slots.as_slice().iter().all(|slot| self.ownership.owned().contains(*slot));
         let reply = match &write.command {
+            _ if may_refuse => self.execute_if_fits(write, version),
             Command::Set(set) if is_owned => self.set_owned(set, version),
             Command::Transaction(steps) if is_owned => self.transaction_owned(steps, version),
             command => self.execute(command, version),
         };
         // A refusal that may pass later is not remembered. Nothing was applied, so a retry must run: after the slot
-        // has arrived, at its new owner, or once a lock fits.
+        // has arrived, at its new owner, or once it fits.
         let later = Refusal::is_transient;
         if !matches!(&reply, Reply::Refused(refusal) if later(refusal)) {
             self.retries.remember(idempotency_key, slots, &reply, version);

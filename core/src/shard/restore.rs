@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::eviction::{Eviction, Lru};
+use super::eviction::{VictimOrder, tick_of};
 use super::keyspace::{EntryId, Keyspace, Shape};
 use super::machine::{Machine, MachineConfig, RestoredParts};
 use super::removals::Removals;
@@ -14,7 +14,7 @@ use super::snapshot_record::{Chunk, EntryRecord, Header, Record, get_record};
 use super::staging::Staging;
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::Error;
-use crate::types::{MigrationId, SlotSet};
+use crate::types::{Level, MigrationId, SlotSet};
 
 /// Collects the chunks of one snapshot, in order.
 #[derive(Debug, Default)]
@@ -31,6 +31,7 @@ struct PartialMachine {
     keyspace: Keyspace,
     /// Mark and id of each entry, in the order of the walk.
     marks: Vec<(u64, EntryId)>,
+    order: VictimOrder,
     retries: RetryMemory,
     removals: Removals,
     stagings: BTreeMap<MigrationId, Staging>,
@@ -85,6 +86,7 @@ impl PartialMachine {
             removals: Removals::new(),
             stagings: BTreeMap::new(),
             marks: Vec::new(),
+            order: VictimOrder::at_tick(header.tick),
             header,
             tag,
         }
@@ -98,6 +100,17 @@ impl PartialMachine {
                     true => Ok(()),
                     false => Err(Error::Malformed { what: "snapshot session" }),
                 }
+            }
+            Record::Eviction(_) | Record::Ghosts(..) if self.header.level == Level::ONE => {
+                Err(Error::Malformed { what: "snapshot policy" })
+            }
+            Record::Eviction(record) => {
+                self.order.import_record(record);
+                Ok(())
+            }
+            Record::Ghosts(list, hashes) => {
+                self.order.import_ghosts(list, &hashes);
+                Ok(())
             }
             Record::Removals(removals) => {
                 self.removals = removals;
@@ -137,10 +150,12 @@ impl PartialMachine {
 
     fn finish(mut self) -> Result<Machine, Error> {
         let header = &self.header;
-        self.marks.sort_unstable();
-        let distinct = self.marks.windows(2).all(|pair| pair[0].0 < pair[1].0);
-        let in_range = self.marks.first().is_none_or(|(mark, _)| *mark > 0)
-            && self.marks.last().is_none_or(|(mark, _)| *mark <= header.tick);
+        self.marks.sort_unstable_by_key(|(mark, _)| tick_of(*mark));
+        let distinct = self.marks.windows(2).all(|pair| tick_of(pair[0].0) < tick_of(pair[1].0));
+        let in_range = self.marks.first().is_none_or(|(mark, _)| tick_of(*mark) > 0)
+            && self.marks.last().is_none_or(|(mark, _)| tick_of(*mark) <= header.tick)
+// No group counts through half of all ticks.
+&& header.tick <= tick_of(u64::MAX) / 2;
         let counted = self.keyspace.len() as u64 == header.keys
             && self.keyspace.bytes() == header.bytes
             && self.retries.len() as u64 == header.sessions
@@ -149,7 +164,7 @@ impl PartialMachine {
         if !(distinct && in_range && counted && version_in_range) {
             return Err(Error::Malformed { what: "snapshot totals" });
         }
-        let mut order = Lru::at_tick(header.tick);
+        let mut order = self.order;
         for (mark, id) in &self.marks {
             order.import(&mut self.keyspace, *id, *mark);
         }

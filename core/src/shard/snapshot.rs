@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::eviction::Links;
+use super::eviction::{EvictionExport, Links};
 use super::keyspace::{Entry, EntryId, Keyspace};
 use super::removals::Removals;
 use super::session::Session;
@@ -85,6 +85,7 @@ pub struct SnapshotWalk {
     /// Taken when they are written.
     removals: Option<Removals>,
     stagings: VecDeque<StagingWalk>,
+    eviction: EvictionExport,
     finished: bool,
     /// The machine's contents at the first flush since the snapshot's point. They no longer change.
     flushed: Option<Keyspace>,
@@ -97,6 +98,7 @@ impl SnapshotWalk {
         keyspace: &Keyspace,
         (sessions, removals): (Vec<(Origin, u128, Arc<Session>)>, Removals),
         stagings: Vec<(MigrationId, Arc<Staging>)>,
+        eviction: EvictionExport,
     ) -> Self {
         let stagings = stagings.into_iter().map(|(migration, staging)| StagingWalk {
             migration,
@@ -117,6 +119,7 @@ impl SnapshotWalk {
             sessions: sessions.into(),
             removals: Some(removals),
             stagings: stagings.collect(),
+            eviction,
             finished: false,
             flushed: None,
         }
@@ -175,6 +178,9 @@ impl SnapshotWalk {
         if let Some(removals) = self.removals.take() {
             out.removals(&removals);
         }
+        if let Some(record) = self.eviction.record.take() {
+            out.eviction(&record);
+        }
         // Pre-images first, so that they free their memory soon.
         while out.records_bytes() < bytes_max {
             let Some((entry, mark)) = self.preimages.pop_front() else { break };
@@ -189,7 +195,12 @@ impl SnapshotWalk {
             }
             self.next += 1;
         }
-        let entries_done = self.next == self.end && self.preimages.is_empty();
+        while out.records_bytes() < bytes_max {
+            let Some((list, (page, first))) = self.eviction.ghosts.pop_front() else { break };
+            out.ghosts(list, &page[first..]);
+        }
+        let entries_done =
+            self.next == self.end && self.eviction.ghosts.is_empty() && self.preimages.is_empty();
         while entries_done && out.records_bytes() < bytes_max {
             let Some((origin, id, session)) = self.sessions.pop_front() else { break };
             out.session(origin, id, &session);

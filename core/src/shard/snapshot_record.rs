@@ -11,6 +11,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::eviction::EvictionRecord;
 use super::keyspace::{EntryParts, EntryRef, Refill, Shape};
 use super::ownership::Ownership;
 use super::removals::Removals;
@@ -22,7 +23,7 @@ use crate::types::commands::fields::{get_key, put_key};
 use crate::types::wire::{
     Error, get_bytes, get_u8, get_u32, get_u64, get_varint, put_bytes, put_varint,
 };
-use crate::types::{Level, MigrationId, Origin, ValueKind};
+use crate::types::{Level, MigrationId, Origin, SetEviction, ValueKind};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"RCSN");
 /// Version of the layout at level 1.
@@ -43,6 +44,9 @@ const RECORD_REMOVALS: u8 = 5;
 const RECORD_STAGING: u8 = 6;
 /// A staged cache entry or session: the migration's id, then the usual record.
 const RECORD_STAGED: u8 = 7;
+/// From level 2 on: the eviction policy, unless it is the default. Its ghosts follow, a page in each record.
+const RECORD_EVICTION: u8 = 8;
+const RECORD_GHOSTS: u8 = 9;
 
 /// The version of the layout at a level.
 pub const fn format_of(level: Level) -> u8 {
@@ -201,6 +205,19 @@ impl ChunkWriter {
         put_varint(&mut self.out, migration.0);
     }
 
+    pub fn eviction(&mut self, record: &EvictionRecord) {
+        self.out.put_u8(RECORD_EVICTION);
+        record.settings.numbers().into_iter().for_each(|number| put_varint(&mut self.out, number));
+        put_varint(&mut self.out, record.target);
+        record.ghosts_first.into_iter().for_each(|first| self.out.put_u32_le(first));
+    }
+
+    pub fn ghosts(&mut self, list: u8, hashes: &[u32]) {
+        self.out.put_slice(&[RECORD_GHOSTS, list]);
+        put_varint(&mut self.out, hashes.len() as u64);
+        hashes.iter().for_each(|hash| self.out.put_u32_le(*hash));
+    }
+
     pub fn removals(&mut self, removals: &Removals) {
         let out = &mut self.out;
         out.put_u8(RECORD_REMOVALS);
@@ -299,6 +316,9 @@ pub enum Record {
     Entry(EntryRecord),
     Session(Origin, u128, Session),
     Removals(Removals),
+    Eviction(EvictionRecord),
+    /// The next hashes of ghost list 0 or 1.
+    Ghosts(u8, Vec<u32>),
     /// The staged data of a migration; its entries and sessions follow.
     Staging(MigrationId, Box<Staging>),
     /// One of those entries or sessions.
@@ -349,6 +369,17 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
             Ok(Record::Entry(entry))
         }
         RECORD_REMOVALS => get_removals(input).map(Record::Removals),
+        RECORD_EVICTION => Ok(Record::Eviction(EvictionRecord {
+            settings: SetEviction::read(input)?,
+            target: get_varint(input, "eviction target")?,
+            ghosts_first: [get_u32(input, "ghosts")?, get_u32(input, "ghosts")?],
+        })),
+        RECORD_GHOSTS => {
+            let what = "ghosts";
+            let list @ 0..=1 = get_u8(input, what)? else { return Err(Error::Malformed { what }) };
+            let hashes = (0..get_varint(input, what)?).map(|_| get_u32(input, what));
+            Ok(Record::Ghosts(list, hashes.collect::<Result<_, _>>()?))
+        }
         RECORD_SESSION => {
             get_session(input).map(|(origin, id, session)| Record::Session(origin, id, session))
         }

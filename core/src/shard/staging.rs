@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::digest::{fold, of_entry};
+use super::eviction::tick_of;
 use super::keyspace::{Entry, EntryRef, Keyspace, NEVER, position_of};
 use super::session::Session;
 use super::snapshot_record::{Record, get_record};
@@ -181,7 +182,7 @@ impl Staging {
     pub fn into_sealed(self) -> Option<SealedStaging> {
         let mut entries: Vec<StagedEntry> = self.entries.into_values().flatten().collect();
         // Locks have no mark: their versions tell them apart.
-        entries.sort_by_key(|staged| (staged.mark, staged.entry.version));
+        entries.sort_by_key(|staged| (tick_of(staged.mark), staged.entry.version));
         let (manifest, sealed_ms) = self.sealed?;
         Some(SealedStaging { manifest, sealed_ms, entries, sessions: self.sessions })
     }

@@ -473,6 +473,14 @@ reasons! {
         redis: Prefix("NOPERM"),
     }
 
+    /// The write does not fit beside the keys that the eviction policy protects.
+    #[error("the shard is full, and its eviction policy protects its keys; delete keys or use raftcache eviction set")]
+    OutOfMemory => {
+        tag: 40, name: "out_of_memory", outcome: Rejected, retryable: false,
+        grpc: ResourceExhausted, http: 507, title: "The shard is full and may not evict",
+        redis: Exact("OOM command not allowed when used memory > 'maxmemory'."),
+    }
+
     /// An internal error of this node; its log has the details.
     #[error("internal: {detail}")]
     Internal {

@@ -4,6 +4,7 @@ pub mod commands;
 pub mod database;
 pub mod deadline;
 pub mod error;
+pub mod eviction_policy;
 pub mod glob;
 pub mod idempotency;
 pub mod ids;
@@ -26,12 +27,13 @@ pub use commands::{
     Append, Call, Command, Condition, CopyKey, Delete, Expire, ExpireCondition, Expiry, Fill,
     FillAnswer, Flush, FlushTarget, Get, GetOrFill, GetRange, Increment, IncrementFloat, Inspect,
     Lock, Manifest, Migrate, MigrationStep, OperationKind, Part, Query, RaiseVersions, Renew, Scan,
-    Script, ScriptResult, Set, SetLevel, SetLimit, SetRange, Size, Transaction, TransactionStep,
-    Unlock, Value, ValueKind, Watch,
+    Script, ScriptResult, Set, SetEviction, SetLevel, SetLimit, SetRange, Size, Transaction,
+    TransactionStep, Unlock, Value, ValueKind, Watch,
 };
 pub use database::{Database, KeyScope};
 pub use deadline::Deadline;
 pub use error::{Error, Outcome, Reason};
+pub use eviction_policy::EvictionPolicy;
 pub use idempotency::{CallerRequestId, IdempotencyKey, Origin, Sent};
 pub use ids::{
     Generation, GroupId, LogKey, MigrationId, NodeId, ReplicaId, RequestId, RoutingEpoch, SLOTS,

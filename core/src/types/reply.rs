@@ -231,6 +231,8 @@ pub enum Refusal {
     ForeignKey { slot: u16 },
     /// The script met a limit, or was killed.
     ScriptStopped { cause: StopCause, limit: u64 },
+    /// The write does not fit beside the keys that the eviction policy protects.
+    OutOfMemory,
 }
 
 impl Refusal {
@@ -240,6 +242,7 @@ impl Refusal {
             Refusal::NotOwner { .. }
             | Refusal::Locks { .. }
             | Refusal::NoWallTime
+            | Refusal::OutOfMemory
             | Refusal::RunAgain { .. }
             | Refusal::ForeignKey { .. }
             | Refusal::LevelTooLow { .. } => true,
@@ -275,6 +278,7 @@ impl From<Refusal> for Error {
             Refusal::Locks { limit } => Reason::ResourceExhausted { what: WHAT_LOCKS, limit },
             Refusal::OutdatedToken => Reason::OutdatedToken,
             Refusal::NoWallTime => Reason::NoWallTime,
+            Refusal::OutOfMemory => Reason::OutOfMemory,
             Refusal::RunAgain { .. } => Reason::ScriptNotRun,
             Refusal::ForeignKey { slot } => Reason::ForeignKey { slot: Slot(slot) },
             Refusal::ScriptStopped { cause, limit } => Reason::ScriptStopped { detail: cause.describe(limit) },
@@ -396,6 +400,8 @@ pub struct Meta {
     /// Milliseconds until the key expires, by log time; `None` if never.
     pub ttl_ms: Option<u64>,
     pub deadline: Deadline,
+    /// Its logarithmic count of uses, under an LFU policy.
+    pub frequency: Option<u8>,
 }
 
 impl Keys {

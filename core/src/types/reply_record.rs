@@ -109,6 +109,7 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::RunAgain { .. }) => 37,
         Reply::Refused(Refusal::ForeignKey { .. }) => 38,
         Reply::Refused(Refusal::ScriptStopped { .. }) => 39,
+        Reply::Refused(Refusal::OutOfMemory) => 40,
     }
 }
 
@@ -128,6 +129,7 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
         | Refusal::NotFinite
         | Refusal::WrongKind
         | Refusal::OutdatedToken
+        | Refusal::OutOfMemory
         | Refusal::NoWallTime => {}
         Refusal::Locks { limit } => wire::put_varint(out, *limit),
         Refusal::RunAgain { growth } => wire::put_varint(out, *growth),
@@ -229,6 +231,7 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
         36 => Reply::Resp(PackedResp::decode(input)?),
         37 => Reply::Refused(Refusal::RunAgain { growth: number(input)? }),
         38 => Reply::Refused(Refusal::ForeignKey { slot: get_slot(input)?.0 }),
+        40 => Reply::Refused(Refusal::OutOfMemory),
         39 => Reply::Refused(Refusal::ScriptStopped {
             cause: StopCause::decode(input)?,
             limit: number(input)?,
@@ -311,7 +314,10 @@ pub fn put_answer(out: &mut BytesMut, answer: &Answer) {
             put_found(out, found.as_ref());
         }
         Answer::Meta(meta) => {
-            out.put_u8(2);
+            match meta.and_then(|meta| meta.frequency) {
+                None => out.put_u8(2),
+                Some(frequency) => out.put_slice(&[8, frequency]),
+            }
             put_meta(out, meta.as_ref());
         }
         Answer::Keys(keys) => {
@@ -349,6 +355,11 @@ pub fn get_answer(input: &mut Bytes) -> Result<Answer, Error> {
         5 => Answer::WrongKind,
         6 => Answer::NotOwner(RoutingEpoch(wire::get_varint(input, WHAT)?)),
         7 => Answer::Resp(PackedResp::decode(input)?),
+        8 => {
+            let frequency = Some(wire::get_u8(input, WHAT)?);
+            let meta = get_meta(input)?.ok_or(Error::Malformed { what: WHAT })?;
+            Answer::Meta(Some(Meta { frequency, ..meta }))
+        }
         tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }
@@ -399,6 +410,7 @@ fn get_meta(input: &mut Bytes) -> Result<Option<Meta>, Error> {
         value_bytes: wire::get_varint(input, WHAT)?,
         ttl_ms: get_option(input)?,
         deadline: get_deadline(input)?,
+        frequency: None,
     }))
 }
 

@@ -67,3 +67,32 @@ async fn what_is_atomic_is_refused_as_a_whole_by_name() {
     };
     assert_eq!(value_bytes, VALUE_BYTES as u64 + 60, "nothing of the other was done");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_full_shard_serves_the_reads_and_deletes_of_a_pipeline() {
+    let pair = with_large_value().await;
+    let protect =
+        SetEviction { policy: EvictionPolicy::NoEviction, entries_max: 1, ..Default::default() };
+    for group in &pair.groups {
+        let raise = Command::SetLevel(SetLevel { level: Level::TWO });
+        group.state.lock().apply(vec![raise.into(), Command::SetEviction(protect).into()]);
+    }
+    let copy = |to: &'static str| {
+        TransactionStep::Write(Command::Copy(CopyKey {
+            key: KEY,
+            to: to.into(),
+            condition: Condition::Always,
+        }))
+    };
+    let steps = vec![
+        copy("{large}1"),
+        TransactionStep::Read(Query::Inspect(Inspect { key: KEY })),
+        copy("{large}2"),
+        TransactionStep::Write(Command::Delete(Delete { key: KEY, condition: Condition::Always })),
+    ];
+    let multi = Operation::Multi(Multi { steps, ..Multi::default() });
+    let Ok(Response::Multi(done)) = pair.ask(1, multi).await else { panic!("several were asked") };
+    let reasons =
+        Vec::from_iter(done.into_iter().map(|result| result.err().map(|error| error.reason)));
+    assert_eq!(reasons, [Some(Reason::OutOfMemory), None, Some(Reason::OutOfMemory), None]);
+}

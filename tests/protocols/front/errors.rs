@@ -75,6 +75,7 @@ fn reasons() -> Vec<(Reason, Code)> {
         (Reason::Internal { detail: detail() }, Code::Internal),
         (Reason::WrongKind, Code::FailedPrecondition),
         (Reason::OutdatedToken, Code::FailedPrecondition),
+        (Reason::OutOfMemory, Code::ResourceExhausted),
         (Reason::NoWallTime, Code::Unavailable),
         (Reason::NoReplica { node: NodeId(2), lost: true }, Code::Unavailable),
     ]

@@ -142,9 +142,11 @@ impl ClusterMachine {
                 nodes[at] = other;
             }
         }
+        let previous = (table.eviction != Default::default())
+            .then_some((placement.genesis.eviction, placement.bytes_max));
         let before = placement.generation;
         let generation = Generation(before.0.max(self.state.generations_from) + 1);
-        let (bytes_max, leaves) = (placement.bytes_max, placement.leaves);
+        let (bytes_max, leaves) = (table.formed.bytes_max, placement.leaves);
         let quota = placement.quota.of_next_generation(bytes_max);
         // Also above those of generations that a lost controller may have begun.
         let version_epoch = placement.version_epoch.max(generation.0.saturating_sub(2)) + 1;
@@ -153,7 +155,8 @@ impl ClusterMachine {
         let hash_seed = self.state.hash_seed();
         let table = &mut self.state.table;
         let (slots, migrations_after) = (table.owned_by(shard), table.last_migration);
-        let genesis = Genesis { slots, version_epoch, migrations_after, level: table.level };
+        let (level, eviction) = (table.level, table.eviction.share(slots.len()));
+        let genesis = Genesis { slots, version_epoch, migrations_after, level, eviction, previous };
         table.lost.retain(|replica| !old.contains(replica));
         table.alarms.majority_lost(shard, (before, generation), self.state.unix_ms);
         let placement = ShardPlacement::new(generation, bytes_max, hash_seed, replicas);

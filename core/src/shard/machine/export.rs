@@ -33,10 +33,9 @@ pub struct ExportLimits {
 }
 
 impl Machine {
-    /// The slab ids in eviction order, next victim first. Locks are not included.
+    /// The slab ids from the oldest tick on: under LRU, the next victim first. Locks are not included.
     pub fn ids_in_eviction_order(&self) -> Vec<EntryId> {
-        let mut places: Vec<EntryId> =
-            self.order.by_recency(&self.keyspace).map(|(id, _)| id).collect();
+        let mut places: Vec<EntryId> = self.order.by_recency(&self.keyspace).collect();
         places.reverse();
         places
     }

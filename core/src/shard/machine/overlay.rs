@@ -97,12 +97,12 @@ impl Overlay {
     /// Logical bytes that the current script's writes add.
     pub(super) fn growth(&self) -> u64 {
         let bytes = |entry: Option<EntryRef<'_>>| entry.map_or(0, |entry| entry.bytes());
-        self.undo
-            .iter()
-            .map(|(key, old)| {
-                bytes(self.machine.entry(key)).saturating_sub(bytes(old.as_ref().map(Entry::view)))
-            })
-            .sum()
+        self.changes().map(|[old, new]| bytes(new).saturating_sub(bytes(old))).sum()
+    }
+
+    /// The entry of each key that the current script writes, before and after.
+    pub(super) fn changes(&self) -> impl Iterator<Item = [Option<EntryRef<'_>>; 2]> {
+        self.undo.iter().map(|(key, old)| [old.as_ref().map(Entry::view), self.machine.entry(key)])
     }
 
     /// Drops the current script's writes.

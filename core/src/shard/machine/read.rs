@@ -7,7 +7,6 @@ use bytes::Bytes;
 use super::Machine;
 use super::prefetch::GROUP;
 use crate::shard::digest::fold;
-use crate::shard::eviction::Eviction;
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
 use crate::shard::ownership::Ownership;
 use crate::types::Level;
@@ -205,6 +204,7 @@ impl Machine {
                     kind: entry.kind,
                     ttl_ms: self.ttl_ms(&entry, 0),
                     deadline: Deadline::new(entry.deadline_ms, self.wall_offset_ms),
+                    frequency: id.and_then(|id| self.order.frequency(&self.keyspace, id)),
                 })))
             }
             Query::Scan(scan) => self.scan(scan, leader_now_ms).map(Answer::Keys),
@@ -298,7 +298,7 @@ impl Machine {
         self.keyspace.bytes()
     }
 
-    /// Logical bytes received from other shards and not served yet. The limit does not count them.
+    /// Logical bytes received from other shards and not served yet. See `charged_bytes`.
     pub fn staged_bytes(&self) -> u64 {
         self.stagings.values().map(|staging| staging.bytes()).sum()
     }
@@ -350,7 +350,11 @@ impl Machine {
             self.ownership.digest(),
             self.stagings.iter().fold(0, |hash, (id, s)| fold(&[hash, id.0, s.digest()])),
         ]);
-        if self.level == Level::ONE { of_level_1 } else { fold(&[of_level_1, self.level.0.into()]) }
+        if self.level == Level::ONE {
+            of_level_1
+        } else {
+            fold(&[of_level_1, self.level.0.into(), self.order.digest()])
+        }
     }
 
     /// Hash of the recency order alone.
@@ -360,7 +364,7 @@ impl Machine {
 
     /// Keys from the most to the least recent, those not yet reaped included.
     pub fn keys_by_recency(&self) -> impl Iterator<Item = &[u8]> {
-        self.order.by_recency(&self.keyspace).map(|(id, _)| self.keyspace.get(id).key())
+        self.order.by_recency(&self.keyspace).map(|id| self.keyspace.get(id).key())
     }
 
     /// Entries evicted, and expired and reaped, since this replica started.

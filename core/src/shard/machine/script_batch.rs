@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::Machine;
 use super::overlay::Overlay;
+use super::protected_keys::ProtectedBudget;
 use super::script_host::ScriptRun;
 use crate::acl::Denial;
 use crate::shard::keyspace::logical_bytes;
@@ -45,7 +46,7 @@ pub enum ScriptOutcome {
     Replied,
     /// It replied with an error, and its writes stay.
     Failed,
-    /// It used a key that the shard does not serve, or waits for quota.
+    /// It used a key that the shard does not serve, waits for quota, or does not fit.
     Refused,
     Stopped(StopCause),
 }
@@ -101,8 +102,12 @@ impl ScriptBatch {
         interpreter: &mut dyn Interpreter,
     ) -> ScriptsRun {
         let scripts = std::mem::take(&mut self.batch.writes);
-        let (mut overlay, free_bytes) = shell.with_machine(|shard| {
-            (Overlay::new(shard, &self.batch), shard.bytes_max.saturating_sub(shard.bytes()))
+        let (mut overlay, free_bytes, mut protected) = shell.with_machine(|shard| {
+            (
+                Overlay::new(shard, &self.batch),
+                shard.bytes_max.saturating_sub(shard.charged_bytes()),
+                shard.protected_budget(),
+            )
         });
         // Such an entry extends the locks, which the overlay does not see.
         let mut is_full = self.batch.clock.counted_ms.is_some();
@@ -119,6 +124,7 @@ impl ScriptBatch {
                 let mut attempt = Attempt {
                     overlay: &mut overlay,
                     spent: &mut spent,
+                    protected: &mut protected,
                     free_bytes,
                     began_us: now_us,
                 };
@@ -147,6 +153,7 @@ impl Spent {
 struct Attempt<'a> {
     overlay: &'a mut Overlay,
     spent: &'a mut Spent,
+    protected: &'a mut ProtectedBudget,
     /// Logical bytes that the shard can add without eviction.
     free_bytes: u64,
     began_us: u64,
@@ -196,6 +203,7 @@ impl Attempt<'_> {
         if self.spent.growth + growth > self.free_bytes && !is_expected() {
             return Err(Refusal::RunAgain { growth });
         }
+        self.protected.charge(self.overlay.changes())?;
         self.spent.growth += growth;
         Ok(())
     }

@@ -4,15 +4,13 @@
 use std::sync::Arc;
 
 use super::Machine;
+use super::evict::Footprint;
 use crate::shard::digest::{of_entry, of_mark};
-use crate::shard::eviction::Eviction;
+use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{EntryId, EntryParts, EntryRef, NEVER};
 use crate::shard::packed::PACKED_BYTES_MAX;
-use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::{Found, Value, Version};
 
-/// Entries evicted by one insert beyond those it needs, on the way down to 99.5 % of the limit.
-const EVICT_AHEAD_MAX: usize = 16;
 /// Entries that one log entry may move in memory, besides one for each hole that it made.
 const COMPACT_STEP: usize = 16;
 
@@ -49,23 +47,21 @@ impl Machine {
         self.touched = touched;
     }
 
-    pub(super) fn insert(&mut self, entry: &EntryRef<'_>) {
-        self.evict_to_fit(entry.bytes());
+    pub(super) fn insert(&mut self, entry: &EntryRef<'_>) -> EntryId {
+        self.evict_to_fit(self.footprint(), Footprint::of(entry), None);
         let id = self.keyspace.insert(entry);
         self.after_allocation(id);
         self.on_insert(entry, id);
         if !entry.is_lock() {
-            let mark = of_mark(entry.version, self.order.insert(&mut self.keyspace, id));
+            let mark = of_mark(entry.version, self.order.insert(&mut self.keyspace, id, entry));
             self.order_digest = self.order_digest.wrapping_add(mark);
         }
-        assert!(
-            self.keyspace.bytes() <= self.bytes_max || self.evicts_later,
-            "eviction keeps the limit"
-        );
+        id
     }
 
     /// Returns the entry's id, which may be a new one. The ids of other entries stay.
     pub(super) fn replace(&mut self, old_id: EntryId, entry: &EntryRef<'_>) -> EntryId {
+        let before = self.footprint();
         let old = self.before_removal(old_id);
         let (old_version, was_lock) = (old.version, old.is_lock());
         let id = self.keyspace.replace(old_id, entry);
@@ -78,12 +74,7 @@ impl Machine {
             return id;
         }
         self.promote(id, old_version, entry.version);
-        // The entry itself is the most recent and smaller than the limit: it is not a victim.
-        self.evict_to_fit(0);
-        assert!(
-            self.keyspace.bytes() <= self.bytes_max || self.evicts_later,
-            "eviction keeps the limit"
-        );
+        self.evict_to_fit(before, Footprint::default(), Some(id));
         id
     }
 
@@ -142,10 +133,18 @@ impl Machine {
         self.order.moved(&mut self.keyspace, to);
     }
 
-    /// Moves an entry to the warm end. Its mark was digested under `old_version`.
+    /// Tells the policy that an entry was used. Its mark was digested under `old_version`.
     pub(super) fn promote(&mut self, id: EntryId, old_version: u64, version: u64) {
         let (before, after) = self.order.touch(&mut self.keyspace, id);
         let (old, new) = (of_mark(old_version, before), of_mark(version, after));
+        self.order_digest = self.order_digest.wrapping_sub(old).wrapping_add(new);
+    }
+
+    pub(super) fn requeue(&mut self, id: EntryId, grade: Grade) {
+        self.before_change(id);
+        let version = self.keyspace.get(id).version;
+        let (before, after) = self.order.requeue(&mut self.keyspace, id, grade);
+        let (old, new) = (of_mark(version, before), of_mark(version, after));
         self.order_digest = self.order_digest.wrapping_sub(old).wrapping_add(new);
     }
 
@@ -180,49 +179,10 @@ impl Machine {
         }
     }
 
-    /// If `added` bytes do not fit, evicts until they do, and then a bounded number of entries more, down to 99.5 %
-    /// of the limit.
-    pub(super) fn evict_to_fit(&mut self, added: u64) {
-        if self.keyspace.bytes() + added <= self.bytes_max || self.evicts_later {
-            return;
-        }
-        let target = self.bytes_max - self.bytes_max / 200;
-        let mut ahead = 0;
-        while self.keyspace.bytes() + added > target && ahead < EVICT_AHEAD_MAX {
-            ahead += usize::from(self.keyspace.bytes() + added <= self.bytes_max);
-            if !self.evict_one() {
-                break;
-            }
-        }
-    }
-
-    /// Runs `change` without eviction, and evicts afterwards: no key vanishes under a call or a script.
-    pub(super) fn evicting_after<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
-        let outer =
-            std::mem::replace(&mut self.evicts_later, !is_disabled(Safeguard::EvictAfterScripts));
-        let result = change(self);
-        self.evicts_later = outer;
-        self.evict_to_fit(0);
-        result
-    }
-
     /// A version beyond those that were set aside for the current command.
     pub(super) fn extra_version(&mut self) -> u64 {
         self.version += 1;
         self.version
-    }
-
-    /// Frees one entry: an expired one if there is any, else the policy's victim. False if only locks are held.
-    pub(super) fn evict_one(&mut self) -> bool {
-        if let Some(id) = self.deadlines.first_due(self.log_time_ms) {
-            self.expirations += 1;
-            self.remove(id);
-            return true;
-        }
-        let Some(id) = self.order.victim() else { return false };
-        self.evictions += 1;
-        self.remove(id);
-        true
     }
 
     /// Notifies the watcher that a key of this hash has changed.

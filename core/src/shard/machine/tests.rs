@@ -6,6 +6,7 @@ mod databases;
 mod layout;
 mod level_change;
 pub(crate) mod model;
+pub(crate) mod policies;
 pub(crate) mod recency;
 pub(crate) mod retries;
 mod script_rules;

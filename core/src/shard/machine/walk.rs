@@ -36,6 +36,7 @@ impl Machine {
             &self.keyspace,
             (sessions, removals),
             stagings.collect(),
+            self.order.export(),
         ));
     }
 

@@ -5,13 +5,49 @@ use bytes::{Bytes, BytesMut};
 use super::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::{self, get_varint, put_varint};
-use crate::types::{Database, Level, SlotSet, Version};
+use crate::types::{Database, EvictionPolicy, Level, RoutingEpoch, SlotSet, Version};
 
 /// Change the byte limit of the group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetLimit {
     /// New limit in logical bytes.
     pub bytes_max: u64,
+}
+
+/// Change the group's eviction policy and its limit in entries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SetEviction {
+    pub policy: EvictionPolicy,
+    /// Most cache entries of this shard; 0 for no limit.
+    pub entries_max: u64,
+    /// The size of a shard before quotas, logical bytes; 0 keeps it. It bounds new values and staged data.
+    pub shard_bytes: u64,
+    /// The routing table that asks for it. Apply ignores an older one: a leader with a stale table must not undo
+    /// `noeviction`.
+    pub epoch: RoutingEpoch,
+}
+
+impl SetEviction {
+    /// The fields, as logs, snapshots and digests hold them.
+    pub fn numbers(&self) -> [u64; 4] {
+        [self.policy.tag().into(), self.entries_max, self.shard_bytes, self.epoch.0]
+    }
+
+    /// Reads `numbers` as varints.
+    ///
+    /// # Errors
+    /// If the input is short, or names no policy.
+    pub fn read(input: &mut Bytes) -> Result<Self, wire::Error> {
+        let what = "eviction policy";
+        let tag = get_varint(input, what)?;
+        let policy = u8::try_from(tag).ok().and_then(EvictionPolicy::from_tag);
+        Ok(SetEviction {
+            policy: policy.ok_or(wire::Error::Tag { what, tag })?,
+            entries_max: get_varint(input, what)?,
+            shard_bytes: get_varint(input, what)?,
+            epoch: RoutingEpoch(get_varint(input, what)?),
+        })
+    }
 }
 
 /// Raise the group's level. Proposed only after every node has a build and a data directory of that level.
@@ -95,6 +131,20 @@ impl CommandBody for SetLimit {
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         Ok(SetLimit { bytes_max: get_varint(input, "limit")? })
+    }
+}
+
+impl CommandBody for SetEviction {
+    fn key(&self) -> Option<&Bytes> {
+        None
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        self.numbers().into_iter().for_each(|number| put_varint(out, number));
+    }
+
+    fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+        Self::read(input)
     }
 }
 

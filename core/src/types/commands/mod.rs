@@ -27,7 +27,7 @@ pub use counters::{Increment, IncrementFloat};
 pub use expiry::{Expire, ExpireCondition};
 pub use fields::{Condition, Expiry, Value, ValueKind};
 pub use fills::{Fill, FillAnswer, GetOrFill};
-pub use group::{Flush, FlushTarget, RaiseVersions, SetLevel, SetLimit};
+pub use group::{Flush, FlushTarget, RaiseVersions, SetEviction, SetLevel, SetLimit};
 pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use migration::{Manifest, Migrate, MigrationStep, Part};
@@ -243,6 +243,8 @@ commands! {
         Script(Box<Script>) = 34, Outcome;
         /// The writes and the reply of a script, or of a transaction with scripts.
         ScriptResult(Box<ScriptResult>) = SCRIPT_RESULT, Outcome;
+        /// Change the eviction policy and the limit in entries.
+        SetEviction(SetEviction) = 38, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
@@ -299,7 +301,10 @@ impl Command {
             }
             Command::Transaction(transaction) => level_of(&transaction.watches, &transaction.steps),
             Command::Call(call) => call_level(call),
-            Command::Script(_) | Command::ScriptResult(_) | Command::KillScript => Level::TWO,
+            Command::Script(_)
+            | Command::ScriptResult(_)
+            | Command::KillScript
+            | Command::SetEviction(_) => Level::TWO,
             Command::Expire(Expire { key, .. })
             | Command::GetExpire(Expire { key, .. })
             | Command::Increment(Increment { key, .. })
@@ -334,6 +339,7 @@ impl Command {
             | Command::SetLevel(_)
             | Command::Tick
             | Command::KillScript
+            | Command::SetEviction(_)
             | Command::Flush(_) => false,
             Command::Script(script) => !script.read_only,
             Command::Migrate(migrate) => {
@@ -490,12 +496,18 @@ kinds! {
     Script = "script",
     ScriptResult = "script_result",
     KillScript = "kill_script",
+    SetEviction = "set_eviction",
 }
 
 impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
-        use OperationKind::{Migrate, RaiseVersions, ScriptResult, SetLevel, SetLimit, Tick};
-        !matches!(self, Tick | SetLimit | Migrate | RaiseVersions | SetLevel | ScriptResult)
+        use OperationKind::{
+            Migrate, RaiseVersions, ScriptResult, SetEviction, SetLevel, SetLimit, Tick,
+        };
+        !matches!(
+            self,
+            Tick | SetLimit | Migrate | RaiseVersions | SetLevel | SetEviction | ScriptResult
+        )
     }
 }

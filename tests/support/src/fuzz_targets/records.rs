@@ -65,6 +65,7 @@ fn commands() -> Vec<Command> {
         Command::SetLimit(SetLimit { bytes_max: 1 << 20 }),
         Command::RaiseVersions(RaiseVersions { above: Version(300) }),
         Command::SetLevel(SetLevel { level: Level::TWO }),
+        Command::SetEviction(Default::default()),
         Command::GetDelete(delete(Condition::IfDigest(7))),
         Command::GetSet(set("key")),
         Command::GetDelete(delete(Condition::IfNotValue(same()))),

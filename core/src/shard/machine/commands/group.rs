@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use crate::shard::eviction::Lru;
+use crate::shard::eviction::EvictionHistory;
 use crate::shard::expiry::Deadlines;
 use crate::shard::keyspace::{EntryId, Keyspace, slot_position, slot_position_last};
 use crate::shard::machine::Machine;
@@ -21,12 +21,16 @@ use crate::types::{
 pub struct Garbage {
     sources: Vec<Keyspace>,
     deadlines: Vec<Deadlines>,
+    pub(in crate::shard::machine) histories: Vec<EvictionHistory>,
     pub(super) stagings: Vec<Arc<Staging>>,
 }
 
 impl Garbage {
     pub fn is_empty(&self) -> bool {
-        self.sources.is_empty() && self.deadlines.is_empty() && self.stagings.is_empty()
+        self.sources.is_empty()
+            && self.deadlines.is_empty()
+            && self.histories.is_empty()
+            && self.stagings.is_empty()
     }
 }
 
@@ -66,7 +70,7 @@ impl Machine {
         }
         let keyspace = Keyspace::new(self.keyspace.seed());
         let source = std::mem::replace(&mut self.keyspace, keyspace);
-        self.order = Lru::at_tick(self.order.tick());
+        self.garbage.histories.push(self.order.clear());
         self.garbage.deadlines.push(std::mem::take(&mut self.deadlines));
         (self.content_digest, self.order_digest) = (0, 0);
         match self.walk.as_mut() {
@@ -97,9 +101,14 @@ impl Machine {
     /// migration: its locks were checked against the limit when the slots were sealed.
     pub(super) fn set_limit(&mut self, limit: &SetLimit) -> Reply {
         let least = if self.stagings.is_empty() { 0 } else { self.bytes_max };
+        // An older excess may be of any size, so it is left to `evict_excess`.
+        let excess =
+            if self.has_excess() { self.bytes().saturating_sub(self.bytes_max) } else { 0 };
         self.bytes_max = limit.bytes_max.max(least);
-        // Locks stay: no more are granted until they fit.
-        while self.keyspace.bytes() > self.bytes_max && self.evict_one() {}
+        // Locks and protected keys stay: no more are accepted until they fit.
+        while self.keyspace.bytes() > self.bytes_max.saturating_add(excess) && self.evict_one(None)
+        {
+        }
         Reply::Done
     }
 

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{
     Entry, EntryId, EntryParts, EntryRef, Refill, Shape, slot_position, slot_position_last,
 };
-use crate::shard::machine::Machine;
+use crate::shard::machine::{Machine, entry_bytes_max};
 use crate::shard::ownership::SlotState;
 use crate::shard::staging::{DecodedPart, SealedStaging, StagedEntry, Staging, to_target_time};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::QUOTA_FACTOR_MAX;
-use crate::types::{Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
+use crate::types::{Level, Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
 
 /// Entries that one `Drop` step removes from slots that have left.
 const FREE_STEP: usize = 1024;
@@ -69,7 +70,9 @@ impl Machine {
             return part.number < staging.next_part();
         }
         let Ok(decoded) = DecodedPart::new(&self.keyspace, part) else { return false };
-        let entry_max = self.largest_entry();
+        // From level 2 on, the cache may have shrunk since a value was stored.
+        let entry_max =
+            if self.level == Level::ONE { self.largest_entry() } else { entry_bytes_max(u64::MAX) };
         let incoming: u64 = decoded.entries().map(|entry| entry.bytes()).sum();
         let too_large = decoded.entries().any(|entry| entry.bytes() > entry_max);
         let locks: u64 = decoded.entries().filter(|e| e.is_lock()).map(|entry| entry.bytes()).sum();
@@ -132,7 +135,7 @@ impl Machine {
             Some(ago_ms) => sealed_ms.saturating_sub(ago_ms),
             None => to_target_time(then_ms),
         };
-        for StagedEntry { entry, .. } in entries {
+        for StagedEntry { entry, mark } in entries {
             let deadline_ms = to_target_time(entry.deadline_ms);
             if deadline_ms <= self.log_time_ms {
                 self.expirations += 1;
@@ -145,7 +148,13 @@ impl Machine {
                 }
                 None => entry.with_deadline(deadline_ms),
             };
-            self.insert(&entry.view());
+            let id = self.insert(&entry.view());
+            if !self.order.is_lru()
+                && !entry.view().is_lock()
+                && Grade::of(mark) != Grade::default()
+            {
+                self.requeue(id, Grade::of(mark));
+            }
         }
         let version = &mut self.version;
         let next_version = || {

@@ -42,9 +42,11 @@ impl Machine {
             Command::Transaction(transaction) => self.transaction(transaction, version),
             Command::Tick => {
                 self.reap(REAP_TICK);
+                self.evict_excess();
                 Reply::Done
             }
             Command::SetLimit(limit) => self.set_limit(limit),
+            Command::SetEviction(set) => self.set_eviction(*set),
             Command::SetLevel(set) => self.set_level(set),
             Command::RaiseVersions(raise) => self.raise_versions(raise),
             Command::Flush(flush) => self.flush(flush, version),
@@ -93,6 +95,7 @@ impl Machine {
             | Command::SetLimit(_)
             | Command::RaiseVersions(_)
             | Command::SetLevel(_)
+            | Command::SetEviction(_)
             | Command::Flush(_)
             | Command::Migrate(_) => {}
         }

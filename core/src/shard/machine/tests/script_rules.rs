@@ -348,3 +348,15 @@ fn a_group_of_level_1_refuses_a_result() {
     let refusal = Refusal::LevelTooLow { needed: Level::TWO, level: Level::ONE };
     assert_eq!(apply(&mut machine(), INDEX + 1, &batch), [Reply::Refused(refusal)]);
 }
+
+#[test]
+fn a_script_that_does_not_fit_beside_protected_keys_has_no_effect() {
+    let mut machine = super::policies::limited(EvictionPolicy::NoEviction, 2);
+    let scripts = ["INCR a", "INCR a; INCR b; INCR c", "INCR b", "INCR c", "INCR d; DEL b"];
+    let replies =
+        eval(&mut machine, (1..).zip(scripts).map(|(id, text)| script(id, text)).collect());
+    let refused = replies.iter().map(|reply| *reply == Reply::Refused(Refusal::OutOfMemory));
+    assert_eq!(Vec::from_iter(refused), [false, true, false, true, false]);
+    assert_eq!((value(&machine, "a"), machine.keys()), (Some("1".into()), 2));
+    assert_eq!(eval(&mut machine, vec![script(6, "DEL d"), script(4, "INCR c")])[1], integer(1));
+}

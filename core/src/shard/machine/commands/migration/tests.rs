@@ -4,14 +4,16 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::shard::machine::tests::model::random::{any_write, key};
+use crate::shard::machine::tests::policies::change;
 use crate::shard::machine::tests::{SEED, apply, at, put, set, write};
 use crate::shard::machine::{Lookup, MachineConfig};
 use crate::shard::restore::MachineRestorer;
 use crate::types::Level;
 use crate::types::slot::slot_of;
 use crate::types::{
-    Answer, Batch, ClockUpdate, Command, Condition, Database, Expiry, Flush, IdempotencyKey, Lock,
-    Query, Refusal, RequestId, RoutingEpoch, SetLevel, Size, Version, Write,
+    Answer, Batch, ClockUpdate, Command, Condition, Database, EvictionPolicy, Expiry, Flush,
+    IdempotencyKey, Lock, Query, Refusal, RequestId, RoutingEpoch, SetLevel, SetLimit, Size,
+    Version, Write,
 };
 
 const MIGRATION: MigrationId = MigrationId(7);
@@ -391,4 +393,54 @@ fn keys_keep_their_databases() {
     pair.commit();
     assert!(keys.iter().all(|key| matches!(pair.target.get(key, 0), Lookup::Found(_))));
     assert_eq!((pair.source.database_stats().len(), pair.target.database_stats().len()), (0, 3));
+}
+
+#[test]
+fn protected_keys_arrive_above_the_limit_and_keep_their_counts() {
+    let mut pair = Pair::new(&["t"]);
+    pair.target = machine(SlotSet::from_iter([slot_of(b"own")]));
+    let setup = vec![
+        write(Command::SetLevel(SetLevel { level: Level::TWO })),
+        change(EvictionPolicy::VolatileLfu, 0),
+    ];
+    apply(&mut pair.source, &at(0, setup.clone()));
+    apply(&mut pair.target, &at(0, setup));
+    apply(&mut pair.target, &at(0, vec![write(Command::SetLimit(SetLimit { bytes_max: 1_000 }))]));
+    apply(
+        &mut pair.source,
+        &at(0, (0..=50).map(|n| put(&format!("{{t}}{}", n % 50), "v")).collect()),
+    );
+    pair.begin();
+    assert_eq!(pair.finish(), Reply::Done);
+    let refused = apply(&mut pair.target, &at(0, vec![put("own", "v")]));
+    assert_eq!(refused, [Reply::Refused(Refusal::OutOfMemory)], "staged bytes count");
+    pair.commit();
+    assert_eq!(pair.target.keys(), 50);
+    let meta = pair.target.read(&Query::Inspect(crate::types::Inspect { key: "{t}0".into() }), 0);
+    assert!(matches!(meta, Ok(Answer::Meta(Some(meta))) if meta.frequency == Some(1)));
+}
+
+#[test]
+fn a_value_from_before_the_cache_shrank_still_migrates() {
+    let (mut pair, large) = (Pair::new(&["k"]), put("k", &"v".repeat(50_000)));
+    let shrink = [
+        Command::SetLevel(SetLevel { level: Level::TWO }),
+        Command::SetEviction(crate::types::SetEviction {
+            shard_bytes: 20_000,
+            ..Default::default()
+        }),
+        Command::SetLimit(SetLimit { bytes_max: 20_000 }),
+    ]
+    .map(write);
+    apply(&mut pair.source, &at(0, vec![large.clone()]));
+    apply(&mut pair.source, &at(0, shrink[..2].to_vec()));
+    assert!(matches!(
+        apply(&mut pair.source, &at(0, vec![large]))[0],
+        Reply::Refused(Refusal::TooLarge { .. })
+    ));
+    apply(&mut pair.target, &at(0, shrink.to_vec()));
+    pair.begin();
+    assert_eq!(pair.finish(), Reply::Done);
+    pair.commit();
+    assert_eq!(pair.target.keys(), 1);
 }

@@ -74,7 +74,7 @@ impl Model {
                 Reply::Done
             }
             Command::SetLimit(limit) => self.set_limit(limit),
-            Command::SetLevel(_) => unreachable!("the model has level 1"),
+            Command::SetLevel(_) | Command::SetEviction(_) => unreachable!("the model has level 1"),
             Command::RaiseVersions(raise) => self.raise_versions(raise),
             Command::Flush(flush) => self.flush(flush, version),
             other => self.of_locks(other, version),
@@ -159,6 +159,7 @@ impl Model {
                 kind: e.value.kind,
                 ttl_ms: ends(e).map(|at| at - self.log_time_ms),
                 deadline: Deadline::new(e.deadline_ms, self.wall_offset_ms),
+                frequency: None,
             })),
             Query::Call(_) => unreachable!("the oracle of calls is Redis"),
             Query::Scan(_) | Query::Size(_) => {

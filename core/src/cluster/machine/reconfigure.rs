@@ -1,0 +1,284 @@
+//! Changes the settings of a running cluster: eviction policy, limits and hot keys. From level 2 on.
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterMachine, ClusterReply};
+use crate::cluster::eviction_config::{
+    ENTRIES_MAX, EvictionChange, EvictionConfig, SHARD_BYTES_MAX,
+};
+use crate::cluster::hot_key_config::HotKeyConfig;
+use crate::cluster::table::RoutingTable;
+use crate::types::limits::SHARD_BYTES_MAX_FLOOR;
+use crate::types::units::size::print_rounded;
+use crate::types::{Generation, Level, RoutingEpoch, ShardId};
+
+/// A node needs at least this many times its data as memory, for the logs and indexes. The manual advises more.
+const MEMORY_FACTOR_MIN: u64 = 2;
+
+/// Encoded by postcard: append only.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Reconfigure {
+    /// Applies only while the last change is that of `after`, so a late repeat undoes no later change.
+    Eviction {
+        change: EvictionChange,
+        after: RoutingEpoch,
+    },
+    /// A shard's group has applied the change of `epoch`.
+    EvictionApplied {
+        shard: ShardId,
+        generation: Generation,
+        epoch: RoutingEpoch,
+    },
+    HotKeys(HotKeyConfig),
+}
+
+impl ClusterMachine {
+    pub(super) fn reconfigure(&mut self, command: Reconfigure) -> Option<ClusterReply> {
+        let table = &mut self.state.table;
+        if table.shards.is_empty() {
+            return Some(ClusterReply::NotFormed);
+        }
+        if let Err(error) = table.level.allows(Level::TWO) {
+            return Some(ClusterReply::Invalid { problem: error.to_string() });
+        }
+        let changed = match command {
+            Reconfigure::Eviction { after, .. } if after != table.eviction.epoch => {
+                return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
+            }
+            Reconfigure::Eviction { change, .. } => table.change_eviction(change),
+            Reconfigure::EvictionApplied { shard, generation, epoch } => {
+                let of = table.shards.get_mut(&shard).filter(|of| of.generation == generation)?;
+                of.eviction_epoch = of.eviction_epoch.max(epoch.min(table.eviction.epoch));
+                Ok(())
+            }
+            Reconfigure::HotKeys(config) => config.check().map(|()| table.hot_keys = config),
+        };
+        changed.err().map(|problem| ClusterReply::Invalid { problem })
+    }
+}
+
+impl RoutingTable {
+    fn change_eviction(&mut self, change: EvictionChange) -> Result<(), String> {
+        let policy = change.policy.unwrap_or(self.eviction.policy);
+        let entries_max = change.entries_max.unwrap_or(self.eviction.entries_max);
+        if entries_max > ENTRIES_MAX {
+            return Err(format!("entries_max: {entries_max} is more than {ENTRIES_MAX}"));
+        }
+        if let Some(bytes) = change.shard_bytes.filter(|bytes| *bytes != self.formed.bytes_max) {
+            self.check_shard_bytes(bytes)?;
+            self.scale_quotas(bytes);
+        } else if (policy, entries_max) == (self.eviction.policy, self.eviction.entries_max) {
+            return Ok(());
+        }
+        // The epoch that `apply` gives to the changed table.
+        self.eviction =
+            EvictionConfig { policy, entries_max, epoch: RoutingEpoch(self.epoch.0 + 1) };
+        Ok(())
+    }
+
+    fn check_shard_bytes(&self, bytes: u64) -> Result<(), String> {
+        if !(SHARD_BYTES_MAX_FLOOR..=SHARD_BYTES_MAX).contains(&bytes) {
+            let [bytes, least, most] =
+                [bytes, SHARD_BYTES_MAX_FLOOR, SHARD_BYTES_MAX].map(print_rounded);
+            return Err(format!("size: a shard would have {bytes}; {least} to {most} is allowed"));
+        }
+        // A weight is the memory limit in MiB, or 1 if that is unknown. A cache that is too large may always shrink.
+        for (node, info) in self.nodes.iter().filter(|(_, info)| info.weight > 1) {
+            let (data, memory) = (self.held_by(*node) as u64 * bytes, u64::from(info.weight) << 20);
+            if bytes > self.formed.bytes_max && MEMORY_FACTOR_MIN * data > memory {
+                let [data, needs, has] =
+                    [data, MEMORY_FACTOR_MIN * data, memory].map(print_rounded);
+                return Err(format!(
+                    "size: {node} would hold {data} and need {needs} of memory, but has about {has}; add memory or nodes"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Each quota stays as many steps from the average as it is, so the quotas of a node still add up to its budget.
+    fn scale_quotas(&mut self, average: u64) {
+        let (old_average, old_step) = (self.formed.bytes_max, self.quota_step());
+        self.formed.bytes_max = average;
+        let step = self.quota_step();
+        for quota in self.shards.values_mut().map(|placement| &mut placement.quota) {
+            let distance = (quota.bytes_max.abs_diff(old_average) / old_step).saturating_mul(step);
+            quota.bytes_max = match quota.bytes_max > old_average {
+                true => average.saturating_add(distance),
+                false => average.saturating_sub(distance),
+            };
+            // The shards report again.
+            (quota.held, quota.wants, quota.spare) = (quota.held.max(quota.bytes_max), false, 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{Cluster, form, placed_on, register, report};
+    use super::super::{ChangeShards, ClusterCommand, Form, Recover, ReportQuota, SetClusterLevel};
+    use super::*;
+    use crate::codec::cluster_record::{decode_command, encode_command};
+    use crate::types::{EvictionPolicy, NodeId, SetEviction};
+
+    const KEEP: EvictionChange =
+        EvictionChange { policy: None, entries_max: None, shard_bytes: None };
+    const PROTECT: EvictionChange =
+        EvictionChange { policy: Some(EvictionPolicy::NoEviction), ..KEEP };
+
+    fn apply(cluster: &mut Cluster, command: Reconfigure) -> ClusterReply {
+        cluster
+            .apply(decode_command(encode_command(&ClusterCommand::Reconfigure(command))).unwrap())
+    }
+
+    fn change(cluster: &mut Cluster, change: EvictionChange) -> bool {
+        let after = cluster.machine.table().eviction.epoch;
+        matches!(apply(cluster, Reconfigure::Eviction { change, after }), ClusterReply::Done { .. })
+    }
+
+    fn two_shards() -> Cluster {
+        let mut cluster = Cluster::formed(3, 2);
+        assert!(!change(&mut cluster, PROTECT), "level 1");
+        let stores = cluster.machine.table().stores();
+        cluster.done(ClusterCommand::SetLevel(SetClusterLevel { level: Level::TWO, stores }));
+        cluster
+    }
+
+    fn report_quota(cluster: &mut Cluster, shard: u16, wants: bool, spare: u64) {
+        let (shard, generation) = (ShardId(shard), Generation(1));
+        cluster.done(ClusterCommand::ReportQuota(ReportQuota {
+            shard,
+            generation,
+            bytes_max: 0,
+            wants,
+            spare,
+        }));
+    }
+
+    fn quotas_kib(cluster: &Cluster) -> Vec<u64> {
+        cluster.machine.table().shards.values().map(|of| of.quota.bytes_max >> 10).collect()
+    }
+
+    #[test]
+    fn a_new_generation_keeps_the_initial_limits_of_the_lost_one() {
+        let mut cluster = two_shards();
+        assert!(change(&mut cluster, PROTECT));
+        let old = cluster.machine.table();
+        cluster.done(report(1, 1, &[1, 2].map(|node| placed_on(&old, node)).concat()));
+        let restored = ClusterMachine::decode_snapshot(&cluster.machine.encode_snapshot()).unwrap();
+        let lost = &old.shards[&ShardId(0)];
+        assert_eq!(
+            restored.table().shards[&ShardId(0)].genesis.previous,
+            Some((lost.genesis.eviction, lost.bytes_max))
+        );
+    }
+
+    #[test]
+    fn settings_outlast_late_repeats_snapshots_and_a_forced_controller() {
+        let mut cluster = two_shards();
+        assert!(change(&mut cluster, PROTECT));
+        let epoch = cluster.machine.table().epoch;
+        let lru = EvictionChange { policy: Some(EvictionPolicy::Lru), ..KEEP };
+        let late = Reconfigure::Eviction { change: lru, after: RoutingEpoch(0) };
+        assert_eq!(apply(&mut cluster, late), ClusterReply::AlreadyDecided { epoch });
+        for (shard, generation) in [(ShardId(0), Generation(1)), (ShardId(1), Generation(9))] {
+            apply(&mut cluster, Reconfigure::EvictionApplied { shard, generation, epoch });
+        }
+        for detection_window_seconds in [7, 0] {
+            apply(
+                &mut cluster,
+                Reconfigure::HotKeys(HotKeyConfig {
+                    detection_window_seconds,
+                    ..HotKeyConfig::default()
+                }),
+            );
+        }
+        let restored = ClusterMachine::decode_snapshot(&cluster.machine.encode_snapshot()).unwrap();
+        assert_eq!(restored, cluster.machine);
+        let table = restored.table().recovered(NodeId(1), 0);
+        let recover =
+            ClusterCommand::Recover(Box::new(Recover { table, seed: 1, gone: [].into() }));
+        let mut forced = Cluster::default();
+        forced.done(decode_command(encode_command(&recover)).unwrap());
+        let table = forced.machine.table();
+        assert_eq!(
+            (Some(table.eviction.policy), table.hot_keys.detection_window_seconds),
+            (PROTECT.policy, 7)
+        );
+        assert!(table.shards_before_eviction(epoch).eq([ShardId(1)]));
+    }
+
+    #[test]
+    fn new_shards_and_generations_begin_with_the_current_settings() {
+        let mut cluster = two_shards();
+        assert!(change(
+            &mut cluster,
+            EvictionChange { entries_max: Some(1_000), shard_bytes: Some(4 << 20), ..PROTECT }
+        ));
+        let old = cluster.machine.table();
+        (1..=2).for_each(|node| cluster.done(report(node, 1, &placed_on(&old, node))));
+        cluster.done(ClusterCommand::ChangeShards(ChangeShards::Add { shards: 3 }));
+        let table = cluster.machine.table();
+        for ((shard, of), (first, wanted)) in
+            table.shards.iter().zip([(500, 500), (500, 500), (0, 333)])
+        {
+            assert_eq!(of.genesis.eviction, EvictionConfig { entries_max: first, ..old.eviction });
+            assert_eq!((of.bytes_max, of.eviction_epoch), (4 << 20, old.epoch));
+            assert!(table.eviction_of(*shard).entries_max >= wanted, "moving slots count twice");
+        }
+    }
+
+    #[test]
+    fn a_cluster_forms_with_its_policy_only_above_level_1() {
+        let eviction =
+            EvictionConfig { policy: EvictionPolicy::Arc, entries_max: 9, epoch: RoutingEpoch(0) };
+        for (level, expected) in [(Level::ONE, EvictionConfig::default()), (Level::TWO, eviction)] {
+            let (mut cluster, form) =
+                (Cluster::default(), Form { level, eviction, ..form(1, 1, 1) });
+            cluster.done(decode_command(encode_command(&ClusterCommand::Form(form))).unwrap());
+            let ClusterCommand::RegisterNode(mut node) = register(1, 1) else {
+                panic!("no registration")
+            };
+            node.level = level;
+            cluster.done(ClusterCommand::RegisterNode(node));
+            assert_eq!(cluster.machine.table().shards[&ShardId(0)].genesis.eviction, expected);
+        }
+    }
+
+    #[test]
+    fn quotas_scale_within_the_nodes_memory_and_protected_keys_keep_theirs() {
+        let mut cluster = two_shards();
+        report_quota(&mut cluster, 1, false, 64 << 10);
+        report_quota(&mut cluster, 0, true, 0);
+        report_quota(&mut cluster, 1, false, 1);
+        assert_eq!(quotas_kib(&cluster), [1_088, 960]);
+        cluster.machine.state.table.nodes.values_mut().for_each(|node| node.weight = 16);
+        for (bytes, fits) in [(0, false), (5 << 20, false), (u64::MAX, false), (4 << 20, true)] {
+            assert_eq!(
+                change(&mut cluster, EvictionChange { shard_bytes: Some(bytes), ..PROTECT }),
+                fits
+            );
+        }
+        report_quota(&mut cluster, 1, true, 1);
+        assert_eq!(quotas_kib(&cluster), [4 * 1_088, 4 * 960], "the larger shard cannot evict");
+        assert!(change(&mut cluster, EvictionChange { policy: Some(EvictionPolicy::Lfu), ..KEEP }));
+        assert_eq!(quotas_kib(&cluster)[0], 4 * 1_024);
+    }
+
+    #[test]
+    fn a_lower_limit_comes_in_steps_and_never_from_a_stale_table() {
+        let mut cluster = two_shards();
+        let stale = cluster.machine.table();
+        let next = |table: &RoutingTable, applied| {
+            table.next_eviction_step(table.eviction_of(ShardId(0)), applied, 10_000)
+        };
+        assert_eq!(next(&stale, SetEviction::default()), None);
+        assert!(change(&mut cluster, EvictionChange { entries_max: Some(1_000), ..PROTECT }));
+        let table = cluster.machine.table();
+        let steps = Vec::from_iter(std::iter::successors(Some(SetEviction::default()), |last| {
+            next(&table, *last)
+        }));
+        assert!(steps.iter().map(|step| step.entries_max).eq([0, 5_904, 1_808, 500]));
+        assert_eq!(next(&stale, steps[3]), None);
+    }
+}

@@ -1,0 +1,172 @@
+//! Keeps a shard within its limits in bytes and entries.
+//!
+//! Protected keys or a lowered limit can leave a shard far above them. So a write must free only as much as it adds,
+//! and the excess goes in bounded steps.
+
+use super::Machine;
+use crate::shard::eviction::EvictionStep;
+use crate::shard::keyspace::{EntryId, EntryRef};
+use crate::testing::mutant::{Safeguard, is_disabled};
+use crate::types::{Level, Reply, SetEviction};
+
+/// Entries evicted by one write beyond those it needs, on the way down to 99.5 % of the limit in bytes.
+const EVICT_AHEAD_MAX: usize = 16;
+/// Entries of an excess that a tick or a change of the settings evicts.
+const EXCESS_STEP: usize = if cfg!(test) { 64 } else { 4096 };
+const NEARLY_FULL_PERCENT: u64 = 85;
+
+/// An amount in the units of both limits.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Footprint {
+    /// Logical bytes.
+    pub(super) bytes: u64,
+    /// Locks have a limit of their own, and do not count here.
+    pub(super) keys: u64,
+}
+
+impl Footprint {
+    #[inline]
+    pub(super) fn of(entry: &EntryRef<'_>) -> Self {
+        Footprint { bytes: entry.bytes(), keys: u64::from(!entry.is_lock()) }
+    }
+
+    #[inline]
+    pub(super) fn plus(self, other: Self) -> Self {
+        Footprint { bytes: self.bytes + other.bytes, keys: self.keys + other.keys }
+    }
+
+    #[inline]
+    pub(super) fn fits(self, limit: Self) -> bool {
+        self.bytes <= limit.bytes && self.keys <= limit.keys
+    }
+}
+
+impl Machine {
+    /// Sets the policy and the limit in entries that a new group begins with. Level 1 has only the default.
+    pub fn with_eviction(mut self, settings: SetEviction) -> Self {
+        if self.level > Level::ONE {
+            self.order.configure(settings);
+        }
+        self
+    }
+
+    pub fn eviction(&self) -> SetEviction {
+        self.order.settings()
+    }
+
+    /// The entries that `entries_max` counts: all but the locks.
+    pub fn keys(&self) -> u64 {
+        self.order.keys()
+    }
+
+    pub(super) fn set_eviction(&mut self, settings: SetEviction) -> Reply {
+        if settings.epoch >= self.eviction().epoch {
+            if settings.shard_bytes > 0 {
+                self.first_bytes_max = settings.shard_bytes;
+            }
+            self.garbage.histories.extend(self.order.configure(settings));
+            self.evict_excess();
+        }
+        Reply::Done
+    }
+
+    #[inline]
+    pub(super) fn footprint(&self) -> Footprint {
+        Footprint { bytes: self.keyspace.bytes(), keys: self.order.keys() }
+    }
+
+    #[inline]
+    pub(super) fn footprint_max(&self) -> Footprint {
+        let keys = self.order.settings().entries_max;
+        Footprint { bytes: self.bytes_max, keys: if keys == 0 { u64::MAX } else { keys } }
+    }
+
+    /// Whether touches are worth more log: the shard is nearly full, or its policy counts reads.
+    pub fn needs_touches(&self) -> bool {
+        let (held, limit) = (self.footprint(), self.footprint_max());
+        self.eviction().policy.is_lfu()
+            || 100 * held.bytes > limit.bytes.saturating_mul(NEARLY_FULL_PERCENT)
+            || 100 * held.keys > limit.keys.saturating_mul(NEARLY_FULL_PERCENT)
+    }
+
+    /// Whether the shard is above a limit, and a tick would evict.
+    pub fn has_excess(&self) -> bool {
+        !self.footprint().fits(self.footprint_max()) && self.protected().keys < self.keys()
+    }
+
+    pub(super) fn evict_excess(&mut self) {
+        for _ in 0..EXCESS_STEP {
+            if !(self.has_excess() && self.evict_one(None)) {
+                break;
+            }
+        }
+    }
+
+    /// Makes room for a write that met the shard at `before`, and has `added` yet to store.
+    #[inline]
+    pub(super) fn evict_to_fit(
+        &mut self,
+        before: Footprint,
+        added: Footprint,
+        spared: Option<EntryId>,
+    ) {
+        if !self.footprint().plus(added).fits(self.footprint_max()) && !self.evicts_later {
+            self.evict_for(before, added, spared);
+        }
+    }
+
+    fn evict_for(&mut self, before: Footprint, added: Footprint, spared: Option<EntryId>) {
+        let limit = self.footprint_max();
+        let needed =
+            Footprint { bytes: limit.bytes.max(before.bytes), keys: limit.keys.max(before.keys) };
+        let target = Footprint { bytes: limit.bytes - limit.bytes / 200, ..limit };
+        let mut ahead = 0;
+        while !self.footprint().plus(added).fits(target) && ahead < EVICT_AHEAD_MAX {
+            ahead += usize::from(self.footprint().plus(added).fits(needed));
+            if !self.evict_one(spared) {
+                break;
+            }
+        }
+        // A value that migrates here may be larger than the whole limit.
+        assert!(
+            self.footprint().plus(added).fits(needed)
+                || self.keys() == 0
+                || self.eviction().policy.protects_keys(),
+            "eviction keeps the limit"
+        );
+    }
+
+    /// Runs `change` without eviction, and evicts afterwards: no key vanishes under a call or a script.
+    pub(super) fn evicting_after<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.footprint();
+        let outer =
+            std::mem::replace(&mut self.evicts_later, !is_disabled(Safeguard::EvictAfterScripts));
+        let result = change(self);
+        self.evicts_later = outer;
+        self.evict_to_fit(before, Footprint::default(), None);
+        result
+    }
+
+    /// Frees one entry other than `spared`: an expired one if there is any, else the policy's victim. False if all are
+    /// protected.
+    pub(super) fn evict_one(&mut self, spared: Option<EntryId>) -> bool {
+        if let Some(id) = self.deadlines.first_due(self.log_time_ms) {
+            self.expirations += 1;
+            self.remove(id);
+            return true;
+        }
+        let mut requeues = 0;
+        while let Some(step) = self.order.step(&self.keyspace, &self.deadlines, spared, requeues) {
+            match step {
+                EvictionStep::Requeue(id, grade) => self.requeue(id, grade),
+                EvictionStep::Evict(id) => {
+                    self.evictions += 1;
+                    self.remove(id);
+                    return true;
+                }
+            }
+            requeues += 1;
+        }
+        false
+    }
+}

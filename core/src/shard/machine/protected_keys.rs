@@ -1,0 +1,136 @@
+//! Refuses a write that does not fit beside the keys that the policy protects (docs/adr/0025).
+//!
+//! A request is refused as a whole, and only if it makes its keys larger or more. Near the limit it first runs on a
+//! copy of its keys, so no command needs a second implementation that predicts its size.
+
+use bytes::Bytes;
+
+use super::Machine;
+use super::evict::Footprint;
+use super::overlay::Overlay;
+use crate::shard::keyspace::{EntryRef, NEVER};
+use crate::types::{Batch, Command, EvictionPolicy, Refusal, Reply, Write};
+
+/// Expired entries reaped before a write may be refused.
+const REAP_BEFORE_REFUSAL: usize = 64;
+
+/// Counts the protected entries against the limits, over a series of requests.
+pub(super) struct ProtectedBudget {
+    policy: EvictionPolicy,
+    used: Footprint,
+    limit: Footprint,
+}
+
+impl ProtectedBudget {
+    /// Charges a request that changes its keys from the first entry of each pair to the second.
+    ///
+    /// # Errors
+    /// `OutOfMemory`; nothing is charged.
+    pub(super) fn charge<'a>(
+        &mut self,
+        changes: impl Iterator<Item = [Option<EntryRef<'a>>; 2]>,
+    ) -> Result<(), Refusal> {
+        if !self.policy.protects_keys() {
+            return Ok(());
+        }
+        let (mut all, mut protected) = ([Footprint::default(); 2], [Footprint::default(); 2]);
+        for (side, entry) in changes.flat_map(|pair| pair.into_iter().enumerate()) {
+            let Some(entry) = entry else { continue };
+            all[side] = all[side].plus(Footprint::of(&entry));
+            if !self.policy.is_volatile() || entry.deadline_ms == NEVER || entry.is_lock() {
+                protected[side] = protected[side].plus(Footprint::of(&entry));
+            }
+        }
+        // Saturating: the shard may change under the scripts of a deposed leader.
+        let others = Footprint {
+            bytes: self.used.bytes.saturating_sub(protected[0].bytes),
+            keys: self.used.keys.saturating_sub(protected[0].keys),
+        };
+        let ([before, after], needed) = (all, others.plus(all[1]));
+        if (after.bytes > before.bytes && needed.bytes > self.limit.bytes)
+            || (after.keys > before.keys && needed.keys > self.limit.keys)
+        {
+            return Err(Refusal::OutOfMemory);
+        }
+        self.used = others.plus(protected[1]);
+        Ok(())
+    }
+}
+
+fn keys_of(command: &Command) -> impl Iterator<Item = &Bytes> {
+    let of_steps = match command {
+        Command::Transaction(transaction) => Some(transaction.keys()),
+        _ => None,
+    };
+    command.keys().chain(of_steps.into_iter().flatten())
+}
+
+impl Machine {
+    /// The entries that are never evicted.
+    pub(super) fn protected(&self) -> Footprint {
+        let held = self.footprint();
+        match self.eviction().policy {
+            EvictionPolicy::NoEviction => held,
+            policy if policy.is_volatile() => Footprint {
+                bytes: held.bytes - self.keyspace.volatile_bytes(),
+                keys: held.keys - self.deadlines.values_len() as u64,
+            },
+            _ => Footprint { bytes: self.keyspace.locks().1, keys: 0 },
+        }
+    }
+
+    /// Logical bytes beside which a write must fit, to cause no eviction and no refusal. Where keys are protected,
+    /// staged ones count: `Own` can neither refuse nor evict them.
+    pub fn charged_bytes(&self) -> u64 {
+        self.bytes() + if self.eviction().policy.protects_keys() { self.staged_bytes() } else { 0 }
+    }
+
+    pub(super) fn protected_budget(&self) -> ProtectedBudget {
+        let used = self.protected().plus(Footprint { bytes: self.staged_bytes(), keys: 0 });
+        ProtectedBudget { policy: self.eviction().policy, used, limit: self.footprint_max() }
+    }
+
+    /// As `execute`, under a policy that protects keys.
+    #[inline(never)]
+    pub(super) fn execute_if_fits(&mut self, write: &Write, version: u64) -> Reply {
+        let command = &write.command;
+        if self.surely_fits(write) || keys_of(command).any(|key| self.not_owned(key).is_some()) {
+            return self.execute(command, version);
+        }
+        self.reap(REAP_BEFORE_REFUSAL);
+        let mut trial = Overlay::new(self, &Batch::default());
+        // The budget of locks follows from it.
+        trial.machine.bytes_max = self.bytes_max;
+        for key in keys_of(command) {
+            if let (Some(entry), None) = (self.entry(key), trial.machine.entry(key)) {
+                trial.machine.insert(&entry);
+            }
+            trial.before_write(key);
+        }
+        trial.machine.execute(command, version);
+        if let Err(refusal) = self.protected_budget().charge(trial.changes()) {
+            return Reply::Refused(refusal);
+        }
+        match command {
+            // An eviction between the steps could make them do more than in the trial.
+            Command::Transaction(_) => {
+                self.evicting_after(|machine| machine.execute(command, version))
+            }
+            _ => self.execute(command, version),
+        }
+    }
+
+    fn surely_fits(&self, write: &Write) -> bool {
+        let growth = Footprint { bytes: self.growth(std::slice::from_ref(write)), keys: 0 };
+        let ProtectedBudget { used, limit, .. } = self.protected_budget();
+        let of_key = |key: &Bytes| Footprint {
+            bytes: self.entry(key).map_or(0, |entry| entry.bytes()),
+            keys: 1,
+        };
+        growth.bytes == 0
+            || keys_of(&write.command)
+                .map(of_key)
+                .fold(used.plus(growth), Footprint::plus)
+                .fits(limit)
+    }
+}
