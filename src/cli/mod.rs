@@ -12,8 +12,10 @@ pub mod controller;
 mod dev;
 mod doctor;
 mod every_node;
+mod eviction_command;
 pub mod exit;
 mod format3;
+mod hot_keys_command;
 mod http_addr;
 pub mod http_client;
 pub mod keys;
@@ -87,12 +89,17 @@ enum Command {
     LogLevel(log_level::Args),
     /// List the slow requests of all nodes, and where their time went. Exit code 1 if a node is missing.
     Slowlog(slowlog::Args),
+    /// List the cluster's hot keys, or change how they are detected and mitigated.
+    HotKeys(hot_keys_command::Args),
     /// Create, verify or restore a backup.
     #[command(subcommand)]
     Backup(backup::Command),
     /// Recover the controller, the Raft group that holds the cluster state.
     #[command(subcommand)]
     Controller(controller::Command),
+    /// Show or change the eviction policy and the size of the cache.
+    #[command(subcommand)]
+    Eviction(eviction_command::Command),
     /// Show or raise the cluster's level during a rolling upgrade.
     #[command(subcommand)]
     Upgrade(upgrade::Command),
@@ -158,10 +165,12 @@ impl Command {
             Command::Migrations(args) => shard::run_migrations(args),
             Command::Check(target) => check::run(target),
             Command::Slowlog(args) => slowlog::run(args),
+            Command::HotKeys(args) => hot_keys_command::run(args),
             Command::Doctor(args) => doctor::run(args),
             Command::LogLevel(args) => log_level::run(args),
             Command::Backup(command) => backup::run(command),
             Command::Controller(command) => controller::run(command),
+            Command::Eviction(command) => eviction_command::run(command),
             Command::Upgrade(command) => upgrade::run(command),
             Command::User(command) => users::run(command),
             Command::Kubernetes(command) => kubernetes::run(command),

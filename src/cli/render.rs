@@ -9,6 +9,7 @@ use raftcache_core::types::ids::names;
 use raftcache_core::types::units::size;
 use raftcache_core::types::{GroupId, NodeId};
 
+use crate::front::eviction_page::EvictionPage;
 use crate::front::http::gather::{ClusterStatus, NodeReport};
 use crate::front::http::page::{
     CheckPage, MoveSummary, MovesPage, NodeState, NodeSummary, ShardSummary, SlotsPage,
@@ -28,9 +29,29 @@ pub fn cluster(status: &ClusterStatus) -> String {
     text.push_str(&aligned(&head, nodes.collect()));
     text.push('\n');
     text.push_str(&shards(status));
+    let is_notable = |page: &&EvictionPage| {
+        page.policy != "lru" || page.entries_max > 0 || !page.pending_shards.is_empty()
+    };
+    if let Some(page) = table.eviction.as_ref().filter(is_notable) {
+        text.push('\n');
+        text.push_str(&eviction(page));
+    }
     if !table.alarms.is_empty() {
         text.push('\n');
         text.push_str(&alarms(&table.alarms, STATUS_ALARMS_MAX));
+    }
+    text
+}
+
+/// Renders the eviction policy and the limits.
+pub fn eviction(page: &EvictionPage) -> String {
+    let entries = if page.entries_max == 0 { "-".to_owned() } else { page.entries_max.to_string() };
+    let [all, each] = [page.bytes_max, page.shard_bytes_max].map(size::print_rounded);
+    let row = vec![page.policy.clone(), entries, all, each];
+    let mut text = aligned(&["POLICY", "ENTRIES", "SIZE", "SHARD SIZE"], vec![row]);
+    if !page.pending_shards.is_empty() {
+        let shards = page.pending_shards.iter().map(|shard| GroupId::of_shard(*shard)).collect();
+        text += &format!("not yet applied by {}\n", names(&shards));
     }
     text
 }

@@ -57,10 +57,13 @@ pub(super) fn meaning(name: &str, value: &str) -> Option<Result<(&'static str, S
         }
     };
     let value = match name {
-        // In other caches this is a number of entries, and `1M` may be one too.
+        // `1M` may be entries or bytes.
         "CAPACITY" if !text.contains(['b', 'B', 'i', 'I']) => {
-            let instead = "a cache is bounded by size: what each shard may hold, for example 64MiB";
-            return Some(Err(Problem::of(name, format!("is {text}, but {instead} ({key})"))));
+            let unclear = format!(
+                "is {text}; give entries such as 1000, or the size of a shard such as 64MiB"
+            );
+            let entries = text.parse::<u64>().map_err(|_| Problem::of(name, unclear));
+            return Some(entries.map(|entries| ("cluster.entries_max", entries.to_string())));
         }
         "TTL" | "RPC_TIMEOUT" => time::parse_or_seconds(text).map_or(value.to_owned(), time::print),
         "MAX_RECV_MSG_SIZE" if text.parse::<u64>().is_ok() => format!("{text}B"),

@@ -243,12 +243,11 @@ fn names_of_other_caches_without_a_counterpart_are_refused() {
     let expected = [
         "RATE_LIMIT has no counterpart: there is no limit by rate; see admission.requests_max and \
          admission.delay_target",
-        "CAPACITY is 10000, but a cache is bounded by size: what each shard may hold, for example 64MiB \
-         (cluster.shard_size_max)",
+        "CAPACITY is 1M; give entries such as 1000, or the size of a shard such as 64MiB",
         "cache.default_ttl is \"soon\", which is not a duration such as 150ms, 10s, 5m, 1h30m or 7d; 0ms to \
          3650d is allowed (from environment TTL)",
     ];
-    let variables = [on, ("RATE_LIMIT", "100"), ("CAPACITY", "10000"), ("TTL", "soon")];
+    let variables = [on, ("RATE_LIMIT", "100"), ("CAPACITY", "1M"), ("TTL", "soon")];
     assert_eq!(told("", &variables, vec![]), expected);
     let problem = "RAFTCACHE_SHORT_ENV is \"maybe\", not true or false";
     assert_eq!(told("", &[("RAFTCACHE_SHORT_ENV", "maybe")], vec![]), [problem]);
@@ -314,19 +313,9 @@ fn values_that_only_the_old_rules_allowed_are_fitted() {
     assert_eq!(warnings.iter().filter(|line| line.contains("to fit")).count(), 3, "{warnings:?}");
 }
 
-/// Every key that had its unit in its name still has its value, and its name leads to the present one.
-#[test]
-fn old_defaults_are_the_present_ones() {
-    let old = flat(include_str!("old_defaults.toml").parse().unwrap());
-    let now = Config::default().values();
-    let kept = old.iter().filter(|(key, _)| now.contains_key(*key));
-    for (key, value) in kept.clone() {
-        assert_eq!(now[key], *value, "{key}");
-    }
-    let renamed: BTreeSet<&str> = RENAMED.iter().map(|(name, _)| *name).collect();
-    assert_eq!(renamed.len(), RENAMED.len(), "each once");
-    assert_eq!(kept.count() + renamed.len(), old.len());
-    let since = [
+/// Keys that have no old name.
+fn keys_added_since() -> Vec<&'static str> {
+    vec![
         "advertise.resp_cluster",
         "auth.acl_file",
         "auth.open_metrics",
@@ -335,6 +324,8 @@ fn old_defaults_are_the_present_ones() {
         "auth.required",
         "cache.default_ttl",
         "clients.grpc_reply_max",
+        "cluster.entries_max",
+        "cluster.eviction",
         "cluster.linearizable_reads",
         "cluster.on_majority_loss",
         "cluster.replace_after",
@@ -369,7 +360,22 @@ fn old_defaults_are_the_present_ones() {
         "tracing.headers",
         "tracing.sample_ratio",
         "tracing.service_name",
-    ];
+    ]
+}
+
+/// Every key that had its unit in its name still has its value, and its name leads to the present one.
+#[test]
+fn old_defaults_are_the_present_ones() {
+    let old = flat(include_str!("old_defaults.toml").parse().unwrap());
+    let now = Config::default().values();
+    let kept = old.iter().filter(|(key, _)| now.contains_key(*key));
+    for (key, value) in kept.clone() {
+        assert_eq!(now[key], *value, "{key}");
+    }
+    let renamed: BTreeSet<&str> = RENAMED.iter().map(|(name, _)| *name).collect();
+    assert_eq!(renamed.len(), RENAMED.len(), "each once");
+    assert_eq!(kept.count() + renamed.len(), old.len());
+    let since = keys_added_since();
     assert_eq!(old.len() + since.len(), now.len(), "a key that is new since stands here");
     for (name, new) in RENAMED {
         let loaded = loaded(vec![set(name, &old[name].to_string())]);

@@ -23,7 +23,16 @@ const MISTAKEN_FOR: [(&str, &[&str]); 3] = [
     ("RAFTCACHE_TLS", &["tls.cert"]),
 ];
 /// Earlier releases start with a misspelled variable for these keys, so it stays a warning.
-const LATER_KEYS: [&str; 6] = ["auth.", "debug.", "tls.", "cluster.secret", "slowlog.", "tracing."];
+const LATER_KEYS: [&str; 8] = [
+    "cluster.entries_max",
+    "cluster.eviction",
+    "auth.",
+    "debug.",
+    "tls.",
+    "cluster.secret",
+    "slowlog.",
+    "tracing.",
+];
 
 /// The variables of `docker-compose.yml` other than its ports, without the prefix, each with the key that it sets
 /// there. If that key is not set, the user meant the variable for the node itself.

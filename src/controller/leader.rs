@@ -77,6 +77,7 @@ impl Controller {
             Ok(
                 ClusterCommand::LoadScript(_)
                 | ClusterCommand::FlushScripts
+                | ClusterCommand::Reconfigure(_)
                 | ClusterCommand::SetUsers(_),
             ) => self.propose_for_client(replica, command, until).await,
             Ok(_) | Err(_) => self.propose_here(replica, command, until).await,

@@ -205,6 +205,7 @@ impl Controller {
             reads: settings.cluster.linearizable_reads,
             on_majority_loss: settings.cluster.on_majority_loss,
             seed: settings.seed,
+            eviction: settings.cluster.eviction_config(),
             level: Level::ONE,
         })
     }

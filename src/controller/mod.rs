@@ -9,6 +9,7 @@ mod answer;
 pub mod balance;
 pub mod driver;
 mod empty_shards;
+mod eviction_changes;
 mod follow;
 pub mod formation;
 pub mod founders;

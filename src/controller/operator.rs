@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::machine::{ChangeNode, ClusterCommand, NodeChange, Order};
 use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::types::{Error, Level, Reason};
 
 use super::handle::Controller;
 use super::propose::epoch_of;
@@ -52,6 +52,15 @@ impl Controller {
             return self.create_shards(order, deadline).await;
         }
         let table = Arc::clone(&self.inner.table.borrow());
+        if matches!(order, Order::SetEviction(_) | Order::SetHotKeys(_)) {
+            if table.shards.is_empty() {
+                return Err(Reason::NotReady.into());
+            }
+            table.level.allows(Level::TWO)?;
+        }
+        if let Order::SetEviction(change) = order {
+            return Box::pin(self.change_eviction(change, deadline)).await;
+        }
         let proposed = self.propose_to_leader(&order.command(&table), deadline).await?;
         // The only order that is not idempotent: a retry of an applied one is refused.
         let is_doubtful = proposed.repeated && matches!(order, Order::RestartShard(_));

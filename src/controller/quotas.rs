@@ -13,7 +13,7 @@ use raftcache_core::cluster::quota_policy::{
 };
 use raftcache_core::cluster::table::{Phase, RoutingTable};
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{Command, Error, SetLimit, ShardId, Write};
+use raftcache_core::types::{Command, Error, SetEviction, SetLimit, ShardId, Write};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -60,6 +60,8 @@ struct LeaderState {
     trim_at: Instant,
     /// The usage of all shards at the last poll.
     usage: ShardUsage,
+    /// The settings that the shard shall have, computed once for each table.
+    eviction: SetEviction,
 }
 
 impl LeaderState {
@@ -73,6 +75,7 @@ impl LeaderState {
             slots_to_move: 0,
             trim_at: now() + SETTLE,
             usage: ShardUsage::default(),
+            eviction: SetEviction::default(),
         }
     }
 
@@ -161,6 +164,13 @@ impl Quotas {
         group: &ShardGroup,
         state: &mut LeaderState,
     ) -> Result<(), Error> {
+        if state.eviction.epoch != table.epoch {
+            state.eviction = table.eviction_of(shard);
+        }
+        // First, so that nothing is evicted by an outdated policy or size.
+        if !self.controller.apply_eviction(table, shard, state.eviction, group).await? {
+            return Ok(());
+        }
         let quota = table.shards[&shard].quota.bytes_max;
         let read = |machine: &Machine| (machine.stats(), machine.staged_bytes());
         let (stats, staged_bytes) = group.replica().with_machine(read);
@@ -205,7 +215,8 @@ impl Quotas {
         let usage = self.service.usage().await;
         state.trim_at = now() + TRIM_EVERY;
         let table = Arc::clone(&self.controller.table().borrow());
-        if holds_keys_twice(&before) || table.slots != before.slots {
+        let is_reconfigured = table.eviction.epoch > state.eviction.epoch;
+        if holds_keys_twice(&before) || table.slots != before.slots || is_reconfigured {
             return Ok(());
         }
         let (held, evicted) = (usage.bytes(), usage.evicted_since(&state.usage));
@@ -215,7 +226,7 @@ impl Quotas {
         let least = group.replica().with_machine(Machine::bytes_max_least);
         let wanted = (bytes - excess).max(least.next_multiple_of(table.quota_step()));
         let mut bytes_max = group.replica().with_machine(Machine::bytes_max).min(bytes);
-        while bytes_max > wanted {
+        while bytes_max > wanted && !self.controller.has_newer_eviction(&table) {
             bytes_max = bytes_max.saturating_sub(EVICTED_MAX).max(wanted);
             let limit = Write::from(Command::SetLimit(SetLimit { bytes_max }));
             group.write(vec![limit], now() + REPORT_TIMEOUT).await?;

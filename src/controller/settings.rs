@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use raftcache_core::cluster::eviction_config::{ENTRIES_MAX, EvictionConfig, SHARD_BYTES_MAX};
 use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
 use raftcache_core::section;
-use raftcache_core::types::limits;
 use raftcache_core::types::units::{size, time};
+use raftcache_core::types::{EvictionPolicy, limits};
 use serde::{Deserialize, Deserializer};
 
 use crate::runtime::secret::Secret;
@@ -25,9 +26,13 @@ section! {
         /// Replicas of each shard: 1, 3 or 5, at most `expected_nodes`.
         replicas: u16 = 3, 1..=5;
         /// Logical bytes a shard may hold when it is created. Every replica needs that much memory.
-        /// Later changed only through the shard's log.
+        /// `raftcache eviction set` changes it later, and the next two keys.
         #[serde(with = "size")]
-        shard_size_max: u64 = limits::SHARD_BYTES_MAX_DEFAULT, limits::SHARD_BYTES_MAX_FLOOR..=1 << 40;
+        shard_size_max: u64 = limits::SHARD_BYTES_MAX_DEFAULT, limits::SHARD_BYTES_MAX_FLOOR..=SHARD_BYTES_MAX;
+        /// Most cache entries of the whole cluster; 0 for no limit.
+        entries_max: u64 = 0, 0..=ENTRIES_MAX;
+        /// Decides which keys a full shard evicts.
+        eviction: EvictionPolicy = EvictionPolicy::Lru;
         /// How linearizable reads confirm leadership: `quorum` asks a majority of the replicas, `lease` asks nobody.
         linearizable_reads: LinearizableReads = LinearizableReads::Quorum;
         /// What happens to a shard once the logs of a majority of its replicas are gone: `empty` restarts it empty at
@@ -48,6 +53,14 @@ section! {
 }
 
 impl Cluster {
+    pub fn eviction_config(&self) -> EvictionConfig {
+        EvictionConfig {
+            policy: self.eviction,
+            entries_max: self.entries_max,
+            ..EvictionConfig::default()
+        }
+    }
+
     pub fn has_secret(&self) -> bool {
         !self.secret.is_empty() || !self.secret_file.as_os_str().is_empty()
     }

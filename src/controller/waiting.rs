@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftcache_core::cluster::table::{Formed, RoutingTable};
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::Error;
 use raftcache_core::types::units::size;
 
@@ -59,13 +59,13 @@ fn current_wait(join_state: &JoinState, table: &RoutingTable) -> Option<(Startup
 }
 
 /// Settings of this node that are ignored, because the cluster was formed with other values.
-fn ignored(own: &Cluster, formed: &Formed) -> Vec<String> {
+fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
+    let (formed, eviction) = (table.formed, table.eviction);
     let (own_size, formed_size) = (size::print(own.shard_size_max), size::print(formed.bytes_max));
     let settings = [
         ("cluster.expected_nodes", own.expected().to_string(), formed.nodes_min.to_string()),
         ("cluster.shards", own.shards.to_string(), formed.shards.to_string()),
         ("cluster.replicas", own.replicas.to_string(), formed.replicas.to_string()),
-        ("cluster.shard_size_max", own_size, formed_size),
         (
             "cluster.linearizable_reads",
             own.linearizable_reads.to_string(),
@@ -77,7 +77,14 @@ fn ignored(own: &Cluster, formed: &Formed) -> Vec<String> {
             formed.on_majority_loss.to_string(),
         ),
     ];
-    let differ = settings.into_iter().filter(|(_, own, formed)| own != formed);
+    let changeable = [
+        ("cluster.shard_size_max", own_size, formed_size),
+        ("cluster.entries_max", own.entries_max.to_string(), eviction.entries_max.to_string()),
+        ("cluster.eviction", own.eviction.to_string(), eviction.policy.to_string()),
+    ];
+    // After an operator's change they differ on purpose.
+    let changeable = changeable.into_iter().filter(|_| eviction.epoch.0 == 0);
+    let differ = settings.into_iter().chain(changeable).filter(|(_, own, formed)| own != formed);
     let text = |(key, own, formed)| {
         format!("{key} is {own} here and is ignored: the cluster was formed with {formed}")
     };
@@ -97,7 +104,7 @@ impl Controller {
         if table.cluster_id == 0 {
             return Vec::new();
         }
-        ignored(&self.inner.settings.cluster, &table.formed)
+        ignored(&self.inner.settings.cluster, &table)
     }
 
     /// The message for a node whose incarnation the cluster refuses.

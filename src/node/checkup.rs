@@ -102,7 +102,7 @@ fn memory(config: &Config, data_bytes: u64) -> Option<Finding> {
     let finding = Finding::ok("memory", format!("the limit is {has}; full shards need {needs}"))
         .warn_if(
             limit < wanted,
-            "Add memory or nodes, or form the cluster with a lower cluster.shard_size_max.",
+            "Add memory or nodes, or shrink the cache with raftcache eviction set --size.",
         )
         .warn_if(
             exceeds_machine,

@@ -122,6 +122,7 @@ mod tests {
             on_majority_loss: OnMajorityLoss::default(),
             seed: 3,
             level,
+            eviction: Default::default(),
         }));
         cluster_record::encode_entry(1, command)
     }

@@ -13,7 +13,8 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::Level;
 use raftcache_core::types::{
-    Answer, Command, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply, Write,
+    Answer, Command, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply,
+    SetEviction, Write,
 };
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -78,13 +79,14 @@ impl ShardGroup {
         key: LogKey,
         node: NodeId,
         machine: MachineConfig,
+        eviction: SetEviction,
         ran_before: bool,
         deps: ReplicaDeps,
     ) -> Result<Self, StartError> {
         let (metrics, transport) = (Arc::clone(&deps.metrics), Arc::clone(&deps.transport));
         let fill_tokens = FillTokens::new(deps.settings.fills);
         let is_simulated = deps.files.is_simulated();
-        let mut machine = Machine::new(machine);
+        let mut machine = Machine::new(machine).with_eviction(eviction);
         machine.watch(fill_tokens.clone());
         // Boxed: about 20 kB, which every caller would carry.
         let start = Box::pin(Replica::start(key, node, machine, ran_before, deps));

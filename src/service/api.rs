@@ -2,6 +2,7 @@
 
 use std::future::Future;
 
+use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::DatabaseStats;
 pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest};
@@ -103,6 +104,19 @@ pub trait Execute: Send + Sync + 'static {
         change: UserChange,
         deadline: Instant,
     ) -> impl Future<Output = Result<usize, Error>> + Send {
+        let _ = (change, deadline);
+        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
+    }
+
+    /// Changes the cluster's eviction policy or limits. Returns the table once every shard has applied the change.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for a size that the nodes cannot hold; `LevelTooLow` below level 2; the deadline passed.
+    fn change_eviction(
+        &self,
+        change: EvictionChange,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<std::sync::Arc<RoutingTable>, Error>> + Send {
         let _ = (change, deadline);
         std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
     }

@@ -16,6 +16,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
@@ -34,9 +35,11 @@ use super::check::{check, choose_read_mode, stamp};
 use super::cluster_control::ClusterControl;
 use super::forward::{Forwarder, Links};
 use super::forwarded::serve_frame;
+use super::hot_keys::{HotKeys, HotView};
 use super::import::{Import, Imported};
 use super::local_group::LocalGroup;
 use super::measure::Measures;
+use super::mitigator::Mitigator;
 use super::registry::Registry;
 use super::request_ids::RequestIds;
 use super::router::Router;
@@ -92,6 +95,7 @@ pub(super) struct Inner<G> {
     admission: Admission,
     pub(super) shards: Shards<G>,
     pub(super) control: Arc<dyn ClusterControl>,
+    hot_keys: Arc<HotKeys>,
     scripts: ScriptStore,
     users: Arc<KnownUsers>,
     /// Held during a backup, whose snapshot file takes disk space.
@@ -105,6 +109,7 @@ impl<G: LocalGroup> Service<G> {
             parts;
         let control = Arc::clone(&parts.control);
         let scripts = ScriptStore::new(&options.limits, table.clone(), control, &metrics);
+        let hot_keys = HotKeys::new(node, &transport, parts.session_seed, &metrics);
         let wire = Arc::clone(&transport);
         let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
         let learner = Arc::clone(&router);
@@ -133,6 +138,7 @@ impl<G: LocalGroup> Service<G> {
                 forwarder,
                 ids: RequestIds::new(parts.session_seed),
                 measures: Measures::new(&metrics),
+                mitigator: Mitigator::new(Arc::clone(&hot_keys), &metrics),
                 tracer,
                 options,
                 status: parts.status,
@@ -140,6 +146,7 @@ impl<G: LocalGroup> Service<G> {
             },
             users: parts.control.users(),
             control: parts.control,
+            hot_keys,
             scripts,
             backing_up: Arc::default(),
         };
@@ -149,6 +156,10 @@ impl<G: LocalGroup> Service<G> {
     /// The groups of this node.
     pub fn registry(&self) -> &Registry<G> {
         self.inner.shards.router.registry()
+    }
+
+    pub fn hot_keys(&self) -> &Arc<HotKeys> {
+        &self.inner.hot_keys
     }
 
     /// Runs an internal command at a shard's leader. Does not follow slots to another shard.
@@ -270,6 +281,15 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.control.change_users(change, deadline).await
     }
 
+    async fn change_eviction(
+        &self,
+        change: EvictionChange,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        self.order(Order::SetEviction(change), deadline).await
+    }
+
     fn cached_script(&self, sha: &ScriptSha) -> Option<ScriptSource> {
         self.inner.scripts.cached(sha)
     }
@@ -373,6 +393,10 @@ impl<G: LocalGroup> Admin for Service<G> {
     ) -> Result<Arc<RoutingTable>, Error> {
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.remove_shard(shard, deadline).await
+    }
+
+    fn hot_view(&self) -> Arc<HotView> {
+        self.inner.hot_keys.view()
     }
 
     async fn examine(&self) -> Vec<Finding> {
@@ -487,7 +511,8 @@ impl<G: LocalGroup> Inner<G> {
         }
         let Request { operation, request_id, deadline, trace, budget, .. } = request;
         let caller = Caller { request_id, part: 0, deadline, trace, budget };
-        match operation {
+        let sampled = self.hot_keys.sampler.sample(&operation);
+        let result = match operation {
             Operation::Shard(ShardOp::Write(Write {
                 command: Command::Script(script), ..
             })) if script.is_keyless => {
@@ -501,7 +526,14 @@ impl<G: LocalGroup> Inner<G> {
                     let first = Box::pin(shards.first_reply(&write.command, &caller)).await?;
                     return first.map(Response::Shard).ok_or(error);
                 }
-                shards.run(&Unit::new(operation, caller)?).await.map(Response::Shard)
+                let unit = Unit::new(operation, caller)?;
+                if let Some(hot) = self.hot_keys.hot_set()
+                    && let Some((read, query)) = shards.mitigate(&hot, &unit)?
+                {
+                    Box::pin(shards.read_in_round(read, query)).await.map(Response::Shard)
+                } else {
+                    shards.run(&unit).await.map(Response::Shard)
+                }
             }
             // Boxed: every request would carry their size.
             Operation::Multi(multi) => Box::pin(shards.multi(multi, caller)).await,
@@ -513,6 +545,10 @@ impl<G: LocalGroup> Inner<G> {
             Operation::Flush { database, slots } => {
                 Box::pin(shards.flush(database, slots, caller)).await
             }
+        };
+        if let (Some(sampled), Ok(response)) = (sampled, &result) {
+            sampled.answered(response);
         }
+        result
     }
 }

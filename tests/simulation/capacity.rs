@@ -3,6 +3,7 @@
 
 mod dataset;
 mod operator;
+mod policies;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -336,6 +336,7 @@ impl Cluster {
                 replicas: self.plan.founders().min(self.plan.replicas) as u16,
                 shard_size_max: 1 << 20,
                 linearizable_reads: self.plan.reads,
+                eviction: self.plan.eviction,
                 ..controller::Cluster::default()
             },
             raft: RaftSettings {
@@ -572,5 +573,10 @@ impl Cluster {
     /// INV-3 at run time: replicas that differed from their leader, over all lives.
     pub fn digest_mismatches(&self) -> u64 {
         self.metrics.lock().iter().map(|metrics| metrics.digest_mismatches.get()).sum()
+    }
+
+    pub fn mitigations(&self, strategy: &str) -> u64 {
+        let all = self.metrics.lock();
+        all.iter().map(|of| of.hot_key_mitigations.with_label_values(&[strategy]).get()).sum()
     }
 }

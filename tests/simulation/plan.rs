@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raftcache::runtime::random::Random;
 use raftcache_core::cluster::table::LinearizableReads;
-use raftcache_core::types::Level;
+use raftcache_core::types::{EvictionPolicy, Level};
 
 pub use crate::mutants::Bug;
 
@@ -27,6 +27,8 @@ pub struct Plan {
     pub durable: bool,
     /// What linearizable reads rest on.
     pub reads: LinearizableReads,
+    /// The policy that the cluster forms with.
+    pub eviction: EvictionPolicy,
     pub delay: Range<Duration>,
     pub drop_probability: f64,
     pub reorder: bool,
@@ -84,6 +86,7 @@ impl Plan {
             replicas: 3,
             durable,
             reads: if leased { LinearizableReads::Lease } else { LinearizableReads::Quorum },
+            eviction: EvictionPolicy::default(),
             delay: low..high,
             drop_probability: if lossy { 0.01 } else { 0.0 },
             reorder,

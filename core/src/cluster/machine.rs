@@ -8,6 +8,7 @@ mod migrations;
 mod moves;
 pub mod preview;
 mod quotas;
+mod reconfigure;
 mod recovery;
 mod replacements;
 mod set_users;
@@ -27,10 +28,13 @@ pub use self::levels::{ReportLevel, SetClusterLevel};
 pub use self::losses::ReportLost;
 pub use self::migrations::{ChangeShards, DecideMigration, EndMigration, StartMigration};
 pub use self::moves::{ChangeNode, NodeChange, ReportSilent};
-pub use self::quotas::ReportQuota;
+pub use self::quotas::{QUOTA_STEPS, ReportQuota};
+pub use self::reconfigure::Reconfigure;
 pub use self::recovery::{Recover, lineage_of};
 pub use self::replacements::{BeginReplacement, EndReplacement, Majority, ReportVoters};
 pub use self::stored_scripts::{LoadScript, ScriptWalk, StoredScripts};
+use super::eviction_config::{EvictionChange, EvictionConfig};
+use super::hot_key_config::HotKeyConfig;
 use super::placement::plan;
 use super::ring;
 use super::stored_users::StoredUsers;
@@ -118,6 +122,8 @@ pub enum ClusterCommand {
     FlushScripts,
     /// A node replaces the users, if they still have the epoch that these name.
     SetUsers(StoredUsers),
+    /// A setting of the cluster changes, or a shard has applied one.
+    Reconfigure(Reconfigure),
 }
 
 /// An operator's request to a formed cluster.
@@ -139,6 +145,10 @@ pub enum Order {
     SplitShard(ShardId),
     /// Make every shard assign versions of this epoch or a later one.
     RaiseVersions(u32),
+    /// Change the eviction policy or the limits.
+    SetEviction(EvictionChange),
+    /// Change how hot keys are detected and mitigated.
+    SetHotKeys(HotKeyConfig),
 }
 
 impl Order {
@@ -159,6 +169,11 @@ impl Order {
             Order::RestartShard(shard) => ClusterCommand::RestartShard(shard),
             Order::ChangeShards(change) => ClusterCommand::ChangeShards(change),
             Order::RaiseVersions(epoch) => ClusterCommand::RaiseVersions(epoch),
+            Order::SetEviction(change) => {
+                let after = table.eviction.epoch;
+                ClusterCommand::Reconfigure(Reconfigure::Eviction { change, after })
+            }
+            Order::SetHotKeys(config) => ClusterCommand::Reconfigure(Reconfigure::HotKeys(config)),
         }
     }
 }
@@ -201,6 +216,8 @@ pub struct Form {
     pub seed: u64,
     /// The cluster's first level. The data directories of all founders have reached it.
     pub level: Level,
+    /// Ignored at level 1.
+    pub eviction: EvictionConfig,
 }
 
 /// One of the controller's first voters. Its replica id is its node id.
@@ -353,6 +370,7 @@ impl ClusterMachine {
             ClusterCommand::LoadScript(load) => return self.load_script(&load),
             ClusterCommand::FlushScripts => self.flush_scripts(),
             ClusterCommand::SetUsers(users) => self.set_users(users),
+            ClusterCommand::Reconfigure(command) => self.reconfigure(command),
         };
         if refused.is_none() {
             self.place();
@@ -383,6 +401,9 @@ impl ClusterMachine {
         let table = &mut self.state.table;
         table.cluster_id = form.cluster_id;
         table.level = form.level;
+        if form.level > Level::ONE {
+            table.eviction = EvictionConfig { epoch: RoutingEpoch(0), ..form.eviction };
+        }
         table.controller = form.founders.iter().map(Founder::placement).collect();
         let founders_max = form.founders.iter().map(|founder| founder.node.0).max();
         self.state.next_replica = founders_max.unwrap_or(0) + 1;
@@ -462,7 +483,9 @@ impl ClusterMachine {
             let replicas = nodes.into_iter().map(|node| self.state.replica_on(node)).collect();
             let placement = ShardPlacement::new(Generation(1), formed.bytes_max, seed, replicas);
             let slots = self.state.table.owned_by(shard);
-            let genesis = Genesis { slots, level: self.state.table.level, ..Genesis::default() };
+            let eviction = self.state.table.eviction.share(slots.len());
+            let genesis =
+                Genesis { slots, eviction, level: self.state.table.level, ..Genesis::default() };
             self.state.table.shards.insert(shard, placement.with_genesis(genesis));
         }
     }

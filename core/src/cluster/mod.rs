@@ -2,6 +2,8 @@
 //! that place slots, replicas and memory.
 
 pub mod capacity;
+pub mod eviction_config;
+pub mod hot_key_config;
 pub mod machine;
 pub mod membership;
 pub mod placement;

@@ -41,7 +41,7 @@ mod proto {
 }
 
 /// The highest field number of `Command` in `proto/cluster.proto`. It serves as the format of a command.
-const COMMAND_FIELD_MAX: u64 = 26;
+const COMMAND_FIELD_MAX: u64 = 27;
 /// Longest address or zone, bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 /// Longest command that is decoded, bytes: decoded lists take more memory than their encoding. The longest part of a
@@ -127,6 +127,7 @@ pub fn encode_command(command: &ClusterCommand) -> Bytes {
         }
         ClusterCommand::FlushScripts => Change::FlushScripts(proto::Nothing {}),
         ClusterCommand::SetUsers(users) => Change::SetUsers(users.encode()),
+        ClusterCommand::Reconfigure(it) => Change::Reconfigure(table_record::encode(&it, None)),
     };
     proto::Command { change: Some(change) }.encode_to_vec().into()
 }
@@ -206,7 +207,12 @@ pub fn decode_command(input: Bytes) -> Result<ClusterCommand, Error> {
         Change::LoadScript(load) => ClusterCommand::LoadScript(load_script(load)?),
         Change::FlushScripts(proto::Nothing {}) => ClusterCommand::FlushScripts,
         Change::SetUsers(users) => ClusterCommand::SetUsers(StoredUsers::decode(&users)?),
+        Change::Reconfigure(bytes) => ClusterCommand::Reconfigure(settings(&bytes)?),
     })
+}
+
+fn settings<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    table_record::decode(bytes, "settings", |_| None)
 }
 
 fn register_message(register: RegisterNode) -> proto::RegisterNode {
@@ -473,6 +479,10 @@ fn form_message(form: &Form) -> proto::Form {
         wait_on_majority_loss: form.on_majority_loss == OnMajorityLoss::Wait,
         seed: form.seed,
         level: optional_level_field(form.level),
+        eviction: match form.level == Level::ONE || form.eviction == Default::default() {
+            true => Bytes::new(),
+            false => table_record::encode(&form.eviction, None),
+        },
     }
 }
 
@@ -498,6 +508,10 @@ fn form(message: &proto::Form) -> Result<Form, Error> {
         },
         seed: message.seed,
         level: optional_level(message.level)?,
+        eviction: match message.level <= 1 || message.eviction.is_empty() {
+            true => Default::default(),
+            false => settings(&message.eviction)?,
+        },
     })
 }
 

@@ -76,6 +76,7 @@ fn three_nodes() -> ClusterStatus {
         cluster_id: "0123456789abcdef0123456789abcdef".to_owned(),
         nodes: (1..=3).map(summary).collect(),
         shards: vec![placement(0, 1), placement(1, 4)],
+        eviction: None,
         alarms: Vec::new(),
     };
     let error = Some("cannot ask 127.0.0.1:8085: connection refused".to_owned());

@@ -123,7 +123,10 @@ fn short_variables_count_seconds_and_bytes() {
     assert_eq!(loaded.config.cache.default_ttl, time::secs(3_600));
     assert_eq!(loaded.config.clients.deadline_default, time::ms(2_500));
     assert_eq!((loaded.config.clients.grpc_reply_max, loaded.warnings), (2 << 20, vec![]));
-    assert!(told("", &[on, ("CAPACITY", "2M")], vec![])[0].contains("bounded by size"));
+    assert!(told("", &[on, ("CAPACITY", "2M")], vec![])[0].contains("give entries"));
+    let policy = ("RAFTCACHE_CLUSTER__EVICTION", "allkeys-lfu");
+    let cluster = with_variables(&[on, ("CAPACITY", "1000"), policy]).config.cluster;
+    assert_eq!((cluster.entries_max, cluster.eviction.name()), (1_000, "lfu"));
 
     // None of these keeps a node from starting.
     for (toml, value, limit, says) in [

@@ -18,7 +18,9 @@ use super::{error_status, import};
 use crate::front::access::Category;
 use crate::front::alarm_ack::Ack;
 use crate::front::diagnosis::{DoctorPage, LogLevelOrder};
+use crate::front::eviction_page::EvictionOrder;
 use crate::front::front_end::FrontEnd;
+use crate::front::hot_keys_page::{HotKeyOrder, HotKeysPage};
 use crate::front::http::page::{CheckPage, SlotsPage, StatusPage};
 use crate::front::orders::{
     Change, LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder, shard_id,
@@ -207,6 +209,46 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let deadline = deadline(&self.front, request.extensions());
         let json = self.json(FinishOrder {}.perform(&*self.front.service, deadline).await)?;
         Ok(self.answer(pb::UpgradeFinishResponse { json }))
+    }
+
+    async fn eviction_set(
+        &self,
+        request: Request<pb::EvictionSetRequest>,
+    ) -> Result<Response<pb::EvictionSetResponse>, Status> {
+        self.audit(&request, None).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let pb::EvictionSetRequest { policy, entries_max, size, shard_size } = request.into_inner();
+        let order = EvictionOrder { policy, entries_max, size, shard_size };
+        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::EvictionSetResponse { json }))
+    }
+
+    async fn hot_keys(
+        &self,
+        request: Request<pb::HotKeysRequest>,
+    ) -> Result<Response<pb::HotKeysResponse>, Status> {
+        // Checks the right again: the message may have come much later than the head.
+        self.audit(&request, Some(Access::READ)).await?;
+        let json = self.json(Ok(HotKeysPage::of(&*self.front.service)))?;
+        Ok(self.answer(pb::HotKeysResponse { json }))
+    }
+
+    async fn hot_key_config_set(
+        &self,
+        request: Request<pb::HotKeyConfigSetRequest>,
+    ) -> Result<Response<pb::HotKeyConfigSetResponse>, Status> {
+        self.audit(&request, None).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let given = request.into_inner();
+        let order = HotKeyOrder {
+            threshold_requests_per_second: given.threshold_requests_per_second,
+            threshold_percent: given.threshold_percent,
+            detection_window_seconds: given.detection_window_seconds,
+            mitigation_strategy: given.mitigation_strategy,
+            limit_requests_per_second: given.limit_requests_per_second,
+        };
+        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::HotKeyConfigSetResponse { json }))
     }
 
     async fn controller_recover(

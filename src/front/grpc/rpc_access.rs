@@ -35,8 +35,8 @@ pub fn category(path: &str) -> Option<Category> {
             | "ControllerRecover" | "ShardRecover" | "SlotsChange" | "UpgradeFinish" => {
                 Category::Admin(None)
             }
-            "Doctor" | "LogLevel" => Category::Admin(None),
-            "Backup" => Category::Admin(Some(Access::READ)),
+            "Doctor" | "EvictionSet" | "HotKeyConfigSet" | "LogLevel" => Category::Admin(None),
+            "Backup" | "HotKeys" => Category::Admin(Some(Access::READ)),
             "Restore" | "RestoreCheck" | "VersionsRaise" => Category::Admin(Some(Access::WRITE)),
             _ => return None,
         },

@@ -1,5 +1,5 @@
 //! Operator commands (`front::orders`): `POST /admin/nodes`, `/admin/leaders`, `/admin/rebalance`, `/admin/slots`,
-//! `/admin/controller/recover`, `/admin/shards/recover`, `/admin/upgrade/finish` and `/admin/check`.
+//! `/admin/controller/recover`, `/admin/shards/recover`, `/admin/upgrade/finish`, `/admin/eviction` and `/admin/check`.
 
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
@@ -14,6 +14,8 @@ use super::page::CheckPage;
 use super::path::Parameters;
 use super::problem::Problem;
 use super::request_head::RequestHead;
+use crate::front::eviction_page::{EvictionOrder, EvictionPage};
+use crate::front::hot_keys_page::HotKeyOrder;
 use crate::front::orders::{
     LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder,
 };
@@ -44,6 +46,12 @@ orders! {
     recover_shard: ShardOrder;
     change_slots: SlotsOrder;
     finish_upgrade: FinishOrder;
+    set_eviction: EvictionOrder;
+    set_hot_key_config: HotKeyOrder;
+}
+
+pub(super) async fn eviction<S: Execute>(State(http): Shared<S>) -> Response {
+    axum::Json(EvictionPage::new(&http.front.table())).into_response()
 }
 
 pub(super) async fn check<S: Admin>(State(http): Shared<S>, head: Parts) -> Response {

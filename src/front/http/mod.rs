@@ -6,6 +6,7 @@
 
 mod admin_alarms;
 mod admin_diagnosis;
+mod admin_hot_keys;
 mod admin_nodes;
 mod admin_orders;
 mod admin_placement;
@@ -69,6 +70,9 @@ pub fn router<S: Admin>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metr
         .route("/admin/alarms", get(admin_alarms::list::<S>))
         .route("/admin/alarms/ack", post(admin_alarms::ack::<S>))
         .route("/admin/nodes", get(admin_nodes::list::<S>).post(admin_orders::change_node::<S>))
+        .route("/admin/eviction", get(admin_orders::eviction).post(admin_orders::set_eviction))
+        .route("/admin/hot-keys", get(admin_hot_keys::list::<S>))
+        .route("/admin/hot-key-config", get(admin_hot_keys::config).post(admin_hot_keys::set))
         .route("/admin/leaders", post(admin_orders::transfer_leader::<S>))
         .route("/admin/rebalance", post(admin_orders::rebalance::<S>))
         .route("/admin/check", post(admin_orders::check::<S>))

@@ -9,6 +9,7 @@ use raftcache_core::types::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::front::eviction_page::EvictionPage;
 use crate::front::validate::invalid;
 use crate::service::{Admin, Execute, NodeStatus, Verified};
 
@@ -47,6 +48,9 @@ pub struct TableSummary {
     /// Unacknowledged alarms, oldest first.
     #[serde(default)]
     pub alarms: Vec<Alarm>,
+    /// `None` from a build of level 1.
+    #[serde(default)]
+    pub eviction: Option<EvictionPage>,
 }
 
 /// Answer of `GET /admin/alarms` and `POST /admin/alarms/ack`; the JSON of `raftcache alarm --json`.
@@ -276,6 +280,7 @@ impl TableSummary {
             nodes: NodesPage::new(table).nodes,
             shards: ShardsPage::new(table).shards,
             alarms: table.alarms.active().to_vec(),
+            eviction: Some(EvictionPage::new(table)),
         }
     }
 }

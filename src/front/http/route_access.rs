@@ -3,6 +3,7 @@
 use axum::extract::ConnectInfo;
 use axum::http::Method;
 use axum::http::request::Parts;
+use raftcache_core::acl::Access;
 
 use crate::front::access::{Category, Sender, authorization};
 use crate::front::socket::tracking::ConnectionHandle;
@@ -21,6 +22,8 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         | "/admin/alarms"
         | "/admin/nodes"
         | "/admin/cluster/status"
+        | "/admin/eviction"
+        | "/admin/hot-key-config"
         | "/admin/placement"
         | "/admin/upgrade"
             if reads =>
@@ -29,6 +32,8 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         }
         "/admin/alarms/ack"
         | "/admin/nodes"
+        | "/admin/eviction"
+        | "/admin/hot-key-config"
         | "/admin/leaders"
         | "/admin/rebalance"
         | "/admin/check"
@@ -37,6 +42,7 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         | "/admin/controller/recover"
         | "/admin/shards/recover"
         | "/admin/upgrade/finish" => Category::Admin(None),
+        "/admin/hot-keys" => Category::Admin(Some(Access::READ)),
         "/admin/doctor" | "/admin/log-level" => Category::Admin(None),
         _ if path.starts_with("/debug/pprof") => Category::Admin(None),
         _ => return None,

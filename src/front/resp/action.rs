@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::types::Consistency;
 use raftcache_core::types::RespValue;
 
@@ -23,6 +24,8 @@ pub(super) enum Action {
     LogIn(Box<Credentials>, SessionChange),
     /// An `ACL` subcommand.
     Acl(&'static Row, Vec<Bytes>),
+    /// `CONFIG SET maxmemory` or `maxmemory-policy`.
+    SetEviction(EvictionChange),
     /// `WATCH` of these keys.
     Watch(Vec<Bytes>),
     /// `EXEC` of what was queued.

@@ -294,6 +294,7 @@ impl<S: Execute> RespConnection<S> {
                 }
                 Action::LogIn(..)
                 | Action::Acl(..)
+                | Action::SetEviction(_)
                 | Action::Plan(..)
                 | Action::Watch(_)
                 | Action::Exec

@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::types::RespValue;
@@ -28,7 +29,7 @@ use crate::auth::Credentials;
 use crate::front::access::Authorization;
 use crate::front::front_end::Call;
 use crate::front::socket::activity::Activity;
-use crate::front::{acl_commands, script_commands};
+use crate::front::{access, acl_commands, script_commands};
 use crate::reply_budget::HeldReplyBytes;
 use crate::service::{Execute, Response};
 use raftcache_core::redis::error_reply::error_reply;
@@ -147,6 +148,9 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
                 PendingReply::Ready(Box::pin(self.log_in(*credentials, then)).await)
             }
             Action::Acl(row, args) => PendingReply::Ready(Box::pin(self.acl(row, &args)).await),
+            Action::SetEviction(change) => {
+                PendingReply::Ready(Box::pin(self.set_eviction(change)).await)
+            }
             Action::Watch(keys) => {
                 self.flush().await;
                 PendingReply::Ready(Box::pin(self.watch(keys)).await)
@@ -213,6 +217,20 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         );
         self.waited = Duration::ZERO;
         self.sink.write_during(run).await.unwrap_or_else(|error| error_reply(&error))
+    }
+
+    async fn set_eviction(&mut self, change: EvictionChange) -> RespValue {
+        if let Some(refused) = self.wait_for_earlier().await {
+            return refused;
+        }
+        let (login, deadline) = (&self.session.login, self.call().deadline);
+        access::audit(login.user(), login.requester(false), &format!("CONFIG SET {change:?}"));
+        let run = self.resp.front.service.change_eviction(change, deadline);
+        self.waited = Duration::ZERO;
+        self.sink
+            .write_during(run)
+            .await
+            .map_or_else(|error| error_reply(&error), |_| RespValue::OK)
     }
 
     async fn watch(&mut self, keys: Vec<Bytes>) -> RespValue {

@@ -183,6 +183,7 @@ fn pending(
         Action::Plan(Plan::Operation { .. } | Plan::Procedure(_) | Plan::Script(_), _)
         | Action::LogIn(..)
         | Action::Acl(..)
+        | Action::SetEviction(_)
         | Action::Watch(_)
         | Action::Exec
         | Action::Info(_)

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use prometheus::Histogram;
+use raftcache_core::cluster::machine::QUOTA_STEPS;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{Command, MigrationStep, Write};
@@ -189,7 +190,7 @@ impl LimitGate {
         if first_is_exclusive {
             return Decision::Propose(1);
         }
-        let has_step = bytes + plan.step <= limit;
+        let has_step = machine.charged_bytes() + plan.step <= limit;
         self.hold.take_if(|hold| hold.quota < plan.bytes_max || has_step && hold.until <= now());
         let holds = plan.may_grow && self.hold.is_none_or(|hold| now() < hold.until);
         match self.units_that_fit(machine, backlog, holds) {
@@ -213,7 +214,7 @@ impl LimitGate {
         backlog: &mut VecDeque<QueuedUnit>,
         holds: bool,
     ) -> usize {
-        let mut bytes = machine.bytes() + self.in_flight.iter().sum::<u64>();
+        let mut bytes = machine.charged_bytes() + self.in_flight.iter().sum::<u64>();
         for (at, unit) in backlog.iter_mut().enumerate() {
             // The unit of a caller that left is not proposed.
             unit.growth = if unit.reply.is_closed() { 0 } else { machine.growth(&unit.writes) };
@@ -233,7 +234,7 @@ impl LimitGate {
         backlog: &mut VecDeque<QueuedUnit>,
         quota: u64,
     ) -> Decision {
-        let demand = machine.bytes() + backlog[0].growth;
+        let demand = machine.charged_bytes() + backlog[0].growth;
         if self.link.demand.swap(demand, Ordering::Relaxed) != demand {
             self.link.demand_changed.notify_one();
         }
@@ -330,8 +331,10 @@ impl LimitGate {
 /// The limit that the shard should have before `next` is proposed.
 fn wanted_limit(plan: LimitPlan, machine: &Machine, next: Option<&QueuedUnit>) -> u64 {
     let limit = machine.bytes_max();
+    // A new leader may still have a table from before the cache grew.
+    let is_outdated = plan.step < machine.eviction().shard_bytes / QUOTA_STEPS;
     // Apply does not lower the limit while slots migrate in.
-    let keeps = match machine.is_staging() {
+    let keeps = match machine.is_staging() || is_outdated {
         true => limit,
         false => limit.min(machine.bytes().next_multiple_of(plan.step)),
     };

@@ -339,7 +339,8 @@ impl Cluster {
             level: Level::ONE,
         };
         let key = LogKey { group: GROUP, replica: ReplicaId(node.0) };
-        let group = ShardGroup::start(key, node, machine, ran_before, deps).await?;
+        let group =
+            ShardGroup::start(key, node, machine, Default::default(), ran_before, deps).await?;
         *handler.group.write() = Some(group.clone());
         self.groups.insert(node, group);
         Ok(())

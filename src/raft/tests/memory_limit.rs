@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftcache_core::shard::machine::{Machine, MachineStats};
-use raftcache_core::types::{Consistency, Expiry, Outcome};
+use raftcache_core::types::{Command, Consistency, Expiry, Level, Outcome, SetEviction, SetLevel};
 use tokio::time::sleep;
 
 use super::kit::{Cluster, get, put, set, soon};
@@ -137,4 +137,18 @@ async fn a_new_leader_holds_its_first_write_too() {
     let more = vec![set("more", &value(), Expiry::Never)];
     leader.write(more, now() + HOLD_MAX / 2).await.unwrap_err();
     assert_eq!(stats(&leader).evictions, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plan_from_before_the_cache_grew_does_not_lower_the_limit() {
+    let (_cluster, leader) = full(false).await;
+    leader.quota().follow(LimitPlan { step: 2 * STEP, ..plan(2 * FIRST, false) });
+    let grown = SetEviction { shard_bytes: 2 * FIRST, ..SetEviction::default() };
+    for command in [Command::SetLevel(SetLevel { level: Level::TWO }), Command::SetEviction(grown)]
+    {
+        leader.write(vec![command.into()], soon()).await.unwrap();
+    }
+    leader.quota().follow(plan(FIRST, false));
+    put(&leader, "more", &value()).await.unwrap();
+    assert_eq!((stats(&leader).bytes_max, stats(&leader).evictions), (2 * FIRST, 0));
 }

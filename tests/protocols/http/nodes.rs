@@ -10,7 +10,22 @@ use crate::http::node::OneNode;
 
 const NODES: &str = "/admin/nodes";
 
+async fn eviction(node: &OneNode) {
+    const PATH: &str = "/admin/eviction";
+    let http = &node.http;
+    let before = http.get(PATH).await.json();
+    assert_eq!(http.call("HEAD", PATH, &[], "").await.status, 200);
+    let changed = http.post(PATH, &json!({ "policy": "allkeys-lfu" })).await.json();
+    assert_eq!((&changed["policy"], &changed["pending_shards"]), (&json!("lfu"), &json!([])));
+    assert_eq!(http.get("/status").await.json()["table"]["eviction"], changed);
+    http.post(PATH, &json!({ "policy": "newest" })).await.names("policy");
+    http.post(PATH, &json!({ "size": "1KiB" })).await.names("size");
+    http.post(PATH, &json!({ "shard_size": "1TiB" })).await.names("size");
+    assert_eq!(http.post(PATH, &json!({ "policy": "lru" })).await.json(), before);
+}
+
 pub async fn all(node: &OneNode) {
+    eviction(node).await;
     let http = &node.http;
     let listed = http.get(NODES).await.json();
     assert_eq!(http.call("HEAD", NODES, &[], "").await.status, 200);

@@ -6,6 +6,7 @@ mod databases;
 mod large;
 mod library;
 mod limits;
+mod maxmemory;
 mod nodes;
 mod routing;
 mod session;

@@ -70,6 +70,8 @@ pub struct Dataset {
     value_bytes: usize,
     /// Of each key. Never held across an await.
     writes: Mutex<Vec<Writes>>,
+    /// Every other key gets a deadline, far beyond the end of the run.
+    pub has_deadlines: bool,
 }
 
 /// A tag in the last quarter of a shard's slots, which a split gives away.
@@ -108,7 +110,15 @@ impl Dataset {
         }
         let writes = Mutex::new(vec![Writes::default(); keys.len()]);
         let (cluster, book) = (Arc::clone(cluster), Arc::clone(book));
-        Dataset { cluster, book, tags, keys, value_bytes: value_bytes as usize, writes }
+        Dataset {
+            cluster,
+            book,
+            tags,
+            keys,
+            value_bytes: value_bytes as usize,
+            writes,
+            has_deadlines: false,
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -141,8 +151,10 @@ impl Dataset {
             let writes = &mut self.writes.lock()[*key];
             writes.sent += 1;
             let value = Value { data: self.value(*key, writes.sent), kind: ValueKind::Bytes };
+            let expires = self.has_deadlines && key.is_multiple_of(2);
+            let expiry = if expires { Expiry::AfterMs(1 << 32) } else { Expiry::Never };
             let (key, condition) = (self.keys[*key].clone(), condition.clone());
-            Command::Set(Set { key, value, expiry: Expiry::Never, condition })
+            Command::Set(Set { key, value, expiry, condition })
         };
         let operation = match keys {
             [one] => Operation::from(set(one)),
@@ -207,6 +219,35 @@ impl Dataset {
             }
         };
         join_all((0..OVERWRITERS).map(writer)).await;
+    }
+
+    /// Writes each key that was never acknowledged, once, with this pause.
+    pub async fn offer(&self, pause: Duration, stop: &CancellationToken) {
+        let writer = async |number: usize| {
+            let mut client = self.client(number);
+            for key in (number..self.len()).step_by(FAST_WRITERS.writers) {
+                if self.writes.lock()[key].acknowledged.is_none() && !stop.is_cancelled() {
+                    tokio::time::sleep(pause).await;
+                    let _at_work = self.book.rest.read().await;
+                    self.write(&mut client, &[key], &Condition::Always).await;
+                }
+            }
+        };
+        join_all((0..FAST_WRITERS.writers).map(writer)).await;
+    }
+
+    /// Writes and reads random keys until it is stopped, the first keys most often.
+    pub async fn churn(&self, stop: &CancellationToken) {
+        let mut client = self.client(0);
+        while !stop.is_cancelled() {
+            tokio::time::sleep(Duration::from_millis(1 + client.below(100))).await;
+            let _at_work = self.book.rest.read().await;
+            let keys = [(); 4].map(|()| client.below(self.len() as u64) as usize);
+            self.write(&mut client, &keys, &Condition::Always).await;
+            let get =
+                |key: &usize| Query::Get(Get { key: self.keys[key * key / self.len()].clone() });
+            client.execute(batch(keys.iter().map(get).map(TransactionStep::Read)), None).await;
+        }
     }
 
     async fn read(

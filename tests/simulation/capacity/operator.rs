@@ -52,6 +52,8 @@ pub struct Operator {
     slot_moves: usize,
     /// Times that a drain took a tag to another node.
     replica_moves: usize,
+    /// Shards are removed even if their keys do not fit into the others.
+    pub forces: bool,
 }
 
 impl fmt::Display for Operator {
@@ -74,6 +76,7 @@ impl Operator {
             refused: 0,
             slot_moves: 0,
             replica_moves: 0,
+            forces: false,
         }
     }
 
@@ -116,6 +119,7 @@ impl Operator {
         let order = match step {
             Step::Add => json!({ "add": 1 }),
             Step::Split => json!({ "split": shard.0 }),
+            Step::Remove if self.forces => json!({ "remove": shard.0, "allow_eviction": true }),
             Step::Remove => json!({ "remove": shard.0 }),
             Step::Drain => json!({ "node": node.0, "change": "drain" }),
             Step::Join => {

@@ -119,6 +119,7 @@ impl Controller {
             on_majority_loss: Default::default(),
             seed: 1,
             level: Level::ONE,
+            eviction: Default::default(),
         };
         assert!(controller.log(ClusterCommand::Form(form)));
         for node in 1..=3 {

@@ -143,7 +143,8 @@ impl Cluster {
             level: Level::ONE,
         };
         let key = LogKey { group: GROUP, replica: ReplicaId(node.0) };
-        let group = ShardGroup::start(key, node, machine, false, deps).await.unwrap();
+        let group =
+            ShardGroup::start(key, node, machine, Default::default(), false, deps).await.unwrap();
         *front.0.write() = Some(group.clone());
         self.groups.insert(node, group);
         self.clocks.insert(node, sim);

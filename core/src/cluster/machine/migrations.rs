@@ -142,7 +142,8 @@ impl ClusterMachine {
         let (generation, seed) = (Generation(1), self.state.hash_seed());
         let placement = ShardPlacement::new(generation, formed.bytes_max, seed, replicas);
         let table = &mut self.state.table;
-        let genesis = Genesis { level: table.level, ..Genesis::default() };
+        let genesis =
+            Genesis { level: table.level, eviction: table.eviction.share(0), ..Genesis::default() };
         table.shards.insert(shard, placement.with_genesis(genesis));
         table.balance_leaders();
         shard

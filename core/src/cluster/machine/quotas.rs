@@ -13,6 +13,9 @@ use crate::cluster::table::{RoutingTable, ShardPlacement};
 use crate::types::limits::QUOTA_FACTOR_MAX;
 use crate::types::{Generation, NodeId, ShardId};
 
+/// Steps in the average quota.
+pub const QUOTA_STEPS: u64 = 16;
+
 /// The leader of a shard reports the limit in its log and the group's demand.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReportQuota {
@@ -105,7 +108,7 @@ impl ClusterMachine {
 impl RoutingTable {
     /// The unit in which quotas change, logical bytes.
     pub fn quota_step(&self) -> u64 {
-        (self.formed.bytes_max / 16).max(1)
+        (self.formed.bytes_max / QUOTA_STEPS).max(1)
     }
 
     /// The smallest quota: the largest cache entry fits several times.
@@ -189,7 +192,10 @@ impl RoutingTable {
         let keeps = self.shards[&to].quota.bytes_max + self.quota_step();
         self.best_donor(node, keeps, |shard, placement| {
             let is_other = shard != to && !but.contains(&shard);
-            is_other && !placement.waits && placement.quota.is_in_force()
+            // A shard of protected keys would keep the memory, and the node would exceed its budget.
+            let frees =
+                !self.eviction.policy.protects_keys() || placement.quota.spare >= self.quota_step();
+            is_other && frees && !placement.waits && placement.quota.is_in_force()
         })
     }
 

@@ -86,6 +86,7 @@ pub(super) fn form(founders: u64, shards: u16, replicas: u16) -> Form {
         on_majority_loss: OnMajorityLoss::default(),
         seed: 5,
         level: Level::ONE,
+        eviction: Default::default(),
     }
 }
 
@@ -376,7 +377,6 @@ fn the_bytes_of_a_snapshot_are_golden() {
     let table = RoutingTable {
         level: Level::ONE,
         script_flush_epoch: RoutingEpoch(0),
-        users: Arc::default(),
         epoch: RoutingEpoch(5),
         cluster_id: 6,
         slots: vec![ShardId(7)],
@@ -403,6 +403,7 @@ fn the_bytes_of_a_snapshot_are_golden() {
         },
         // Their bytes are golden in a test of their own.
         alarms: alarms::Alarms::default(),
+        ..RoutingTable::default()
     };
     let founders = vec![Founder { node: NodeId(1), store_id: 8 }];
     let state = ClusterState {

@@ -39,6 +39,7 @@ fn commands() -> Vec<ClusterCommand> {
             on_majority_loss: OnMajorityLoss::Wait,
             seed: 0x1122_3344_5566_7788,
             level: Level::ONE,
+            eviction: Default::default(),
         }),
         register(with_resp, vec![ReplicaId(5), ReplicaId(300)]),
         ClusterCommand::ReportLost(ReportLost {

@@ -8,9 +8,10 @@ use raftcache_core::types::glob;
 use raftcache_core::types::limits::CONFIG_PATTERNS_MAX;
 use tracing::Level;
 
-use super::slowlog;
+use super::{maxmemory, slowlog};
 use crate::diagnostics::live_filter;
 use crate::front::access::audit;
+use crate::front::resp::action::Action;
 use crate::front::resp::session::Session;
 use crate::front::resp::shared::Resp;
 use crate::front::validate;
@@ -24,9 +25,16 @@ pub(super) fn run<S: Execute>(
     session: &Session,
     command: &Row,
     args: &[Bytes],
-) -> RespValue {
+) -> Action {
     let args = args.get(2..).unwrap_or_default();
-    match command.name {
+    if let ("config|set", (pairs, [])) = (command.name, args.as_chunks::<2>())
+        && pairs.iter().any(|[name, _]| maxmemory::is_setting(name))
+    {
+        let replicas = resp.front.table().held_by(resp.front.service.status().node);
+        return maxmemory::parse(pairs, replicas as u64)
+            .map_or_else(Action::Reply, Action::SetEviction);
+    }
+    Action::Reply(match command.name {
         "config|get" => get(resp, args),
         "config|set" => match args {
             [name, level] if name.eq_ignore_ascii_case(b"loglevel") => {
@@ -36,14 +44,14 @@ pub(super) fn run<S: Execute>(
         },
         "config|resetstat" => RespValue::OK,
         name => RespValue::error(format!("ERR '{name}' is not served here")),
-    }
+    })
 }
 
 /// What Redis would say, where this cache has something like it.
 fn settings<S: Execute>(resp: &Resp<S>) -> Vec<(&'static str, String)> {
     let limits = &resp.front.limits;
     let status = resp.front.service.status();
-    let quotas: u64 = status.replicas.iter().map(|replica| replica.bytes_max).sum();
+    let table = resp.front.table();
     let (appendonly, appendfsync) = match status.durability.as_str() {
         "wal" => ("yes", "always"),
         "wal-async" => ("yes", "everysec"),
@@ -60,8 +68,8 @@ fn settings<S: Execute>(resp: &Resp<S>) -> Vec<(&'static str, String)> {
         ("latency-tracking", "yes".to_owned()),
         ("loglevel", log_level().to_owned()),
         ("maxclients", limits.clients.connections_max.to_string()),
-        ("maxmemory", quotas.to_string()),
-        ("maxmemory-policy", "allkeys-lru".to_owned()),
+        ("maxmemory", table.budget_of(status.node).to_string()),
+        ("maxmemory-policy", table.eviction.policy.redis_name().to_owned()),
         ("port", resp.port.to_string()),
         ("proto-max-bulk-len", limits.resp.command.bulk_max.to_string()),
         ("save", String::new()),

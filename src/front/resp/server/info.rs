@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Database, RespValue};
 
 use super::hello::REDIS_VERSION;
@@ -73,7 +74,7 @@ fn fields<S: Execute>(resp: &Resp<S>, section: &str, status: &NodeStatus) -> Fie
             // By `CLIENT PAUSE`: no command waits for another client.
             ("blocked_clients", resp.clients.pause.waiting().to_string()),
         ]),
-        "memory" => memory(status),
+        "memory" => memory(status, &resp.front.table()),
         "persistence" => named([
             // ioredis sends no command while this is 1. A node that is not ready may still serve most keys,
             // and answers an error for the others.
@@ -136,9 +137,9 @@ fn human(bytes: u64) -> String {
 }
 
 /// Keys and values of all replicas here, and what the process takes with everything else.
-fn memory(status: &NodeStatus) -> Fields {
+fn memory(status: &NodeStatus, table: &RoutingTable) -> Fields {
     let used: u64 = status.replicas.iter().map(|replica| replica.bytes).sum();
-    let max: u64 = status.replicas.iter().map(|replica| replica.bytes_max).sum();
+    let max = table.budget_of(status.node);
     let mut fields = named([("used_memory", used.to_string()), ("used_memory_human", human(used))]);
     if let Some(resident) = process::used().map(|used| used.resident_bytes) {
         fields.extend(named([
@@ -149,7 +150,8 @@ fn memory(status: &NodeStatus) -> Fields {
     fields.extend(named([
         ("maxmemory", max.to_string()),
         ("maxmemory_human", human(max)),
-        ("maxmemory_policy", "allkeys-lru".to_owned()),
+        ("maxmemory_policy", table.eviction.policy.redis_name().to_owned()),
+        ("raftcache_entries_max", table.eviction.entries_max.to_string()),
     ]));
     fields
 }
@@ -248,7 +250,7 @@ mod tests {
         let status = NodeStatus { replicas, ..NodeStatus::default() };
         let [(name, value)] = &keyspace(&status)[..] else { panic!("one database") };
         assert_eq!((name.as_str(), value.as_str()), ("db0", "keys=15,expires=3,avg_ttl=2000"));
-        assert_eq!(memory(&status)[0].1, "300", "memory is this node's");
+        assert_eq!(memory(&status, &RoutingTable::default())[0].1, "300", "memory is this node's");
         assert!(keyspace(&NodeStatus::default()).is_empty());
     }
 

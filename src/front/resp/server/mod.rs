@@ -8,6 +8,7 @@ mod hello;
 mod help;
 mod info;
 mod latency;
+mod maxmemory;
 mod slowlog;
 mod time;
 
@@ -63,7 +64,7 @@ pub(super) fn run<S: Execute>(
         ServerCommand::Client => client::run(resp, session, command, &args),
         ServerCommand::Cluster => cluster::run(resp, session, command, &args),
         ServerCommand::Command => Action::Reply(command::run(command, &args)),
-        ServerCommand::Config => Action::Reply(config::run(resp, session, command, &args)),
+        ServerCommand::Config => config::run(resp, session, command, &args),
         ServerCommand::Info => Action::Info(args),
         ServerCommand::Latency => Action::Reply(latency::run(resp, command, &args)),
         ServerCommand::SlowLog => slowlog::run(&resp.front.tracer, command, args),

@@ -140,6 +140,7 @@ fn cluster_commands() -> [ClusterCommand; 6] {
         on_majority_loss: OnMajorityLoss::default(),
         seed: 7,
         level: Level::ONE,
+        eviction: Default::default(),
     };
     let report = ReportLost { node, incarnation: 2, replicas: vec![ReplicaId(300)] };
     let replica = ReplicaPlacement { replica: ReplicaId(300), node };

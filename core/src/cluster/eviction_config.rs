@@ -1,0 +1,108 @@
+//! The cluster's eviction policy and limits, and each shard's part of them.
+//!
+//! The controller records a change (`machine::reconfigure`). Each shard's leader then logs `SetEviction` and reports it.
+
+use serde::{Deserialize, Serialize};
+
+use super::table::RoutingTable;
+use crate::types::{EvictionPolicy, NodeId, RoutingEpoch, SLOTS, SetEviction, ShardId};
+
+/// Largest limit in entries.
+pub const ENTRIES_MAX: u64 = 1_000_000_000_000;
+/// Largest average quota of a shard, logical bytes.
+pub const SHARD_BYTES_MAX: u64 = 1 << 40;
+/// Keys that one log entry may evict for a lower limit: the group does nothing else meanwhile.
+const EVICTED_MAX: u64 = 4096;
+
+/// The settings of the whole cache, or in `Genesis` of one shard. The size is `Formed::bytes_max`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct EvictionConfig {
+    pub policy: EvictionPolicy,
+    /// 0 for no limit.
+    pub entries_max: u64,
+    /// The routing epoch of the last change, also of the size; 0 if there was none. Invariant: at most the table's.
+    pub epoch: RoutingEpoch,
+}
+
+/// An operator's change. `None` keeps a setting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct EvictionChange {
+    pub policy: Option<EvictionPolicy>,
+    pub entries_max: Option<u64>,
+    /// The average quota, logical bytes.
+    pub shard_bytes: Option<u64>,
+}
+
+impl EvictionConfig {
+    /// The part of a shard with so many slots. One without slots has no limit, so that its first keys are not evicted.
+    pub fn share(self, slots: usize) -> Self {
+        let scaled = self.entries_max.saturating_mul(slots as u64);
+        EvictionConfig { entries_max: (scaled / u64::from(SLOTS)).max(scaled.min(1)), ..self }
+    }
+}
+
+impl From<EvictionConfig> for SetEviction {
+    fn from(EvictionConfig { policy, entries_max, epoch }: EvictionConfig) -> Self {
+        SetEviction { policy, entries_max, epoch, shard_bytes: 0 }
+    }
+}
+
+impl RoutingTable {
+    /// The settings that `shard` shall have. Slots that move count for both of their shards, so a move evicts nothing.
+    pub fn eviction_of(&self, shard: ShardId) -> SetEviction {
+        let slots = if self.eviction.entries_max == 0 { 0 } else { self.slots_involving(shard) };
+        let share = SetEviction::from(self.eviction.share(slots));
+        SetEviction { epoch: self.epoch, shard_bytes: self.formed.bytes_max, ..share }
+    }
+
+    fn slots_involving(&self, shard: ShardId) -> usize {
+        let has = |(slot, owner): (usize, &ShardId)| {
+            *owner == shard || self.target.get(slot) == Some(&shard)
+        };
+        let mut involved: Vec<bool> = self.slots.iter().enumerate().map(has).collect();
+        let moves = self.migrations.values().filter(|of| of.from == shard || of.to == shard);
+        for slot in moves.flat_map(|of| of.slots.iter()) {
+            if let Some(involved) = involved.get_mut(usize::from(slot.0)) {
+                *involved = true;
+            }
+        }
+        involved.into_iter().filter(|involved| *involved).count()
+    }
+
+    /// The next command for a shard of `keys` keys that has `applied` and shall have `wanted`; `None` if it is done, or
+    /// has followed a newer table.
+    pub fn next_eviction_step(
+        &self,
+        wanted: SetEviction,
+        applied: SetEviction,
+        keys: u64,
+    ) -> Option<SetEviction> {
+        // Equal settings of an older epoch are logged again: a later leader may still have a table from in between.
+        let is_done = applied.epoch >= self.eviction.epoch
+            && (applied.policy, applied.entries_max) == (wanted.policy, wanted.entries_max)
+            && [0, wanted.shard_bytes].contains(&applied.shard_bytes);
+        if is_done || applied.epoch > wanted.epoch {
+            return None;
+        }
+        // From the limit too: protected keys stay above it.
+        let from = if applied.entries_max == 0 { keys } else { keys.min(applied.entries_max) };
+        let entries_max = match wanted.entries_max {
+            0 => 0,
+            limit => limit.max(from.saturating_sub(EVICTED_MAX)),
+        };
+        Some(SetEviction { entries_max, ..wanted })
+    }
+
+    /// Shards that have not yet applied the change of `epoch`.
+    pub fn shards_before_eviction(
+        &self,
+        epoch: RoutingEpoch,
+    ) -> impl Iterator<Item = ShardId> + '_ {
+        self.shards.iter().filter(move |(_, of)| of.eviction_epoch < epoch).map(|(shard, _)| *shard)
+    }
+
+    /// The logical bytes that the quotas of a node's replicas may add up to.
+    pub fn budget_of(&self, node: NodeId) -> u64 {
+        self.formed.bytes_max.saturating_mul(self.held_by(node) as u64)
+    }
+}

@@ -1,0 +1,94 @@
+//! Carries a change of the eviction policy or the limits from an operator to the logs of all shards.
+
+use std::sync::Arc;
+
+use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Order, Reconfigure};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::{Command, Error, Level, Reason, SetEviction, ShardId, Write};
+use tokio::time::timeout_at;
+
+use super::handle::Controller;
+use super::propose::epoch_of;
+use super::timing::REPORT_TIMEOUT;
+use crate::raft::shard_group::ShardGroup;
+use crate::runtime::clock::{Instant, now};
+
+impl Controller {
+    /// Returns once every shard has applied the change.
+    ///
+    /// # Errors
+    /// As `order`. After `DeadlineAfterPropose` the remaining shards still follow.
+    pub(super) async fn change_eviction(
+        &self,
+        change: EvictionChange,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        let (mut tables, mut may_be_applied) = (self.table(), false);
+        let recorded = loop {
+            let command = Order::SetEviction(change).command(&tables.borrow());
+            let proposed = match self.propose_to_leader(&command, deadline).await {
+                Ok(proposed) => proposed,
+                Err(error) => break Err(error),
+            };
+            may_be_applied |= proposed.repeated;
+            let ClusterReply::AlreadyDecided { epoch } = proposed.reply else {
+                break epoch_of(proposed.reply);
+            };
+            self.wait_for_table(epoch, deadline).await?;
+        };
+        let recorded = recorded.map_err(|error| match may_be_applied {
+            true => Reason::Lost { detail: error.to_string() }.into(),
+            false => error,
+        })?;
+        let epoch = self.wait_for_table(recorded, deadline).await?.eviction.epoch;
+        let applied = tables.wait_for(|table| table.shards_before_eviction(epoch).next().is_none());
+        match timeout_at(deadline, applied).await {
+            Ok(Ok(table)) => Ok(Arc::clone(&table)),
+            Ok(Err(_)) | Err(_) => Err(Reason::DeadlineAfterPropose.into()),
+        }
+    }
+
+    /// On a shard's leader: logs the settings that `table` wants for the shard, and reports that. Returns false if the
+    /// table is outdated.
+    pub(super) async fn apply_eviction(
+        &self,
+        table: &RoutingTable,
+        shard: ShardId,
+        wanted: SetEviction,
+        group: &ShardGroup,
+    ) -> Result<bool, Error> {
+        let placement = &table.shards[&shard];
+        if placement.level < Level::TWO {
+            return Ok(true);
+        }
+        loop {
+            let read = |machine: &Machine| (machine.eviction(), machine.keys());
+            let (applied, keys) = group.replica().with_machine(read);
+            if applied.epoch > table.epoch || self.has_newer_eviction(table) {
+                return Ok(false);
+            }
+            let Some(step) = table.next_eviction_step(wanted, applied, keys) else { break };
+            group
+                .write(vec![Write::from(Command::SetEviction(step))], now() + REPORT_TIMEOUT)
+                .await?;
+            if group.replica().with_machine(Machine::eviction) == applied {
+                return Err(Reason::NotReady.into());
+            }
+        }
+        let (generation, epoch) = (placement.generation, table.eviction.epoch);
+        if placement.eviction_epoch < epoch {
+            let report = Reconfigure::EvictionApplied { shard, generation, epoch };
+            self.propose_for_table(ClusterCommand::Reconfigure(report), now() + REPORT_TIMEOUT)
+                .await?;
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Whether the policy or a limit has changed since `table`.
+    pub(super) fn has_newer_eviction(&self, table: &RoutingTable) -> bool {
+        self.inner.table.borrow().eviction != table.eviction
+    }
+}

@@ -1,0 +1,78 @@
+//! The eviction policy and the limits of the cache, and the order that changes them: `/admin/eviction`.
+
+use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::units::size;
+use raftcache_core::types::{Error, EvictionPolicy, Reason, ShardId};
+use serde::{Deserialize, Serialize};
+
+use super::validate::invalid;
+use crate::runtime::clock::Instant;
+use crate::service::Execute;
+
+/// Answer of `/admin/eviction`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EvictionPage {
+    pub policy: String,
+    /// 0 for no limit.
+    pub entries_max: u64,
+    /// Logical bytes of the whole cache, each key counted once.
+    pub bytes_max: u64,
+    pub shard_bytes_max: u64,
+    /// Shards that have not applied these settings yet.
+    pub pending_shards: Vec<ShardId>,
+}
+
+/// Body of `POST /admin/eviction`. An absent field keeps its setting.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EvictionOrder {
+    pub policy: Option<String>,
+    pub entries_max: Option<u64>,
+    /// Of the whole cache, for example `2GiB`.
+    pub size: Option<String>,
+    pub shard_size: Option<String>,
+}
+
+fn staying_shards(table: &RoutingTable) -> u64 {
+    table.shards.values().filter(|placement| !placement.leaves).count() as u64
+}
+
+impl EvictionPage {
+    pub fn new(table: &RoutingTable) -> Self {
+        EvictionPage {
+            policy: table.eviction.policy.to_string(),
+            entries_max: table.eviction.entries_max,
+            bytes_max: table.formed.bytes_max.saturating_mul(staying_shards(table)),
+            shard_bytes_max: table.formed.bytes_max,
+            pending_shards: table.shards_before_eviction(table.eviction.epoch).collect(),
+        }
+    }
+}
+
+impl EvictionOrder {
+    pub async fn perform(
+        self,
+        service: &impl Execute,
+        deadline: Instant,
+    ) -> Result<EvictionPage, Error> {
+        let change = self.change(&service.table())?;
+        let table = service.change_eviction(change, deadline).await?;
+        Ok(EvictionPage::new(&table))
+    }
+
+    fn change(self, table: &RoutingTable) -> Result<EvictionChange, Error> {
+        let bytes = |field, text: String| size::parse(&text).map_err(|why| invalid(field, why));
+        let shard_bytes = match (self.size, self.shard_size) {
+            (Some(_), Some(_)) => return Err(invalid("size", "cannot be given with shard_size")),
+            (Some(all), None) => Some(
+                bytes("size", all)?.checked_div(staying_shards(table)).ok_or(Reason::NotReady)?,
+            ),
+            (None, Some(each)) => Some(bytes("shard_size", each)?),
+            (None, None) => None,
+        };
+        let policy = self.policy.map(|name| name.parse::<EvictionPolicy>()).transpose();
+        let policy = policy.map_err(|why| invalid("policy", why))?;
+        Ok(EvictionChange { policy, entries_max: self.entries_max, shard_bytes })
+    }
+}

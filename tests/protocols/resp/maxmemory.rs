@@ -1,0 +1,35 @@
+//! The limit in entries, and `CONFIG SET` of the policy and the size.
+
+use crate::resp::client::{bulk, error, ok};
+use crate::resp::nodes::Nodes;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_is_in_force_when_it_is_acknowledged() {
+    let nodes = Nodes::start(1, |config| {
+        let cluster = &mut config.cluster;
+        (cluster.shards, cluster.shard_size_max, cluster.entries_max) = (2, 1 << 20, 10);
+    })
+    .await;
+    let mut client = nodes.client(0).await;
+    for n in 0..50 {
+        assert_eq!(client.ask(&format!("SET k{n} v")).await, ok());
+    }
+    assert_eq!(client.ask("KEYS *").await.items().len(), 10);
+    let large = "v".repeat(32 << 10);
+    assert_ne!(client.call(&["SET", "k49", &large]).await, ok());
+
+    assert_eq!(client.ask("CONFIG SET maxmemory 8MB maxmemory-policy noeviction").await, ok());
+    assert!(client.ask("SET another v").await.text().starts_with("OOM"));
+    assert_eq!(client.call(&["SET", "k49", &large]).await, ok());
+
+    let why = "ERR CONFIG SET failed (possibly related to argument 'maxmemory') - argument must be a memory value";
+    assert_eq!(client.ask("CONFIG SET maxmemory -1").await, error(why));
+    for refused in ["maxmemory 0", "maxmemory 2000gb", "maxmemory-policy lfu", "timeout 1"] {
+        assert_ne!(client.ask(&format!("CONFIG SET maxmemory-policy lru {refused}")).await, ok());
+    }
+    let settings = ["maxmemory", "8388608", "maxmemory-policy", "noeviction"].map(bulk);
+    assert_eq!(client.ask("CONFIG GET maxmemory*").await.items(), settings);
+    assert!(client.ask("INFO memory").await.text().contains("maxmemory_policy:noeviction"));
+    drop(client);
+    nodes.stop().await;
+}
