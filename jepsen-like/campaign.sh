@@ -24,6 +24,10 @@ entry at-once "$short" --nemesis "$mixed,slow-disk,damage" --at-once 2
 entry foreign "$short" --nemesis all --redis-py --grpcio
 entry capacity "$short" --nemesis shards --workload capacity
 entry capacity-faults "$short" --nemesis shards,kill,partition,pause --workload capacity
+for strategy in coalesce replicate limit all; do
+  entry "hot-$strategy" "$short" --nemesis partition,pause --hot-keys "$strategy" \
+    --workload register,counter,ttl,bank --processes 36 --rate 600
+done
 entry combined-memory "$long" --nemesis "$mixed" --durability memory --limit 10m
 entry combined-wal "$long" --nemesis "$mixed,slow-disk,damage" --limit 10m
 

@@ -19,6 +19,7 @@ use raftcache_jepsen::history::History;
 use raftcache_jepsen::nemesis::Nemesis;
 use raftcache_jepsen::report::numbers::{Numbers, longest_wait_us};
 use raftcache_jepsen::run::{Ended, Plan, judge, run};
+use raftcache_jepsen::strategy::STRATEGIES;
 use raftcache_jepsen::workloads::{Kind, capacity};
 use raftcache_jepsen::{binary, demo, nemesis, report, upgrade};
 
@@ -115,6 +116,10 @@ struct RunArgs {
     /// Redis clients send no Lua scripts: for a cluster at level 1. The nemesis `upgrade` implies it.
     #[arg(long)]
     no_scripts: bool,
+    /// Turns this strategy on for all busy keys of the new processes. The run fails if it is never used.
+    #[arg(long, value_name = "STRATEGY", value_parser = STRATEGIES.map(|(name, _)| name))]
+    #[arg(conflicts_with_all = ["addr", "compose_project", "old_binary"])]
+    hot_keys: Option<String>,
     /// redis-py does the workload `counter` too, on keys of its own.
     #[arg(long)]
     redis_py: bool,
@@ -330,6 +335,7 @@ impl RunArgs {
             deadline: self.deadline,
             retries: !self.no_retries,
             scripts: !self.no_scripts && !upgrades,
+            hot_keys: self.hot_keys.clone(),
             foreign: [(self.redis_py, Library::RedisPy), (self.grpcio, Library::Grpcio)]
                 .into_iter()
                 .filter_map(|(asked, library)| asked.then_some(library))

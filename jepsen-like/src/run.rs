@@ -20,6 +20,7 @@ use crate::foreign::{Foreign, Library};
 use crate::history::{FAILED, Facts, History, Line, Protocol, SCRIPT_WORKLOADS, WORK_UNTIL_US};
 use crate::near_limit::{self, Pass};
 use crate::nemesis::{self, Nemesis, Timing};
+use crate::strategy;
 use crate::upgrade;
 use crate::wire::{Grpc, Http, Resp, Wire};
 use crate::workloads::caller::{Book, Pace};
@@ -50,6 +51,8 @@ pub struct Plan {
     pub retries: bool,
     /// Whether Redis clients send some operations as Lua scripts. The cluster must be at level 2.
     pub scripts: bool,
+    /// The strategy for hot keys that is turned on.
+    pub hot_keys: Option<String>,
     /// Client libraries of others that work beside them.
     pub foreign: Vec<Library>,
     /// At least `resp.readonly_staleness` of the nodes.
@@ -96,10 +99,13 @@ pub async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Ended> {
     book.fact(SCRIPT_WORKLOADS, script_workloads(plan, &nodes, &client));
     let name = format!("jepsen-{:08x}", rand::random::<u32>());
     let target = (name.as_str(), &nodes[..], &table);
-    let worked = match plan.workloads.contains(&Kind::Capacity) {
-        true => Box::pin(work_near_limit(plan, cluster, target, &client, &book)).await,
-        false => work(plan, cluster, target, &client, &book).await,
-    };
+    let working = Box::pin(async {
+        match plan.workloads.contains(&Kind::Capacity) {
+            true => Box::pin(work_near_limit(plan, cluster, target, &client, &book)).await,
+            false => work(plan, cluster, target, &client, &book).await,
+        }
+    });
+    let worked = strategy::exercise(plan.hot_keys.as_deref(), &nodes, &book, working).await;
     // What clients saw until then is checked all the same: it may show why.
     if let Err(error) = worked {
         eprintln!("the run failed: {error:#}");
@@ -173,7 +179,8 @@ async fn work(
     book.fact(WORK_UNTIL_US, json!(u128::from(book.now_us()) + plan.time.as_micros()));
     let processes = (plan.workloads.len() * plan.processes).max(1);
     let pause = Duration::from_secs_f64(processes as f64 / plan.rate);
-    let pace = Pace { ends, pause, staleness: plan.staleness, scripts: plan.scripts };
+    let together = plan.hot_keys.is_some();
+    let pace = Pace { ends, pause, together, staleness: plan.staleness, scripts: plan.scripts };
     let healed = watch::Sender::new(false);
     let mut working = Vec::new();
     let mut process = 0;
@@ -232,8 +239,13 @@ async fn work_near_limit(
 ) -> anyhow::Result<()> {
     let tags = capacity::tags(table)?;
     let keys = || capacity::Clients::new(&format!("{name}:{}", Kind::Capacity), &tags);
-    let pace =
-        Pace { ends: now(), pause: Duration::ZERO, staleness: plan.staleness, scripts: false };
+    let pace = Pace {
+        ends: now(),
+        pause: Duration::ZERO,
+        together: false,
+        staleness: plan.staleness,
+        scripts: false,
+    };
     // Their numbers follow those of the processes of `work`.
     let mut process = u32::try_from(plan.processes)?;
     let mut callers = |nodes: &[Node], client: &Client| {

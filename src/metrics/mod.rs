@@ -3,6 +3,7 @@
 
 pub mod budgets;
 pub mod denials;
+pub mod hot_key_metrics;
 pub mod legacy;
 pub mod node_counters;
 pub mod peer_metrics;
@@ -76,6 +77,8 @@ pub struct Metrics {
     pub forwarded: IntCounter,
     /// Operations retried inside the node.
     pub retried: IntCounter,
+    /// Operations on hot keys, by the strategy that handled them.
+    pub hot_key_mitigations: IntCounterVec,
     shards: GroupMetrics,
     controller: GroupMetrics,
     /// 1 if this node serves requests for every shard.
@@ -113,6 +116,7 @@ pub struct Metrics {
     pub shard_follower_lag: IntGaugeVec,
     pub snapshots_installed: IntCounter,
     pub table: TableMetrics,
+    pub hot_keys: hot_key_metrics::HotKeyMetrics,
     pub peers: PeerMetrics,
     /// Cache entries held, by shard.
     pub shard_keys: IntGaugeVec,
@@ -364,6 +368,11 @@ impl Metrics {
             forwarded: r
                 .counter("forwarded_requests_total", "Operations forwarded to another node"),
             retried: r.counter("retried_requests_total", "Operations retried inside the node"),
+            hot_key_mitigations: r.counters(
+                "hot_key_mitigations_total",
+                "Operations on hot keys that a strategy handled",
+                &["strategy"],
+            ),
             shards: r.group("shard", shard),
             controller: r.group("controller", &[]),
             node_ready: r.gauge("node_ready", "1 if this node serves requests for every shard"),
@@ -404,6 +413,7 @@ impl Metrics {
             snapshots_installed: r
                 .counter("snapshots_installed_total", "Snapshots that replaced a replica's state"),
             table: TableMetrics::new(&mut r),
+            hot_keys: hot_key_metrics::HotKeyMetrics::new(&mut r),
             peers: PeerMetrics::new(&mut r),
             shard_keys: r.gauges("shard_keys", "Cache entries held", shard),
             shard_generation: r.gauges(
@@ -467,6 +477,7 @@ impl Metrics {
         for (counters, values) in [
             (&self.storage_errors, &["log", "snapshot", "files"][..]),
             (&self.connections_closed, &["handshake", "idle", "stalled", "reclaimed"]),
+            (&self.hot_key_mitigations, &["coalesce", "replicate", "limit"]),
             (&self.fill_answers, &["hit", "stale", "fill", "busy"]),
             (&self.scripts, &["replied", "error"]),
             (&self.handshakes_failed, &["peer"]),

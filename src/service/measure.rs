@@ -10,11 +10,12 @@ use raftcache_core::types::limits::{
 };
 use raftcache_core::types::{Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer};
 
+use super::mitigator::WHAT_HOT_KEY;
 use crate::metrics::Metrics;
 use crate::reply_budget::is_over_budget;
 
 /// Each limit's name in errors, and its label in metrics.
-const LIMITS: [(&str, &str); 21] = [
+const LIMITS: [(&str, &str); 22] = [
     ("requests in flight", "requests"),
     ("bytes in flight", "request_bytes"),
     ("milliseconds of waiting at the front end", "admission_delay"),
@@ -28,6 +29,7 @@ const LIMITS: [(&str, &str); 21] = [
     ("milliseconds of queueing on the way to another node", "forward_delay"),
     ("request id sessions", "sessions"),
     (WHAT_FORWARD_WAITING, "forward_waiters"),
+    (WHAT_HOT_KEY, "hot_key"),
     (WHAT_LOCKS, "locks"),
     (WHAT_FILL_TOKENS, "fill_tokens"),
     (WHAT_FILL_KEYS_BYTES, "fill_key_bytes"),

@@ -19,6 +19,7 @@ use super::attempts::{Attempts, RetryDecision};
 use super::forward::Forwarder;
 use super::local_group::LocalGroup;
 use super::measure::Measures;
+use super::mitigator::Mitigator;
 use super::request_ids::{IssuedId, RequestIds};
 use super::router::{Located, Route, Router, Target};
 use super::service_options::Options;
@@ -41,6 +42,7 @@ pub(super) struct Shards<G> {
     pub(super) forwarder: Forwarder,
     pub(super) ids: RequestIds,
     pub(super) measures: Measures,
+    pub(super) mitigator: Mitigator,
     pub(super) tracer: Arc<Tracer>,
     pub(super) options: Options,
     pub(super) status: Arc<dyn StatusSource>,

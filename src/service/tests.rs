@@ -7,6 +7,7 @@ pub(crate) mod imports;
 pub(crate) mod locks;
 pub(crate) mod lost_quorum;
 pub(crate) mod machine_fake;
+pub(crate) mod mitigation;
 pub(crate) mod multi_key;
 pub(crate) mod random_faults;
 pub(crate) mod reply_budgets;

@@ -23,6 +23,7 @@ mod interleavings;
 mod lifetimes;
 mod lists;
 mod locks;
+mod mitigation;
 mod model;
 mod mutants;
 mod nemesis;

@@ -78,6 +78,10 @@ pub enum Safeguard {
     ScriptsWait,
     /// The reply of a script that wrote nothing is logged and remembered too.
     ScriptReplyLogged,
+    /// A read of a hot key never joins one that has begun.
+    RoundCloses,
+    /// A follower returns its copy of a hot key only if the leader has the same version.
+    CopyVersion,
 }
 
 /// Always false without the feature `testing`.

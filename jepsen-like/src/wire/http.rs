@@ -207,7 +207,11 @@ impl Http {
             let age_ms = age.and_then(|age| age.parse().ok());
             let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
             let body = body.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes();
-            let body = if body.is_empty() { Value::Null } else { serde_json::from_slice(&body)? };
+            let body = match asked.path.as_str() {
+                _ if body.is_empty() => Value::Null,
+                "/metrics" => std::str::from_utf8(&body)?.into(),
+                _ => serde_json::from_slice(&body)?,
+            };
             anyhow::Ok(Answer { status, age_ms, body })
         };
         match tokio::time::timeout_at(ends, exchange).await {

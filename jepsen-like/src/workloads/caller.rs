@@ -112,6 +112,8 @@ pub struct Pace {
     pub ends: Instant,
     /// Between two steps, on average.
     pub pause: Duration,
+    /// All processes begin their steps at the same moments, so that their reads meet.
+    pub together: bool,
     /// How old a bounded read may be; at least what the nodes have for `READONLY`.
     pub staleness: Duration,
     /// Whether Redis clients send some operations as Lua scripts.
@@ -192,8 +194,12 @@ impl Caller {
 
     /// Waits for the next step; false when the time is over.
     pub async fn goes_on(&mut self) -> bool {
-        let pause = self.pace.pause.mul_f64(self.random.random_range(0.0..2.0));
-        tokio::time::sleep(pause).await;
+        let (Pace { ends, pause, together, .. }, at) = (self.pace, now());
+        let share = match together && !pause.is_zero() {
+            true => ends.saturating_duration_since(at).div_duration_f64(pause).fract(),
+            false => self.random.random_range(0.0..2.0),
+        };
+        tokio::time::sleep_until(at + pause.mul_f64(share)).await;
         !self.is_over()
     }
 

@@ -1,0 +1,144 @@
+//! A node's state for the strategies for hot keys, and the strategy `limit` (docs/adr/0026).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prometheus::IntCounter;
+use raftcache_core::types::{Command, Consistency, Error, Query, Reason, ShardOp, TransactionStep};
+
+use super::hot_keys::{HotKeys, HotSet};
+use super::read_rounds::ReadRounds;
+use crate::metrics::Metrics;
+use crate::runtime::clock::{Instant, now};
+
+pub(super) const WHAT_HOT_KEY: &str = "requests a second for a hot key";
+/// How far a key may run ahead of its rate.
+const BURST: Duration = Duration::from_millis(100);
+/// A batch passes whole, whatever its size. Its keys are then refused for at most this long.
+const REFUSAL_MAX: Duration = Duration::from_secs(1);
+
+/// A key of an operation, and whether it is written.
+type KeyUse<'a> = (&'a Bytes, bool);
+
+pub(super) struct Mitigator {
+    pub(super) hot_keys: Arc<HotKeys>,
+    pub(super) rounds: ReadRounds,
+    /// Held for moments, and only for requests with a hot key.
+    rates: Mutex<KeyRates>,
+    pub(super) coalesced: IntCounter,
+    pub(super) replicated: IntCounter,
+    limited: IntCounter,
+}
+
+impl Mitigator {
+    pub(super) fn new(hot_keys: Arc<HotKeys>, metrics: &Metrics) -> Self {
+        let [coalesced, replicated, limited] = ["coalesce", "replicate", "limit"]
+            .map(|strategy| metrics.hot_key_mitigations.with_label_values(&[strategy]));
+        let (rounds, rates) = Default::default();
+        Mitigator { hot_keys, rounds, rates, coalesced, replicated, limited }
+    }
+
+    /// Refuses an operation whose key is above its rate. Call it only before the first attempt (INV-5).
+    pub(super) fn admit(&self, hot: &HotSet, operation: &ShardOp) -> Result<(), Error> {
+        let key = match operation {
+            ShardOp::Write(write) => written_key(&write.command),
+            ShardOp::Read { query, .. } => query.key().map(|key| (key, false)),
+            ShardOp::GetOrFill(ask) => Some((&ask.key, false)),
+        };
+        self.admit_keys(hot, key.into_iter())
+    }
+
+    /// As `admit`, for all steps or none.
+    pub(super) fn admit_steps(&self, hot: &HotSet, steps: &[TransactionStep]) -> Result<(), Error> {
+        let keys = steps.iter().filter_map(|step| match step {
+            TransactionStep::Write(command) => written_key(command),
+            TransactionStep::Read(query) => query.key().map(|key| (key, false)),
+        });
+        self.admit_keys(hot, keys)
+    }
+
+    fn admit_keys<'a>(
+        &self,
+        hot: &HotSet,
+        keys: impl Iterator<Item = KeyUse<'a>>,
+    ) -> Result<(), Error> {
+        if !hot.config.mitigation_strategy.limits() {
+            return Ok(());
+        }
+        let keys = Vec::from_iter(keys.filter(|(key, _)| hot.contains(key)));
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let rate = match hot.config.limit_requests_per_second {
+            0 => u32::try_from(hot.threshold).unwrap_or(u32::MAX).max(1),
+            rate => rate,
+        };
+        let Err(wait) = self.rates.lock().take(&keys, rate, now()) else { return Ok(()) };
+        self.limited.inc_by(keys.len() as u64);
+        let reason = Reason::ResourceExhausted { what: WHAT_HOT_KEY, limit: rate.into() };
+        Err(Error::from(reason).retry_after(wait))
+    }
+}
+
+/// Whether `coalesce` or `replicate` applies to a read.
+pub(super) fn is_shared(hot: &HotSet, query: &Query, consistency: Consistency) -> bool {
+    let strategy = hot.config.mitigation_strategy;
+    (strategy.coalesces() || strategy.replicates())
+        && !consistency.any_replica()
+        && matches!(query, Query::Get(get) if hot.is_hot_for_reads(&get.key))
+}
+
+/// The callers that wait for a lock or a fill must not use up the rate of its holder.
+fn written_key(command: &Command) -> Option<KeyUse<'_>> {
+    let is_holder = matches!(command, Command::Renew(_) | Command::Unlock(_) | Command::Fill(_));
+    command.key().filter(|_| !is_holder).map(|key| (key, true))
+}
+
+/// The generic cell rate algorithm. It holds only keys that were hot a moment before the last one was added (INV-8).
+#[derive(Default)]
+struct KeyRates {
+    /// Until when the rate is used up: for reads, and for writes.
+    used_until: BTreeMap<Vec<u8>, [Instant; 2]>,
+}
+
+impl KeyRates {
+    /// Charges all uses or none. The error is the time until the whole burst is free again.
+    fn take(&mut self, keys: &[KeyUse<'_>], rate: u32, at: Instant) -> Result<(), Duration> {
+        let used = keys.iter().filter_map(|(key, is_write)| {
+            self.used_until.get(&key[..]).map(|until| until[usize::from(*is_write)])
+        });
+        if let Some(until) = used.max().filter(|until| *until > at + BURST) {
+            return Err(until - at);
+        }
+        for (key, is_write) in keys {
+            if !self.used_until.contains_key(&key[..]) {
+                self.used_until.retain(|_, until| until[0].max(until[1]) > at);
+                self.used_until.insert(key.to_vec(), [at; 2]);
+            }
+            let both = self.used_until.get_mut(&key[..]).expect("inserted above");
+            let until = &mut both[usize::from(*is_write)];
+            *until = (at.max(*until) + Duration::from_secs(1) / rate).min(at + BURST + REFUSAL_MAX);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_gets_its_rate_and_its_burst_and_is_then_forgotten() {
+        let (mut rates, began, key) = (KeyRates::default(), now(), Bytes::from("k"));
+        let at = |ms| began + Duration::from_millis(ms);
+        let passed = (0..1_000).filter(|ms| rates.take(&[(&key, true)], 100, at(*ms)).is_ok());
+        assert_eq!(passed.count(), 110);
+        assert_eq!(rates.take(&[(&key, false); 500], 100, at(999)), Ok(()));
+        assert_eq!(rates.take(&[(&key, false)], 100, at(999)), Err(BURST + REFUSAL_MAX));
+        assert_eq!(rates.take(&[(&Bytes::from("other"), true)], 100, at(3_000)), Ok(()));
+        assert_eq!(rates.used_until.len(), 1);
+    }
+}
