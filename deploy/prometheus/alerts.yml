@@ -243,6 +243,16 @@ groups:
           runbook_url: docs/operate/runbook.md#raftcacherequestsrefused
 
       # Below 10 reads a second the ratio says little.
+      - alert: RaftcacheHotKey
+        expr: max by (job, access) (raftcache_hot_keys{job=~".*raftcache.*"}) > 0
+        for: 10m
+        labels:
+          severity: info
+        annotations:
+          summary: A key is hot.
+          description: 'Keys of {{ $labels.job }} that are hot for {{ $labels.access }}s: {{ $value }}. raftcache hot-keys lists them.'
+          runbook_url: docs/operate/runbook.md#raftcachehotkey
+
       - alert: RaftcacheLowHitRatio
         expr: |
           sum by (job) (rate(raftcache_cache_hits_total{job=~".*raftcache.*"}[10m]))

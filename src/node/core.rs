@@ -412,17 +412,19 @@ impl Node {
     }
 }
 
-/// Moves slots and memory from shard to shard, and raises their levels.
+/// Moves slots and memory from shard to shard, raises their levels, and finds their hot keys.
 fn balance_shards(
     controller: &Controller,
     service: &Service<ShardGroup>,
     move_alarm: MoveAlarm,
     cancel: &CancellationToken,
-) -> [JoinHandle<Option<()>>; 3] {
+) -> [JoinHandle<Option<()>>; 4] {
     let migrations = Migrations::new(controller.clone(), service.clone());
+    let hot_keys = Arc::clone(service.hot_keys());
     let quotas = Quotas::new(controller.clone(), service.clone());
     [
         task::spawn("migrations", migrations.run(move_alarm, cancel.clone())),
+        task::spawn("hot keys", hot_keys.run(controller.table(), cancel.clone())),
         task::spawn("quotas", quotas.run(cancel.clone())),
         task::spawn(
             "levels",

@@ -56,6 +56,10 @@ impl Handler for PeerHandler {
                 let answer = self.host.cluster_clock.answer();
                 Box::pin(async move { Ok(answer) })
             }
+            FrameKind::HotKeys => {
+                let report = self.service.hot_keys().report();
+                Box::pin(async move { Ok(report) })
+            }
             FrameKind::Status => {
                 let counters = (payload == NodeStatus::WITH_COUNTERS)
                     .then(|| NodeCounters::read(&self.host.metrics));

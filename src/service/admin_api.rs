@@ -10,6 +10,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, NodeId, Reason, ShardId, Version};
 
 use super::api::{Execute, NodeStatus, Verified};
+use super::hot_keys::HotView;
 use super::import::{Import, Imported};
 use super::shard_recovery::{RecoverShard, ShardRecovery};
 use super::usage::{ImportCheck, ShardUsage};
@@ -133,6 +134,11 @@ pub trait Admin: Execute {
     ) -> impl Future<Output = Result<Arc<RoutingTable>, Error>> + Send {
         let _ = (shard, deadline);
         std::future::ready(Err(Reason::NotReady.into()))
+    }
+
+    /// The cluster's hot keys, as this node last merged them.
+    fn hot_view(&self) -> Arc<HotView> {
+        Arc::default()
     }
 
     /// Runs the checks of `raftcache doctor` on this machine.

@@ -197,11 +197,12 @@ mod tests {
             Script,
             Users,
             Applied,
+            HotKeys,
         ];
         for (tag, kind) in (1..).zip(kinds) {
             assert_eq!(kind.tag(), tag);
             assert_eq!(FrameKind::from_tag(tag), Some(kind));
         }
-        assert!([0, 17, u8::MAX].iter().all(|tag| FrameKind::from_tag(*tag).is_none()));
+        assert!([0, 18, u8::MAX].iter().all(|tag| FrameKind::from_tag(*tag).is_none()));
     }
 }

@@ -67,6 +67,8 @@ pub enum FrameKind {
     Users = 15,
     /// Read a replica's applied index. A build of level 1 refuses it as unknown.
     Applied = 16,
+    /// Read the load of a node's busiest keys. A build of level 1 refuses it as unknown.
+    HotKeys = 17,
 }
 
 impl FrameKind {
@@ -89,6 +91,7 @@ impl FrameKind {
             14 => FrameKind::Script,
             15 => FrameKind::Users,
             16 => FrameKind::Applied,
+            17 => FrameKind::HotKeys,
             _ => return None,
         })
     }

@@ -14,7 +14,7 @@ from playwright.sync_api import expect, sync_playwright
 from tests.libraries.cluster import PATIENCE_S, Cluster, Node, free_ports
 
 MARKUP = "<img src=x onerror=console.error(1)>"
-PAGES = ("Overview", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Slow log", "Keys")
+PAGES = ("Overview", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Slow log", "Hot keys", "Keys")
 # The browser resolves no name, so it reaches only the nodes.
 BROWSER_FLAGS = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
 
@@ -35,7 +35,7 @@ class Console:
         assert json.loads(self.cluster.entry.request("/call", {"args_base64": encoded})) == {"reply": {"status": "OK"}}
 
     def open(self, title):
-        self.page.locator("nav a", has_text=title).press("Enter")
+        self.page.locator("nav a", has_text=re.compile(title)).press("Enter")
         expect(self.page.locator("h1")).to_have_text(title)
 
     def button(self, name):
@@ -85,6 +85,8 @@ def keys_and_values_stay_as_they_are(ui):
     ui.shows("not hex")
     ui.look_up("absent")
     ui.shows("No such key")
+    ui.open("Hot keys")
+    ui.shows("Busiest prefixes")
     ui.open("Slow log")
     ui.shows(MARKUP)
     expect(ui.main.locator("img")).to_have_count(0)

@@ -338,6 +338,19 @@ tests:
           - {labels: '{alertname="RaftcacheMemoryHigh", job="raftcache-a", instance="a1", budget="process"}', value: 1}
           - {labels: '{alertname="RaftcacheFileDescriptorsLow", job="raftcache-a", instance="a1"}', value: 1}
 
+  - name: a key that two nodes list for reads, and a burst of writes
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_hot_keys{job="raftcache-a", instance="a1", access="read"}', values: 1x12}
+      - {series: 'raftcache_hot_keys{job="raftcache-a", instance="a2", access="read"}', values: 1x12}
+      - {series: 'raftcache_hot_keys{job="raftcache-a", instance="a1", access="write"}', values: 0x8 1x3}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheHotKey", job="raftcache-a", access="read"}', value: 1}
+
   - name: certificates with 10 days, 1 day and 15 days left
     interval: 1m
     input_series:

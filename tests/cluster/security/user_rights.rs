@@ -304,6 +304,7 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
         ("GetOrFill", json!({ "key": "theirs" })),
         ("Flush", json!({})),
         ("Backup", json!({})),
+        ("HotKeys", json!({})),
         ("Restore", json!({})),
     ] {
         assert_eq!(
@@ -312,6 +313,7 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
             "{method}"
         );
     }
+    assert_eq!(http(node, "app", "GET /admin/hot-keys", "").await.0, 403);
     let scanned = http(node, "app", "GET /cache", "").await.1;
     assert!(scanned.contains("mine") && !scanned.contains("theirs"), "{scanned}");
     let script = r#"{"args": ["eval", "return redis.call('del', 'theirs')", "0"]}"#;

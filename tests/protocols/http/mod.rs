@@ -9,6 +9,7 @@ mod caller;
 mod conditions;
 mod errors;
 mod generic_calls;
+mod hot_key_routes;
 mod idempotency;
 mod keys;
 mod limits;
@@ -39,6 +40,7 @@ async fn a_real_node_does_what_the_document_says() {
     nodes::all(&node).await;
     nodes::orders(&node).await;
     nodes::slots(&node).await;
+    hot_key_routes::all(&node).await;
     openapi::nothing_else_is_served(&node.http).await;
     openapi::all_was_asked_for();
     node.stop().await;

@@ -3,6 +3,7 @@
 import { alarmsPage } from "./alarms.js";
 import { focus, patch } from "./dom.js";
 import { ofStalledMove } from "./findings.js";
+import { hotKeysPage, loadHotKeys } from "./hot_keys.js";
 import { keysPage } from "./keys.js";
 import { metricsPage } from "./metrics.js";
 import { movesPage } from "./moves.js";
@@ -25,6 +26,7 @@ const PAGES = [
   { id: "moves", title: "Moves", view: movesPage },
   { id: "alarms", title: "Alarms", view: alarmsPage, problems: (status) => status.alarms.length + ofStalledMove(status).length },
   { id: "slowlog", title: "Slow log", view: slowLogPage, load: loadSlowLog },
+  { id: "hotkeys", title: "Hot keys", view: hotKeysPage, load: loadHotKeys },
   { id: "keys", title: "Keys", view: keysPage },
 ];
 

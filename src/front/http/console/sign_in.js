@@ -2,6 +2,7 @@
 
 import { useCredentials } from "./api.js";
 import { h, submitted } from "./dom.js";
+import { forgetHotKeys } from "./hot_keys.js";
 import { forgetKey } from "./keys.js";
 import { refresh } from "./poll.js";
 import { forgetSlowLog } from "./slow_log.js";
@@ -14,6 +15,7 @@ const signIn = async (fields) => {
   if (user.includes(":")) return update({ failure: "HTTP cannot carry a user name with a colon." });
   useCredentials(user, fields.password);
   // The previous user may have had other rights.
+  forgetHotKeys();
   forgetKey();
   forgetSlowLog();
   update({ user, failure: "" });

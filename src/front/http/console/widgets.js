@@ -21,6 +21,7 @@ const ICONS = {
   moves: "M4 8h16l-4-4M20 16H4l4 4",
   alarms: "M4 17h16l-2-3v-4a6 6 0 0 0-12 0v4zM10 21h4",
   slowlog: `${CIRCLE}M12 7v5l3 2`,
+  hotkeys: "M12 3c1 5 6 7 6 12a6 6 0 0 1-12 0c0-2 1-4 2-5l2 2c1-3 2-5 2-9z",
   keys: "M10 4a6 6 0 1 0 0 12a6 6 0 1 0 0-12M14.5 14.5L20 20",
 };
 /** @typedef {keyof typeof ICONS} IconName */
