@@ -137,8 +137,8 @@ async fn no_eviction(seed: u64) -> Result<Vec<String>, String> {
     let policy = EvictionPolicy::NoEviction;
     set(&cluster, EvictionChange { policy: Some(policy), ..EvictionChange::default() }).await?;
     dataset.offer(Duration::ZERO, &stop).await;
-    let refusals = |machine: &Machine| machine.stats().out_of_memory;
-    if cluster.groups().iter().all(|(_, group)| group.replica().with_machine(refusals) == 0) {
+    let is_full = |machine: &Machine| machine.is_fuller_than(98);
+    if !cluster.groups().iter().any(|(_, group)| group.replica().with_machine(is_full)) {
         return Err(format!("no shard is full; {}", usage(&cluster)));
     }
     let work = Box::pin(async {
