@@ -137,7 +137,7 @@ async fn no_eviction(seed: u64) -> Result<Vec<String>, String> {
     let policy = EvictionPolicy::NoEviction;
     set(&cluster, EvictionChange { policy: Some(policy), ..EvictionChange::default() }).await?;
     dataset.offer(Duration::ZERO, &stop).await;
-    let is_full = |machine: &Machine| machine.is_fuller_than(98);
+    let is_full = |machine: &Machine| 100 * machine.bytes() > 98 * machine.bytes_max();
     if !cluster.groups().iter().any(|(_, group)| group.replica().with_machine(is_full)) {
         return Err(format!("no shard is full; {}", usage(&cluster)));
     }
