@@ -33,7 +33,8 @@ def configure(cluster: LocalCluster, strategy: str) -> None:
 
 
 def bench(binary: str, cluster: LocalCluster, load: list[str], seconds: int = 2) -> dict[str, Any]:
-    flags = ["--json", "--threads=1", "--warmup=500ms", f"--duration={seconds}", "--via=resp"]
+    # A node takes up to a second to follow a new strategy.
+    flags = ["--json", "--threads=1", "--warmup=1500ms", f"--duration={seconds}", "--via=resp"]
     report: dict[str, Any] = json.loads(output(binary, "bench", *flags, f"--addr={cluster.addresses('resp')}", *load))
     return report
 

@@ -35,7 +35,7 @@ use super::check::{check, choose_read_mode, stamp};
 use super::cluster_control::ClusterControl;
 use super::forward::{Forwarder, Links};
 use super::forwarded::serve_frame;
-use super::hot_keys::{HotKeys, HotView};
+use super::hot_keys::{HotKeys, HotSet, HotView};
 use super::import::{Import, Imported};
 use super::local_group::LocalGroup;
 use super::measure::Measures;
@@ -138,7 +138,7 @@ impl<G: LocalGroup> Service<G> {
                 forwarder,
                 ids: RequestIds::new(parts.session_seed),
                 measures: Measures::new(&metrics),
-                mitigator: Mitigator::new(Arc::clone(&hot_keys), &metrics),
+                mitigator: Mitigator::new(&metrics),
                 tracer,
                 options,
                 status: parts.status,
@@ -377,8 +377,8 @@ impl<G: LocalGroup> Admin for Service<G> {
         self.inner.usage().await
     }
 
-    async fn check_import(&self, slot_bytes: &[u64]) -> ImportCheck {
-        self.inner.check_import(slot_bytes).await
+    async fn check_import(&self, slot_bytes: &[u64], slot_keys: &[u64]) -> ImportCheck {
+        self.inner.check_import(slot_bytes, slot_keys).await
     }
 
     async fn exist(&self, keys: &[bytes::Bytes], deadline: Instant) -> Result<Vec<bool>, Error> {
@@ -478,15 +478,15 @@ impl<G: LocalGroup> Inner<G> {
 
     fn execute(&self, request: Request) -> impl Future<Output = Result<Response, Error>> {
         let Options { limits, cache, .. } = &self.shards.options;
-        self.execute_with(request, limits, cache)
+        self.execute_with(request, (limits, cache), self.hot_keys.hot_set())
     }
 
-    /// Executes a request under these limits and defaults.
+    /// Executes a request under these limits and defaults, and mitigates these hot keys.
     pub(super) async fn execute_with(
         &self,
         mut request: Request,
-        limits: &Limits,
-        cache: &CacheSettings,
+        (limits, cache): (&Limits, &CacheSettings),
+        hot: Option<Arc<HotSet>>,
     ) -> Result<Response, Error> {
         let (weight, bytes) = (request.operation.weight(), request.operation.payload_bytes());
         let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
@@ -527,8 +527,8 @@ impl<G: LocalGroup> Inner<G> {
                     return first.map(Response::Shard).ok_or(error);
                 }
                 let unit = Unit::new(operation, caller)?;
-                if let Some(hot) = self.hot_keys.hot_set()
-                    && let Some((read, query)) = shards.mitigate(&hot, &unit)?
+                if let Some(hot) = &hot
+                    && let Some((read, query)) = shards.mitigate(hot, &unit)?
                 {
                     Box::pin(shards.read_in_round(read, query)).await.map(Response::Shard)
                 } else {
@@ -536,7 +536,7 @@ impl<G: LocalGroup> Inner<G> {
                 }
             }
             // Boxed: every request would carry their size.
-            Operation::Multi(multi) => Box::pin(shards.multi(multi, caller)).await,
+            Operation::Multi(multi) => Box::pin(shards.multi(multi, caller, hot.as_deref())).await,
             Operation::Scan(scan) => Box::pin(shards.scan(scan, caller)).await,
             Operation::Size { scope, consistency } => {
                 Box::pin(shards.size(scope, consistency, caller)).await

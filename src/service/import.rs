@@ -305,6 +305,6 @@ impl<G: LocalGroup> Inner<G> {
         let cache = CacheSettings { default_ttl: Duration::ZERO };
         let (arrived, budget) = (now(), ReplyBudget::default());
         let request = Request { operation, request_id: None, arrived, deadline, trace: 0, budget };
-        self.execute_with(request, &limits, &cache).await
+        self.execute_with(request, (&limits, &cache), None).await
     }
 }

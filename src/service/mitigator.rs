@@ -1,7 +1,7 @@
 //! A node's state for the strategies for hot keys, and the strategy `limit` (docs/adr/0026).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::iter::{once, repeat};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use raftcache_core::types::{Command, Consistency, Error, Query, Reason, ShardOp, TransactionStep};
 
-use super::hot_keys::{HotKeys, HotSet};
+use super::hot_keys::HotSet;
 use super::read_rounds::ReadRounds;
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, now};
@@ -24,7 +24,6 @@ const REFUSAL_MAX: Duration = Duration::from_secs(1);
 type KeyUse<'a> = (&'a Bytes, bool);
 
 pub(super) struct Mitigator {
-    pub(super) hot_keys: Arc<HotKeys>,
     pub(super) rounds: ReadRounds,
     /// Held for moments, and only for requests with a hot key.
     rates: Mutex<KeyRates>,
@@ -34,29 +33,27 @@ pub(super) struct Mitigator {
 }
 
 impl Mitigator {
-    pub(super) fn new(hot_keys: Arc<HotKeys>, metrics: &Metrics) -> Self {
+    pub(super) fn new(metrics: &Metrics) -> Self {
         let [coalesced, replicated, limited] = ["coalesce", "replicate", "limit"]
             .map(|strategy| metrics.hot_key_mitigations.with_label_values(&[strategy]));
         let (rounds, rates) = Default::default();
-        Mitigator { hot_keys, rounds, rates, coalesced, replicated, limited }
+        Mitigator { rounds, rates, coalesced, replicated, limited }
     }
 
     /// Refuses an operation whose key is above its rate. Call it only before the first attempt (INV-5).
     pub(super) fn admit(&self, hot: &HotSet, operation: &ShardOp) -> Result<(), Error> {
-        let key = match operation {
-            ShardOp::Write(write) => written_key(&write.command),
-            ShardOp::Read { query, .. } => query.key().map(|key| (key, false)),
-            ShardOp::GetOrFill(ask) => Some((&ask.key, false)),
-        };
-        self.admit_keys(hot, key.into_iter())
+        match operation {
+            ShardOp::Write(write) if is_by_holder(&write.command) => Ok(()),
+            ShardOp::Write(write) => self.admit_keys(hot, write.command.keys().zip(repeat(true))),
+            ShardOp::Read { query, .. } => self.admit_keys(hot, query.keys().zip(repeat(false))),
+            ShardOp::GetOrFill(ask) => self.admit_keys(hot, once((&ask.key, false))),
+        }
     }
 
     /// As `admit`, for all steps or none.
     pub(super) fn admit_steps(&self, hot: &HotSet, steps: &[TransactionStep]) -> Result<(), Error> {
-        let keys = steps.iter().filter_map(|step| match step {
-            TransactionStep::Write(command) => written_key(command),
-            TransactionStep::Read(query) => query.key().map(|key| (key, false)),
-        });
+        let limited = steps.iter().filter(|step| !step.write().is_some_and(is_by_holder));
+        let keys = limited.flat_map(|step| step.keys().zip(repeat(step.write().is_some())));
         self.admit_keys(hot, keys)
     }
 
@@ -92,9 +89,8 @@ pub(super) fn is_shared(hot: &HotSet, query: &Query, consistency: Consistency) -
 }
 
 /// The callers that wait for a lock or a fill must not use up the rate of its holder.
-fn written_key(command: &Command) -> Option<KeyUse<'_>> {
-    let is_holder = matches!(command, Command::Renew(_) | Command::Unlock(_) | Command::Fill(_));
-    command.key().filter(|_| !is_holder).map(|key| (key, true))
+fn is_by_holder(command: &Command) -> bool {
+    matches!(command, Command::Renew(_) | Command::Unlock(_) | Command::Fill(_))
 }
 
 /// The generic cell rate algorithm. It holds only keys that were hot a moment before the last one was added (INV-8).

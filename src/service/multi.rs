@@ -23,13 +23,17 @@ use super::shards::{Caller, Shards, StepResult, Unit};
 use crate::reply_budget::is_over_budget;
 
 impl<G: LocalGroup> Shards<G> {
-    pub(super) async fn multi(&self, multi: Multi, caller: Caller) -> Result<Response, Error> {
+    pub(super) async fn multi(
+        &self,
+        multi: Multi,
+        caller: Caller,
+        hot: Option<&HotSet>,
+    ) -> Result<Response, Error> {
         let Multi { steps, atomic, watches, consistency } = multi;
         let table = self.placed(caller.deadline).await?;
         let shard_of = |slot: Slot| table.owner(slot).unwrap_or_default();
-        let hot = self.mitigator.hot_keys.hot_set();
         if atomic {
-            self.limit_steps(hot.as_deref(), &steps)?;
+            self.limit_steps(hot, &steps)?;
             // Boxed: every pipeline would carry its size.
             return Box::pin(self.atomic(steps, watches, caller, shard_of)).await;
         }
@@ -37,7 +41,7 @@ impl<G: LocalGroup> Shards<G> {
         let mut parts = self.split_by_shard(&table, Placed::whole(steps), &mut refused);
         let budget = caller.budget.capped_at(self.options.limits.reads_reply_size_max);
         let caller = Caller { budget, ..caller };
-        let run = |(shard, part)| self.part(shard, part, consistency, &caller, hot.as_deref());
+        let run = |(shard, part)| self.part(shard, part, consistency, &caller, hot);
         let mut results = match parts.len() {
             1 => vec![run(parts.remove(0)).await],
             _ => join_all(parts.into_iter().map(run)).await,

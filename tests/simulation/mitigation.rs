@@ -1,4 +1,4 @@
-//! The strategies for hot keys under the faults and moves of a seed, and their mutants.
+//! Hot keys: their detection by several nodes, and the strategies under the faults and moves of a seed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,11 +6,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raftcache::runtime::clock::now;
 use raftcache::service::Admin;
+use raftcache::transport::FrameKind;
 use raftcache_core::cluster::hot_key_config::{HotKeyConfig, Mitigation};
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::testing::mutant::{Safeguard, disable};
-use raftcache_core::types::Consistency;
-use tokio::time::sleep;
+use raftcache_core::types::{Consistency, NodeId};
+use tokio::time::{interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;
@@ -33,6 +34,43 @@ async fn started_with(plan: Plan, mitigation_strategy: Mitigation) -> Arc<Cluste
     let deadline = now() + Duration::from_secs(30);
     cluster.life(1).unwrap().service.order(order, deadline).await.unwrap();
     cluster
+}
+
+/// Each node gets 10 reads a second, so only all three together reach the threshold.
+#[test]
+fn nodes_add_up_their_reports_and_name_the_missing_ones() {
+    let run = async {
+        let plan = Plan { shards: 1, drop_probability: 0.0, ..Plan::new(2, Bug::None) };
+        let cluster = started(plan).await.unwrap();
+        let service = |id| cluster.life(id).unwrap().service.clone();
+        let order = Order::SetHotKeys(HotKeyConfig {
+            threshold_requests_per_second: 25,
+            detection_window_seconds: 5,
+            ..HotKeyConfig::default()
+        });
+        service(1).order(order, now() + Duration::from_secs(30)).await.unwrap();
+        let views_under_load = async || {
+            let mut ticks = interval(Duration::from_millis(100));
+            for _ in 0..80 {
+                ticks.tick().await;
+                for read in join_all([1, 2, 3].map(|id| get(&cluster, id, "hot"))).await {
+                    read.unwrap();
+                }
+            }
+            [1, 2, 3].map(|id| service(id).hot_view())
+        };
+        for view in views_under_load().await {
+            let [(key, load)] = &view.hot[..] else { panic!("{view:?}") };
+            assert!(key.name == b"hot" && load.requests.abs_diff(30) <= 3, "{view:?}");
+            assert!(view.missing_nodes.is_empty(), "{view:?}");
+        }
+        cluster.network.set_filter(Box::new(|_, to, kind| to.0 != 3 || kind != FrameKind::HotKeys));
+        let views = views_under_load().await;
+        assert!(views.iter().all(|view| view.hot.is_empty()), "{views:?}");
+        assert_eq!(views[0].missing_nodes, [NodeId(3)]);
+    };
+    let ((), panics) = in_virtual_time(2, Box::pin(run));
+    assert!(panics.is_empty(), "{panics:?}");
 }
 
 /// Beside the seed's clients, five read one key at the same moment: in turn a plain key and one that expires.
