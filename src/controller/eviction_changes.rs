@@ -63,6 +63,7 @@ impl Controller {
         if placement.level < Level::TWO {
             return Ok(true);
         }
+        let mut may_be_behind = table.lineage() > 0;
         loop {
             let read = |machine: &Machine| (machine.eviction(), machine.keys());
             let (applied, keys) = group.replica().with_machine(read);
@@ -70,6 +71,14 @@ impl Controller {
                 return Ok(false);
             }
             let Some(step) = table.next_eviction_step(wanted, applied, keys) else { break };
+            if std::mem::take(&mut may_be_behind) {
+                // A new leader may not have applied a change yet that the forced controller has forgotten.
+                group.write(vec![Write::from(Command::Tick)], now() + REPORT_TIMEOUT).await?;
+                continue;
+            }
+            if self.restore_forgotten(table, applied).await? {
+                return Ok(false);
+            }
             group
                 .write(vec![Write::from(Command::SetEviction(step))], now() + REPORT_TIMEOUT)
                 .await?;
@@ -85,6 +94,30 @@ impl Controller {
             return Ok(false);
         }
         Ok(true)
+    }
+
+    /// Tells a forced controller of a change that only the shards remember. Returns true if `table` is outdated now.
+    async fn restore_forgotten(
+        &self,
+        table: &RoutingTable,
+        applied: SetEviction,
+    ) -> Result<bool, Error> {
+        // The nodes may no longer have the memory for the size.
+        for applied in [applied, SetEviction { shard_bytes: 0, ..applied }] {
+            let Some(change) = table.forgotten_eviction(applied) else { return Ok(false) };
+            let command = Order::SetEviction(change).command(table);
+            match self.propose(&command, now() + REPORT_TIMEOUT).await? {
+                ClusterReply::Invalid { problem } => {
+                    tracing::info!(
+                        problem,
+                        "cannot restore a change that the controller has forgotten"
+                    );
+                }
+                ClusterReply::AlreadyDecided { .. } => return Ok(true),
+                reply => return epoch_of(reply).map(|_| true),
+            }
+        }
+        Err(Reason::NotReady.into())
     }
 
     /// Whether the policy or a limit has changed since `table`.

@@ -178,6 +178,13 @@ impl Controller {
     async fn propose_form(&self) -> bool {
         let Some(form) = self.form() else { return true };
         let form = Form { level: self.raise_founders(&form.founders).await, ..form };
+        if !form.eviction.may_form_at(form.level) {
+            let error =
+                "cluster.eviction needs level 2, but a founder is silent or has an older build";
+            tracing::warn!(error, "cannot form the cluster; will retry");
+            sleep(PROPOSE_TIMEOUT).await;
+            return true;
+        }
         match self.propose(&ClusterCommand::Form(form), now() + PROPOSE_TIMEOUT).await {
             Ok(ClusterReply::Done { epoch }) => {
                 tracing::info!(epoch = epoch.0, "the cluster is formed")

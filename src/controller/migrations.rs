@@ -333,7 +333,8 @@ impl Migrations {
     }
 
     fn portion_bytes(&self, from: ShardId) -> u64 {
-        self.portion_bytes.lock().get(&from).copied().unwrap_or(BYTES_MAX)
+        let most = self.controller.table().borrow().migration_bytes_max();
+        self.portion_bytes.lock().get(&from).copied().unwrap_or(BYTES_MAX).min(most)
     }
 
     /// Sends the entries of the slots, and then their changes until few are left. Returns how long the slowest part

@@ -16,6 +16,8 @@ pub struct TableMetrics {
     node_info: IntGaugeVec,
     nodes: IntGaugeVec,
     slots_to_move: IntGauge,
+    eviction: IntGaugeVec,
+    entries_max: IntGauge,
     slots: IntGaugeVec,
     replicas_wanted: IntGaugeVec,
     replica_moving: IntGaugeVec,
@@ -30,6 +32,8 @@ impl TableMetrics {
             node_info: r.gauges("node_info", "1; the labels describe this node", identity),
             nodes: r.gauges("cluster_nodes", "Registered nodes", &["state"]),
             slots_to_move: r.gauge("cluster_slots_to_move", "Slots that still have to migrate"),
+            eviction: r.gauges("cluster_eviction_info", "1 for the eviction policy", &["policy"]),
+            entries_max: r.gauge("cluster_max_entries", "The limit in entries; 0 for none"),
             slots: r.gauges("shard_slots", "Slots that the shard owns", shard),
             replicas_wanted: r.gauges("shard_replicas_wanted", "Configured replicas", shard),
             replica_moving: r.gauges("shard_replica_moving", "1 while a replica moves", shard),
@@ -48,6 +52,9 @@ impl TableMetrics {
             self.nodes.with_label_values(&[state]).set(nodes.sum());
         }
         self.slots_to_move.set(i64::try_from(table.slots_to_move()).unwrap_or(i64::MAX));
+        self.eviction.reset();
+        self.eviction.with_label_values(&[table.eviction.policy.name()]).set(1);
+        self.entries_max.set(i64::try_from(table.eviction.entries_max).unwrap_or(i64::MAX));
         let mut slots = BTreeMap::new();
         for owner in &table.slots {
             *slots.entry(owner).or_insert(0) += 1;

@@ -87,11 +87,13 @@ impl Host {
         // All groups of a cluster share one hash seed, so migrated keys keep their positions.
         let seed = |table: Arc<RoutingTable>| table.shards.values().next().map(|of| of.hash_seed);
         let hash_seed = self.table.get().and_then(|table| seed(Arc::clone(&table.borrow())));
-        // Used if the replica had no snapshot yet. Replay must refuse the writes that the replica refused. Under the
-        // default settings there were none, and without a limit replay evicts nothing that the replica may have kept.
-        let previous =
-            self.table.get().and_then(|table| table.borrow().shards.get(&shard)?.genesis.previous);
-        let (eviction, bytes_max) = previous.unwrap_or((Default::default(), u64::MAX));
+        // Used if the replica had no snapshot yet.
+        let table = self.table.get().ok_or(Reason::NotReady)?;
+        let limits = table.borrow().limits_for_replay(shard, key.replica);
+        let (eviction, bytes_max) = limits.ok_or_else(|| Reason::InvalidArgument {
+            field: "shard",
+            problem: format!("replica {key} is too old: its limits are no longer known"),
+        })?;
         let config = MachineConfig {
             bytes_max,
             hash_seed: hash_seed.unwrap_or(0),
@@ -99,7 +101,7 @@ impl Host {
             versions_from: 0,
             migrations_after: Default::default(),
             // No leader logs a command above its group's level, so the cluster's level admits the same commands.
-            level: self.table.get().map(|table| table.borrow().level).unwrap_or_default(),
+            level: table.borrow().level,
         };
         let files = Arc::clone(&self.shard_files);
         let read = move || {

@@ -10,6 +10,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, NodeId, Reason, ShardId, Version};
 
 use super::api::{Execute, NodeStatus, Verified};
+use super::breakers::Breakers;
 use super::hot_keys::HotView;
 use super::import::{Import, Imported};
 use super::shard_recovery::{RecoverShard, ShardRecovery};
@@ -110,9 +111,13 @@ pub trait Admin: Execute {
         std::future::ready(ShardUsage::default())
     }
 
-    /// Whether keys of so many logical bytes, by slot, can be imported without evicting.
-    fn check_import(&self, slot_bytes: &[u64]) -> impl Future<Output = ImportCheck> + Send {
-        let _ = slot_bytes;
+    /// Whether so many logical bytes and keys, by slot, can be imported without evicting.
+    fn check_import(
+        &self,
+        slot_bytes: &[u64],
+        slot_keys: &[u64],
+    ) -> impl Future<Output = ImportCheck> + Send {
+        let _ = (slot_bytes, slot_keys);
         std::future::ready(ImportCheck::default())
     }
 
@@ -139,6 +144,11 @@ pub trait Admin: Execute {
     /// The cluster's hot keys, as this node last merged them.
     fn hot_view(&self) -> Arc<HotView> {
         Arc::default()
+    }
+
+    /// This node's circuit breakers.
+    fn breakers(&self) -> Breakers {
+        Breakers::default()
     }
 
     /// Runs the checks of `raftcache doctor` on this machine.

@@ -167,10 +167,12 @@ impl<G: LocalGroup> Inner<G> {
         let entries: Vec<(&[u8], u64)> =
             restored.map(|entry| (entry.key(), entry.bytes())).collect();
         let mut slot_bytes = vec![0; usize::from(SLOTS)];
+        let mut slot_keys = slot_bytes.clone();
         for (key, bytes) in &entries {
             slot_bytes[usize::from(slot_of(key).0)] += *bytes;
+            slot_keys[usize::from(slot_of(key).0)] += 1;
         }
-        if self.check_import(&slot_bytes).await.shortage.is_none() {
+        if self.check_import(&slot_bytes, &slot_keys).await.shortage.is_none() {
             return Ok(());
         }
         // Keys written since the loss need no further capacity.
@@ -179,9 +181,10 @@ impl<G: LocalGroup> Inner<G> {
                 entries.iter().map(|(key, _)| Bytes::copy_from_slice(key)).collect();
             for ((key, bytes), exists) in entries.iter().zip(self.exist(&keys, deadline).await?) {
                 slot_bytes[usize::from(slot_of(key).0)] -= u64::from(exists) * *bytes;
+                slot_keys[usize::from(slot_of(key).0)] -= u64::from(exists);
             }
         }
-        self.check_import(&slot_bytes)
+        self.check_import(&slot_bytes, &slot_keys)
             .await
             .shortage
             .map_or(Ok(()), |shortage| Err(capacity_error(&shortage)))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raftcache_core::cluster::capacity::{import_shortage, removal_shortage};
+use raftcache_core::cluster::capacity::{entries_shortage, import_shortage, removal_shortage};
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
@@ -27,6 +27,9 @@ struct ReplicaUsage {
     replica: ReplicaId,
     /// Logical bytes.
     bytes: u64,
+    /// Older builds do not send it.
+    #[serde(default)]
+    keys: u64,
     /// Keys evicted since the replica started.
     evictions: u64,
 }
@@ -47,8 +50,12 @@ impl ShardUsage {
         replicas.sort_by_key(|of| std::cmp::Reverse((of.applied_index, of.role == "leader")));
         let mut shards: BTreeMap<ShardId, Vec<ReplicaUsage>> = BTreeMap::new();
         for of in replicas {
-            let usage =
-                ReplicaUsage { replica: of.replica, bytes: of.bytes, evictions: of.evictions };
+            let usage = ReplicaUsage {
+                replica: of.replica,
+                bytes: of.bytes,
+                keys: of.keys,
+                evictions: of.evictions,
+            };
             if let Some(shard) = of.group.shard() {
                 shards.entry(shard).or_default().push(usage);
             }
@@ -59,6 +66,10 @@ impl ShardUsage {
     /// Logical bytes of each shard of which a replica answered.
     pub fn bytes(&self) -> BTreeMap<ShardId, u64> {
         self.shards.iter().filter_map(|(shard, of)| Some((*shard, of.first()?.bytes))).collect()
+    }
+
+    fn keys(&self) -> BTreeMap<ShardId, u64> {
+        self.shards.iter().filter_map(|(shard, of)| Some((*shard, of.first()?.keys))).collect()
     }
 
     /// Keys evicted since `before`, of each shard that evicted any.
@@ -107,9 +118,11 @@ impl<G: LocalGroup> Inner<G> {
     }
 
     /// See `Admin::check_import`.
-    pub(super) async fn check_import(&self, slot_bytes: &[u64]) -> ImportCheck {
+    pub(super) async fn check_import(&self, slot_bytes: &[u64], slot_keys: &[u64]) -> ImportCheck {
         let usage = self.usage().await;
-        let shortage = import_shortage(&self.shards.router.table(), &usage.bytes(), slot_bytes);
+        let table = self.shards.router.table();
+        let shortage = import_shortage(&table, &usage.bytes(), slot_bytes)
+            .or_else(|| entries_shortage(&table, &usage.keys(), slot_keys));
         ImportCheck { shortage, usage }
     }
 
@@ -181,6 +194,7 @@ mod tests {
         let replica = |(id, evictions): &(u64, u64)| ReplicaUsage {
             replica: ReplicaId(*id),
             bytes: 0,
+            keys: 0,
             evictions: *evictions,
         };
         ShardUsage {

@@ -282,3 +282,34 @@ async fn slots_move_although_writes_outrun_them() {
 async fn one_hash_tag_moves_although_writes_outrun_it() {
     add_a_shard_under_writes("{acme}:", 1_500, ["shard", "split-hot", "0"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn noeviction_keeps_all_keys_through_lower_limits_and_a_move() {
+    let _turn = half_a_turn().await;
+    let flags = &["--shard-size-max", "16MiB"];
+    let cluster =
+        ProcessCluster::start(Shape { nodes: 1, shards: 2, flags, ..Shape::new("memory") }).await;
+    let client = connect(&cluster).await;
+    // Each shard holds more than one of 1 MiB may stage.
+    write(&client, "page:", 1_400).await;
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().to_str().unwrap();
+    raftcache(&cluster, 0, &["backup", "create", dir]);
+    for wrong in [&["eviction", "set", "newest"][..], &["eviction", "set", "--size", "1KiB"]] {
+        assert!(!ask(&cluster, 0, wrong).status.success(), "{wrong:?}");
+    }
+    raftcache(&cluster, 0, &["eviction", "set", "noeviction", "--entries", "100"]);
+    assert!(raftcache(&cluster, 0, &["eviction", "show"]).contains("noeviction"));
+    let (_, metrics) = cluster.page(0, "/metrics").await;
+    assert!(metrics.contains("raftcache_cluster_eviction_info{policy=\"noeviction\"} 1\n"));
+    assert!(metrics.contains("raftcache_cluster_max_entries 100\n"));
+
+    client.delete("page:0").await.unwrap();
+    client.set("page:0", "again").await.unwrap_err();
+    let refused = ask(&cluster, 0, &["backup", "restore", dir]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("limit in entries"), "{refused:?}");
+
+    raftcache(&cluster, 0, &["eviction", "set", "--size", "2MiB"]);
+    raftcache(&cluster, 0, &["shard", "remove", "1", "--allow-eviction"]);
+    assert_eq!(missing(&client, "page:", 1_400).await, 1);
+}

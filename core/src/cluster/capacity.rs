@@ -62,6 +62,30 @@ pub fn import_shortage(
     shortage.map(|figures| with_silent(table, held, figures))
 }
 
+/// Whether `slot_keys` more keys per slot fit each shard's part of the limit in entries. `held` has the keys of each
+/// shard that answered; the others count as full.
+pub fn entries_shortage(
+    table: &RoutingTable,
+    held: &BTreeMap<ShardId, u64>,
+    slot_keys: &[u64],
+) -> Option<String> {
+    let mut added: BTreeMap<ShardId, u64> = BTreeMap::new();
+    for (owner, keys) in table.slots.iter().zip(slot_keys).filter(|(_, keys)| **keys > 0) {
+        let sum = added.entry(*owner).or_default();
+        *sum = sum.saturating_add(*keys);
+    }
+    added.into_iter().find_map(|(shard, added)| {
+        let most = table.eviction_of(shard).entries_max;
+        let keys = held.get(&shard).unwrap_or(&most).saturating_add(added);
+        (most > 0 && keys > most).then(|| {
+            let figures = format!(
+                "{shard} would have {keys} keys, and its part of the limit in entries is {most}"
+            );
+            with_silent(table, held, figures)
+        })
+    })
+}
+
 fn quota_shortage(
     table: &RoutingTable,
     mut needs: BTreeMap<ShardId, u64>,

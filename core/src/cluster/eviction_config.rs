@@ -4,8 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::table::RoutingTable;
-use crate::types::{EvictionPolicy, NodeId, RoutingEpoch, SLOTS, SetEviction, ShardId};
+use super::table::{RoutingTable, ShardPlacement};
+use crate::types::{
+    EvictionPolicy, Level, NodeId, ReplicaId, RoutingEpoch, SLOTS, SetEviction, ShardId,
+};
 
 /// Largest limit in entries.
 pub const ENTRIES_MAX: u64 = 1_000_000_000_000;
@@ -13,6 +15,8 @@ pub const ENTRIES_MAX: u64 = 1_000_000_000_000;
 pub const SHARD_BYTES_MAX: u64 = 1 << 40;
 /// Keys that one log entry may evict for a lower limit: the group does nothing else meanwhile.
 const EVICTED_MAX: u64 = 4096;
+/// Most `LostLimits` of a shard.
+const LOST_LIMITS_MAX: usize = 8;
 
 /// The settings of the whole cache, or in `Genesis` of one shard. The size is `Formed::bytes_max`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -33,7 +37,36 @@ pub struct EvictionChange {
     pub shard_bytes: Option<u64>,
 }
 
+/// The limits that lost generations of a shard began with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LostLimits {
+    /// Their replicas have lower ids, and those of later generations do not.
+    below: ReplicaId,
+    /// With the limit in bytes; `None` once they are forgotten.
+    limits: Option<(EvictionConfig, u64)>,
+}
+
+impl ShardPlacement {
+    /// `Genesis::previous` of the next generation, whose replica ids begin at `next`.
+    pub(super) fn lost_limits(&self, next: ReplicaId) -> Vec<LostLimits> {
+        let mut all = self.genesis.previous.clone();
+        let limits = Some((self.genesis.eviction, self.bytes_max));
+        all.pop_if(|last| last.limits == limits);
+        all.push(LostLimits { below: next, limits });
+        if all.len() > LOST_LIMITS_MAX {
+            all.remove(0);
+            all[0].limits = None;
+        }
+        all
+    }
+}
+
 impl EvictionConfig {
+    /// Level 1 always evicts, so a cluster that shall protect keys must not form at it.
+    pub fn may_form_at(self, level: Level) -> bool {
+        level > Level::ONE || !self.policy.protects_keys()
+    }
+
     /// The part of a shard with so many slots. One without slots has no limit, so that its first keys are not evicted.
     pub fn share(self, slots: usize) -> Self {
         let scaled = self.entries_max.saturating_mul(slots as u64);
@@ -91,6 +124,45 @@ impl RoutingTable {
             limit => limit.max(from.saturating_sub(EVICTED_MAX)),
         };
         Some(SetEviction { entries_max, ..wanted })
+    }
+
+    /// The change that a shard has `applied`, if a forced controller began with a table from before it. A shard knows
+    /// only its part of the limit in entries, so that is left out.
+    pub fn forgotten_eviction(&self, applied: SetEviction) -> Option<EvictionChange> {
+        let is_later = self.eviction.epoch < applied.epoch && applied.epoch <= self.epoch;
+        let is_other_size = ![0, self.formed.bytes_max].contains(&applied.shard_bytes);
+        let change = EvictionChange {
+            policy: (applied.policy != self.eviction.policy).then_some(applied.policy),
+            entries_max: None,
+            shard_bytes: is_other_size.then_some(applied.shard_bytes),
+        };
+        (self.lineage() > 0 && is_later && change != EvictionChange::default()).then_some(change)
+    }
+
+    /// The settings and the limit in bytes under which a replica's log is replayed from its start, so that it refuses
+    /// the same writes again (INV-5). `None` if they are forgotten.
+    pub fn limits_for_replay(
+        &self,
+        shard: ShardId,
+        replica: ReplicaId,
+    ) -> Option<(EvictionConfig, u64)> {
+        let may_have_refused = self.eviction != EvictionConfig::default()
+            || (self.lineage() > 0 && self.level > Level::ONE);
+        if !may_have_refused {
+            // Without a limit, replay evicts nothing that the replica may have kept.
+            return Some((EvictionConfig::default(), u64::MAX));
+        }
+        let placement = self.shards.get(&shard)?;
+        match placement.genesis.previous.iter().find(|lost| replica < lost.below) {
+            Some(lost) => lost.limits,
+            None => Some((placement.genesis.eviction, placement.bytes_max)),
+        }
+    }
+
+    /// Most logical bytes that one migration should take. Protected keys or a smaller size can leave a shard with
+    /// more than a target may stage.
+    pub fn migration_bytes_max(&self) -> u64 {
+        if self.eviction == EvictionConfig::default() { u64::MAX } else { self.formed.bytes_max }
     }
 
     /// Shards that have not yet applied the change of `epoch`.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::eviction_config::EvictionConfig;
+use super::eviction_config::{EvictionConfig, LostLimits};
 use super::hot_key_config::HotKeyConfig;
 use super::machine::alarms::Alarms;
 use super::placement::Site;
@@ -255,10 +255,9 @@ pub struct Genesis {
     pub level: Level,
     #[serde(skip)]
     pub eviction: EvictionConfig,
-    /// The settings and the limit in bytes that the generation before began with: `shard recover` replays its log
-    /// under them. `None` while the cluster has the default settings.
+    /// For `shard recover`, oldest first. Empty while the cluster has the default settings.
     #[serde(skip)]
-    pub previous: Option<(EvictionConfig, u64)>,
+    pub previous: Vec<LostLimits>,
 }
 
 /// The replacement of a replica that is lost or must move. It is recorded before the group's voters change, so that the

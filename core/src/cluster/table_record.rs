@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::eviction_config::EvictionConfig;
+use super::eviction_config::{EvictionConfig, LostLimits};
 use super::hot_key_config::HotKeyConfig;
 use super::stored_users::StoredUsers;
 use super::table::RoutingTable;
@@ -24,14 +24,14 @@ const SETTINGS_TAG: u8 = 0;
 
 /// Those of the cluster; then for each shard those of its genesis, and the epoch that it has applied.
 type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
-type ShardSettingsRecord = (EvictionConfig, Option<(EvictionConfig, u64)>, RoutingEpoch);
+type ShardSettingsRecord = (EvictionConfig, Vec<LostLimits>, RoutingEpoch);
 
 fn encode_settings(table: &RoutingTable, out: &mut Vec<u8>) {
     if (table.hot_keys, table.eviction) != Default::default() {
         let shards = table
             .shards
             .values()
-            .map(|of| (of.genesis.eviction, of.genesis.previous, of.eviction_epoch));
+            .map(|of| (of.genesis.eviction, of.genesis.previous.clone(), of.eviction_epoch));
         let settings: SettingsRecord = (table.hot_keys, table.eviction, shards.collect());
         out.push(SETTINGS_TAG);
         out.extend(postcard::to_stdvec(&settings).expect("plain data into a vector cannot fail"));

@@ -154,8 +154,8 @@ impl PartialMachine {
         let distinct = self.marks.windows(2).all(|pair| tick_of(pair[0].0) < tick_of(pair[1].0));
         let in_range = self.marks.first().is_none_or(|(mark, _)| tick_of(*mark) > 0)
             && self.marks.last().is_none_or(|(mark, _)| tick_of(*mark) <= header.tick)
-// No group counts through half of all ticks.
-&& header.tick <= tick_of(u64::MAX) / 2;
+            // No group counts through half of all ticks.
+            && header.tick <= tick_of(u64::MAX) / 2;
         let counted = self.keyspace.len() as u64 == header.keys
             && self.keyspace.bytes() == header.bytes
             && self.retries.len() as u64 == header.sessions

@@ -30,7 +30,21 @@ pub(super) async fn check(
     node: &NodeConnection,
     slot_bytes: Vec<u64>,
 ) -> anyhow::Result<ImportCheck> {
-    let message = pb::RestoreCheckRequest { slot_bytes, keys: Vec::new() };
+    let message = pb::RestoreCheckRequest { slot_bytes, ..Default::default() };
+    json(&restore_check(node, Database::ZERO, message).await?.json)
+}
+
+/// Checks the bytes and then the number of keys. Two requests, so that a low `clients.message_max` lets them pass.
+async fn check_limits(
+    node: &NodeConnection,
+    slot_bytes: Vec<u64>,
+    slot_keys: Vec<u64>,
+) -> anyhow::Result<ImportCheck> {
+    let of_bytes = check(node, slot_bytes).await?;
+    if of_bytes.shortage.is_some() {
+        return Ok(of_bytes);
+    }
+    let message = pb::RestoreCheckRequest { slot_keys, ..Default::default() };
     json(&restore_check(node, Database::ZERO, message).await?.json)
 }
 
@@ -40,13 +54,15 @@ pub(super) async fn check_backup(
     directory: &BackupDirectory,
     inventory: &Inventory,
 ) -> anyhow::Result<ImportCheck> {
-    let with_all_keys = check(node, inventory.slot_bytes.clone()).await?;
+    let with_all_keys =
+        check_limits(node, inventory.slot_bytes.clone(), inventory.slot_keys.clone()).await?;
     if with_all_keys.shortage.is_none()
         || with_all_keys.usage.bytes().values().all(|bytes| *bytes == 0)
     {
         return Ok(with_all_keys);
     }
     let mut slot_bytes = vec![0; inventory.slot_bytes.len()];
+    let mut slot_keys = slot_bytes.clone();
     for part in &directory.manifest().parts {
         let machine = directory.read(part).await?;
         for entries in batches(part, &machine) {
@@ -54,7 +70,7 @@ pub(super) async fn check_backup(
             for entries in entries.chunks(KEYS_BYTES_MAX / longest.max(1)) {
                 let keys = entries.iter().map(|entry| entry.key.slice_ref(client_key(&entry.key)));
                 let message =
-                    pb::RestoreCheckRequest { slot_bytes: Vec::new(), keys: keys.collect() };
+                    pb::RestoreCheckRequest { keys: keys.collect(), ..Default::default() };
                 let answer = restore_check(node, database_of(entries), message).await?;
                 for (entry, _) in entries.iter().zip(answer.exist).filter(|(_, exists)| !exists) {
                     let refill =
@@ -62,9 +78,10 @@ pub(super) async fn check_backup(
                     let bytes =
                         logical_bytes(client_key(&entry.key).len() + entry.value.len() + refill);
                     slot_bytes[usize::from(slot_of(&entry.key).0)] += bytes;
+                    slot_keys[usize::from(slot_of(&entry.key).0)] += 1;
                 }
             }
         }
     }
-    check(node, slot_bytes).await
+    check_limits(node, slot_bytes, slot_keys).await
 }

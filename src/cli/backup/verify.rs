@@ -24,6 +24,8 @@ pub struct Inventory {
     pub counts: KeyCounts,
     /// By slot, the logical bytes that a restore would write now, without locks and expired keys.
     pub slot_bytes: Vec<u64>,
+    /// By slot, the number of these keys.
+    pub slot_keys: Vec<u64>,
     /// The highest version that any shard had assigned.
     pub version: Version,
     /// The highest database that a restore would write to.
@@ -35,6 +37,7 @@ impl Inventory {
         let slot_bytes = vec![0; usize::from(SLOTS)];
         Inventory {
             counts: KeyCounts::default(),
+            slot_keys: slot_bytes.clone(),
             slot_bytes,
             version: Version(0),
             database_max: Database::ZERO,
@@ -89,6 +92,7 @@ impl Inventory {
             self.counts.add(entry.shape(), entry.bytes());
             if !entry.is_lock() && entry.is_alive(now_ms) {
                 self.slot_bytes[usize::from(slot.0)] += entry.bytes();
+                self.slot_keys[usize::from(slot.0)] += 1;
                 self.database_max = self.database_max.max(entry.database());
             }
         }

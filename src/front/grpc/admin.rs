@@ -360,7 +360,8 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         import::check_counts(&message).map_err(|error| self.refused(&error))?;
         let mut answer = pb::RestoreCheckResponse::default();
         if message.keys.is_empty() {
-            answer.json = self.json(Ok(service.check_import(&message.slot_bytes).await))?;
+            answer.json =
+                self.json(Ok(service.check_import(&message.slot_bytes, &message.slot_keys).await))?;
         } else {
             let keys = Vec::from_iter(message.keys.into_iter().map(|key| database.stored_key(key)));
             let exist = service.exist(&keys, deadline).await;

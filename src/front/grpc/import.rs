@@ -53,6 +53,12 @@ pub(super) fn check_counts(request: &pb::RestoreCheckRequest) -> Result<(), Erro
         (slots, _) if slots > usize::from(SLOTS) => {
             too_many("slot_bytes", slots, usize::from(SLOTS))
         }
+        (_, 1..) if !request.slot_keys.is_empty() => {
+            Err(invalid("keys", "must be empty where slot_keys are given"))
+        }
+        _ if request.slot_keys.len() > usize::from(SLOTS) => {
+            too_many("slot_keys", request.slot_keys.len(), usize::from(SLOTS))
+        }
         (_, keys) if keys > TRANSACTION_OPERATIONS_MAX => {
             too_many("keys", keys, TRANSACTION_OPERATIONS_MAX)
         }
@@ -115,6 +121,7 @@ mod tests {
         let counted = |slots, keys| {
             let request = pb::RestoreCheckRequest {
                 slot_bytes: vec![0; slots],
+                slot_keys: vec![0; slots],
                 keys: vec!["k".into(); keys],
             };
             check_counts(&request).map_err(|error| error.to_string())

@@ -7,14 +7,14 @@ use crate::resp::nodes::Nodes;
 async fn a_change_is_in_force_when_it_is_acknowledged() {
     let nodes = Nodes::start(1, |config| {
         let cluster = &mut config.cluster;
-        (cluster.shards, cluster.shard_size_max, cluster.entries_max) = (2, 1 << 20, 10);
+        (cluster.shards, cluster.shard_size_max, cluster.entries_max) = (2, 1 << 20, 11);
     })
     .await;
     let mut client = nodes.client(0).await;
     for n in 0..50 {
         assert_eq!(client.ask(&format!("SET k{n} v")).await, ok());
     }
-    assert_eq!(client.ask("KEYS *").await.items().len(), 10);
+    assert_eq!(client.ask("KEYS *").await.items().len(), 10, "each part is rounded down");
     let large = "v".repeat(32 << 10);
     assert_ne!(client.call(&["SET", "k49", &large]).await, ok());
 

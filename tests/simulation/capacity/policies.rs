@@ -176,7 +176,11 @@ fn a_larger_cache_holds_more_and_a_smaller_one_evicts_without_writes() {
         let bytes = shards().map(|of| of.bytes).sum::<u64>() / cluster.plan.replicas;
         assert!((5 * MIB..=6 * MIB).contains(&bytes), "{}", usage(&cluster));
         set(&cluster, EvictionChange { entries_max: Some(63), ..keep }).await?;
-        assert!(shards().filter(|of| of.role == "leader").all(|of| of.keys == 10));
+        let table = cluster.table().unwrap();
+        for of in shards().filter(|of| of.role == "leader") {
+            let slots = table.owned_by(of.group.shard().unwrap()).len();
+            assert_eq!(of.keys, (63 * slots / table.slots.len()) as u64);
+        }
         Ok::<(), String>(())
     };
     assert_eq!(in_virtual_time(1, Box::pin(resize)), (Ok(()), Vec::new()));

@@ -142,8 +142,10 @@ impl ClusterMachine {
                 nodes[at] = other;
             }
         }
-        let previous = (table.eviction != Default::default())
-            .then_some((placement.genesis.eviction, placement.bytes_max));
+        let previous = match table.eviction == Default::default() {
+            true => Vec::new(),
+            false => placement.lost_limits(ReplicaId(self.state.next_replica)),
+        };
         let before = placement.generation;
         let generation = Generation(before.0.max(self.state.generations_from) + 1);
         let (bytes_max, leaves) = (table.formed.bytes_max, placement.leaves);

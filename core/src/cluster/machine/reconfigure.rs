@@ -119,7 +119,7 @@ mod tests {
     use super::super::{ChangeShards, ClusterCommand, Form, Recover, ReportQuota, SetClusterLevel};
     use super::*;
     use crate::codec::cluster_record::{decode_command, encode_command};
-    use crate::types::{EvictionPolicy, NodeId, SetEviction};
+    use crate::types::{EvictionPolicy, NodeId, SLOTS, SetEviction};
 
     const KEEP: EvictionChange =
         EvictionChange { policy: None, entries_max: None, shard_bytes: None };
@@ -159,18 +159,51 @@ mod tests {
         cluster.machine.table().shards.values().map(|of| of.quota.bytes_max >> 10).collect()
     }
 
-    #[test]
-    fn a_new_generation_keeps_the_initial_limits_of_the_lost_one() {
-        let mut cluster = two_shards();
-        assert!(change(&mut cluster, PROTECT));
+    fn lose_majorities(cluster: &mut Cluster) {
         let old = cluster.machine.table();
         cluster.done(report(1, 1, &[1, 2].map(|node| placed_on(&old, node)).concat()));
+    }
+
+    #[test]
+    fn a_lost_generation_is_replayed_under_its_own_limits_or_not_at_all() {
+        let (mut cluster, mut lost) = (two_shards(), Vec::new());
+        for entries in 1..=10 {
+            assert!(change(
+                &mut cluster,
+                EvictionChange { entries_max: Some(100 * entries), ..PROTECT }
+            ));
+            lost.push(cluster.machine.table().shards[&ShardId(0)].clone());
+            lose_majorities(&mut cluster);
+        }
         let restored = ClusterMachine::decode_snapshot(&cluster.machine.encode_snapshot()).unwrap();
-        let lost = &old.shards[&ShardId(0)];
-        assert_eq!(
-            restored.table().shards[&ShardId(0)].genesis.previous,
-            Some((lost.genesis.eviction, lost.bytes_max))
-        );
+        for (at, of) in lost.iter().enumerate() {
+            let limits = restored.table().limits_for_replay(ShardId(0), of.replicas[0].replica);
+            assert_eq!(limits, (at >= 3).then_some((of.genesis.eviction, of.bytes_max)), "{at}");
+        }
+    }
+
+    #[test]
+    fn a_forced_controller_learns_a_forgotten_change_from_a_shard() {
+        let mut cluster = two_shards();
+        let table = cluster.machine.table().recovered(NodeId(1), 0);
+        let grow = EvictionChange { shard_bytes: Some(2 << 20), ..PROTECT };
+        assert!(change(&mut cluster, grow));
+        let applied = cluster.machine.table().eviction_of(ShardId(0));
+        let mut forced = Cluster::default();
+        forced.done(ClusterCommand::Recover(Box::new(Recover { table, seed: 1, gone: [].into() })));
+        assert_eq!(forced.machine.table().forgotten_eviction(applied), Some(grow));
+        assert!(change(&mut forced, EvictionChange { policy: Some(EvictionPolicy::Lfu), ..KEEP }));
+        assert_eq!(forced.machine.table().forgotten_eviction(applied), None, "a new order wins");
+    }
+
+    #[test]
+    fn protected_keys_need_level_2_and_move_in_portions_that_a_target_can_stage() {
+        let mut cluster = two_shards();
+        assert!(cluster.machine.table().eviction.may_form_at(Level::ONE));
+        assert!(change(&mut cluster, PROTECT));
+        let table = cluster.machine.table();
+        assert!(table.eviction.may_form_at(Level::TWO) && !table.eviction.may_form_at(Level::ONE));
+        assert_eq!(table.migration_bytes_max(), 1 << 20);
     }
 
     #[test]
@@ -216,12 +249,13 @@ mod tests {
             EvictionChange { entries_max: Some(1_000), shard_bytes: Some(4 << 20), ..PROTECT }
         ));
         let old = cluster.machine.table();
-        (1..=2).for_each(|node| cluster.done(report(node, 1, &placed_on(&old, node))));
+        lose_majorities(&mut cluster);
         cluster.done(ClusterCommand::ChangeShards(ChangeShards::Add { shards: 3 }));
         let table = cluster.machine.table();
-        for ((shard, of), (first, wanted)) in
-            table.shards.iter().zip([(500, 500), (500, 500), (0, 333)])
-        {
+        assert_eq!(table.shards.len(), 3);
+        for (shard, of) in &table.shards {
+            let first = 1_000 * old.owned_by(*shard).len() as u64 / u64::from(SLOTS);
+            let wanted = first.max(333);
             assert_eq!(of.genesis.eviction, EvictionConfig { entries_max: first, ..old.eviction });
             assert_eq!((of.bytes_max, of.eviction_epoch), (4 << 20, old.epoch));
             assert!(table.eviction_of(*shard).entries_max >= wanted, "moving slots count twice");
@@ -278,7 +312,8 @@ mod tests {
         let steps = Vec::from_iter(std::iter::successors(Some(SetEviction::default()), |last| {
             next(&table, *last)
         }));
-        assert!(steps.iter().map(|step| step.entries_max).eq([0, 5_904, 1_808, 500]));
+        let part = 1_000 * table.owned_by(ShardId(0)).len() as u64 / u64::from(SLOTS);
+        assert!(steps.iter().map(|step| step.entries_max).eq([0, 5_904, 1_808, part]));
         assert_eq!(next(&stale, steps[3]), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::capacity::{import_shortage, removal_shortage};
+use crate::cluster::capacity::{entries_shortage, import_shortage, removal_shortage};
 use crate::cluster::machine::tests::Cluster;
 use crate::cluster::machine::{ChangeShards, ClusterCommand};
 use crate::cluster::table::RoutingTable;
@@ -59,4 +59,15 @@ fn imported_keys_need_the_cluster_their_shard_and_its_nodes() {
     ] {
         assert_eq!(shortage(now, more).as_deref(), Some(text));
     }
+}
+
+#[test]
+fn imported_keys_must_fit_the_limit_in_entries() {
+    let mut table = RoutingTable::clone(&Cluster::formed(3, 1).machine.table());
+    assert_eq!(entries_shortage(&table, &held(&[4]), &[u64::MAX; 2]), None, "no limit");
+    table.eviction.entries_max = 10;
+    assert_eq!(entries_shortage(&table, &held(&[4]), &[3, 3]), None);
+    assert_eq!(entries_shortage(&table, &held(&[40]), &[0]), None, "nothing is added");
+    assert!(entries_shortage(&table, &held(&[5]), &[3, 3]).is_some());
+    assert!(entries_shortage(&table, &held(&[]), &[1]).is_some());
 }
