@@ -4,6 +4,7 @@ mod admin_session;
 pub mod alarm;
 pub mod backup;
 mod bench;
+mod breakers_command;
 mod call_command;
 mod cert;
 pub mod check;
@@ -91,6 +92,8 @@ enum Command {
     Slowlog(slowlog::Args),
     /// List the cluster's hot keys, or change how they are detected and mitigated.
     HotKeys(hot_keys_command::Args),
+    /// Show the circuit breakers of all nodes. Exit code 1 if a node is missing.
+    CircuitBreakers(target::TargetArgs),
     /// Create, verify or restore a backup.
     #[command(subcommand)]
     Backup(backup::Command),
@@ -166,6 +169,7 @@ impl Command {
             Command::Check(target) => check::run(target),
             Command::Slowlog(args) => slowlog::run(args),
             Command::HotKeys(args) => hot_keys_command::run(args),
+            Command::CircuitBreakers(args) => breakers_command::run(args),
             Command::Doctor(args) => doctor::run(args),
             Command::LogLevel(args) => log_level::run(args),
             Command::Backup(command) => backup::run(command),

@@ -9,24 +9,21 @@ use super::{Problem, variables};
 /// Enables the short names.
 pub(super) const SWITCH: &str = "RAFTCACHE_SHORT_ENV";
 
-/// The key for each name, or what to use instead.
-const NAMES: [(&str, Result<&str, &str>); 9] = [
-    ("ADDR", Ok("listen.grpc")),
-    ("PEERS", Ok("cluster.seeds")),
-    ("NUM_SHARDS", Ok("cluster.shards")),
-    ("CAPACITY", Ok("cluster.shard_size_max")),
-    ("TTL", Ok("cache.default_ttl")),
-    ("MAX_RECV_MSG_SIZE", Ok("clients.message_max")),
-    ("RPC_TIMEOUT", Ok("clients.deadline_default")),
-    ("RATE_LIMIT", Err(NO_RATE)),
-    ("RATE_LIMIT_BURST", Err(NO_RATE)),
+/// The key for each name.
+const NAMES: [(&str, &str); 9] = [
+    ("ADDR", "listen.grpc"),
+    ("PEERS", "cluster.seeds"),
+    ("NUM_SHARDS", "cluster.shards"),
+    ("CAPACITY", "cluster.shard_size_max"),
+    ("TTL", "cache.default_ttl"),
+    ("MAX_RECV_MSG_SIZE", "clients.message_max"),
+    ("RPC_TIMEOUT", "clients.deadline_default"),
+    ("RATE_LIMIT", "admission.rate"),
+    ("RATE_LIMIT_BURST", "admission.burst"),
 ];
 
 /// One more name and its key. It is read after all other sources: see `SourceReader::reply_limit`.
 pub(super) const REPLY_LIMIT: (&str, &str) = ("MAX_SEND_MSG_SIZE", "clients.grpc_reply_max");
-
-const NO_RATE: &str =
-    "there is no limit by rate; see admission.requests_max and admission.delay_target";
 
 /// Whether the short names are enabled.
 ///
@@ -39,23 +36,16 @@ pub(super) fn is_on(env: &[(String, String)]) -> Result<bool, Problem> {
 
 /// The key that a name stands for.
 pub(super) fn key_of(name: &str) -> Option<&'static str> {
-    let names = NAMES.into_iter().chain([(REPLY_LIMIT.0, Ok(REPLY_LIMIT.1))]);
-    names.filter(|(known, _)| *known == name).find_map(|(_, key)| key.ok())
+    NAMES.into_iter().chain([REPLY_LIMIT]).find(|(known, _)| *known == name).map(|(_, key)| key)
 }
 
 /// The key that a name stands for and the value in our spelling; `None` if it is not a short name.
 ///
 /// # Errors
-/// The setting has no counterpart here.
+/// The value is ambiguous.
 pub(super) fn meaning(name: &str, value: &str) -> Option<Result<(&'static str, String), Problem>> {
-    let (_, meaning) = NAMES.iter().find(|(known, _)| *known == name)?;
+    let (_, key) = NAMES.into_iter().find(|(known, _)| *known == name)?;
     let text = unquoted(value);
-    let key = match *meaning {
-        Ok(key) => key,
-        Err(instead) => {
-            return Some(Err(Problem::of(name, format!("has no counterpart: {instead}"))));
-        }
-    };
     let value = match name {
         // `1M` may be entries or bytes.
         "CAPACITY" if !text.contains(['b', 'B', 'i', 'I']) => {

@@ -223,6 +223,8 @@ fn names_of_other_caches_are_taken_where_that_is_asked_for() {
         ("TTL", "5m"),
         ("MAX_RECV_MSG_SIZE", "5242880"),
         ("RPC_TIMEOUT", "2s"),
+        ("RATE_LIMIT", "100"),
+        ("RATE_LIMIT_BURST", "20"),
         ("RAFTCACHE_CLUSTER__SHARDS", "4"),
     ]));
     let loaded = load(&Sources { env: environment, ..Sources::default() }).unwrap();
@@ -233,21 +235,20 @@ fn names_of_other_caches_are_taken_where_that_is_asked_for() {
     assert_eq!(config.cluster.shard_size_max, 32 << 20);
     assert_eq!(config.cache.default_ttl, Duration::from_secs(300));
     assert_eq!(config.clients.message_max, 5 << 20);
+    assert_eq!((config.admission.rate, config.admission.burst), (100, 20));
     assert_eq!(config.clients.deadline_default, Duration::from_secs(2));
     assert_eq!(loaded.origin("cache.default_ttl"), "environment TTL");
 }
 
 #[test]
-fn names_of_other_caches_without_a_counterpart_are_refused() {
+fn names_of_other_caches_with_unclear_values_are_refused() {
     let on = ("RAFTCACHE_SHORT_ENV", "true");
     let expected = [
-        "RATE_LIMIT has no counterpart: there is no limit by rate; see admission.requests_max and \
-         admission.delay_target",
         "CAPACITY is 1M; give entries such as 1000, or the size of a shard such as 64MiB",
         "cache.default_ttl is \"soon\", which is not a duration such as 150ms, 10s, 5m, 1h30m or 7d; 0ms to \
          3650d is allowed (from environment TTL)",
     ];
-    let variables = [on, ("RATE_LIMIT", "100"), ("CAPACITY", "1M"), ("TTL", "soon")];
+    let variables = [on, ("CAPACITY", "1M"), ("TTL", "soon")];
     assert_eq!(told("", &variables, vec![]), expected);
     let problem = "RAFTCACHE_SHORT_ENV is \"maybe\", not true or false";
     assert_eq!(told("", &[("RAFTCACHE_SHORT_ENV", "maybe")], vec![]), [problem]);
@@ -316,6 +317,14 @@ fn values_that_only_the_old_rules_allowed_are_fitted() {
 /// Keys that have no old name.
 fn keys_added_since() -> Vec<&'static str> {
     vec![
+        "admission.address_burst",
+        "admission.address_rate",
+        "admission.burst",
+        "admission.cpu_threshold",
+        "admission.cpu_window",
+        "admission.rate",
+        "admission.user_burst",
+        "admission.user_rate",
         "advertise.resp_cluster",
         "auth.acl_file",
         "auth.open_metrics",

@@ -23,7 +23,12 @@ const MISTAKEN_FOR: [(&str, &[&str]); 3] = [
     ("RAFTCACHE_TLS", &["tls.cert"]),
 ];
 /// Earlier releases start with a misspelled variable for these keys, so it stays a warning.
-const LATER_KEYS: [&str; 8] = [
+const LATER_KEYS: [&str; 13] = [
+    "admission.address_",
+    "admission.burst",
+    "admission.cpu_",
+    "admission.rate",
+    "admission.user_",
     "cluster.entries_max",
     "cluster.eviction",
     "auth.",

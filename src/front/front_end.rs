@@ -23,7 +23,7 @@ use crate::metrics::Metrics;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::{Clock, Instant, SystemClock, now};
 use crate::runtime::task;
-use crate::service::{Execute, Operation, Request, Response};
+use crate::service::{Demand, Execute, Operation, Request, Response, Shedder};
 use crate::trace::{RequestSummary, SlowRequest, Timeline, Tracer};
 
 /// A reply is due this long before the caller's time-out (at most an eighth of it), so that the caller gets the
@@ -42,6 +42,7 @@ pub struct FrontEnd<S> {
     pub service: Arc<S>,
     pub limits: FrontLimits,
     pub tracer: Arc<Tracer>,
+    shedder: Option<Arc<Shedder>>,
     protocol: &'static str,
     /// Histograms by operation and outcome, resolved when first needed.
     seconds: Vec<[OnceLock<Histogram>; 4]>,
@@ -63,6 +64,8 @@ pub struct Call<'a> {
     /// The Redis command, where the caller sent one. Spans and the slow log show it instead of the kind of operation.
     pub command: Option<&'static str>,
     pub client: Option<&'a dyn NamedClient>,
+    /// See `Demand::continues`.
+    pub continues: bool,
 }
 
 /// A client that may have given itself a name.
@@ -169,6 +172,7 @@ impl<S: Execute> FrontEnd<S> {
             || Tracer::new(NodeId::default(), &Default::default(), Default::default(), 0, metrics);
         let tracer = service.tracer().unwrap_or_else(own);
         FrontEnd {
+            shedder: service.shedder(),
             service,
             limits,
             tracer,
@@ -290,6 +294,11 @@ impl<S: Execute> FrontEnd<S> {
         // The service checks again, so the time of a login need not count here.
         if deadline <= started {
             return Err(Reason::DeadlineBeforePropose.into());
+        }
+        if let Some(shedder) = &self.shedder {
+            let address = activity.and_then(|activity| Some(activity.client.address.get()?.ip()));
+            let demand = Demand { operation: &operation, user, address, continues: call.continues };
+            shedder.admit(demand, now())?;
         }
         let (span, trace) = span(kind, sampled, trace);
         let budget = budget.clone();

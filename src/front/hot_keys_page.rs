@@ -68,7 +68,7 @@ fn rows(loads: &[(Subject, KeyLoad)], table: &RoutingTable) -> Vec<HotKeyRow> {
 }
 
 /// No two keys give the same text.
-fn escaped(key: &[u8]) -> String {
+pub(super) fn escaped(key: &[u8]) -> String {
     key.utf8_chunks()
         .map(|chunk| format!("{}{}", chunk.valid().escape_debug(), chunk.invalid().escape_ascii()))
         .collect()

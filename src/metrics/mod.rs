@@ -79,6 +79,8 @@ pub struct Metrics {
     pub retried: IntCounter,
     /// Operations on hot keys, by the strategy that handled them.
     pub hot_key_mitigations: IntCounterVec,
+    pub circuit_breakers: IntGaugeVec,
+    pub cpu_shed_percent: IntGauge,
     shards: GroupMetrics,
     controller: GroupMetrics,
     /// 1 if this node serves requests for every shard.
@@ -373,6 +375,8 @@ impl Metrics {
                 "Operations on hot keys that a strategy handled",
                 &["strategy"],
             ),
+            circuit_breakers: r.gauges("circuit_breakers", "Circuit breakers", &["kind", "state"]),
+            cpu_shed_percent: r.gauge("cpu_shed_percent", "Share of requests shed for CPU use"),
             shards: r.group("shard", shard),
             controller: r.group("controller", &[]),
             node_ready: r.gauge("node_ready", "1 if this node serves requests for every shard"),

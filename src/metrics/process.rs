@@ -80,11 +80,16 @@ pub fn gather() -> Vec<MetricFamily> {
     families
 }
 
-fn processor_seconds() -> Counter {
+/// CPU time of the process, user and system.
+pub fn cpu_seconds() -> f64 {
     let used = clock_gettime(ClockId::ProcessCPUTime);
+    used.tv_sec as f64 + used.tv_nsec as f64 / 1e9
+}
+
+fn processor_seconds() -> Counter {
     let help = "CPU time, user and system";
     let counter = Counter::new("process_cpu_seconds_total", help).expect("valid metric");
-    counter.inc_by(used.tv_sec as f64 + used.tv_nsec as f64 / 1e9);
+    counter.inc_by(cpu_seconds());
     counter
 }
 

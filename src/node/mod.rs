@@ -7,6 +7,7 @@ mod above_quota;
 pub mod checkup;
 mod clock_guard;
 pub mod core;
+mod cpu_guard;
 pub mod dev;
 mod disk_checkup;
 pub mod environment;

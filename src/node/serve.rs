@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::core::Node;
 use super::environment::{DataDir, Environment};
-use super::memory_guard;
 use super::open_files::BACKLOG;
+use super::{cpu_guard, memory_guard};
 use crate::config::Config;
 use crate::controller::JoinState;
 use crate::diagnostics::profiler::{self, ProfilerResources};
@@ -41,7 +41,7 @@ pub struct RunningNode {
     grpc: FrontHandle,
     http: FrontHandle,
     resp: FrontHandle,
-    /// The peer server, the reload of certificates and the export of traces; `peers_cancel` ends them.
+    /// The peer server, the reload of certificates, the CPU guard and the export of traces; `peers_cancel` ends them.
     tasks: Vec<tokio::task::JoinHandle<Option<()>>>,
     fronts_cancel: CancellationToken,
     peers_cancel: CancellationToken,
@@ -115,14 +115,11 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
     tasks.extend(exporter.zip(service.tracer()).map(|(exporter, tracer)| {
         spawn("trace export", exporter.run(tracer, peers_cancel.clone()))
     }));
-    let front = FrontLimits {
-        commands: config.limits,
-        clients: config.clients,
-        resp: config.resp,
-        shutdown: config.shutdown,
-        metrics: config.metrics,
-        debug: config.debug,
-    };
+    if let Some(shedder) = service.shedder().filter(|_| config.admission.cpu_threshold > 0) {
+        let guard = cpu_guard::run(shedder, config.admission, peers_cancel.clone());
+        tasks.push(spawn("CPU guard", guard));
+    }
+    let front = front_limits(config);
     let grpc = serve_grpc(grpc, Arc::clone(&service), front, &metrics, fronts_cancel.clone());
     let http = serve_http_with(
         &config.http,
@@ -135,6 +132,17 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
     let resp = serve_resp(resp, service, front, id, &metrics, fronts_cancel.clone());
     let times = config.shutdown;
     Ok(RunningNode { node, data, grpc, http, resp, tasks, fronts_cancel, peers_cancel, times })
+}
+
+fn front_limits(config: &Config) -> FrontLimits {
+    FrontLimits {
+        commands: config.limits,
+        clients: config.clients,
+        resp: config.resp,
+        shutdown: config.shutdown,
+        metrics: config.metrics,
+        debug: config.debug,
+    }
 }
 
 /// Runs one node until `cancel`, then stops it gracefully.

@@ -21,8 +21,11 @@ use crate::metrics::Metrics;
 use crate::raft::delay::{self, DelayWatch};
 use crate::runtime::clock::Instant;
 
+/// An operation then costs 100 ns, so rounding to nanoseconds changes a rate by at most 1 %.
+const RATE_MAX: u32 = 10_000_000;
+
 section! {
-    /// Limits of the requests in flight: section `admission`.
+    /// Limits of the requests in flight, and of their rate: section `admission`.
     #[derive(Copy)]
     pub struct AdmissionLimits {
         /// Requests being worked on, those forwarded by peers included.
@@ -33,6 +36,21 @@ section! {
         /// Acceptable wait for a processor; see `time::queue_delay`.
         #[serde(with = "time")]
         delay_target: Duration = time::ms(20), time::ms(1)..=time::secs(60);
+        /// Operations a second of all clients of this node; 0 for no limit.
+        rate: u32 = 0, 0..=RATE_MAX;
+        /// Operations that may come at once; 0 for those of one second.
+        burst: u32 = 0, 0..=RATE_MAX;
+        /// As `rate`, for each user.
+        user_rate: u32 = 0, 0..=RATE_MAX;
+        user_burst: u32 = 0, 0..=RATE_MAX;
+        /// As `rate`, for each IP address.
+        address_rate: u32 = 0, 0..=RATE_MAX;
+        address_burst: u32 = 0, 0..=RATE_MAX;
+        /// Percent of the available CPU time above which requests are shed; 0 for never.
+        cpu_threshold: u8 = 0, 0..=99;
+        /// Shedding begins when the average over this time is above the threshold.
+        #[serde(with = "time")]
+        cpu_window: Duration = time::secs(10), time::secs(1)..=time::secs(600);
     }
 }
 

@@ -10,6 +10,7 @@ use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{CallerRequestId, Error, GroupId, Level, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
+use super::shedder::Shedder;
 use crate::auth::{Authenticator, UserChange};
 use crate::metrics::node_counters::NodeCounters;
 use crate::reply_budget::ReplyBudget;
@@ -73,6 +74,11 @@ pub trait Execute: Send + Sync + 'static {
 
     /// The traces and the slow log that all front ends of the node share.
     fn tracer(&self) -> Option<std::sync::Arc<Tracer>> {
+        None
+    }
+
+    /// The limits by rate and CPU that all front ends of the node share; `None` if they are off.
+    fn shedder(&self) -> Option<std::sync::Arc<Shedder>> {
         None
     }
 

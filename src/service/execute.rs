@@ -31,6 +31,7 @@ use raftcache_core::types::{
 use super::admin_api::Admin;
 use super::admission::Admission;
 use super::api::{Execute, NodeStatus, Operation, Request, Response, Verified};
+use super::breakers::Breakers;
 use super::check::{check, choose_read_mode, stamp};
 use super::cluster_control::ClusterControl;
 use super::forward::{Forwarder, Links};
@@ -47,6 +48,7 @@ use super::script_store::ScriptStore;
 use super::service_options::Options;
 use super::shard_recovery::{RecoverShard, ShardRecovery};
 use super::shards::{Caller, NOT_CONNECTED_MS, Shards, Unit};
+use super::shedder::Shedder;
 use super::status::{self, StatusSource};
 use super::usage::{ImportCheck, ShardUsage};
 use crate::auth::{Authenticator, KnownUsers, UserChange};
@@ -93,6 +95,7 @@ impl<G> Clone for Service<G> {
 
 pub(super) struct Inner<G> {
     admission: Admission,
+    shedder: Option<Arc<Shedder>>,
     pub(super) shards: Shards<G>,
     pub(super) control: Arc<dyn ClusterControl>,
     hot_keys: Arc<HotKeys>,
@@ -119,6 +122,7 @@ impl<G: LocalGroup> Service<G> {
             table,
             forwarded: metrics.forwarded.clone(),
             learn_epoch: Box::new(move |epoch| learner.learn_epoch(epoch)),
+            breakers: Arc::clone(&router.breakers),
             batches: AtomicU64::new(1),
             limits: options.forward,
             raft: options.raft.clone(),
@@ -132,6 +136,7 @@ impl<G: LocalGroup> Service<G> {
                 options.raft.queue_delay_interval,
                 &metrics,
             ),
+            shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
             shards: Shards {
                 node,
                 router,
@@ -261,6 +266,10 @@ impl<G: LocalGroup> Execute for Service<G> {
 
     fn tracer(&self) -> Option<Arc<Tracer>> {
         Some(Arc::clone(&self.inner.shards.tracer))
+    }
+
+    fn shedder(&self) -> Option<Arc<Shedder>> {
+        self.inner.shedder.clone()
     }
 
     fn auth(&self) -> &Authenticator {
@@ -397,6 +406,18 @@ impl<G: LocalGroup> Admin for Service<G> {
 
     fn hot_view(&self) -> Arc<HotView> {
         self.inner.hot_keys.view()
+    }
+
+    fn breakers(&self) -> Breakers {
+        let Shards { node, router, status, mitigator, .. } = &self.inner.shards;
+        let (table, at) = (router.table(), now());
+        let peers = table.nodes.keys().filter(|peer| *peer != node);
+        let peers = peers.map(|peer| router.breakers.show(*peer, router.is_connected(*peer), at));
+        Breakers {
+            cluster: router.cluster_breaker(status.as_ref()),
+            peers: peers.collect(),
+            keys: mitigator.key_breakers(),
+        }
     }
 
     async fn examine(&self) -> Vec<Finding> {

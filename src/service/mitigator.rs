@@ -9,7 +9,9 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use raftcache_core::types::{Command, Consistency, Error, Query, Reason, ShardOp, TransactionStep};
 
+use super::breakers::{BreakerState, KeyBreaker};
 use super::hot_keys::HotSet;
+use super::rate_limit::RateLimit;
 use super::read_rounds::ReadRounds;
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, now};
@@ -57,6 +59,22 @@ impl Mitigator {
         self.admit_keys(hot, keys)
     }
 
+    /// The breakers that are not closed.
+    pub(super) fn key_breakers(&self) -> Vec<KeyBreaker> {
+        let (at, mut found) = (now(), Vec::new());
+        for (key, both) in &self.rates.lock().used_until {
+            for (until, access) in both.iter().zip(["read", "write"]) {
+                let state = match until.saturating_duration_since(at) {
+                    Duration::ZERO => continue,
+                    ahead if ahead > BURST => BreakerState::Open,
+                    _ => BreakerState::HalfOpen,
+                };
+                found.push(KeyBreaker { stored_key: key.clone(), access, state });
+            }
+        }
+        found
+    }
+
     fn admit_keys<'a>(
         &self,
         hot: &HotSet,
@@ -89,11 +107,11 @@ pub(super) fn is_shared(hot: &HotSet, query: &Query, consistency: Consistency) -
 }
 
 /// The callers that wait for a lock or a fill must not use up the rate of its holder.
-fn is_by_holder(command: &Command) -> bool {
+pub(super) fn is_by_holder(command: &Command) -> bool {
     matches!(command, Command::Renew(_) | Command::Unlock(_) | Command::Fill(_))
 }
 
-/// The generic cell rate algorithm. It holds only keys that were hot a moment before the last one was added (INV-8).
+/// The breakers of keys. It holds only keys that were hot a moment before the last one was added (INV-8).
 #[derive(Default)]
 struct KeyRates {
     /// Until when the rate is used up: for reads, and for writes.
@@ -106,17 +124,15 @@ impl KeyRates {
         let used = keys.iter().filter_map(|(key, is_write)| {
             self.used_until.get(&key[..]).map(|until| until[usize::from(*is_write)])
         });
-        if let Some(until) = used.max().filter(|until| *until > at + BURST) {
-            return Err(until - at);
-        }
+        let limit = RateLimit { per_second: rate, burst: BURST, refusal_max: REFUSAL_MAX };
+        limit.check(used.max().unwrap_or(at), at)?;
         for (key, is_write) in keys {
             if !self.used_until.contains_key(&key[..]) {
                 self.used_until.retain(|_, until| until[0].max(until[1]) > at);
                 self.used_until.insert(key.to_vec(), [at; 2]);
             }
             let both = self.used_until.get_mut(&key[..]).expect("inserted above");
-            let until = &mut both[usize::from(*is_write)];
-            *until = (at.max(*until) + Duration::from_secs(1) / rate).min(at + BURST + REFUSAL_MAX);
+            limit.charge(&mut both[usize::from(*is_write)], 1, at);
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use raftcache_core::types::{GroupId, NodeId, RoutingEpoch, ShardId, Slot};
 use tokio::time::sleep_until;
 
 use super::api::NodeStatus;
+use super::breakers::PeerBreakers;
 use super::local_group::LocalGroup;
 use super::registry::Registry;
 use crate::runtime::clock::{Instant, now};
@@ -39,6 +40,7 @@ pub(super) struct Router<G> {
     /// Leaders of groups without a replica here, learned from answers.
     // parking_lot: a look-up in a map, never across an await.
     leaders: RwLock<BTreeMap<GroupId, NodeId>>,
+    pub(super) breakers: Arc<PeerBreakers>,
 }
 
 /// A key's group, at the time of the look-up.
@@ -84,7 +86,8 @@ impl<G: LocalGroup> Router<G> {
         table: watch::Receiver<Arc<RoutingTable>>,
         epoch_seen: Arc<watch::Sender<RoutingEpoch>>,
     ) -> Self {
-        Router { node, registry, transport, table, epoch_seen, leaders: RwLock::default() }
+        let (leaders, breakers) = Default::default();
+        Router { node, registry, transport, table, epoch_seen, leaders, breakers }
     }
 
     pub(super) fn registry(&self) -> &Registry<G> {
@@ -207,7 +210,14 @@ impl<G: LocalGroup> Router<G> {
         if at.local.is_some() && avoid != Some(self.node) {
             return Target::Local;
         }
-        self.any_remote(at, avoid, turn).map_or(Target::Nowhere, Target::Remote)
+        let Some(usual) = self.any_remote(at, avoid, turn) else { return Target::Nowhere };
+        // Retries go to all replicas in turn: the one with an open breaker may be the only one that serves.
+        if turn > 0 || self.breakers.allows(usual) {
+            return Target::Remote(usual);
+        }
+        let turns = (1..).take(self.connected(at.group));
+        let mut others = turns.filter_map(|turn| self.any_remote(at, avoid, turn));
+        Target::Remote(others.find(|node| self.breakers.allows(*node)).unwrap_or(usual))
     }
 
     /// The node a hint points at.

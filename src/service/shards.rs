@@ -125,6 +125,8 @@ struct Run<'a> {
     doubt_local: bool,
     /// A replica was too stale: ask the leader.
     leader_only: bool,
+    /// The nodes that had no quorum since the last pause, while the cluster's breaker is open.
+    without_quorum: Vec<NodeId>,
 }
 
 impl<G: LocalGroup> Shards<G> {
@@ -312,7 +314,39 @@ impl<G: LocalGroup> Shards<G> {
             run.leader_only = true;
             return RetryDecision::Pause;
         }
-        run.attempts.failed(error)
+        let in_outage = self.decide_in_outage(run, at, target, &error);
+        match run.attempts.failed(error) {
+            RetryDecision::Pause => in_outage.unwrap_or(RetryDecision::Pause),
+            decision => decision,
+        }
+    }
+
+    /// While the cluster's breaker is open, each connected replica is asked once, without a pause.
+    fn decide_in_outage(
+        &self,
+        run: &mut Run<'_>,
+        at: &Located<G>,
+        target: Target,
+        error: &Error,
+    ) -> Option<RetryDecision> {
+        let Target::Remote(node) = target else { return None };
+        let has_no_quorum = match error.reason {
+            Reason::NoQuorum { .. } => true,
+            Reason::NoLeader { .. } => !self.router.is_connected(node),
+            _ => false,
+        };
+        let may_serve_here = run.any_replica() && at.local.is_some();
+        // INV-5: only a later attempt can settle a write that may have been proposed.
+        if !has_no_quorum || may_serve_here || run.attempts.may_have_been_proposed() {
+            return None;
+        }
+        let left = self.router.left_in_outage(at.shard, self.status.as_ref())?;
+        run.without_quorum.push(node);
+        let is_unasked = |node: &NodeId| *node != self.node && !run.without_quorum.contains(node);
+        Some(match left.into_iter().find(is_unasked) {
+            Some(next) => RetryDecision::Follow(next),
+            None => RetryDecision::Fail(self.no_target_error(at)),
+        })
     }
 
     /// Waits until another attempt makes sense, at most until the deadline.
@@ -323,6 +357,7 @@ impl<G: LocalGroup> Shards<G> {
         target: Target,
         believed: Option<NodeId>,
     ) {
+        run.without_quorum.clear();
         let began = now();
         let leaderless = target == Target::Nowhere && at.local.is_some() && believed.is_none();
         let until = match leaderless && !run.doubt_local {
@@ -429,6 +464,7 @@ impl<'a> Run<'a> {
             avoid: None,
             doubt_local: false,
             leader_only: false,
+            without_quorum: Vec::new(),
         }
     }
 

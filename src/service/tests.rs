@@ -1,5 +1,6 @@
 //! The service over a fake shard and a fake network, under virtual time.
 
+pub(crate) mod breakers;
 pub(crate) mod fake;
 pub(crate) mod fake_net;
 pub(crate) mod forwarded_reads;

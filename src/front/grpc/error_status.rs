@@ -79,6 +79,10 @@ fn metadata(error: &Error, epoch: RoutingEpoch) -> MetadataMap {
     map.insert("raftcache-reason", MetadataValue::from_static(error.reason.name()));
     if let Some(after) = error.retry_after {
         map.insert("retry-after-ms", MetadataValue::from(retry_ms(after)));
+        if matches!(error.reason, Reason::ResourceExhausted { .. }) {
+            // The retry policies of gRPC libraries read this one (gRFC A6).
+            map.insert("grpc-retry-pushback-ms", MetadataValue::from(retry_ms(after)));
+        }
     }
     map
 }

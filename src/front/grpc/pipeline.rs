@@ -269,8 +269,16 @@ async fn answer<S: Execute>(
         stream_deadline.map_or(deadline, |stream_deadline| stream_deadline.min(deadline));
     let (trace, activity) = (caller.trace.as_deref(), caller.activity.as_deref());
     let authorization = Authorization::Header(&caller.authorization);
-    let call =
-        Call { arrived, deadline, trace, activity, authorization, command: None, client: None };
+    let call = Call {
+        arrived,
+        deadline,
+        trace,
+        activity,
+        authorization,
+        command: None,
+        client: None,
+        continues: false,
+    };
     let operation = request.operation.ok_or_else(|| {
         validate::invalid("operation", "is missing, or of a kind that this node does not know")
     })?;

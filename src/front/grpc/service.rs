@@ -128,6 +128,7 @@ impl<S: Execute> CacheGrpc<S> {
             trace: traceparent(metadata),
             command: None,
             client: None,
+            continues: false,
             authorization: Authorization::Header(authorization(metadata.as_ref())),
             activity: info.handle.as_ref().map(|handle| handle.0.as_ref()),
         }

@@ -5,6 +5,7 @@
 //! [`idempotency`] derives its request id. Errors are rendered as a [`problem`].
 
 mod admin_alarms;
+pub mod admin_breakers;
 mod admin_diagnosis;
 mod admin_hot_keys;
 mod admin_nodes;
@@ -73,6 +74,7 @@ pub fn router<S: Admin>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metr
         .route("/admin/eviction", get(admin_orders::eviction).post(admin_orders::set_eviction))
         .route("/admin/hot-keys", get(admin_hot_keys::list::<S>))
         .route("/admin/hot-key-config", get(admin_hot_keys::config).post(admin_hot_keys::set))
+        .route("/admin/circuit-breakers", get(admin_breakers::list::<S>))
         .route("/admin/leaders", post(admin_orders::transfer_leader::<S>))
         .route("/admin/rebalance", post(admin_orders::rebalance::<S>))
         .route("/admin/check", post(admin_orders::check::<S>))

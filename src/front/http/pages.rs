@@ -16,7 +16,7 @@ use super::page::{ReadyPage, StatusPage};
 use super::problem::Problem;
 use super::route_access::sender;
 use crate::runtime::watchdog;
-use crate::service::{Execute, NodeStatus};
+use crate::service::{Admin, Execute, NodeStatus};
 
 /// The status that a probe may tell its sender: to a stranger, only whether the node is ready.
 async fn probe_status<S: Execute>(service: &S, head: &Parts) -> NodeStatus {
@@ -60,7 +60,8 @@ pub(super) async fn ready<S: Execute>(State(http): Shared<S>, head: Parts) -> Re
     (code, Json(page)).into_response()
 }
 
-pub(super) async fn metrics_text<S: Execute>(State(http): Shared<S>) -> Response {
+pub(super) async fn metrics_text<S: Admin>(State(http): Shared<S>) -> Response {
+    http.scrape.count_breakers(&http.front.service.breakers());
     match http.scrape.render(&http.front.service.status(), &http.front.table()) {
         Ok(text) => ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
         Err(error) => {

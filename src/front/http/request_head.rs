@@ -78,6 +78,7 @@ impl RequestHead {
             trace: self.text("traceparent"),
             command: None,
             client: None,
+            continues: false,
             authorization: Authorization::Header(authorization(self.headers())),
             activity: self.handle.as_ref().map(|handle| handle.0.as_ref()),
         }

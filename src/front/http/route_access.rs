@@ -42,7 +42,7 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         | "/admin/controller/recover"
         | "/admin/shards/recover"
         | "/admin/upgrade/finish" => Category::Admin(None),
-        "/admin/hot-keys" => Category::Admin(Some(Access::READ)),
+        "/admin/circuit-breakers" | "/admin/hot-keys" => Category::Admin(Some(Access::READ)),
         "/admin/doctor" | "/admin/log-level" => Category::Admin(None),
         _ if path.starts_with("/debug/pprof") => Category::Admin(None),
         _ => return None,

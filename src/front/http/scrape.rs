@@ -12,6 +12,7 @@ use crate::metrics::Metrics;
 use crate::metrics::legacy::{self, MetricsOptions};
 use crate::metrics::node_counters::NodeCounters;
 use crate::runtime::task;
+use crate::service::breakers::{BreakerState, Breakers};
 use crate::service::{NodeStatus, ReplicaStatus};
 
 /// Renders the metrics of a node.
@@ -30,6 +31,20 @@ impl Scrape {
 
     pub fn counters(&self) -> NodeCounters {
         NodeCounters::read(&self.metrics.lock())
+    }
+
+    pub fn count_breakers(&self, breakers: &Breakers) {
+        let metrics = self.metrics.lock();
+        for state in BreakerState::ALL {
+            for (kind, count) in [
+                ("cluster", usize::from(breakers.cluster.state == state)),
+                ("peer", breakers.peers.iter().filter(|peer| peer.state == state).count()),
+                ("key", breakers.keys.iter().filter(|key| key.state == state).count()),
+            ] {
+                let gauge = metrics.circuit_breakers.with_label_values(&[kind, state.name()]);
+                gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
+            }
+        }
     }
 
     /// The metrics in the text format of Prometheus, with `status` in the gauges of replicas and

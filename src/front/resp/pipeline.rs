@@ -53,6 +53,8 @@ pub(super) struct Pipeline<'a, S, O> {
     queue: VecDeque<QueuedReply>,
     /// Charges the results that wait for earlier ones. Once they are encoded, the sink counts them.
     held: Option<HeldReplyBytes>,
+    /// The next request is a later part of an admitted command.
+    continues: bool,
 }
 
 /// The reply to a dispatched command, not yet encoded.
@@ -75,7 +77,18 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         waited: Duration,
     ) -> Self {
         let (steps, reads, queue) = (Vec::new(), None, VecDeque::new());
-        Pipeline { resp, session, sink, activity, waited, steps, reads, queue, held: None }
+        Pipeline {
+            resp,
+            session,
+            sink,
+            activity,
+            waited,
+            steps,
+            reads,
+            queue,
+            held: None,
+            continues: false,
+        }
     }
 
     /// Executes the commands in order. Returns early if the output must drain first, or a command may have paused

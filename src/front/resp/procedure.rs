@@ -117,6 +117,7 @@ async fn scanned<S: Execute>(
     let scanned = front.run(OperationKind::Scan, checked, *call, budget).await;
     // The next scan has waited for this one, not for the node. The deadline stays.
     call.arrived = now();
+    call.continues = true;
     match scanned? {
         Response::Scanned { cursor, keys } => Ok((cursor, keys)),
         _ => Err(ShardAnswer::mismatch()),

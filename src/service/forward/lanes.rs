@@ -31,6 +31,7 @@ use crate::raft::delay::DelayWatch;
 use crate::raft::settings::RaftSettings;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
+use crate::service::breakers::PeerBreakers;
 use crate::service::service_options::ForwardLimits;
 use crate::service::values::Reservation;
 use crate::trace::FrameTimes;
@@ -44,6 +45,7 @@ pub(in crate::service) struct Links {
     pub(in crate::service) forwarded: IntCounter,
     /// Called with the epoch of every answer.
     pub(in crate::service) learn_epoch: Box<dyn Fn(RoutingEpoch) + Send + Sync>,
+    pub(in crate::service) breakers: Arc<PeerBreakers>,
     /// Number of the last frame.
     pub(in crate::service) batches: AtomicU64,
     pub(in crate::service) limits: ForwardLimits,
@@ -210,6 +212,10 @@ impl Lanes {
     fn complete(&mut self, completed: CompletedFrame) {
         let CompletedFrame { lane: id, sent, sent_at, answer, .. } = completed;
         let Some(shard) = sent.first().map(|outgoing| outgoing.shard) else { return };
+        if !matches!(answer, Err(transport::Error::Unreachable { .. })) {
+            let is_answered = !matches!(answer, Err(transport::Error::NoAnswer { .. }));
+            self.links.breakers.record(self.to, is_answered);
+        }
         let mut times = FrameTimes { sent: sent_at, served: ServedTimes::default() };
         let answers = self.answers(id, shard, operation_count(&sent), answer, &mut times.served);
         let lane =

@@ -314,6 +314,7 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
         );
     }
     assert_eq!(http(node, "app", "GET /admin/hot-keys", "").await.0, 403);
+    assert_eq!(http(node, "app", "GET /admin/circuit-breakers", "").await.0, 403);
     let scanned = http(node, "app", "GET /cache", "").await.1;
     assert!(scanned.contains("mine") && !scanned.contains("theirs"), "{scanned}");
     let script = r#"{"args": ["eval", "return redis.call('del', 'theirs')", "0"]}"#;

@@ -227,6 +227,7 @@ async fn a_deadline_that_passed_on_the_way_is_rejected_without_asking_the_servic
         trace: None,
         command: None,
         client: None,
+        continues: false,
         activity: None,
         authorization: Default::default(),
     };

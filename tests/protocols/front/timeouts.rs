@@ -176,6 +176,7 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
             trace: None,
             command: None,
             client: None,
+            continues: false,
             activity: Some(&activity),
             authorization: Default::default(),
         };

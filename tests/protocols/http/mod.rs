@@ -20,6 +20,7 @@ mod openapi;
 mod pages;
 mod readme;
 mod scripted;
+mod shedding;
 mod values;
 
 use node::OneNode;
@@ -41,6 +42,7 @@ async fn a_real_node_does_what_the_document_says() {
     nodes::orders(&node).await;
     nodes::slots(&node).await;
     hot_key_routes::all(&node).await;
+    shedding::breakers_are_closed(&node).await;
     openapi::nothing_else_is_served(&node.http).await;
     openapi::all_was_asked_for();
     node.stop().await;

@@ -19,12 +19,17 @@ pub struct OneNode {
     pub http: Caller,
     pub grpc: CacheServiceClient<Channel>,
     pub admin: AdminServiceClient<Channel>,
+    pub resp: std::net::SocketAddr,
     served: RunningNode,
     _dir: tempfile::TempDir,
 }
 
 impl OneNode {
     pub async fn start() -> OneNode {
+        OneNode::with(|_| {}).await
+    }
+
+    pub async fn with(change: fn(&mut Config)) -> OneNode {
         let dir = tempfile::tempdir().unwrap();
         let ports = free_ports(4, 1);
         let addr = |at: usize| std::net::SocketAddr::from(([127, 0, 0, 1], ports[at]));
@@ -39,6 +44,7 @@ impl OneNode {
         config.cluster.shards = 4;
         config.durability = Durability::Memory;
         config.debug.profiling = true;
+        change(&mut config);
         let served = start(&config).await.unwrap();
         let started = now();
         while !served.readiness().0 {
@@ -47,7 +53,14 @@ impl OneNode {
         }
         let grpc = CacheServiceClient::connect(format!("http://{}", addr(0))).await.unwrap();
         let admin = AdminServiceClient::connect(format!("http://{}", addr(0))).await.unwrap();
-        OneNode { http: Caller::new(addr(1).to_string()), grpc, admin, served, _dir: dir }
+        OneNode {
+            http: Caller::new(addr(1).to_string()),
+            grpc,
+            admin,
+            resp: addr(3),
+            served,
+            _dir: dir,
+        }
     }
 
     /// As a part of the node does that found something about one of its replicas.

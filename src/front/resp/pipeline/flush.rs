@@ -21,7 +21,7 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
         let mut work = StepBatch::new(steps, self.queue.iter().map(|queued| queued.reply.steps()));
         let limits = &self.resp.front.limits;
         let output_bytes_max = limits.resp.output_size_max;
-        let mut deadline = None;
+        let (mut deadline, mut was_admitted) = (None, false);
         loop {
             self.encode_ready(&mut work);
             let Some(mut part) = work.next_part(&limits.commands, self.session.value_replies_max)
@@ -37,9 +37,10 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
             let (budget, is_alone) = self.budget_of(&part, &work);
             let count = part.steps.len();
             let operation = self.join_steps(std::mem::take(&mut part.steps));
-            let results =
-                step_results(self.execute_until(operation, &mut deadline, &budget).await, count);
-            let left_out = work.record(&part, results);
+            self.continues = part.continues && was_admitted;
+            let response = self.execute_until(operation, &mut deadline, &budget).await;
+            was_admitted = response.is_ok();
+            let left_out = work.record(&part, step_results(response, count));
             self.resize_parts(&part, left_out.is_none());
             if let Some(error) = left_out {
                 deadline = None;

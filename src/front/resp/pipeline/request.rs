@@ -67,6 +67,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         let authorization = Authorization::Checked(self.session.login.user());
         let client = Some(&*self.session.registration.client as _);
         let mut call = Call { authorization, client, ..self.call() };
+        call.continues = std::mem::take(&mut self.continues);
         call.deadline = *deadline.get_or_insert(call.deadline);
         // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
         let run = std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
@@ -95,6 +96,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             trace: None,
             command: Some(self.command_name()),
             client: None,
+            continues: false,
             activity: self.activity,
             authorization: Authorization::default(),
         }
