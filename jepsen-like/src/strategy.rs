@@ -38,7 +38,8 @@ pub async fn exercise(
         "mitigation_strategy": strategy,
         "threshold_requests_per_second": 1,
         "detection_window_seconds": 5,
-        "limit_requests_per_second": 3,
+        // The lowest rate whose burst admits two reads at once, which `coalesce` needs.
+        "limit_requests_per_second": 10,
     });
     order(&nodes[0], "/admin/hot-key-config", config, ORDER_TIMEOUT).await?;
     let labels = STRATEGIES.iter().filter(|(name, _)| *name == strategy).flat_map(|row| row.1);

@@ -60,12 +60,14 @@ async fn read(pair: &Pair, keys: &[&'static str]) -> Vec<bytes::Bytes> {
 #[tokio::test(start_paused = true)]
 async fn reads_that_wait_together_share_one_forward() {
     let pair = Pair::new();
-    pair.ask(1, write(HOT, "v").into()).await.unwrap();
+    // From this the node learns the leader, which a round needs.
+    pair.ask(0, write(HOT, "v").into()).await.unwrap();
+    let forwarded = pair.metrics[0].forwarded.get();
     pair.nodes[0].hot_keys().publish(hot(Mitigation::Coalesce));
     for values in join_all((0..10).map(|_| read(&pair, &[HOT, HOT]))).await {
         assert_eq!(values, ["v", "v"]);
     }
-    assert_eq!(pair.metrics[0].forwarded.get(), 1);
+    assert_eq!(pair.metrics[0].forwarded.get(), forwarded + 1);
     assert_eq!(pair.metrics[0].hits.get() + pair.metrics[1].hits.get(), 20);
 }
 
