@@ -65,7 +65,15 @@ fn available_cpus() -> f64 {
     let whole = std::thread::available_parallelism().map_or(1, usize::from) as f64;
     let cgroups = read_to_string("/proc/self/cgroup").ok();
     let quota = cgroups.and_then(|cgroups| lowest_quota(Path::new("/sys/fs/cgroup"), &cgroups));
-    quota.filter(|quota| *quota < whole + 1.0).unwrap_or(whole)
+    let allowed = read_to_string("/proc/self/status").ok().and_then(|text| allowed_cpus(&text));
+    let cpus = quota.filter(|quota| *quota < whole + 1.0).unwrap_or(whole);
+    allowed.map_or(cpus, |allowed| cpus.min(allowed.into()))
+}
+
+/// The CPUs in the affinity mask. A process on one CPU cannot use a quota of 1.5.
+fn allowed_cpus(status: &str) -> Option<u32> {
+    let mask = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed:"))?;
+    Some(mask.chars().filter_map(|digit| digit.to_digit(16)).map(u32::count_ones).sum())
 }
 
 /// The lowest quota of the process's cgroup and its ancestors, in CPUs. A container may see its own as the root.
@@ -108,6 +116,15 @@ mod tests {
         assert!((admitted_after(50, 0.2, 2.0) - 0.3).abs() < 0.01);
         assert_eq!(admitted_after(50, 0.9, 2.0), ADMITTED_MIN);
         assert_eq!(admitted_after(20, 0.0, 0.0), 1.0);
+    }
+
+    #[test]
+    fn the_affinity_mask_is_counted() {
+        assert_eq!(
+            allowed_cpus("Cpus_allowed:\t1,0000000d\nCpus_allowed_list:\t0,2-3,32\n"),
+            Some(4)
+        );
+        assert_eq!(allowed_cpus("Name:\traftcache\n"), None);
     }
 
     #[test]

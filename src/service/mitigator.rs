@@ -62,12 +62,13 @@ impl Mitigator {
     /// The breakers that are not closed.
     pub(super) fn key_breakers(&self) -> Vec<KeyBreaker> {
         let (at, mut found) = (now(), Vec::new());
-        for (key, both) in &self.rates.lock().used_until {
+        let rates = self.rates.lock();
+        for (key, both) in &rates.used_until {
             for (until, access) in both.iter().zip(["read", "write"]) {
-                let state = match until.saturating_duration_since(at) {
-                    Duration::ZERO => continue,
-                    ahead if ahead > BURST => BreakerState::Open,
-                    _ => BreakerState::HalfOpen,
+                let state = match rates.limit().check(*until, at) {
+                    Ok(()) if *until <= at => continue,
+                    Ok(()) => BreakerState::HalfOpen,
+                    Err(_) => BreakerState::Open,
                 };
                 found.push(KeyBreaker { stored_key: key.clone(), access, state });
             }
@@ -116,15 +117,23 @@ pub(super) fn is_by_holder(command: &Command) -> bool {
 struct KeyRates {
     /// Until when the rate is used up: for reads, and for writes.
     used_until: BTreeMap<Vec<u8>, [Instant; 2]>,
+    /// The rate of the last request.
+    per_second: u32,
 }
 
 impl KeyRates {
+    fn limit(&self) -> RateLimit {
+        let burst = 1 + (BURST * self.per_second).as_secs() as u32;
+        RateLimit::new(self.per_second, burst, REFUSAL_MAX)
+    }
+
     /// Charges all uses or none. The error is the time until the whole burst is free again.
     fn take(&mut self, keys: &[KeyUse<'_>], rate: u32, at: Instant) -> Result<(), Duration> {
+        self.per_second = rate;
         let used = keys.iter().filter_map(|(key, is_write)| {
             self.used_until.get(&key[..]).map(|until| until[usize::from(*is_write)])
         });
-        let limit = RateLimit { per_second: rate, burst: BURST, refusal_max: REFUSAL_MAX };
+        let limit = self.limit();
         limit.check(used.max().unwrap_or(at), at)?;
         for (key, is_write) in keys {
             if !self.used_until.contains_key(&key[..]) {

@@ -11,7 +11,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
 use raftcache_core::types::request::Operation;
-use raftcache_core::types::{Error, ShardOp};
+use raftcache_core::types::{Error, Reason, ShardOp};
 
 use super::admission::AdmissionLimits;
 use super::mitigator::is_by_holder;
@@ -25,6 +25,11 @@ const TRACKED_MAX: NonZeroUsize = NonZeroUsize::new(65_536).expect("not zero");
 const REFUSAL_MAX: Duration = Duration::from_secs(10);
 /// 2^32 divided by the golden ratio. Its multiples spread evenly, also over clients that take turns.
 const DRAW_STEP: u32 = 0x9E37_79B9;
+
+const WHAT_ADDRESS_RATE: &str = "the address's rate";
+const WHAT_USER_RATE: &str = "the user's rate";
+const WHAT_NODE_RATE: &str = "the node's rate";
+const WHAT_CPU: &str = "CPU use in percent";
 
 /// A client's request, as the limits see it.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +60,7 @@ pub struct Shedder {
 #[derive(Debug)]
 struct NamedRate {
     limit: RateLimit,
+    per_second: u32,
     what: &'static str,
     refused: IntCounter,
 }
@@ -70,16 +76,16 @@ impl Shedder {
     /// `None` if all its limits are off.
     pub(super) fn new(limits: &AdmissionLimits, metrics: &Metrics) -> Option<Self> {
         let rates = [
-            (limits.address_rate, limits.address_burst, "address_rate", "the address's rate"),
-            (limits.user_rate, limits.user_burst, "user_rate", "the user's rate"),
-            (limits.rate, limits.burst, "rate", "the node's rate"),
+            (limits.address_rate, limits.address_burst, "address_rate", WHAT_ADDRESS_RATE),
+            (limits.user_rate, limits.user_burst, "user_rate", WHAT_USER_RATE),
+            (limits.rate, limits.burst, "rate", WHAT_NODE_RATE),
         ];
         let rates = rates.map(|(per_second, burst, label, what)| {
             let operations = if burst == 0 { per_second } else { burst };
             (per_second > 0).then(|| {
-                let burst = Duration::from_secs((operations - 1).into()) / per_second;
-                let limit = RateLimit { per_second, burst, refusal_max: REFUSAL_MAX };
-                NamedRate { limit, what, refused: metrics.refused.with_label_values(&[label]) }
+                let limit = RateLimit::new(per_second, operations, REFUSAL_MAX);
+                let refused = metrics.refused.with_label_values(&[label]);
+                NamedRate { limit, per_second, what, refused }
             })
         });
         let is_on = limits.cpu_threshold > 0 || rates.iter().any(Option::is_some);
@@ -99,6 +105,12 @@ impl Shedder {
             cpu_refused: metrics.refused.with_label_values(&["cpu"]),
             cpu_shed_percent: metrics.cpu_shed_percent.clone(),
         })
+    }
+
+    /// Whether an error comes from `admit`.
+    pub fn is_refusal(error: &Error) -> bool {
+        let limits = [WHAT_ADDRESS_RATE, WHAT_USER_RATE, WHAT_NODE_RATE, WHAT_CPU];
+        matches!(&error.reason, Reason::ResourceExhausted { what, .. } if limits.contains(what))
     }
 
     /// Sheds this share of the requests from now on, 0 to 1.
@@ -127,7 +139,7 @@ impl Shedder {
         let may_shed = share > 0 && !is_holder && !demand.continues;
         if may_shed && self.draw.fetch_add(DRAW_STEP, Ordering::Relaxed) < share {
             self.cpu_refused.inc();
-            return Err(Error::exhausted("CPU use in percent", self.cpu_threshold.into()));
+            return Err(Error::exhausted(WHAT_CPU, self.cpu_threshold.into()));
         }
         self.charge(demand, self.node.as_ref().filter(|_| !is_holder), at)
     }
@@ -157,9 +169,7 @@ impl Shedder {
             && let Some((rate, wait)) = waits.max_by_key(|(_, wait)| *wait)
         {
             rate.refused.inc();
-            return Err(
-                Error::exhausted(rate.what, rate.limit.per_second as usize).retry_after(wait)
-            );
+            return Err(Error::exhausted(rate.what, rate.per_second as usize).retry_after(wait));
         }
         for (rate, until) in rates.into_iter().flatten() {
             rate.limit.charge(until, demand.operation.weight(), at);
@@ -171,7 +181,7 @@ impl Shedder {
 #[cfg(test)]
 mod tests {
     use raftcache_core::types::request::Multi;
-    use raftcache_core::types::{Command, Outcome, TransactionStep};
+    use raftcache_core::types::{Command, Outcome, TransactionStep, Unlock, Version};
 
     use super::*;
 
@@ -235,6 +245,16 @@ mod tests {
             let from = Demand { user: Some(&user), address: address.parse().ok(), ..demand(&one) };
             assert_eq!(passed(&shedder, from, at), expected, "{name} at {address}");
         }
+    }
+
+    #[test]
+    fn a_holder_meets_only_its_own_rate() {
+        let shedder = shedder(AdmissionLimits { rate: 1, user_rate: 5, ..Default::default() });
+        let unlock = Unlock { key: "k".into(), owner: "me".into(), token: Version(1) };
+        let at = now();
+        assert_eq!(passed(&shedder, demand(&batch(1)), at), 1);
+        shedder.shed_for_cpu(1.0);
+        assert_eq!(passed(&shedder, demand(&Command::Unlock(unlock).into()), at), 4);
     }
 
     #[test]

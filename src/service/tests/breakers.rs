@@ -120,6 +120,23 @@ async fn the_clusters_breaker_refuses_at_once_and_only_during_the_outage() {
     assert_eq!(cluster_state(&cluster, 1), Closed);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_without_a_replica_refuses_at_once_too() {
+    let cluster = Cluster::new(4, &[1, 2, 3], None);
+    cluster.lose_quorum(&[1]);
+    cluster.status.out_of_reach.lock().insert(GROUP);
+    let (node, began) = (cluster.node(4), now());
+    for down in [&[1, 2, 3][..], &[2, 3]] {
+        disconnect(&cluster, down);
+        let error = node.execute(set("a", 5_000)).await.unwrap_err();
+        assert_eq!((error.reason.name(), now()), ("no_quorum", began));
+    }
+    node.execute(get("a", Consistency::Stale, 500)).await.unwrap();
+    disconnect(&cluster, &[]);
+    assert_eq!(cluster_state(&cluster, 4), HalfOpen);
+    failover(&cluster, 4).await;
+}
+
 /// INV-5.
 #[tokio::test(start_paused = true)]
 async fn an_open_breaker_never_rejects_a_write_that_may_be_applied() {
@@ -153,14 +170,15 @@ async fn a_keys_breaker_is_its_limit() {
     let states = || Vec::from_iter(node.breakers().keys.iter().map(|key| (key.access, key.state)));
     let config = HotKeyConfig {
         mitigation_strategy: Mitigation::Limit,
-        limit_requests_per_second: 1,
+        limit_requests_per_second: 10,
         ..HotKeyConfig::default()
     };
     node.hot_keys().publish(HotSet::new(config, &[], &["a".into()]));
     node.execute(set("a", 500)).await.unwrap();
+    node.execute(set("a", 500)).await.unwrap();
     node.execute(set("a", 500)).await.unwrap_err();
     assert_eq!(states(), [("write", Open)]);
-    advance(Duration::from_millis(950)).await;
+    advance(Duration::from_millis(150)).await;
     assert_eq!(states(), [("write", HalfOpen)]);
     advance(Duration::from_millis(50)).await;
     assert!(states().is_empty());

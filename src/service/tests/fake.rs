@@ -1,6 +1,6 @@
 //! A shard and a cluster for the service's tests: no Raft, every fault on request.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +16,6 @@ use crate::metrics::Metrics;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
-use crate::service::testing::NoStatus;
 use crate::service::*;
 
 pub(crate) const GROUP: GroupId = GroupId(1);
@@ -227,10 +226,34 @@ impl LocalGroup for FakeGroup {
     }
 }
 
+#[derive(Default)]
+pub(crate) struct FakeStatus {
+    pub(crate) out_of_reach: Mutex<BTreeSet<GroupId>>,
+}
+
+impl StatusSource for FakeStatus {
+    fn replicas(&self) -> Vec<ReplicaStatus> {
+        Vec::new()
+    }
+
+    fn not_ready_because(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn out_of_reach(&self) -> BTreeSet<GroupId> {
+        self.out_of_reach.lock().clone()
+    }
+
+    fn durability(&self) -> &'static str {
+        ""
+    }
+}
+
 /// Nodes 1..=n, one shard with replicas on some of them.
 pub(crate) struct Cluster {
     pub(crate) shard: Arc<FakeShard>,
     pub(crate) net: Arc<Net>,
+    pub(crate) status: Arc<FakeStatus>,
     pub(crate) nodes: BTreeMap<NodeId, Service<FakeGroup>>,
     pub(crate) metrics: BTreeMap<NodeId, Arc<Metrics>>,
     pub(crate) tables: BTreeMap<NodeId, watch::Sender<Arc<RoutingTable>>>,
@@ -272,6 +295,7 @@ impl Cluster {
                 state: Mutex::default(),
             }),
             net: Arc::default(),
+            status: Arc::default(),
             nodes: BTreeMap::new(),
             metrics: BTreeMap::new(),
             tables: BTreeMap::new(),
@@ -300,7 +324,7 @@ impl Cluster {
             table,
             epoch_seen,
             metrics: Arc::clone(&metrics),
-            status: Arc::new(NoStatus),
+            status: Arc::<FakeStatus>::clone(&self.status),
             control: Arc::new(crate::service::NoController),
             session_seed: u128::from(node.0) << 64,
         });

@@ -7,6 +7,7 @@ use raftcache::node::serve::{RunningNode, start};
 use raftcache::pb::admin_service_client::AdminServiceClient;
 use raftcache::pb::cache_service_client::CacheServiceClient;
 use raftcache::runtime::clock::now;
+use raftcache::service::Execute;
 use raftcache_core::cluster::machine::alarms::{AlarmKind, RaiseAlarm};
 use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::types::{Error, NodeId, ReplicaId, ShardId};
@@ -69,6 +70,10 @@ impl OneNode {
         let raise = RaiseAlarm { kind, shard: ShardId(shard), replica };
         let deadline = now() + Duration::from_secs(20);
         self.served.node().controller().raise_alarm(raise, deadline).await
+    }
+
+    pub fn shed_for_cpu(&self, share: f64) {
+        self.served.node().service().shedder().unwrap().shed_for_cpu(share);
     }
 
     pub async fn stop(self) {

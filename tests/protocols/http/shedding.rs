@@ -51,3 +51,17 @@ async fn every_protocol_refuses_above_the_rate_but_serves_probes_and_admins() {
     breakers_are_closed(&node).await;
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_of_several_parts_is_shed_whole_or_not_at_all() {
+    let node = OneNode::with(|config| config.admission.rate = 1_000_000).await;
+    // The first request is shed, and the second is not.
+    node.shed_for_cpu(0.5);
+    let command = format!("EXISTS{}", " k".repeat(5_000));
+    let refusal = redis(&node, &command).await;
+    assert!(refusal.starts_with("-TRYAGAIN CPU use"), "{refusal}");
+    assert_eq!(redis(&node, &command).await, ":0\r\n");
+    let metrics = node.http.get("/metrics").await;
+    assert!(String::from_utf8_lossy(&metrics.body).contains("=\"cpu\"} 1\n"));
+    node.stop().await;
+}

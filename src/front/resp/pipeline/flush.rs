@@ -10,7 +10,7 @@ use crate::front::resp::parts::{Part, StepBatch};
 use crate::front::resp::pending::missing_result;
 use crate::front::resp::reply_sink::ReplySink;
 use crate::reply_budget::ReplyBudget;
-use crate::service::{Execute, Multi, Operation, Response};
+use crate::service::{Execute, Multi, Operation, Response, Shedder};
 
 impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
     /// Executes the batched steps and encodes the replies. Each part gets a new deadline unless it continues a
@@ -21,7 +21,7 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
         let mut work = StepBatch::new(steps, self.queue.iter().map(|queued| queued.reply.steps()));
         let limits = &self.resp.front.limits;
         let output_bytes_max = limits.resp.output_size_max;
-        let (mut deadline, mut was_admitted) = (None, false);
+        let (mut deadline, mut shed) = (None, None);
         loop {
             self.encode_ready(&mut work);
             let Some(mut part) = work.next_part(&limits.commands, self.session.value_replies_max)
@@ -37,9 +37,15 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
             let (budget, is_alone) = self.budget_of(&part, &work);
             let count = part.steps.len();
             let operation = self.join_steps(std::mem::take(&mut part.steps));
-            self.continues = part.continues && was_admitted;
-            let response = self.execute_until(operation, &mut deadline, &budget).await;
-            was_admitted = response.is_ok();
+            // A command is shed whole or not at all.
+            let response = match shed.filter(|_| part.continues) {
+                Some(refusal) => Err(refusal),
+                None => {
+                    self.continues = part.continues;
+                    self.execute_until(operation, &mut deadline, &budget).await
+                }
+            };
+            shed = response.as_ref().err().filter(|error| Shedder::is_refusal(error)).cloned();
             let left_out = work.record(&part, step_results(response, count));
             self.resize_parts(&part, left_out.is_none());
             if let Some(error) = left_out {

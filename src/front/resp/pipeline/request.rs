@@ -62,12 +62,12 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         deadline: &mut Option<Instant>,
         budget: &ReplyBudget,
     ) -> Result<Response, Error> {
+        let continues = std::mem::take(&mut self.continues);
         self.session.login.check_not_outdated(&*self.resp.front.service)?;
         let kind = operation.kind();
         let authorization = Authorization::Checked(self.session.login.user());
         let client = Some(&*self.session.registration.client as _);
-        let mut call = Call { authorization, client, ..self.call() };
-        call.continues = std::mem::take(&mut self.continues);
+        let mut call = Call { authorization, client, continues, ..self.call() };
         call.deadline = *deadline.get_or_insert(call.deadline);
         // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
         let run = std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
