@@ -341,6 +341,7 @@ fn keys_added_since() -> Vec<&'static str> {
         "cluster.secret",
         "cluster.secret_file",
         "cluster.secret_required",
+        "cluster.spread_by_load",
         "debug.profiling",
         "http.allowed_hosts",
         "limits.script_memory_max",

@@ -23,7 +23,7 @@ const MISTAKEN_FOR: [(&str, &[&str]); 3] = [
     ("RAFTCACHE_TLS", &["tls.cert"]),
 ];
 /// Earlier releases start with a misspelled variable for these keys, so it stays a warning.
-const LATER_KEYS: [&str; 13] = [
+const LATER_KEYS: [&str; 14] = [
     "admission.address_",
     "admission.burst",
     "admission.cpu_",
@@ -31,6 +31,7 @@ const LATER_KEYS: [&str; 13] = [
     "admission.user_",
     "cluster.entries_max",
     "cluster.eviction",
+    "cluster.spread_by_load",
     "auth.",
     "debug.",
     "tls.",

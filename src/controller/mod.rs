@@ -18,6 +18,7 @@ mod hello;
 pub mod host;
 mod join_state;
 mod leader;
+pub mod leader_load;
 mod membership;
 pub mod messages;
 pub mod migrations;

@@ -39,9 +39,11 @@ section! {
         /// once, `wait` leaves that to an operator.
         on_majority_loss: OnMajorityLoss = OnMajorityLoss::Empty;
         /// A node that is silent this long gets no new replicas, and its replicas are replaced if there are enough
-        /// other nodes. Unlike the other keys it applies at any time. The same on every node.
+        /// other nodes. It applies at any time. The same on every node.
         #[serde(with = "time")]
         replace_after: Duration = time::secs(300), time::secs(10)..=time::secs(7 * 24 * 3600);
+        /// Moves leaderships off nodes that stay busier than the others. Applies at any time. The same on every node.
+        spread_by_load: bool = true;
         /// Nodes prove to each other that they know it, on connections without TLS. With several lines, a node dials
         /// with the first and accepts each.
         secret: Secret = Secret::default();

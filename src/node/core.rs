@@ -20,16 +20,14 @@ use super::environment::Environment;
 use super::handler::PeerHandler;
 use super::host::Host;
 use super::host_roles::ControlHost;
+use super::shard_tasks::balance_shards;
 use super::{
     above_quota, clock_guard, host_lost, last_majority, leftovers, local_users, memory_check,
     memory_guard, quorum_guard, storage_guard,
 };
 use crate::auth::{KnownUsers, UserChange};
 use crate::config::Config;
-use crate::controller::{
-    Controller, ControllerSettings, Driver, Migrations, MoveAlarm, Quotas, ReplicaHost,
-    shard_levels,
-};
+use crate::controller::{Controller, ControllerSettings, Driver, MoveAlarm, ReplicaHost};
 use crate::diagnostics::finding::Finding;
 use crate::front::front_handle::Shutdown;
 use crate::metrics::Metrics;
@@ -410,27 +408,6 @@ impl Node {
         let _ = self.controller_task.await;
         let _ = self.clocks.await;
     }
-}
-
-/// Moves slots and memory from shard to shard, raises their levels, and finds their hot keys.
-fn balance_shards(
-    controller: &Controller,
-    service: &Service<ShardGroup>,
-    move_alarm: MoveAlarm,
-    cancel: &CancellationToken,
-) -> [JoinHandle<Option<()>>; 4] {
-    let migrations = Migrations::new(controller.clone(), service.clone());
-    let hot_keys = Arc::clone(service.hot_keys());
-    let quotas = Quotas::new(controller.clone(), service.clone());
-    [
-        task::spawn("migrations", migrations.run(move_alarm, cancel.clone())),
-        task::spawn("hot keys", hot_keys.run(controller.table(), cancel.clone())),
-        task::spawn("quotas", quotas.run(cancel.clone())),
-        task::spawn(
-            "levels",
-            shard_levels::run(controller.clone(), service.clone(), cancel.clone()),
-        ),
-    ]
 }
 
 fn spawn_guards(

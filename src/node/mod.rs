@@ -26,6 +26,7 @@ mod newer_data;
 pub mod open_files;
 mod quorum_guard;
 pub mod serve;
+mod shard_tasks;
 mod storage_guard;
 pub mod store_list;
 mod survivor;

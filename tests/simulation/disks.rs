@@ -52,7 +52,7 @@ async fn until(what: &str, met: impl Fn() -> bool) {
     }
 }
 
-async fn ask(cluster: &Cluster, id: u64, operation: Operation) -> Result<Response, Error> {
+pub async fn ask(cluster: &Cluster, id: u64, operation: Operation) -> Result<Response, Error> {
     let service = cluster.life(id).unwrap().service.clone();
     let (arrived, deadline) = (now(), now() + DEADLINE);
     let request = Request {

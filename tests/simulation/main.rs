@@ -9,6 +9,7 @@
 
 mod book;
 mod bounded;
+mod busy_leaders;
 mod capacity;
 mod choose;
 mod client;

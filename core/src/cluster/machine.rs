@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::alarms::{AckAlarms, RaiseAlarm};
-pub use self::leaders::TransferLeader;
+pub use self::leaders::{LeaderShift, TransferLeader};
 pub use self::levels::{ReportLevel, SetClusterLevel};
 pub use self::losses::ReportLost;
 pub use self::migrations::{ChangeShards, DecideMigration, EndMigration, StartMigration};

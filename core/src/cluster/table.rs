@@ -209,6 +209,9 @@ pub struct ShardPlacement {
     /// The last `EvictionConfig::epoch` that the group is known to have applied.
     #[serde(skip)]
     pub eviction_epoch: RoutingEpoch,
+    /// An operator chose the preferred leader, so load does not change it. Invariant: false at level 1.
+    #[serde(skip)]
+    pub is_leader_pinned: bool,
 }
 
 /// A shard's share of its nodes' memory, logical bytes: see `cluster::machine::quotas`.
@@ -305,6 +308,7 @@ impl ShardPlacement {
             version_epoch: 0,
             level: Level::ONE,
             eviction_epoch: RoutingEpoch(0),
+            is_leader_pinned: false,
         }
     }
 

@@ -22,16 +22,25 @@ use crate::types::{Level, RoutingEpoch};
 /// Precedes the settings. The users begin with their epoch, which is not 0.
 const SETTINGS_TAG: u8 = 0;
 
-/// Those of the cluster; then for each shard those of its genesis, and the epoch that it has applied.
+/// Those of the cluster; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
 type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
-type ShardSettingsRecord = (EvictionConfig, Vec<LostLimits>, RoutingEpoch);
+type ShardSettingsRecord = (EvictionConfig, Vec<LostLimits>, RoutingEpoch, bool);
+
+fn has_settings(table: &RoutingTable) -> bool {
+    (table.hot_keys, table.eviction) != Default::default()
+        || table.shards.values().any(|of| of.is_leader_pinned)
+}
 
 fn encode_settings(table: &RoutingTable, out: &mut Vec<u8>) {
-    if (table.hot_keys, table.eviction) != Default::default() {
-        let shards = table
-            .shards
-            .values()
-            .map(|of| (of.genesis.eviction, of.genesis.previous.clone(), of.eviction_epoch));
+    if has_settings(table) {
+        let shards = table.shards.values().map(|of| {
+            (
+                of.genesis.eviction,
+                of.genesis.previous.clone(),
+                of.eviction_epoch,
+                of.is_leader_pinned,
+            )
+        });
         let settings: SettingsRecord = (table.hot_keys, table.eviction, shards.collect());
         out.push(SETTINGS_TAG);
         out.extend(postcard::to_stdvec(&settings).expect("plain data into a vector cannot fail"));
@@ -43,16 +52,15 @@ fn decode_settings<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a 
     let [SETTINGS_TAG, input @ ..] = input else { return Some(input) };
     let ((hot_keys, eviction, shards), rest) =
         postcard::take_from_bytes::<SettingsRecord>(input).ok()?;
-    let is_valid = (hot_keys, eviction) != Default::default()
-        && hot_keys.check().is_ok()
+    let is_valid = hot_keys.check().is_ok()
         && eviction.epoch <= table.epoch
         && shards.len() == table.shards.len();
     (table.hot_keys, table.eviction) = (hot_keys, eviction);
-    for (placement, settings) in table.shards.values_mut().zip(shards) {
-        (placement.genesis.eviction, placement.genesis.previous, placement.eviction_epoch) =
+    for (of, settings) in table.shards.values_mut().zip(shards) {
+        (of.genesis.eviction, of.genesis.previous, of.eviction_epoch, of.is_leader_pinned) =
             settings;
     }
-    is_valid.then_some(rest)
+    (is_valid && has_settings(table)).then_some(rest)
 }
 
 /// Encodes a record and the extension of the table within it.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_core::cluster::hot_key_config::HotKeyConfig;
-use raftcache_core::types::{Database, NodeId};
+use raftcache_core::types::{Database, NodeId, ShardId};
 
 use super::load_report::{KeyAccess, KeyLoad, LoadReport, PERIODS, Subject};
 use super::sketch::RANKED_MAX;
@@ -28,6 +28,7 @@ pub struct HotView {
     pub hot: Vec<(Subject, KeyLoad)>,
     pub by_bytes: Vec<(Subject, KeyLoad)>,
     pub prefixes: Vec<(Subject, KeyLoad)>,
+    pub shards: BTreeMap<ShardId, u64>,
     /// The requests of their clients are not counted.
     pub missing_nodes: Vec<NodeId>,
 }
@@ -113,6 +114,7 @@ impl HotList {
             hot: self.keep_busiest(rates),
             by_bytes: top(rates, false, |load| load.bytes),
             prefixes: top(rates, true, |load| load.requests),
+            shards: rates.shards.clone(),
             missing_nodes: Vec::new(),
         }
     }

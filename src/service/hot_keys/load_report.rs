@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::types::ShardId;
 use raftcache_core::types::units::time::millis;
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +65,8 @@ pub(super) struct LoadReport {
     /// All operations, sampled or not.
     pub(super) requests: u64,
     pub(super) rows: BTreeMap<Subject, KeyLoad>,
+    /// Operations, estimated from the samples.
+    pub(super) shards: BTreeMap<ShardId, u64>,
 }
 
 impl LoadReport {
@@ -71,6 +74,10 @@ impl LoadReport {
         self.requests = self.requests.saturating_add(other.requests);
         for (subject, load) in &other.rows {
             self.rows.entry(subject.clone()).or_default().add(*load);
+        }
+        for (shard, requests) in &other.shards {
+            let sum = self.shards.entry(*shard).or_default();
+            *sum = sum.saturating_add(*requests);
         }
     }
 
@@ -116,6 +123,7 @@ impl RecentLoad {
         for load in rows.values_mut() {
             (load.requests, load.bytes) = (rate(load.requests), rate(load.bytes));
         }
-        LoadReport { requests: rate(sum.requests), rows }
+        sum.shards.values_mut().for_each(|requests| *requests = rate(*requests));
+        LoadReport { requests: rate(sum.requests), rows, shards: sum.shards }
     }
 }

@@ -106,7 +106,9 @@ impl HotKeys {
         loop {
             ticks.tick().await;
             let (table, ended) = (Arc::clone(&table.borrow()), now());
-            let mut load = recent.push(self.sampler.end_period(&table.hot_keys), ended - started);
+            let shards = self.sampler.take_shard_counts(&table);
+            let counts = LoadReport { shards, ..self.sampler.end_period(&table.hot_keys) };
+            let mut load = recent.push(counts, ended - started);
             started = ended;
             *self.report.write() = load.encode();
             let missing_nodes = self.add_peers(&table, &mut load).await;

@@ -1,13 +1,16 @@
 //! Picks operations for the sketches. A request without a sample costs one atomic addition and one load.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftcache_core::cluster::hot_key_config::HotKeyConfig;
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::database::split_stored_key;
-use raftcache_core::types::{ShardAnswer, ShardOp};
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{ShardAnswer, ShardId, ShardOp, Slot};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::load_report::{KeyAccess, LoadReport, Subject};
@@ -46,6 +49,8 @@ struct Period {
     random: Random,
     /// By access, then for keys and for prefixes.
     sketches: [[Sketch; 2]; 2],
+    /// Estimated operations.
+    slots: BTreeMap<Slot, u64>,
 }
 
 struct KeySample {
@@ -66,7 +71,13 @@ pub(in crate::service) struct SampledRequest<'a> {
 impl KeySampler {
     pub(super) fn new(seed: u64) -> Self {
         let (stride, random) = (stride(&HotKeyConfig::default(), 0), Random::new(seed));
-        let period = Mutex::new(Period { first: 0, stride, random, sketches: Default::default() });
+        let period = Mutex::new(Period {
+            first: 0,
+            stride,
+            random,
+            sketches: Default::default(),
+            slots: BTreeMap::new(),
+        });
         KeySampler { seen: AtomicU64::new(0), next: AtomicU64::new(0), period, seed }
     }
 
@@ -105,7 +116,20 @@ impl KeySampler {
         LoadReport {
             requests,
             rows: sketches.into_iter().flatten().flat_map(Sketch::into_rows).collect(),
+            shards: BTreeMap::new(),
         }
+    }
+
+    /// Returns each shard's estimated operations since the last call.
+    pub(super) fn take_shard_counts(&self, table: &RoutingTable) -> BTreeMap<ShardId, u64> {
+        let slots = mem::take(&mut self.period.lock().slots);
+        let mut shards = BTreeMap::new();
+        for (slot, count) in slots {
+            if let Some(shard) = table.owner(slot) {
+                *shards.entry(shard).or_default() += count;
+            }
+        }
+        shards
     }
 }
 
@@ -154,6 +178,7 @@ impl Drop for SampledRequest<'_> {
     fn drop(&mut self) {
         let mut period = self.sampler.period.lock();
         for &KeySample { ref key, access, bytes, .. } in &self.samples {
+            *period.slots.entry(slot_of(key)).or_default() += self.stride;
             let (database, key) = split_stored_key(key);
             let database = database.number();
             let mut add = |name: &[u8], is_prefix: bool| {

@@ -1,7 +1,7 @@
 use raftcache_core::cluster::hot_key_config::HotKeyConfig;
 use raftcache_core::types::{
     Answer, Command, Condition, Database, Delete, Found, Freshness, Get, Query, ShardAnswer,
-    TransactionStep, Value, ValueKind, Version,
+    ShardId, TransactionStep, Value, ValueKind, Version,
 };
 
 use super::*;
@@ -154,7 +154,7 @@ fn a_report_keeps_its_bytes() {
     let subject =
         Subject { access: KeyAccess::Write, is_prefix: false, database: 2, name: b"k".to_vec() };
     let rows = [(subject, KeyLoad { samples: 3, requests: 4, bytes: 5 })].into();
-    let bytes = LoadReport { requests: 9, rows }.encode();
-    assert_eq!(bytes[..], [9, 1, 1, 0, 2, 1, b'k', 3, 4, 5]);
+    let bytes = LoadReport { requests: 9, rows, shards: [(ShardId(6), 7)].into() }.encode();
+    assert_eq!(bytes[..], [9, 1, 1, 0, 2, 1, b'k', 3, 4, 5, 1, 6, 7]);
     assert_eq!(LoadReport::decode(&bytes[..9]), None);
 }

@@ -1,8 +1,11 @@
 //! Preferred leaders. A shard's preferred leader is its first replica in the routing table; the current leader
 //! transfers leadership to it.
 
+use serde::{Deserialize, Serialize};
+
 use super::{ClusterMachine, ClusterReply};
-use crate::types::{NodeId, ShardId};
+use crate::cluster::table::RoutingTable;
+use crate::types::{Level, NodeId, ShardId};
 
 /// An operator wants this node to lead this shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -12,7 +15,59 @@ pub struct TransferLeader {
     pub node: NodeId,
 }
 
+/// Moves the leadership of `shard` off a busy node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LeaderShift {
+    pub shard: ShardId,
+    pub from: NodeId,
+    pub to: NodeId,
+    /// The shard whose leadership moves the other way.
+    pub back: Option<ShardId>,
+}
+
+impl LeaderShift {
+    /// As (shard, old leader, new leader).
+    pub fn transfers(self) -> impl Iterator<Item = (ShardId, NodeId, NodeId)> {
+        let back = self.back.map(|shard| (shard, self.to, self.from));
+        std::iter::once((self.shard, self.from, self.to)).chain(back)
+    }
+
+    /// False if it is outdated, overrides an operator, or makes the numbers of leaderships less even.
+    pub fn is_allowed(self, table: &RoutingTable) -> bool {
+        let is_possible = self.transfers().all(|(shard, from, to)| {
+            let Some(of) = table.shards.get(&shard) else { return false };
+            let [first, others @ ..] = &of.replicas[..] else { return false };
+            first.node == from
+                && !of.is_leader_pinned
+                && table.takes_replicas(to)
+                && others.iter().any(|placed| placed.node == to && !table.is_missing(placed))
+        });
+        let leads = |node| table.preferred_on(node).count();
+        is_possible && (self.back.is_some() || leads(self.from) > leads(self.to))
+    }
+}
+
+impl RoutingTable {
+    /// The shards whose preferred leader is on `node`.
+    pub fn preferred_on(&self, node: NodeId) -> impl Iterator<Item = ShardId> {
+        self.shards
+            .iter()
+            .filter_map(move |(shard, of)| (of.replicas.first()?.node == node).then_some(*shard))
+    }
+}
+
 impl ClusterMachine {
+    pub(super) fn shift_leaders(&mut self, shift: LeaderShift) -> Option<ClusterReply> {
+        let table = &mut self.state.table;
+        if !shift.is_allowed(table) {
+            return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
+        }
+        for (shard, _, to) in shift.transfers() {
+            table.shards.get_mut(&shard)?.replicas.sort_by_key(|placed| placed.node != to);
+        }
+        None
+    }
+
     /// The preference lasts until leaders are spread again, by an order or because replicas moved.
     pub(super) fn transfer_leader(&mut self, transfer: TransferLeader) -> Option<ClusterReply> {
         let TransferLeader { shard, node } = transfer;
@@ -30,6 +85,7 @@ impl ClusterMachine {
         }
         let placement = self.state.table.shards.get_mut(&shard)?;
         placement.replicas[..=at].rotate_right(1);
+        placement.is_leader_pinned = self.state.table.level > Level::ONE;
         None
     }
 
@@ -45,10 +101,11 @@ impl ClusterMachine {
 #[cfg(test)]
 mod tests {
     use super::super::tests::Cluster;
-    use super::super::{ClusterCommand, NodeChange};
+    use super::super::{ClusterCommand, NodeChange, Reconfigure};
     use super::*;
     use crate::cluster::machine::tests::moves::change;
-    use crate::cluster::table::RoutingTable;
+    use crate::cluster::table_record;
+    use crate::codec::cluster_record::{decode_command, encode_command};
 
     fn first(table: &RoutingTable, shard: u16) -> NodeId {
         table.shards[&ShardId(shard)].replicas[0].node
@@ -72,6 +129,41 @@ mod tests {
         let table = cluster.machine.table();
         let leads = |node| (0..6).filter(|shard| first(&table, *shard) == NodeId(node)).count();
         assert_eq!([leads(1), leads(2), leads(3)], [2, 2, 2]);
+    }
+
+    #[test]
+    fn a_shift_applies_once_from_level_two_and_never_to_a_pinned_leader() {
+        let mut cluster = Cluster::formed(3, 3);
+        let leaders =
+            |cluster: &Cluster| [0, 1].map(|shard| first(&cluster.machine.table(), shard));
+        let [from, to] = leaders(&cluster);
+        let shifts = |cluster: &mut Cluster, back| {
+            let shift =
+                Reconfigure::ShiftLeaders(LeaderShift { shard: ShardId(0), from, to, back });
+            let command = decode_command(encode_command(&ClusterCommand::Reconfigure(shift)));
+            matches!(cluster.apply(command.unwrap()), ClusterReply::Done { .. })
+        };
+        let (back, before) = (Some(ShardId(1)), cluster.machine.table());
+        assert_eq!(before.level, Level::ONE);
+        cluster.done(transfer(1, to.0));
+        assert!(!shifts(&mut cluster, back));
+        assert_eq!(cluster.machine.table(), before);
+
+        cluster.machine.state.table.level = Level::TWO;
+        cluster.machine.published = cluster.machine.state.table.clone().into();
+        cluster.done(transfer(1, to.0));
+        assert!(!shifts(&mut cluster, back), "pinned");
+        let table = &cluster.machine.state.table;
+        let bytes = table_record::encode(table, Some(table));
+        let decoded = table_record::decode::<RoutingTable>(&bytes, "table", |table| Some(table));
+        assert_eq!(&decoded.unwrap(), table);
+
+        cluster.done(ClusterCommand::SpreadLeaders);
+        assert!(!shifts(&mut cluster, None), "uneven numbers");
+        assert!(shifts(&mut cluster, back));
+        assert!(!shifts(&mut cluster, back), "a repeat");
+        cluster.done(ClusterCommand::SpreadLeaders);
+        assert_eq!(leaders(&cluster), [to, from]);
     }
 
     #[test]

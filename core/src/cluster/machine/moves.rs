@@ -356,6 +356,7 @@ impl RoutingTable {
         balance_leaders(&mut placed);
         for (placement, nodes) in self.shards.values_mut().zip(placed) {
             placement.replicas.sort_by_key(|replica| nodes.iter().position(|n| *n == replica.node));
+            placement.is_leader_pinned = false;
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Changes the settings of a running cluster: eviction policy, limits and hot keys. From level 2 on.
+//! Changes the settings of a running cluster: eviction policy, limits, hot keys and leaders. From level 2 on.
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterMachine, ClusterReply};
+use super::{ClusterMachine, ClusterReply, LeaderShift};
 use crate::cluster::eviction_config::{
     ENTRIES_MAX, EvictionChange, EvictionConfig, SHARD_BYTES_MAX,
 };
@@ -30,6 +30,7 @@ pub enum Reconfigure {
         epoch: RoutingEpoch,
     },
     HotKeys(HotKeyConfig),
+    ShiftLeaders(LeaderShift),
 }
 
 impl ClusterMachine {
@@ -52,6 +53,7 @@ impl ClusterMachine {
                 Ok(())
             }
             Reconfigure::HotKeys(config) => config.check().map(|()| table.hot_keys = config),
+            Reconfigure::ShiftLeaders(shift) => return self.shift_leaders(shift),
         };
         changed.err().map(|problem| ClusterReply::Invalid { problem })
     }
