@@ -22,8 +22,8 @@ class LocalCluster:
         return ",".join(f"127.0.0.1:{port}" for port in self.ports[listener])
 
 
-def output(*command: object) -> str:
-    return subprocess.run([str(word) for word in command], check=True, stdout=subprocess.PIPE, text=True, timeout=300).stdout
+def output(*command: object, timeout_s: float | None = 300) -> str:
+    return subprocess.run([str(word) for word in command], check=True, stdout=subprocess.PIPE, text=True, timeout=timeout_s).stdout
 
 
 def free_ports() -> dict[str, list[int]]:

@@ -15,6 +15,7 @@ pub mod keys;
 pub mod lanes;
 pub mod options;
 pub mod plot;
+pub mod replay;
 pub mod report;
 pub mod shared;
 pub mod timer;

@@ -64,7 +64,7 @@ impl Workload {
         }
     }
 
-    fn value(&mut self) -> Bytes {
+    pub(crate) fn value(&mut self) -> Bytes {
         let Sizes { min, max } = self.sizes;
         let more = (self.random.bits() % (max - min + 1) as u64) as usize;
         self.text.slice(..min + more)

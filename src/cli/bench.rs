@@ -9,12 +9,12 @@ use anyhow::Context as _;
 use raftcache_client::Security;
 use raftcache_core::types::units::{size, time};
 use raftcache_loadgen::keys::Distribution;
-use raftcache_loadgen::{Options, Sizes, System, Target, Via, plot};
+use raftcache_loadgen::{Options, Sizes, System, Target, Via, plot, replay};
 use tokio::runtime::{Builder, Runtime};
 
 use super::ports::{self, PortKind};
-use super::render;
 use super::security_args::SecurityArgs;
+use super::{render, trace_file};
 use crate::config::parse_address;
 use crate::runtime::clock::{Clock as _, SystemClock};
 
@@ -34,6 +34,13 @@ pub struct Args {
     /// Also measure this system under the same load; can be repeated
     #[arg(long, value_name = "PROGRAM[/WAY]=HOST:PORT,...")]
     compare: Vec<Target>,
+    /// Replay this file's keys, one a line, and print the hit ratio: get each key, and set it after a miss. Works
+    /// with --via pipeline (the default), resp and resp-cluster
+    #[arg(long, value_name = "FILE", conflicts_with_all = [
+        "compare", "op", "reads", "connections", "depth", "keys", "distribution", "rate", "warmup",
+        "duration", "no_fill", "pids", "plot",
+    ])]
+    trace: Option<PathBuf>,
     /// Operations: set, get, or mixed (nine gets per set)
     #[arg(long, value_name = "KIND", default_value = "set",
           value_parser = ["set", "get", "mixed"])]
@@ -119,7 +126,10 @@ fn port_of(via: Via) -> PortKind {
 }
 
 fn options(args: Args) -> anyhow::Result<Options> {
-    let via = args.via.unwrap_or(Target::via_default(args.target));
+    let via = args.via.unwrap_or(match args.target {
+        System::Raftcache if args.trace.is_some() => Via::Pipeline,
+        system => Target::via_default(system),
+    });
     let addrs = if args.addr.is_empty() {
         addr_default(args.target, via).iter().map(|addr| (*addr).to_owned()).collect()
     } else {
@@ -176,9 +186,15 @@ fn runtime(threads: Option<NonZeroUsize>) -> std::io::Result<Runtime> {
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (json, plot_path) = (args.json, args.plot.clone());
     let runtime = runtime(args.threads)?;
+    let trace = args.trace.as_deref().map(trace_file::read).transpose()?;
     let options = options(args)?;
     for target in options.targets.iter().filter(|target| target.system == System::Raftcache) {
         runtime.block_on(ports::check(&target.addrs, &target.security, port_of(target.via)))?;
+    }
+    if let Some(trace) = trace {
+        let report = runtime.block_on(replay::run(&trace, &options))?;
+        print!("{}", if json { format!("{}\n", report.to_json()) } else { report.to_string() });
+        return Ok(ExitCode::SUCCESS);
     }
     let report = runtime.block_on(raftcache_loadgen::run(options))?;
     if let Some(path) = plot_path {
@@ -203,6 +219,14 @@ mod tests {
     struct Line {
         #[command(flatten)]
         args: Args,
+    }
+
+    #[test]
+    fn a_trace_is_pipelined_and_excludes_generated_load() {
+        let parse = |flag| Line::try_parse_from(["bench", "--trace=keys.txt", flag]);
+        let via = |flag| options(parse(flag).unwrap().args).unwrap().targets[0].via;
+        assert_eq!((via("--callers=8"), via("--target=redis")), (Via::Pipeline, Via::Resp));
+        assert!(parse("--duration=5").is_err());
     }
 
     #[test]

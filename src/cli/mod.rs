@@ -38,6 +38,7 @@ mod slowlog;
 pub mod status;
 mod store;
 pub mod target;
+mod trace_file;
 mod upgrade;
 mod users;
 
