@@ -1,5 +1,5 @@
 # raftcache. `make help` lists the targets. Only cargo and C and C++ compilers are needed (and dpkg-deb for
-# package, curl for start-cluster, python3 besides for bench-table, -compare and -long, cargo-llvm-cov for cover,
+# package, curl for start-cluster, python3 besides for the demos and benchmarks, cargo-llvm-cov for cover,
 # perf for profile, and a Docker engine for image, up and down). Names that other projects use lead to ours.
 
 SHELL := /bin/bash
@@ -37,7 +37,7 @@ WORKERS ?= $(shell echo $$(( ($$(nproc) + 2) / 3 )))
 IMAGE ?= raftcache:local
 BINARY ?=
 # test-partition, test-campaign, test-upgrade and demo-membership take that binary too, and this raftcache-jepsen (empty: build one).
-# test-libraries, package, bench-compare and bench-long take only the binary.
+# test-libraries, package, *-demo, benchmark, bench-compare and bench-long take only the binary.
 JEPSEN ?=
 # The release that make test-upgrade starts from, and its server (empty: build it once, into a cache).
 OLD_COMMIT ?= c01588b
@@ -86,7 +86,7 @@ ALIVE = alive() { kill -0 "$$1" 2>/dev/null && [[ "$$(ps -p "$$1" -o args=)" == 
 	start-cluster stop-cluster image docker up down bench bench-instructions bench-load bench-table bench-compare bench-long profile
 
 help: ## Show this list
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 18
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 24
 
 build: ## Build the binary, optimised (PROFILE=dev: quickly), and say where it is
 	@$(BUILD)
@@ -215,6 +215,20 @@ demo-membership: PROFILE = dev
 demo-membership: ## Watch nodes come, go, die and get new disks while clients write
 	@$(PROGRAMS)
 	exec "$$jepsen" demo --binary "$$binary"
+
+DEMOS := hot-key-demo consistent-hash-demo replication-demo performance-demo benchmark
+.PHONY: $(DEMOS)
+# Quickly built: these two measure no throughput.
+consistent-hash-demo replication-demo: PROFILE = dev
+hot-key-demo: ## Watch a cluster find a hot key and spread its reads: docs/guide/demos.md
+consistent-hash-demo: ## Add a shard, and count the keys that move
+replication-demo: ## Kill a leader, time the failover, and read every key back
+performance-demo: ## See what concurrent clients and pipelines gain
+benchmark: ## Start a cluster, and measure reads and writes on every protocol
+$(DEMOS):
+	@binary="$(BINARY)"
+	if [[ -z "$$binary" ]]; then $(BUILD); fi
+	exec python3 -B benches/demos.py $(@:-demo=) "$$binary"
 
 cover: ## Say which lines the tests within the library reach; wants cargo-llvm-cov
 	@if ! $(CARGO) llvm-cov --version > /dev/null 2>&1; then

@@ -6,7 +6,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 LISTENERS = ("grpc", "http", "resp", "peer")
 READY_S = 60
@@ -17,6 +17,7 @@ class LocalCluster:
     ports: dict[str, list[int]]
     """By listener, the port of each node."""
     client_flags: Sequence[str]
+    processes: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
     def addresses(self, listener: str) -> str:
         return ",".join(f"127.0.0.1:{port}" for port in self.ports[listener])
@@ -43,7 +44,8 @@ def running(binary: str, settings: Sequence[str] = (), client_flags: Sequence[st
             command += [f"--seeds={cluster.addresses('peer')}", "--log-filter=error,openraft=off"]
             command += [f"--{name}=127.0.0.1:{ports[at]}" for name, ports in cluster.ports.items()]
             command += [f"--set={setting}" for setting in ("runtime.worker_threads=1", *settings)]
-            nodes.callback(nodes.enter_context(subprocess.Popen(command)).kill)
+            cluster.processes.append(nodes.enter_context(subprocess.Popen(command)))
+            nodes.callback(cluster.processes[-1].kill)
         deadline = time.monotonic() + READY_S
         for port in cluster.ports["grpc"]:
             size = [binary, "call", f"--addr=127.0.0.1:{port}", *client_flags, "DBSIZE"]

@@ -10,7 +10,6 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use raftcache_client::shared::clock::now;
-use raftcache_client::shared::limits::KEY_BYTES_MAX;
 use serde_json::{Value, json};
 
 use crate::drive::{Answered, Lane, Outcome};
@@ -33,9 +32,9 @@ pub struct KeyTrace {
 
 impl KeyTrace {
     /// Takes one key from each line that is not empty.
-    pub fn from_lines<'a>(lines: impl Iterator<Item = &'a [u8]>) -> anyhow::Result<Self> {
+    pub fn from_lines<'a>(lines: impl Iterator<Item = &'a [u8]>, key_bytes_max: usize) -> anyhow::Result<Self> {
         let (mut trace, mut indexes) = (Self::default(), HashMap::new());
-        let bytes_max = KEY_BYTES_MAX - KEY_PREFIX.len();
+        let bytes_max = key_bytes_max.saturating_sub(KEY_PREFIX.len());
         for (number, key) in (1_u64..).zip(lines).filter(|(_, key)| !key.is_empty()) {
             ensure!(key.len() <= bytes_max, "line {number} is longer than {bytes_max} bytes");
             let index = indexes.entry(key).or_insert_with(|| {
@@ -256,7 +255,7 @@ mod tests {
         }
 
         async fn play(&mut self, keys: &str, callers: usize) -> anyhow::Result<HitReport> {
-            let trace = KeyTrace::from_lines(keys.split(' ').map(str::as_bytes))?;
+            let trace = KeyTrace::from_lines(keys.split(' ').map(str::as_bytes), 100)?;
             replay(self, &trace, &Options { callers, ..options() }).await
         }
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use flate2::read::MultiGzDecoder;
+use raftcache_core::types::limits::KEY_BYTES_MAX;
 use raftcache_loadgen::replay::KeyTrace;
 
 use super::exit;
@@ -29,7 +30,7 @@ fn parse(mut bytes: Vec<u8>) -> anyhow::Result<KeyTrace> {
     let lines = text
         .split(|byte| *byte == b'\n')
         .flat_map(|line| line.strip_suffix(b"\r").unwrap_or(line).split(|byte| *byte == b'\r'));
-    KeyTrace::from_lines(lines.map(trim))
+    KeyTrace::from_lines(lines.map(trim), KEY_BYTES_MAX)
 }
 
 fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> anyhow::Result<Vec<u8>> {
@@ -62,7 +63,7 @@ mod tests {
 
     #[test]
     fn every_way_to_save_a_trace_gives_the_same_keys() {
-        let expected = KeyTrace::from_lines(PLAIN.lines().map(str::as_bytes)).unwrap();
+        let expected = KeyTrace::from_lines(PLAIN.lines().map(str::as_bytes), 100).unwrap();
         let windows = "\u{feff}a\r\nb é\r\na\r\n";
         let texts = [PLAIN, windows, "a\rb é\ra", "\n a\t\n\nb é\u{a0}\r\n\u{feff}a\n\x1a"];
         let encoded = [
@@ -77,7 +78,7 @@ mod tests {
 
     #[test]
     fn keys_that_are_not_utf8_keep_their_bytes() {
-        let expected = KeyTrace::from_lines(b"\xe9\xe8".chunks(1)).unwrap();
+        let expected = KeyTrace::from_lines(b"\xe9\xe8".chunks(1), 100).unwrap();
         assert_eq!(parse(b"\xe9 \n\xe8\n".to_vec()).unwrap(), expected);
     }
 

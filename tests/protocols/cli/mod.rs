@@ -283,4 +283,16 @@ fn every_command_asks_it(ports: &[u16]) {
     }
     let (code, _, said) = run(&["bench", "--via", "resp", "--addr", &at(0)]);
     assert!(code == 2 && said.contains("use the one for Redis clients"), "{said}");
+    a_trace_is_replayed("pipeline", &at(0));
+    a_trace_is_replayed("resp", &at(4));
+}
+
+fn a_trace_is_replayed(via: &str, addr: &str) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let args = ["bench", "--via", via, "--addr", addr, "--trace", file.path().to_str().unwrap()];
+    assert_eq!(raftcache(&args, &[]).status.code(), Some(2), "the file is empty");
+    std::fs::write(&file, format!("{via} 1\r\n{via} 2\r\n").repeat(4)).unwrap();
+    let output = raftcache(&args, &[]);
+    assert!(output.status.success(), "{output:?}");
+    assert!(text(&output.stdout).ends_with("75.00 % (6 hits, 2 misses)\n"), "{output:?}");
 }
