@@ -50,7 +50,7 @@ impl Host {
                 self.node.0, shard.0
             ),
         })?;
-        let (machine, permit) = self.read_set_aside(aside.key, permit).await?;
+        let (machine, permit) = self.read_set_aside(shard, aside.key, permit).await?;
         Ok(Survivor {
             permit,
             replica: aside.key.replica,
@@ -78,6 +78,7 @@ impl Host {
     /// Holds `permit` for the whole read, and returns it.
     async fn read_set_aside(
         &self,
+        shard: ShardId,
         key: LogKey,
         permit: OwnedMutexGuard<()>,
     ) -> Result<(Machine, OwnedMutexGuard<()>), Error> {
@@ -86,16 +87,21 @@ impl Host {
         // All groups of a cluster share one hash seed, so migrated keys keep their positions.
         let seed = |table: Arc<RoutingTable>| table.shards.values().next().map(|of| of.hash_seed);
         let hash_seed = self.table.get().and_then(|table| seed(Arc::clone(&table.borrow())));
-        // Used if the replica had no snapshot yet. No limit, so that replay evicts nothing that the replica may have
-        // kept.
+        // Used if the replica had no snapshot yet.
+        let table = self.table.get().ok_or(Reason::NotReady)?;
+        let limits = table.borrow().limits_for_replay(shard, key.replica);
+        let (eviction, bytes_max) = limits.ok_or_else(|| Reason::InvalidArgument {
+            field: "shard",
+            problem: format!("replica {key} is too old: its limits are no longer known"),
+        })?;
         let config = MachineConfig {
-            bytes_max: u64::MAX,
+            bytes_max,
             hash_seed: hash_seed.unwrap_or(0),
             owned: SlotSet::all(),
             versions_from: 0,
             migrations_after: Default::default(),
             // No leader logs a command above its group's level, so the cluster's level admits the same commands.
-            level: self.table.get().map(|table| table.borrow().level).unwrap_or_default(),
+            level: table.borrow().level,
         };
         let files = Arc::clone(&self.shard_files);
         let read = move || {
@@ -103,7 +109,7 @@ impl Host {
                 key,
                 &files,
                 wal.as_deref(),
-                Machine::new(config).with_guessed_slots(),
+                Machine::new(config).with_eviction(eviction.into()).with_guessed_slots(),
             );
             machine.map(|machine| (machine, permit))
         };

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 
+use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::DatabaseStats;
 pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest};
@@ -9,6 +10,7 @@ use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{CallerRequestId, Error, GroupId, Level, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
+use super::shedder::Shedder;
 use crate::auth::{Authenticator, UserChange};
 use crate::metrics::node_counters::NodeCounters;
 use crate::reply_budget::ReplyBudget;
@@ -75,6 +77,11 @@ pub trait Execute: Send + Sync + 'static {
         None
     }
 
+    /// The limits by rate and CPU that all front ends of the node share; `None` if they are off.
+    fn shedder(&self) -> Option<std::sync::Arc<Shedder>> {
+        None
+    }
+
     /// The users that this node knows.
     fn auth(&self) -> &Authenticator {
         Authenticator::without_users()
@@ -103,6 +110,19 @@ pub trait Execute: Send + Sync + 'static {
         change: UserChange,
         deadline: Instant,
     ) -> impl Future<Output = Result<usize, Error>> + Send {
+        let _ = (change, deadline);
+        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
+    }
+
+    /// Changes the cluster's eviction policy or limits. Returns the table once every shard has applied the change.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for a size that the nodes cannot hold; `LevelTooLow` below level 2; the deadline passed.
+    fn change_eviction(
+        &self,
+        change: EvictionChange,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<std::sync::Arc<RoutingTable>, Error>> + Send {
         let _ = (change, deadline);
         std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
     }

@@ -16,6 +16,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
@@ -30,13 +31,16 @@ use raftcache_core::types::{
 use super::admin_api::Admin;
 use super::admission::Admission;
 use super::api::{Execute, NodeStatus, Operation, Request, Response, Verified};
+use super::breakers::Breakers;
 use super::check::{check, choose_read_mode, stamp};
 use super::cluster_control::ClusterControl;
 use super::forward::{Forwarder, Links};
 use super::forwarded::serve_frame;
+use super::hot_keys::{HotKeys, HotSet, HotView};
 use super::import::{Import, Imported};
 use super::local_group::LocalGroup;
 use super::measure::Measures;
+use super::mitigator::Mitigator;
 use super::registry::Registry;
 use super::request_ids::RequestIds;
 use super::router::Router;
@@ -44,6 +48,7 @@ use super::script_store::ScriptStore;
 use super::service_options::Options;
 use super::shard_recovery::{RecoverShard, ShardRecovery};
 use super::shards::{Caller, NOT_CONNECTED_MS, Shards, Unit};
+use super::shedder::Shedder;
 use super::status::{self, StatusSource};
 use super::usage::{ImportCheck, ShardUsage};
 use crate::auth::{Authenticator, KnownUsers, UserChange};
@@ -90,8 +95,10 @@ impl<G> Clone for Service<G> {
 
 pub(super) struct Inner<G> {
     admission: Admission,
+    shedder: Option<Arc<Shedder>>,
     pub(super) shards: Shards<G>,
     pub(super) control: Arc<dyn ClusterControl>,
+    hot_keys: Arc<HotKeys>,
     scripts: ScriptStore,
     users: Arc<KnownUsers>,
     /// Held during a backup, whose snapshot file takes disk space.
@@ -105,6 +112,7 @@ impl<G: LocalGroup> Service<G> {
             parts;
         let control = Arc::clone(&parts.control);
         let scripts = ScriptStore::new(&options.limits, table.clone(), control, &metrics);
+        let hot_keys = HotKeys::new(node, &transport, parts.session_seed, &metrics);
         let wire = Arc::clone(&transport);
         let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
         let learner = Arc::clone(&router);
@@ -114,6 +122,7 @@ impl<G: LocalGroup> Service<G> {
             table,
             forwarded: metrics.forwarded.clone(),
             learn_epoch: Box::new(move |epoch| learner.learn_epoch(epoch)),
+            breakers: Arc::clone(&router.breakers),
             batches: AtomicU64::new(1),
             limits: options.forward,
             raft: options.raft.clone(),
@@ -127,12 +136,14 @@ impl<G: LocalGroup> Service<G> {
                 options.raft.queue_delay_interval,
                 &metrics,
             ),
+            shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
             shards: Shards {
                 node,
                 router,
                 forwarder,
                 ids: RequestIds::new(parts.session_seed),
                 measures: Measures::new(&metrics),
+                mitigator: Mitigator::new(&metrics),
                 tracer,
                 options,
                 status: parts.status,
@@ -140,6 +151,7 @@ impl<G: LocalGroup> Service<G> {
             },
             users: parts.control.users(),
             control: parts.control,
+            hot_keys,
             scripts,
             backing_up: Arc::default(),
         };
@@ -149,6 +161,10 @@ impl<G: LocalGroup> Service<G> {
     /// The groups of this node.
     pub fn registry(&self) -> &Registry<G> {
         self.inner.shards.router.registry()
+    }
+
+    pub fn hot_keys(&self) -> &Arc<HotKeys> {
+        &self.inner.hot_keys
     }
 
     /// Runs an internal command at a shard's leader. Does not follow slots to another shard.
@@ -252,6 +268,10 @@ impl<G: LocalGroup> Execute for Service<G> {
         Some(Arc::clone(&self.inner.shards.tracer))
     }
 
+    fn shedder(&self) -> Option<Arc<Shedder>> {
+        self.inner.shedder.clone()
+    }
+
     fn auth(&self) -> &Authenticator {
         self.inner.users.auth()
     }
@@ -268,6 +288,15 @@ impl<G: LocalGroup> Execute for Service<G> {
         let _permit = self.inner.admission.admit(1, 0)?;
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.control.change_users(change, deadline).await
+    }
+
+    async fn change_eviction(
+        &self,
+        change: EvictionChange,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        self.order(Order::SetEviction(change), deadline).await
     }
 
     fn cached_script(&self, sha: &ScriptSha) -> Option<ScriptSource> {
@@ -357,8 +386,8 @@ impl<G: LocalGroup> Admin for Service<G> {
         self.inner.usage().await
     }
 
-    async fn check_import(&self, slot_bytes: &[u64]) -> ImportCheck {
-        self.inner.check_import(slot_bytes).await
+    async fn check_import(&self, slot_bytes: &[u64], slot_keys: &[u64]) -> ImportCheck {
+        self.inner.check_import(slot_bytes, slot_keys).await
     }
 
     async fn exist(&self, keys: &[bytes::Bytes], deadline: Instant) -> Result<Vec<bool>, Error> {
@@ -373,6 +402,22 @@ impl<G: LocalGroup> Admin for Service<G> {
     ) -> Result<Arc<RoutingTable>, Error> {
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.remove_shard(shard, deadline).await
+    }
+
+    fn hot_view(&self) -> Arc<HotView> {
+        self.inner.hot_keys.view()
+    }
+
+    fn breakers(&self) -> Breakers {
+        let Shards { node, router, status, mitigator, .. } = &self.inner.shards;
+        let (table, at) = (router.table(), now());
+        let peers = table.nodes.keys().filter(|peer| *peer != node);
+        let peers = peers.map(|peer| router.breakers.show(*peer, router.is_connected(*peer), at));
+        Breakers {
+            cluster: router.cluster_breaker(status.as_ref()),
+            peers: peers.collect(),
+            keys: mitigator.key_breakers(),
+        }
     }
 
     async fn examine(&self) -> Vec<Finding> {
@@ -454,15 +499,15 @@ impl<G: LocalGroup> Inner<G> {
 
     fn execute(&self, request: Request) -> impl Future<Output = Result<Response, Error>> {
         let Options { limits, cache, .. } = &self.shards.options;
-        self.execute_with(request, limits, cache)
+        self.execute_with(request, (limits, cache), self.hot_keys.hot_set())
     }
 
-    /// Executes a request under these limits and defaults.
+    /// Executes a request under these limits and defaults, and mitigates these hot keys.
     pub(super) async fn execute_with(
         &self,
         mut request: Request,
-        limits: &Limits,
-        cache: &CacheSettings,
+        (limits, cache): (&Limits, &CacheSettings),
+        hot: Option<Arc<HotSet>>,
     ) -> Result<Response, Error> {
         let (weight, bytes) = (request.operation.weight(), request.operation.payload_bytes());
         let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
@@ -487,7 +532,8 @@ impl<G: LocalGroup> Inner<G> {
         }
         let Request { operation, request_id, deadline, trace, budget, .. } = request;
         let caller = Caller { request_id, part: 0, deadline, trace, budget };
-        match operation {
+        let sampled = self.hot_keys.sampler.sample(&operation);
+        let result = match operation {
             Operation::Shard(ShardOp::Write(Write {
                 command: Command::Script(script), ..
             })) if script.is_keyless => {
@@ -501,10 +547,17 @@ impl<G: LocalGroup> Inner<G> {
                     let first = Box::pin(shards.first_reply(&write.command, &caller)).await?;
                     return first.map(Response::Shard).ok_or(error);
                 }
-                shards.run(&Unit::new(operation, caller)?).await.map(Response::Shard)
+                let unit = Unit::new(operation, caller)?;
+                if let Some(hot) = &hot
+                    && let Some((read, query)) = shards.mitigate(hot, &unit)?
+                {
+                    Box::pin(shards.read_in_round(read, query)).await.map(Response::Shard)
+                } else {
+                    shards.run(&unit).await.map(Response::Shard)
+                }
             }
             // Boxed: every request would carry their size.
-            Operation::Multi(multi) => Box::pin(shards.multi(multi, caller)).await,
+            Operation::Multi(multi) => Box::pin(shards.multi(multi, caller, hot.as_deref())).await,
             Operation::Scan(scan) => Box::pin(shards.scan(scan, caller)).await,
             Operation::Size { scope, consistency } => {
                 Box::pin(shards.size(scope, consistency, caller)).await
@@ -513,6 +566,10 @@ impl<G: LocalGroup> Inner<G> {
             Operation::Flush { database, slots } => {
                 Box::pin(shards.flush(database, slots, caller)).await
             }
+        };
+        if let (Some(sampled), Ok(response)) = (sampled, &result) {
+            sampled.answered(response);
         }
+        result
     }
 }

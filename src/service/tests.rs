@@ -1,5 +1,6 @@
 //! The service over a fake shard and a fake network, under virtual time.
 
+pub(crate) mod breakers;
 pub(crate) mod fake;
 pub(crate) mod fake_net;
 pub(crate) mod forwarded_reads;
@@ -7,6 +8,7 @@ pub(crate) mod imports;
 pub(crate) mod locks;
 pub(crate) mod lost_quorum;
 pub(crate) mod machine_fake;
+pub(crate) mod mitigation;
 pub(crate) mod multi_key;
 pub(crate) mod random_faults;
 pub(crate) mod reply_budgets;

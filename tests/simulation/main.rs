@@ -9,6 +9,7 @@
 
 mod book;
 mod bounded;
+mod busy_leaders;
 mod capacity;
 mod choose;
 mod client;
@@ -23,6 +24,7 @@ mod interleavings;
 mod lifetimes;
 mod lists;
 mod locks;
+mod mitigation;
 mod model;
 mod mutants;
 mod nemesis;

@@ -75,6 +75,7 @@ fn reasons() -> Vec<(Reason, Code)> {
         (Reason::Internal { detail: detail() }, Code::Internal),
         (Reason::WrongKind, Code::FailedPrecondition),
         (Reason::OutdatedToken, Code::FailedPrecondition),
+        (Reason::OutOfMemory, Code::ResourceExhausted),
         (Reason::NoWallTime, Code::Unavailable),
         (Reason::NoReplica { node: NodeId(2), lost: true }, Code::Unavailable),
     ]
@@ -226,6 +227,7 @@ async fn a_deadline_that_passed_on_the_way_is_rejected_without_asking_the_servic
         trace: None,
         command: None,
         client: None,
+        continues: false,
         activity: None,
         authorization: Default::default(),
     };
