@@ -32,7 +32,10 @@ pub struct KeyTrace {
 
 impl KeyTrace {
     /// Takes one key from each line that is not empty.
-    pub fn from_lines<'a>(lines: impl Iterator<Item = &'a [u8]>, key_bytes_max: usize) -> anyhow::Result<Self> {
+    pub fn from_lines<'a>(
+        lines: impl Iterator<Item = &'a [u8]>,
+        key_bytes_max: usize,
+    ) -> anyhow::Result<Self> {
         let (mut trace, mut indexes) = (Self::default(), HashMap::new());
         let bytes_max = key_bytes_max.saturating_sub(KEY_PREFIX.len());
         for (number, key) in (1_u64..).zip(lines).filter(|(_, key)| !key.is_empty()) {
