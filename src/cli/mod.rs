@@ -28,6 +28,7 @@ pub mod node;
 mod ports;
 pub mod progress;
 pub mod rebalance;
+mod redis_import;
 pub mod render;
 pub mod scan;
 mod security_args;
@@ -98,6 +99,8 @@ enum Command {
     /// Create, verify or restore a backup.
     #[command(subcommand)]
     Backup(backup::Command),
+    /// Copy the keys of a running Redis, Valkey or Dragonfly. Exit code 1 if a key is not copied, or is evicted.
+    Import(Box<redis_import::Args>),
     /// Recover the controller, the Raft group that holds the cluster state.
     #[command(subcommand)]
     Controller(controller::Command),
@@ -174,6 +177,7 @@ impl Command {
             Command::Doctor(args) => doctor::run(args),
             Command::LogLevel(args) => log_level::run(args),
             Command::Backup(command) => backup::run(command),
+            Command::Import(args) => redis_import::run(*args),
             Command::Controller(command) => controller::run(command),
             Command::Eviction(command) => eviction_command::run(command),
             Command::Upgrade(command) => upgrade::run(command),

@@ -19,6 +19,8 @@ use crate::workload::{DIGITS_MAX, decimal};
 
 /// Room for what one read may bring, bytes.
 const READ_BYTES: usize = 16 * 1024;
+/// Most bytes of replies that wait to be decoded.
+const UNDECODED_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Debug)]
 pub struct Connection {
@@ -96,6 +98,10 @@ impl Connection {
         std::task::ready!(Pin::new(&mut self.socket).poll_read(cx, &mut room))?;
         if room.filled().is_empty() {
             return Poll::Ready(Err(anyhow::anyhow!("the connection was closed")));
+        }
+        if self.read.len() > UNDECODED_BYTES_MAX {
+            let problem = anyhow::anyhow!("a reply exceeds {UNDECODED_BYTES_MAX} bytes");
+            return Poll::Ready(Err(problem));
         }
         self.read.extend_from_slice(room.filled());
         Poll::Ready(Ok(()))

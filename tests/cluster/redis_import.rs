@@ -1,0 +1,211 @@
+//! `raftcache import` from real Redis servers. `IMPORT_FROM=valkey-server` chooses another program.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::ports::free_ports;
+use raftcache_test_support::process::until;
+use redis::{Connection, FromRedisValue, Value};
+
+struct SourceProcess {
+    child: Child,
+    ports: Vec<u16>,
+    url: String,
+    _dir: tempfile::TempDir,
+}
+
+impl Drop for SourceProcess {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+impl SourceProcess {
+    async fn start(cluster_enabled: &str) -> Option<Self> {
+        let program = std::env::var("IMPORT_FROM").unwrap_or("redis-server".to_owned());
+        let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2, 1));
+        let child = Command::new(&program)
+            .args(["--port", &ports[0].to_string(), "--cluster-port", &ports[1].to_string()])
+            .args(["--bind", "127.0.0.1", "--save", "", "--requirepass", "p@ss"])
+            .args(["--databases", "17", "--cluster-enabled", cluster_enabled])
+            .current_dir(dir.path())
+            .stdout(Stdio::null())
+            .spawn();
+        let child = child.inspect_err(|error| eprintln!("*** SKIPPED: {program}: {error}")).ok()?;
+        let url = format!("redis://:p%40ss@127.0.0.1:{}", ports[0]);
+        let source = SourceProcess { child, ports, url, _dir: dir };
+        until("the source listens", FORMS, async || connect(&source.url).ok()).await;
+        Some(source)
+    }
+}
+
+fn connect(url: &str) -> redis::RedisResult<Connection> {
+    redis::Client::open(url)?.get_connection()
+}
+
+fn ask<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
+    let words: Vec<&str> = line.split(' ').collect();
+    redis::cmd(words[0]).arg(&words[1..]).query(connection).expect(line)
+}
+
+fn lua(connection: &mut Connection, script: &str) {
+    redis::cmd("EVAL")
+        .arg(format!("local r = redis.call {script}"))
+        .arg(0)
+        .exec(connection)
+        .unwrap();
+}
+
+async fn target(flags: &'static [&'static str]) -> (ProcessCluster, Connection) {
+    let cluster = ProcessCluster::start(Shape { shards: 3, flags, ..Shape::new("memory") }).await;
+    let connection = connect(&format!("redis://{}", cluster.members[0].resp)).unwrap();
+    (cluster, connection)
+}
+
+/// The exit code, and both outputs.
+fn import(cluster: &ProcessCluster, url: &str, flags: &[&str]) -> (i32, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    command.args(["import", "--timeout-ms=30s", "--addr", &cluster.members[0].grpc, "--from", url]);
+    let output = command.args(flags).output().unwrap();
+    (
+        output.status.code().unwrap(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+/// Each key with its value, and with the hours that it has left.
+fn contents(server: &mut Connection) -> BTreeMap<String, (String, i64)> {
+    let keys: Vec<String> = ask(server, "KEYS *");
+    let of_key = |key: String| {
+        let kind: String = ask(server, &format!("TYPE {key}"));
+        let mut read = |line: &str| ask::<Value>(server, &line.replace('@', &key));
+        let value = match kind.as_str() {
+            "string" => format!("{:?}", read("GET @")),
+            "list" => format!("{:?}", read("LRANGE @ 0 -1")),
+            "stream" => format!("{:?}", read("XRANGE @ - +")),
+            "hash" => format!(
+                "{:?}",
+                BTreeMap::<String, String>::from_redis_value(read("HGETALL @")).unwrap()
+            ),
+            "set" => {
+                format!("{:?}", BTreeSet::<String>::from_redis_value(read("SMEMBERS @")).unwrap())
+            }
+            _ => format!(
+                "{:?}",
+                Vec::<(String, f64)>::from_redis_value(read("ZRANGE @ 0 -1 WITHSCORES")).unwrap()
+            ),
+        };
+        let hours = ask::<i64>(server, &format!("TTL {key}")).div_euclid(3_600);
+        (key, (format!("{kind} {value}"), hours))
+    };
+    keys.into_iter().map(of_key).collect()
+}
+
+const ALL_TYPES: &str = r"
+    for _, size in ipairs{1, 512, 1300} do
+        for n = 1, size do
+            r('HSET', 'hash' .. size, n, 'v' .. n)
+            r('RPUSH', 'list}' .. size, string.rep('x', n % 400))
+            r('SADD', '{set}' .. size, n)
+            r('ZADD', 'zset' .. size, n / 3, n)
+            r('XADD', 'stream' .. size, n, 'n', n)
+        end
+        r('EXPIRE', 'hash' .. size, 9000)
+    end
+    r('ZADD', 'zset1', '-inf', 'low')
+    r('XADD', 'emptied', 'MAXLEN', 0, '7-7', 'a', 'b')
+    r('SET', 'empty', '')
+    r('SET', 'largest', string.rep('\255\0', 512 * 1024), 'EX', 9000)
+    r('SELECT', 3)
+    r('SET', 'other', 'database')";
+
+#[tokio::test]
+async fn every_type_arrives_with_its_ttl_and_existing_keys_stay() {
+    let _turn = crate::half_a_turn().await;
+    let Some(source) = SourceProcess::start("no").await else { return };
+    let (cluster, mut ours) = target(&["--set", "cache.default_ttl=100h"]).await;
+    let mut theirs = connect(&source.url).unwrap();
+    lua(&mut theirs, ALL_TYPES);
+    ask::<()>(&mut ours, "SET zset1300 mine");
+    let (code, said) = import(&cluster, &source.url, &[]);
+    assert!(code == 0 && said.contains("copied 18 keys\n1 keys existed"), "{said}");
+    assert_eq!(ask::<String>(&mut ours, "GET zset1300"), "mine");
+    let (code, said) = import(&cluster, &source.url, &["--replace", "--match", "z*"]);
+    assert!(code == 0 && said.contains("copied 3 keys"), "{said}");
+    assert!(contents(&mut ours) == contents(&mut theirs));
+    assert_eq!(ask::<String>(&mut ours, "XADD emptied 7-* a b"), "7-8");
+    ask::<()>(&mut ours, "SELECT 3");
+    assert_eq!(ask::<String>(&mut ours, "GET other"), "database");
+
+    for password in ["wrong", ""] {
+        let (code, said) = import(&cluster, &source.url.replace("p%40ss", password), &[]);
+        assert!(code == 2 && !said.contains("wrong"), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_cannot_be_taken_is_named_and_leaves_no_part() {
+    let _turn = crate::half_a_turn().await;
+    let Some(source) = SourceProcess::start("no").await else { return };
+    let (cluster, mut ours) = target(&[]).await;
+    let mut theirs = connect(&source.url).unwrap();
+    let fill = r"
+        local long = string.rep('x', 1024 * 1024 + 1)
+        for n = 1, 3000 do r('RPUSH', 'tail', n) r('RPUSH', 'turning', n) end
+        r('RPUSH', 'tail', long) r('SET', 'long\n', long) r('PFADD', 'hll', 'a') r('SET', '', 'v')
+        r('XGROUP', 'CREATE', 'grouped', 'g', '$', 'MKSTREAM') r('SET', 'fine', 'v')
+        r('SELECT', 16) r('SET', 'far', 'v')";
+    lua(&mut theirs, fill);
+    let is_done = AtomicBool::new(false);
+    let (code, said) = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                ask::<()>(&mut theirs, "RPOPLPUSH turning turning");
+            }
+        });
+        let result = import(&cluster, &source.url, &[]);
+        is_done.store(true, Ordering::Relaxed);
+        result
+    });
+    assert_eq!(code, 1, "{said}");
+    for key in ["tail", r"long\n", "hll", "", "grouped", "far"] {
+        assert!(said.contains(&format!("key \"{key}\": ")), "{key}: {said}");
+    }
+    // The writer may have paused for a whole read.
+    let turning: BTreeSet<u32> = ask(&mut ours, "LRANGE turning 0 -1");
+    assert_eq!(turning.len(), if said.contains("\"turning\": it changed") { 0 } else { 3_000 });
+    ask::<()>(&mut ours, "DEL turning");
+    assert_eq!(Vec::from_iter(contents(&mut ours).into_keys()), ["fine", "grouped"]);
+}
+
+#[tokio::test]
+async fn all_masters_of_a_cluster_are_copied_and_eviction_fails_the_import() {
+    let _turn = crate::half_a_turn().await;
+    let Some(first) = SourceProcess::start("yes").await else { return };
+    let second = SourceProcess::start("yes").await.unwrap();
+    let mut masters = [&first, &second].map(|source| connect(&source.url).unwrap());
+    ask::<()>(&mut masters[0], "CLUSTER ADDSLOTSRANGE 0 8191");
+    ask::<()>(&mut masters[1], "CLUSTER ADDSLOTSRANGE 8192 16383");
+    let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", second.ports[0], second.ports[1]);
+    ask::<()>(&mut masters[0], &meet);
+    let (cluster, mut ours) = target(&["--set", "cluster.shard_size_max=4MiB"]).await;
+    for (master, key) in masters.iter_mut().zip(["bar", "foo"]) {
+        until("the source has formed", FORMS, async || {
+            ask::<String>(master, "CLUSTER INFO").contains("cluster_state:ok").then_some(())
+        })
+        .await;
+        ask::<()>(master, &format!("RPUSH {key} a b"));
+    }
+    let (code, said) = import(&cluster, &first.url, &[]);
+    assert_eq!(code, 0, "{said}");
+    assert_eq!(contents(&mut ours), masters.iter_mut().flat_map(contents).collect());
+
+    for number in 0..60 {
+        ask::<()>(&mut masters[0], &format!("SETRANGE {{bar}}{number} 250000 x"));
+    }
+    let (code, said) = import(&cluster, &first.url, &[]);
+    assert!(code == 1 && said.contains("EVICTED"), "{said}");
+}
