@@ -283,6 +283,7 @@ CHECKS = {
     "dogpile.cache: distributed lock": dogpile_lock,
     "limits: fixed window": partial(limits_window, limits.strategies.FixedWindowRateLimiter),
     "limits: sliding window counter": partial(limits_window, limits.strategies.SlidingWindowCounterRateLimiter),
+    "limits: moving window": partial(limits_window, limits.strategies.MovingWindowRateLimiter),
     "slowapi: route limit": slowapi_route,
     "throttled-py: fixed window": partial(throttled_strings, "fixed_window"),
     "throttled-py: sliding window": partial(throttled_strings, "sliding_window"),

@@ -15,10 +15,13 @@ import uuid
 from dataclasses import dataclass
 from pathlib import Path
 
+import checks
 import probes
-from checks import CHECKS, Skip, node_redis
+import queues
+from checks import Skip, node_redis
 from cluster import PATIENCE_S, Cluster, Node, free_ports
 
+CHECKS = checks.CHECKS | queues.CHECKS
 SHARDS = (1, 6)
 # The row that is also tried while a node is removed.
 REMOVAL_ROW = "node-redis: createCluster"
@@ -165,6 +168,7 @@ def run_clusters(report, binary, selected):
         for thread in threads:
             thread.join()
     finally:
+        queues.stop_workers()
         for cluster in clusters:
             cluster.stop()
         if report.failures:
@@ -173,18 +177,31 @@ def run_clusters(report, binary, selected):
             shutil.rmtree(root)
 
 
+def run_many_jobs(report, binary, selected, count):
+    with tempfile.TemporaryDirectory(prefix="raftcache-jobs-") as root:
+        cluster = Cluster(binary, 1, free_ports(), Path(root, "cluster"))
+        cluster.settings["cluster.eviction"] = "noeviction"
+        target = Target("shards=1", cluster.entry.address["resp"], None, 1)
+        try:
+            cluster.start()
+            for name in filter(selected, queues.APPS):
+                report.run(target.label, name, lambda name=name: queues.many_jobs(name, target, cluster, count))
+        finally:
+            cluster.stop()
+
+
 def check_page():
-    """The page has a row for each check and probe, with its version and missing command, and no other row."""
+    """The page has a row for each check and probe, with its version and verdict, and no other row."""
     found = {}
     for line in PAGE.read_text().splitlines():
         cells = [cell.strip().replace("`", "") for cell in line.strip("|").split("|")]
-        if len(cells) == 6 and cells[1][0].isdigit():
-            found[f"{cells[0]}: {cells[2]}"] = (None if cells[0] in DEBIAN_PACKAGES else cells[1], cells[5])
+        if len(cells) == 5 and cells[1][0].isdigit():
+            found[f"{cells[0]}: {cells[2]}"] = (None if cells[0] in DEBIAN_PACKAGES else cells[1], cells[4] == "needs one shard")
     expected = {}
     for name in [*CHECKS, *probes.PROBES]:
-        package, missing = name.split(":")[0], probes.PROBES.get(name, (None, None))[1]
+        package = name.split(":")[0]
         version = None if package in DEBIAN_PACKAGES else importlib.metadata.version(package)
-        expected[name] = (version, "-" if missing in (None, "CROSSSLOT") else missing)
+        expected[name] = (version, package == "rq" or probes.needs_one_shard(name))
     assert found == expected, f"these rows differ: {sorted(found.items() ^ expected.items(), key=str)}"
 
 
@@ -195,7 +212,10 @@ def main():
     server.add_argument("--redis", metavar="HOST:PORT", help="check the test itself on an idle, disposable Redis; no kills")
     parser.add_argument("--redis-cluster", metavar="HOST:PORT", help="with --redis: a Redis Cluster node, for createCluster")
     parser.add_argument("--only", metavar="REGEX", type=re.compile, default="", help="run the rows that match, such as '^limits'")
+    parser.add_argument("--jobs", metavar="COUNT", type=int, help="instead, run so many jobs on each queue library under kills")
     args = parser.parse_args()
+    if args.jobs is not None and not (args.jobs > 0 and args.binary and any(map(args.only.search, queues.APPS))):
+        parser.error(f"--jobs: needs a count above 0, --binary, and one of {', '.join(queues.APPS)}")
     if args.binary and not shutil.which(args.binary):
         parser.error(f"--binary: {args.binary} is not a program")
     if not any(map(args.only.search, [*CHECKS, *probes.PROBES])):
@@ -204,7 +224,9 @@ def main():
 
     report, started = Report(), time.monotonic()
     report.run("docs", PAGE.name, check_page)
-    if args.binary:
+    if args.jobs:
+        run_many_jobs(report, shutil.which(args.binary), args.only.search, args.jobs)
+    elif args.binary:
         run_clusters(report, shutil.which(args.binary), args.only.search)
     else:
         target = Target("Redis", args.redis, args.redis_cluster)

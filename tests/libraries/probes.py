@@ -6,32 +6,22 @@ import logging
 from functools import partial
 
 import aiocache.lock
-import bullmq
 import cachelib
 import cashews
 import checks
-import dramatiq
 import flask
 import flask_caching
 import flask_limiter
 import flask_session
-import huey
-import kombu
-import limits
 import redis
 import redis_lock
 import requests
 import requests_cache
-import rq
 import sherlock
 import throttled.exceptions
 import urllib3
 from checks import LIMIT, equal
 from django.core.cache.backends.redis import RedisCache
-from dramatiq.brokers.redis import RedisBroker
-
-# Groups of `COMMAND DOCS` that raftcache lacks.
-MISSING_GROUPS = {"hash", "list", "set", "sorted-set", "stream", "pubsub"}
 
 
 def client(target):
@@ -142,9 +132,9 @@ def cached_requests(target, key):
     equal([session.get("http://origin.invalid/").from_cache for _ in range(2)], [False, True])
 
 
-def moving_window(target, key):
-    limiter = limits.strategies.MovingWindowRateLimiter(limits.storage.storage_from_string(target.url()))
-    equal([limiter.hit(limits.RateLimitItemPerHour(1), key) for _ in range(2)], [True, False])
+def python_redis_lock_untagged(target, key):
+    for number in range(20):
+        python_redis_lock(target, f"{key}:{number}")
 
 
 def throttled_bucket(algorithm, target, key):
@@ -156,85 +146,28 @@ def throttled_untagged(target, key):
     equal([limiter.limit(f"{key}:{number}").limited for number in range(20)], [False] * 20)
 
 
-def rq_enqueue(target, key):
-    queue = rq.Queue(key, connection=client(target))
-    queue.enqueue("builtins.len", "job")
-    equal(queue.count, 1)
-
-
-def kombu_queue(target, key):
-    with kombu.Connection(f"redis://{target.address}") as connection, connection.SimpleQueue(key) as queue:
-        queue.put("job")
-        equal(queue.qsize(), 1)
-
-
-def dramatiq_enqueue(target, key):
-    broker = RedisBroker(client=client(target), namespace=f"{{{key}}}")
-    broker.enqueue(dramatiq.Message(queue_name="jobs", actor_name="job", args=(), kwargs={}, options={}))
-    equal(broker.do_qsize("jobs"), 1)
-
-
-def huey_enqueue(target, key):
-    queue = huey.RedisHuey(key, url=target.url())
-    queue.task(name="job")(lambda: None)()
-    equal(queue.pending_count(), 1)
-
-
-async def bullmq_add(target, key):
-    queue = bullmq.Queue(f"{{{key}}}", {"connection": target.url()})
-    try:
-        equal((await queue.add("job", {})).id, "1")
-    finally:
-        await queue.close()
-
-
 def blocking(probe):
     return lambda target, key: asyncio.run(probe(target, key))
 
 
-# By "package: use", as in docs/reference/libraries.md: the probe, and the first command that raftcache refuses.
-# CROSSSLOT stands for a probe that needs a cluster of one shard.
+# By "package: use", as in docs/reference/libraries.md.
 PROBES = {
-    "Django: RedisCache": (django_cache, None),
-    "Django: set_many without a hash tag": (django_set_many, "CROSSSLOT"),
-    "cachelib: RedisCache": (cachelib_cache, None),
-    "Flask-Caching: cached view": (flask_cached_view, None),
-    "Flask-Session: sessions": (flask_sessions, None),
-    "Flask-Limiter: fixed window": (flask_limit, None),
-    "aiocache: cache and locks": (blocking(aiocache_lock), None),
-    "cashews: counter and lock": (blocking(cashews_lock), None),
-    "sherlock: RedisLock": (sherlock_lock, None),
-    "throttled-py: sliding window without a hash tag": (throttled_untagged, "CROSSSLOT"),
-    "throttled-py: token bucket": (partial(throttled_bucket, "token_bucket"), "HMGET"),
-    "throttled-py: leaking bucket": (partial(throttled_bucket, "leaking_bucket"), "HMGET"),
-    "limits: moving window": (moving_window, "LINDEX"),
-    "python-redis-lock: Lock": (python_redis_lock, "LPUSH"),
-    "requests-cache: CachedSession": (cached_requests, "HGET"),
-    "rq: enqueue": (rq_enqueue, "SADD"),
-    "kombu: SimpleQueue": (kombu_queue, "LLEN"),
-    "dramatiq: enqueue": (dramatiq_enqueue, "ZADD"),
-    "huey: enqueue": (huey_enqueue, "LPUSH"),
-    "bullmq: add": (blocking(bullmq_add), "HGET"),
+    "Django: RedisCache": django_cache,
+    "Django: set_many without a hash tag": django_set_many,
+    "cachelib: RedisCache": cachelib_cache,
+    "Flask-Caching: cached view": flask_cached_view,
+    "Flask-Session: sessions": flask_sessions,
+    "Flask-Limiter: fixed window": flask_limit,
+    "aiocache: cache and locks": blocking(aiocache_lock),
+    "cashews: counter and lock": blocking(cashews_lock),
+    "sherlock: RedisLock": sherlock_lock,
+    "throttled-py: sliding window without a hash tag": throttled_untagged,
+    "throttled-py: token bucket": partial(throttled_bucket, "token_bucket"),
+    "throttled-py: leaking bucket": partial(throttled_bucket, "leaking_bucket"),
+    "python-redis-lock: Lock": lambda target, key: python_redis_lock(target, f"{{{key}}}"),
+    "python-redis-lock: Lock without a hash tag": python_redis_lock_untagged,
+    "requests-cache: CachedSession": cached_requests,
 }
-
-
-def first_missing_command(target, call):
-    """Runs `call` on a Redis that nothing else uses, and finds the command with MONITOR, also inside scripts."""
-    with client(target).monitor() as monitor:
-        call()
-        client(target).echo("end of probe")
-        names = []
-        while (command := monitor.next_command()["command"]) != "ECHO end of probe":
-            names.append(command.split()[0].lower())
-    docs = raw_command(target, "COMMAND", "DOCS", *set(names))
-    groups = {name: doc[doc.index("group") + 1] for name, doc in zip(docs[::2], docs[1::2], strict=True)}
-    return next((name.upper() for name in names if groups[name] in MISSING_GROUPS), None)
-
-
-def raw_command(target, *args):
-    with redis.Redis.from_url(target.url(), protocol=2, decode_responses=True) as connection:
-        connection.response_callbacks.clear()
-        return connection.execute_command(*args)
 
 
 def refusal(call):
@@ -247,18 +180,14 @@ def refusal(call):
     raise AssertionError("the library works now: update PROBES and docs/reference/libraries.md")
 
 
+def needs_one_shard(name):
+    return name.endswith("without a hash tag")
+
+
 def run(name, target, key):
-    probe, missing = PROBES[name]
-    call = partial(probe, target, key)
-    if target.shards is None:
-        equal(first_missing_command(target, call), None if missing == "CROSSSLOT" else missing)
-    elif missing is None or (missing == "CROSSSLOT" and target.shards == 1):
-        call()
-    elif missing == "CROSSSLOT":
+    call = partial(PROBES[name], target, key)
+    if needs_one_shard(name) and (target.shards or 1) > 1:
         error = refusal(call)
-        assert isinstance(error, redis.exceptions.ClusterCrossSlotError) or missing in str(error), repr(error)
+        assert isinstance(error, redis.exceptions.ClusterCrossSlotError) or "CROSSSLOT" in str(error), repr(error)
     else:
-        text = str(refusal(call)).lower()
-        # Redis's error for an unknown command in a script does not name it. A run with --redis checks the name.
-        assert f"'{missing.lower()}'" in text or "unknown redis command called from script" in text, text
-        equal(raw_command(target, "COMMAND", "INFO", missing), [None])
+        call()

@@ -1,0 +1,124 @@
+"""One job for each queue library, with its producer and its worker. The job appends its token to a file.
+
+Usage, for a worker: job_apps.py LIBRARY URL NAME
+"""
+
+import asyncio
+import sys
+import threading
+
+from cluster import PATIENCE_S
+
+
+def job(ledger, token):
+    with open(ledger, "a") as file:
+        file.write(f"{token}\n")
+    return token.upper()
+
+
+# A worker imports only its own library. `enqueue` returns a function that waits for the job's result.
+class Celery:
+    def __init__(self, url, name):
+        import celery
+
+        url, prefix = url.split("?")[0], {"global_keyprefix": name}
+        self.app = celery.Celery(name, broker=url, backend=url, set_as_current=False)
+        self.app.conf.update(broker_transport_options=prefix, result_backend_transport_options=prefix, task_acks_late=True)
+        self.task = self.app.task(job, name="job", shared=False)
+
+    def enqueue(self, *args):
+        result = self.task.delay(*args)
+        return lambda: result.get(PATIENCE_S)
+
+    def work(self):
+        self.app.worker_main(["worker", "--concurrency=2"])
+
+
+class Rq:
+    def __init__(self, url, name):
+        import redis
+        import rq
+
+        self.queue = rq.Queue(name, connection=redis.Redis.from_url(url))
+
+    def enqueue(self, *args):
+        queued = self.queue.enqueue("job_apps.job", *args)
+        return lambda: queued.latest_result(timeout=PATIENCE_S - 1).return_value
+
+    def work(self):
+        import rq
+
+        rq.Worker([self.queue], connection=self.queue.connection).work(logging_level="WARNING")
+
+
+class Huey:
+    def __init__(self, url, name):
+        import huey
+
+        self.huey = huey.RedisHuey(name, url=url)
+        self.task = self.huey.task()(job)
+
+    def enqueue(self, *args):
+        result = self.task(*args)
+        return lambda: result.get(blocking=True, timeout=PATIENCE_S)
+
+    def work(self):
+        self.huey.create_consumer(workers=2).run()
+
+
+class Dramatiq:
+    def __init__(self, url, name):
+        import dramatiq.brokers.redis
+        import dramatiq.results.backends
+
+        self.broker = dramatiq.brokers.redis.RedisBroker(url=url, namespace=name)
+        self.results = dramatiq.results.backends.RedisBackend(url=url, namespace=name)
+        self.broker.add_middleware(dramatiq.results.Results(backend=self.results))
+        self.actor = dramatiq.actor(job, broker=self.broker, store_results=True)
+
+    def enqueue(self, *args):
+        message = self.actor.send(*args)
+        return lambda: message.get_result(backend=self.results, block=True, timeout=(PATIENCE_S - 1) * 1000)
+
+    def work(self):
+        import dramatiq
+
+        dramatiq.Worker(self.broker, worker_threads=2).start()
+        threading.Event().wait()
+
+
+class BullMq:
+    def __init__(self, url, name):
+        import bullmq
+
+        self.name, self.options = name, {"connection": url}
+        self.run = asyncio.Runner().run
+        self.queue = bullmq.Queue(name, self.options)
+
+    def enqueue(self, *args):
+        added = self.run(self.queue.add("job", args))
+        return lambda: self.run(asyncio.wait_for(self.result(added.id), PATIENCE_S))
+
+    async def result(self, job_id):
+        import bullmq
+
+        while await self.queue.getJobState(job_id) != "completed":
+            await asyncio.sleep(0.05)
+        return (await bullmq.Job.fromId(self.queue, job_id)).returnvalue
+
+    def work(self):
+        import bullmq
+
+        async def process(queued, _):
+            return job(*queued.data)
+
+        self.run(bullmq.Worker(self.name, process, self.options | {"autorun": False}).run())
+
+
+APPS = {"celery": Celery, "rq": Rq, "huey": Huey, "dramatiq": Dramatiq, "bullmq": BullMq}
+
+if __name__ == "__main__":
+    # The job must have the module name that the producer knows.
+    import job_apps
+
+    job_apps.APPS[sys.argv[1]](*sys.argv[2:]).work()

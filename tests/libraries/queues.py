@@ -1,0 +1,119 @@
+"""Job queues with real workers, and python-socketio, while leaders are killed. The checks are those of checks.py in form."""
+
+import itertools
+import logging
+import os
+import queue
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import uuid
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+import redis
+import socketio
+import werkzeug.serving
+from checks import HERE, PAUSE_S, Skip, equal
+from cluster import PATIENCE_S
+from job_apps import APPS
+
+JOBS_A_ROUND = 3
+# Process groups of the running workers.
+WORKERS = set()
+
+
+def stop_workers():
+    for group in WORKERS.copy():
+        os.killpg(group, signal.SIGKILL)
+
+
+@contextmanager
+def working(library, target):
+    """Starts a worker. Yields a function that enqueues a token, and one that counts the runs of each token."""
+    name = f"jobs{uuid.uuid4().hex}"
+    if (target.shards or 1) > 1:
+        name = f"{{{name}}}"
+    with tempfile.TemporaryDirectory() as directory:
+        ledger, log = Path(directory, "ledger"), Path(directory, "log")
+        ledger.touch()
+        command = [sys.executable, HERE / "job_apps.py", library, target.url(), name]
+        with log.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out, process_group=0) as worker:
+            WORKERS.add(worker.pid)
+            try:
+                yield partial(APPS[library](target.url(), name).enqueue, str(ledger)), lambda: Counter(ledger.read_text().split())
+                assert "Traceback" not in log.read_text(), "the worker met an error"
+            except Exception as error:
+                error.add_note(f"the worker's log ends with:\n{log.read_text()[-3000:]}")
+                raise
+            finally:
+                WORKERS.remove(worker.pid)
+                os.killpg(worker.pid, signal.SIGKILL)
+
+
+def jobs(library, target, keys):
+    if library == "rq" and (target.shards or 1) > 1:
+        raise Skip("rq needs one shard")
+    enqueued = Counter()
+    with working(library, target) as (enqueue, runs):
+        for key in keys:
+            tokens = [f"{key}-{number}" for number in range(JOBS_A_ROUND)]
+            results = [enqueue(token) for token in tokens]
+            equal([result() for result in results], [token.upper() for token in tokens])
+            enqueued.update(tokens)
+            time.sleep(PAUSE_S)
+        equal(runs(), enqueued)
+
+
+def many_jobs(library, target, cluster, count):
+    """Kills one leader after the other until `count` jobs have run. The clients' own node stays up."""
+    tokens = [f"job-{number}" for number in range(count)]
+    with working(library, target) as (enqueue, runs), ThreadPoolExecutor(1) as pool:
+
+        def produce():
+            for token in tokens:
+                enqueue(token)
+
+        producer, kills, done = pool.submit(produce), 0, 0
+        for node in itertools.cycle(cluster.nodes[1:]):
+            goal = min(done + max(count // 25, 1), count)
+            cluster.wait(f"{goal} jobs to run", lambda goal=goal: (producer.done() and producer.result()) or len(runs()) >= goal)
+            if goal == count:
+                break
+            cluster.kill_leader(node)
+            kills, done = kills + 1, len(runs())
+            print(f"{library}: killed the leader, node {node.number}; {done} of {count} jobs have run", flush=True)
+        equal(runs(), Counter(tokens))
+    return f": each of {count} jobs ran once, {kills} kills"
+
+
+def socket_io(target, keys):
+    """An event goes from an emitter over pub/sub to a server, and on to that server's client."""
+    channel, received = uuid.uuid4().hex, queue.Queue()
+    server = socketio.Server(async_mode="threading", client_manager=socketio.RedisManager(target.url(), channel))
+    emitter = socketio.RedisManager(target.url(), channel, write_only=True)
+    for name in ("werkzeug", "engineio.client"):
+        logging.getLogger(name).setLevel(logging.ERROR)
+    http = werkzeug.serving.make_server("127.0.0.1", 0, socketio.WSGIApp(server), threaded=True)
+    threading.Thread(target=http.serve_forever, daemon=True).start()
+    client = socketio.Client(handle_sigint=False, request_timeout=PATIENCE_S)
+    client.on("event", received.put)
+    client.connect(f"http://127.0.0.1:{http.port}", transports=["polling"], wait_timeout=PATIENCE_S)
+    with redis.Redis.from_url(target.url()) as connection:
+        while not connection.pubsub_channels(channel):
+            time.sleep(PAUSE_S)
+    for key in keys:
+        emitter.emit("event", key)
+        equal(received.get(timeout=PATIENCE_S), key)
+        time.sleep(PAUSE_S)
+    # The server's listener cannot be stopped, and would report the end of the cluster.
+    server.logger.disabled = True
+
+
+CHECKS = {f"{library}: jobs and results": partial(jobs, library) for library in APPS} | {"python-socketio: RedisManager": socket_io}
