@@ -1,0 +1,248 @@
+//! The large form: a tree of the elements, and for a sorted set a second one by score.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::element::{Blob, Element, clamp};
+use super::leaf::INLINE_BYTES_MAX;
+use super::stream_id::{StreamId, StreamMeta};
+use super::tree::{Tree, TreeCursor};
+use crate::types::CollectionType;
+
+/// Logical size of a large value without elements. A rule of level 2.
+pub const EMPTY_BYTES: u64 = 384;
+/// Above this size, one blob for both trees of a sorted set is smaller than two copies.
+const SCORED_INLINE_BYTES_MAX: usize = 64;
+/// Scan cursors are hashes. Lua and JavaScript keep this many bits of a number.
+const CURSOR_BITS: u32 = 53;
+/// What the memory check charges for an element beside its bytes.
+const VERIFY_ELEMENT_BYTES: usize = 64;
+
+/// A collection in the large form. A clone takes constant time and never sees later writes.
+#[derive(Clone)]
+pub struct Large(pub(super) Arc<Trees>);
+
+#[derive(Clone)]
+pub struct Trees {
+    pub collection_type: CollectionType,
+    pub seed: u64,
+    /// A list in its order, a stream by id, the others by the seeded hash of the key.
+    pub elements: Tree,
+    /// Invariant: a sorted set has this index, with the members of `elements`.
+    pub scores: Option<Tree>,
+    pub meta: StreamMeta,
+    /// The `order` of a list's next new element. Not replicated.
+    pub next_serial: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a page of a collection does not match its hash")]
+pub struct DamagedPage;
+
+impl Large {
+    pub fn empty(collection_type: CollectionType, seed: u64) -> Self {
+        Large(Arc::new(Trees {
+            collection_type,
+            seed,
+            elements: Tree::default(),
+            scores: (collection_type == CollectionType::SortedSet).then(Tree::default),
+            meta: StreamMeta::default(),
+            next_serial: 0,
+        }))
+    }
+
+    pub fn collection_type(&self) -> CollectionType {
+        self.0.collection_type
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.elements.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn logical_bytes(&self) -> u64 {
+        EMPTY_BYTES + self.0.elements.summary.bytes
+    }
+
+    /// A hash of type and contents, in constant time. It does not depend on the seed.
+    pub fn digest(&self) -> u64 {
+        let [a, b, c, d, e] = self.0.meta.numbers();
+        let tag = self.collection_type().tag().into();
+        let numbers = [tag, self.len() as u64, self.0.elements.summary.digest, a, b, c, d, e];
+        xxh3_64(numbers.map(u64::to_le_bytes).as_flattened())
+    }
+
+    /// Whether one is a clone of the other, and neither was written since.
+    pub fn is_same(&self, other: &Large) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    pub(super) fn edit(&mut self) -> &mut Trees {
+        Arc::make_mut(&mut self.0)
+    }
+
+    /// One step of the memory check: hashes about `bytes_max` from `cursor`, which is 0 at first. Returns the next
+    /// cursor, or `None` at the end. A pass can miss elements whose rank changes between its steps.
+    pub fn verify(&self, cursor: u64, bytes_max: usize) -> Result<Option<u64>, DamagedPage> {
+        let (trees, len) = (&*self.0, self.len());
+        let (mut at, mut bytes) = (cursor as usize, 0);
+        if trees.ranked().len() != len {
+            return Err(DamagedPage);
+        }
+        loop {
+            let (tree, rank) = match &trees.scores {
+                _ if at < len => (&trees.elements, at),
+                Some(scores) if at - len < len => (scores, at - len),
+                _ => return Ok(None),
+            };
+            if !tree.is_path_intact(rank, trees.collection_type) {
+                return Err(DamagedPage);
+            }
+            let (leaf, first) = tree.leaf_at(rank);
+            for element in (first..leaf.len()).map(|index| leaf.get(index)) {
+                if bytes > bytes_max {
+                    return Ok(Some(at as u64));
+                }
+                if !element.is_intact() {
+                    return Err(DamagedPage);
+                }
+                let order = match trees.collection_type {
+                    CollectionType::List => Some(element.order),
+                    _ if at < len => Some(trees.order_of(element.key)),
+                    _ => trees.find(element.key).1.map(|member| member.by_score().order),
+                };
+                if order != Some(element.order) {
+                    return Err(DamagedPage);
+                }
+                bytes += element.payload_bytes() + VERIFY_ELEMENT_BYTES;
+                at += 1;
+            }
+        }
+    }
+}
+
+impl PartialEq for Large {
+    fn eq(&self, other: &Self) -> bool {
+        self.digest() == other.digest()
+    }
+}
+
+impl Eq for Large {}
+
+impl fmt::Debug for Large {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} of {} ({:016x})", self.collection_type(), self.len(), self.digest())
+    }
+}
+
+impl Trees {
+    /// The tree whose ranks a client sees.
+    pub fn ranked(&self) -> &Tree {
+        self.scores.as_ref().unwrap_or(&self.elements)
+    }
+
+    fn order_of(&self, key: &[u8]) -> u64 {
+        match self.collection_type {
+            CollectionType::Stream => StreamId::from_key(key).ms,
+            _ => xxh3_64_with_seed(key, self.seed) >> (u64::BITS - CURSOR_BITS),
+        }
+    }
+
+    /// As `Tree::search`. Not for lists.
+    pub fn find(&self, key: &[u8]) -> (usize, Option<Element<'_>>) {
+        self.elements.search(self.order_of(key), key)
+    }
+
+    fn blob_for(&self, key: &[u8], value: &[u8]) -> Option<Blob> {
+        let max = if self.scores.is_some() { SCORED_INLINE_BYTES_MAX } else { INLINE_BYTES_MAX };
+        (key.len() + value.len() > max).then(|| Blob::new(key, value))
+    }
+
+    /// Adds or replaces an element, and returns whether it is new. Not for lists.
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> bool {
+        let (of, blob) = (self.collection_type, self.blob_for(key, value));
+        let element = Element { order: self.order_of(key), key, value, blob: blob.as_ref() };
+        let (rank, old) = self.elements.search(element.order, key);
+        if let Some(scores) = &mut self.scores {
+            if let Some(old) = old {
+                remove_member(scores, old.by_score().order, key);
+            }
+            let scored = element.by_score();
+            scores.insert(scores.search(scored.order, key).0, &scored, of);
+        }
+        let is_new = old.is_none();
+        if is_new {
+            self.elements.insert(rank, &element, of);
+        } else {
+            self.elements.replace(rank, &element, of);
+        }
+        is_new
+    }
+
+    /// Adds a member of a set at the rank that `find` gave.
+    pub fn insert_member(&mut self, rank: usize, key: &[u8]) {
+        let blob = self.blob_for(key, &[]);
+        let element = Element { order: self.order_of(key), key, value: &[], blob: blob.as_ref() };
+        self.elements.insert(rank, &element, self.collection_type);
+    }
+
+    /// Removes the element at the rank that `find` gave.
+    pub fn remove_found(&mut self, rank: usize) {
+        if let Some(scores) = &mut self.scores {
+            let (leaf, index) = self.elements.leaf_at(rank);
+            let member = leaf.get(index).by_score();
+            remove_member(scores, member.order, member.key);
+        }
+        self.elements.remove(rank..rank + 1, self.collection_type);
+    }
+
+    /// Writes an element of a list, in place of the one at `rank` or before it.
+    pub fn put_at(&mut self, rank: usize, key: &[u8], replaces: bool) {
+        let blob = self.blob_for(key, &[]);
+        let element = Element { order: self.next_serial, key, value: &[], blob: blob.as_ref() };
+        self.next_serial += 1;
+        if replaces {
+            self.elements.replace(rank, &element, self.collection_type);
+        } else {
+            self.elements.insert(rank.min(self.elements.len()), &element, self.collection_type);
+        }
+    }
+
+    pub fn remove_range(&mut self, ranks: Range<usize>) {
+        let (of, ranks) = (self.collection_type, clamp(ranks, self.elements.len()));
+        match &self.scores {
+            Some(scores) if ranks.len() < scores.len() => {
+                let mut cursor = TreeCursor::new(scores);
+                for member in ranks.clone().filter_map(|rank| cursor.get(rank)) {
+                    let order = self.order_of(member.key);
+                    remove_member(&mut self.elements, order, member.key);
+                }
+            }
+            _ => self.elements.remove(ranks.clone(), of),
+        }
+        if let Some(scores) = &mut self.scores {
+            scores.remove(ranks, of);
+        }
+    }
+
+    /// The next cursor, and the ranks in `elements` of one step of a scan. Keys with one hash stay together.
+    pub fn scan(&self, cursor: u64, count: usize) -> (u64, Range<usize>) {
+        let (tree, mut reader) = (&self.elements, TreeCursor::new(&self.elements));
+        let start = tree.search(cursor, &[]).0;
+        let last = reader.get(start.saturating_add(count.saturating_sub(1)));
+        let end = last.map_or(tree.len(), |last| tree.search(last.order + 1, &[]).0);
+        (reader.get(end).map_or(0, |next| next.order), start..end)
+    }
+}
+
+fn remove_member(tree: &mut Tree, order: u64, member: &[u8]) {
+    let (rank, found) = tree.search(order, member);
+    assert!(found.is_some(), "both trees of a sorted set hold the same members");
+    tree.remove(rank..rank + 1, CollectionType::SortedSet);
+}

@@ -1,0 +1,41 @@
+//! Hashes, lists, sets, sorted sets and streams (ADR 0028).
+//!
+//! ```text
+//! hash, list, set, sorted_set, stream   typed reads and writes
+//! forms, patch                          a value in either form; a large value in bounded pages
+//! small, large                          packed bytes; one or two trees
+//! tree, leaf                            a counted B+ tree whose clones share pages
+//! element, summary                      a key and a value; count, size and digest of a run of elements
+//! ```
+//!
+//! Order, logical size and digest never depend on the shape of a tree (INV-3). Ranks count from 0 in ascending order,
+//! and ranges of ranks are clamped to the length.
+
+mod element;
+mod forms;
+mod hash;
+mod large;
+mod leaf;
+mod list;
+mod patch;
+mod set;
+mod small;
+mod sorted_set;
+mod stream;
+mod stream_id;
+mod summary;
+mod tree;
+
+pub use forms::{Collection, CollectionRef, ElementIter, Form};
+pub use hash::{HashMut, HashRef};
+pub use large::{DamagedPage, Large};
+pub use list::{ListMut, ListRef};
+pub use patch::{PageInfo, Pages, validate_page};
+pub use set::{SetMut, SetRef};
+pub use small::{SMALL_BYTES_MAX, validate_small};
+pub use sorted_set::{SortedSetMut, SortedSetRef};
+pub use stream::{StreamFields, StreamMut, StreamRef};
+pub use stream_id::{StreamId, StreamMeta};
+
+#[cfg(test)]
+mod tests;

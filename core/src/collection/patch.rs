@@ -1,0 +1,355 @@
+//! A large value in bounded pages, for snapshots, migrations and backups. A format of level 2.
+//!
+//! A page is a list of edits. A whole value is the edits that build it from nothing, and a patch is the edits that
+//! lead from an older clone to it. Neither depends on the receiver's seed or on the shape of its tree.
+//!
+//! | bytes | contents |
+//! | --- | --- |
+//! | 0 | type |
+//! | 1 | flags: `FIRST`, `LAST` |
+//! | 2..10 | digest of the complete value |
+//! | 10.. | for a stream its metadata as five varints; then the edits, each a tag and its fields |
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+
+use super::element::{Element, has_values, is_score, take_bytes, take_usize, take_varint};
+use super::large::{EMPTY_BYTES, Large, Trees};
+use super::stream::is_entry;
+use super::stream_id::StreamMeta;
+use super::summary::logical_bytes;
+use super::tree::TreeCursor;
+use crate::types::CollectionType;
+use crate::types::wire::{self, put_bytes, put_varint};
+
+const FIRST: u8 = 1;
+const LAST: u8 = 2;
+
+const PUT: u8 = 1;
+const DELETE: u8 = 2;
+const INSERT: u8 = 3;
+const REMOVE: u8 = 4;
+
+/// Bounds the time that a page takes in apply.
+const EDITS_MAX: usize = 4096;
+/// Bounds the time to make a page. A step compares two elements, or `STEP_BYTES` of long ones.
+const STEPS_MAX: usize = 64 * 1024;
+const STEP_BYTES: usize = 256;
+/// A tag and two varints.
+const EDIT_OVERHEAD_BYTES_MAX: usize = 21;
+
+const MALFORMED: wire::Error = wire::Error::Malformed { what: "page of a collection" };
+
+#[derive(Clone, Copy)]
+enum Edit<'a> {
+    /// For all types but lists.
+    Put { key: &'a [u8], value: &'a [u8] },
+    /// For types whose ranks depend on the seed.
+    Delete { key: &'a [u8] },
+    /// For lists.
+    Insert { rank: usize, key: &'a [u8] },
+    /// For lists and streams.
+    Remove { rank: usize, count: usize },
+}
+
+fn is_seeded(collection_type: CollectionType) -> bool {
+    !matches!(collection_type, CollectionType::List | CollectionType::Stream)
+}
+
+impl<'a> Edit<'a> {
+    fn payload_bytes(self) -> usize {
+        match self {
+            Edit::Put { key, value } => key.len() + value.len(),
+            Edit::Delete { key } | Edit::Insert { key, .. } => key.len(),
+            Edit::Remove { .. } => 0,
+        }
+    }
+
+    fn encode(self, of: CollectionType, out: &mut Vec<u8>) {
+        match self {
+            Edit::Put { key, value } => {
+                out.push(PUT);
+                put_bytes(out, key);
+                if has_values(of) {
+                    put_bytes(out, value);
+                }
+            }
+            Edit::Delete { key } => {
+                out.push(DELETE);
+                put_bytes(out, key);
+            }
+            Edit::Insert { rank, key } => {
+                out.push(INSERT);
+                put_varint(out, rank as u64);
+                put_bytes(out, key);
+            }
+            Edit::Remove { rank, count } => {
+                out.push(REMOVE);
+                put_varint(out, rank as u64);
+                put_varint(out, count as u64);
+            }
+        }
+    }
+
+    fn decode(of: CollectionType, input: &mut &'a [u8]) -> Option<Self> {
+        match *input.split_off_first()? {
+            PUT => {
+                let key = take_bytes(input)?;
+                let value = if has_values(of) { take_bytes(input)? } else { &[] };
+                let is_valid = match of {
+                    CollectionType::Hash | CollectionType::Set => true,
+                    CollectionType::List => false,
+                    CollectionType::SortedSet => is_score(value),
+                    CollectionType::Stream => is_entry(key, value),
+                };
+                is_valid.then_some(Edit::Put { key, value })
+            }
+            DELETE if is_seeded(of) => Some(Edit::Delete { key: take_bytes(input)? }),
+            INSERT if of == CollectionType::List => {
+                Some(Edit::Insert { rank: take_usize(input)?, key: take_bytes(input)? })
+            }
+            REMOVE if !is_seeded(of) => {
+                Some(Edit::Remove { rank: take_usize(input)?, count: take_usize(input)? })
+            }
+            _ => None,
+        }
+    }
+
+    /// An edit that was made for another value is not detected here, but by the digest.
+    fn apply(self, trees: &mut Trees) {
+        match self {
+            Edit::Put { key, value } => _ = trees.put(key, value),
+            Edit::Delete { key } => {
+                if let (rank, Some(_)) = trees.find(key) {
+                    trees.remove_found(rank);
+                }
+            }
+            Edit::Insert { rank, key } => trees.put_at(rank, key, false),
+            Edit::Remove { rank, count } => trees.remove_range(rank..rank.saturating_add(count)),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PageInfo {
+    pub collection_type: CollectionType,
+    /// The page starts a whole value, and replaces what the receiver holds.
+    pub is_first: bool,
+    pub is_last: bool,
+    /// An upper bound of the logical bytes that the page adds.
+    pub growth_bytes_max: u64,
+}
+
+struct DecodedPage<'a> {
+    info: PageInfo,
+    digest: u64,
+    meta: StreamMeta,
+    edits: Vec<Edit<'a>>,
+}
+
+fn decode(page: &[u8]) -> Option<DecodedPage<'_>> {
+    let (&[tag, flags], rest) = page.split_first_chunk()?;
+    let (digest, mut rest) = rest.split_first_chunk()?;
+    let collection_type = CollectionType::from_tag(tag)?;
+    let (is_first, is_last) = (flags & FIRST != 0, flags & LAST != 0);
+    let mut numbers = [0; 5];
+    if collection_type == CollectionType::Stream {
+        for number in &mut numbers {
+            *number = take_varint(&mut rest)?;
+        }
+    }
+    let (mut edits, mut growth_bytes_max) = (Vec::new(), if is_first { EMPTY_BYTES } else { 0 });
+    while !rest.is_empty() && edits.len() < EDITS_MAX {
+        let edit = Edit::decode(collection_type, &mut rest)?;
+        if matches!(edit, Edit::Put { .. } | Edit::Insert { .. }) {
+            growth_bytes_max += logical_bytes(collection_type, 1, edit.payload_bytes() as u64);
+        }
+        edits.push(edit);
+    }
+    (rest.is_empty() && flags <= FIRST | LAST).then_some(DecodedPage {
+        info: PageInfo { collection_type, is_first, is_last, growth_bytes_max },
+        digest: u64::from_le_bytes(*digest),
+        meta: StreamMeta::from_numbers(numbers),
+        edits,
+    })
+}
+
+/// Checks the syntax of a page from a disk or a peer.
+pub fn validate_page(page: &[u8]) -> Result<PageInfo, wire::Error> {
+    decode(page).map(|page| page.info).ok_or(MALFORMED)
+}
+
+impl Large {
+    /// The whole value. The pages depend only on contents and seed.
+    pub fn pages(&self, bytes_max: usize) -> Pages {
+        let old = Large::empty(self.collection_type(), self.0.seed);
+        Pages { old, new: self.clone(), ranks: (0, 0), bytes_max, flags: FIRST }
+    }
+
+    /// The pages that turn `old` into `new`. They are correct for any two values. If `old` is an earlier clone of
+    /// `new`, time and size follow the number of changes. Replicas may compute different pages.
+    pub fn diff(old: &Large, new: &Large, bytes_max: usize) -> Pages {
+        let of = new.collection_type();
+        let whole_is_shorter = is_seeded(of) && old.len() > 2 * new.len();
+        if whole_is_shorter || old.collection_type() != of || old.0.seed != new.0.seed {
+            return new.pages(bytes_max);
+        }
+        Pages { old: old.clone(), new: new.clone(), ranks: (0, 0), bytes_max, flags: 0 }
+    }
+
+    /// An empty value of the page's type, to absorb that page. The seed need not be the sender's.
+    pub fn for_page(page: &[u8], seed: u64) -> Result<Large, wire::Error> {
+        let collection_type = page.first().copied().and_then(CollectionType::from_tag);
+        Ok(Large::empty(collection_type.ok_or(MALFORMED)?, seed))
+    }
+
+    /// Applies the next page, and returns whether the value is complete. An incomplete value can be cloned and written
+    /// as pages like any other, and its copy takes the remaining pages.
+    ///
+    /// # Errors
+    /// A malformed page changes nothing. If the digest differs after the last page, the value must be discarded.
+    pub fn absorb(&mut self, page: &[u8]) -> Result<bool, wire::Error> {
+        let DecodedPage { info, digest, meta, edits } = decode(page).ok_or(MALFORMED)?;
+        if info.is_first {
+            *self = Large::empty(info.collection_type, self.0.seed);
+        } else if info.collection_type != self.collection_type() {
+            return Err(MALFORMED);
+        }
+        let trees = self.edit();
+        for edit in edits {
+            edit.apply(trees);
+        }
+        trees.meta = meta;
+        // A half-patched stream may still hold old entries above the new last id.
+        if let Some((id, _)) = self.view().stream().and_then(|stream| stream.iter().next_back()) {
+            self.edit().meta.last_id = meta.last_id.max(id);
+        }
+        if info.is_last && self.digest() != digest {
+            return Err(wire::Error::Malformed { what: "digest of a collection" });
+        }
+        Ok(info.is_last)
+    }
+}
+
+/// Makes pages on demand, at least one. A page exceeds `bytes_max` only if it holds one element, and then it has at
+/// most 128 bytes more than that element.
+#[derive(Clone, Debug)]
+pub struct Pages {
+    old: Large,
+    new: Large,
+    /// The receiver holds `new` below the second rank, followed by `old` from the first rank on.
+    ranks: (usize, usize),
+    bytes_max: usize,
+    /// `FIRST` before the first page of a whole value, `LAST` after the last page.
+    flags: u8,
+}
+
+/// The edit for the next elements of both values, if they differ, and how many elements of each it consumes.
+fn compare<'a>(
+    base: &Trees,
+    old: Option<Element<'a>>,
+    new: Option<Element<'a>>,
+    rank: usize,
+) -> (Option<Edit<'a>>, (usize, usize)) {
+    let is_list = base.collection_type == CollectionType::List;
+    let add = |Element { key, value, .. }| {
+        if is_list { Edit::Insert { rank, key } } else { Edit::Put { key, value } }
+    };
+    let remove = |Element { key, .. }| {
+        if is_seeded(base.collection_type) {
+            Edit::Delete { key }
+        } else {
+            Edit::Remove { rank, count: 1 }
+        }
+    };
+    let order = match (old, new) {
+        (None, _) => Ordering::Greater,
+        (_, None) => Ordering::Less,
+        (Some(old), Some(new)) if old.shares_blob(&new) => return (None, (1, 1)),
+        (Some(old), Some(new)) if !is_list => (old.order, old.key).cmp(&(new.order, new.key)),
+        // Elements of a list never pass each other. So one that is not new lies further on in the old list.
+        (_, Some(new)) if new.order >= base.next_serial => Ordering::Greater,
+        (Some(old), Some(new)) if (old.order, old.key) == (new.order, new.key) => Ordering::Equal,
+        _ => Ordering::Less,
+    };
+    match order {
+        Ordering::Less => (old.map(remove), (1, 0)),
+        Ordering::Greater => (new.map(add), (0, 1)),
+        Ordering::Equal if old.map(|e| e.value) == new.map(|e| e.value) => (None, (1, 1)),
+        Ordering::Equal => (new.map(add), (1, 1)),
+    }
+}
+
+impl Pages {
+    pub fn is_done(&self) -> bool {
+        self.flags == LAST
+    }
+
+    /// Walks both values side by side, and skips the subtrees that they share.
+    fn write_edits(&mut self, out: &mut Vec<u8>) {
+        let (old_tree, new_tree) = (&self.old.0.elements, &self.new.0.elements);
+        let (mut olds, mut news) = (TreeCursor::new(old_tree), TreeCursor::new(new_tree));
+        let (mut edits, mut bytes, mut steps) = (Vec::new(), out.len(), 0);
+        while self.ranks != (old_tree.len(), new_tree.len()) && steps < STEPS_MAX {
+            let (old_rank, new_rank) = self.ranks;
+            let (old, new) = (olds.get(old_rank), news.get(new_rank));
+            let mut shared = 0;
+            steps += 1;
+            match old.zip(new) {
+                Some((old, new)) if old.order != new.order => {}
+                Some(_) if olds.shares_leaf(&news) => {
+                    shared = old_tree.shared_run(old_rank, new_tree, new_rank);
+                }
+                Some((old, new)) if !old.shares_blob(&new) => {
+                    steps += old.payload_bytes().min(new.payload_bytes()) / STEP_BYTES;
+                }
+                _ => {}
+            }
+            let (edit, consumed) = match shared {
+                0 => compare(&self.old.0, old, new, new_rank),
+                _ => (None, (shared, shared)),
+            };
+            match (edit, edits.last_mut()) {
+                (None, _) => {}
+                (Some(Edit::Remove { .. }), Some(Edit::Remove { rank, count }))
+                    if *rank == new_rank =>
+                {
+                    *count += 1;
+                }
+                (Some(edit), _) => {
+                    bytes += edit.payload_bytes() + EDIT_OVERHEAD_BYTES_MAX;
+                    if edits.len() == EDITS_MAX || (bytes > self.bytes_max && !edits.is_empty()) {
+                        break;
+                    }
+                    edits.push(edit);
+                }
+            }
+            self.ranks = (old_rank + consumed.0, new_rank + consumed.1);
+        }
+        for edit in edits {
+            edit.encode(self.new.collection_type(), out);
+        }
+    }
+}
+
+impl Iterator for Pages {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        if self.is_done() {
+            return None;
+        }
+        let mut out = vec![self.new.collection_type().tag(), self.flags];
+        out.extend_from_slice(&self.new.digest().to_le_bytes());
+        if let Some(stream) = self.new.view().stream() {
+            for number in stream.meta().numbers() {
+                put_varint(&mut out, number);
+            }
+        }
+        self.write_edits(&mut out);
+        self.flags = if self.ranks == (self.old.len(), self.new.len()) { LAST } else { 0 };
+        out[1] |= self.flags;
+        Some(out.into())
+    }
+}
