@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use raftcache_core::cluster::machine::alarms::{AlarmKind, RaiseAlarm};
 use raftcache_core::cluster::table::ReplicaPlacement;
-use raftcache_core::shard::keyspace::EntryId;
+use raftcache_core::shard::keyspace::VerifyCursor;
 use raftcache_core::types::{GroupId, LogKey};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,7 @@ const ALARM_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct CheckCursor {
     group: GroupId,
-    entry: EntryId,
+    at: VerifyCursor,
 }
 
 /// Runs until cancelled; each entry is read once in `every`, or none if that is zero.
@@ -81,7 +81,7 @@ pub(super) async fn verify(host: Arc<Host>) -> Vec<Verified> {
     let mut all = Vec::new();
     for (group, running) in host.registry.all() {
         let replica = running.replica();
-        let (mut next, mut intact) = (Some(0), true);
+        let (mut next, mut intact) = (Some(VerifyCursor::default()), true);
         while let Some(entry) = next {
             let verified = replica.with_machine(|machine| machine.verify(entry, BYTES_MAX));
             intact = verified.is_ok();
@@ -117,18 +117,18 @@ fn verify_next(host: &Host, cursor: &mut CheckCursor) -> Option<(u64, Option<Log
         *cursor = CheckCursor::default();
         return None;
     };
-    let first = if id == cursor.group { cursor.entry } else { 0 };
+    let first = if id == cursor.group { cursor.at } else { VerifyCursor::default() };
     let replica = group.replica();
-    let next_group = CheckCursor { group: GroupId(id.0 + 1), entry: 0 };
+    let next_group = CheckCursor { group: GroupId(id.0 + 1), ..CheckCursor::default() };
     let (end, verified) = replica.with_machine(|m| (m.places(), m.verify(first, BYTES_MAX)));
     let (next, damaged) = match verified {
-        Ok(Some(entry)) => (CheckCursor { group: id, entry }, None),
+        Ok(Some(at)) => (CheckCursor { group: id, at }, None),
         Ok(None) => (next_group, None),
         Err(_) => (next_group, Some(replica.key())),
     };
     *cursor = next;
-    let to = if next.group == id { next.entry } else { end };
-    Some((u64::from(to.saturating_sub(first)), damaged))
+    let to = if next.group == id { next.at.entry } else { end };
+    Some((u64::from(to.saturating_sub(first.entry)), damaged))
 }
 
 /// Raises the alarm; the controller then replaces the replica if others are available.

@@ -8,8 +8,9 @@ use futures_util::future::join_all;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::keyspace::slot_of_position;
 use raftcache_core::types::{
-    Answer, Command, Consistency, Database, Error, Flush, FlushTarget, KeyScope, Keys, Level,
-    Outcome, Query, Reason, Reply, SLOTS, Scan, ShardAnswer, ShardId, ShardOp, Size, Slot, SlotSet,
+    Answer, Command, Consistency, Database, Error, Flush, FlushTarget, KeyScope, KeyType, Keys,
+    Level, Outcome, Query, Reason, Reply, SLOTS, Scan, ShardAnswer, ShardId, ShardOp, Size, Slot,
+    SlotSet,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -88,12 +89,21 @@ impl<G: LocalGroup> Shards<G> {
             let KeyScope { database, slots } = &request.scope;
             let among =
                 among.filter(|slot| slots.as_ref().is_none_or(|slots| slots.contains(*slot)));
+            let key_type = match request.key_type {
+                // Level 1 has only strings, and its scans have no type.
+                Some(KeyType::STRING) if table.level == Level::ONE => None,
+                Some(_) if table.level == Level::ONE => {
+                    return Ok(Response::Scanned { cursor: 0, keys: Vec::new() });
+                }
+                key_type => key_type,
+            };
             let parts = by_owner(&table, &among.collect());
             // One extra: keys beyond the position where another shard stopped are dropped.
             let keys_max = count.div_ceil(parts.len().max(1) as u32) + 1;
             let asks = parts.into_iter().map(|(shard, slots)| {
                 let (last, pattern) = (u32::MAX, request.pattern.clone());
-                let scan = Scan { database: *database, first, last, slots, keys_max, pattern };
+                let scan =
+                    Scan { database: *database, first, last, slots, keys_max, pattern, key_type };
                 self.scan_shard(shard, scan, request.consistency, caller.clone())
             });
             let results = join_all(asks).await;

@@ -7,8 +7,8 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::limits::FIELD_WORK;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Command, Consistency, Error, Reason, Reply, ShardAnswer, ShardId, ShardOp, Slot, Transaction,
-    TransactionStep, Watch, Write,
+    CallOrigin, Command, Consistency, Error, Reason, Refusal, Reply, ShardAnswer, ShardId, ShardOp,
+    Slot, Transaction, TransactionStep, Watch, Write,
 };
 
 use super::api::{Multi, Response};
@@ -143,8 +143,8 @@ impl<G: LocalGroup> Shards<G> {
                 error
             } else {
                 match self.together(items, caller).await {
-                    Ok(replies) => {
-                        results.extend(&places, replies.into_iter().map(result_of_step));
+                    Ok((replies, items)) => {
+                        record_replies(Placed { places, items }, replies, &mut results, &mut left);
                         None
                     }
                     Err((error, items))
@@ -221,31 +221,40 @@ impl<G: LocalGroup> Shards<G> {
         }
     }
 
-    /// Runs the steps as one transaction; a failure returns them.
+    /// Runs the steps as one transaction, and returns them with the replies of those that ran.
     async fn together(
         &self,
-        steps: Vec<TransactionStep>,
+        mut steps: Vec<TransactionStep>,
         caller: Caller,
-    ) -> Result<Vec<Reply>, (Error, Vec<TransactionStep>)> {
-        let count = steps.len();
+    ) -> Result<(Vec<Reply>, Vec<TransactionStep>), (Error, Vec<TransactionStep>)> {
+        // A caller's request id allows a shard one write.
+        let (count, may_stop) = (steps.len(), caller.request_id.is_none());
+        if may_stop {
+            let calls = steps.iter_mut().filter_map(TransactionStep::call_mut);
+            calls.for_each(|call| call.origin = CallOrigin::Pipeline);
+        }
         let slot = match slot_of_step(&steps[0]) {
             Ok(slot) => slot,
             Err(error) => return Err((error, steps)),
         };
         let command = Command::Transaction(Transaction { watches: Vec::new(), steps });
         let unit = Unit { operation: command.into(), route: Route::Slot(slot), caller };
-        let error = match self.run(&unit).await {
-            Ok(ShardAnswer::Written(Reply::Transaction(all))) if all.len() == count => {
-                return Ok(all);
-            }
-            Ok(other) => id_reuse_error(&other),
-            Err(error) => error,
-        };
-        match unit.operation {
+        let answer = self.run(&unit).await;
+        let steps = match unit.operation {
             ShardOp::Write(Write { command: Command::Transaction(transaction), .. }) => {
-                Err((error, transaction.steps))
+                transaction.steps
             }
-            _ => Err((error, Vec::new())),
+            _ => Vec::new(),
+        };
+        match answer {
+            Ok(ShardAnswer::Written(Reply::Transaction(mut all))) if all.len() == count => {
+                while may_stop && matches!(all.last(), Some(Reply::Refused(Refusal::EntryFull))) {
+                    all.pop();
+                }
+                Ok((all, steps))
+            }
+            Ok(other) => Err((id_reuse_error(&other), steps)),
+            Err(error) => Err((error, steps)),
         }
     }
 
@@ -273,6 +282,23 @@ fn slot_of_step(step: &TransactionStep) -> Result<Slot, Error> {
     let problem = || "an operation is not about one key".to_owned();
     let none = || Error::from(Reason::InvalidArgument { field: "operations", problem: problem() });
     step.key().map(|key| slot_of(key)).ok_or_else(none)
+}
+
+/// Records the replies of the first steps, and pushes the steps that the shard did not run onto `left`.
+fn record_replies(
+    mut steps: Placed<TransactionStep>,
+    replies: Vec<Reply>,
+    results: &mut Placed<StepResult>,
+    left: &mut Vec<Placed<TransactionStep>>,
+) {
+    if replies.len() < steps.places.len() {
+        left.push(steps.split_off(replies.len().max(1)));
+    }
+    match replies.is_empty() {
+        // Alone, the first step either waits for its turn or gets its own error.
+        true => left.push(steps),
+        false => results.extend(&steps.places, replies.into_iter().map(result_of_step)),
+    }
 }
 
 /// Refuses all steps that may add data to a full shard, so that `MSET` stays atomic. Returns the others.

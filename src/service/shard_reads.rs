@@ -49,7 +49,7 @@ impl<G: LocalGroup> Shards<G> {
         results
     }
 
-    /// The results of all queries, or of none.
+    /// The results of the first queries, usually of all.
     async fn read_here(
         &self,
         local: &G,
@@ -57,13 +57,17 @@ impl<G: LocalGroup> Shards<G> {
         consistency: Consistency,
         caller: &Caller,
     ) -> Vec<StepResult> {
-        let (answers, freshness) = match local.read(queries, consistency, caller.deadline).await {
+        let (mut answers, freshness) = match local.read(queries, consistency, caller.deadline).await
+        {
             Ok(found) => found,
             Err(error) if now() >= caller.deadline => return vec![Err(error); queries.len()],
             Err(_) => return Vec::new(),
         };
         if answers.iter().any(|answer| matches!(answer, Answer::NotOwner(_))) {
             return Vec::new();
+        }
+        if let Some(at) = answers.iter().position(|answer| matches!(answer, Answer::Deferred)) {
+            answers.truncate(at);
         }
         let result = |answer| ShardAnswer::Read { answer, freshness }.into_result();
         let is_part = |query: &Query| matches!(query, Query::GetRange(_));

@@ -18,6 +18,8 @@ use crate::runtime::clock::Instant;
 /// Reserved for the reply of a script, whose size is unknown. A log entry holds few large replies, so the scripts
 /// behind them find the budget exhausted.
 const SCRIPT_REPLY_BYTES: usize = 256;
+/// The same for a call that returns elements. Apply bounds the replies of a request and of a log entry.
+const CALL_REPLY_BYTES: usize = 32;
 
 /// Estimates the bytes that each write will return, from the current values.
 pub(super) async fn lengths<G: LocalGroup>(
@@ -27,25 +29,31 @@ pub(super) async fn lengths<G: LocalGroup>(
 ) -> Vec<usize> {
     let inspect = |key: &Bytes| Query::Inspect(Inspect { key: key.clone() });
     let queries: Vec<Query> = writes.iter().flat_map(returned_keys).map(inspect).collect();
-    let of_scripts = |write: &Write| SCRIPT_REPLY_BYTES * write.command.scripts().count();
     if queries.is_empty() {
-        return writes.iter().map(of_scripts).collect();
+        return writes.iter().map(unknown_reply_bytes).collect();
     }
     // If this read fails, the write fails too and reports why.
     let found = local.read(&queries, Consistency::Stale, deadline).await;
     let found = found.map_or_else(|_| Vec::new(), |(answers, _)| answers);
     let mut lengths = found.into_iter().map(|answer| match answer {
-        Answer::Meta(Some(meta)) => usize::try_from(meta.value_bytes).unwrap_or(usize::MAX),
+        Answer::Meta(Some(meta)) if meta.collection.is_none() => {
+            usize::try_from(meta.value_bytes).unwrap_or(usize::MAX)
+        }
         _ => 0,
     });
     let mut of_write =
         |write: &Write| -> usize { lengths.by_ref().take(returned_keys(write).count()).sum() };
-    writes.iter().map(|write| of_write(write) + of_scripts(write)).collect()
+    writes.iter().map(|write| of_write(write) + unknown_reply_bytes(write)).collect()
 }
 
-/// Whether a write returns the value of any key, or the reply of a script.
+fn unknown_reply_bytes(write: &Write) -> usize {
+    let calls = write.command.calls().filter(|call| call.effect.returns_data());
+    SCRIPT_REPLY_BYTES * write.command.scripts().count() + CALL_REPLY_BYTES * calls.count()
+}
+
+/// Whether a write returns the value of any key, elements, or the reply of a script.
 pub(super) fn returns_value(write: &Write) -> bool {
-    returned_keys(write).next().is_some() || write.command.has_script()
+    returned_keys(write).next().is_some() || unknown_reply_bytes(write) > 0
 }
 
 fn returned_keys(write: &Write) -> impl Iterator<Item = &Bytes> {

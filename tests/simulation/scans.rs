@@ -63,6 +63,7 @@ async fn scan(client: &mut Client, keys: &Keys, stop: &CancellationToken) -> u64
             scope: KeyScope::default(),
             cursor,
             count: PAGE.0,
+            key_type: None,
             pattern: None,
             consistency,
         };

@@ -362,6 +362,7 @@ pub fn answer_bytes(answer: &Answer) -> usize {
         | Answer::Meta(_)
         | Answer::Size(_)
         | Answer::WrongKind
+        | Answer::Deferred
         | Answer::Resp(_)
         | Answer::NotOwner(_) => 0,
     };

@@ -2,11 +2,20 @@
 
 use bytes::Bytes;
 
+use super::error_reply::error_reply;
 use super::parse::key;
 use super::plan::{Context, Plan};
 use super::render;
 use super::row::Row;
-use crate::types::{Call, Command, Level, Query, RespValue, TransactionStep};
+use crate::collection::{Collection, CollectionRef};
+use crate::types::{
+    Call, CallEffect, CallOrigin, CollectionType, Command, Level, Query, Reason, RespValue,
+    TransactionStep,
+};
+
+pub fn wrong_type() -> RespValue {
+    error_reply(&Reason::WrongKind.into())
+}
 
 /// What a call can read. Its keys belong to the shard.
 pub trait View {
@@ -15,6 +24,64 @@ pub trait View {
     /// # Errors
     /// `WRONGTYPE`.
     fn string(&self, key: &[u8]) -> Result<Option<Bytes>, RespValue>;
+
+    /// A collection of this type; `None` if the key is absent.
+    ///
+    /// # Errors
+    /// `WRONGTYPE`.
+    fn collection(
+        &self,
+        key: &[u8],
+        of: CollectionType,
+    ) -> Result<Option<CollectionRef<'_>>, RespValue> {
+        match self.any_collection(key)? {
+            Some(held) if held.collection_type() != of => Err(wrong_type()),
+            found => Ok(found),
+        }
+    }
+
+    /// As `collection`, of any type.
+    ///
+    /// # Errors
+    /// `WRONGTYPE` for a string or a lock.
+    fn any_collection(&self, key: &[u8]) -> Result<Option<CollectionRef<'_>>, RespValue>;
+
+    /// Counts elements of the reply, with `bytes` together, and the work of reading them. A write charges all stored data
+    /// that it returns before it changes anything.
+    ///
+    /// # Errors
+    /// The reply or the work would exceed its limit. The call must end with this error.
+    fn charge_reply(&self, elements: usize, bytes: usize) -> Result<(), RespValue>;
+
+    /// Charges an element of the reply, and copies it.
+    ///
+    /// # Errors
+    /// As `charge_reply`.
+    fn bulk(&self, element: &[u8]) -> Result<RespValue, RespValue>;
+
+    /// Counts elements that the call passes over in order. Work in proportion to the arguments needs no charge.
+    ///
+    /// # Errors
+    /// The work would exceed its limit. The call must end with this error.
+    fn charge_scan(&self, elements: usize, bytes: usize) -> Result<(), RespValue>;
+
+    /// Counts elements that the call looks up, sorts, inserts or removes one by one.
+    ///
+    /// # Errors
+    /// As `charge_scan`.
+    fn charge_lookups(&self, elements: usize, bytes: usize) -> Result<(), RespValue>;
+
+    /// A number in `0..bound`, or 0. For a logged call it is the same on every replica and on a script's overlay.
+    fn random_below(&self, bound: usize) -> usize;
+
+    /// The cluster's hash seed.
+    fn seed(&self) -> u64;
+
+    /// The wall time of the log entry, milliseconds since the Unix epoch.
+    ///
+    /// # Errors
+    /// The group does not know it.
+    fn wall_ms(&self) -> Result<u64, RespValue>;
 }
 
 /// What a call can change. Each write gets a version of its own, and nothing is evicted before the call ends. A write
@@ -26,7 +93,7 @@ pub trait Db: View {
     /// Redis's text for a string that is too long.
     fn check_length(&self, key: &[u8], length: u64) -> Result<(), RespValue>;
 
-    /// Stores a string.
+    /// Stores a string. With `Ttl::Reset` it replaces a value of any type.
     ///
     /// # Errors
     /// `WRONGTYPE`, or as `check_length`. Nothing has changed.
@@ -37,6 +104,31 @@ pub trait Db: View {
     /// # Errors
     /// `WRONGTYPE` for a lock.
     fn delete(&mut self, key: &[u8]) -> Result<(), RespValue>;
+
+    /// Checks that the key's collection, or a new one, can take `elements` more with `bytes` together.
+    ///
+    /// # Errors
+    /// It might exceed its share of the shard; `WRONGTYPE` for a string or a lock.
+    fn check_growth(&self, key: &[u8], elements: usize, bytes: usize) -> Result<(), RespValue>;
+
+    /// Changes a collection in place, and keeps its deadline. An absent key starts empty, and an emptied collection other
+    /// than a stream is deleted. `change` runs once, must not assign another collection, and returns whether it changed
+    /// anything. Only then does the key get a version.
+    ///
+    /// # Errors
+    /// `WRONGTYPE`; `change` has not run.
+    fn update(
+        &mut self,
+        key: &[u8],
+        of: CollectionType,
+        change: &mut dyn FnMut(&mut Collection) -> bool,
+    ) -> Result<(), RespValue>;
+
+    /// Replaces a value of any type and resets its deadline. An empty collection deletes the key.
+    ///
+    /// # Errors
+    /// The collection exceeds its share of the shard; `WRONGTYPE` for a lock. Nothing has changed.
+    fn store(&mut self, key: &[u8], value: Collection) -> Result<(), RespValue>;
 }
 
 /// What a write does with the key's deadline. A new key gets `cache.default_ttl`.
@@ -80,6 +172,19 @@ impl CallRow {
     }
 }
 
+/// The effect follows from the group, the flags and the name that Redis gives a command.
+fn effect_of(row: &Row) -> CallEffect {
+    match row.name {
+        _ if row.group == "bitmap" => CallEffect::Strings,
+        _ if !row.writes => CallEffect::Reads,
+        name if name.ends_with("move") || name.ends_with("poplpush") => CallEffect::Moves,
+        name if name.ends_with("store") => CallEffect::Stores,
+        _ if row.has_flag("denyoom") => CallEffect::Adds,
+        name if name.contains("pop") => CallEffect::Pops,
+        _ => CallEffect::Removes,
+    }
+}
+
 /// Separates the keys from the other arguments.
 pub(super) fn plan(
     row: &Row,
@@ -106,6 +211,8 @@ pub(super) fn plan(
         length_max: length.unwrap_or(0) as usize,
         value_bytes_max: 0,
         new_ttl_ms: None,
+        effect: effect_of(row),
+        origin: CallOrigin::Request,
     });
     let step = match call.run {
         CallFn::Write(_) => TransactionStep::Write(Command::Call(logged)),

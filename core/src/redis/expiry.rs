@@ -108,7 +108,7 @@ fn get_ex(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Resul
             Ok(expiry) => expiry,
             Err(error) => {
                 let reply = |meta: Option<&_>| meta.map_or(RespValue::Null, |_| error);
-                let render = |result| render::meta(result, reply);
+                let render = |result| render::string_meta(result, reply);
                 return Ok(Plan::one(steps::inspect(key), render));
             }
         },
@@ -256,6 +256,7 @@ mod tests {
             ttl_ms: None,
             deadline: Deadline::NEVER,
             frequency: None,
+            collection: None,
         };
         let invalid = RespValue::error("ERR invalid expire time in 'getex' command");
         assert_eq!(read(words, Answer::Meta(Some(meta))), invalid);
@@ -292,6 +293,7 @@ mod tests {
             ttl_ms: None,
             deadline: Deadline::NEVER,
             frequency: None,
+            collection: None,
         };
         let deadline = Deadline::new(2_000, Some(500));
         let ends = Meta { ttl_ms: Some(1_499), deadline, ..never };

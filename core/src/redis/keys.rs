@@ -4,8 +4,8 @@
 use crate::types::RespValue;
 use crate::types::limits::logical_bytes;
 use crate::types::{
-    Answer, Command, Condition, CopyKey, Delete, Error, GetRange, Query, Reply, ShardAnswer,
-    TransactionStep,
+    Answer, Command, Condition, CopyKey, Delete, Error, GetRange, KeyType, Meta, Query, Reply,
+    ShardAnswer, TransactionStep,
 };
 use bytes::Bytes;
 
@@ -132,10 +132,11 @@ fn touch(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan,
     Ok(Plan::many(steps, move |results| render::found(results, count)))
 }
 
-/// `TYPE key`: every value is a string.
+/// `TYPE key`.
 fn type_of(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     Ok(Plan::one(steps::inspect(key(&args[1], context)?), |result| {
-        render::meta(result, |meta| RespValue::Simple(meta.map_or("none", |_| "string")))
+        let name = |meta: &Meta| KeyType(meta.collection.map(|collection| collection.of)).name();
+        render::meta(result, |meta| RespValue::Simple(meta.map_or("none", name)))
     }))
 }
 
@@ -240,7 +241,7 @@ const MEMORY_HELP: &[&str] = &[
     "MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "USAGE <key> [SAMPLES <count>]",
     "    Return the logical bytes that <key> and its value count for at the limit of",
-    "    their shard. SAMPLES is of no effect: no value is nested.",
+    "    their shard. SAMPLES is of no effect: the size is exact.",
     "HELP",
     "    Prints this help.",
 ];
@@ -256,8 +257,17 @@ fn object(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Resul
         "object|encoding" => {
             // One byte more than the longest embedded string identifies all longer ones.
             let (start, end) = (0, EMBEDDED_BYTES_MAX as i64);
-            let query = Query::GetRange(GetRange { key: key(&args[2], context)?, start, end });
-            Ok(Plan::one(TransactionStep::Read(query), encoding))
+            let key = key(&args[2], context)?;
+            let head = Query::GetRange(GetRange { key: key.clone(), start, end });
+            Ok(Plan::many(vec![steps::inspect(key), TransactionStep::Read(head)], |results| {
+                let mut next = || results.next().unwrap_or_else(|| Err(ShardAnswer::mismatch()));
+                let (meta, head) = (next(), next());
+                render::meta(meta, |meta| match meta.map(|meta| meta.collection) {
+                    None => RespValue::Null,
+                    Some(Some(collection)) => RespValue::text(collection.encoding()),
+                    Some(None) => encoding(head),
+                })
+            }))
         }
         "object|refcount" => if_exists(RespValue::Integer(1)),
         "object|freq" => Ok(Plan::one(steps::inspect(key(&args[2], context)?), |result| {
@@ -330,6 +340,7 @@ mod tests {
             ttl_ms: None,
             deadline: Deadline::NEVER,
             frequency: None,
+            collection: None,
         }
     }
 
@@ -391,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn every_value_is_a_string() {
+    fn a_value_that_is_no_collection_is_a_string() {
         let words = &["type", "k"];
         assert_eq!(read(words, Answer::Meta(Some(meta()))), RespValue::Simple("string"));
         assert_eq!(read(words, Answer::Meta(None)), RespValue::Simple("none"));
@@ -441,12 +452,16 @@ mod tests {
     #[test]
     fn the_encoding_is_that_of_a_value_that_was_set() {
         let words = &["object", "encoding", "k"];
-        let of = |text: &str| read(words, Answer::Value(Some(found(text))));
+        let result = |answer| Ok(ShardAnswer::Read { answer, freshness: Freshness::default() });
+        let both = |meta, head| {
+            rendered_all(words, vec![result(Answer::Meta(meta)), result(Answer::Value(head))])
+        };
+        let of = |text: &str| both(Some(meta()), Some(found(text)));
         assert_eq!(of("12"), RespValue::text("int"));
         assert_eq!(of("012"), RespValue::text("embstr"));
         assert_eq!(of(&"v".repeat(44)), RespValue::text("embstr"));
         assert_eq!(of(&"v".repeat(45)), RespValue::text("raw"));
-        assert_eq!(read(words, Answer::Value(None)), RespValue::Null);
+        assert_eq!(both(None, None), RespValue::Null);
     }
 
     #[test]
@@ -459,6 +474,7 @@ mod tests {
             ttl_ms: None,
             deadline: Deadline::NEVER,
             frequency: None,
+            collection: None,
         };
         let of = |words: &[&str]| read(words, Answer::Meta(Some(meta)));
         assert_eq!(of(&["object", "freq", "k"]), RespValue::error(NO_FREQUENCY));

@@ -58,6 +58,17 @@ pub fn meta(
     })
 }
 
+/// As `meta`, for a command on strings.
+pub fn string_meta(
+    result: Result<ShardAnswer, Error>,
+    render: impl FnOnce(Option<&Meta>) -> RespValue,
+) -> RespValue {
+    meta(result, |meta| match meta {
+        Some(Meta { collection: Some(_), .. }) => super::call::wrong_type(),
+        meta => render(meta),
+    })
+}
+
 /// `OK` of a write that has no condition.
 pub fn ok(result: Result<ShardAnswer, Error>) -> RespValue {
     answer(result, |answer| match answer {

@@ -2,11 +2,12 @@
 
 use crate::types::RespValue;
 use crate::types::limits::SCAN_KEYS_MAX;
-use crate::types::{Reply, ShardAnswer};
+use crate::types::{KeyType, Reply, ShardAnswer};
 use bytes::Bytes;
 
+use super::arguments::cursor;
 use super::error_reply::error_reply;
-use super::parse::{c_string, is, parse_i64, syntax_error};
+use super::parse::{is, parse_i64, syntax_error};
 use super::plan::Procedure;
 use super::plan::{Context, Plan};
 use super::render;
@@ -53,7 +54,9 @@ fn random_key(_: &'static Row, _: &[Bytes], context: &Context<'_>) -> Result<Pla
 /// to it: it is a hint.
 fn scan(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let cursor = cursor(&args[1])?;
-    let (mut count, mut matching, mut strings) = (COUNT_DEFAULT, None, true);
+    let (mut count, mut matching, mut key_type) = (COUNT_DEFAULT, None, None);
+    // Redis accepts any name of a type.
+    let mut is_known = true;
     for option in args[2..].chunks(2) {
         let [keyword, argument] = option else { return Err(syntax_error()) };
         if is(keyword, "count") {
@@ -65,17 +68,18 @@ fn scan(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, 
         } else if is(keyword, "match") {
             matching = pattern(argument)?;
         } else if is(keyword, "type") {
-            strings = is(argument, "string");
+            key_type = KeyType::all().find(|of| is(argument, of.name()));
+            is_known = key_type.is_some();
         } else {
             return Err(syntax_error());
         }
     }
     let (scope, consistency) = (context.database.into(), context.consistency);
-    let scan = ScanRequest { scope, cursor, count, pattern: matching, consistency };
+    let scan = ScanRequest { scope, cursor, count, pattern: matching, key_type, consistency };
     Ok(Plan::operation(Operation::Scan(scan), move |result| {
         render::answer(result, |answer| match answer {
             Response::Scanned { cursor, keys } => {
-                let keys = keys.iter().filter(|_| strings).cloned().map(RespValue::Bulk);
+                let keys = keys.iter().filter(|_| is_known).cloned().map(RespValue::Bulk);
                 let keys = RespValue::Array(keys.collect());
                 Some(RespValue::Array(vec![RespValue::text(cursor.to_string()), keys]))
             }
@@ -117,26 +121,6 @@ fn pattern(arg: &Bytes) -> Result<Option<Bytes>, RespValue> {
     Ok((&arg[..] != b"*").then(|| arg.clone()))
 }
 
-/// A cursor as `strtoul` of C reads it.
-fn cursor(arg: &[u8]) -> Result<u64, RespValue> {
-    let invalid = || RespValue::error("ERR invalid cursor");
-    let text = c_string(arg);
-    let (negative, digits) = match text {
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] => (false, digits),
-        digits => (false, digits),
-    };
-    if text.is_empty() {
-        return Ok(0);
-    }
-    if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-        return Err(invalid());
-    }
-    let number = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse::<u64>().ok());
-    let number = number.ok_or_else(invalid)?;
-    Ok(if negative { number.wrapping_neg() } else { number })
-}
-
 #[cfg(test)]
 mod tests {
     use crate::types::limits::PATTERN_BYTES_MAX;
@@ -158,6 +142,7 @@ mod tests {
         assert_eq!((plain.cursor, plain.count, plain.pattern), (0, 10, None));
         let all = request(&["SCAN", "42", "COUNT", "5", "type", "string", "match", "a*"]);
         assert_eq!((all.cursor, all.count, all.pattern), (42, 5, Some("a*".into())));
+        assert_eq!((plain.key_type, all.key_type), (None, Some(KeyType::STRING)));
         assert_eq!(request(&["scan", "0", "count", "99999999"]).count, SCAN_KEYS_MAX);
         assert_eq!(request(&["scan", "0", "match", "*"]).pattern, None);
         assert_eq!(error(&["scan", "0", "count"]), "ERR syntax error");
@@ -173,12 +158,12 @@ mod tests {
     }
 
     #[test]
-    fn keys_found_are_shown_unless_another_type_was_asked_for() {
+    fn keys_found_are_shown_unless_an_unknown_type_was_asked_for() {
         let found = || Ok(Response::Scanned { cursor: 7, keys: vec!["a".into()] });
         let of = |keys| RespValue::Array(vec![RespValue::text("7"), RespValue::Array(keys)]);
         let rendered = render_operation(&["scan", "0"], found());
         assert_eq!(rendered, of(vec![RespValue::text("a")]));
-        assert_eq!(render_operation(&["scan", "0", "type", "hash"], found()), of(Vec::new()));
+        assert_eq!(render_operation(&["scan", "0", "type", "other"], found()), of(Vec::new()));
     }
 
     #[test]

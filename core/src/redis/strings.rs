@@ -131,7 +131,7 @@ fn set_range(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<P
 }
 
 fn value_bytes(result: Result<ShardAnswer, Error>) -> RespValue {
-    render::meta(result, |meta| render::integer(meta.map_or(0, |meta| meta.value_bytes)))
+    render::string_meta(result, |meta| render::integer(meta.map_or(0, |meta| meta.value_bytes)))
 }
 
 fn length(result: Result<ShardAnswer, Error>) -> RespValue {
@@ -312,7 +312,11 @@ fn mget(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, 
         keys.map(|key| key.map(steps::get)).collect::<Result<Vec<TransactionStep>, RespValue>>()?;
     let count = steps.len();
     Ok(Plan::many(steps, move |results| {
-        let values: Vec<RespValue> = results.take(count).map(render::value).collect();
+        let value = |result| match result {
+            Err(Error { reason: Reason::WrongKind, .. }) => RespValue::Null,
+            result => render::value(result),
+        };
+        let values: Vec<RespValue> = results.take(count).map(value).collect();
         let failed = values.iter().position(|value| matches!(value, RespValue::Error(_)));
         match failed {
             Some(at) => values.into_iter().nth(at).expect("it was found there"),

@@ -1,9 +1,13 @@
 //! A cache entry, owned (`Entry`) and borrowed (`EntryRef`), and its hashes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::entry_data::EntryData;
 use super::shape::{Refill, Shape};
+use crate::collection::{CollectionRef, Large};
 use crate::types::database::{client_key, split_stored_key};
 use crate::types::limits::logical_bytes;
 use crate::types::{Database, ValueKind};
@@ -27,8 +31,7 @@ pub struct EntryParts<'a> {
 /// A cache entry outside a keyspace.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// Key and value, in one allocation of their own.
-    data: Bytes,
+    data: EntryData,
     /// When it expires, log time in milliseconds; `NEVER` if it does not.
     pub deadline_ms: u64,
     /// Version of the last write.
@@ -49,13 +52,46 @@ impl Entry {
         rest.iter().for_each(|piece| data.extend_from_slice(piece));
         let EntryRef { deadline_ms, version, hashes, key_len, kind, shape, .. } =
             EntryRef::new(seed, hash_key(parts.key, seed), parts, &data);
-        Entry { data: data.into(), deadline_ms, version, hashes, key_len, kind, shape }
+        let data = EntryData::Flat(data.into());
+        Entry { data, deadline_ms, version, hashes, key_len, kind, shape }
+    }
+
+    /// An entry that holds a large collection.
+    pub fn of_tree(seed: u64, key: &[u8], tree: Large, deadline_ms: u64, version: u64) -> Self {
+        Self::of_shared_key(seed, key.into(), tree, deadline_ms, version)
+    }
+
+    pub(super) fn of_shared_key(
+        seed: u64,
+        key: Arc<[u8]>,
+        tree: Large,
+        deadline_ms: u64,
+        version: u64,
+    ) -> Self {
+        let of_key = hash_data(&key, key.len(), seed);
+        Entry {
+            deadline_ms,
+            version,
+            hashes: Hashes::Known { key: of_key as u32, data: of_key ^ tree.digest() },
+            key_len: u16::try_from(key.len()).expect("key length was checked at the front end"),
+            kind: ValueKind::Bytes,
+            shape: Shape::Tree,
+            data: EntryData::Tree { key, tree },
+        }
+    }
+
+    pub fn into_tree(self) -> Option<Large> {
+        match self.data {
+            EntryData::Flat(_) => None,
+            EntryData::Tree { tree, .. } => Some(tree),
+        }
     }
 
     #[inline]
     pub fn view(&self) -> EntryRef<'_> {
         let Entry { ref data, deadline_ms, version, hashes, key_len, kind, shape } = *self;
-        EntryRef { data, shared: Some(data), deadline_ms, version, hashes, key_len, kind, shape }
+        let (data, shared) = (data.bytes(), Some(data));
+        EntryRef { data, shared, deadline_ms, version, hashes, key_len, kind, shape }
     }
 
     /// The data of a `Shape::Filled` entry must end with a `Refill`.
@@ -88,7 +124,7 @@ pub struct EntryRef<'a> {
     /// The stored key, the value, and the `Refill` of a filled entry.
     pub(super) data: &'a [u8],
     /// A handle on `data`, if that has an allocation of its own.
-    pub(super) shared: Option<&'a Bytes>,
+    pub(super) shared: Option<&'a EntryData>,
     /// When it expires, log time in milliseconds; `NEVER` if it does not.
     pub deadline_ms: u64,
     /// Version of the last write.
@@ -123,8 +159,8 @@ impl<'a> EntryRef<'a> {
         Entry { data: self.data_handle(), deadline_ms, version, hashes, key_len, kind, shape }
     }
 
-    pub(super) fn data_handle(&self) -> Bytes {
-        self.shared.map_or_else(|| Bytes::copy_from_slice(self.data), Bytes::clone)
+    pub(super) fn data_handle(&self) -> EntryData {
+        self.shared.cloned().unwrap_or_else(|| EntryData::Flat(Bytes::copy_from_slice(self.data)))
     }
 
     #[inline]
@@ -135,6 +171,40 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub fn is_lock(&self) -> bool {
         self.shape == Shape::Lock
+    }
+
+    #[inline]
+    pub fn is_string(&self) -> bool {
+        matches!(self.shape, Shape::Plain | Shape::Filled)
+    }
+
+    #[inline]
+    pub fn is_collection(&self) -> bool {
+        matches!(self.shape, Shape::Collection | Shape::Tree)
+    }
+
+    /// Its collection, in either form.
+    #[inline]
+    pub fn collection(&self) -> Option<CollectionRef<'a>> {
+        match self.shape {
+            Shape::Collection => Some(CollectionRef::Small(self.value_bytes())),
+            Shape::Tree => self.tree().map(CollectionRef::Large),
+            Shape::Plain | Shape::Lock | Shape::Filled => None,
+        }
+    }
+
+    #[inline]
+    pub fn tree(&self) -> Option<&'a Large> {
+        match self.shared? {
+            EntryData::Flat(_) => None,
+            EntryData::Tree { tree, .. } => Some(tree),
+        }
+    }
+
+    /// Logical bytes of its large collection; 0 for any other entry.
+    #[inline]
+    pub(super) fn tree_bytes(&self) -> usize {
+        self.tree().map_or(0, |tree| tree.logical_bytes() as usize)
     }
 
     /// The hash of its key.
@@ -176,11 +246,11 @@ impl<'a> EntryRef<'a> {
         hashes.find(|hash| *hash as u32 == data_low).expect("memory holds what was written to it")
     }
 
-    /// Whether key and value are still those that were written.
+    /// Whether key and value are still those that were written. The pages of a tree have their own check.
     pub(super) fn is_intact(&self, seed: u64) -> bool {
         let now = hash_data(self.data, self.key_len.into(), seed);
         match self.hashes {
-            Hashes::Known { data, .. } => now == data,
+            Hashes::Known { data, .. } => now ^ self.tree().map_or(0, Large::digest) == data,
             Hashes::Packed { data_low, .. } => now as u32 == data_low,
         }
     }
@@ -193,7 +263,7 @@ impl<'a> EntryRef<'a> {
     #[inline]
     fn value_end(&self) -> usize {
         match self.shape {
-            Shape::Plain | Shape::Lock => self.data.len(),
+            Shape::Plain | Shape::Lock | Shape::Collection | Shape::Tree => self.data.len(),
             Shape::Filled => self.data.len() - Refill::BYTES,
         }
     }
@@ -218,7 +288,10 @@ impl<'a> EntryRef<'a> {
     /// A handle on the value, if it has an allocation of its own.
     #[inline]
     pub fn shared_value(&self) -> Option<Bytes> {
-        self.shared.map(|data| data.slice(usize::from(self.key_len)..self.value_end()))
+        match self.shared? {
+            EntryData::Flat(data) => Some(data.slice(usize::from(self.key_len)..self.value_end())),
+            EntryData::Tree { .. } => None,
+        }
     }
 
     /// The value, borrowed.
@@ -235,7 +308,7 @@ impl<'a> EntryRef<'a> {
     /// Logical bytes, as the shard's limit counts them.
     #[inline]
     pub fn bytes(&self) -> u64 {
-        logical_bytes(self.client_bytes())
+        logical_bytes(self.client_bytes() + self.tree_bytes())
     }
 
     /// Bytes of `data` without the prefix of the stored key.

@@ -23,6 +23,8 @@ pub fn of_entry(entry: &EntryRef<'_>) -> u64 {
         Shape::Plain => 0,
         Shape::Lock => 1 << 32,
         Shape::Filled => 2 << 32,
+        Shape::Collection => 3 << 32,
+        Shape::Tree => 4 << 32,
     };
     let (database, key) = split_stored_key(entry.key());
     let of_key = u64::from(database.number()) << 40 | (key.len() as u64) << 8;

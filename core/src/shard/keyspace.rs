@@ -9,6 +9,7 @@
 use super::bucket_set::BucketSet;
 use super::cache_entry::hash_key;
 pub use super::cache_entry::{Entry, EntryParts, EntryRef, NEVER};
+use super::entry_data::EntryData;
 use super::eviction::{Link, Links};
 use super::key_index::KeyIndex;
 use super::packed;
@@ -16,6 +17,7 @@ pub use super::shape::{Refill, Shape};
 pub use super::slab::EntryId;
 use super::slab::{CellClass, Slab};
 use super::snapshot_record::EntryRecord;
+use crate::collection::Large;
 use crate::types::database::DATABASES;
 pub use crate::types::limits::{ENTRY_OVERHEAD_BYTES, logical_bytes};
 use crate::types::slot::slot_of;
@@ -69,6 +71,20 @@ pub struct DatabaseTotals {
     pub deadlines_ms: u128,
 }
 
+/// Where a check of the memory continues.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct VerifyCursor {
+    pub entry: EntryId,
+    /// The place in that entry's large collection.
+    within: u64,
+}
+
+impl From<EntryId> for VerifyCursor {
+    fn from(entry: EntryId) -> Self {
+        VerifyCursor { entry, within: 0 }
+    }
+}
+
 /// Totals over all entries.
 #[derive(Debug, Default)]
 struct KeyspaceTotals {
@@ -89,7 +105,8 @@ impl KeyspaceTotals {
     fn count(&mut self, entry: &EntryRef<'_>, sign: i8) {
         let add = |count: &mut usize| *count = count.strict_add_signed(sign.into());
         let client_bytes = entry.client_bytes();
-        let bytes = logical_bytes(client_bytes).cast_signed() * i64::from(sign);
+        let bytes =
+            logical_bytes(client_bytes + entry.tree_bytes()).cast_signed() * i64::from(sign);
         self.bytes = self.bytes.strict_add_signed(bytes);
         if entry.is_lock() {
             add(&mut self.locks.0);
@@ -285,22 +302,32 @@ impl Keyspace {
         Entry::new(self.seed, parts, rest)
     }
 
-    /// Detects corrupted memory: checks the hashes of entries from `first` on, up to `bytes_max` bytes or
-    /// `VERIFIED_MAX` ids. Returns the id to continue with, `None` after the last.
+    /// Detects corrupted memory: checks the hashes of entries from a cursor on, up to `bytes_max` bytes or
+    /// `VERIFIED_MAX` ids. Returns the cursor to continue with, `None` after the last.
     ///
     /// # Errors
     /// The first corrupted entry.
-    pub fn verify(&self, first: EntryId, bytes_max: usize) -> Result<Option<EntryId>, EntryId> {
-        let (end, mut bytes) = (self.ids_end(), 0);
+    pub fn verify(
+        &self,
+        from: VerifyCursor,
+        bytes_max: usize,
+    ) -> Result<Option<VerifyCursor>, EntryId> {
+        let (first, end, mut bytes) = (from.entry, self.ids_end(), 0);
         for id in first..end {
             if bytes >= bytes_max || id - first >= VERIFIED_MAX {
-                return Ok(Some(id));
+                return Ok(Some(id.into()));
             }
             let Some(entry) = self.peek(id) else { continue };
             if !entry.is_intact(self.seed) {
                 return Err(id);
             }
-            bytes += entry.data.len();
+            if let Some(tree) = entry.tree() {
+                let within = if id == first { from.within } else { 0 };
+                if let Some(within) = tree.verify(within, bytes_max - bytes).map_err(|_| id)? {
+                    return Ok(Some(VerifyCursor { entry: id, within }));
+                }
+            }
+            bytes += entry.data.len() + entry.tree_bytes();
         }
         Ok(None)
     }
@@ -343,8 +370,8 @@ impl Keyspace {
     #[must_use]
     pub fn replace(&mut self, id: EntryId, entry: &EntryRef<'_>) -> EntryId {
         let old = entry_at(&self.slab, self.seed, id);
-        let counted = |entry: &EntryRef<'_>| (entry.data.len(), entry.deadline_ms, entry.is_lock());
-        if counted(&old) != counted(entry) {
+        let counted = |entry: &EntryRef<'_>| (entry.data.len(), entry.deadline_ms, entry.shape());
+        if counted(&old) != counted(entry) || entry.shape() == Shape::Tree {
             self.totals.count(&old, -1);
             self.totals.count(entry, 1);
         }
@@ -360,6 +387,27 @@ impl Keyspace {
         self.freed += 1;
         self.index_again(id, to);
         to
+    }
+
+    /// Passes an entry's large collection through `change`, which also returns the new version. The keyspace keeps no
+    /// clone meanwhile, so no page is copied for its sake.
+    pub fn change_tree(
+        &mut self,
+        id: EntryId,
+        change: impl FnOnce(Large) -> (Large, u64),
+    ) -> Entry {
+        let old = entry_at(&self.slab, self.seed, id);
+        let deadline_ms = old.deadline_ms;
+        self.totals.count(&old, -1);
+        let Some(EntryData::Tree { key, tree }) = self.slab.cell_mut(id).1.map(std::mem::take)
+        else {
+            unreachable!("the caller found a tree")
+        };
+        let (tree, version) = change(tree);
+        let entry = Entry::of_shared_key(self.seed, key, tree, deadline_ms, version);
+        self.totals.count(&entry.view(), 1);
+        packed::write(self.slab.cell_mut(id), &entry.view());
+        entry
     }
 
     pub fn remove(&mut self, id: EntryId) {

@@ -3,11 +3,14 @@
 //! Everything here is a function of the log alone: no clock, no random source, no memory pressure.
 //! Two replicas that applied the same entries hold the same entries, order and sessions (INV-3).
 
+mod call_budget;
+mod call_scope;
 mod commands;
 mod evict;
 mod export;
 mod outgoing;
 mod overlay;
+mod pop_replies;
 mod prefetch;
 mod protected_keys;
 mod read;
@@ -25,12 +28,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use commands::{Garbage, decimal_sum};
-pub use export::{ExportLimits, ExportedEntry};
+pub use export::{ExportLimits, ExportedEntry, ExportedForm};
 pub use outgoing::MigrationLag;
 pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX};
 pub use refill::{Refillable, Refilled};
-pub use script_batch::{ScriptBatch, ScriptOutcome, ScriptShell, ScriptsRun};
+pub use script_batch::{ScriptBatch, ScriptMessages, ScriptOutcome, ScriptShell, ScriptsRun};
 
+use self::call_budget::CallBudget;
 use super::digest::{of_entry, of_mark};
 use super::eviction::{Links, VictimOrder};
 use super::expiry::Deadlines;
@@ -42,12 +46,16 @@ use super::retry_memory::RetryMemory;
 use super::session::{RetryStatus, Slots};
 use super::snapshot::SnapshotWalk;
 use super::staging::Staging;
+use super::uploads::Uploads;
 use super::watcher::SharedWatcher;
+use crate::redis::pops::is_pop;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::testing::probe::{Probe, reached};
 use crate::types::commands::fields::value_digest;
 use crate::types::database::client_key;
-use crate::types::limits::{BATCH_WRITES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS};
+use crate::types::limits::{
+    BATCH_WRITES_MAX, COLLECTION_PERCENT_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS,
+};
 use crate::types::slot::{Slot, slot_of};
 use crate::types::slot_set::SlotSet;
 use crate::types::{
@@ -102,6 +110,7 @@ pub(super) struct RestoredParts {
     pub(super) removals: Removals,
     pub(super) ownership: Ownership,
     pub(super) stagings: BTreeMap<MigrationId, Staging>,
+    pub(super) uploads: Uploads,
 }
 
 /// The state machine of a shard's group.
@@ -115,6 +124,7 @@ pub struct Machine {
     ownership: Ownership,
     /// Data received for slots that are not served yet. Shared so that a snapshot is a list of pointers.
     stagings: BTreeMap<MigrationId, Arc<Staging>>,
+    uploads: Uploads,
     /// The last version assigned. Invariant: only grows, and is above all versions of imported slots.
     version: u64,
     /// Invariant: only grows (INV-4).
@@ -136,6 +146,8 @@ pub struct Machine {
     /// Buffers that are kept for their capacity.
     touched: Vec<EntryId>,
     joined: Vec<u8>,
+    small_form: Vec<u8>,
+    budget: CallBudget,
     /// While a call or the scripts of an entry are applied, the limit may be exceeded. False between commands.
     evicts_later: bool,
     /// The outgoing migration, if this replica leads and sends one; not replicated.
@@ -158,6 +170,7 @@ impl Machine {
             first_bytes_max: config.bytes_max,
             ownership: Ownership::new(config.owned).after(config.migrations_after),
             stagings: BTreeMap::new(),
+            uploads: Uploads::default(),
             version: config.versions_from,
             log_time_ms: 0,
             wall_offset_ms: None,
@@ -172,6 +185,8 @@ impl Machine {
             garbage: Garbage::default(),
             touched: Vec::new(),
             joined: Vec::new(),
+            small_form: Vec::new(),
+            budget: CallBudget::default(),
             evicts_later: false,
             outgoing: None,
             watcher: None,
@@ -216,6 +231,7 @@ impl Machine {
             removals,
             ownership,
             stagings,
+            uploads,
         } = parts;
         let stagings = stagings.into_iter().map(|(id, staging)| (id, Arc::new(staging))).collect();
         let mut machine = Machine {
@@ -226,6 +242,7 @@ impl Machine {
             removals,
             ownership,
             stagings,
+            uploads,
             ..Machine::new(config)
         };
         let mut versions: Vec<(u64, Slot)> = Vec::with_capacity(keyspace.len());
@@ -265,12 +282,14 @@ impl Machine {
         assert!(positions <= BATCH_WRITES_MAX, "a batch is bounded at both ends");
         self.advance_log_time(batch);
         self.reap(REAP_STEP + 2 * positions);
+        self.uploads.expire(self.log_time_ms, &mut self.garbage.trees);
         for hash in &batch.touches {
             self.touch(*hash);
         }
         self.prefetch_writes(&batch.writes);
         replies.reserve(batch.writes.len());
         let scripts = self.apply_scripts(index, &batch.writes, replies);
+        self.budget.entry_work = 0;
         for write in &batch.writes[scripts..] {
             let version = self.version + 1;
             self.version += write.command.positions() as u64;
@@ -322,6 +341,10 @@ impl Machine {
             }
             RetryStatus::New => {}
         }
+        let pops = is_pop(&write.command);
+        if pops && let Err(refusal) = self.admit_pop(idempotency_key.origin) {
+            return Reply::Refused(refusal);
+        }
         // The most frequent writes do not compute their slots again.
         let is_owned = slots.as_slice().iter().all(|slot| self.ownership.owned().contains(*slot));
         let reply = match &write.command {
@@ -335,6 +358,9 @@ impl Machine {
         let later = Refusal::is_transient;
         if !matches!(&reply, Reply::Refused(refusal) if later(refusal)) {
             self.retries.remember(idempotency_key, slots, &reply, version);
+            if pops {
+                self.retries.pin(idempotency_key);
+            }
         }
         reply
     }
@@ -385,9 +411,27 @@ impl Machine {
         (self.bytes_max - self.bytes_max / 100).saturating_sub(self.keyspace.locks().1)
     }
 
-    /// Commands on values refuse a key that holds a lock.
+    /// Logical bytes of the largest entry that holds a collection. The share is of the configured limit: a shard whose
+    /// quota was lowered must be able to fill it, and so to ask for more.
+    pub fn collection_bytes_max(&self) -> u64 {
+        self.budget.shard_collection_bytes_max.unwrap_or_else(|| {
+            let beside_locks = self.bytes_max.saturating_sub(self.keyspace.locks().1);
+            self.collection_share().min(beside_locks)
+        })
+    }
+
+    fn collection_share(&self) -> u64 {
+        self.first_bytes_max.saturating_mul(COLLECTION_PERCENT_MAX) / 100
+    }
+
+    /// Commands on strings refuse a key that holds a lock or a collection.
     fn wrong_kind(&self, found: Option<EntryId>) -> bool {
-        found.is_some_and(|id| self.keyspace.get(id).is_lock())
+        found.is_some_and(|id| !self.keyspace.get(id).is_string())
+    }
+
+    /// As `wrong_kind`, for a command that takes a value of any type under this condition.
+    fn wrong_kind_for(&self, found: Option<EntryId>, condition: &Condition) -> bool {
+        found.is_some_and(|id| is_wrong_kind_for(&self.keyspace.get(id), condition))
     }
 
     /// Checks the key of a command that changes or removes an existing entry. Such a command adds no bytes, so free
@@ -430,6 +474,14 @@ impl Machine {
 pub fn entry_bytes_max(limit: u64) -> u64 {
     let value_len = VALUE_BYTES_MAX.min(usize::try_from(limit / 64).unwrap_or(usize::MAX));
     logical_bytes(KEY_BYTES_MAX + value_len).min(limit / 2)
+}
+
+/// A lock is no value, and only a string can be compared.
+#[inline]
+fn is_wrong_kind_for(entry: &EntryRef<'_>, condition: &Condition) -> bool {
+    use Condition::{Always, IfAbsent, IfPresent, IfVersion};
+    !entry.is_string()
+        && (entry.is_lock() || !matches!(condition, Always | IfAbsent | IfPresent | IfVersion(_)))
 }
 
 fn condition_holds(condition: &Condition, current: Option<EntryRef<'_>>) -> bool {

@@ -11,9 +11,8 @@
 //! | 32.. | key and value; in a cell with a handle, the key hash and the high half of the data hash |
 //! | last 8 | deadline, if there is one |
 
-use bytes::Bytes;
-
 use super::cache_entry::{EntryRef, Hashes, NEVER};
+use super::entry_data::EntryData;
 use super::eviction::Link;
 use super::shape::Shape;
 use super::slab::{CELL_BYTES_MIN, CELL_STEP, CellClass};
@@ -29,8 +28,8 @@ const FINE_BYTES_MAX: usize = 256;
 const USED: u8 = 1;
 const TEXT: u8 = 1 << 1;
 const EXPIRES: u8 = 1 << 2;
-const LOCK: u8 = 1 << 3;
-const FILLED: u8 = 1 << 4;
+/// The highest bits of the flags hold the shape.
+const SHAPE_SHIFT: u32 = 3;
 
 /// The class of entries whose data has an allocation of its own.
 pub const WITH_HANDLE: CellClass = CellClass { bytes: HEADER as u16 + 16, has_handle: true };
@@ -38,7 +37,7 @@ pub const WITH_HANDLE: CellClass = CellClass { bytes: HEADER as u16 + 16, has_ha
 /// The smallest class that holds the entry.
 #[inline]
 pub fn class_for(entry: &EntryRef<'_>) -> CellClass {
-    if entry.data.len() > PACKED_BYTES_MAX {
+    if entry.data.len() > PACKED_BYTES_MAX || entry.shape == Shape::Tree {
         return WITH_HANDLE;
     }
     let bytes = HEADER + entry.data.len() + if entry.deadline_ms == NEVER { 0 } else { 8 };
@@ -66,18 +65,20 @@ fn put<const N: usize>(cell: &mut [u8], at: usize, field: [u8; N]) {
 
 /// Writes all but the link.
 #[inline]
-pub fn write((cell, handle): (&mut [u8], Option<&mut Bytes>), entry: &EntryRef<'_>) {
+pub fn write((cell, handle): (&mut [u8], Option<&mut EntryData>), entry: &EntryRef<'_>) {
     let of_kind = match entry.kind {
         ValueKind::Bytes => 0,
         ValueKind::Text => TEXT,
     };
     let of_shape = match entry.shape {
         Shape::Plain => 0,
-        Shape::Lock => LOCK,
-        Shape::Filled => FILLED,
+        Shape::Lock => 1,
+        Shape::Filled => 2,
+        Shape::Collection => 3,
+        Shape::Tree => 4,
     };
     let data_hash = entry.data_hash();
-    cell[0] = USED | of_kind | of_shape;
+    cell[0] = USED | of_kind | of_shape << SHAPE_SHIFT;
     put(cell, 2, entry.key_len.to_le_bytes());
     put(cell, 4, (data_hash as u32).to_le_bytes());
     put(cell, 8, entry.version.to_le_bytes());
@@ -97,7 +98,7 @@ pub fn write((cell, handle): (&mut [u8], Option<&mut Bytes>), entry: &EntryRef<'
 }
 
 #[inline(always)]
-pub fn read<'a>((cell, shared): (&'a [u8], Option<&'a Bytes>), seed: u64) -> EntryRef<'a> {
+pub fn read<'a>((cell, shared): (&'a [u8], Option<&'a EntryData>), seed: u64) -> EntryRef<'a> {
     let (flags, data_low) = (cell[0], u32::from_le_bytes(get(cell, 4)));
     let (data, hashes) = match shared {
         None => {
@@ -106,7 +107,7 @@ pub fn read<'a>((cell, shared): (&'a [u8], Option<&'a Bytes>), seed: u64) -> Ent
         Some(data) => {
             let key = u32::from_le_bytes(get(cell, HEADER));
             let high = u64::from(u32::from_le_bytes(get(cell, HEADER + 4)));
-            (&data[..], Hashes::Known { key, data: high << 32 | u64::from(data_low) })
+            (data.bytes(), Hashes::Known { key, data: high << 32 | u64::from(data_low) })
         }
     };
     let expires = flags & EXPIRES != 0;
@@ -118,18 +119,20 @@ pub fn read<'a>((cell, shared): (&'a [u8], Option<&'a Bytes>), seed: u64) -> Ent
         hashes,
         key_len: u16::from_le_bytes(get(cell, 2)),
         kind: if flags & TEXT == 0 { ValueKind::Bytes } else { ValueKind::Text },
-        shape: match flags & (LOCK | FILLED) {
+        shape: match flags >> SHAPE_SHIFT {
             0 => Shape::Plain,
-            LOCK => Shape::Lock,
-            _ => Shape::Filled,
+            1 => Shape::Lock,
+            2 => Shape::Filled,
+            3 => Shape::Collection,
+            _ => Shape::Tree,
         },
     }
 }
 
 /// The stored key alone.
 #[inline(always)]
-pub fn key<'a>((cell, shared): (&'a [u8], Option<&'a Bytes>)) -> &'a [u8] {
-    let data = if let Some(data) = shared { &data[..] } else { &cell[HEADER..] };
+pub fn key<'a>((cell, shared): (&'a [u8], Option<&'a EntryData>)) -> &'a [u8] {
+    let data = if let Some(data) = shared { data.bytes() } else { &cell[HEADER..] };
     &data[..usize::from(u16::from_le_bytes(get(cell, 2)))]
 }
 

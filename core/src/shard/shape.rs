@@ -1,4 +1,4 @@
-//! The shapes of cache entries: plain values, locks and filled values.
+//! The shapes of cache entries: plain values, locks, filled values and collections.
 
 /// Says how the data of an entry is to be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -8,6 +8,10 @@ pub enum Shape {
     Lock,
     /// Written under a fill token: a `Refill` follows the value.
     Filled,
+    /// A small collection: the value is its packed form.
+    Collection,
+    /// A large collection. The entry holds it beside the key, and has no value bytes.
+    Tree,
 }
 
 /// When a value that was filled under a token is to be filled again.

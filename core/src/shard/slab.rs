@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
+use super::entry_data::EntryData;
 
 /// Page and cell of a cache entry. It is local to a replica, and changes when the entry moves.
 pub type EntryId = u32;
@@ -45,7 +45,7 @@ struct SlabPage {
     /// The cells that were ever used.
     cells: Vec<u8>,
     /// One for each of these cells, if the class has handles.
-    handles: Vec<Bytes>,
+    handles: Vec<EntryData>,
     class: CellClass,
     room: u16,
     first_free: u16,
@@ -86,7 +86,7 @@ fn split(id: EntryId) -> (usize, usize) {
 impl Slab {
     /// The bytes and the handle of a used cell.
     #[inline(always)]
-    pub fn peek(&self, id: EntryId) -> Option<(&[u8], Option<&Bytes>)> {
+    pub fn peek(&self, id: EntryId) -> Option<(&[u8], Option<&EntryData>)> {
         let (page, cell) = split(id);
         let page = self.pages.get(page)?;
         let size = usize::from(page.class.bytes);
@@ -98,7 +98,7 @@ impl Slab {
 
     /// The cell must be allocated, and its first byte must not become 0.
     #[inline(always)]
-    pub fn cell_mut(&mut self, id: EntryId) -> (&mut [u8], Option<&mut Bytes>) {
+    pub fn cell_mut(&mut self, id: EntryId) -> (&mut [u8], Option<&mut EntryData>) {
         let (page, cell) = split(id);
         let page = &mut self.pages[page];
         let size = usize::from(page.class.bytes);
@@ -136,7 +136,7 @@ impl Slab {
         if page.first_free == NO_CELL {
             cell = pages.per_page - usize::from(page.room);
             page.cells.resize((cell + 1) * size, 0);
-            page.handles.extend(class.has_handle.then(Bytes::new));
+            page.handles.extend(class.has_handle.then(EntryData::default));
         } else {
             let at = cell * size;
             page.first_free = u16::from_le_bytes([page.cells[at + 1], page.cells[at + 2]]);
@@ -179,7 +179,7 @@ impl Slab {
         assert!(bytes[0] != 0, "a cell is freed once");
         bytes.copy_from_slice(&[0, low, high]);
         if let Some(handle) = page.handles.get_mut(cell) {
-            *handle = Bytes::new();
+            *handle = EntryData::default();
         }
         (page.room, pages.used, pages.holes) = (page.room + 1, pages.used - 1, pages.holes + 1);
         if page.room == 1 {

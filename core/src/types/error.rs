@@ -360,8 +360,8 @@ reasons! {
         redis: Prefix("ERR"),
     }
 
-    /// The key holds a lock where a value was expected, or the reverse.
-    #[error("key: holds the wrong kind: it is a lock, or was expected to be one")]
+    /// The key holds another kind than the operation takes.
+    #[error("key: holds the wrong kind: strings, collections and locks each have their own operations")]
     WrongKind => {
         tag: 23, name: "wrong_kind", outcome: Rejected, retryable: false,
         grpc: FailedPrecondition, http: 409, title: "The key holds the wrong kind of value",
@@ -419,8 +419,8 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// The shard changed between the run of a script and its log entry, until the deadline.
-    #[error("the script was not run: its shard is busy with other scripts, or changed its leader")]
+    /// The shard changed between the run of a script and its log entry, or had no budget for a call, until the deadline.
+    #[error("the script or command was not run: its shard is busy with others, or changed its leader")]
     ScriptNotRun => {
         tag: 30, name: "script_not_run", outcome: Rejected, retryable: true,
         grpc: Unavailable, http: 503, title: "The script was not run",

@@ -22,6 +22,21 @@ pub const QUOTA_FACTOR_MAX: u64 = 4;
 /// Smallest logical bytes a shard may be given.
 pub const SHARD_BYTES_MAX_FLOOR: u64 = 1024 * 1024;
 
+/// Longest name of a channel, and longest pattern of a subscription, bytes.
+pub const CHANNEL_BYTES_MAX: usize = 1024;
+/// The distinct patterns that a node's clients subscribe to, bytes. Each message is matched against all of them.
+pub const PATTERNS_BYTES_MAX: usize = 256 * 1024;
+/// Published messages in one frame, bytes. A longer message travels alone.
+pub const PUBLISH_FRAME_BYTES: usize = 256 * 1024;
+/// Messages with a request id whose retries a node recognises.
+pub const PUBLISH_RETRY_IDS_MAX: usize = 64 * 1024;
+/// The names that `PUBSUB` sends to one node, or gets from it, bytes.
+pub const CENSUS_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Default of `resp.pubsub_size_max`.
+pub const PUBSUB_BYTES_DEFAULT: usize = 128 * 1024 * 1024;
+const _: () = assert!(VALUE_BYTES_MAX + PUBLISH_FRAME_BYTES < FRAME_BYTES_MAX);
+const _: () = assert!(CENSUS_BYTES_MAX + 2 * CHANNEL_BYTES_MAX < FRAME_BYTES_MAX);
+
 /// Longest name of a user, bytes.
 pub const USER_NAME_BYTES_MAX: usize = 128;
 /// Passwords of one user.
@@ -59,6 +74,15 @@ pub const SCAN_BYTES_MAX: usize = 1024 * 1024;
 pub const PATTERN_BYTES_MAX: usize = 1024;
 /// Patterns of one `CONFIG GET`: each is compared with every setting.
 pub const CONFIG_PATTERNS_MAX: usize = 64;
+
+/// Share of a shard's configured limit that one collection may take, percent.
+pub const COLLECTION_PERCENT_MAX: u64 = 80;
+/// Counted against `TRANSACTION_REPLY_BYTES_MAX` for each element of a call's reply, besides its bytes.
+pub const REPLY_ELEMENT_BYTES: usize = 4;
+/// Counted against the limits on work for each element that a call passes over in order, besides its bytes.
+pub const WORK_SCAN_BYTES: usize = 16;
+/// The same for each element that a call looks up, sorts, inserts or removes.
+pub const WORK_LOOKUP_BYTES: usize = 128;
 
 /// Keys of one call or script.
 pub const CALL_KEYS_MAX: usize = 1024;
@@ -138,6 +162,16 @@ pub const SESSIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Bytes of values in the replies that a group remembers per `Origin`. The oldest are evicted, and a retry is told that
 /// its reply is forgotten.
 pub const SESSION_REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Bytes of pinned replies per `Origin` from which on a group refuses pops. The last admitted pop may exceed it.
+pub const POP_REPLIES_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Names the exhausted resource when a pop is refused.
+pub const WHAT_POP_REPLIES: &str = "bytes of unacknowledged replies of pops";
+/// After this long, a pinned reply yields to a new pop that needs its space. Milliseconds of the group's age.
+pub const POP_REPLY_HOLD_MS: u64 = 2 * DEADLINE_MS_DEFAULT;
+/// Bytes of values in all replies that a group remembers per `Origin`, pinned or not.
+pub const REMEMBERED_BYTES_MAX: usize = 6656 * 1024;
+/// Request ids in one acknowledgement.
+pub const ACKNOWLEDGED_IDS_MAX: usize = 1024;
 /// A session unused for this long is forgotten, milliseconds of the group's age (`shard::retry_memory`).
 pub const SESSION_IDLE_MS_MAX: u64 = 10 * 60 * 1_000;
 /// Most that one log entry adds to the age of a group, milliseconds, however far log time jumps.
@@ -169,6 +203,15 @@ pub const FORWARD_WAITING_MAX: usize = 4 * 1024;
 /// Names the exhausted resource when too many callers wait at other nodes.
 pub const WHAT_FORWARD_WAITING: &str = "callers waiting at other nodes";
 
+/// Blocking commands in progress at one node.
+pub const WAITERS_MAX: usize = 16 * 1024;
+/// Bytes of those commands; and bytes of the places that waiters have at the leaders of one node.
+pub const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Names the exhausted resource when the leader's node has no place for a waiter.
+pub const WHAT_WAIT_LIST: &str = "bytes of keys that blocked clients wait for";
+/// Checks of waiters in flight to one node.
+pub const WAIT_CHECKS_IN_FLIGHT_MAX: usize = PEER_QUEUE_MAX / 16;
+
 /// Most shards of a cluster.
 pub const SHARDS_MAX: u16 = 1024;
 /// Most alarms that wait to be acknowledged: one of each kind for each shard.
@@ -182,7 +225,15 @@ pub const CONTROLLER_REPLICAS_MAX: usize = 5;
 pub const MIGRATION_POSITIONS_MAX: usize = 1024;
 /// Bytes of records in one part of a migration, not counting the one that crosses the limit.
 pub const MIGRATION_PART_BYTES: usize = 256 * 1024;
-/// Remembered replies with more bytes of values do not move with their slot: a retry is told that they are forgotten.
+/// Bytes of one page of a large collection in a snapshot, a migration or a restore, unless one element is larger.
+pub const TRANSFER_PAGE_BYTES: usize = 64 * 1024;
+/// Most bytes of such a page with its key and framing, and so of a part: one element may fill a whole command.
+pub const TRANSFER_RECORD_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 2 * KEY_BYTES_MAX;
+/// Large collections that are being restored into one shard. A further one replaces the least recently continued.
+pub const UPLOADS_MAX: usize = 8;
+/// An upload that is not continued for this long is dropped, milliseconds of log time.
+pub const UPLOAD_IDLE_MS_MAX: u64 = 120_000;
+/// Unpinned replies with more bytes of values do not move with their slot: a retry is told that they are forgotten.
 pub const MIGRATION_REPLY_BYTES_MAX: usize = 64 * 1024;
 /// Unfinished migrations: each shard sends slots to one other at a time, and a few more wait for their groups to clean
 /// up.
@@ -235,10 +286,14 @@ const _: () = assert!(2 * TRANSACTION_REPLY_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(SCAN_BYTES_MAX + 64 * KEY_BYTES_MAX < APPEND_BYTES_MAX);
 const _: () = assert!(MESSAGE_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(DEADLINE_MS_DEFAULT <= DEADLINE_MS_MAX);
+// The pinned replies fit with an entry of scripts, the largest pop, and the largest other reply.
+const _: () = assert!(
+    POP_REPLIES_BYTES_MAX + BATCH_BYTES_MAX + 2 * TRANSACTION_REPLY_BYTES_MAX
+        < REMEMBERED_BYTES_MAX
+);
 // A session is one record of a snapshot, and a chunk travels in one frame.
 const _: () = assert!(
-    SNAPSHOT_CHUNK_BYTES + SESSION_REPLY_BYTES_MAX + 64 * SESSION_REPLIES_MAX + 4096
-        < FRAME_BYTES_MAX
+    SNAPSHOT_CHUNK_BYTES + REMEMBERED_BYTES_MAX + 64 * SESSION_REPLIES_MAX + 4096 < FRAME_BYTES_MAX
 );
 const _: () = assert!(SHARD_BYTES_MAX_FLOOR <= SHARD_BYTES_MAX_DEFAULT);
 // The largest entry fits beside the locks, together with the space that eviction keeps free.
@@ -246,3 +301,6 @@ const _: () = assert!(LOCKS_BYTES_SHARE >= 4);
 const _: () = assert!(2 * FORWARD_WAITING_MAX <= PEER_QUEUE_MAX);
 const _: () = assert!(FILL_WAIT_MS_MAX <= DEADLINE_MS_MAX);
 const _: () = assert!(SHARDS_MAX as u32 <= super::ids::SLOTS as u32);
+// A part with the largest page has slots, but no positions.
+const _: () =
+    assert!(TRANSFER_RECORD_BYTES_MAX + 3 * (super::ids::SLOTS as usize) < UNIT_BYTES_MAX);

@@ -1,13 +1,18 @@
 //! Ids, commands (the log format), replies, errors and limits.
 
+pub mod collection_type;
 pub mod commands;
 pub mod database;
 pub mod deadline;
+pub mod decimal;
+pub mod double;
 pub mod error;
 pub mod eviction_policy;
+pub mod flat_reply;
 pub mod glob;
 pub mod idempotency;
 pub mod ids;
+pub mod key_type;
 pub mod level;
 pub mod limits;
 pub mod operation;
@@ -21,24 +26,29 @@ pub mod section;
 pub mod slot_set;
 pub mod units;
 pub mod validate;
+pub mod waiting;
 pub mod wire;
 
+pub use collection_type::CollectionType;
 pub use commands::{
-    Append, Call, Command, Condition, CopyKey, Delete, Expire, ExpireCondition, Expiry, Fill,
-    FillAnswer, Flush, FlushTarget, Get, GetOrFill, GetRange, Increment, IncrementFloat, Inspect,
-    Lock, Manifest, Migrate, MigrationStep, OperationKind, Part, Query, RaiseVersions, Renew, Scan,
-    Script, ScriptResult, Set, SetEviction, SetLevel, SetLimit, SetRange, Size, Transaction,
-    TransactionStep, Unlock, Value, ValueKind, Watch,
+    Append, Call, CallEffect, CallOrigin, Command, Condition, CopyKey, Delete, Expire,
+    ExpireCondition, Expiry, Fill, FillAnswer, Flush, FlushTarget, Get, GetOrFill, GetRange,
+    Increment, IncrementFloat, Inspect, Lock, Manifest, Migrate, MigrationStep, OperationKind,
+    Part, Query, RaiseVersions, Renew, RestorePiece, Scan, Script, ScriptResult, Set, SetEviction,
+    SetLevel, SetLimit, SetRange, Size, Transaction, TransactionStep, Unlock, Value, ValueKind,
+    Watch,
 };
 pub use database::{Database, KeyScope};
 pub use deadline::Deadline;
 pub use error::{Error, Outcome, Reason};
 pub use eviction_policy::EvictionPolicy;
+pub use flat_reply::{FlatBuilder, FlatElement, FlatReply, FlatShape};
 pub use idempotency::{CallerRequestId, IdempotencyKey, Origin, Sent};
 pub use ids::{
     Generation, GroupId, LogKey, MigrationId, NodeId, ReplicaId, RequestId, RoutingEpoch, SLOTS,
     ShardId, Slot, Version,
 };
+pub use key_type::{CollectionMeta, KeyType};
 pub use level::Level;
 pub use operation::{
     Batch, ClockUpdate, Consistency, Freshness, ShardAnswer, ShardOp, Write, positions,

@@ -8,8 +8,9 @@ use super::commands::fields::{Value, ValueKind};
 use super::deadline::Deadline;
 use super::error::{Error, Reason};
 use super::ids::{RoutingEpoch, Slot, Version};
+use super::key_type::CollectionMeta;
 use super::level::Level;
-use super::limits::{FIELD_WORK, WHAT_LOCKS};
+use super::limits::{FIELD_WORK, POP_REPLIES_BYTES_MAX, WHAT_LOCKS, WHAT_POP_REPLIES};
 use super::packed_resp::PackedResp;
 
 /// The result of one `Write`, decided at apply. Sessions remember it, so it has an encoding (`reply_record`).
@@ -206,7 +207,7 @@ pub enum Refusal {
         bytes: u64,
         bytes_max: u64,
     },
-    /// The key holds a lock where a value was expected, or the reverse.
+    /// The key holds another kind than the command takes: a string, a collection or a lock.
     WrongKind,
     /// The group has reached its limit on the number or the bytes of locks.
     Locks { limit: u64 },
@@ -233,6 +234,10 @@ pub enum Refusal {
     ScriptStopped { cause: StopCause, limit: u64 },
     /// The write does not fit beside the keys that the eviction policy protects.
     OutOfMemory,
+    /// The log entry has reached its limit of work. The call must be sent again.
+    EntryFull,
+    /// The reply of this pop could not be kept until it is acknowledged.
+    PopRepliesFull,
 }
 
 impl Refusal {
@@ -243,6 +248,8 @@ impl Refusal {
             | Refusal::Locks { .. }
             | Refusal::NoWallTime
             | Refusal::OutOfMemory
+            | Refusal::EntryFull
+            | Refusal::PopRepliesFull
             | Refusal::RunAgain { .. }
             | Refusal::ForeignKey { .. }
             | Refusal::LevelTooLow { .. } => true,
@@ -278,8 +285,9 @@ impl From<Refusal> for Error {
             Refusal::Locks { limit } => Reason::ResourceExhausted { what: WHAT_LOCKS, limit },
             Refusal::OutdatedToken => Reason::OutdatedToken,
             Refusal::NoWallTime => Reason::NoWallTime,
+            Refusal::PopRepliesFull => return Error::exhausted(WHAT_POP_REPLIES, POP_REPLIES_BYTES_MAX),
             Refusal::OutOfMemory => Reason::OutOfMemory,
-            Refusal::RunAgain { .. } => Reason::ScriptNotRun,
+            Refusal::RunAgain { .. } | Refusal::EntryFull => Reason::ScriptNotRun,
             Refusal::ForeignKey { slot } => Reason::ForeignKey { slot: Slot(slot) },
             Refusal::ScriptStopped { cause, limit } => Reason::ScriptStopped { detail: cause.describe(limit) },
             Refusal::LevelTooLow { needed, level } => Reason::LevelTooLow { needed, level },
@@ -305,12 +313,14 @@ pub enum Answer {
     Keys(Keys),
     /// Of `Size`.
     Size(u64),
-    /// Of `Get` and `GetRange`: the key is a lock.
+    /// Of `Get` and `GetRange`: the key is a lock or a collection.
     WrongKind,
     /// For any query: the group does not serve the slots, according to the routing table of this epoch.
     NotOwner(RoutingEpoch),
     /// Of `Call`; may be a Redis error.
     Resp(PackedResp),
+    /// Of `Call`: the reads before it have used up the work limit, so it must be sent again.
+    Deferred,
 }
 
 impl Answer {
@@ -324,6 +334,7 @@ impl Answer {
             | Answer::Meta(_)
             | Answer::Size(_)
             | Answer::WrongKind
+            | Answer::Deferred
             | Answer::NotOwner(_) => 0,
         }
     }
@@ -342,6 +353,7 @@ impl Answer {
             | Answer::Meta(_)
             | Answer::Size(_)
             | Answer::WrongKind
+            | Answer::Deferred
             | Answer::Resp(_)
             | Answer::NotOwner(_) => {}
         }
@@ -355,6 +367,7 @@ impl Answer {
             | Answer::Keys(_)
             | Answer::Size(_)
             | Answer::WrongKind
+            | Answer::Deferred
             | Answer::Resp(_)
             | Answer::NotOwner(_) => None,
         }
@@ -368,6 +381,7 @@ impl Answer {
             Answer::Keys(_)
             | Answer::Size(_)
             | Answer::WrongKind
+            | Answer::Deferred
             | Answer::Resp(_)
             | Answer::NotOwner(_) => None,
         }
@@ -394,7 +408,7 @@ impl Found {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Meta {
     pub version: Version,
-    /// Bytes of the value.
+    /// Bytes of the value; the logical size of a collection.
     pub value_bytes: u64,
     pub kind: ValueKind,
     /// Milliseconds until the key expires, by log time; `None` if never.
@@ -402,6 +416,8 @@ pub struct Meta {
     pub deadline: Deadline,
     /// Its logarithmic count of uses, under an LFU policy.
     pub frequency: Option<u8>,
+    /// `None` for a string or a lock.
+    pub collection: Option<CollectionMeta>,
 }
 
 impl Keys {

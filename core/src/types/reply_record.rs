@@ -110,6 +110,8 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::ForeignKey { .. }) => 38,
         Reply::Refused(Refusal::ScriptStopped { .. }) => 39,
         Reply::Refused(Refusal::OutOfMemory) => 40,
+        Reply::Refused(Refusal::EntryFull) => 42,
+        Reply::Refused(Refusal::PopRepliesFull) => 41,
     }
 }
 
@@ -130,6 +132,8 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
         | Refusal::WrongKind
         | Refusal::OutdatedToken
         | Refusal::OutOfMemory
+        | Refusal::EntryFull
+        | Refusal::PopRepliesFull
         | Refusal::NoWallTime => {}
         Refusal::Locks { limit } => wire::put_varint(out, *limit),
         Refusal::RunAgain { growth } => wire::put_varint(out, *growth),
@@ -231,6 +235,8 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
         36 => Reply::Resp(PackedResp::decode(input)?),
         37 => Reply::Refused(Refusal::RunAgain { growth: number(input)? }),
         38 => Reply::Refused(Refusal::ForeignKey { slot: get_slot(input)?.0 }),
+        41 => Reply::Refused(Refusal::PopRepliesFull),
+        42 => Reply::Refused(Refusal::EntryFull),
         40 => Reply::Refused(Refusal::OutOfMemory),
         39 => Reply::Refused(Refusal::ScriptStopped {
             cause: StopCause::decode(input)?,
@@ -333,6 +339,7 @@ pub fn put_answer(out: &mut BytesMut, answer: &Answer) {
             out.put_u8(4);
             wire::put_varint(out, *keys);
         }
+        Answer::Deferred => out.put_u8(9),
         Answer::WrongKind => out.put_u8(5),
         Answer::NotOwner(epoch) => {
             out.put_u8(6);
@@ -353,6 +360,7 @@ pub fn get_answer(input: &mut Bytes) -> Result<Answer, Error> {
         3 => Answer::Keys(get_keys(input)?),
         4 => Answer::Size(wire::get_varint(input, WHAT)?),
         5 => Answer::WrongKind,
+        9 => Answer::Deferred,
         6 => Answer::NotOwner(RoutingEpoch(wire::get_varint(input, WHAT)?)),
         7 => Answer::Resp(PackedResp::decode(input)?),
         8 => {
@@ -393,8 +401,15 @@ fn get_deadline(input: &mut Bytes) -> Result<Deadline, Error> {
     Ok(Deadline::new(log_ms, wall_offset_ms))
 }
 
+/// Begins the metadata of a collection. No kind of value has this tag.
+const COLLECTION_META: u8 = 0x80;
+
 fn put_meta(out: &mut BytesMut, meta: Option<&Meta>) {
     let Some(meta) = meta else { return out.put_u8(0) };
+    if let Some(collection) = meta.collection {
+        out.put_u8(COLLECTION_META);
+        out.put_slice(&collection.to_bytes());
+    }
     out.put_u8(1 + meta.kind.tag());
     wire::put_varint(out, meta.version.0);
     wire::put_varint(out, meta.value_bytes);
@@ -403,8 +418,15 @@ fn put_meta(out: &mut BytesMut, meta: Option<&Meta>) {
 }
 
 fn get_meta(input: &mut Bytes) -> Result<Option<Meta>, Error> {
+    let mut collection = None;
+    if let [COLLECTION_META, of, encoding, 1..=u8::MAX, ..] = input[..] {
+        let known = super::CollectionMeta::from_bytes([of, encoding]);
+        collection = Some(known.ok_or(Error::Malformed { what: WHAT })?);
+        *input = input.slice(3..);
+    }
     let Some(kind) = get_kind(input)? else { return Ok(None) };
     Ok(Some(Meta {
+        collection,
         kind,
         version: Version(wire::get_varint(input, WHAT)?),
         value_bytes: wire::get_varint(input, WHAT)?,

@@ -59,6 +59,8 @@ pub struct ScanRequest {
     pub count: u32,
     /// Glob pattern that keys must match.
     pub pattern: Option<Bytes>,
+    /// The type that keys must have.
+    pub key_type: Option<super::KeyType>,
     pub consistency: Consistency,
 }
 

@@ -78,6 +78,7 @@ fn done(verb: Verb, answer: &ShardAnswer) -> Result<Success<'_>, Problem> {
             | Answer::Resp(_)
             | Answer::Size(_)
             | Answer::WrongKind
+            | Answer::Deferred
             | Answer::NotOwner(_) => {
                 return Err(mismatch());
             }

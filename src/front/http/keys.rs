@@ -85,6 +85,7 @@ fn scan_of(head: &RequestHead) -> Result<ScanRequest, Error> {
         scope: KeyScope::default(),
         cursor: parameters.number(CURSOR)?.unwrap_or(0),
         count: parameters.number(COUNT)?.unwrap_or(COUNT_DEFAULT),
+        key_type: None,
         pattern: parameters.get(MATCH).cloned(),
         consistency: consistency(&parameters)?,
     })

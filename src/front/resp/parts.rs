@@ -82,7 +82,7 @@ impl StepBatch {
             for step in &self.steps[command.clone()] {
                 weight += step.weight();
                 bytes += step.payload_bytes();
-                returns_value |= step.returned_key().is_some();
+                returns_value |= step.returns_data();
                 only_reads &= step.write().is_none();
             }
             value_replies += usize::from(returns_value);
@@ -115,7 +115,7 @@ impl StepBatch {
             }
             let fits = fits_request(limits, weight + heavier, bytes + more);
             let begun = count < command.len();
-            let returns_value = undone().any(|at| self.steps[at].returned_key().is_some());
+            let returns_value = undone().any(|at| self.steps[at].returns_data());
             if !indices.is_empty()
                 && (begun || !fits || returns_value && value_replies >= value_replies_max)
             {

@@ -56,6 +56,7 @@ async fn keys<S: Execute>(
             scope: scope.clone(),
             cursor,
             count: SCAN_KEYS_MAX,
+            key_type: None,
             pattern,
             consistency,
         };
@@ -94,7 +95,14 @@ async fn random_key<S: Execute>(
     let mut rounds = usize::from(cursor == 0);
     let mut count = RANDOM_AMONG;
     while rounds < 2 {
-        let scan = ScanRequest { scope: scope.clone(), cursor, count, pattern: None, consistency };
+        let scan = ScanRequest {
+            scope: scope.clone(),
+            cursor,
+            count,
+            key_type: None,
+            pattern: None,
+            consistency,
+        };
         let (next, mut keys) = scanned(front, (&mut call, budget), scan).await?;
         if !keys.is_empty() {
             let key = keys.swap_remove(rand::random_range(0..keys.len()));

@@ -142,6 +142,7 @@ async fn a_scan_goes_on_over_a_change_of_leader() {
             last: u32::MAX,
             slots: SlotSet::all(),
             keys_max: 7,
+            key_type: None,
             pattern: None,
         };
         let group = &cluster.groups[&node];
@@ -177,6 +178,7 @@ async fn sizes_and_scans_wait_for_a_tick_as_reads_do() {
         last: u32::MAX,
         slots: SlotSet::all(),
         keys_max: 10,
+        key_type: None,
         pattern: None,
     };
     let Answer::Keys(keys) = ask(&leader, Query::Scan(scan)).await else { panic!("keys") };

@@ -162,10 +162,13 @@ impl Outgoing {
         times: FrameTimes,
     ) {
         let own = &answers.as_slice()[..self.payload.count().min(answers.len())];
-        let has_moved = |answer: &ShardAnswer| {
-            matches!(answer, ShardAnswer::Read { answer: Answer::NotOwner(_), .. })
+        let is_unanswered = |answer: &ShardAnswer| {
+            matches!(
+                answer,
+                ShardAnswer::Read { answer: Answer::NotOwner(_) | Answer::Deferred, .. }
+            )
         };
-        let served = own.iter().position(has_moved).unwrap_or(own.len());
+        let served = own.iter().position(is_unanswered).unwrap_or(own.len());
         let all_fit = self.budget.reserve_all(own[..served].iter().map(ShardAnswer::payload_bytes));
         let charged = |mut answer: ShardAnswer| {
             if !all_fit {

@@ -230,6 +230,7 @@ async fn scan(pair: &Pair, cursor: u64, count: u32, pattern: Option<&str>) -> (u
         scope: KeyScope::default(),
         cursor,
         count,
+        key_type: None,
         pattern,
         consistency: Consistency::Linearizable,
     };
@@ -381,6 +382,7 @@ async fn sizes_are_sums_and_a_flush_reaches_every_shard() {
             last,
             slots: [slot].into_iter().collect(),
             keys_max: 100,
+            key_type: None,
             pattern: None,
         });
         let found =
@@ -451,6 +453,7 @@ async fn what_is_past_a_limit_is_refused_by_the_name_of_its_field() {
             scope: KeyScope::default(),
             cursor: 0,
             count,
+            key_type: None,
             pattern,
             consistency: Consistency::Stale,
         })
@@ -465,6 +468,7 @@ async fn what_is_past_a_limit_is_refused_by_the_name_of_its_field() {
                 last,
                 slots: SlotSet::all(),
                 keys_max: 1,
+                key_type: None,
                 pattern: None,
             }),
             consistency: Consistency::Stale,

@@ -1,6 +1,10 @@
 //! Requests that are small and touch much (INV-8).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use raftcache_core::redis::command_table;
+use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::types::limits::FIELD_WORK;
 use raftcache_core::types::*;
 
@@ -95,4 +99,48 @@ async fn a_full_shard_serves_the_reads_and_deletes_of_a_pipeline() {
     let reasons =
         Vec::from_iter(done.into_iter().map(|result| result.err().map(|error| error.reason)));
     assert_eq!(reasons, [Some(Reason::OutOfMemory), None, Some(Reason::OutOfMemory), None]);
+}
+
+/// Runs Redis commands as one pipeline.
+async fn pipeline(pair: &Pair, node: usize, lines: &[&str]) -> Vec<RespValue> {
+    let (limits, consistency) = (&Default::default(), Consistency::Linearizable);
+    let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
+    let plan = |line: &&str| {
+        let args: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
+        match command_table::find(&args[0]).unwrap().plan(&args, &context) {
+            Ok(Plan::Step { step, render }) => (step, render),
+            other => panic!("{other:?}"),
+        }
+    };
+    let (steps, renders): (Vec<_>, Vec<_>) = lines.iter().map(plan).unzip();
+    let multi = Operation::Multi(Multi { steps, ..Multi::default() });
+    let Ok(Response::Multi(done)) = pair.ask(node, multi).await else {
+        panic!("several were asked")
+    };
+    renders.into_iter().zip(done).map(|(render, result)| render(result)).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pipeline_with_long_replies_returns_every_element_in_order() {
+    for node in [0, 1] {
+        let pair = Pair::new();
+        for (group, table) in pair.groups.iter().zip(&pair.tables) {
+            group
+                .state
+                .lock()
+                .apply(vec![Command::SetLevel(SetLevel { level: Level::TWO }).into()]);
+            table.send_modify(|table| Arc::make_mut(table).level = Level::TWO);
+        }
+        let elements = ["a", "b", "c"].map(|letter| letter.repeat(800_000));
+        for element in &elements {
+            pipeline(&pair, node, &[&format!("rpush k {element}")]).await;
+        }
+        let elements = elements.map(RespValue::text);
+        let read = pipeline(&pair, node, &["lindex k 0"; 24]).await;
+        assert!(read == vec![elements[0].clone(); 24]);
+        let done =
+            pipeline(&pair, node, &["lpop k 3", "lpop k", "lpop k", "lpop k", "llen k"]).await;
+        assert!(matches!(&done[0], RespValue::Error(text) if text.starts_with("ERR reply: ")));
+        assert!(done[1..4] == elements && done[4] == RespValue::Integer(0));
+    }
 }

@@ -300,7 +300,7 @@ fn operations() -> impl Strategy<Value = Operations> {
         1 => key().prop_map(|key| Query::Inspect(Inspect { key })),
         1 => (any::<(u32, u32, u32)>(), proptest::option::of(key())).prop_map(
             |((first, last, keys_max), pattern)| {
-                Query::Scan(Scan { database: Database::ZERO, first, last, slots: SlotSet::all(), keys_max, pattern })
+                Query::Scan(Scan { database: Database::ZERO, first, last, slots: SlotSet::all(), keys_max, key_type: None, pattern })
             }
         ),
         1 => (0..SLOTS).prop_map(|slot| Query::Size(Size::of_slot(Slot(slot)))),

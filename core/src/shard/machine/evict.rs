@@ -138,12 +138,29 @@ impl Machine {
 
     /// Runs `change` without eviction, and evicts afterwards: no key vanishes under a call or a script.
     pub(super) fn evicting_after<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+        self.evicting_others_after(None, change)
+    }
+
+    /// The same, and spares a key that the shard can hold.
+    pub(super) fn evicting_others_after<T>(
+        &mut self,
+        spared: Option<&[u8]>,
+        change: impl FnOnce(&mut Self) -> T,
+    ) -> T {
         let before = self.footprint();
         let outer =
             std::mem::replace(&mut self.evicts_later, !is_disabled(Safeguard::EvictAfterScripts));
         let result = change(self);
         self.evicts_later = outer;
-        self.evict_to_fit(before, Footprint::default(), None);
+        if !self.footprint().fits(self.footprint_max()) && !outer {
+            let spared = spared.and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
+            let room = self.bytes_max.saturating_sub(self.keyspace.locks().1);
+            let spared = spared.filter(|id| {
+                let entry = self.keyspace.get(*id);
+                entry.is_alive(self.log_time_ms) && !entry.is_lock() && entry.bytes() <= room
+            });
+            self.evict_for(before, Footprint::default(), spared);
+        }
         result
     }
 

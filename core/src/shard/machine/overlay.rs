@@ -45,6 +45,7 @@ impl Overlay {
         });
         (machine.first_bytes_max, machine.evicts_later) = (shard.first_bytes_max, true);
         (machine.log_time_ms, machine.wall_offset_ms) = (shard.log_time_ms, shard.wall_offset_ms);
+        machine.budget.shard_collection_bytes_max = Some(shard.collection_bytes_max());
         machine.advance_log_time(batch);
         Overlay {
             machine,
@@ -53,6 +54,22 @@ impl Overlay {
             undo: BTreeMap::new(),
             touches: Vec::new(),
         }
+    }
+
+    /// A copy of these keys, on which apply tries a request first. Drop it before the real run, which would otherwise
+    /// copy the pages that they share.
+    pub(super) fn for_trial<'a>(shard: &Machine, keys: impl Iterator<Item = &'a Bytes>) -> Self {
+        let mut trial = Overlay::new(shard, &Batch::default());
+        // The budget of locks follows from it.
+        trial.machine.bytes_max = shard.bytes_max;
+        trial.machine.budget.entry_work = shard.budget.entry_work;
+        for key in keys {
+            if let (Some(entry), None) = (shard.entry(key), trial.machine.entry(key)) {
+                trial.machine.insert(&entry);
+            }
+            trial.before_write(key);
+        }
+        trial
     }
 
     /// Copies a key from the shard, unless that was done.

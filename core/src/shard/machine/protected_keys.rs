@@ -9,10 +9,13 @@ use super::Machine;
 use super::evict::Footprint;
 use super::overlay::Overlay;
 use crate::shard::keyspace::{EntryRef, NEVER};
-use crate::types::{Batch, Command, EvictionPolicy, Refusal, Reply, Write};
+use crate::types::{CallEffect, Command, EvictionPolicy, Refusal, Reply, Write};
 
 /// Expired entries reaped before a write may be refused.
 const REAP_BEFORE_REFUSAL: usize = 64;
+/// Moves of elements may exceed the limits by one part in this many: workers must be able to drain a full shard, and
+/// their first `LMOVE` creates a key.
+const MOVES_RESERVE_SHARE: u64 = 16;
 
 /// Counts the protected entries against the limits, over a series of requests.
 pub(super) struct ProtectedBudget {
@@ -98,19 +101,24 @@ impl Machine {
             return self.execute(command, version);
         }
         self.reap(REAP_BEFORE_REFUSAL);
-        let mut trial = Overlay::new(self, &Batch::default());
-        // The budget of locks follows from it.
-        trial.machine.bytes_max = self.bytes_max;
-        for key in keys_of(command) {
-            if let (Some(entry), None) = (self.entry(key), trial.machine.entry(key)) {
-                trial.machine.insert(&entry);
-            }
-            trial.before_write(key);
-        }
+        let mut trial = Overlay::for_trial(self, keys_of(command));
         trial.machine.execute(command, version);
-        if let Err(refusal) = self.protected_budget().charge(trial.changes()) {
+        let mut budget = self.protected_budget();
+        if !command.may_increase_size()
+            && command.calls().any(|call| call.effect == CallEffect::Moves)
+        {
+            let with_reserve =
+                |limit: u64| limit.saturating_add(limit.div_ceil(MOVES_RESERVE_SHARE));
+            budget.limit = Footprint {
+                bytes: with_reserve(budget.limit.bytes),
+                keys: with_reserve(budget.limit.keys),
+            };
+        }
+        if let Err(refusal) = budget.charge(trial.changes()) {
+            self.budget.entry_work = trial.machine.budget.entry_work;
             return Reply::Refused(refusal);
         }
+        drop(trial);
         match command {
             // An eviction between the steps could make them do more than in the trial.
             Command::Transaction(_) => {
@@ -123,9 +131,12 @@ impl Machine {
     fn surely_fits(&self, write: &Write) -> bool {
         let growth = Footprint { bytes: self.growth(std::slice::from_ref(write)), keys: 0 };
         let ProtectedBudget { used, limit, .. } = self.protected_budget();
-        let of_key = |key: &Bytes| Footprint {
-            bytes: self.entry(key).map_or(0, |entry| entry.bytes()),
-            keys: 1,
+        // `used` has the protected entries already.
+        let is_volatile = self.eviction().policy.is_volatile();
+        let of_key = |key: &Bytes| {
+            let entry = is_volatile.then(|| self.entry(key)).flatten();
+            let evictable = entry.filter(|entry| entry.deadline_ms != NEVER);
+            Footprint { bytes: evictable.map_or(0, |entry| entry.bytes()), keys: 1 }
         };
         growth.bytes == 0
             || keys_of(&write.command)

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use super::Machine;
 use super::prefetch::GROUP;
 use crate::shard::digest::fold;
-use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
+use crate::shard::keyspace::{EntryId, EntryRef, NEVER, VerifyCursor};
 use crate::shard::ownership::Ownership;
 use crate::types::Level;
 use crate::types::limits::LOCKS_BYTES_SHARE;
 use crate::types::slot::slot_of;
 use crate::types::{
-    Answer, Database, Deadline, Found, GetRange, Meta, Query, Refusal, Value, Version,
+    Answer, CollectionMeta, Database, Deadline, Found, GetRange, Meta, Query, Refusal, Value,
+    Version,
 };
 
 /// The result of looking up a key.
@@ -117,7 +118,8 @@ impl Machine {
     }
 
     /// Answers each query as `read` does. The small values of up to 16 neighbours share one buffer. `touch` gets the
-    /// keys that were found and want a touch, with their hashes, some at a time.
+    /// keys that were found and want a touch, with their hashes, some at a time. Once the calls have done the work of one log
+    /// entry, further calls are `Deferred`.
     ///
     /// # Errors
     /// As for `read`.
@@ -127,7 +129,7 @@ impl Machine {
         leader_now_ms: u64,
         mut touch: impl FnMut(&[(u32, &[u8])]),
     ) -> Result<Vec<Answer>, Due> {
-        let mut answers = Vec::with_capacity(queries.len());
+        let (mut answers, mut work) = (Vec::with_capacity(queries.len()), 0);
         for group in queries.chunks(GROUP) {
             let mut hashes = [0; GROUP];
             for (hash, query) in hashes.iter_mut().zip(group) {
@@ -139,6 +141,17 @@ impl Machine {
             let (mut to_copy, first) = ([&[][..]; GROUP], answers.len());
             let (mut touches, mut touched) = ([(0, &[][..]); GROUP], 0);
             for ((query, hash), to_copy) in group.iter().zip(hashes).zip(&mut to_copy) {
+                if let Query::Call(call) = query
+                    && self.serves(query)
+                {
+                    answers.push(self.read_call_among(
+                        call,
+                        leader_now_ms,
+                        &mut work,
+                        &mut touch,
+                    )?);
+                    continue;
+                }
                 let id = query.key().and_then(|key| self.keyspace.find(hash, key));
                 let answer = self.answer_query(query, id, leader_now_ms, |entry| {
                     entry.shared_value().unwrap_or_else(|| {
@@ -177,14 +190,14 @@ impl Machine {
         match query {
             Query::Get(_) => {
                 let entry = self.entry_if_alive(id, leader_now_ms)?;
-                if entry.is_some_and(|entry| entry.is_lock()) {
+                if entry.is_some_and(|entry| !entry.is_string()) {
                     return Ok(Answer::WrongKind);
                 }
                 Ok(Answer::Value(entry.map(|e| self.to_found(&e, value_of(&e), leader_now_ms))))
             }
             Query::GetRange(GetRange { start, end, .. }) => {
                 let entry = self.entry_if_alive(id, leader_now_ms)?;
-                if entry.is_some_and(|entry| entry.is_lock()) {
+                if entry.is_some_and(|entry| !entry.is_string()) {
                     return Ok(Answer::WrongKind);
                 }
                 Ok(Answer::Value(entry.map(|entry| {
@@ -200,7 +213,10 @@ impl Machine {
                 }
                 Ok(Answer::Meta(entry.map(|entry| Meta {
                     version: Version(entry.version),
-                    value_bytes: entry.value_len() as u64,
+                    value_bytes: (entry.value_len() + entry.tree_bytes()) as u64,
+                    collection: entry.collection().map(|value| {
+                        CollectionMeta::new(value.collection_type(), value.encoding())
+                    }),
                     kind: entry.kind,
                     ttl_ms: self.ttl_ms(&entry, 0),
                     deadline: Deadline::new(entry.deadline_ms, self.wall_offset_ms),
@@ -209,7 +225,7 @@ impl Machine {
             }
             Query::Scan(scan) => self.scan(scan, leader_now_ms).map(Answer::Keys),
             Query::Size(size) => self.size(size, leader_now_ms).map(Answer::Size),
-            Query::Call(call) => self.read_call(call, leader_now_ms),
+            Query::Call(call) => self.read_call(call, leader_now_ms, self.version, &mut 0),
         }
     }
 
@@ -220,6 +236,12 @@ impl Machine {
         leader_now_ms: u64,
     ) -> Result<Option<EntryRef<'_>>, Due> {
         self.entry_if_alive(self.keyspace.find(self.keyspace.hash_of(key), key), leader_now_ms)
+    }
+
+    /// The entry of a key that is alive by log time.
+    #[inline]
+    pub(super) fn live_entry(&self, key: &[u8]) -> Option<EntryRef<'_>> {
+        self.entry(key).filter(|entry| entry.is_alive(self.log_time_ms))
     }
 
     #[inline(always)]
@@ -300,7 +322,7 @@ impl Machine {
 
     /// Logical bytes received from other shards and not served yet. See `charged_bytes`.
     pub fn staged_bytes(&self) -> u64 {
-        self.stagings.values().map(|staging| staging.bytes()).sum()
+        self.stagings.values().map(|staging| staging.bytes()).sum::<u64>() + self.uploads.bytes()
     }
 
     /// Whether slots are migrating here.
@@ -353,7 +375,7 @@ impl Machine {
         if self.level == Level::ONE {
             of_level_1
         } else {
-            fold(&[of_level_1, self.level.0.into(), self.order.digest()])
+            fold(&[of_level_1, self.level.0.into(), self.order.digest(), self.uploads.digest()])
         }
     }
 
@@ -376,8 +398,12 @@ impl Machine {
     ///
     /// # Errors
     /// The first corrupted entry.
-    pub fn verify(&self, first: EntryId, bytes_max: usize) -> Result<Option<EntryId>, EntryId> {
-        self.keyspace.verify(first, bytes_max)
+    pub fn verify(
+        &self,
+        from: impl Into<VerifyCursor>,
+        bytes_max: usize,
+    ) -> Result<Option<VerifyCursor>, EntryId> {
+        self.keyspace.verify(from.into(), bytes_max)
     }
 
     /// The number of slab ids, used or free. A full pass of `verify` covers all of them.

@@ -8,7 +8,7 @@ use crate::types::Found;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refillable {
     Absent,
-    /// The key holds a lock.
+    /// The key holds a lock or a collection.
     WrongKind,
     Value(Refilled),
 }
@@ -37,7 +37,7 @@ impl Machine {
     /// As `read`.
     pub fn refillable(&self, key: &[u8], leader_now_ms: u64) -> Result<Refillable, Due> {
         let Some(entry) = self.lookup(key, leader_now_ms)? else { return Ok(Refillable::Absent) };
-        if entry.is_lock() {
+        if !entry.is_string() {
             return Ok(Refillable::WrongKind);
         }
         let at_ms = self.log_time_ms.max(leader_now_ms);

@@ -7,7 +7,7 @@ use crate::shard::keyspace::{EntryRef, slot_of_position, slot_position, slot_pos
 use crate::types::database::split_stored_key;
 use crate::types::glob;
 use crate::types::limits::SCAN_BYTES_MAX;
-use crate::types::{Keys, Scan, Size};
+use crate::types::{KeyType, Keys, Scan, Size};
 
 /// Steps of pattern matching in one call, not counting the key that exceeds the limit.
 const MATCH_STEPS_MAX: usize = 1 << 20;
@@ -42,6 +42,10 @@ impl Machine {
                 continue;
             }
             looked += 1;
+            let type_of = || KeyType(entry.collection().map(|value| value.collection_type()));
+            if scan.key_type.is_some_and(|wanted| wanted != type_of()) {
+                continue;
+            }
             if let Some(pattern) = &scan.pattern {
                 let (matched, took) = glob::matches(pattern, key);
                 steps += took;

@@ -8,9 +8,11 @@ use super::work::ApplyWork;
 use crate::acl::Rights;
 use crate::redis::error_reply::error_reply;
 use crate::redis::plan::{Context, Plan};
+use crate::redis::pubsub::{ChannelKind, ChannelMessage, attach_messages};
 use crate::redis::row::{Row, Run};
 use crate::redis::server::ServerCommand;
 use crate::redis::{command_table, parse};
+use crate::shard::digest::fold;
 use crate::types::commands::{ScriptSettings, StopCause};
 use crate::types::limits::{
     TRANSACTION_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
@@ -19,8 +21,8 @@ use crate::types::request::{Multi, Operation, Response};
 use crate::types::script::{Abort, Halted, Interpreter, Invocation, ScriptHost};
 use crate::types::units::time::millis;
 use crate::types::{
-    Command, Consistency, Database, Error, PackedResp, Reason, Refusal, Reply, RespValue, Script,
-    ShardAnswer, Transaction, TransactionStep, Version,
+    CallOrigin, Command, Consistency, Database, Error, PackedResp, Reason, Refusal, Reply,
+    RespValue, Script, ShardAnswer, Transaction, TransactionStep, Version,
 };
 
 /// The clock is read after so many commands, besides the interpreter's polls.
@@ -47,10 +49,29 @@ pub(super) struct ScriptRun<'a, S> {
     pub(super) work: usize,
     /// A script returned an error.
     pub(super) failed: bool,
+    /// Published by the current script. Its reply carries them.
+    messages: Vec<ChannelMessage>,
+    /// Bytes of the messages of all scripts of the request.
+    pub(super) message_bytes: usize,
 }
 
 fn stopped(cause: StopCause, limit: usize) -> Refusal {
     Refusal::ScriptStopped { cause, limit: limit as u64 }
+}
+
+/// Ends the script if a call met a limit that Redis does not have. No script expects that error, and half of a job's move
+/// would stay.
+fn within_limits(step: &TransactionStep, reply: Reply) -> Result<Reply, Refusal> {
+    match reply {
+        Reply::Refused(refusal) if step.call().is_some() => Err(match refusal {
+            Refusal::TooMuchWork { .. } => stopped(StopCause::Work, TRANSACTION_WORK_BYTES_MAX),
+            Refusal::ReplyTooLarge { .. } => {
+                stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX)
+            }
+            other => other,
+        }),
+        reply => Ok(reply),
+    }
 }
 
 impl<'a, S: ScriptShell> ScriptRun<'a, S> {
@@ -74,6 +95,8 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             bytes: 0,
             work: 0,
             failed: false,
+            messages: Vec::new(),
+            message_bytes: 0,
         }
     }
 
@@ -135,7 +158,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
                 step => self.step(step.clone(), &mut reply_bytes)?,
             });
         }
-        // Calls add their replies without a check.
+        // A write does not charge the numbers in its reply.
         if reply_bytes > TRANSACTION_REPLY_BYTES_MAX {
             return Err(stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX));
         }
@@ -170,6 +193,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         match result {
             Ok(reply) => {
                 self.failed |= matches!(reply, RespValue::Error(_));
+                let reply = attach_messages(reply, std::mem::take(&mut self.messages));
                 let packed = PackedResp::new(&reply);
                 match packed.heap_bytes() > reply_bytes_max {
                     true => Err(stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX)),
@@ -189,10 +213,20 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
     }
 
     /// Runs a checked step on the overlay, and keeps it for the log if it is a write that was not refused.
-    fn step(&mut self, step: TransactionStep, reply_bytes: &mut usize) -> Result<Reply, Refusal> {
+    fn step(
+        &mut self,
+        mut step: TransactionStep,
+        reply_bytes: &mut usize,
+    ) -> Result<Reply, Refusal> {
         step.keys().try_for_each(|key| self.load(key))?;
+        if let Some(call) = step.call_mut() {
+            let seed = fold(&[self.began_us, self.overlay.machine.extra_version()]) as u32;
+            call.origin = CallOrigin::Script { seed };
+        }
         let TransactionStep::Write(command) = &step else {
-            return Ok(self.overlay.machine.step(&step, 0, reply_bytes));
+            // Only the leader runs a read, within the script's time.
+            self.overlay.machine.budget.request_work = 0;
+            return within_limits(&step, self.overlay.machine.step(&step, 0, reply_bytes));
         };
         let mut work = ApplyWork::default();
         self.overlay.machine.add_work(command, &mut work);
@@ -202,11 +236,19 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         }
         command.keys().for_each(|key| self.overlay.before_write(key));
         let version = self.overlay.machine.extra_version();
-        let reply = self.overlay.machine.step(&step, version, reply_bytes);
-        let has_effect = !matches!(
-            reply,
-            Reply::Refused(_) | Reply::ConditionFailed { .. } | Reply::NotSwapped { .. }
-        );
+        let machine = &mut self.overlay.machine;
+        let before = (machine.content_digest, machine.removals.digest());
+        machine.budget.request_work = self.work;
+        let reply = within_limits(&step, machine.step(&step, version, reply_bytes))?;
+        self.work = machine.budget.request_work;
+        let has_effect = match reply {
+            Reply::Refused(_) | Reply::ConditionFailed { .. } | Reply::NotSwapped { .. } => false,
+            // A call that failed here must not get a second chance at apply.
+            _ if step.call().is_some() => {
+                before != (machine.content_digest, machine.removals.digest())
+            }
+            _ => true,
+        };
         if let (TransactionStep::Write(command), true) = (step, has_effect) {
             self.bytes += command.encoded_bytes();
             self.writes.push(command);
@@ -296,8 +338,10 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
                 denial.error(&name)
             )));
         }
-        if let Run::Server(command) = row.run {
-            return Ok(self.server_command(command, row, args));
+        match row.run {
+            Run::Server(ServerCommand::Publish(kind)) => return self.publish(kind, args),
+            Run::Server(command) => return Ok(self.server_command(command, row, args)),
+            _ => {}
         }
         let (limits, now_ms) = (&self.settings.limits, self.wall_ms().unwrap_or(0));
         let context = Context {
@@ -319,6 +363,20 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
                 not_of_one_shard(row)
             }
         })
+    }
+
+    /// The message leaves after the commit, so it has no receivers yet.
+    fn publish(&mut self, kind: ChannelKind, args: &[Bytes]) -> Result<RespValue, Refusal> {
+        let message = match ChannelMessage::parse(kind, args, &self.settings.limits) {
+            Ok(message) => message,
+            Err(error) => return Ok(error),
+        };
+        self.message_bytes += message.bytes();
+        if self.message_bytes > TRANSACTION_REPLY_BYTES_MAX {
+            return Err(stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX));
+        }
+        self.messages.push(message);
+        Ok(RespValue::Integer(0))
     }
 
     fn server_command(&mut self, command: ServerCommand, row: &Row, args: &[Bytes]) -> RespValue {
@@ -404,7 +462,8 @@ fn resolve(args: &[Bytes], read_only: bool) -> Result<&'static Row, &'static str
         Err("ERR Wrong number of args calling Redis command from script")
     } else if row.has_flag("noscript") {
         Err("ERR This Redis command is not allowed from script")
-    } else if read_only && row.writes {
+    } else if read_only && (row.writes || matches!(row.run, Run::Server(ServerCommand::Publish(_))))
+    {
         Err("ERR Write commands are not allowed from read-only scripts.")
     } else {
         Ok(row)

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use super::Machine;
 use super::evict::Footprint;
+use crate::collection::Large;
 use crate::shard::digest::{of_entry, of_mark};
 use crate::shard::eviction::Grade;
-use crate::shard::keyspace::{EntryId, EntryParts, EntryRef, NEVER};
+use crate::shard::keyspace::{EntryId, EntryParts, EntryRef, NEVER, Shape};
 use crate::shard::packed::PACKED_BYTES_MAX;
 use crate::types::{Found, Value, Version};
 
@@ -64,6 +65,11 @@ impl Machine {
         let before = self.footprint();
         let old = self.before_removal(old_id);
         let (old_version, was_lock) = (old.version, old.is_lock());
+        if let Some(tree) =
+            old.tree().filter(|old| !entry.tree().is_some_and(|new| new.is_same(old))).cloned()
+        {
+            self.garbage.add_tree(tree);
+        }
         let id = self.keyspace.replace(old_id, entry);
         if id != old_id {
             self.after_move(id);
@@ -78,10 +84,21 @@ impl Machine {
         id
     }
 
+    /// As `replace`, for a large collection that changes in place: see `Keyspace::change_tree`. The caller evicts.
+    pub(super) fn change_tree(&mut self, id: EntryId, change: impl FnOnce(Large) -> (Large, u64)) {
+        let old_version = self.before_removal(id).version;
+        let entry = self.keyspace.change_tree(id, change);
+        self.on_insert(&entry.view(), id);
+        self.promote(id, old_version, entry.version);
+    }
+
     pub(super) fn remove(&mut self, id: EntryId) {
         let entry = self.before_removal(id);
-        let (hash, version) = (entry.hash(), entry.version);
-        if !entry.is_lock() {
+        let (hash, version, is_lock) = (entry.hash(), entry.version, entry.is_lock());
+        if let Some(tree) = entry.tree().cloned() {
+            self.garbage.add_tree(tree);
+        }
+        if !is_lock {
             let mark = of_mark(version, self.order.remove(&mut self.keyspace, id));
             self.order_digest = self.order_digest.wrapping_sub(mark);
         }
@@ -227,14 +244,28 @@ impl Machine {
     /// As `put_parts`, for a caller that has the key's hash.
     #[inline]
     pub(super) fn put_hashed(&mut self, found: Option<EntryId>, hash: u32, parts: EntryParts<'_>) {
+        self.put_shaped(found, hash, parts, Shape::Plain);
+    }
+
+    #[inline]
+    pub(super) fn put_shaped(
+        &mut self,
+        found: Option<EntryId>,
+        hash: u32,
+        parts: EntryParts<'_>,
+        shape: Shape,
+    ) {
         if parts.key.len() + parts.value.len() > PACKED_BYTES_MAX {
-            return self.put(found, &self.keyspace.make(parts).view());
+            return self.put(found, &self.keyspace.make(parts).with_shape(shape).view());
         }
         let mut data = std::mem::take(&mut self.joined);
         data.clear();
         data.extend_from_slice(parts.key);
         data.extend_from_slice(parts.value);
-        self.put(found, &EntryRef::new(self.keyspace.seed(), hash, parts, &data));
+        self.put(
+            found,
+            &EntryRef { shape, ..EntryRef::new(self.keyspace.seed(), hash, parts, &data) },
+        );
         self.joined = data;
     }
 

@@ -1,16 +1,22 @@
 //! Property tests of the machine against the model, and of its snapshots against itself.
 
 mod bit_commands;
-mod call_rows;
+pub(crate) mod call_rows;
+mod collection_keys;
+mod collection_limits;
 mod databases;
+mod element_commands;
 mod layout;
 mod level_change;
 pub(crate) mod model;
+mod pinned_replies;
 pub(crate) mod policies;
 pub(crate) mod recency;
 pub(crate) mod retries;
 mod script_rules;
 pub(crate) mod snapshots;
+mod sorted_commands;
+mod transfers;
 
 use std::collections::BTreeSet;
 
@@ -139,6 +145,7 @@ fn scanned(machine: &Machine, keys_max: u32) -> BTreeSet<Vec<u8>> {
             last: u32::MAX,
             slots: machine.ownership().owned().clone(),
             keys_max,
+            key_type: None,
             pattern: None,
         };
         let Ok(Answer::Keys(keys)) = machine.read(&Query::Scan(scan), 0) else {

@@ -2,7 +2,7 @@
 //!
 //! A few bytes in the log can be much work: an append copies the value it appends to, and a replaced or deleted
 //! value is freed. So the bytes that writes will touch are summed before the writes go into one entry. Small values
-//! are not counted: their number is bounded.
+//! are not counted: their number is bounded. Calls on collections count their work as they run (`call_budget`).
 //!
 //! How much writes add to the shard is predicted here as well.
 
@@ -11,10 +11,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Machine;
+use super::call_budget::new_collection_bytes_max;
 use super::script_batch::expected_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::types::limits::{FLOAT_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::types::{Command, Condition, Query, Transaction, TransactionStep, Write};
+use crate::types::{
+    Call, CallEffect, Command, Condition, Query, Transaction, TransactionStep, Write,
+};
 
 /// Most bytes that an entry holds beside the key and the value of its command: a counter's digits, the times of a
 /// fill.
@@ -100,7 +103,7 @@ impl Machine {
         writes.iter().map(of_write).sum()
     }
 
-    fn growth_of(&self, command: &Command, largest: u64) -> u64 {
+    pub(super) fn growth_of(&self, command: &Command, largest: u64) -> u64 {
         let with = |more: usize| logical_bytes(command.payload_bytes() + more);
         match command {
             Command::Copy(copy) => {
@@ -111,16 +114,45 @@ impl Machine {
             Command::SetRange(range) => with(range.offset.min(VALUE_BYTES_MAX as u64) as usize),
             Command::IncrementFloat(_) => with(FLOAT_BYTES_MAX),
             Command::Migrate(_) => 0,
-            Command::Call(call) => {
-                let of_key = |key: &Bytes| self.keyspace.find(self.keyspace.hash_of(key), key);
-                // With several keys, one may get the value of another.
-                let sources = call.keys.iter().filter(|_| call.keys.len() > 1).filter_map(of_key);
-                let copied = sources.map(|id| self.keyspace.get(id).bytes()).max();
-                with(call.length_max) + copied.map_or(0, |copied| copied.max(largest))
-            }
+            Command::RestorePiece(restore) => self.growth_of_piece(restore),
+            Command::Call(call) => self.growth_of_call(call, with(call.length_max), largest),
             Command::Script(script) => expected_growth(script),
             _ if command.may_increase_size() => with(EXTRA_BYTES_MAX),
             _ => 0,
+        }
+    }
+
+    /// `entry_bytes` is the size of an entry that holds the call's keys and arguments.
+    fn growth_of_call(&self, call: &Call, entry_bytes: u64, largest: u64) -> u64 {
+        let entries = || call.keys.iter().filter_map(|key| self.live_entry(key));
+        let of_new = |elements, bytes| entry_bytes + new_collection_bytes_max(elements, bytes);
+        match call.effect {
+            CallEffect::Reads | CallEffect::Removes | CallEffect::Pops => 0,
+            CallEffect::Strings if call.keys.len() < 2 => entry_bytes,
+            // One key may get the value of another.
+            CallEffect::Strings => {
+                let copied = entries().map(|entry| entry.bytes()).max();
+                entry_bytes + copied.map_or(0, |copied| copied.max(largest))
+            }
+            CallEffect::Adds | CallEffect::Moves => {
+                let elements = call.args.len().max(1);
+                let bytes = EXTRA_BYTES_MAX + call.args.iter().map(Bytes::len).sum::<usize>();
+                match call.target().and_then(|key| self.live_entry(key)?.collection()) {
+                    Some(held) => {
+                        let after = held.bytes_after_max(elements, bytes);
+                        logical_bytes(after.saturating_sub(held.logical_bytes()) as usize)
+                    }
+                    None => of_new(elements, bytes),
+                }
+            }
+            CallEffect::Stores => {
+                let sources =
+                    call.keys.iter().skip(1).filter_map(|key| self.live_entry(key)?.collection());
+                let (elements, bytes) = sources.fold((0, largest), |(elements, bytes), source| {
+                    (elements + source.len(), bytes + source.logical_bytes())
+                });
+                of_new(elements, bytes as usize).min(self.collection_share())
+            }
         }
     }
 

@@ -31,6 +31,77 @@ pub struct Call {
     pub value_bytes_max: usize,
     /// Time to live of a key that the call creates, from `cache.default_ttl`.
     pub new_ttl_ms: Option<u64>,
+    pub effect: CallEffect,
+    pub origin: CallOrigin,
+}
+
+/// What quotas and reply budgets know of a call before it runs. The numbers are tags of the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum CallEffect {
+    /// Reads or writes strings. All other effects are on collections.
+    #[default]
+    Strings = 0,
+    Reads = 1,
+    /// Adds its arguments to its key.
+    Adds = 2,
+    Removes = 3,
+    /// Removes elements and returns them.
+    Pops = 4,
+    /// Moves one element from its first key to its last.
+    Moves = 5,
+    /// Computes its first key from the others.
+    Stores = 6,
+}
+
+impl CallEffect {
+    const BY_TAG: [Self; 7] = [
+        Self::Strings,
+        Self::Reads,
+        Self::Adds,
+        Self::Removes,
+        Self::Pops,
+        Self::Moves,
+        Self::Stores,
+    ];
+
+    /// Whether the call is a write that returns stored elements.
+    pub fn returns_elements(self) -> bool {
+        matches!(self, Self::Pops | Self::Moves)
+    }
+
+    /// Whether the reply may be far longer than the call.
+    pub fn returns_data(self) -> bool {
+        self == Self::Reads || self.returns_elements()
+    }
+
+    pub(super) fn may_increase_size(self) -> bool {
+        matches!(self, Self::Strings | Self::Adds | Self::Stores)
+    }
+}
+
+/// Decides what happens when a call meets a limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum CallOrigin {
+    /// The call's request is refused as a whole.
+    #[default]
+    Request,
+    /// The call's transaction may stop before it. The node sends the remaining steps again.
+    Pipeline,
+    /// The leader has run the call on an overlay, with this seed for its random choices. Apply does not refuse it.
+    Script { seed: u32 },
+}
+
+impl Call {
+    /// The key whose collection gains elements.
+    pub fn target(&self) -> Option<&Bytes> {
+        match self.effect {
+            CallEffect::Adds | CallEffect::Stores => self.keys.first(),
+            CallEffect::Moves => self.keys.last(),
+            CallEffect::Strings | CallEffect::Reads | CallEffect::Removes | CallEffect::Pops => {
+                None
+            }
+        }
+    }
 }
 
 impl CommandBody for Call {
@@ -66,6 +137,13 @@ impl CommandBody for Call {
         put_varint(out, self.length_max as u64);
         put_varint(out, self.value_bytes_max as u64);
         put_option(out, self.new_ttl_ms);
+        put_varint(out, self.effect as u64);
+        let origin = match self.origin {
+            CallOrigin::Request => 0,
+            CallOrigin::Pipeline => 1,
+            CallOrigin::Script { seed } => 2 + u64::from(seed),
+        };
+        put_varint(out, origin);
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
@@ -81,6 +159,15 @@ impl CommandBody for Call {
             length_max: get_count(input, WHAT, VALUE_BYTES_MAX)?,
             value_bytes_max: get_count(input, WHAT, VALUE_BYTES_MAX)?,
             new_ttl_ms: get_option(input, WHAT)?,
+            effect: CallEffect::BY_TAG[get_count(input, WHAT, CallEffect::BY_TAG.len() - 1)?],
+            origin: match get_varint(input, WHAT)? {
+                0 => CallOrigin::Request,
+                1 => CallOrigin::Pipeline,
+                tag => CallOrigin::Script {
+                    seed: u32::try_from(tag - 2)
+                        .map_err(|_| wire::Error::Tag { what: WHAT, tag })?,
+                },
+            },
         })
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! A new Redis command needs nothing here: it is a row in `redis`, and is logged as a [`Call`].
 
+mod acknowledge;
 mod body;
 mod calls;
 mod counters;
@@ -16,13 +17,15 @@ mod group;
 mod keys;
 mod locks;
 mod migration;
+mod restore_piece;
 mod scan;
 mod scripts;
 mod strings;
 mod transaction;
 
+pub use acknowledge::Acknowledge;
 use bytes::{BufMut, Bytes, BytesMut};
-pub use calls::Call;
+pub use calls::{Call, CallEffect, CallOrigin};
 pub use counters::{Increment, IncrementFloat};
 pub use expiry::{Expire, ExpireCondition};
 pub use fields::{Condition, Expiry, Value, ValueKind};
@@ -31,6 +34,7 @@ pub use group::{Flush, FlushTarget, RaiseVersions, SetEviction, SetLevel, SetLim
 pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use migration::{Manifest, Migrate, MigrationStep, Part};
+pub use restore_piece::RestorePiece;
 pub use scan::{Scan, Size, check_scan};
 pub use scripts::{Script, ScriptResult, ScriptSettings, ScriptUser, StopCause};
 pub use strings::{Append, Get, GetRange, Set, SetRange};
@@ -245,6 +249,10 @@ commands! {
         ScriptResult(Box<ScriptResult>) = SCRIPT_RESULT, Outcome;
         /// Change the eviction policy and the limit in entries.
         SetEviction(SetEviction) = 38, Outcome;
+        /// Free the remembered replies of pops.
+        Acknowledge(Acknowledge) = 39, Outcome;
+        /// Restore a piece of a collection.
+        RestorePiece(RestorePiece) = 40, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
@@ -302,8 +310,10 @@ impl Command {
             Command::Transaction(transaction) => level_of(&transaction.watches, &transaction.steps),
             Command::Call(call) => call_level(call),
             Command::Script(_)
+            | Command::RestorePiece(_)
             | Command::ScriptResult(_)
             | Command::KillScript
+            | Command::Acknowledge(_)
             | Command::SetEviction(_) => Level::TWO,
             Command::Expire(Expire { key, .. })
             | Command::GetExpire(Expire { key, .. })
@@ -339,9 +349,11 @@ impl Command {
             | Command::SetLevel(_)
             | Command::Tick
             | Command::KillScript
+            | Command::Acknowledge(_)
             | Command::SetEviction(_)
             | Command::Flush(_) => false,
             Command::Script(script) => !script.read_only,
+            Command::Call(call) => call.effect.may_increase_size(),
             Command::Migrate(migrate) => {
                 matches!(migrate.step, MigrationStep::Begin | MigrationStep::Stage(_))
             }
@@ -356,7 +368,7 @@ impl Command {
             | Command::SetRange(_)
             | Command::Lock(_)
             | Command::Fill(_)
-            | Command::Call(_)
+            | Command::RestorePiece(_)
             | Command::ScriptResult(_)
             | Command::Copy(_) => true,
         }
@@ -373,6 +385,16 @@ impl Command {
             Command::Script(script) => Some(&**script),
             _ => None,
         })
+    }
+
+    /// The calls of the command: itself, or steps of its transaction.
+    pub fn calls(&self) -> impl Iterator<Item = &Call> {
+        let (own, steps) = match self {
+            Command::Call(call) => (Some(&**call), &[][..]),
+            Command::Transaction(transaction) => (None, &transaction.steps[..]),
+            _ => (None, &[][..]),
+        };
+        own.into_iter().chain(steps.iter().filter_map(TransactionStep::call))
     }
 
     /// Whether the leader must run the command before it can be logged.
@@ -408,6 +430,7 @@ impl Query {
             Query::Get(Get { key })
             | Query::Inspect(Inspect { key })
             | Query::GetRange(GetRange { key, .. }) => key_level(key),
+            Query::Scan(Scan { key_type: Some(_), .. }) => Level::TWO,
             Query::Scan(Scan { database, .. }) | Query::Size(Size { database, .. }) => {
                 database.level()
             }
@@ -497,17 +520,26 @@ kinds! {
     ScriptResult = "script_result",
     KillScript = "kill_script",
     SetEviction = "set_eviction",
+    RestorePiece = "restore_piece",
+    Acknowledge = "acknowledge",
 }
 
 impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{
-            Migrate, RaiseVersions, ScriptResult, SetEviction, SetLevel, SetLimit, Tick,
+            Acknowledge, Migrate, RaiseVersions, ScriptResult, SetEviction, SetLevel, SetLimit,
+            Tick,
         };
         !matches!(
             self,
-            Tick | SetLimit | Migrate | RaiseVersions | SetLevel | SetEviction | ScriptResult
+            Tick | SetLimit
+                | Migrate
+                | RaiseVersions
+                | SetLevel
+                | SetEviction
+                | ScriptResult
+                | Acknowledge
         )
     }
 }

@@ -6,7 +6,7 @@ use super::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use super::fields::{Limits, get_bounded, invalid, put_bounded};
 use crate::types::limits::PATTERN_BYTES_MAX;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
-use crate::types::{Database, Error, Slot, SlotSet};
+use crate::types::{Database, Error, KeyType, Slot, SlotSet};
 
 /// One page of a scan over a group's keys, in the order of their positions. A key's position is its slot (14 bits)
 /// followed by the highest 18 bits of its seeded hash. It is the same on every replica and in every group.
@@ -23,6 +23,8 @@ pub struct Scan {
     pub keys_max: u32,
     /// Glob pattern that keys must match (`types::glob`), at most `PATTERN_BYTES_MAX` bytes.
     pub pattern: Option<Bytes>,
+    /// The type that keys must have. Level 2.
+    pub key_type: Option<KeyType>,
 }
 
 /// Count the live keys.
@@ -45,24 +47,36 @@ impl Size {
     }
 }
 
-/// Makes a database other than 0 the extension of these queries.
-macro_rules! extended_by_database {
-    ($($body:ty),+) => {$(
-        impl Extended for $body {
-            fn extension(&self) -> Option<u64> {
-                (self.database != Database::ZERO).then(|| self.database.number().into())
-            }
+/// The database in the lowest byte, and above it the tag of the type. Level 1 has neither.
+impl Extended for Scan {
+    fn extension(&self) -> Option<u64> {
+        let of_type = u64::from(self.key_type.map_or(0, KeyType::tag));
+        Some(of_type << 8 | u64::from(self.database.number())).filter(|number| *number != 0)
+    }
 
-            fn extend(&mut self, number: u64) -> Result<(), wire::Error> {
-                let other = Database::new(number).filter(|database| *database != Database::ZERO);
-                self.database = other.ok_or(wire::Error::Malformed { what: "database" })?;
-                Ok(())
-            }
+    fn extend(&mut self, number: u64) -> Result<(), wire::Error> {
+        self.database =
+            Database::new(number & 0xff).ok_or(wire::Error::Malformed { what: "database" })?;
+        self.key_type = KeyType::all().find(|of| u64::from(of.tag()) == number >> 8);
+        match self.extension() == Some(number) {
+            true => Ok(()),
+            false => Err(wire::Error::Malformed { what: "scan" }),
         }
-    )+};
+    }
 }
 
-extended_by_database!(Scan, Size);
+/// A database other than 0.
+impl Extended for Size {
+    fn extension(&self) -> Option<u64> {
+        (self.database != Database::ZERO).then(|| self.database.number().into())
+    }
+
+    fn extend(&mut self, number: u64) -> Result<(), wire::Error> {
+        let other = Database::new(number).filter(|database| *database != Database::ZERO);
+        self.database = other.ok_or(wire::Error::Malformed { what: "database" })?;
+        Ok(())
+    }
+}
 
 /// Refuses a scan that looks at too many keys or has too long a pattern.
 ///
@@ -118,6 +132,7 @@ impl CommandBody for Scan {
             first: number(input)?,
             last: number(input)?,
             keys_max: number(input)?,
+            key_type: None,
             pattern: match get_u8(input, "pattern")? {
                 0 => None,
                 1 => Some(get_bounded(input, "pattern", PATTERN_BYTES_MAX)?),

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{Condition, Limits, get_count, get_key, put_key};
 use super::scripts::RESULT_TAG;
-use super::{Command, Query};
+use super::{Call, Command, Query};
 use crate::types::Level;
 use crate::types::database::client_key;
 use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
@@ -129,6 +129,27 @@ impl Watch {
 }
 
 impl TransactionStep {
+    #[inline]
+    pub fn call(&self) -> Option<&Call> {
+        match self {
+            Self::Write(Command::Call(call)) | Self::Read(Query::Call(call)) => Some(call),
+            _ => None,
+        }
+    }
+
+    pub fn call_mut(&mut self) -> Option<&mut Call> {
+        match self {
+            Self::Write(Command::Call(call)) | Self::Read(Query::Call(call)) => Some(call),
+            _ => None,
+        }
+    }
+
+    /// Whether the step returns a value or elements, so that a reply budget may refuse it.
+    #[inline]
+    pub fn returns_data(&self) -> bool {
+        self.returned_key().is_some() || self.call().is_some_and(|call| call.effect.returns_data())
+    }
+
     /// The key, or the first of several; `None` for a command that is not allowed in a transaction.
     pub fn key(&self) -> Option<&Bytes> {
         match self {

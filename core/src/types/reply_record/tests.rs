@@ -19,6 +19,7 @@ pub(crate) fn replies() -> Vec<Reply> {
         ttl_ms: Some(3),
         deadline: Deadline::new(4, Some(-1)),
         frequency: None,
+        collection: None,
     };
     let keys =
         Keys { keys: vec![Bytes::from_static(b"k")], positions: vec![7], next: Some(u32::MAX) };

@@ -24,6 +24,7 @@ pub fn scan(request: pb::ScanRequest) -> Result<Checked, Error> {
         scope: KeyScope::default(),
         cursor: request.cursor,
         count,
+        key_type: None,
         pattern,
         consistency,
     };

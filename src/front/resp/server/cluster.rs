@@ -98,7 +98,10 @@ fn get_keys(database: Database, args: &[Bytes]) -> Action {
         Ok(_) => unexpected_reply(result),
         Err(error) => error_reply(&error),
     };
-    read(Query::Scan(Scan { database, first, last, slots, keys_max, pattern: None }), render)
+    read(
+        Query::Scan(Scan { database, first, last, slots, keys_max, key_type: None, pattern: None }),
+        render,
+    )
 }
 
 fn read(

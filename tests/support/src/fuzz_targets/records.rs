@@ -15,7 +15,7 @@ use raftcache_core::types::{
     ValueKind, Version, Watch, Write,
 };
 
-use super::Target;
+use super::{Target, collection_seeds};
 
 fn value(text: &'static str) -> Value {
     Value { data: Bytes::from_static(text.as_bytes()), kind: ValueKind::Text }
@@ -129,6 +129,7 @@ pub fn queries() -> Vec<Query> {
             last: u32::MAX,
             slots: SlotSet::all(),
             keys_max: 100,
+            key_type: None,
             pattern,
         }),
         Query::Size(Size::of_slot(Slot(16_383))),
@@ -159,7 +160,8 @@ pub fn replies() -> Vec<Reply> {
 }
 
 pub fn log_records() -> Target {
-    let one_by_one = writes().into_iter().map(|write| Batch { writes: vec![write], ..batch() });
+    let all = writes().into_iter().chain(collection_seeds::writes());
+    let one_by_one = all.map(|write| Batch { writes: vec![write], ..batch() });
     let corpus = one_by_one.chain([batch()]);
     let sound = corpus.map(|batch| log_record::encode_batch(&batch));
     Target::new(sound, |input| match log_record::decode_batch(Bytes::copy_from_slice(input)) {
@@ -182,7 +184,8 @@ pub fn applied_batches() -> Target {
         owned: SlotSet::all(),
         level: Level::ONE,
     };
-    let one_by_one = writes().into_iter().map(|write| Batch { writes: vec![write], ..batch() });
+    let all = writes().into_iter().chain(collection_seeds::writes());
+    let one_by_one = all.map(|write| Batch { writes: vec![write], ..batch() });
     let sound = one_by_one.map(|batch| log_record::encode_batch(&batch));
     let mut machines = [Machine::new(config()), Machine::new(config())];
     Target::new(sound, move |input| {
@@ -192,6 +195,13 @@ pub fn applied_batches() -> Target {
         // A leader's stamp is a clock's, and a limit has bounds.
         batch.stamp_ms %= 1 << 42;
         batch.writes.retain(|write| !matches!(write.command, Command::SetLimit(_)));
+        // Only an absent key or an expected part has its collections decoded, so these get a fresh machine too.
+        let has_pages =
+            |write: &Write| matches!(write.command, Command::RestorePiece(_) | Command::Migrate(_));
+        if batch.writes.iter().any(has_pages) {
+            let digest = || collection_seeds::target(batch.writes.clone()).digest();
+            assert_eq!(digest(), digest());
+        }
         let answers = machines.each_mut().map(|machine| {
             let mut replies = Vec::new();
             machine.apply(&batch, &mut replies);
@@ -224,12 +234,11 @@ pub fn snapshots() -> Target {
         .collect();
     many.extend(writes().into_iter().filter(|w| !matches!(w.command, Command::Flush(_))));
     machine.apply(&Batch { writes: many, ..batch() }, &mut Vec::new());
-    machine.snapshot_begin();
     let mut chunks = Vec::new();
-    while let Some(chunk) = machine.snapshot_chunk(1 << 20) {
-        chunks.push(chunk.to_vec());
+    for mut machine in [machine, collection_seeds::target(collection_seeds::writes())] {
+        machine.snapshot_begin();
+        chunks.extend(std::iter::from_fn(|| machine.snapshot_chunk(1 << 20)));
     }
-    machine.snapshot_end();
     let sound = chunks.iter().map(|chunk| &chunk[..chunk.len() - 4]);
     Target::new(sound, |input| {
         let sealed = [input, &crc32c::crc32c(input).to_le_bytes()].concat();

@@ -1,80 +1,172 @@
 //! Runs the call rows of the command table against the machine.
 
-use bytes::Bytes;
+use std::sync::atomic::Ordering;
 
-use crate::redis::call::{CallFn, Db, Ttl, View, WriteFn};
-use crate::redis::error_reply::error_reply;
-use crate::redis::{TOO_LONG, command_table};
-use crate::shard::keyspace::{EntryId, EntryParts};
+use crate::redis::call::{CallFn, WriteFn};
+use crate::redis::command_table;
+use crate::shard::machine::call_budget::{CallMeter, check_reply, limit_error};
+use crate::shard::machine::call_scope::CallScope;
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Due, Machine};
-use crate::types::limits::TRANSACTION_WORK_BYTES_MAX;
-use crate::types::{Answer, Call, PackedResp, Reason, Refusal, Reply, RespValue, ValueKind};
+use crate::types::limits::{BATCH_WORK_BYTES_MAX, KEY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX};
+use crate::types::{Answer, Call, CallEffect, CallOrigin, PackedResp, Refusal, Reply, RespValue};
+
+type FunctionResult = Result<RespValue, RespValue>;
 
 impl Machine {
+    /// Applies a call that is no step of a transaction.
     pub(super) fn call(&mut self, call: &Call, version: u64) -> Reply {
-        if let Some(refusal) = call.keys.iter().find_map(|key| self.check_key(key)) {
+        if let Some(refusal) = call.keys.iter().find_map(|key| self.not_owned(key)) {
             return Reply::Refused(refusal);
         }
-        if let Some(refusal) = self.too_much_work(call) {
-            return Reply::Refused(refusal);
+        if self.budget.is_entry_full() && !matches!(call.origin, CallOrigin::Script { .. }) {
+            return Reply::Refused(Refusal::EntryFull);
         }
-        let result = command_table::function_of(call).and_then(|run| match run {
-            CallFn::Read(run) => run(self, &call.keys, &call.args),
-            CallFn::Write(run) => self.run_write(run, call, version),
-        });
-        Reply::Resp(pack(result))
+        self.budget.request_work = 0;
+        match self.call_step(call, true, version, &mut 0) {
+            // A node would send these again, in smaller requests.
+            Reply::Refused(
+                refusal @ (Refusal::ReplyTooLarge { .. } | Refusal::TooMuchWork { .. }),
+            ) if call.effect != CallEffect::Strings => {
+                Reply::Resp(PackedResp::new(&limit_error(refusal)))
+            }
+            reply => reply,
+        }
     }
 
+    /// Runs a call whose slots are owned, after steps whose replies have `reply_bytes`.
+    pub(super) fn call_step(
+        &mut self,
+        call: &Call,
+        may_write: bool,
+        version: u64,
+        reply_bytes: &mut usize,
+    ) -> Reply {
+        let mut long_keys = call.keys.iter().filter(|key| key.len() > KEY_BYTES_MAX);
+        let refusal = long_keys.find_map(|key| self.check_key(key));
+        if let Some(refusal) = refusal.or_else(|| self.too_much_work(call)) {
+            return Reply::Refused(refusal);
+        }
+        let meter = CallMeter::new(self.budget.request_work, *reply_bytes);
+        let packed = match command_table::function_of(call) {
+            Ok(CallFn::Write(run)) if may_write => match self.run_write(run, call, &meter, version)
+            {
+                // INV-5: whatever happened later, a call that has written is never reported as refused.
+                (result, true) => Ok(pack(result)),
+                (result, false) => pack_within(result, &meter, *reply_bytes),
+            },
+            function => {
+                pack_within(self.run_read(function, call, &meter, version), &meter, *reply_bytes)
+            }
+        };
+        self.budget.entry_work += meter.work().saturating_sub(self.budget.request_work);
+        self.budget.request_work = meter.work();
+        *reply_bytes += packed.as_ref().map_or(0, PackedResp::heap_bytes);
+        match packed {
+            Ok(packed) if may_write => Reply::Resp(packed),
+            Ok(packed) => Reply::Read(Box::new(Answer::Resp(packed))),
+            Err(refusal) => Reply::Refused(refusal),
+        }
+    }
+
+    /// Also returns whether the call wrote.
     fn run_write(
         &mut self,
         run: WriteFn,
         call: &Call,
+        meter: &CallMeter,
         version: u64,
-    ) -> Result<RespValue, RespValue> {
-        self.evicting_after(|machine| {
-            run(&mut CallWriter { machine, call, version: Some(version) }, &call.keys, &call.args)
+    ) -> (FunctionResult, bool) {
+        self.evicting_others_after(call.target().map(|key| &key[..]), |machine| {
+            let mut scope = CallScope::new(machine, call, meter, version);
+            (run(&mut scope, &call.keys, &call.args), scope.has_written)
         })
     }
 
+    fn run_read(
+        &self,
+        function: Result<CallFn, RespValue>,
+        call: &Call,
+        meter: &CallMeter,
+        seed: u64,
+    ) -> FunctionResult {
+        match function? {
+            CallFn::Read(run) => {
+                run(&CallScope::new(self, call, meter, seed), &call.keys, &call.args)
+            }
+            CallFn::Write(_) => Err(RespValue::error("ERR a write was sent as a read")),
+        }
+    }
+
+    /// Answers a call outside the log, and adds its work to `work`. Its random choices follow from `seed`.
     pub(in crate::shard::machine) fn read_call(
         &self,
         call: &Call,
         leader_now_ms: u64,
+        seed: u64,
+        work: &mut usize,
     ) -> Result<Answer, Due> {
         for key in &call.keys {
             self.lookup(key, leader_now_ms)?;
         }
-        let result = command_table::function_of(call).and_then(|run| {
-            match (run, self.too_much_work(call)) {
-                (_, Some(refusal)) => Err(error_reply(&refusal.into())),
-                (CallFn::Read(run), None) => run(self, &call.keys, &call.args),
-                (CallFn::Write(_), None) => Err(RespValue::error("ERR a write was sent as a read")),
-            }
-        });
-        Ok(Answer::Resp(pack(result)))
+        let meter = CallMeter::new(0, 0);
+        let packed = match self.too_much_work(call) {
+            Some(refusal) => Err(refusal),
+            None => pack_within(
+                self.run_read(command_table::function_of(call), call, &meter, seed),
+                &meter,
+                0,
+            ),
+        };
+        *work += meter.work();
+        Ok(Answer::Resp(packed.unwrap_or_else(|refusal| PackedResp::new(&limit_error(refusal)))))
     }
 
-    /// Any key of a call may get the greatest length.
+    /// Answers a call of `read_all`, whose calls have done `work` so far.
+    #[inline(never)]
+    pub(in crate::shard::machine) fn read_call_among(
+        &self,
+        call: &Call,
+        leader_now_ms: u64,
+        work: &mut usize,
+        touch: &mut impl FnMut(&[(u32, &[u8])]),
+    ) -> Result<Answer, Due> {
+        if *work > BATCH_WORK_BYTES_MAX {
+            return Ok(Answer::Deferred);
+        }
+        for key in &call.keys {
+            if let Some(hash) = self.wants_touch(key) {
+                touch(&[(hash, key)]);
+            }
+        }
+        self.read_call(call, leader_now_ms, self.budget.reads.fetch_add(1, Ordering::Relaxed), work)
+    }
+
+    /// Any key of a call on strings may get the greatest length.
     pub(in crate::shard::machine) fn work_of_call<'a>(
         &self,
         call: &'a Call,
         work: &mut ApplyWork<'a>,
     ) {
-        let longest = self.work_of_reading(call, work);
-        call.keys.iter().for_each(|key| work.grow(key, longest));
+        if call.effect == CallEffect::Strings {
+            let longest = self.work_of_reading(call, work);
+            call.keys.iter().for_each(|key| work.grow(key, longest));
+        }
     }
 
-    /// A call may touch the values of all its keys. Returns the greatest length.
+    /// A call on strings may touch the values of all its keys. Returns the greatest length.
     pub(in crate::shard::machine) fn work_of_reading(
         &self,
         call: &Call,
         work: &mut ApplyWork<'_>,
     ) -> usize {
+        if call.effect != CallEffect::Strings {
+            return 0;
+        }
         let (mut longest, mut total) = (0, 0);
         for key in &call.keys {
             // `length` skips the look-up while no value is large, but many small ones add up.
-            let held = self.entry(key).filter(|entry| entry.is_alive(self.log_time_ms));
+            let held = self.live_entry(key);
             let length = self
                 .length(key, work)
                 .max(held.map_or(0, |entry| entry.value_len()))
@@ -96,88 +188,37 @@ impl Machine {
     }
 }
 
-fn pack(result: Result<RespValue, RespValue>) -> PackedResp {
+fn pack(result: FunctionResult) -> PackedResp {
     PackedResp::new(&result.unwrap_or_else(|error| error))
 }
 
-fn wrong_type() -> RespValue {
-    error_reply(&Reason::WrongKind.into())
-}
-
-impl View for Machine {
-    fn string(&self, key: &[u8]) -> Result<Option<Bytes>, RespValue> {
-        // Nothing is due before log time 0.
-        match self.lookup(key, 0).unwrap_or(None) {
-            Some(entry) if entry.is_lock() => Err(wrong_type()),
-            found => Ok(found.map(|entry| entry.value())),
-        }
+/// The reply of a call that has changed nothing, unless it met a limit.
+fn pack_within(
+    result: FunctionResult,
+    meter: &CallMeter,
+    earlier_bytes: usize,
+) -> Result<PackedResp, Refusal> {
+    if let (Err(_), Some(refusal)) = (&result, meter.take_refusal()) {
+        return Err(refusal);
     }
-}
-
-/// The machine as one call changes it.
-struct CallWriter<'a> {
-    machine: &'a mut Machine,
-    call: &'a Call,
-    /// The version that was set aside for the call, until a write takes it.
-    version: Option<u64>,
-}
-
-impl CallWriter<'_> {
-    /// A slot and a version name one entry, so no two writes share one.
-    fn next_version(&mut self) -> u64 {
-        self.version.take().unwrap_or_else(|| self.machine.extra_version())
+    let packed = pack(result);
+    if packed.heap_bytes() > 0 {
+        check_reply(earlier_bytes + packed.heap_bytes())?;
     }
-
-    fn find(&mut self, key: &[u8]) -> Result<Option<EntryId>, RespValue> {
-        let found = self.machine.find_alive(key);
-        if self.machine.wrong_kind(found) { Err(wrong_type()) } else { Ok(found) }
-    }
-}
-
-impl View for CallWriter<'_> {
-    fn string(&self, key: &[u8]) -> Result<Option<Bytes>, RespValue> {
-        self.machine.string(key)
-    }
-}
-
-impl Db for CallWriter<'_> {
-    fn check_length(&self, key: &[u8], length: u64) -> Result<(), RespValue> {
-        let fits = length <= self.call.value_bytes_max as u64
-            && self.machine.too_large(key, length as usize).is_none();
-        if fits { Ok(()) } else { Err(RespValue::error(TOO_LONG)) }
-    }
-
-    fn set_string(&mut self, key: &[u8], value: &[u8], ttl: Ttl) -> Result<(), RespValue> {
-        self.check_length(key, value.len() as u64)?;
-        let found = self.find(key)?;
-        let deadline_ms = match found.filter(|_| ttl == Ttl::Keep) {
-            Some(id) => self.machine.keyspace.get(id).deadline_ms,
-            None => self.machine.deadline_after(self.call.new_ttl_ms),
-        };
-        let (kind, version) = (ValueKind::Bytes, self.next_version());
-        self.machine.put_parts(found, EntryParts { key, value, kind, deadline_ms, version });
-        Ok(())
-    }
-
-    fn delete(&mut self, key: &[u8]) -> Result<(), RespValue> {
-        let found = self.find(key)?;
-        let version = self.next_version();
-        self.machine.note_removal(key, version);
-        if let Some(id) = found {
-            self.machine.remove(id);
-        }
-        Ok(())
-    }
+    Ok(packed)
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
+    use crate::redis::call::{Db, Ttl};
     use crate::shard::machine::commands::tests::{get, version};
     use crate::shard::machine::tests::config;
     use crate::types::Level;
 
-    /// No row writes several keys yet. This function does, and counts those that exist afterwards.
+    /// Writes all its keys, and counts those that exist afterwards.
     fn write_all(db: &mut dyn Db, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
         keys.iter().try_for_each(|key| db.set_string(key, &[7; 500], Ttl::Reset))?;
         let present = keys.iter().filter(|key| matches!(db.string(key), Ok(Some(_))));
@@ -194,9 +235,11 @@ mod tests {
             length_max: 500,
             value_bytes_max: 500,
             new_ttl_ms: Some(1_000),
+            effect: CallEffect::Strings,
+            origin: CallOrigin::Request,
         };
         let version = machine.extra_version();
-        machine.run_write(write_all, &call, version)
+        machine.run_write(write_all, &call, &CallMeter::new(0, 0), version).0
     }
 
     #[test]

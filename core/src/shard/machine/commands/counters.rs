@@ -1,8 +1,8 @@
 //! Counters: 64-bit integers in Redis's format, and decimal numbers (see `decimal`).
 
-use super::decimal::ParsedFloat;
 use crate::shard::keyspace::EntryParts;
 use crate::shard::machine::Machine;
+use crate::types::decimal::ParsedFloat;
 use crate::types::limits::FLOAT_BYTES_MAX;
 use crate::types::{Increment, IncrementFloat, Refusal, Reply, ValueKind, Version};
 

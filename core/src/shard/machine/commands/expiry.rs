@@ -26,6 +26,9 @@ impl Machine {
     }
 
     pub(super) fn get_expire(&mut self, expire: &Expire, version: u64) -> Reply {
+        if self.live_entry(&expire.key).is_some_and(|entry| entry.is_collection()) {
+            return Reply::Refused(self.check_key(&expire.key).unwrap_or(Refusal::WrongKind));
+        }
         match self.change_deadline(expire, version) {
             Err(reply) => reply,
             Ok(ExpireOutcome::Deleted(found)) => Reply::DeletedWithValue(Box::new(found)),
@@ -38,7 +41,7 @@ impl Machine {
             return Err(Reply::Refused(refusal));
         }
         let Some(id) = self.find_alive(&expire.key) else { return Err(Reply::NotFound) };
-        if self.wrong_kind(Some(id)) {
+        if self.keyspace.get(id).is_lock() {
             return Err(Reply::Refused(Refusal::WrongKind));
         }
         let entry = self.keyspace.get(id);

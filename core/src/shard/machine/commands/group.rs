@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use crate::collection::Large;
 use crate::shard::eviction::EvictionHistory;
 use crate::shard::expiry::Deadlines;
 use crate::shard::keyspace::{EntryId, Keyspace, slot_position, slot_position_last};
@@ -16,19 +17,30 @@ use crate::types::{
     Database, Flush, FlushTarget, RaiseVersions, Reply, SetLevel, SetLimit, SlotSet,
 };
 
+/// A smaller collection is freed faster than another thread is woken. Logical bytes.
+const TREE_DROPPED_LATER_BYTES: u64 = 256 * 1024;
+
 /// Data that is no longer needed and takes long to drop.
 #[derive(Debug, Default)]
 pub struct Garbage {
     sources: Vec<Keyspace>,
     deadlines: Vec<Deadlines>,
+    pub(in crate::shard) trees: Vec<Large>,
     pub(in crate::shard::machine) histories: Vec<EvictionHistory>,
     pub(super) stagings: Vec<Arc<Staging>>,
 }
 
 impl Garbage {
+    pub(in crate::shard) fn add_tree(&mut self, tree: Large) {
+        if tree.logical_bytes() >= TREE_DROPPED_LATER_BYTES {
+            self.trees.push(tree);
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.sources.is_empty()
             && self.deadlines.is_empty()
+            && self.trees.is_empty()
             && self.histories.is_empty()
             && self.stagings.is_empty()
     }
@@ -131,7 +143,7 @@ impl Machine {
         }
     }
 
-    /// Takes the data that flushes left to drop. Call it after each apply, and drop the result off the write path.
+    /// Takes the data that is left to drop. Call it after each apply, and drop the result off the write path.
     pub fn take_garbage(&mut self) -> Garbage {
         std::mem::take(&mut self.garbage)
     }

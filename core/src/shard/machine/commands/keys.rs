@@ -1,7 +1,8 @@
 //! Commands on keys: delete, and copy or rename within the shard, keeping the deadline (Redis's `COPY`, `RENAME`
 //! and `RENAMENX`).
 
-use crate::shard::keyspace::EntryParts;
+use crate::shard::keyspace::{Entry, EntryParts, Shape};
+use crate::shard::machine::call_budget::collection_too_large;
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds};
 use crate::types::{CopyKey, Delete, Refusal, Reply, Version};
@@ -12,7 +13,7 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         let found = self.find_alive(&delete.key);
-        if self.wrong_kind(found) {
+        if self.wrong_kind_for(found, &delete.condition) {
             return Reply::Refused(Refusal::WrongKind);
         }
         let current = found.map(|id| self.keyspace.get(id));
@@ -62,7 +63,7 @@ impl Machine {
     }
 
     /// Copies the value, because key and value are one allocation: it takes time in proportion to it,
-    /// which `VALUE_BYTES_MAX` bounds.
+    /// which `VALUE_BYTES_MAX` bounds. A large collection shares its pages with the copy.
     fn put_copy(&mut self, copy: &CopyKey, version: u64, rename: bool) -> Reply {
         let refusal = self.not_owned(&copy.key).or_else(|| self.not_owned(&copy.to));
         if let Some(refusal) = refusal {
@@ -70,7 +71,7 @@ impl Machine {
         }
         let Some(from) = self.find_alive(&copy.key) else { return Reply::NotFound };
         let to = self.find_alive(&copy.to);
-        if self.wrong_kind(Some(from)) || self.wrong_kind(to) {
+        if self.keyspace.get(from).is_lock() || self.wrong_kind_for(to, &copy.condition) {
             return Reply::Refused(Refusal::WrongKind);
         }
         let current = to.map(|id| self.keyspace.get(id));
@@ -81,13 +82,27 @@ impl Machine {
         if to == Some(from) {
             return Reply::Set { version: Version(entry.version), created: false };
         }
-        if let Some(refusal) = self.too_large(&copy.to, entry.value_len()) {
+        let too_large = match entry.collection() {
+            Some(value) => self.check_key(&copy.to).or_else(|| {
+                collection_too_large(&copy.to, value.logical_bytes(), self.collection_bytes_max())
+            }),
+            None => self.too_large(&copy.to, entry.value_len()),
+        };
+        if let Some(refusal) = too_large {
             return Reply::Refused(refusal);
         }
         let (kind, deadline_ms) = (entry.kind, entry.deadline_ms);
         let parts =
             EntryParts { key: &copy.to, value: entry.value_bytes(), kind, deadline_ms, version };
-        let entry = self.keyspace.make(parts);
+        let entry = match entry.tree() {
+            Some(tree) => {
+                Entry::of_tree(self.keyspace.seed(), &copy.to, tree.clone(), deadline_ms, version)
+            }
+            None if entry.is_collection() => {
+                self.keyspace.make(parts).with_shape(Shape::Collection)
+            }
+            None => self.keyspace.make(parts),
+        };
         if rename {
             self.remove(from);
             self.note_removal(&copy.key, version);

@@ -2,14 +2,15 @@
 //! precondition here, at apply, and changes the machine only through `store`.
 
 mod call_runner;
+mod call_steps;
 mod counters;
-mod decimal;
 mod expiry;
 mod fills;
 mod group;
 mod keys;
 mod locks;
 mod migration;
+mod restore_piece;
 mod strings;
 mod transaction;
 
@@ -18,6 +19,7 @@ pub use group::Garbage;
 
 use super::work::ApplyWork;
 use super::{Machine, REAP_TICK};
+use crate::types::limits::BATCH_WORK_BYTES_MAX;
 use crate::types::{Command, Refusal, Reply};
 
 impl Machine {
@@ -50,12 +52,14 @@ impl Machine {
             Command::SetLevel(set) => self.set_level(set),
             Command::RaiseVersions(raise) => self.raise_versions(raise),
             Command::Flush(flush) => self.flush(flush, version),
+            Command::RestorePiece(restore) => self.restore_piece(restore, version),
             Command::Migrate(migrate) => self.migrate(migrate),
             Command::Call(call) => self.call(call, version),
             // A result counts only at the start of its entry (`apply_scripts`), and a replica never runs a script.
             Command::Script(_) | Command::ScriptResult(_) => {
                 Reply::Refused(Refusal::RunAgain { growth: 0 })
             }
+            Command::Acknowledge(acknowledge) => self.acknowledge(acknowledge),
             Command::KillScript => Reply::NotFound,
         }
     }
@@ -76,7 +80,12 @@ impl Machine {
             Command::Delete(delete) | Command::GetDelete(delete) => {
                 self.add_put(&delete.key, 0, &delete.condition, work);
             }
-            Command::Copy(copy) => self.work_of_copy(copy, work),
+            Command::Copy(copy) => {
+                self.work_of_copy(copy, work);
+                // A tree is not copied, but as many bytes may be evicted for it.
+                let tree_bytes = self.live_entry(&copy.key).map_or(0, |entry| entry.tree_bytes());
+                work.touch(tree_bytes.min(BATCH_WORK_BYTES_MAX));
+            }
             Command::Rename(copy) => {
                 self.work_of_copy(copy, work);
                 self.add_put(&copy.key, 0, &copy.condition, work);
@@ -94,9 +103,11 @@ impl Machine {
             | Command::Tick
             | Command::SetLimit(_)
             | Command::RaiseVersions(_)
+            | Command::Acknowledge(_)
             | Command::SetLevel(_)
             | Command::SetEviction(_)
             | Command::Flush(_)
+            | Command::RestorePiece(_)
             | Command::Migrate(_) => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::shard::keyspace::{EntryId, EntryParts, NEVER};
 use crate::shard::machine::work::ApplyWork;
-use crate::shard::machine::{Machine, condition_holds};
+use crate::shard::machine::{Machine, condition_holds, is_wrong_kind_for};
 use crate::types::limits::VALUE_BYTES_MAX;
 use crate::types::{Append, Expiry, Refusal, Reply, Set, SetRange, ValueKind, Version};
 
@@ -22,7 +22,7 @@ impl Machine {
         let hash = self.keyspace.hash_of(&set.key);
         let found = self.find_alive_hashed(hash, &set.key);
         let current = found.map(|id| self.keyspace.get(id));
-        if current.is_some_and(|entry| entry.is_lock()) {
+        if current.is_some_and(|entry| is_wrong_kind_for(&entry, &set.condition)) {
             return Reply::Refused(Refusal::WrongKind);
         }
         if !condition_holds(&set.condition, current) {

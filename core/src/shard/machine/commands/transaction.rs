@@ -28,6 +28,9 @@ impl Machine {
         if let Some(reply) = self.check_owned_transaction(transaction) {
             return reply;
         }
+        if transaction.steps.iter().any(|step| step.call().is_some()) {
+            return self.transaction_with_calls(transaction, version);
+        }
         let mut bytes = 0;
         let replies = transaction.steps.iter().zip(version..).map(|(step, version)| match step {
             // Its reply carries no value.
@@ -52,7 +55,7 @@ impl Machine {
         for (watch, at) in transaction.watches.iter().zip(0..) {
             let found = self.find_alive(&watch.key);
             let of_any = matches!(watch.condition, Condition::IfAbsent | Condition::IfVersion(_));
-            if !of_any && self.wrong_kind(found) {
+            if !of_any && self.wrong_kind_for(found, &watch.condition) {
                 return Some(Reply::Refused(Refusal::WrongKind));
             }
             let current = found.map(|id| self.keyspace.get(id));
@@ -96,6 +99,9 @@ impl Machine {
         version: u64,
         bytes: &mut usize,
     ) -> Reply {
+        if let Some(call) = step.call() {
+            return self.call_step(call, step.write().is_some(), version, bytes);
+        }
         let value_bytes = self.reply_value_bytes(step);
         if value_bytes > 0 && *bytes + value_bytes > TRANSACTION_REPLY_BYTES_MAX {
             return Reply::Refused(Refusal::ReplyTooLarge {
@@ -122,7 +128,8 @@ impl Machine {
     fn reply_value_bytes(&self, step: &TransactionStep) -> usize {
         let found =
             step.returned_key().and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
-        found.map_or(0, |id| self.keyspace.get(id).value_len())
+        let entry = found.map(|id| self.keyspace.get(id)).filter(|entry| !entry.is_collection());
+        entry.map_or(0, |entry| entry.value_len())
     }
 }
 

@@ -44,7 +44,15 @@ fn size(number: u8) -> Query {
 
 fn scan(number: u8) -> Query {
     let (database, slots) = (database(number), SlotSet::all());
-    Query::Scan(Scan { database, first: 0, last: u32::MAX, slots, keys_max: 9, pattern: None })
+    Query::Scan(Scan {
+        database,
+        first: 0,
+        last: u32::MAX,
+        slots,
+        keys_max: 9,
+        key_type: None,
+        pattern: None,
+    })
 }
 
 fn sizes(machine: &Machine) -> [u64; 3] {

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 
+use super::call_rows::redis;
 use crate::codec::log_record::{decode_batch, encode_batch};
 use crate::redis::plan::Plan;
 use crate::redis::scripts::ScriptPlan;
@@ -79,7 +80,7 @@ fn command(text: &str, limits: &Limits) -> Command {
     command
 }
 
-fn script(sequence: u64, text: &str) -> Write {
+pub(super) fn script(sequence: u64, text: &str) -> Write {
     let request_id = Some(RequestId { session: 1, sequence }.into());
     Write { request_id, command: command(text, &Limits::default()) }
 }
@@ -104,7 +105,7 @@ fn apply(machine: &mut Machine, index: u64, batch: &Batch) -> Vec<Reply> {
     replies
 }
 
-fn eval(machine: &mut Machine, writes: Vec<Write>) -> Vec<Reply> {
+pub(super) fn eval(machine: &mut Machine, writes: Vec<Write>) -> Vec<Reply> {
     let batch = entry(machine, writes);
     apply(machine, INDEX + 1, &batch)
 }
@@ -359,4 +360,56 @@ fn a_script_that_does_not_fit_beside_protected_keys_has_no_effect() {
     assert_eq!(Vec::from_iter(refused), [false, true, false, true, false]);
     assert_eq!((value(&machine, "a"), machine.keys()), (Some("1".into()), 2));
     assert_eq!(eval(&mut machine, vec![script(6, "DEL d"), script(4, "INCR c")])[1], integer(1));
+}
+
+#[test]
+fn apply_repeats_the_random_choices_and_stream_ids_of_a_script() {
+    for len in [20, 600] {
+        let mut machine = shard();
+        let members: String = (0..len).map(|n| format!(" {n}")).collect();
+        redis(&mut machine, &format!("SADD a{members}"));
+        let text =
+            "SPOP a; SRANDMEMBER a; SREM a x; SPOP a 3; XADD s * f v; SMEMBERS a; XRANGE s - +";
+        let replies = eval(&mut machine, vec![script(1, text), script(2, text)]);
+        let Reply::Resp(packed) = &replies[1] else { panic!("{replies:?}") };
+        let RespValue::Array(seen) = packed.unpack() else { panic!("{replies:?}") };
+        assert_eq!(seen[5..], ["SMEMBERS a", "XRANGE s - +"].map(|line| redis(&mut machine, line)));
+        assert_eq!(redis(&mut machine, "SCARD a"), RespValue::Integer(len - 8));
+    }
+}
+
+#[test]
+fn a_script_whose_pops_cannot_be_returned_has_no_effect() {
+    let mut machine = super::collection_limits::with_long_elements(30);
+    let scripts = vec![script(1, "LPOP k; LPOP k 25"), script(2, "LPOP k 15; LPOP k 15")];
+    for reply in eval(&mut machine, scripts) {
+        assert!(matches!(
+            reply,
+            Reply::Refused(Refusal::ScriptStopped { cause: StopCause::ReplySize, .. })
+        ));
+    }
+    assert_eq!(redis(&mut machine, "LLEN k"), RespValue::Integer(30));
+}
+
+#[test]
+fn only_the_first_reply_of_an_applied_script_carries_its_messages() {
+    let mut machine = shard();
+    let mut published = |index: u64, write: Write| {
+        let batch = Batch { writes: vec![write], ..Batch::default() };
+        let run = ScriptBatch { after_index: INDEX, batch }
+            .run(&TestShell(&machine, Cell::new(0)), &mut Commands);
+        let batch = Batch { writes: run.writes, ..Batch::default() };
+        assert!(!encode_batch(&batch).windows(4).any(|bytes| bytes == b"news"), "not logged");
+        let (mut replies, mut messages) = (apply(&mut machine, index, &batch), Vec::new());
+        run.published.attach(index, &mut replies);
+        if let Reply::Resp(packed) = &replies[0] {
+            let reply = crate::redis::pubsub::detach_messages(packed.unpack(), &mut messages);
+            assert_eq!(reply, RespValue::Array(vec![RespValue::Integer(0)]));
+        }
+        messages.len()
+    };
+    assert_eq!(published(INDEX + 2, script(1, "PUBLISH c news")), 0, "overtaken");
+    assert_eq!(published(INDEX + 1, script(1, "PUBLISH c news")), 1);
+    assert_eq!(published(INDEX + 1, script(1, "PUBLISH c news")), 0, "a retry");
+    assert_eq!(published(INDEX + 1, script(2, "PUBLISH c news; LOOP")), 0, "stopped");
 }

@@ -74,7 +74,9 @@ impl Model {
                 Reply::Done
             }
             Command::SetLimit(limit) => self.set_limit(limit),
-            Command::SetLevel(_) | Command::SetEviction(_) => unreachable!("the model has level 1"),
+            Command::RestorePiece(_) | Command::SetLevel(_) | Command::SetEviction(_) => {
+                unreachable!("the model has level 1")
+            }
             Command::RaiseVersions(raise) => self.raise_versions(raise),
             Command::Flush(flush) => self.flush(flush, version),
             other => self.of_locks(other, version),
@@ -160,6 +162,7 @@ impl Model {
                 ttl_ms: ends(e).map(|at| at - self.log_time_ms),
                 deadline: Deadline::new(e.deadline_ms, self.wall_offset_ms),
                 frequency: None,
+                collection: None,
             })),
             Query::Call(_) => unreachable!("the oracle of calls is Redis"),
             Query::Scan(_) | Query::Size(_) => {

@@ -15,14 +15,14 @@ const WHOLE_DIGITS_MAX: i64 = 309;
 const LEADING_ZEROS_MAX: i64 = 400;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum ParsedFloat {
+pub enum ParsedFloat {
     Finite(Decimal),
     Infinite,
 }
 
 /// `digits * 10^exponent`, the digits without leading zeros; none for zero.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Decimal {
+pub struct Decimal {
     negative: bool,
     digits: Vec<u8>,
     exponent: i64,
@@ -30,7 +30,7 @@ pub(super) struct Decimal {
 
 impl ParsedFloat {
     /// Reads `[+-]digits[.digits][e[+-]digits]`, or an infinity by its C names.
-    pub(super) fn parse(text: &[u8]) -> Option<ParsedFloat> {
+    pub fn parse(text: &[u8]) -> Option<ParsedFloat> {
         let (negative, rest) = match text {
             [b'-', rest @ ..] => (true, rest),
             [b'+', rest @ ..] => (false, rest),
@@ -76,7 +76,7 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
 
 impl Decimal {
     /// The sum as text, rounded half to even; `None` if it has too many digits.
-    pub(super) fn sum(&self, other: &Decimal) -> Option<String> {
+    pub fn sum(&self, other: &Decimal) -> Option<String> {
         let exponent = match (self.digits.is_empty(), other.digits.is_empty()) {
             (true, true) => 0,
             (true, false) => other.exponent,

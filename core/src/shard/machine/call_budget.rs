@@ -1,0 +1,132 @@
+//! The limits on the work and the reply of calls (INV-8).
+//!
+//! A call counts both as it runs, and is refused before it writes. The counts follow from the log alone, so every replica
+//! refuses the same calls.
+
+use std::cell::Cell;
+use std::sync::atomic::AtomicU64;
+
+use crate::collection::CollectionRef;
+use crate::redis::error_reply::error_reply;
+use crate::types::database::client_key;
+use crate::types::limits::{
+    BATCH_WORK_BYTES_MAX, REPLY_ELEMENT_BYTES, TRANSACTION_REPLY_BYTES_MAX,
+    TRANSACTION_WORK_BYTES_MAX, WORK_SCAN_BYTES, logical_bytes,
+};
+use crate::types::{CollectionType, Refusal, RespValue};
+
+/// The counts that outlast one call. None of them passes from one log entry to the next.
+#[derive(Debug, Default)]
+pub(super) struct CallBudget {
+    /// Work of the calls of the current log entry, bytes.
+    pub(super) entry_work: usize,
+    /// Work of the calls of the current command, transaction or script.
+    pub(super) request_work: usize,
+    /// Set in an overlay, which has other limits than its shard.
+    pub(super) shard_collection_bytes_max: Option<u64>,
+    /// Counts the calls that were read outside the log, so that `SRANDMEMBER` varies in an idle shard. Apply never reads it.
+    pub(super) reads: AtomicU64,
+}
+
+impl CallBudget {
+    /// Whether further requests with calls must wait for another log entry.
+    pub(super) fn is_entry_full(&self) -> bool {
+        self.entry_work > BATCH_WORK_BYTES_MAX
+    }
+}
+
+/// The counts of one running call. They begin at those of the earlier steps of its request.
+pub(super) struct CallMeter {
+    work: Cell<usize>,
+    reply_bytes: Cell<usize>,
+    refusal: Cell<Option<Refusal>>,
+}
+
+fn add(count: &Cell<usize>, elements: usize, bytes_each: usize, bytes: usize) -> usize {
+    count
+        .set(count.get().saturating_add(elements.saturating_mul(bytes_each)).saturating_add(bytes));
+    count.get()
+}
+
+impl CallMeter {
+    pub(super) fn new(work: usize, reply_bytes: usize) -> Self {
+        let (work, reply_bytes) = (work.into(), reply_bytes.into());
+        CallMeter { work, reply_bytes, refusal: Cell::new(None) }
+    }
+
+    /// The work so far. A charge beyond the limit was not carried out.
+    pub(super) fn work(&self) -> usize {
+        self.work.get().min(TRANSACTION_WORK_BYTES_MAX)
+    }
+
+    /// Notes why the call cannot go on, and returns the error that ends its function.
+    #[cold]
+    pub(super) fn refuse(&self, refusal: Refusal) -> RespValue {
+        self.refusal.set(Some(refusal.clone()));
+        limit_error(refusal)
+    }
+
+    pub(super) fn take_refusal(&self) -> Option<Refusal> {
+        self.refusal.take()
+    }
+
+    #[inline]
+    pub(super) fn charge_work(
+        &self,
+        elements: usize,
+        bytes_each: usize,
+        bytes: usize,
+    ) -> Result<(), RespValue> {
+        let bytes = add(&self.work, elements, bytes_each, bytes) as u64;
+        let bytes_max = TRANSACTION_WORK_BYTES_MAX as u64;
+        if bytes > bytes_max {
+            return Err(self.refuse(Refusal::TooMuchWork { bytes, bytes_max }));
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn charge_reply(&self, elements: usize, bytes: usize) -> Result<(), RespValue> {
+        let total = add(&self.reply_bytes, elements, REPLY_ELEMENT_BYTES, bytes);
+        check_reply(total).map_err(|refusal| self.refuse(refusal))?;
+        self.charge_work(elements, WORK_SCAN_BYTES, bytes)
+    }
+}
+
+/// Checks the bytes of all replies of a request.
+#[inline]
+pub(super) fn check_reply(total: usize) -> Result<(), Refusal> {
+    let (bytes, bytes_max) = (total as u64, TRANSACTION_REPLY_BYTES_MAX as u64);
+    if bytes > bytes_max { Err(Refusal::ReplyTooLarge { bytes, bytes_max }) } else { Ok(()) }
+}
+
+/// The error of a call that exceeds a limit by itself.
+pub(super) fn limit_error(refusal: Refusal) -> RespValue {
+    match refusal {
+        Refusal::ReplyTooLarge { bytes_max, .. } => RespValue::error(format!(
+            "ERR reply: takes more than {bytes_max} bytes; ask for fewer elements, by a range, a count or a scan"
+        )),
+        Refusal::TooMuchWork { bytes_max, .. } => RespValue::error(format!(
+            "ERR work: the command touches more than {bytes_max} bytes; use smaller ranges or keys"
+        )),
+        other => error_reply(&other.into()),
+    }
+}
+
+/// The refusal for a collection of `value_bytes` logical bytes whose entry would exceed `bytes_max`.
+pub(super) fn collection_too_large(
+    key: &[u8],
+    value_bytes: u64,
+    bytes_max: u64,
+) -> Option<Refusal> {
+    // A call may ask for any size.
+    let value_bytes = usize::try_from(value_bytes).unwrap_or(usize::MAX).min(usize::MAX / 2);
+    let bytes = logical_bytes(client_key(key).len() + value_bytes);
+    (bytes > bytes_max).then_some(Refusal::TooLarge { bytes, bytes_max })
+}
+
+/// Upper bound of the logical bytes of a new collection of any type.
+pub(super) fn new_collection_bytes_max(elements: usize, bytes: usize) -> u64 {
+    let of_type = |of| CollectionRef::empty(of).bytes_after_max(elements, bytes);
+    CollectionType::ALL.into_iter().map(of_type).fold(0, u64::max)
+}

@@ -1,0 +1,283 @@
+//! The machine as the function of one call sees and changes it.
+
+use std::cell::{Cell, RefCell};
+use std::ops::Deref;
+
+use bytes::{Bytes, BytesMut};
+
+use super::Machine;
+use super::call_budget::{CallMeter, collection_too_large, new_collection_bytes_max};
+use crate::collection::{Collection, CollectionRef, Form};
+use crate::redis::TOO_LONG;
+use crate::redis::call::{Db, Ttl, View, wrong_type};
+use crate::shard::digest::fold;
+use crate::shard::keyspace::{Entry, EntryId, EntryParts, Shape};
+use crate::types::limits::{WORK_LOOKUP_BYTES, WORK_SCAN_BYTES};
+use crate::types::{Call, CallOrigin, CollectionType, Condition, Refusal, RespValue, ValueKind};
+
+/// The elements of a reply share buffers of this size.
+const REPLY_BUFFER_BYTES: usize = 1024;
+
+pub(super) struct CallScope<'a, M> {
+    machine: M,
+    call: &'a Call,
+    meter: &'a CallMeter,
+    /// The version that was set aside for the call. Its first write takes it.
+    version: u64,
+    pub(super) has_written: bool,
+    draws: Cell<u64>,
+    reply_buffer: RefCell<BytesMut>,
+}
+
+impl<'a, M> CallScope<'a, M> {
+    pub(super) fn new(machine: M, call: &'a Call, meter: &'a CallMeter, version: u64) -> Self {
+        let (draws, reply_buffer) = Default::default();
+        CallScope { machine, call, meter, version, has_written: false, draws, reply_buffer }
+    }
+}
+
+impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
+    fn string(&self, key: &[u8]) -> Result<Option<Bytes>, RespValue> {
+        match self.machine.live_entry(key) {
+            Some(entry) if !entry.is_string() => Err(wrong_type()),
+            found => Ok(found.map(|entry| entry.value())),
+        }
+    }
+
+    fn any_collection(&self, key: &[u8]) -> Result<Option<CollectionRef<'_>>, RespValue> {
+        self.machine
+            .live_entry(key)
+            .map(|entry| entry.collection().ok_or_else(wrong_type))
+            .transpose()
+    }
+
+    fn charge_reply(&self, elements: usize, bytes: usize) -> Result<(), RespValue> {
+        self.meter.charge_reply(elements, bytes)
+    }
+
+    fn bulk(&self, element: &[u8]) -> Result<RespValue, RespValue> {
+        self.meter.charge_reply(1, element.len())?;
+        let mut buffer = self.reply_buffer.borrow_mut();
+        if buffer.capacity() < element.len() {
+            *buffer = BytesMut::with_capacity(element.len().max(REPLY_BUFFER_BYTES));
+        }
+        buffer.extend_from_slice(element);
+        Ok(RespValue::Bulk(buffer.split().freeze()))
+    }
+
+    fn charge_scan(&self, elements: usize, bytes: usize) -> Result<(), RespValue> {
+        self.meter.charge_work(elements, WORK_SCAN_BYTES, bytes)
+    }
+
+    fn charge_lookups(&self, elements: usize, bytes: usize) -> Result<(), RespValue> {
+        self.meter.charge_work(elements, WORK_LOOKUP_BYTES, bytes)
+    }
+
+    fn random_below(&self, bound: usize) -> usize {
+        let source = match self.call.origin {
+            // An overlay has other versions than its shard.
+            CallOrigin::Script { seed } => seed.into(),
+            CallOrigin::Request | CallOrigin::Pipeline => self.version,
+        };
+        let draw = self.draws.replace(self.draws.get() + 1);
+        let random = fold(&[self.seed(), self.machine.log_time_ms, source, draw]);
+        ((u128::from(random) * bound as u128) >> u64::BITS) as usize
+    }
+
+    fn seed(&self) -> u64 {
+        self.machine.keyspace.seed()
+    }
+
+    fn wall_ms(&self) -> Result<u64, RespValue> {
+        let log_time_ms = self.machine.log_time_ms;
+        let wall_ms = self.machine.wall_offset_ms.and_then(|ms| log_time_ms.checked_add_signed(ms));
+        wall_ms.ok_or_else(|| self.meter.refuse(Refusal::NoWallTime))
+    }
+}
+
+/// As in Redis, only a stream exists without elements.
+fn is_gone(value: CollectionRef<'_>) -> bool {
+    value.is_empty() && value.collection_type() != CollectionType::Stream
+}
+
+impl CallScope<'_, &mut Machine> {
+    /// A slot and a version name one entry, so no two writes share one.
+    fn next_version(&self) -> u64 {
+        if self.has_written { self.machine.version + 1 } else { self.version }
+    }
+
+    fn take_version(&mut self) -> u64 {
+        match std::mem::replace(&mut self.has_written, true) {
+            true => self.machine.extra_version(),
+            false => self.version,
+        }
+    }
+
+    /// Finds a value of any type.
+    fn find(&mut self, key: &[u8]) -> Result<Option<EntryId>, RespValue> {
+        let found = self.machine.find_alive(key);
+        if self.machine.wrong_kind_for(found, &Condition::Always) {
+            Err(wrong_type())
+        } else {
+            Ok(found)
+        }
+    }
+
+    fn deadline_ms(&self, kept: Option<EntryId>) -> u64 {
+        match kept {
+            Some(id) => self.machine.keyspace.get(id).deadline_ms,
+            None => self.machine.deadline_after(self.call.new_ttl_ms),
+        }
+    }
+
+    fn check_size(&self, key: &[u8], value_bytes: u64) -> Result<(), RespValue> {
+        let bytes_max = match self.call.origin {
+            // The overlay decides, and apply follows it.
+            CallOrigin::Script { .. } => {
+                self.machine.budget.shard_collection_bytes_max.unwrap_or(u64::MAX)
+            }
+            CallOrigin::Request | CallOrigin::Pipeline => self.machine.collection_bytes_max(),
+        };
+        collection_too_large(key, value_bytes, bytes_max)
+            .map_or(Ok(()), |refusal| Err(self.meter.refuse(refusal)))
+    }
+
+    fn remove(&mut self, key: &[u8], found: Option<EntryId>) {
+        let version = self.take_version();
+        self.machine.note_removal(key, version);
+        if let Some(id) = found {
+            self.machine.remove(id);
+        }
+    }
+
+    fn put(
+        &mut self,
+        key: &[u8],
+        found: Option<EntryId>,
+        value: CollectionRef<'_>,
+        deadline_ms: u64,
+    ) {
+        if is_gone(value) {
+            if found.is_some() {
+                self.remove(key, found);
+            }
+            return;
+        }
+        let version = self.take_version();
+        match value {
+            CollectionRef::Small(value) => {
+                let parts = EntryParts { key, value, kind: ValueKind::Bytes, deadline_ms, version };
+                let hash = self.machine.keyspace.hash_of(key);
+                self.machine.put_shaped(found, hash, parts, Shape::Collection);
+            }
+            CollectionRef::Large(tree) => {
+                let entry = Entry::of_tree(self.seed(), key, tree.clone(), deadline_ms, version);
+                self.machine.put(found, &entry.view());
+            }
+        }
+    }
+
+    fn update_tree(
+        &mut self,
+        key: &[u8],
+        id: EntryId,
+        change: &mut dyn FnMut(&mut Collection) -> bool,
+    ) {
+        let (seed, new_version) = (self.seed(), self.next_version());
+        let old_version = self.machine.keyspace.get(id).version;
+        let (mut is_changed, mut is_emptied) = (false, false);
+        self.machine.change_tree(id, |tree| {
+            let mut value = Collection::from_form(Form::Large(tree), seed);
+            is_changed = change(&mut value) || value.is_changed();
+            is_emptied = is_gone(value.view());
+            let Form::Large(tree) = value.into_form() else {
+                unreachable!("a large collection stays large")
+            };
+            (tree, if is_changed { new_version } else { old_version })
+        });
+        if is_emptied {
+            self.remove(key, Some(id));
+        } else if is_changed {
+            self.take_version();
+        }
+    }
+}
+
+impl Db for CallScope<'_, &mut Machine> {
+    fn check_length(&self, key: &[u8], length: u64) -> Result<(), RespValue> {
+        let fits = length <= self.call.value_bytes_max as u64
+            && self.machine.too_large(key, length as usize).is_none();
+        if fits { Ok(()) } else { Err(RespValue::error(TOO_LONG)) }
+    }
+
+    fn set_string(&mut self, key: &[u8], value: &[u8], ttl: Ttl) -> Result<(), RespValue> {
+        self.check_length(key, value.len() as u64)?;
+        let found = self.find(key)?;
+        let kept = found.filter(|_| ttl == Ttl::Keep);
+        if self.machine.wrong_kind(kept) {
+            return Err(wrong_type());
+        }
+        let (kind, deadline_ms, version) =
+            (ValueKind::Bytes, self.deadline_ms(kept), self.take_version());
+        self.machine.put_parts(found, EntryParts { key, value, kind, deadline_ms, version });
+        Ok(())
+    }
+
+    fn delete(&mut self, key: &[u8]) -> Result<(), RespValue> {
+        let found = self.find(key)?;
+        self.remove(key, found);
+        Ok(())
+    }
+
+    fn check_growth(&self, key: &[u8], elements: usize, bytes: usize) -> Result<(), RespValue> {
+        let after = match self.any_collection(key)? {
+            Some(held) => held.bytes_after_max(elements, bytes),
+            None => new_collection_bytes_max(elements, bytes),
+        };
+        self.check_size(key, after)
+    }
+
+    fn update(
+        &mut self,
+        key: &[u8],
+        of: CollectionType,
+        change: &mut dyn FnMut(&mut Collection) -> bool,
+    ) -> Result<(), RespValue> {
+        let (seed, found) = (self.seed(), self.machine.find_alive(key));
+        let machine = &mut *self.machine;
+        let mut value = match found.map(|id| (id, machine.keyspace.get(id).collection())) {
+            None => Collection::new(of, seed),
+            Some((_, None)) => return Err(wrong_type()),
+            Some((_, Some(held))) if held.collection_type() != of => return Err(wrong_type()),
+            Some((id, Some(CollectionRef::Large(_)))) => {
+                self.update_tree(key, id, change);
+                return Ok(());
+            }
+            Some((_, Some(CollectionRef::Small(packed)))) => {
+                let mut buffer = std::mem::take(&mut machine.small_form);
+                packed.clone_into(&mut buffer);
+                Collection::from_form(Form::Small(buffer), seed)
+            }
+        };
+        if change(&mut value) || value.is_changed() {
+            self.put(key, found, value.view(), self.deadline_ms(found));
+        } else if let Some(id) = found {
+            let version = self.machine.keyspace.get(id).version;
+            self.machine.before_change(id);
+            self.machine.promote(id, version, version);
+        }
+        if let (Some(_), Form::Small(buffer)) = (found, value.into_form()) {
+            self.machine.small_form = buffer;
+        }
+        Ok(())
+    }
+
+    fn store(&mut self, key: &[u8], value: Collection) -> Result<(), RespValue> {
+        let found = self.find(key)?;
+        if !is_gone(value.view()) {
+            self.check_size(key, value.view().logical_bytes())?;
+        }
+        self.put(key, found, value.view(), self.deadline_ms(None));
+        Ok(())
+    }
+}

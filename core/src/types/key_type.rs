@@ -1,0 +1,61 @@
+//! What `TYPE`, `SCAN` and `OBJECT ENCODING` know of a value.
+
+use serde::{Deserialize, Serialize};
+
+use super::CollectionType;
+
+/// The type of a key: `None` for a string or a lock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KeyType(pub Option<CollectionType>);
+
+impl KeyType {
+    pub const STRING: KeyType = KeyType(None);
+
+    pub fn all() -> impl Iterator<Item = KeyType> {
+        CollectionType::ALL.into_iter().map(Some).chain([None]).map(KeyType)
+    }
+
+    /// As `TYPE` reports it.
+    pub fn name(self) -> &'static str {
+        self.0.map_or("string", CollectionType::name)
+    }
+
+    /// Never 0.
+    pub(super) fn tag(self) -> u8 {
+        1 + self.0.map_or(0, CollectionType::tag)
+    }
+}
+
+/// Redis's names. An index is a tag of the wire format, so the list is append only.
+const ENCODINGS: [&str; 6] = ["listpack", "hashtable", "intset", "quicklist", "skiplist", "stream"];
+
+/// The metadata that only a collection has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CollectionMeta {
+    pub of: CollectionType,
+    /// Invariant: an index of `ENCODINGS`.
+    encoding: u8,
+}
+
+impl CollectionMeta {
+    /// # Panics
+    /// If Redis has no such encoding.
+    pub fn new(of: CollectionType, encoding: &str) -> Self {
+        let at = ENCODINGS.iter().position(|name| *name == encoding);
+        CollectionMeta { of, encoding: at.expect("collections have the encodings of Redis") as u8 }
+    }
+
+    /// As `OBJECT ENCODING` reports it.
+    pub fn encoding(self) -> &'static str {
+        ENCODINGS[usize::from(self.encoding)]
+    }
+
+    pub(super) fn to_bytes(self) -> [u8; 2] {
+        [self.of.tag(), self.encoding]
+    }
+
+    pub(super) fn from_bytes([of, encoding]: [u8; 2]) -> Option<Self> {
+        let of = CollectionType::from_tag(of)?;
+        (usize::from(encoding) < ENCODINGS.len()).then_some(CollectionMeta { of, encoding })
+    }
+}
