@@ -63,6 +63,7 @@ pub use answers::{Found, Value};
 pub use batch::{Batch, Watch};
 pub use calls::{Client, Stats};
 pub use commands::counters::{Counted, Summed};
+pub use commands::data_types::{ListSide, StreamItem};
 pub use commands::expiry::Expired;
 pub use commands::fills::FillAnswer;
 pub use commands::generic::CallReply;

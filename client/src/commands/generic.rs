@@ -85,7 +85,7 @@ impl CallReply {
     }
 }
 
-fn read(answer: Answer, attempts: &Attempts) -> Result<CallReply, Failure> {
+pub(super) fn read(answer: Answer, attempts: &Attempts) -> Result<CallReply, Failure> {
     let Answer::Call(response) = answer else { return other_answer("a call") };
     match CallReply::of(response.reply)? {
         // INV-5: this node lacks the script, but an earlier attempt may have run it. The caller must not take
@@ -104,6 +104,16 @@ pub(crate) fn changes_users(args: &[Bytes]) -> bool {
         args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     };
     is(0, "acl") && (is(1, "setuser") || is(1, "deluser"))
+}
+
+/// Whether the node may hold this command until a key has an element.
+fn may_block(args: &[Bytes]) -> bool {
+    const POPS: [&str; 8] =
+        ["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"];
+    let is = |arg: &Bytes, word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
+    let Some((name, rest)) = args.split_first() else { return false };
+    POPS.iter().any(|pop| is(name, pop))
+        || (is(name, "xread") && rest.iter().any(|arg| is(arg, "block")))
 }
 
 impl Client {
@@ -138,8 +148,9 @@ impl Client {
         let start = args_bytes.first().and_then(|name| name.get(..4));
         let is_script = start.is_some_and(|start| start.eq_ignore_ascii_case(b"eval"));
         let wait = if is_script { SCRIPT_WAIT } else { Duration::ZERO };
-        // Its only attempt gets the whole deadline.
-        let wait = if changes_users(&args_bytes) { self.deadline } else { wait };
+        // A change of users has only one attempt. It gets the whole deadline, as does a command that may block.
+        let wait =
+            if changes_users(&args_bytes) || may_block(&args_bytes) { self.deadline } else { wait };
         let (consistency, max_staleness) = messages::consistency(options.consistency);
         let ticket = self.ticket()?;
         let ask = Ask::Call(pb::CallRequest {
@@ -148,8 +159,9 @@ impl Client {
             request_id: Some(ticket.id()),
             consistency,
             max_staleness,
+            receipt: 0,
         });
-        self.run(Task { wait, ..Task::of_all_keys(ask, true) }, read).await
+        self.run_call(Task { wait, ..Task::of_all_keys(ask, true) }, read).await
     }
 }
 
@@ -182,7 +194,7 @@ mod tests {
     #[test]
     fn a_missing_script_is_no_reply_after_a_lost_attempt() {
         let reply = pb::CallReply { kind: Some(Kind::Error("NOSCRIPT none".to_owned())) };
-        let answer = Answer::Call(pb::CallResponse { reply: Some(reply) });
+        let answer = Answer::Call(pb::CallResponse { reply: Some(reply), receipt: 0 });
         let mut attempts = Attempts::new(true, &Options::new(["a:1"]));
         let first = read(answer.clone(), &attempts);
         assert_eq!(first, Ok(CallReply::Error("NOSCRIPT none".to_owned())));

@@ -1,13 +1,16 @@
 //! The commands by family: each operation's request, result and method.
 
 pub(super) mod counters;
+pub(super) mod data_types;
 pub(super) mod expiry;
 pub(super) mod fills;
 pub(super) mod generic;
 pub(super) mod keys;
 pub(super) mod locks;
+mod receipts;
 pub(super) mod scan;
 pub(super) mod strings;
+mod typed_call;
 
 use raftcache_common::slot::Slot;
 

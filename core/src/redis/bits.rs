@@ -8,15 +8,13 @@ use bytes::Bytes;
 
 use super::call::{Db, Ttl, View};
 use super::parse::{c_string, is, parse_i64, syntax_error};
+use super::row::access::{READ, READ_UPDATE};
 use super::row::{KeyAccess, Row};
 use crate::types::{Level, RespValue};
 
-const READ: KeyAccess = &["RO", "access"];
-const UPDATE: KeyAccess = &["RW", "access", "update"];
-
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
-    Row::write("setbit", 4, 1, Level::TWO, set_bit).flags(&["write", "denyoom"]).key(&[UPDATE])
+    Row::write("setbit", 4, 1, Level::TWO, set_bit).flags(&["write", "denyoom"]).key(&[READ_UPDATE])
         .makes_length(length_of_set_bit).about("bitmap", "Set or clear one bit of a string"),
     Row::read("getbit", 3, 2, Level::TWO, get_bit).flags(&["readonly", "fast"]).key(&[READ])
         .about("bitmap", "Get one bit of a string"),
@@ -270,7 +268,7 @@ fn access_of_bit_field(args: &[Bytes]) -> KeyAccess {
             [] => return READ,
             [keyword, _, _, rest @ ..] if is(keyword, "get") => rest,
             [keyword, _, rest @ ..] if is(keyword, "overflow") => rest,
-            _ => return UPDATE,
+            _ => return READ_UPDATE,
         };
     }
 }

@@ -8,17 +8,26 @@ use hashbrown::HashTable;
 use super::call::CallFn;
 use super::parse::printable;
 use super::row::{Row, Run};
-use super::{bits, counters, expiry, keys, scan, scripts, server, strings};
+use super::{
+    bits, counters, expiry, hashes, keys, lists, pubsub, scan, scripts, server, sets, sorted_sets,
+    streams, strings, unsupported,
+};
 use crate::types::{Call, RespValue};
 
 const FAMILIES: &[&[Row]] = &[
     bits::ROWS,
     counters::ROWS,
     expiry::ROWS,
+    hashes::ROWS,
     keys::ROWS,
+    lists::ROWS,
+    pubsub::ROWS,
     scan::ROWS,
     scripts::ROWS,
     server::ROWS,
+    sets::ROWS,
+    sorted_sets::ROWS,
+    streams::ROWS,
     strings::ROWS,
 ];
 
@@ -72,33 +81,36 @@ pub fn resolve(args: &[Bytes]) -> Option<Result<&'static Row, RespValue>> {
     find(args.first()?).map(|command| command.resolve(args))
 }
 
+/// The call row with this id.
+pub fn row_of(id: u16) -> Option<&'static Row> {
+    static BY_ID: LazyLock<Vec<Option<&'static Row>>> = LazyLock::new(|| {
+        let mut rows = Vec::new();
+        for row in commands().iter().copied().chain(subcommands()) {
+            if let Run::Call(call) = row.run {
+                let at = usize::from(call.id);
+                rows.resize(rows.len().max(at + 1), None);
+                rows[at] = Some(row);
+            }
+        }
+        rows
+    });
+    *BY_ID.get(usize::from(id))?
+}
+
 /// The function of a logged call.
 ///
 /// # Errors
 /// If no row has its id, or the row takes other arguments.
 pub fn function_of(call: &Call) -> Result<CallFn, RespValue> {
-    static BY_ID: LazyLock<Vec<(u16, CallFn, &'static Row)>> = LazyLock::new(|| {
-        let of_row = |row: &&'static Row| match row.run {
-            Run::Call(call) => Some((call.id, call.run, *row)),
-            Run::Typed(_) | Run::Server(_) => None,
-        };
-        let mut calls: Vec<_> = commands().iter().filter_map(of_row).collect();
-        calls.sort_unstable_by_key(|(id, ..)| *id);
-        calls
-    });
-    let Ok(at) = BY_ID.binary_search_by_key(&call.id, |(id, ..)| *id) else {
+    let Some(row @ Row { run: Run::Call(found), .. }) = row_of(call.id) else {
         return Err(RespValue::error(format!("ERR no command has the id {}", call.id)));
     };
-    let (_, run, row) = BY_ID[at];
-    let count = 1 + call.keys.len() + call.args.len();
-    let keys = (1..count).filter(|at| row.has_key_at(*at)).count();
-    if row.has_arity(count) && keys == call.keys.len() { Ok(run) } else { Err(row.wrong_arity()) }
+    if row.takes(call.keys.len(), &call.args) { Ok(found.run) } else { Err(row.wrong_arity()) }
 }
 
 /// Whether `name` is a Redis command that this server does not implement. Ignores case.
 pub fn is_unsupported(name: &[u8]) -> bool {
-    find(name).is_none()
-        && UNSUPPORTED.iter().any(|other| other.as_bytes().eq_ignore_ascii_case(name))
+    find(name).is_none() && unsupported::refusal(name).is_some()
 }
 
 /// Whether an ACL rule may name this command or subcommand, in lower case. Those of Redis that have no row count too, so
@@ -108,18 +120,15 @@ pub fn is_acl_name(name: &str) -> bool {
     find(name.as_bytes()).is_some()
         || subcommands().any(|row| row.name == name)
         || is_unsupported(container.as_bytes())
-        || UNSUPPORTED_SUBCOMMANDS.contains(&name)
+        || unsupported::SUBCOMMANDS.contains(&name)
+        || unsupported::refusal(name.as_bytes()).is_some()
 }
 
 /// The error for an unknown command: Redis's text, or ours for a Redis command that is not implemented.
 pub fn unknown(args: &[Bytes]) -> RespValue {
     let Some((name, rest)) = args.split_first() else { return RespValue::error("ERR no command") };
-    if is_unsupported(name) {
-        let name = printable(name).to_ascii_uppercase();
-        return RespValue::error(format!(
-            "ERR '{name}' is not served: this cache holds strings, with counters, bits, expiry, scans, \
-             transactions and EVAL scripts over them; COMMAND LIST names what there is"
-        ));
+    if let Some(refusal) = unsupported::refusal(name) {
+        return refusal;
     }
     let mut text = format!("ERR unknown command '{}', with args beginning with: ", printable(name));
     let begin = text.len();
@@ -137,38 +146,6 @@ pub fn unknown(args: &[Bytes]) -> RespValue {
     RespValue::error(text)
 }
 
-/// Commands of Redis 7.0 that get a clearer error than an unknown name does, as long as they have no row.
-#[rustfmt::skip]
-const UNSUPPORTED: &[&str] = &[
-    "bgrewriteaof", "bgsave", "blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax",
-    "bzpopmin", "dump", "failover", "fcall", "fcall_ro", "function", "geoadd", "geodist", "geohash", "geopos",
-    "georadius", "georadius_ro", "georadiusbymember", "georadiusbymember_ro", "geosearch", "geosearchstore",
-    "hdel", "hexists", "hget", "hgetall", "hincrby", "hincrbyfloat", "hkeys", "hlen", "hmget", "hmset",
-    "hrandfield", "hscan", "hset", "hsetnx", "hstrlen", "hvals", "lastsave", "lcs", "lindex",
-    "linsert", "llen", "lmove", "lmpop", "lolwut", "lpop", "lpos", "lpush", "lpushx", "lrange", "lrem", "lset",
-    "ltrim", "migrate", "module", "monitor", "pfadd", "pfcount", "pfdebug", "pfmerge", "pfselftest",
-    "psubscribe", "psync", "publish", "pubsub", "punsubscribe", "replconf", "replicaof", "restore",
-    "restore-asking", "role", "rpop", "rpoplpush", "rpush", "rpushx", "sadd", "save", "scard", "sdiff",
-    "sdiffstore", "shutdown", "sinter", "sintercard", "sinterstore", "sismember", "slaveof",
-    "smembers", "smismember", "smove", "sort", "sort_ro", "spop", "spublish", "srandmember", "srem", "sscan",
-    "ssubscribe", "subscribe", "sunion", "sunionstore", "sunsubscribe", "swapdb", "sync", "unsubscribe", "xack",
-    "xadd", "xautoclaim", "xclaim", "xdel", "xgroup", "xinfo", "xlen", "xpending", "xrange", "xread",
-    "xreadgroup", "xrevrange", "xsetid", "xtrim", "zadd", "zcard", "zcount", "zdiff", "zdiffstore", "zincrby",
-    "zinter", "zintercard", "zinterstore", "zlexcount", "zmpop", "zmscore", "zpopmax", "zpopmin", "zrandmember",
-    "zrange", "zrangebylex", "zrangebyscore", "zrangestore", "zrank", "zrem", "zremrangebylex",
-    "zremrangebyrank", "zremrangebyscore", "zrevrange", "zrevrangebylex", "zrevrangebyscore", "zrevrank",
-    "zscan", "zscore", "zunion", "zunionstore",
-];
-
-#[rustfmt::skip]
-const UNSUPPORTED_SUBCOMMANDS: &[&str] = &[
-    "cluster|addslots", "cluster|addslotsrange", "cluster|bumpepoch", "cluster|count-failure-reports",
-    "cluster|delslots", "cluster|delslotsrange", "cluster|failover", "cluster|flushslots", "cluster|forget",
-    "cluster|links", "cluster|meet", "cluster|replicas", "cluster|replicate", "cluster|reset", "cluster|saveconfig",
-    "cluster|set-config-epoch", "cluster|setslot", "cluster|slaves", "config|rewrite", "latency|doctor",
-    "latency|graph", "memory|doctor", "memory|malloc-stats", "memory|purge", "memory|stats", "script|debug",
-];
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -183,11 +160,11 @@ mod tests {
         assert!(subcommands().is_sorted_by(|a, b| a.name < b.name));
         for command in commands() {
             assert_eq!(find(command.name.to_uppercase().as_bytes()).unwrap().name, command.name);
-            assert!(!is_unsupported(command.name.as_bytes()));
+            assert_eq!(unsupported::refusal(command.name.as_bytes()), None);
         }
         assert!(find(b"nothing").is_none());
         assert!(find(&[b'g'; NAME_BYTES_MAX + 1]).is_none());
-        assert!(is_unsupported(b"LPush"));
+        assert!(is_unsupported(b"GeoAdd"));
     }
 
     #[test]
@@ -219,10 +196,54 @@ mod tests {
         assert_eq!(keys(&["object", "encoding", "a"]), args(&["a"]));
         assert_eq!(keys(&["memory", "usage", "a", "samples", "1"]), args(&["a"]));
         assert_eq!(keys(&["eval", "s", "2", "a", "b", "c"]), args(&["a", "b"]));
+        assert_eq!(keys(&["blpop", "a", "b", "0"]), args(&["a", "b"]));
+        assert_eq!(keys(&["blmpop", "0", "1", "a", "left"]), args(&["a"]));
+        assert_eq!(keys(&["zunionstore", "d", "1", "a", "weights", "2"]), args(&["d", "a"]));
+        assert_eq!(keys(&["zunionstore", "d", "2", "a"]), args(&[]));
+        assert_eq!(
+            keys(&["xread", "count", "1", "STREAMS", "streams", "b", "0", "0"]),
+            args(&["streams", "b"])
+        );
+        assert_eq!(keys(&["xread", "streams", "a", "b", "0"]), args(&[]));
         assert_eq!(keys(&["dbsize"]), args(&[]));
         assert_eq!(keys(&["msetex", "2", "a", "1", "b", "2", "nx"]), args(&["a", "b"]));
         for count in ["3", "0", "-1", "x", "18446744073709551615"] {
             assert_eq!(keys(&["msetex", count, "a", "1", "b", "2"]), args(&[]), "{count}");
+        }
+    }
+
+    #[test]
+    fn a_logged_call_must_have_the_keys_of_its_command_line() {
+        let cases: [(&str, &[&str], &[usize]); 8] = [
+            ("hset", &["f", "v"], &[1]),
+            ("lmove", &["left", "left"], &[2]),
+            ("blpop", &["0"], &[1, 2, 3]),
+            ("blpop", &[], &[]),
+            ("sunionstore", &[], &[2, 3]),
+            ("blmpop", &["0", "2", "left"], &[2]),
+            ("zunionstore", &["2"], &[3]),
+            ("xread", &["streams", "0", "0"], &[2]),
+        ];
+        for (name, others, expected) in cases {
+            let row = find(name.as_bytes()).unwrap();
+            let taken: Vec<usize> = (0..4).filter(|keys| row.takes(*keys, &args(others))).collect();
+            assert_eq!(taken, expected, "{name} {others:?}");
+        }
+    }
+
+    #[test]
+    fn a_missing_feature_is_refused_by_name() {
+        for (words, text) in [
+            (&["xreadgroup"][..], "'XREADGROUP' is not served: raftcache has no consumer groups"),
+            (
+                &["xinfo", "Groups", "k"],
+                "'XINFO GROUPS' is not served: raftcache has no consumer groups",
+            ),
+            (&["HExpire"], "'HEXPIRE' is not served: raftcache has no expiry of hash fields"),
+        ] {
+            let args = args(words);
+            let error = resolve(&args).map_or_else(|| unknown(&args), Result::unwrap_err);
+            assert!(matches!(&error, RespValue::Error(found) if found.contains(text)), "{error:?}");
         }
     }
 

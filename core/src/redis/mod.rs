@@ -5,23 +5,36 @@
 //! and renders their replies: a [`plan::Plan`]. A **call** row is logged as its id and arguments, and its function runs
 //! at apply, on a [`call::Db`]. A **server** row needs a connection, and the Redis front end runs it.
 
+pub mod arguments;
 mod bits;
+pub mod blocking_command;
 pub mod call;
 pub mod command_table;
 mod counters;
+mod elements;
 pub mod error_reply;
 mod expiry;
+mod hashes;
 mod keys;
+mod lists;
 pub mod parse;
+mod picks;
 pub mod plan;
+pub mod pubsub;
+pub mod pops;
 mod render;
 pub mod row;
 mod scan;
 pub mod scripts;
 pub mod server;
+mod sets;
+mod sorted_sets;
 mod steps;
+mod stream_arguments;
+mod streams;
 mod strings;
 mod time;
+mod unsupported;
 
 pub(crate) use strings::TOO_LONG;
 

@@ -1,11 +1,14 @@
 //! One row of the command table: all that is known about a command.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::call::{self, CallRow, ReadFn, WriteFn};
-use super::parse::{parse_i64, printable};
+use super::parse::{is, parse_i64, printable, syntax_error};
 use super::plan::{Context, Plan};
 use super::server::ServerCommand;
+use super::unsupported;
 use crate::types::{Level, RespValue};
 
 /// Plans a command whose arity is right. `args[0]` is its name.
@@ -14,6 +17,21 @@ pub type Translation = fn(&'static Row, &[Bytes], &Context<'_>) -> Result<Plan, 
 /// How a command uses a key: the flags of a key specification
 /// (<https://redis.io/docs/latest/develop/reference/key-specs/>).
 pub type KeyAccess = &'static [&'static str];
+
+/// The common kinds of [`KeyAccess`].
+pub mod access {
+    use super::KeyAccess;
+
+    pub const READ: KeyAccess = &["RO", "access"];
+    /// Reads a length or a presence, but no data.
+    pub const LENGTH: KeyAccess = &["RO"];
+    pub const INSERT: KeyAccess = &["RW", "insert"];
+    pub const UPDATE: KeyAccess = &["RW", "update"];
+    pub const READ_UPDATE: KeyAccess = &["RW", "access", "update"];
+    pub const DELETE: KeyAccess = &["RW", "delete"];
+    pub const POP: KeyAccess = &["RW", "access", "delete"];
+    pub const OVERWRITE: KeyAccess = &["OW", "update"];
+}
 
 /// How a command runs.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +56,24 @@ pub enum KeyPositions {
         count_at: usize,
         step: usize,
     },
+    /// Argument 1 is a key, and argument 2 says how many more follow it: at least one.
+    DestinationAndCounted,
+    /// The first half of the arguments after `STREAMS`.
+    Streams,
+}
+
+/// The arguments that `args[count_at]` announces; empty if the count is invalid.
+fn counted_range(args: &[Bytes], count_at: usize, step: usize) -> Range<usize> {
+    let count = parse_i64(&args[count_at]).ok().and_then(|n| usize::try_from(n).ok());
+    let end = count.and_then(|count| count.checked_mul(step)?.checked_add(count_at + 1));
+    count_at + 1..end.filter(|end| *end <= args.len()).unwrap_or(0)
+}
+
+/// The keys of `XREAD`; empty unless each has an id. Every option before `STREAMS` has one value.
+fn streams_range(args: &[Bytes]) -> Range<usize> {
+    let first = (1..args.len()).step_by(2).find(|at| is(&args[*at], "streams")).map(|at| at + 1);
+    let first = first.filter(|first| (args.len() - first).is_multiple_of(2));
+    first.map_or(0..0, |first| first..first + (args.len() - first) / 2)
 }
 
 /// One command, or one subcommand of a container. See <https://redis.io/docs/latest/commands/command/>.
@@ -51,7 +87,11 @@ pub struct Row {
     pub flags: &'static [&'static str],
     /// It has the flag `write`.
     pub writes: bool,
+    /// It has the flag `blocking`.
+    pub blocks: bool,
     pub key_positions: KeyPositions,
+    /// The reply to a call whose keys cannot be located, from the whole command line. No shard can run such a call.
+    keys_error: fn(&Row, &[Bytes]) -> RespValue,
     /// For the first key, the second, and so on; the last stands for all further keys.
     pub access: &'static [KeyAccess],
     /// The access of one call, where it depends on the arguments.
@@ -78,6 +118,8 @@ impl Row {
             arity,
             flags: &[],
             writes: false,
+            blocks: false,
+            keys_error: |_, _| syntax_error(),
             key_positions: KeyPositions::None,
             access: &[],
             access_of_call: None,
@@ -124,6 +166,7 @@ impl Row {
         let mut at = 0;
         while at < flags.len() {
             self.writes |= matches!(flags[at].as_bytes(), b"write");
+            self.blocks |= matches!(flags[at].as_bytes(), b"blocking");
             at += 1;
         }
         Row { flags, ..self }
@@ -151,6 +194,18 @@ impl Row {
         access: &'static [KeyAccess],
     ) -> Self {
         Row { key_positions: KeyPositions::Counted { count_at, step }, access, ..self }
+    }
+
+    pub(super) const fn destination_and_counted_keys(self, access: &'static [KeyAccess]) -> Self {
+        Row { key_positions: KeyPositions::DestinationAndCounted, access, ..self }
+    }
+
+    pub(super) const fn stream_keys(self, access: &'static [KeyAccess]) -> Self {
+        Row { key_positions: KeyPositions::Streams, access, ..self }
+    }
+
+    pub(super) const fn keys_error(self, keys_error: fn(&Row, &[Bytes]) -> RespValue) -> Self {
+        Row { keys_error, ..self }
     }
 
     pub(super) const fn access_of_call(self, access: fn(&[Bytes]) -> KeyAccess) -> Self {
@@ -207,7 +262,9 @@ impl Row {
             |sub: &&Row| sub.name.as_bytes()[self.name.len() + 1..].eq_ignore_ascii_case(arg);
         self.subcommands.iter().find(named).ok_or_else(|| {
             let (arg, name) = (printable(arg), self.name.to_ascii_uppercase());
-            RespValue::error(format!("ERR unknown subcommand '{arg}'. Try {name} HELP."))
+            unsupported::refusal(format!("{name}|{arg}").as_bytes()).unwrap_or_else(|| {
+                RespValue::error(format!("ERR unknown subcommand '{arg}'. Try {name} HELP."))
+            })
         })
     }
 
@@ -230,6 +287,9 @@ impl Row {
     pub fn plan(&'static self, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
         match &self.run {
             Run::Typed(plan) => plan(self, args, context),
+            Run::Call(_) if self.key_indices(args).next().is_none() => {
+                Err((self.keys_error)(self, args))
+            }
             Run::Call(call) => call::plan(self, call, args, context),
             Run::Server(_) => {
                 Err(RespValue::error(format!("ERR '{}' needs a Redis connection", self.name)))
@@ -248,14 +308,38 @@ impl Row {
                     (first..(args.len() + 1).saturating_sub(last.unsigned_abs() as usize), step)
                 }
             },
-            KeyPositions::Counted { count_at, step } => {
-                let count = parse_i64(&args[count_at]).ok().and_then(|n| usize::try_from(n).ok());
-                let end =
-                    count.and_then(|count| count.checked_mul(step)?.checked_add(count_at + 1));
-                (count_at + 1..end.filter(|end| *end <= args.len()).unwrap_or(0), step)
-            }
+            KeyPositions::Counted { count_at, step } => (counted_range(args, count_at, step), step),
+            KeyPositions::DestinationAndCounted => (counted_range(args, 2, 1), 1),
+            KeyPositions::Streams => (streams_range(args), 1),
         };
-        range.step_by(step)
+        let has_destination =
+            matches!(self.key_positions, KeyPositions::DestinationAndCounted) && !range.is_empty();
+        has_destination.then_some(1).into_iter().chain(range.step_by(step))
+    }
+
+    /// Whether a command line of this row splits into `keys` keys and these `others`. A logged call is checked so,
+    /// in constant time, before its function indexes the arguments.
+    pub(super) fn takes(&self, keys: usize, others: &[Bytes]) -> bool {
+        let total = 1 + keys + others.len();
+        let counts = |at: usize, keys: usize| {
+            others.get(at).is_some_and(|arg| parse_i64(arg) == Ok(keys as i64))
+        };
+        if keys == 0 || !self.has_arity(total) {
+            return false;
+        }
+        match self.key_positions {
+            KeyPositions::None => false,
+            KeyPositions::Range { first, last, step } => {
+                let last = if last < 0 { total as i64 + i64::from(last) } else { last.into() };
+                let last_key = (first + (keys - 1) * step) as i64;
+                (last_key..last_key + step as i64).contains(&last)
+            }
+            KeyPositions::Counted { count_at, .. } => counts(count_at - 1, keys),
+            KeyPositions::DestinationAndCounted => keys > 1 && counts(0, keys - 1),
+            KeyPositions::Streams => {
+                others.len().checked_sub(keys + 1).is_some_and(|at| is(&others[at], "streams"))
+            }
+        }
     }
 
     /// The keys among its arguments; see `key_indices`.
@@ -266,7 +350,8 @@ impl Row {
     /// Whether argument `at` may be a key, for any number of arguments.
     pub fn has_key_at(&self, at: usize) -> bool {
         match self.key_positions {
-            KeyPositions::None => false,
+            KeyPositions::None | KeyPositions::Streams => false,
+            KeyPositions::DestinationAndCounted => at == 1,
             // With a step of 1, keys cannot be told from the arguments that follow them.
             KeyPositions::Counted { count_at, step } => {
                 step > 1 && at > count_at && (at - count_at - 1).is_multiple_of(step)
@@ -291,15 +376,22 @@ impl Row {
 
     /// ACL categories (`@string`), each once, in the order of Redis 7.0.
     pub fn acl_categories(&self) -> Vec<&'static str> {
-        const ORDER: [&str; 12] = [
+        const ORDER: [&str; 19] = [
             "@keyspace",
             "@write",
             "@read",
+            "@set",
+            "@sortedset",
+            "@list",
+            "@hash",
             "@string",
             "@bitmap",
+            "@stream",
+            "@pubsub",
             "@admin",
             "@fast",
             "@slow",
+            "@blocking",
             "@dangerous",
             "@connection",
             "@transaction",
@@ -317,8 +409,11 @@ impl Row {
             ("@fast", _) => self.has_flag("fast"),
             ("@slow", _) => !self.has_flag("fast"),
             ("@dangerous", _) if self.has_flag("admin") => true,
+            ("@blocking", _) => self.blocks,
+            ("@pubsub", _) if self.has_flag("pubsub") => true,
             (other, Some(own)) => own.contains(&other),
             ("@keyspace", None) => self.group == "generic",
+            ("@sortedset", None) => self.group == "sorted-set",
             ("@transaction", None) => self.group == "transactions",
             (other, None) => other.strip_prefix('@') == Some(self.group),
         }

@@ -51,8 +51,8 @@ async fn errors_are_those_of_redis_and_ours_say_what_there_is() {
     ] {
         assert_eq!(client.ask(line).await, error(text), "{line}");
     }
-    let lists = client.ask("LPUSH l 1").await;
-    assert!(lists.text().contains("'LPUSH' is not served") && lists.text().contains("strings"));
+    let refused = client.ask("PFADD l 1").await;
+    assert!(refused.text().contains("'PFADD' is not served: raftcache has no HyperLogLog"));
     assert!(client.ask("AUTH x").await.text().starts_with("ERR AUTH <password> called without"));
     assert!(client.ask("DEBUG SLEEP 0").await.text().contains("not allowed"));
     assert_eq!(client.ask("AUTH default x").await, ok());

@@ -19,6 +19,57 @@ const NOT_THERE: [&str; 8] = [
     "script|show",
 ];
 
+/// Command lines for `COMMAND GETKEYS`.
+const CALLS: &[&str] = &[
+    "set k v",
+    "SET k v Get",
+    "get k",
+    "mset a 1 b 2",
+    "del a b",
+    "rename a b",
+    "renamenx a b",
+    "copy a b",
+    "getex k",
+    "getdel k",
+    "getset k v",
+    "incr k",
+    "append k v",
+    "setrange k 1 v",
+    "expire k 1",
+    "exists a b",
+    "touch a",
+    "strlen k",
+    "msetnx a 1",
+    "setnx a 1",
+    "watch a",
+    "object encoding k",
+    "memory usage k",
+    "persist k",
+    "mget a b",
+    "psetex a 1 v",
+    "bitop and a b c",
+    "bitfield k overflow sat get u8 0",
+    "bitfield k get u8 0 incrby u8 0 1",
+    "bitfield k get u8",
+    "eval s 2 a b c",
+    "evalsha_ro s 1 a",
+    "eval s 0",
+    "blpop a b 0",
+    "blmpop 0 2 a b left",
+    "lmove a b left left",
+    "sdiffstore d a b",
+    "sintercard 3 a b",
+    "zunionstore d 2 a b weights 1 2",
+    "zunionstore d 0 a",
+    "xread count 1 streams a b 0 0",
+    "xinfo stream k",
+    "nope a",
+    "object help",
+    "config get x",
+    "get a b",
+    "ping a",
+];
+
 fn sorted(reply: &Reply) -> Vec<String> {
     let mut words: Vec<String> =
         reply.array().expect("a list").iter().map(|word| format!("{word:?}")).collect();
@@ -26,7 +77,7 @@ fn sorted(reply: &Reply) -> Vec<String> {
     words
 }
 
-/// Keys' positions, ACL categories, and how each key is used.
+/// Keys' positions, ACL categories, and how each key is used. For collections, also the flags.
 fn told(reply: &Reply) -> String {
     let Some([Reply::Array(Some(fields))]) = reply.array() else { panic!("{reply:?}") };
     let uses: Vec<Vec<String>> = fields[8]
@@ -39,7 +90,18 @@ fn told(reply: &Reply) -> String {
             sorted(&fields[at.expect("flags") + 1])
         })
         .collect();
-    format!("{:?} {:?} {:?} {uses:?}", &fields[1], &fields[3..6], sorted(&fields[6]))
+    let told = format!("{:?} {:?} {:?} {uses:?}", &fields[1], &fields[3..6], sorted(&fields[6]));
+    if !["@hash", "@list", "@set", "@sortedset", "@stream"].iter().any(|group| told.contains(group))
+    {
+        return told;
+    }
+    // Our scripts may call blocking pops.
+    let mut flags = sorted(&fields[2]);
+    flags.retain(|flag| flag != "+noscript");
+    // The last four fields of a specification locate its keys.
+    let specs = fields[8].array().into_iter().flatten();
+    let searches: Vec<_> = specs.map(|spec| spec.array()?.last_chunk::<4>()).collect();
+    format!("{told} {flags:?} {searches:?}")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,46 +124,7 @@ async fn commands_are_told_of_as_redis_does() {
         }
     }
     assert!(differ.is_empty(), "{}", differ.join("\n"));
-    for call in [
-        "set k v",
-        "SET k v Get",
-        "get k",
-        "mset a 1 b 2",
-        "del a b",
-        "rename a b",
-        "renamenx a b",
-        "copy a b",
-        "getex k",
-        "getdel k",
-        "getset k v",
-        "incr k",
-        "append k v",
-        "setrange k 1 v",
-        "expire k 1",
-        "exists a b",
-        "touch a",
-        "strlen k",
-        "msetnx a 1",
-        "setnx a 1",
-        "watch a",
-        "object encoding k",
-        "memory usage k",
-        "persist k",
-        "mget a b",
-        "psetex a 1 v",
-        "bitop and a b c",
-        "bitfield k overflow sat get u8 0",
-        "bitfield k get u8 0 incrby u8 0 1",
-        "bitfield k get u8",
-        "eval s 2 a b c",
-        "evalsha_ro s 1 a",
-        "eval s 0",
-        "nope a",
-        "object help",
-        "config get x",
-        "get a b",
-        "ping a",
-    ] {
+    for call in CALLS {
         for sub in ["GETKEYS", "GETKEYSANDFLAGS"] {
             let ask = words(&format!("COMMAND {sub} {call}"));
             assert_eq!(ours.ask(&ask).await, theirs.ask(&ask).await, "COMMAND {sub} {call}");

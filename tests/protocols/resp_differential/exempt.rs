@@ -131,7 +131,8 @@ fn lua_wording(_: &Words, ours: &Reply, theirs: &Reply) -> bool {
 /// in the place of ours.
 pub fn float_sum(command: &Words, ours: &Reply, theirs: &Reply) -> bool {
     let text = |reply: &Reply| reply.bulk().and_then(|data| String::from_utf8(data.to_vec()).ok());
-    let Some(theirs) = text(theirs).filter(|_| is(command, "incrbyfloat")) else { return false };
+    let adds = is(command, "incrbyfloat") || is(command, "hincrbyfloat");
+    let Some(theirs) = text(theirs).filter(|_| adds) else { return false };
     if ours.error() == Some("ERR value is not a valid float") {
         return theirs.len() > DIGITS_MAX;
     }

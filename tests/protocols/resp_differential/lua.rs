@@ -78,7 +78,7 @@ const TYPICAL: &[(&str, &[&str])] = &[
     ("#!lua flags=no-writes\nreturn redis.call(unpack(ARGV))", &["0 get k", "0 set k v", "0 get"]),
 ];
 
-async fn node() -> (ProcessCluster, u16) {
+pub async fn node() -> (ProcessCluster, u16) {
     let cluster =
         ProcessCluster::start(Shape { nodes: 1, shards: 1, ..Shape::new("memory") }).await;
     let port = cluster.members[0].resp.parse::<std::net::SocketAddr>().unwrap().port();

@@ -3,11 +3,13 @@
 //!
 //! `RAFTCACHE_DIFFERENTIAL` says how many commands (20,000 without it), `RAFTCACHE_SEED` repeats a run.
 
+mod blocked;
 mod both;
 mod client;
 mod clients;
 mod commands;
 mod exempt;
+mod families;
 mod generate;
 mod info;
 mod long;
@@ -16,6 +18,7 @@ mod pair;
 mod redis;
 mod reply;
 mod scripts;
+mod subscribers;
 
 use client::Words;
 use generate::Generator;

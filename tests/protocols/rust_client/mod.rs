@@ -2,6 +2,7 @@
 
 mod batches;
 mod commands;
+mod data_types;
 mod fakes;
 mod generic;
 mod hedges;

@@ -115,7 +115,8 @@ fn info(command: &'static Row) -> RespValue {
     let integer = |number: i32| RespValue::Integer(i64::from(number));
     let (first, last, step) = match command.key_positions {
         KeyPositions::Range { first, last, step } => (first as i32, last, step as i32),
-        KeyPositions::None | KeyPositions::Counted { .. } => (0, 0, 0),
+        KeyPositions::DestinationAndCounted => (1, 1, 1),
+        KeyPositions::None | KeyPositions::Counted { .. } | KeyPositions::Streams => (0, 0, 0),
     };
     RespValue::Array(vec![
         RespValue::text(command.name),
@@ -137,11 +138,19 @@ fn info(command: &'static Row) -> RespValue {
 fn key_specs(command: &Row) -> Vec<RespValue> {
     let range =
         |last, step: usize| ("range", [("lastkey", last), ("keystep", step as i32), ("limit", 0)]);
+    let counted =
+        |step: usize| ("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", step as i32)]);
     match command.key_positions {
         KeyPositions::None => Vec::new(),
         KeyPositions::Counted { count_at, step } => {
-            let counted = ("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", step as i32)]);
-            vec![key_spec(command, count_at as i32, counted, 0)]
+            vec![key_spec(command, count_at as i32, counted(step), 0)]
+        }
+        KeyPositions::DestinationAndCounted => {
+            vec![key_spec(command, 1, range(0, 1), 0), key_spec(command, 2, counted(1), 1)]
+        }
+        KeyPositions::Streams => {
+            let first_half = ("range", [("lastkey", -1), ("keystep", 1), ("limit", 2)]);
+            vec![key_spec(command, 1, first_half, 0)]
         }
         KeyPositions::Range { first, last, step } => {
             // The last specification covers all further keys: counted from its first key, or from the end if negative.
@@ -168,10 +177,15 @@ type Find = (&'static str, [(&'static str, i32); 3]);
 fn key_spec(command: &Row, first: i32, (kind, numbers): Find, at: usize) -> RespValue {
     let pair = |key: &str, value| (RespValue::text(key), value);
     let integer = |number: i32| RespValue::Integer(i64::from(number));
-    let begin = vec![
-        pair("type", RespValue::text("index")),
-        pair("spec", RespValue::Map(vec![pair("index", integer(first))])),
-    ];
+    let (search, spec) = if command.key_positions == KeyPositions::Streams {
+        (
+            "keyword",
+            vec![pair("keyword", RespValue::text("STREAMS")), pair("startfrom", integer(first))],
+        )
+    } else {
+        ("index", vec![pair("index", integer(first))])
+    };
+    let begin = vec![pair("type", RespValue::text(search)), pair("spec", RespValue::Map(spec))];
     let numbers = numbers.map(|(name, number)| pair(name, integer(number))).to_vec();
     let find = vec![pair("type", RespValue::text(kind)), pair("spec", RespValue::Map(numbers))];
     RespValue::Map(vec![

@@ -1,0 +1,56 @@
+//! Replies made of the elements of a hash, list or set. Each element is charged before it is copied.
+
+use bytes::Bytes;
+
+use super::arguments::ScanOptions;
+use super::call::View;
+use crate::types::{FlatBuilder, FlatShape, RespValue};
+
+/// A number of elements, or a rank.
+pub(super) fn number(count: usize) -> RespValue {
+    RespValue::Integer(count as i64)
+}
+
+/// 1 or 0.
+pub(super) fn flag(is_true: bool) -> RespValue {
+    RespValue::Integer(is_true.into())
+}
+
+/// One element, or nil.
+pub(super) fn optional(db: &dyn View, element: Option<&[u8]>) -> Result<RespValue, RespValue> {
+    element.map_or(Ok(RespValue::Null), |element| db.bulk(element))
+}
+
+/// An aggregate of elements. It stops at the reply budget, so `elements` may be endless.
+pub(super) fn aggregate(
+    db: &dyn View,
+    shape: FlatShape,
+    elements: &mut dyn Iterator<Item = &[u8]>,
+) -> Result<RespValue, RespValue> {
+    /// The buffer starts with room for this many short elements at most.
+    const RESERVED_ELEMENTS_MAX: usize = 1_024;
+    const SHORT_ELEMENT_BYTES: usize = 16;
+    let reserved = elements.size_hint().0.min(RESERVED_ELEMENTS_MAX);
+    let mut reply = FlatBuilder::with_capacity(shape, reserved * SHORT_ELEMENT_BYTES);
+    for element in elements {
+        db.charge_reply(1, element.len())?;
+        reply.bulk(element);
+    }
+    Ok(reply.finish())
+}
+
+/// Whether a scan returns this field or member. Charges the match.
+pub(super) fn is_scanned(
+    db: &dyn View,
+    options: &ScanOptions<'_>,
+    name: &[u8],
+) -> Result<bool, RespValue> {
+    let (matches, steps) = options.matches(name);
+    db.charge_scan(1, steps as usize)?;
+    Ok(matches)
+}
+
+/// The length of all arguments together.
+pub(super) fn total_bytes(args: &[Bytes]) -> usize {
+    args.iter().map(Bytes::len).sum()
+}
