@@ -20,6 +20,7 @@ mod freshness;
 #[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod heartbeat;
+pub mod key_watches;
 mod log_clock;
 mod log_state;
 mod log_store;

@@ -7,6 +7,7 @@ mod script_writes;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use prometheus::IntCounterVec;
 use raftcache_core::shard::machine::{Due, Machine, MachineConfig, TTL_LAG_MS_MAX};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
@@ -26,6 +27,7 @@ use super::barrier::Barrier;
 pub use super::batcher::limit::{LimitPlan, QuotaLink};
 use super::batcher::{BatchQueue, Batcher};
 use super::fill_tokens::FillTokens;
+use super::key_watches::{ChangedKeys, KeyWatch, KeyWatches, ShardWatchers};
 use super::replica::{Chunks, Replica, ReplicaDeps, StartError};
 use super::script_runner::{KillSwitch, ScriptRunner};
 use super::touches::{ReadReports, Touches};
@@ -64,6 +66,7 @@ struct Inner {
     touches: Arc<Touches>,
     read_reports: Arc<ReadReports>,
     fill_tokens: Arc<FillTokens>,
+    key_watches: Arc<KeyWatches>,
     /// Counts the answers of `get_or_fill` by kind.
     fill_answers: IntCounterVec,
     /// When the last tick was proposed. A tokio lock: held while the tick is applied, so that all
@@ -87,7 +90,8 @@ impl ShardGroup {
         let fill_tokens = FillTokens::new(deps.settings.fills);
         let is_simulated = deps.files.is_simulated();
         let mut machine = Machine::new(machine).with_eviction(eviction);
-        machine.watch(fill_tokens.clone());
+        let key_watches = Arc::<KeyWatches>::default();
+        machine.watch(Arc::new(ShardWatchers(Arc::clone(&fill_tokens), Arc::clone(&key_watches))));
         // Boxed: about 20 kB, which every caller would carry.
         let start = Box::pin(Replica::start(key, node, machine, ran_before, deps));
         let replica = start.await?;
@@ -131,6 +135,7 @@ impl ShardGroup {
             touches,
             read_reports,
             fill_tokens,
+            key_watches,
             fill_answers,
             ticked,
             cancel,
@@ -160,6 +165,12 @@ impl ShardGroup {
 
     pub fn replica(&self) -> &Replica<Machine> {
         &self.inner.replica
+    }
+
+    /// Adds `key` to `changed` whenever this replica applies a change of it.
+    pub fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> KeyWatch {
+        let hash = self.inner.replica.with_machine(|machine| machine.hash_of(key));
+        self.inner.key_watches.watch(hash, key, changed)
     }
 
     /// Gives the batcher the shard's quota, and reports the shard's demand.

@@ -1,12 +1,15 @@
 //! The service's interface to a local replica.
 
 use std::future::Future;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use raftcache_core::types::{
     Answer, Consistency, Error, FillAnswer, Freshness, GetOrFill, NodeId, Query, Reason, Reply,
     Write,
 };
 
+use crate::raft::key_watches::{ChangedKeys, KeyWatch};
 use crate::raft::replica::Chunks;
 use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::Instant;
@@ -41,6 +44,12 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
+    /// Adds `key` to `changed` whenever this replica applies a change of it.
+    fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> Result<KeyWatch, Error> {
+        let _ = (key, changed);
+        Err(Reason::NotReady.into())
+    }
+
     /// The error for callers if the group has lacked a quorum for too long to wait; nothing was proposed.
     fn lost_quorum(&self) -> Option<Error> {
         None
@@ -73,6 +82,10 @@ impl LocalGroup for ShardGroup {
 
     async fn get_or_fill(&self, ask: &GetOrFill, deadline: Instant) -> Result<FillAnswer, Error> {
         ShardGroup::get_or_fill(self, ask, deadline).await
+    }
+
+    fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> Result<KeyWatch, Error> {
+        Ok(ShardGroup::watch_key(self, key, changed))
     }
 
     async fn snapshot(&self, deadline: Instant) -> Result<Chunks, Error> {

@@ -18,6 +18,7 @@ use super::{
     LocalGroup, NoController, Options, Registry, ReplicaStatus, ServiceParts, StatusSource,
 };
 use crate::metrics::Metrics;
+use crate::raft::key_watches::{ChangedKeys, KeyWatch, KeyWatches};
 use crate::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use crate::runtime::watch;
 use crate::transport::{self, FrameKind, Transport};
@@ -61,6 +62,7 @@ pub struct MachineGroup {
     fills_busy: bool,
     /// Wakes callers that wait for a fill.
     written: Arc<watch::Sender<()>>,
+    key_watches: Arc<KeyWatches>,
 }
 
 /// The state of a [`MachineGroup`], for tests to inspect and change.
@@ -92,7 +94,7 @@ impl MachineGroup {
             records,
             fills_busy,
         } = options;
-        let machine = Machine::new(MachineConfig {
+        let mut machine = Machine::new(MachineConfig {
             bytes_max,
             hash_seed: 7,
             versions_from: 0,
@@ -100,6 +102,8 @@ impl MachineGroup {
             owned,
             level: Level::ONE,
         });
+        let key_watches = Arc::<KeyWatches>::default();
+        machine.watch(key_watches.clone());
         let state = MachineGroupState {
             machine,
             index: 0,
@@ -116,6 +120,7 @@ impl MachineGroup {
             yields,
             fills_busy,
             written: Arc::default(),
+            key_watches,
         }
     }
 }
@@ -211,6 +216,10 @@ impl LocalGroup for MachineGroup {
                 () = tokio::time::sleep_until(until) => return Ok(FillAnswer::Busy),
             }
         }
+    }
+
+    fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> Result<KeyWatch, Error> {
+        Ok(self.key_watches.watch(self.state.lock().machine.hash_of(key), key, changed))
     }
 
     fn leader(&self) -> Option<NodeId> {

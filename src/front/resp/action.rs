@@ -9,7 +9,9 @@ use raftcache_core::types::RespValue;
 
 use super::session::Session;
 use crate::auth::Credentials;
+use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::plan::Plan;
+use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage};
 use raftcache_core::redis::row::Row;
 
 pub(super) type SessionChange = Box<dyn FnOnce(&mut Session) -> RespValue + Send>;
@@ -18,6 +20,8 @@ pub(super) enum Action {
     Reply(RespValue),
     /// Execute a data command with this read consistency.
     Plan(Plan, Consistency),
+    /// A command that may wait, with its row and arguments for later checks of its rights.
+    Block(BlockingCommand, &'static Row, Vec<Bytes>),
     /// Change the session's mode, after the earlier commands have finished.
     Switch(SessionChange),
     /// Check a password, and make the change if it fits.
@@ -32,8 +36,17 @@ pub(super) enum Action {
     Exec,
     /// `INFO` with these arguments. It runs after the earlier commands, which it counts.
     Info(Vec<Bytes>),
+    PubSub(PubSubAction),
     /// `DEBUG SLEEP`.
     Sleep(Duration),
+}
+
+pub(super) enum PubSubAction {
+    Publish(Box<ChannelMessage>),
+    Subscribe(ChannelKind, Vec<Bytes>),
+    Unsubscribe(ChannelKind, Vec<Bytes>),
+    /// `PUBSUB` with these arguments.
+    Inspect(Vec<Bytes>),
 }
 
 impl Action {

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache_core::codec::resp::encode::Protocol;
-use raftcache_core::types::Database;
+use raftcache_core::types::{Database, RespValue};
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::pause::Pause;
@@ -58,6 +59,42 @@ pub(super) struct Client {
     pub(super) closing: CancellationToken,
     /// parking_lot: held for a copy, never across an await.
     state: Mutex<ClientState>,
+    /// Takes the reply of `CLIENT UNBLOCK` while the client waits in a blocking command. parking_lot: as `state`.
+    unblock: Mutex<Option<oneshot::Sender<RespValue>>>,
+}
+
+/// One wait of a blocking command, as other clients see it.
+pub(super) struct BlockedClient {
+    client: Arc<Client>,
+    reply: Option<oneshot::Receiver<RespValue>>,
+}
+
+impl BlockedClient {
+    pub(super) fn new(client: &Arc<Client>) -> Self {
+        BlockedClient { client: Arc::clone(client), reply: None }
+    }
+
+    /// From now on the client counts as blocked, and can be unblocked.
+    pub(super) fn show(&mut self) {
+        if self.reply.is_none() {
+            let (sender, receiver) = oneshot::channel();
+            (*self.client.unblock.lock(), self.reply) = (Some(sender), Some(receiver));
+        }
+    }
+
+    /// The reply that `CLIENT UNBLOCK` chose. Only `end` may follow it.
+    pub(super) async fn unblocked(&mut self) -> RespValue {
+        match &mut self.reply {
+            Some(reply) => reply.await.expect("only `end` drops the sender unused"),
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Returns the reply of a `CLIENT UNBLOCK` that `unblocked` has not returned.
+    pub(super) fn end(self) -> Option<RespValue> {
+        self.client.unblock.lock().take();
+        self.reply?.try_recv().ok()
+    }
 }
 
 /// The sizes of a connection's buffers as last reported, in bytes.
@@ -90,6 +127,8 @@ pub(super) struct ClientState {
     pub(super) readonly: bool,
     /// Blocked by `CLIENT PAUSE`.
     pub(super) blocked: bool,
+    /// Their number, by `ChannelKind`.
+    pub(super) subscriptions: [usize; 3],
     /// Set by `CLIENT NO-EVICT ON`.
     pub(super) no_evict: bool,
     /// Commands queued behind `MULTI`; `None` outside of it.
@@ -109,7 +148,16 @@ pub(super) struct Registration {
     pub(super) client: Arc<Client>,
 }
 
-/// Selects clients. Every client has the Redis type `normal`.
+/// The `TYPE` of `CLIENT LIST` and `CLIENT KILL`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ClientType {
+    Normal,
+    PubSub,
+    /// No client has it: no node replicates over this protocol.
+    Replication,
+}
+
+/// Selects clients.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Filter {
     pub(super) ids: Option<BTreeSet<u64>>,
@@ -118,8 +166,7 @@ pub(super) struct Filter {
     /// `ip:port` that it connected to.
     pub(super) local: Option<String>,
     pub(super) user: Option<String>,
-    /// The filter names a client type that does not exist here.
-    pub(super) match_none: bool,
+    pub(super) kind: Option<ClientType>,
 }
 
 impl NamedClient for Client {
@@ -129,6 +176,10 @@ impl NamedClient for Client {
 }
 
 impl ClientState {
+    fn kind(&self) -> ClientType {
+        if self.subscriptions == [0; 3] { ClientType::Normal } else { ClientType::PubSub }
+    }
+
     fn user_name(&self) -> &str {
         self.user.as_deref().map_or(DEFAULT_USER, User::name)
     }
@@ -145,7 +196,7 @@ impl Filter {
         let is = |wanted: &Option<String>, address: Option<SocketAddr>| {
             wanted.as_ref().is_none_or(|wanted| address.is_some_and(|a| a.to_string() == *wanted))
         };
-        !self.match_none
+        self.kind.is_none_or(|kind| kind == client.state.lock().kind())
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && self.user.as_ref().is_none_or(|user| user == client.state.lock().user_name())
             && is(&self.peer, Some(peer))
@@ -184,6 +235,7 @@ impl Clients {
             active_ms: AtomicU64::new(0),
             closing: stop.child_token(),
             state: Mutex::default(),
+            unblock: Mutex::default(),
         });
         self.by_id.lock().insert(id, Arc::clone(&client));
         Registration { clients: Arc::clone(self), client }
@@ -223,6 +275,20 @@ impl Clients {
         (others.len(), !own_client.is_empty())
     }
 
+    /// Clients that wait in a blocking command or for the end of a pause.
+    pub(super) fn blocked(&self) -> usize {
+        let waiting = self.by_id.lock().values().filter(|client| client.is_waiting()).count();
+        waiting + self.pause.waiting()
+    }
+
+    /// Ends a client's blocking command with `reply`. False if it does not wait, or its pop has begun.
+    pub(super) fn unblock(&self, id: u64, reply: RespValue) -> bool {
+        let Some(client) = self.by_id.lock().get(&id).cloned() else { return false };
+        // Sent under the lock, so that `BlockedClient::end` finds either the sender or the reply.
+        let mut unblock = client.unblock.lock();
+        unblock.take().is_some_and(|sender| sender.send(reply).is_ok())
+    }
+
     /// Command statistics of all clients since the start.
     pub(super) fn usage(&self) -> Usage {
         let departed = self.departed.lock();
@@ -241,6 +307,10 @@ fn millis(time: Duration) -> u64 {
 impl Client {
     pub(super) fn address(&self) -> SocketAddr {
         self.endpoints.peer
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.unblock.lock().is_some()
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut ClientState)) {
@@ -267,9 +337,11 @@ impl Client {
     /// unknown fields. The newer `lib-name` and `lib-ver` appear only once set.
     pub(super) fn line(&self) -> String {
         let state = self.state();
+        let [sub, psub, ssub] = state.subscriptions;
         let marks = [
+            (state.kind() == ClientType::PubSub, 'P'),
             (state.queued.is_some(), 'x'),
-            (state.blocked, 'b'),
+            (state.blocked || self.is_waiting(), 'b'),
             (state.readonly, 'r'),
             (state.no_evict, 'e'),
         ];
@@ -289,8 +361,8 @@ impl Client {
         // Writing into a string cannot fail. Replies are no list of buffers here: that is empty.
         let _ = write!(
             line,
-            "id={id} addr={peer} laddr={local} fd={fd} name={} age={} idle={} flags={flags} db={} sub=0 \
-             psub=0 ssub=0 multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={arguments} \
+            "id={id} addr={peer} laddr={local} fd={fd} name={} age={} idle={} flags={flags} db={} sub={sub} \
+             psub={psub} ssub={ssub} multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={arguments} \
              multi-mem={queued} rbs={output_capacity} rbp={} obl={output} oll=0 omem=0 tot-mem={all} \
              events={events} cmd={command} user={} redir=-1 resp={}",
             state.name,
@@ -380,7 +452,7 @@ mod tests {
         let of =
             |ids: &[u64]| Filter { ids: Some(ids.iter().copied().collect()), ..Filter::default() };
         assert_eq!(ids(&Filter::default()), [1, 2, 3, 4]);
-        assert!(ids(&Filter { match_none: true, ..Filter::default() }).is_empty());
+        assert!(ids(&Filter { kind: Some(ClientType::PubSub), ..Filter::default() }).is_empty());
         assert_eq!(ids(&of(&[9, 3, 1])), [1, 3]);
         assert_eq!(ids(&peer("127.0.0.1:2")), [2]);
         assert!(ids(&peer("127.0.0.1:20")).is_empty());

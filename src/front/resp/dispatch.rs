@@ -13,6 +13,7 @@ use super::shared::Resp;
 use super::{redirect, server};
 use crate::front::FrontLimits;
 use crate::service::Execute;
+use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::{Context, Plan};
@@ -51,6 +52,7 @@ pub(super) fn dispatch<S: Execute>(
     session.last_command = command.name;
     let denied =
         session.login.check(resp.front.service.auth(), command, args, session.queue.is_some());
+    let denied = denied.or_else(|| session.check_subscribed_mode(command));
     if let Some(error) = denied.or_else(|| redirect::check(resp, session, command, args)) {
         session.usage.of(command.name).rejected += 1;
         if redirect::is_exec(command) {
@@ -61,6 +63,12 @@ pub(super) fn dispatch<S: Execute>(
     session.command = command.name;
     if session.queue.is_some() && !is_immediate(command) {
         return queue(resp, session, command, args);
+    }
+    if command.blocks
+        && let Some(blocking) = BlockingCommand::parse(command, args, &context(resp, session, true))
+    {
+        session.usage.of(command.name).calls += 1;
+        return Action::Block(blocking, command, args.to_vec());
     }
     call(resp, session, command, args)
 }
@@ -119,9 +127,9 @@ pub(super) fn context<'a, S>(
     }
 }
 
-/// Whether a command writes, or runs a script that may.
+/// Whether a command writes, publishes, or runs a script that may.
 pub(super) fn may_write(command: &Row) -> bool {
-    command.writes || command.has_flag("no_mandatory_keys") && !command.has_flag("readonly")
+    command.writes || matches!(command.run, Run::Server(ServerCommand::Publish(_))) || command.has_flag("no_mandatory_keys") && !command.has_flag("readonly")
 }
 
 /// Commands that a connection between `MULTI` and `EXEC` does not queue.

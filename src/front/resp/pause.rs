@@ -110,17 +110,26 @@ impl Pause {
             return;
         }
         let Some((command, writes)) = kind(session, request) else { return };
+        if self.holds_until(writes).is_some() {
+            let _waiting = Waiting::new(&self.waiting, session, command);
+            self.ended(writes).await;
+        }
+    }
+
+    /// The end of the pause that blocks a write, or a read, now.
+    pub(super) fn holds_until(&self, writes: bool) -> Option<Instant> {
+        let Paused { until, all } = (*self.paused.borrow())?;
+        if until <= now() {
+            self.forget_past();
+            return None;
+        }
+        (all || writes).then_some(until)
+    }
+
+    /// Waits until no pause blocks a write, or a read.
+    pub(super) async fn ended(&self, writes: bool) {
         let mut paused = self.paused.subscribe();
-        let mut waiting = None;
-        loop {
-            let present = *paused.borrow_and_update();
-            if present.is_some_and(|paused| paused.until <= now()) {
-                self.forget_past();
-                return;
-            }
-            let holds = present.filter(|paused| paused.all || writes);
-            let Some(Paused { until, .. }) = holds else { return };
-            waiting.get_or_insert_with(|| Waiting::new(&self.waiting, session, command));
+        while let Some(until) = self.holds_until(writes) {
             // Another pause, its end, or the end of this one. The sender lives as long as the node.
             let _ = tokio::time::timeout_at(until, paused.changed()).await;
         }

@@ -4,6 +4,8 @@
 //! run in order, and in one Raft entry if any of them writes. A command that is its own operation, or must see the
 //! earlier effects (`EXEC`, `WATCH`), waits for the commands before it. Replies keep the order of the commands.
 
+mod block;
+mod channels;
 mod flush;
 mod request;
 
@@ -29,7 +31,7 @@ use crate::auth::Credentials;
 use crate::front::access::Authorization;
 use crate::front::front_end::Call;
 use crate::front::socket::activity::Activity;
-use crate::front::{access, acl_commands, script_commands};
+use crate::front::{access, acl_commands, publishing, script_commands};
 use crate::reply_budget::HeldReplyBytes;
 use crate::service::{Execute, Response};
 use raftcache_core::redis::error_reply::error_reply;
@@ -106,7 +108,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             let waiting = self.dispatch(request);
             requests.pop_front();
             if let Some(action) = waiting {
-                self.perform(*action).await;
+                self.perform(*action, requests).await;
             }
             self.session.end();
             if self.session.close_after_reply {
@@ -143,7 +145,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         }
     }
 
-    async fn perform(&mut self, action: Action) {
+    async fn perform(&mut self, action: Action, requests: &mut VecDeque<Parsed>) {
         let reply = match action {
             Action::Reply(value) => {
                 if is_long(&value) {
@@ -153,6 +155,9 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
                 PendingReply::Ready(value)
             }
             Action::Plan(plan, consistency) => self.plan(plan, consistency).await,
+            Action::Block(command, row, args) => {
+                PendingReply::Ready(Box::pin(self.block(command, row, &args)).await)
+            }
             Action::Switch(switch) => {
                 self.flush().await;
                 PendingReply::Ready(switch(self.session))
@@ -169,6 +174,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
                 PendingReply::Ready(Box::pin(self.watch(keys)).await)
             }
             Action::Exec => PendingReply::Ready(Box::pin(self.exec()).await),
+            Action::PubSub(action) => return Box::pin(self.pubsub(action, requests)).await,
             Action::Info(args) => {
                 self.flush().await;
                 PendingReply::Ready(server::info(self.resp, &args))
@@ -277,11 +283,16 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             Ok(exec) => exec,
             Err(refused) => return refused,
         };
+        if !exec.messages.is_empty()
+            && let Err(refused) = self.admit_pubsub(&exec.messages).await
+        {
+            return refused;
+        }
         let answered = match exec.operation.take() {
             Some(operation) => Some(self.execute(operation).await),
             None => None,
         };
-        exec.render(answered, &mut self.session.usage)
+        exec.finish(self.resp.front.service.broker(), answered, &mut self.session.usage).await
     }
 
     /// Adds a data command's steps to the batch. A command that is its own operation is executed at once.
@@ -335,7 +346,8 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         match resolved {
             Ok(Plan::Step { step, render }) => {
                 let operation = self.join_steps(vec![step]);
-                render(self.execute(operation).await.and_then(Response::into_shard))
+                let reply = render(self.execute(operation).await.and_then(Response::into_shard));
+                publishing::finish_script(service.broker(), reply).await
             }
             Ok(Plan::Reply(reply)) => reply,
             other => unexpected_reply(other),

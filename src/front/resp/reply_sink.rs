@@ -1,5 +1,6 @@
 //! The output side of a connection, as the pipeline sees it.
 
+use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::RespValue;
 use tokio_util::sync::CancellationToken;
@@ -11,6 +12,9 @@ pub(super) trait ReplySink: Send {
     /// Appends a reply. Call `charge` before the next await.
     fn put(&mut self, value: RespValue, protocol: Protocol);
 
+    /// Appends a push from a `PushQueue`.
+    fn put_push(&mut self, body: Bytes, protocol: Protocol);
+
     /// Counts the unwritten bytes against the reply budget.
     fn charge(&self);
 
@@ -18,6 +22,9 @@ pub(super) trait ReplySink: Send {
     fn write_during<F: Future + Send>(&mut self, work: F) -> impl Future<Output = F::Output> + Send
     where
         F::Output: Send;
+
+    /// Returns once the client has closed its side, and writes buffered replies meanwhile.
+    fn closed(&mut self) -> impl Future<Output = ()> + Send;
 
     /// Waits until at most `bytes_max` are unwritten. Returns false if the client is gone or `closing` is cancelled.
     fn drain_to(

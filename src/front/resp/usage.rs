@@ -43,26 +43,36 @@ impl Calls {
 
 /// The commands of one connection, or of all: few at a time, so that a search is short.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Usage(Vec<(&'static str, Calls)>);
+pub(super) struct Usage {
+    commands: Vec<(&'static str, Calls)>,
+    /// The time that blocking commands have waited since the last `took`.
+    excluded: Duration,
+}
 
 impl Usage {
     /// What is counted of a command, by its name in the table.
     pub(super) fn of(&mut self, command: &'static str) -> &mut Calls {
         let is_named = |name: &str| std::ptr::eq(name, command) || name == command;
-        let at = self.0.iter().position(|(name, _)| is_named(name)).unwrap_or_else(|| {
-            self.0.push((command, Calls::default()));
-            self.0.len() - 1
+        let at = self.commands.iter().position(|(name, _)| is_named(name)).unwrap_or_else(|| {
+            self.commands.push((command, Calls::default()));
+            self.commands.len() - 1
         });
-        &mut self.0[at].1
+        &mut self.commands[at].1
+    }
+
+    /// Leaves a wait out of the next `took`.
+    pub(super) fn exclude(&mut self, waited: Duration) {
+        self.excluded += waited;
     }
 
     /// Spreads `time` over the calls counted so far.
     pub(super) fn took(&mut self, time: Duration) {
-        let calls = self.0.iter().map(|(_, calls)| calls.calls).sum::<u64>().max(1);
+        let time = time.saturating_sub(std::mem::take(&mut self.excluded));
+        let calls = self.commands.iter().map(|(_, calls)| calls.calls).sum::<u64>().max(1);
         let calls = u32::try_from(calls).unwrap_or(u32::MAX);
         let each_us = (time / calls).as_micros();
         let bucket = (each_us.next_power_of_two().ilog2() as usize).min(BUCKETS - 1);
-        for (_, counted) in &mut self.0 {
+        for (_, counted) in &mut self.commands {
             counted.buckets[bucket] += counted.calls;
             let own = u32::try_from(counted.calls).unwrap_or(u32::MAX);
             counted.time += time * own / calls;
@@ -71,16 +81,16 @@ impl Usage {
 
     /// Takes over what another counted, and leaves it empty.
     pub(super) fn take(&mut self, other: &mut Usage) {
-        for (name, calls) in &other.0 {
+        for (name, calls) in &other.commands {
             self.of(name).add(calls);
         }
-        other.0.clear();
+        other.commands.clear();
     }
 
     /// In the order of the names.
     pub(super) fn sorted(mut self) -> Vec<(&'static str, Calls)> {
-        self.0.sort_unstable_by_key(|(name, _)| *name);
-        self.0
+        self.commands.sort_unstable_by_key(|(name, _)| *name);
+        self.commands
     }
 }
 

@@ -49,14 +49,17 @@ impl Transport for Wire {
         &self,
         to: NodeId,
         group: GroupId,
-        _kind: FrameKind,
+        kind: FrameKind,
         payload: Bytes,
         _deadline: Instant,
     ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
         let (net, from) = (Arc::clone(&self.net), self.node);
         Box::pin(async move {
             let service = net.services.lock()[&to].clone();
-            let answer = service.handle_forward(from, group, payload).await;
+            let answer = match kind {
+                FrameKind::Forward => service.handle_forward(from, group, payload).await,
+                _ => service.waiters().unwrap().handle(from, group, kind, payload).await,
+            };
             let answer =
                 answer.map_err(|error| transport::Error::Refused { peer: to, detail: error.0 })?;
             let mut largest = net.answer_bytes.lock();

@@ -8,7 +8,7 @@ use raftcache_core::types::{Reason, RespValue};
 
 use crate::auth::Authenticator;
 use crate::front::resp::action::Action;
-use crate::front::resp::clients::{ClientState, Filter};
+use crate::front::resp::clients::{ClientState, ClientType, Filter};
 use crate::front::resp::resp_options::Redirect;
 use crate::front::resp::session::{ReplyMode, Session};
 use crate::front::resp::shared::Resp;
@@ -43,7 +43,9 @@ pub(super) fn run<S: Execute>(
             Err(error) => error,
         },
         // A starting node may not know yet that this client is a stranger.
-        ("client|kill" | "client|pause", _) if !resp.front.service.has_current_users() => {
+        ("client|kill" | "client|pause" | "client|unblock", _)
+            if !resp.front.service.has_current_users() =>
+        {
             error_reply(&Reason::NotReady.into())
         }
         ("client|kill", Some(_)) => kill(resp, session, &args[2..]),
@@ -52,7 +54,7 @@ pub(super) fn run<S: Execute>(
             resp.clients.pause.end();
             RespValue::OK
         }
-        ("client|unblock", Some(id)) => unblock(id, args),
+        ("client|unblock", Some(id)) => unblock(resp, id, args),
         // Nothing of a client is ever evicted: it is shown in the list alone.
         ("client|no-evict", Some(arg)) => match on_off(arg) {
             Some(on) => {
@@ -86,13 +88,12 @@ pub(super) fn run<S: Execute>(
     Action::Reply(reply)
 }
 
-/// Whether there are clients of this kind. Nobody subscribes here, and no server replicates over this
-/// protocol.
-fn is_normal(kind: &Bytes) -> Result<bool, RespValue> {
-    let others = ["master", "replica", "slave", "pubsub"];
+fn client_type(kind: &Bytes) -> Result<ClientType, RespValue> {
+    let others = ["master", "replica", "slave"];
     match kind {
-        kind if is(kind, "normal") => Ok(true),
-        kind if others.iter().any(|other| is(kind, other)) => Ok(false),
+        kind if is(kind, "normal") => Ok(ClientType::Normal),
+        kind if is(kind, "pubsub") => Ok(ClientType::PubSub),
+        kind if others.iter().any(|other| is(kind, other)) => Ok(ClientType::Replication),
         kind => Err(RespValue::error(format!("ERR Unknown client type '{}'", printable(kind)))),
     }
 }
@@ -106,7 +107,7 @@ fn list_filter(args: &[Bytes]) -> Result<Filter, RespValue> {
     match args {
         [] => Ok(Filter::default()),
         [by, kind] if is(by, "type") => {
-            Ok(Filter { match_none: !is_normal(kind)?, ..Filter::default() })
+            Ok(Filter { kind: Some(client_type(kind)?), ..Filter::default() })
         }
         [by, address] if is(by, "addr") => Ok(Filter { peer: text(address), ..Filter::default() }),
         [by, ids @ ..] if is(by, "id") && !ids.is_empty() => {
@@ -133,7 +134,7 @@ fn kill_filter(auth: &Authenticator, mut args: &[Bytes]) -> Result<(Filter, bool
                     .ok_or_else(|| RespValue::error("ERR client-id should be greater than 0"))?;
                 filter.ids = Some([id].into());
             }
-            option if is(option, "type") => filter.match_none = !is_normal(value)?,
+            option if is(option, "type") => filter.kind = Some(client_type(value)?),
             option if is(option, "addr") => filter.peer = text(value),
             option if is(option, "laddr") => filter.local = text(value),
             option if is(option, "user") => {
@@ -205,15 +206,19 @@ fn pause<S>(resp: &Resp<S>, session: &mut Session, length: &Bytes, args: &[Bytes
     }
 }
 
-/// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`: no command here blocks its client, so there is never one to wake.
-fn unblock(id: &Bytes, args: &[Bytes]) -> RespValue {
-    match args.get(3..).unwrap_or_default() {
-        [] => {}
-        [arg] if is(arg, "timeout") || is(arg, "error") => {}
+/// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
+fn unblock<S>(resp: &Resp<S>, id: &Bytes, args: &[Bytes]) -> RespValue {
+    let reply = match args.get(3..).unwrap_or_default() {
+        [] => RespValue::NullArray,
+        [arg] if is(arg, "timeout") => RespValue::NullArray,
+        [arg] if is(arg, "error") => {
+            RespValue::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
+        }
         [_] => return RespValue::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
         _ => return too_many(args),
-    }
-    parse_i64(id).map_or_else(|error| error, |_| RespValue::Integer(0))
+    };
+    let unblock = |id| u64::try_from(id).is_ok_and(|id| resp.clients.unblock(id, reply));
+    parse_i64(id).map_or_else(|error| error, |id| RespValue::Integer(unblock(id).into()))
 }
 
 /// `CLIENT TRACKINGINFO`: it is never on.

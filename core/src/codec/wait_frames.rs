@@ -1,0 +1,153 @@
+//! The peer frames of blocking commands (level 2).
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::forward_error::{get_error, put_error};
+use crate::types::Error;
+use crate::types::commands::fields::{get_key, put_key};
+use crate::types::limits::{CALL_KEYS_MAX, WAITERS_MAX};
+use crate::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice, WantedKey};
+use crate::types::wire::{self, finish, get_u8, get_varint, put_varint};
+
+const WHAT: &str = "wait frame";
+
+/// The answer to a check: one readiness for each key.
+pub type CheckAnswer = Result<Vec<KeyReadiness>, Error>;
+
+pub fn encode_check(check: &WaitCheck) -> Bytes {
+    let mut out = BytesMut::new();
+    put_varint(&mut out, check.waiter);
+    put_varint(&mut out, check.age_us);
+    out.put_u8(check.awaited as u8);
+    put_varint(&mut out, check.keys.len() as u64);
+    for WantedKey { key, wanted } in &check.keys {
+        put_key(&mut out, key);
+        put_u128(&mut out, *wanted);
+    }
+    out.freeze()
+}
+
+pub fn decode_check(mut input: Bytes) -> Result<WaitCheck, wire::Error> {
+    let (waiter, age_us) = (get_varint(&mut input, WHAT)?, get_varint(&mut input, WHAT)?);
+    let awaited = get_tagged(&mut input, [Awaited::List, Awaited::SortedSet, Awaited::Stream])?;
+    let keys = get_rest(input, CALL_KEYS_MAX, |input| {
+        Ok(WantedKey { key: get_key(input)?, wanted: get_u128(input)? })
+    })?;
+    Ok(WaitCheck { waiter, age_us, awaited, keys })
+}
+
+pub fn encode_answer(answer: &CheckAnswer) -> Bytes {
+    let mut out = BytesMut::new();
+    out.put_u8(answer.is_err().into());
+    match answer {
+        Ok(keys) => {
+            put_varint(&mut out, keys.len() as u64);
+            for key in keys {
+                out.put_slice(&[key.has_turn.into(), key.available.is_some().into()]);
+                key.available.into_iter().for_each(|available| put_u128(&mut out, available));
+            }
+        }
+        Err(error) => put_error(&mut out, error),
+    }
+    out.freeze()
+}
+
+pub fn decode_answer(mut input: Bytes) -> Result<CheckAnswer, wire::Error> {
+    let get_bool = |input: &mut Bytes| get_tagged(input, [false, true]);
+    if get_bool(&mut input)? {
+        let error = get_error(&mut input)?;
+        return finish(&input, WHAT).map(|()| Err(error));
+    }
+    let keys = get_rest(input, CALL_KEYS_MAX, |input| {
+        let has_turn = get_bool(input)?;
+        let available = get_bool(input)?.then(|| get_u128(input)).transpose()?;
+        Ok(KeyReadiness { available, has_turn })
+    });
+    keys.map(Ok)
+}
+
+/// Encodes 1 to `WAITERS_MAX` notices, each with the number of its waiter.
+pub fn encode_notices(notices: &[(WaitNotice, u64)]) -> Bytes {
+    let mut out = BytesMut::new();
+    put_varint(&mut out, notices.len() as u64);
+    for (notice, waiter) in notices {
+        out.put_u8(*notice as u8);
+        put_varint(&mut out, *waiter);
+    }
+    out.freeze()
+}
+
+pub fn decode_notices(input: Bytes) -> Result<Vec<(WaitNotice, u64)>, wire::Error> {
+    let notices = [WaitNotice::Leave, WaitNotice::Turn, WaitNotice::CheckAgain];
+    get_rest(input, WAITERS_MAX, |input| {
+        Ok((get_tagged(input, notices)?, get_varint(input, WHAT)?))
+    })
+}
+
+fn put_u128(out: &mut BytesMut, number: u128) {
+    put_varint(out, (number >> 64) as u64);
+    put_varint(out, number as u64);
+}
+
+fn get_u128(input: &mut Bytes) -> Result<u128, wire::Error> {
+    Ok(u128::from(get_varint(input, WHAT)?) << 64 | u128::from(get_varint(input, WHAT)?))
+}
+
+fn get_tagged<T: Copy, const N: usize>(
+    input: &mut Bytes,
+    by_tag: [T; N],
+) -> Result<T, wire::Error> {
+    let tag = get_u8(input, WHAT)?;
+    by_tag.get(usize::from(tag)).copied().ok_or(wire::Error::Tag { what: WHAT, tag: tag.into() })
+}
+
+/// Reads 1 to `count_max` items, which end the frame.
+fn get_rest<T>(
+    mut input: Bytes,
+    count_max: usize,
+    get: impl Fn(&mut Bytes) -> Result<T, wire::Error>,
+) -> Result<Vec<T>, wire::Error> {
+    let count = get_varint(&mut input, WHAT)?;
+    if !(1..=count_max as u64).contains(&count) {
+        return Err(wire::Error::Malformed { what: WHAT });
+    }
+    let items = (0..count).map(|_| get(&mut input)).collect::<Result<_, _>>()?;
+    finish(&input, WHAT).map(|()| items)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::limits::WHAT_WAIT_LIST;
+
+    fn pinned<T: PartialEq + std::fmt::Debug>(
+        (value, bytes): (&T, Bytes),
+        golden: &[u8],
+        decode: fn(Bytes) -> Result<T, wire::Error>,
+    ) {
+        assert_eq!(bytes, golden);
+        assert!((0..bytes.len()).all(|end| decode(bytes.slice(..end)).is_err()));
+        assert!(decode([golden, &[0]].concat().into()).is_err());
+        assert_eq!(&decode(bytes).unwrap(), value);
+    }
+
+    #[test]
+    fn frames_have_their_golden_bytes_and_no_other_length() {
+        let keys = vec![WantedKey { key: "k".into(), wanted: 3 << 64 | 4 }];
+        let check = WaitCheck { waiter: 7, age_us: 9, awaited: Awaited::Stream, keys };
+        pinned((&check, encode_check(&check)), &[7, 9, 2, 1, 1, b'k', 3, 4], decode_check);
+        let key =
+            |available: Option<u128>| KeyReadiness { available, has_turn: available.is_some() };
+        let answer = Ok(vec![key(None), key(Some(5))]);
+        pinned((&answer, encode_answer(&answer)), &[0, 2, 0, 0, 1, 1, 0, 5], decode_answer);
+        let notices =
+            vec![(WaitNotice::Leave, 4), (WaitNotice::Turn, 5), (WaitNotice::CheckAgain, 6)];
+        pinned((&notices, encode_notices(&notices)), &[3, 0, 4, 1, 5, 2, 6], decode_notices);
+    }
+
+    #[test]
+    fn a_full_wait_list_keeps_its_name() {
+        let full = Err(Error::exhausted(WHAT_WAIT_LIST, 1));
+        assert_eq!(decode_answer(encode_answer(&full)).unwrap(), full);
+    }
+}

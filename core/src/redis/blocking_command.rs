@@ -1,0 +1,236 @@
+//! The waiting side of the rows with the flag `blocking`: their keys and timeout, the read that shows whether a key is
+//! ready, and the command for a part of the keys. The rows themselves never wait.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::arguments::{multi_pop, timeout_ms, timeout_seconds};
+use super::parse::{is, parse_i64};
+use super::plan::{Context, Plan};
+use super::row::Row;
+use super::{command_table, stream_arguments};
+use crate::types::commands::fields::Limits;
+use crate::types::waiting::Awaited;
+use crate::types::{
+    Answer, Call, Command, Consistency, Database, Error, Query, Reason, RespValue, ShardAnswer,
+    TransactionStep,
+};
+
+/// A well-formed command that waits if its keys have nothing for it.
+#[derive(Clone, Debug)]
+pub struct BlockingCommand {
+    pub awaited: Awaited,
+    /// `None` waits without end.
+    pub timeout_ms: Option<u64>,
+    /// For each awaited key, see `WantedKey::wanted`. `None` for a `$` that is not resolved yet.
+    pub wanted: Vec<Option<u128>>,
+    /// The non-blocking form. Its first `wanted.len()` keys are awaited; a further one is a destination.
+    call: Box<Call>,
+    /// The argument of `call` that counts the keys.
+    count_at: Option<usize>,
+}
+
+impl BlockingCommand {
+    /// `None` if the command never waits: it has no `BLOCK`, or its row will refuse its arguments.
+    pub fn parse(row: &'static Row, args: &[Bytes], context: &Context<'_>) -> Option<Self> {
+        let call = call_of(row.blocks.then(|| row.plan(args, context))?.ok()?)?;
+        let is_end = |arg: &Bytes| is(arg, "left") || is(arg, "right");
+        let keys = call.keys.len();
+        let (awaited, timeout, keys, count) = match (row.name, &call.args[..]) {
+            ("xread", _) => return Self::parse_xread(call),
+            ("blpop" | "brpop", [timeout]) => (Awaited::List, timeout, keys, None),
+            ("bzpopmin" | "bzpopmax", [timeout]) => (Awaited::SortedSet, timeout, keys, None),
+            ("brpoplpush", [timeout]) => (Awaited::List, timeout, 1, None),
+            ("blmove", [from, to, timeout]) if is_end(from) && is_end(to) => {
+                (Awaited::List, timeout, 1, None)
+            }
+            ("blmpop", [timeout, _, rest @ ..]) => {
+                (Awaited::List, timeout, keys, Some(multi_pop(rest, ["left", "right"]).ok()?.1))
+            }
+            ("bzmpop", [timeout, _, rest @ ..]) => {
+                (Awaited::SortedSet, timeout, keys, Some(multi_pop(rest, ["min", "max"]).ok()?.1))
+            }
+            _ => return None,
+        };
+        let timeout_ms = timeout_seconds(timeout).ok()?;
+        let wanted = vec![Some(count.unwrap_or(1) as u128); keys];
+        Some(BlockingCommand { awaited, timeout_ms, wanted, call, count_at: count.map(|_| 1) })
+    }
+
+    fn parse_xread(call: Box<Call>) -> Option<Self> {
+        let ids = id_positions(&call);
+        let mut block = None;
+        for option in call.args[..ids.start.checked_sub(1)?].chunks(2) {
+            match option {
+                [name, value] if is(name, "block") => block = Some(timeout_ms(value).ok()?),
+                [name, value] if is(name, "count") && parse_i64(value).is_ok() => {}
+                _ => return None,
+            }
+        }
+        let after = |id: &Bytes| if id == "$" { Some(None) } else { entry_id(id).map(Some) };
+        let wanted = call.args[ids].iter().map(after).collect::<Option<_>>()?;
+        let awaited = Awaited::Stream;
+        Some(BlockingCommand { awaited, timeout_ms: block?, wanted, call, count_at: None })
+    }
+
+    /// The stored keys that the command waits for, in its order of preference.
+    pub fn awaited_keys(&self) -> &[Bytes] {
+        &self.call.keys[..self.wanted.len()]
+    }
+
+    /// The awaited keys, and the destination of a move.
+    pub fn all_keys(&self) -> &[Bytes] {
+        &self.call.keys
+    }
+
+    /// Bytes of its keys and arguments.
+    pub fn size_bytes(&self) -> usize {
+        self.call.keys.iter().chain(&self.call.args).map(|arg| size_of::<Bytes>() + arg.len()).sum()
+    }
+
+    /// The pop from the awaited keys with these indices.
+    pub fn pop(&self, keys: &[usize]) -> Command {
+        let mut call = self.call.clone();
+        call.keys.splice(..self.wanted.len(), keys.iter().map(|at| self.call.keys[*at].clone()));
+        if let Some(at) = self.count_at {
+            call.args[at] = keys.len().to_string().into();
+        }
+        Command::Call(call)
+    }
+
+    /// The `XREAD` of one stream; `None` while its `$` is not resolved.
+    pub fn stream_read(&self, at: usize) -> Option<Query> {
+        let after = self.wanted[at]?;
+        let mut args = self.call.args[..id_positions(&self.call).start].to_vec();
+        args.push(format!("{}-{}", after >> 64, after as u64).into());
+        let keys = vec![self.call.keys[at].clone()];
+        Some(Query::Call(Box::new(Call { keys, args, ..*self.call })))
+    }
+}
+
+/// Where the ids stand among the arguments of an `XREAD`.
+fn id_positions(call: &Call) -> Range<usize> {
+    call.args.len().saturating_sub(call.keys.len())..call.args.len()
+}
+
+/// A stream's entry id as one number with the same order.
+fn entry_id(text: &[u8]) -> Option<u128> {
+    let id = stream_arguments::entry_id(text).ok()?;
+    Some(u128::from(id.ms) << 64 | u128::from(id.seq))
+}
+
+fn call_of(plan: Plan) -> Option<Box<Call>> {
+    match plan {
+        Plan::Step { step: TransactionStep::Write(Command::Call(call)), .. }
+        | Plan::Step { step: TransactionStep::Read(Query::Call(call)), .. } => Some(call),
+        _ => None,
+    }
+}
+
+/// The read whose answer `available` takes.
+pub fn readiness_query(awaited: Awaited, stored_key: &Bytes) -> Query {
+    let line = match awaited {
+        Awaited::List => "llen key",
+        Awaited::SortedSet => "zcard key",
+        Awaited::Stream => "xrevrange key + - count 1",
+    };
+    let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+    let (limits, consistency) = (&Limits::default(), Consistency::Linearizable);
+    let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
+    let plan = command_table::find(&args[0]).and_then(|row| row.plan(&args, &context).ok());
+    let mut call = plan.and_then(call_of).expect("each line is a well-formed call");
+    call.keys[0] = stored_key.clone();
+    Query::Call(call)
+}
+
+/// See `KeyReadiness::available`.
+///
+/// # Errors
+/// `NotOwner` if the key's slot has left the shard.
+pub fn available(answer: &Answer) -> Result<Option<u128>, Error> {
+    let reply = match answer {
+        Answer::Resp(packed) => packed.unpack(),
+        Answer::NotOwner(epoch) => return Err(Reason::NotOwner { epoch: *epoch }.into()),
+        _ => return Err(ShardAnswer::mismatch()),
+    };
+    let available = match reply.expanded() {
+        RespValue::Error(text) if text.starts_with("WRONGTYPE") => return Ok(None),
+        RespValue::Error(detail) => return Err(Reason::ReadFailed { detail }.into()),
+        RespValue::Integer(length) => u128::try_from(length).ok(),
+        RespValue::Array(entries) => entries.first().map_or(Some(0), id_of_entry),
+        _ => None,
+    };
+    available.map(Some).ok_or_else(ShardAnswer::mismatch)
+}
+
+fn id_of_entry(entry: &RespValue) -> Option<u128> {
+    let RespValue::Array(id_and_fields) = entry else { return None };
+    let RespValue::Bulk(id) = id_and_fields.first()? else { return None };
+    entry_id(id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::redis::tests::step;
+
+    fn parse(line: &'static str) -> Option<BlockingCommand> {
+        let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+        let (limits, consistency) = (&Limits::default(), Consistency::Linearizable);
+        let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
+        BlockingCommand::parse(command_table::find(&args[0]).unwrap(), &args, &context)
+    }
+
+    #[test]
+    fn each_command_names_its_keys_its_count_and_its_timeout() {
+        for (line, awaited, timeout_ms, wanted) in [
+            ("BLPOP a b 0", Awaited::List, None, &[Some(1), Some(1)][..]),
+            ("BRPOP a 1.5", Awaited::List, Some(1_500), &[Some(1)]),
+            ("BRPOPLPUSH a b 1", Awaited::List, Some(1_000), &[Some(1)]),
+            ("BLMOVE a b left RIGHT 0", Awaited::List, None, &[Some(1)]),
+            ("BLMPOP 0 2 a b LEFT COUNT 3", Awaited::List, None, &[Some(3), Some(3)]),
+            ("BZPOPMIN a 0", Awaited::SortedSet, None, &[Some(1)]),
+            ("BZPOPMAX a 0", Awaited::SortedSet, None, &[Some(1)]),
+            ("BZMPOP 2 1 a MAX", Awaited::SortedSet, Some(2_000), &[Some(1)]),
+            (
+                "XREAD BLOCK 7 COUNT 2 STREAMS a b $ 1",
+                Awaited::Stream,
+                Some(7),
+                &[None, Some(1 << 64)],
+            ),
+        ] {
+            let parsed = parse(line).expect(line);
+            assert_eq!((parsed.awaited, parsed.timeout_ms), (awaited, timeout_ms), "{line}");
+            assert_eq!(parsed.wanted, wanted, "{line}");
+            assert_eq!(readiness_query(awaited, &"a".into()).key().unwrap(), "a");
+        }
+    }
+
+    #[test]
+    fn a_malformed_command_does_not_wait() {
+        for line in [
+            "LPOP a",
+            "BLPOP a -1",
+            "BLMOVE a b up left 0",
+            "BLMPOP 0 1 a LEFT COUNT 0",
+            "BZMPOP 0 9 a MIN",
+            "XREAD STREAMS a 0",
+            "XREAD BLOCK 0 STREAMS a >",
+            "XREAD BLOCK 0 COUNT x STREAMS a 0",
+        ] {
+            assert!(parse(line).is_none(), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_part_is_the_command_that_a_client_would_send_for_those_keys() {
+        let pop = |line, keys| TransactionStep::Write(parse(line).unwrap().pop(keys));
+        assert_eq!(pop("BLMPOP 0 3 a b c LEFT", &[1]), step(&["BLMPOP", "0", "1", "b", "LEFT"]));
+        assert_eq!(pop("BRPOPLPUSH a b 0", &[0]), step(&["BRPOPLPUSH", "a", "b", "0"]));
+        let xread = parse("XREAD BLOCK 0 STREAMS a b $ 5-6").unwrap();
+        assert_eq!(xread.stream_read(0), None);
+        let read = TransactionStep::Read(xread.stream_read(1).unwrap());
+        assert_eq!(read, step(&["XREAD", "BLOCK", "0", "STREAMS", "b", "5-6"]));
+    }
+}

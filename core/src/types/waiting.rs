@@ -1,0 +1,54 @@
+//! The messages between the node of a blocked client and the leader of its keys. None of them is logged.
+
+use bytes::Bytes;
+
+/// The type of value that a blocking command waits for. Tags go over the wire, append only.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[repr(u8)]
+pub enum Awaited {
+    List = 0,
+    SortedSet = 1,
+    Stream = 2,
+}
+
+/// One key of a waiter.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WantedKey {
+    /// As it is stored.
+    pub key: Bytes,
+    /// The most elements that the waiter pops. For a stream, the entry id after which it reads.
+    pub wanted: u128,
+}
+
+/// Queues a waiter for some keys of one shard, or renews its places.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WaitCheck {
+    /// Unique at the sender.
+    pub waiter: u64,
+    /// Time since the command began. A new leader restores the order of waiters from it.
+    pub age_us: u64,
+    pub awaited: Awaited,
+    /// Invariant: 1 to `CALL_KEYS_MAX`.
+    pub keys: Vec<WantedKey>,
+}
+
+/// The leader's answer for one key of a [`WaitCheck`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KeyReadiness {
+    /// The number of elements, or the id of a stream's last entry; 0 if there is none. `None` for another type.
+    pub available: Option<u128>,
+    /// Older waiters leave something for this one.
+    pub has_turn: bool,
+}
+
+/// A hint about one waiter. If it is lost, the waiter's next check or its expiry has the same effect.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[repr(u8)]
+pub enum WaitNotice {
+    /// To the leader: the waiter gives up its places.
+    Leave = 0,
+    /// From the leader: a key has something for the waiter.
+    Turn = 1,
+    /// From a node that no longer serves one of the waiter's keys.
+    CheckAgain = 2,
+}

@@ -1,0 +1,229 @@
+//! The queues of waiters for the keys that this node leads. Pure, and not replicated.
+//!
+//! A waiter has its turn if the key holds more elements than all older waiters want. It keeps its place until it leaves,
+//! so the elements that it is about to pop wake nobody else. Readers of a stream take nothing from each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use raftcache_core::types::limits::{WAITING_BYTES_MAX, WHAT_WAIT_LIST};
+use raftcache_core::types::waiting::{Awaited, WaitCheck, WantedKey};
+use raftcache_core::types::{Error, GroupId, NodeId};
+
+/// A waiter that has not checked for this long loses its places: its node has probably died.
+pub(super) const PLACE_TTL_US: i64 = 2_000_000;
+/// Counted for each place besides its key.
+const PLACE_OVERHEAD_BYTES: usize = 512;
+
+/// The client's node, and the waiter's number there.
+pub(super) type WaiterId = (NodeId, u64);
+
+/// `W` watches a key while it is kept. Times are microseconds on one clock.
+#[derive(Debug)]
+pub(super) struct WaitList<W> {
+    queues: BTreeMap<(Bytes, Awaited), KeyQueue<W>>,
+    waiters: BTreeMap<WaiterId, ListedWaiter>,
+    /// Invariant: the sum over all places, at most `WAITING_BYTES_MAX`.
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct KeyQueue<W> {
+    group: GroupId,
+    _watch: W,
+    /// Oldest first. Invariant: not empty.
+    places: BTreeMap<(i64, WaiterId), QueuePlace>,
+}
+
+#[derive(Debug)]
+struct QueuePlace {
+    wanted: u128,
+    /// A waiter is woken once between two of its checks.
+    is_woken: bool,
+}
+
+#[derive(Debug)]
+struct ListedWaiter {
+    since_us: i64,
+    checked_us: i64,
+    queues: BTreeSet<(Bytes, Awaited)>,
+}
+
+impl<W> KeyQueue<W> {
+    /// The waiters that have their turn, oldest first.
+    fn turns(
+        &mut self,
+        awaited: Awaited,
+        available: u128,
+    ) -> impl Iterator<Item = (WaiterId, &mut QueuePlace)> {
+        let (is_stream, mut left) = (awaited == Awaited::Stream, available);
+        let places = self.places.iter_mut().map(|((_, id), place)| (*id, place));
+        let served = places.take_while(move |(_, place)| {
+            let has_some = left > 0;
+            left = left.saturating_sub(if is_stream { 0 } else { place.wanted });
+            has_some
+        });
+        served.filter(move |(_, place)| !is_stream || available > place.wanted)
+    }
+}
+
+impl<W> WaitList<W> {
+    pub(super) fn new() -> Self {
+        WaitList { queues: BTreeMap::new(), waiters: BTreeMap::new(), bytes: 0 }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiters.is_empty()
+    }
+
+    /// Adds or renews a waiter's places. `watches` has one watch for each key.
+    ///
+    /// # Errors
+    /// `ResourceExhausted`. The places that did fit stay until the waiter leaves.
+    pub(super) fn enter(
+        &mut self,
+        (from, group): (NodeId, GroupId),
+        check: &WaitCheck,
+        watches: Vec<W>,
+        now_us: i64,
+    ) -> Result<(), Error> {
+        let (id, since_us) = ((from, check.waiter), now_us.saturating_sub_unsigned(check.age_us));
+        for (WantedKey { key, wanted }, watch) in check.keys.iter().zip(watches) {
+            let name = (key.clone(), check.awaited);
+            if !self.waiters.get(&id).is_some_and(|waiter| waiter.queues.contains(&name)) {
+                if self.bytes + place_bytes(key) > WAITING_BYTES_MAX {
+                    return Err(Error::exhausted(WHAT_WAIT_LIST, WAITING_BYTES_MAX));
+                }
+                self.bytes += place_bytes(key);
+            }
+            let new = ListedWaiter { since_us, checked_us: now_us, queues: BTreeSet::new() };
+            let waiter = self.waiters.entry(id).or_insert(new);
+            waiter.checked_us = now_us;
+            waiter.queues.insert(name.clone());
+            let mut places =
+                self.queues.remove(&name).map(|queue| queue.places).unwrap_or_default();
+            places.insert((waiter.since_us, id), QueuePlace { wanted: *wanted, is_woken: false });
+            // The newest watch is kept: the key may have moved to another replica of this node.
+            self.queues.insert(name, KeyQueue { group, _watch: watch, places });
+        }
+        Ok(())
+    }
+
+    /// Whether a waiter may pop from a key that has `available` elements. If so, it counts as woken.
+    pub(super) fn take_turn(
+        &mut self,
+        id: WaiterId,
+        key: &Bytes,
+        awaited: Awaited,
+        available: u128,
+    ) -> bool {
+        let queue = self.queues.get_mut(&(key.clone(), awaited));
+        let own = queue.and_then(|queue| queue.turns(awaited, available).find(|turn| turn.0 == id));
+        own.map(|(_, place)| place.is_woken = true).is_some()
+    }
+
+    /// The group of a key, if somebody waits for this type of value there.
+    pub(super) fn group_of(&self, key: &Bytes, awaited: Awaited) -> Option<GroupId> {
+        self.queues.get(&(key.clone(), awaited)).map(|queue| queue.group)
+    }
+
+    /// The waiters to wake now that a key has `available`.
+    pub(super) fn wake(&mut self, key: &Bytes, awaited: Awaited, available: u128) -> Vec<WaiterId> {
+        let queue = self.queues.get_mut(&(key.clone(), awaited));
+        let turns = queue.into_iter().flat_map(|queue| queue.turns(awaited, available));
+        turns
+            .filter_map(|(id, place)| (!std::mem::replace(&mut place.is_woken, true)).then_some(id))
+            .collect()
+    }
+
+    /// Removes a waiter. Returns the keys at which others may now have their turn.
+    pub(super) fn leave(&mut self, id: WaiterId) -> Vec<Bytes> {
+        let Some(waiter) = self.waiters.remove(&id) else { return Vec::new() };
+        let mut keys = Vec::new();
+        for name in waiter.queues {
+            self.bytes -= place_bytes(&name.0);
+            let queue = self.queues.get_mut(&name).expect("a queue stays while it has places");
+            queue.places.remove(&(waiter.since_us, id));
+            if queue.places.is_empty() {
+                self.queues.remove(&name);
+            } else if name.1 != Awaited::Stream {
+                keys.push(name.0);
+            }
+        }
+        keys
+    }
+
+    /// Removes the waiters that no longer check. Returns keys as `leave` does.
+    pub(super) fn expire(&mut self, now_us: i64) -> Vec<Bytes> {
+        let silent =
+            self.waiters.iter().filter(|(_, waiter)| now_us - waiter.checked_us >= PLACE_TTL_US);
+        let silent: Vec<WaiterId> = silent.map(|(id, _)| *id).collect();
+        silent.into_iter().flat_map(|id| self.leave(id)).collect()
+    }
+}
+
+fn place_bytes(key: &[u8]) -> usize {
+    PLACE_OVERHEAD_BYTES + key.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    static KEY: Bytes = Bytes::from_static(b"k");
+    const NODE: NodeId = NodeId(1);
+
+    fn enter(
+        list: &mut WaitList<()>,
+        (waiter, awaited, wanted): (u64, Awaited, u128),
+        (age_us, now_us): (u64, i64),
+    ) -> Result<(), Error> {
+        let keys = vec![WantedKey { key: KEY.clone(), wanted }];
+        list.enter(
+            (NODE, GroupId(1)),
+            &WaitCheck { waiter, age_us, awaited, keys },
+            vec![()],
+            now_us,
+        )
+    }
+
+    fn woken(list: &mut WaitList<()>, awaited: Awaited, available: u128) -> Vec<u64> {
+        list.wake(&KEY, awaited, available).into_iter().map(|(_, waiter)| waiter).collect()
+    }
+
+    #[test]
+    fn elements_go_to_the_oldest_whenever_they_arrived_here() {
+        let list = &mut WaitList::new();
+        for (waiter, wanted, age_us) in [(1, 1, 0), (2, 3, 50), (3, 1, 20), (2, 3, 0)] {
+            enter(list, (waiter, Awaited::List, wanted), (age_us, 10)).unwrap();
+        }
+        assert!(woken(list, Awaited::SortedSet, 9).is_empty());
+        assert_eq!(woken(list, Awaited::List, 3), [2]);
+        assert_eq!(woken(list, Awaited::List, 4), [3]);
+        assert!(!list.take_turn((NODE, 1), &KEY, Awaited::List, 4));
+        assert_eq!(list.leave((NODE, 3)), ["k"]);
+        assert!(list.take_turn((NODE, 1), &KEY, Awaited::List, 4));
+    }
+
+    #[test]
+    fn an_entry_wakes_every_reader_that_is_behind_it() {
+        let list = &mut WaitList::new();
+        for (waiter, after) in [(1, 5), (2, 6), (3, 5)] {
+            enter(list, (waiter, Awaited::Stream, after), (0, 0)).unwrap();
+        }
+        assert_eq!(woken(list, Awaited::Stream, 6), [1, 3]);
+    }
+
+    /// INV-8.
+    #[test]
+    fn a_full_list_renews_its_waiters_and_drops_the_silent_ones() {
+        let list = &mut WaitList::new();
+        let fit = (0..).take_while(|n| enter(list, (*n, Awaited::List, 1), (0, 0)).is_ok()).count();
+        assert_eq!((fit, list.waiters.len()), (WAITING_BYTES_MAX / place_bytes(&KEY), fit));
+        enter(list, (7, Awaited::List, 1), (0, 1)).unwrap();
+        list.expire(PLACE_TTL_US);
+        assert_eq!(woken(list, Awaited::List, 9), [7]);
+        list.expire(PLACE_TTL_US + 1);
+        assert!(list.is_empty() && list.queues.is_empty() && list.bytes == 0);
+    }
+}

@@ -1,0 +1,108 @@
+//! Blocked clients while leaders die, nodes stop or pause, and rights change.
+
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
+use redis::{Connection, FromRedisValue, RedisResult};
+
+use crate::half_a_turn;
+
+fn connect(cluster: &ProcessCluster, at: usize) -> Connection {
+    let client = redis::Client::open(format!("redis://{}", cluster.members[at].resp)).unwrap();
+    let connection = client.get_connection().unwrap();
+    connection.set_read_timeout(Some(FORMS)).unwrap();
+    connection
+}
+
+fn send(connection: &mut Connection, line: &str) {
+    connection.send_packed_command(format!("{line}\r\n").as_bytes()).unwrap();
+}
+
+fn receive<T: FromRedisValue>(connection: &mut Connection) -> RedisResult<T> {
+    Ok(redis::from_redis_value(connection.recv_response()?.extract_error()?)?)
+}
+
+fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
+    send(connection, line);
+    receive(connection).expect(line)
+}
+
+/// Runs the lines on a new connection, and returns it once the last one has blocked.
+async fn block(cluster: &ProcessCluster, at: usize, lines: &[&str]) -> Connection {
+    let (mut connection, mut control) = (connect(cluster, at), connect(cluster, at));
+    let id: u64 = call(&mut connection, "CLIENT ID");
+    let (last, earlier) = lines.split_last().unwrap();
+    earlier.iter().for_each(|line| call(&mut connection, line));
+    send(&mut connection, last);
+    let list = format!("CLIENT LIST ID {id}");
+    let is_blocked =
+        async || call::<String>(&mut control, &list).contains(" flags=b ").then_some(());
+    until("the client is blocked", FORMS, is_blocked).await;
+    connection
+}
+
+fn popped(connection: &mut Connection) -> String {
+    receive::<(String, String)>(connection).unwrap().1
+}
+
+async fn leader(cluster: &ProcessCluster) -> usize {
+    until("the shard has a leader", FORMS, async || {
+        for at in cluster.up() {
+            let replicas = cluster.status(at).await.status.replicas;
+            if replicas
+                .iter()
+                .any(|replica| replica.group.shard().is_some() && replica.role == "leader")
+            {
+                return Some(at);
+            }
+        }
+        None
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiters_outlive_their_leader_and_a_stopping_node_tells_its_own() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("wal") }).await;
+    let old = leader(&cluster).await;
+    let (one, two) = ((old + 1) % 3, (old + 2) % 3);
+    let mut waiters = Vec::new();
+    for at in [one, two, one, two] {
+        waiters.push(block(&cluster, at, &["BLPOP q 0"]).await);
+    }
+    let mut unserved = block(&cluster, one, &["BZPOPMIN z 0"]).await;
+    cluster.kill(old);
+    leader(&cluster).await;
+    let control = &mut connect(&cluster, two);
+    call::<()>(control, "RPUSH q a b c d e");
+    let mut elements: Vec<String> = waiters.iter_mut().map(popped).collect();
+    elements.sort();
+    assert_eq!(elements, ["a", "b", "c", "d"]);
+    assert_eq!(call::<Vec<String>>(control, "LRANGE q 0 -1"), ["e"]);
+
+    cluster.stop(one).await;
+    let error = receive::<()>(&mut unserved).unwrap_err();
+    assert_eq!((error.code(), error.detail()), (Some("TRYAGAIN"), Some("the node is stopping")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_pops_nothing_while_paused_or_without_its_rights() {
+    let _turn = half_a_turn().await;
+    let cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("memory") }).await;
+    let (here, there) = (&mut connect(&cluster, 0), &mut connect(&cluster, 1));
+    let mut paused = block(&cluster, 0, &["BLPOP q 0"]).await;
+    let mut younger = block(&cluster, 1, &["BLPOP q 0"]).await;
+    call::<()>(here, "CLIENT PAUSE 600000 WRITE");
+    call::<()>(there, "RPUSH q a");
+    assert_eq!(popped(&mut younger), "a");
+    call::<()>(there, "RPUSH q b");
+    call::<()>(here, "CLIENT UNPAUSE");
+    assert_eq!(popped(&mut paused), "b");
+
+    call::<()>(here, "ACL SETUSER worker on >secret ~q +@all");
+    let mut revoked = block(&cluster, 0, &["AUTH worker secret", "BLPOP q 0"]).await;
+    call::<()>(here, "ACL SETUSER worker resetkeys");
+    call::<()>(here, "RPUSH q c");
+    assert_eq!(receive::<()>(&mut revoked).unwrap_err().code(), Some("NOPERM"));
+    assert_eq!(call::<u64>(here, "LLEN q"), 1);
+}
