@@ -49,6 +49,8 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const PART_TIMEOUT: Duration = Duration::from_secs(5);
 /// Migrations that fail in a row before the writers of very large slots are paused.
 const FAILED_BEFORE_PAUSE: u32 = 2;
+/// Times that a migration finds too large patches before it keeps the slots' writers paused.
+const SETTLE_ATTEMPTS: u32 = 3;
 /// The fence may last `FENCE_ROUNDS` times as long as the slowest part, within these bounds. The lower bound doubles
 /// with each failed migration.
 const FENCE_ROUNDS: u32 = 16;
@@ -296,17 +298,36 @@ impl Migrations {
         if failed >= FAILED_BEFORE_PAUSE && self.nears_staging_limit(group) {
             leaving.pause_writes();
         }
-        let slowest = self.catch_up(start, &mut leaving, step).await?;
-        // Check that the target and the controller are available: nobody serves fenced slots until the decision. After
-        // so much data the target may have to free space in its log first.
-        self.propose_step(start.to, step(MigrationStep::Begin), now() + PART_TIMEOUT).await?;
-        let repeated_start = ClusterCommand::StartMigration(start.clone());
-        self.controller.propose_for_epoch(repeated_start, now() + REPORT_TIMEOUT).await?;
+        let (mut slowest, mut attempts) = (Duration::ZERO, 0);
+        loop {
+            slowest = slowest.max(self.catch_up(start, &mut leaving, step).await?);
+            // Check that the target and the controller are available: nobody serves fenced slots until the decision.
+            // After so much data the target may have to free space in its log first.
+            self.propose_step(start.to, step(MigrationStep::Begin), now() + PART_TIMEOUT).await?;
+            let repeated_start = ClusterCommand::StartMigration(start.clone());
+            self.controller.propose_for_epoch(repeated_start, now() + REPORT_TIMEOUT).await?;
+            if self.settle(group, &leaving).await? {
+                break;
+            }
+            attempts += 1;
+            if attempts < SETTLE_ATTEMPTS {
+                leaving.resume_writes();
+            } else if attempts > 2 * SETTLE_ATTEMPTS {
+                return Err(internal(
+                    "large collections change although writes are paused".to_owned(),
+                ));
+            }
+            self.send_round(start, &mut leaving, step).await?;
+        }
         let fenced = now();
         let at_least = FENCE_MIN.saturating_mul(1 << failed.min(8)).min(FENCE_MAX);
         let until = fenced + (FENCE_ROUNDS * slowest).clamp(at_least, FENCE_MAX);
         self.propose_step_here(group, step(MigrationStep::Fence), until).await?;
-        let (rest, next) = leaving.take_final_delta().ok_or_else(tracking_lost)?;
+        let (rest, next) = leaving.take_final_delta().ok_or_else(|| {
+            internal(
+                "the slots are not followed, or a large collection changed too much".to_owned(),
+            )
+        })?;
         let (parts, manifest) = rest.into_parts(next);
         let parts = parts.into_iter().map(MigrationStep::Stage);
         let mut steps: Vec<MigrationStep> = parts.chain([MigrationStep::Seal(manifest)]).collect();
@@ -323,6 +344,51 @@ impl Migrations {
             }
         }
         Ok(fenced)
+    }
+
+    /// Whether the slots may be fenced. The lag of large collections is an estimate, and one write in flight can replace
+    /// a whole collection. So their writers are paused, and the patches are measured.
+    async fn settle(&self, group: &ShardGroup, leaving: &Leaving) -> Result<bool, Error> {
+        if !leaving.behind().ok_or_else(tracking_lost)?.has_trees {
+            return Ok(true);
+        }
+        leaving.pause_writes();
+        // The writes that were already queued are applied before the tick.
+        self.propose_step_here(group, Command::Tick, now() + PART_TIMEOUT).await?;
+        leaving.has_small_patches().ok_or_else(tracking_lost)
+    }
+
+    /// Sends as much as has changed by now, however small the estimate of it is.
+    async fn send_round(
+        &self,
+        start: &StartMigration,
+        leaving: &mut Leaving,
+        step: impl Fn(MigrationStep) -> Command,
+    ) -> Result<(), Error> {
+        let mut lag = leaving.behind().ok_or_else(tracking_lost)?;
+        let resent_bytes = lag.resent_bytes + lag.changed_bytes;
+        while lag.changed > 0 && lag.resent_bytes < resent_bytes {
+            self.send_parts(start, leaving, &step).await?;
+            lag = leaving.behind().ok_or_else(tracking_lost)?;
+        }
+        Ok(())
+    }
+
+    /// Sends the next parts. Returns how long the slowest took.
+    async fn send_parts(
+        &self,
+        start: &StartMigration,
+        leaving: &mut Leaving,
+        step: impl Fn(MigrationStep) -> Command,
+    ) -> Result<Duration, Error> {
+        let mut slowest = Duration::ZERO;
+        for part in leaving.next_parts().await.ok_or_else(tracking_lost)? {
+            let sent = now();
+            self.propose_step(start.to, step(MigrationStep::Stage(part)), sent + PART_TIMEOUT)
+                .await?;
+            slowest = slowest.max(sent.elapsed());
+        }
+        Ok(slowest)
     }
 
     /// A target stages at most the largest quota, and counts a changed entry beside its old version. Slots that are nearly
@@ -353,6 +419,7 @@ impl Migrations {
             match catch_up.next(leaving.behind().ok_or_else(tracking_lost)?) {
                 CatchUpStep::Send => {}
                 CatchUpStep::Throttle(bytes) => leaving.throttle(bytes),
+                CatchUpStep::Pause => leaving.pause_writes(),
                 CatchUpStep::Fence => return Ok(slowest),
                 CatchUpStep::Split => {
                     let fewer = (portion_bytes / 4).max(FINAL_DELTA_BYTES_MAX);
@@ -365,12 +432,7 @@ impl Migrations {
                     return Err(internal("the slots change faster than they are sent".to_owned()));
                 }
             }
-            for part in leaving.next_parts().await.ok_or_else(tracking_lost)? {
-                let sent = now();
-                self.propose_step(start.to, step(MigrationStep::Stage(part)), sent + PART_TIMEOUT)
-                    .await?;
-                slowest = slowest.max(sent.elapsed());
-            }
+            slowest = slowest.max(self.send_parts(start, leaving, &step).await?);
         }
     }
 

@@ -4,16 +4,18 @@
 //! The entries take the write path of clients, but the node's `cache.default_ttl` and `limits` do not apply: a cluster can
 //! hold a key without expiry (`PERSIST`), with an expiry beyond `limits.ttl_max` (`EXAT`), or with a value above
 //! `limits.value_max` (`APPEND`).
+//!
+//! A collection comes in pieces. The result names the piece that its shard needs next, and the caller sends that.
 
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use raftcache_core::shard::machine::ExportedEntry;
+use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::units::time::millis;
 use raftcache_core::types::{
     Answer, Command, Condition, Consistency, Error, Expiry, Fill, FillAnswer, GetOrFill, Inspect,
-    Outcome, Query, Reason, Reply, Set, ShardAnswer, ShardOp, TransactionStep,
+    Outcome, Query, Reason, Reply, RestorePiece, Set, ShardAnswer, ShardOp, TransactionStep,
 };
 
 use super::api::{Multi, Operation, Request, Response};
@@ -30,13 +32,13 @@ const IN_FLIGHT_MAX: usize = 32;
 /// Entries to import.
 #[derive(Clone, Debug)]
 pub struct Import {
-    /// The entries, the next to be evicted first.
+    /// The entries, the next to be evicted first. The caller cuts an `ExportedForm::Tree` into pieces.
     pub entries: Vec<ExportedEntry>,
     /// The wall time now, by the clock that the entries' times refer to, milliseconds since the Unix epoch.
     pub now_unix_ms: u64,
 }
 
-/// The result of an import. Each entry is counted once, or is in `unfinished`.
+/// The result of an import. Each entry is counted once, or is in `unfinished` or `incomplete`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Imported {
     /// Keys that were written.
@@ -51,6 +53,8 @@ pub struct Imported {
     pub unfinished: Vec<u32>,
     /// The reason, if there are any. Its outcome is `Unknown` if that of any entry is.
     pub unfinished_because: Option<Error>,
+    /// Positions of the pieces whose collections are not stored yet, each with the number of the piece that is needed.
+    pub incomplete: Vec<(u32, u64)>,
 }
 
 /// An entry that is not imported yet.
@@ -70,6 +74,7 @@ struct PendingEntry {
 enum Stored {
     Written,
     Present,
+    NeedsPiece(u64),
 }
 
 type Attempted = Vec<(PendingEntry, Result<Stored, Error>)>;
@@ -78,7 +83,8 @@ impl PendingEntry {
     /// Only a fill stores a soft expiry and a cost. The cost matters only to a value that is ever refreshed.
     fn needs_fill(&self) -> bool {
         let ExportedEntry { stale_at_ms, expire_at_ms, cost_ms, .. } = self.entry;
-        stale_at_ms.is_some() || (cost_ms > 0 && expire_at_ms.is_some())
+        self.entry.form == ExportedForm::String
+            && (stale_at_ms.is_some() || (cost_ms > 0 && expire_at_ms.is_some()))
     }
 
     fn expiry(&self, now_unix_ms: u64) -> Expiry {
@@ -92,7 +98,12 @@ impl PendingEntry {
     fn set(&self, now_unix_ms: u64) -> Command {
         let (key, value) = (self.entry.key.clone(), self.entry.value.clone());
         let (expiry, condition) = (self.expiry(now_unix_ms), Condition::IfAbsent);
-        Command::Set(Set { key, value, expiry, condition })
+        match self.entry.form {
+            ExportedForm::String => Command::Set(Set { key, value, expiry, condition }),
+            ExportedForm::Piece | ExportedForm::Tree(_) => {
+                Command::RestorePiece(RestorePiece { key, piece: value.data, expiry })
+            }
+        }
     }
 
     fn fill(&self, token: u64, now_unix_ms: u64) -> Command {
@@ -130,6 +141,9 @@ fn stored(answer: Result<ShardAnswer, Error>) -> Result<Stored, Error> {
     match answer? {
         ShardAnswer::Written(Reply::Set { .. }) => Ok(Stored::Written),
         ShardAnswer::Written(Reply::ConditionFailed { .. }) => Ok(Stored::Present),
+        ShardAnswer::Written(Reply::Integer { value, .. }) => {
+            Ok(Stored::NeedsPiece(value.cast_unsigned()))
+        }
         _ => Err(ShardAnswer::mismatch()),
     }
 }
@@ -143,6 +157,7 @@ impl Imported {
     ) -> Option<(PendingEntry, Error)> {
         match result {
             Ok(Stored::Written) => self.written += 1,
+            Ok(Stored::NeedsPiece(number)) => self.incomplete.push((pending.position, number)),
             Ok(Stored::Present) | Err(Error { reason: Reason::WrongKind, .. }) => self.present += 1,
             // A second write could undo a delete that followed the first. The caller decides.
             Err(error) if error.outcome() == Outcome::Unknown => {
@@ -234,6 +249,16 @@ impl<G: LocalGroup> Inner<G> {
         now_unix_ms: u64,
         deadline: Instant,
     ) -> Attempted {
+        // The largest piece exceeds the limit of a request with several operations.
+        if let [only] = &batch[..]
+            && only.entry.form == ExportedForm::Piece
+        {
+            let answer = self.execute_unchanged(only.set(now_unix_ms).into(), deadline).await;
+            return batch
+                .into_iter()
+                .zip([stored(answer.and_then(Response::into_shard))])
+                .collect();
+        }
         let steps = batch.iter().map(|entry| TransactionStep::Write(entry.set(now_unix_ms)));
         let operation = Operation::Multi(Multi { steps: steps.collect(), ..Multi::default() });
         let answers = match self.execute_unchanged(operation, deadline).await {

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::shard::keyspace::EntryRef;
-use raftcache_core::shard::machine::{ExportLimits, Machine};
+use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, ExportedForm, Machine};
+use raftcache_core::shard::pieces::PieceSource;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::units::time::millis;
 use raftcache_core::types::{Error, Generation, Reason, ReplicaId, SLOTS, ShardId, SlotSet};
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
 use super::execute::Inner;
-use super::import::Import;
+use super::import::{Import, Imported};
 use super::local_group::LocalGroup;
 use super::usage::capacity_error;
 use crate::runtime::clock::{Instant, now};
@@ -134,14 +135,17 @@ impl<G: LocalGroup> Inner<G> {
             let mut entries = machine.export(&mut places, at_ms, taken_ms, PORTION);
             entries.retain(|entry| lost.contains(slot_of(&entry.key)));
             let now_unix_ms = machine.wall_time_at(at_ms, taken_ms);
-            let imported = self.import(Import { entries, now_unix_ms }, deadline).await;
+            let import = Import { entries, now_unix_ms };
+            let Some(imported) = self.import_portion(import, reserve, deadline).await? else {
+                break;
+            };
             // Not retried here: after an unknown outcome, a second write could undo a client's delete.
             if let Some(error) = imported.unfinished_because {
                 return Err(error);
             }
             recovery.written += imported.written;
             recovery.present += imported.present;
-            recovery.refused += imported.refused;
+            recovery.refused += imported.refused + imported.incomplete.len() as u64;
             recovery.next = places.peek().copied();
             if now() + reserve > deadline {
                 break;
@@ -149,6 +153,32 @@ impl<G: LocalGroup> Inner<G> {
         }
         recovery.evicted = self.usage().await.evicted_since(&before).into_values().sum();
         Ok(recovery)
+    }
+
+    /// Imports a batch, or the pieces of a large collection. `None` if only `reserve` is left before the last piece.
+    /// The shard keeps the earlier pieces, so the next call continues there.
+    async fn import_portion(
+        &self,
+        import: Import,
+        reserve: Duration,
+        deadline: Instant,
+    ) -> Result<Option<Imported>, Error> {
+        let [entry @ ExportedEntry { form: ExportedForm::Tree(tree), .. }] = &import.entries[..]
+        else {
+            return Ok(Some(self.import(import, deadline).await));
+        };
+        let (mut pieces, mut number, began) = (PieceSource::new(tree.clone()), 0, now());
+        loop {
+            let entries = vec![entry.with_piece(pieces.piece(number)?)];
+            let now_unix_ms = import.now_unix_ms + millis(now() - began);
+            let imported = self.import(Import { entries, now_unix_ms }, deadline).await;
+            let Some(&(_, needed)) = imported.incomplete.first() else { return Ok(Some(imported)) };
+            // The first piece may only have found the place to continue.
+            if number > 0 && now() + reserve > deadline {
+                return Ok(None);
+            }
+            number = needed;
+        }
     }
 
     /// Refuses a recovery that would evict.

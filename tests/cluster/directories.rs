@@ -10,6 +10,7 @@ use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
 use crate::backup::{DEFAULT_TTL, check_special_keys, connect, write_special_keys};
+use crate::collection_transfers::{read_collections, write_collections};
 use crate::half_a_turn;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -226,6 +227,8 @@ async fn in_memory_a_shard_waits_for_an_operator_and_gets_back_what_survived() {
     let flags = &["--set", "cluster.on_majority_loss=wait"];
     let mut cluster = ProcessCluster::start(Shape { flags, ..small("memory") }).await;
     write(&cluster).await;
+    write_collections(&connect(&cluster).await).await;
+    let collections = read_collections(&connect(&cluster).await).await;
     // Acknowledged is what a majority has, and the survivor need not be of it.
     until("all logs are equally long", SOON, async || {
         let mut ends = std::collections::BTreeSet::new();
@@ -255,6 +258,7 @@ async fn in_memory_a_shard_waits_for_an_operator_and_gets_back_what_survived() {
         assert!(replica["snapshot_bytes"].as_u64().unwrap() > 0, "{replica}");
     }
     read(&cluster).await;
+    assert!(read_collections(&connect(&cluster).await).await == collections);
     let (done, said) = recovery(&cluster, 3, &["--empty"]);
     assert!(!done && said.contains("nobody has to decide about 3"), "{said}");
 }

@@ -3,14 +3,16 @@
 //!
 //! The leader sends all entries once, then those that changed, in rounds. A round that does not shrink the backlog by a
 //! quarter ends the attempt in favour of fewer slots. Where there can be no fewer, writers to the slots are slowed
-//! to half the sender's pace. So every migration ends.
+//! to half the sender's pace, and paused if they still keep ahead. So every migration ends.
 
 use super::outgoing::MigrationLag;
 
 /// Most changed positions at the fence: the slots are unavailable while these are sent.
 const CHANGED_MAX: usize = 256;
-/// Most logical bytes of those positions, unless there is only one.
+/// Most logical bytes of those positions, unless there is only one and no large collection.
 pub const FINAL_DELTA_BYTES_MAX: u64 = 1024 * 1024;
+/// Most that is sent of large collections behind the fence, as `TreeDelta::encode_within` counts it.
+pub const FENCED_TREE_BYTES_MAX: u64 = 2 * FINAL_DELTA_BYTES_MAX;
 
 /// The leader's next action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,6 +21,8 @@ pub enum CatchUpStep {
     Send,
     /// Send a part. Writes to the slots wait while more logical bytes than these have changed.
     Throttle(u64),
+    /// Send a part. All writes to the slots wait.
+    Pause,
     /// Fence the slots.
     Fence,
     /// Abort the migration, and begin one of fewer slots.
@@ -47,12 +51,20 @@ impl CatchUp {
             (self.round, self.throttles) = (None, false);
             return CatchUpStep::Send;
         }
-        let is_small = lag.changed_bytes <= FINAL_DELTA_BYTES_MAX || lag.changed <= 1;
-        if is_small && (lag.changed <= CHANGED_MAX || self.throttles) {
+        let is_small =
+            lag.changed_bytes <= FINAL_DELTA_BYTES_MAX || (lag.changed <= 1 && !lag.has_trees);
+        if lag.sends_tree && !self.throttles {
+            return CatchUpStep::Send;
+        }
+        if is_small && !lag.sends_tree && (lag.changed <= CHANGED_MAX || self.throttles) {
             return CatchUpStep::Fence;
         }
         let round = *self.round.get_or_insert(lag);
         let sent_bytes = lag.resent_bytes - round.resent_bytes;
+        // A single write, such as `RENAME`, can add a whole collection to the lag, so no bound holds it down.
+        if self.throttles && lag.has_trees && sent_bytes / 2 > round.changed_bytes {
+            return CatchUpStep::Pause;
+        }
         if self.throttles {
             return CatchUpStep::Throttle(round.changed_bytes.saturating_sub(sent_bytes / 2));
         }
@@ -87,7 +99,8 @@ mod tests {
         let (mut changed, mut resent_bytes) = (keys, 0);
         for _ in 0..10 * keys / PART_KEYS {
             let changed_bytes = changed as u64 * ENTRY_BYTES;
-            let lag = MigrationLag { unread: false, changed, changed_bytes, resent_bytes };
+            let lag =
+                MigrationLag { changed, changed_bytes, resent_bytes, ..MigrationLag::default() };
             let changed_max = match catch_up.next(lag) {
                 CatchUpStep::Send => keys,
                 CatchUpStep::Throttle(bytes) => (bytes / ENTRY_BYTES) as usize,
@@ -118,8 +131,7 @@ mod tests {
 
     #[test]
     fn a_few_large_values_are_sent_before_the_fence() {
-        let lag =
-            MigrationLag { unread: false, changed: 9, changed_bytes: 9 << 20, resent_bytes: 0 };
+        let lag = MigrationLag { changed: 9, changed_bytes: 9 << 20, ..MigrationLag::default() };
         assert_eq!(CatchUp::new(true).next(lag), CatchUpStep::Send);
     }
 }

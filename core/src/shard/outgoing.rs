@@ -3,14 +3,15 @@
 //!
 //! Nothing here is replicated: a new leader begins a migration of its own. Every part carries the full contents of
 //! some positions. So it does not matter how often a key changes before it is sent, and the backlog never exceeds
-//! the number of keys.
+//! the number of keys. Large collections are tracked by key instead (`outgoing_trees`).
 
 use std::collections::BTreeMap;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use super::digest::of_entry;
 use super::keyspace::{Entry, EntryRef, logical_bytes, position_of, slot_of_position};
+use super::outgoing_trees::{OutgoingTrees, TreeDelta};
 use super::snapshot_record::{put_entry, put_session_record};
 use super::staging::StagedSession;
 use crate::types::limits::{MIGRATION_PART_BYTES, MIGRATION_POSITIONS_MAX};
@@ -35,16 +36,21 @@ pub struct OutgoingMigration {
     /// Invariant: the count, and the wrapping sum of `of_entry`, of the current entries at positions that were
     /// read.
     totals: (u64, u64),
+    pub trees: OutgoingTrees,
     /// Set when the slots are fenced.
-    pub final_delta: Option<FinalDelta>,
+    pub final_delta: Option<(FinalDelta, TreeDelta)>,
 }
 
 /// How much of an outgoing migration the leader has yet to send.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MigrationLag {
-    /// Not all positions were read yet.
+    /// Not all entries were sent once yet.
     pub unread: bool,
-    /// Positions that changed since they were read.
+    /// The slots have large collections, so `changed_bytes` is an estimate.
+    pub has_trees: bool,
+    /// One of them is partly sent.
+    pub sends_tree: bool,
+    /// Positions and large collections that changed since they were read.
     pub changed: usize,
     /// Their logical bytes.
     pub changed_bytes: u64,
@@ -57,6 +63,8 @@ pub struct MigrationLag {
 pub struct FinalDelta {
     /// Positions that had changed, with their entries and the entries' marks.
     pub changed: Vec<(u32, Vec<(Entry, u64)>)>,
+    /// The records of large collections.
+    pub trees: Vec<Bytes>,
     /// The remembered replies for the slots.
     pub sessions: Vec<StagedSession>,
     /// The source's totals; `parts` is not set yet.
@@ -74,17 +82,20 @@ impl OutgoingMigration {
             changed_bytes,
             resent_bytes,
             totals: (0, 0),
+            trees: OutgoingTrees::default(),
             final_delta: None,
         }
     }
 
     pub fn lag(&self) -> MigrationLag {
-        let OutgoingMigration { changed_bytes, resent_bytes, .. } = *self;
+        let (trees, changed_bytes, resent_bytes) = self.trees.lag();
         MigrationLag {
-            unread: self.next.is_some(),
-            changed: self.changed.len(),
-            changed_bytes,
-            resent_bytes,
+            unread: self.next.is_some() || self.trees.is_in_first_pass(),
+            has_trees: !self.trees.is_empty(),
+            sends_tree: self.trees.is_sending(),
+            changed: self.changed.len() + trees,
+            changed_bytes: self.changed_bytes + changed_bytes,
+            resent_bytes: self.resent_bytes + resent_bytes,
         }
     }
 
@@ -101,36 +112,45 @@ impl OutgoingMigration {
         if self.final_delta.is_none() {
             (self.next, self.totals, self.changed_bytes) = (Some(0), (0, 0), 0);
             self.changed.clear();
+            self.trees.restart();
         }
     }
 
     /// An entry was added to the keyspace.
     pub fn on_insert(&mut self, entry: &EntryRef<'_>) {
-        if self.mark_changed(position_of(entry), entry.bytes()) {
-            self.count(entry);
+        let Some(position) = self.tracked_position(entry) else { return };
+        match entry.tree() {
+            Some(_) => self.trees.on_insert(entry),
+            None => self.mark_changed(position, entry.bytes()),
         }
+        self.count(entry);
     }
 
     /// An entry was removed from the keyspace.
     pub fn on_remove(&mut self, entry: &EntryRef<'_>) {
-        if self.mark_changed(position_of(entry), logical_bytes(0)) {
-            let (keys, digest) = self.totals;
-            self.totals = (keys - 1, digest.wrapping_sub(of_entry(entry)));
+        let Some(position) = self.tracked_position(entry) else { return };
+        match entry.tree() {
+            Some(_) => self.trees.on_remove(entry),
+            None => self.mark_changed(position, logical_bytes(0)),
         }
+        let (keys, digest) = self.totals;
+        self.totals = (keys - 1, digest.wrapping_sub(of_entry(entry)));
     }
 
-    /// Queues a position to be sent again. False if the change does not concern the target: the position is unread or
-    /// of another slot, or the slots are fenced.
-    fn mark_changed(&mut self, position: u32, bytes: u64) -> bool {
-        let unread = self.next.is_some_and(|next| position >= next);
-        if self.final_delta.is_some() || unread || !self.slots.contains(slot_of_position(position))
-        {
-            return false;
-        }
+    /// `None` if a change of the entry does not concern the target: its position is unread or of another slot, or the
+    /// slots are fenced.
+    fn tracked_position(&self, entry: &EntryRef<'_>) -> Option<u32> {
+        let position = position_of(entry);
+        let is_read = self.next.is_none_or(|next| position < next);
+        (self.final_delta.is_none() && is_read && self.slots.contains(slot_of_position(position)))
+            .then_some(position)
+    }
+
+    /// Queues a position to be sent again.
+    fn mark_changed(&mut self, position: u32, bytes: u64) {
         let largest = self.changed.entry(position).or_default();
         self.changed_bytes += bytes.saturating_sub(*largest);
         *largest = bytes.max(*largest);
-        true
     }
 
     /// Adds an entry to the totals: it was read for the first time, or inserted at a position that was read.
@@ -190,6 +210,23 @@ impl PartWriter {
         put_entry(&mut self.records, entry, mark);
     }
 
+    /// Counts an entry of the range that is sent later, so that reading a part takes bounded time.
+    pub fn skip(&mut self) {
+        self.keys += 1;
+    }
+
+    /// Appends a record of a large collection, between ranges. A large record gets a part of its own.
+    pub fn tree_record(&mut self, record: &[u8]) {
+        if !self.is_empty() && self.records.len() + record.len() > MIGRATION_PART_BYTES {
+            self.cut();
+        }
+        self.records.extend_from_slice(record);
+    }
+
+    fn is_empty(&self) -> bool {
+        self.positions.is_empty() && self.records.is_empty()
+    }
+
     /// Ends the range: the positions up to `last` hold the entries written, and no others.
     pub fn end(&mut self, last: u32) {
         self.positions.extend(self.first.take().map(|first| (first, last)));
@@ -215,7 +252,7 @@ impl PartWriter {
     }
 
     pub fn finish(mut self) -> Vec<Part> {
-        if !self.positions.is_empty() || !self.records.is_empty() {
+        if !self.is_empty() {
             self.cut();
         }
         self.parts
@@ -235,6 +272,7 @@ impl FinalDelta {
             entries.iter().for_each(|(entry, mark)| writer.entry(*position, &entry.view(), *mark));
             writer.end(*position);
         }
+        self.trees.iter().for_each(|record| writer.tree_record(record));
         for session in &self.sessions {
             if writer.is_full() {
                 writer.cut();

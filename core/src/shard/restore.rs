@@ -6,15 +6,16 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::eviction::{VictimOrder, tick_of};
-use super::keyspace::{EntryId, Keyspace, Shape};
+use super::keyspace::{Entry, EntryId, Keyspace};
 use super::machine::{Machine, MachineConfig, RestoredParts};
 use super::removals::Removals;
 use super::retry_memory::RetryMemory;
-use super::snapshot_record::{Chunk, EntryRecord, Header, Record, get_record};
-use super::staging::Staging;
+use super::snapshot_record::{Chunk, Header, PageRecord, Record, get_record};
+use super::staging::{StagedEntry, Staging};
+use super::uploads::{Uploads, is_storable};
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::Error;
-use crate::types::{Level, MigrationId, SlotSet};
+use crate::types::{MigrationId, SlotSet};
 
 /// Collects the chunks of one snapshot, in order.
 #[derive(Debug, Default)]
@@ -35,6 +36,9 @@ struct PartialMachine {
     retries: RetryMemory,
     removals: Removals,
     stagings: BTreeMap<MigrationId, Staging>,
+    uploads: Uploads,
+    /// The large collection whose last page has not come yet.
+    unfinished: Option<Entry>,
 }
 
 impl MachineRestorer {
@@ -85,6 +89,8 @@ impl PartialMachine {
             retries: RetryMemory::of_ages(header.hash_seed, header.ages),
             removals: Removals::new(),
             stagings: BTreeMap::new(),
+            uploads: Uploads::default(),
+            unfinished: None,
             marks: Vec::new(),
             order: VictimOrder::at_tick(header.tick),
             header,
@@ -93,16 +99,25 @@ impl PartialMachine {
     }
 
     fn add(&mut self, record: Record) -> Result<(), Error> {
+        if record.level() > self.header.level {
+            return Err(Error::Malformed { what: "snapshot level" });
+        }
         match record {
-            Record::Entry(entry) => self.add_entry(&entry),
+            Record::Entry(record) => {
+                self.add_entry(&self.keyspace.make_from_record(&record), record.mark)
+            }
+            Record::Page(page) => self
+                .add_page(&page)?
+                .map_or(Ok(()), |entry| self.add_entry(&entry, page.entry.mark)),
+            Record::Upload(page) => self
+                .add_page(&page)?
+                .map_or(Ok(()), |entry| self.uploads.import(entry, page.entry.mark)),
+            Record::TreeRemoved(_) => Err(Error::Malformed { what: "snapshot record" }),
             Record::Session(origin, id, session) => {
                 match self.retries.import(origin, id, session) {
                     true => Ok(()),
                     false => Err(Error::Malformed { what: "snapshot session" }),
                 }
-            }
-            Record::Eviction(_) | Record::Ghosts(..) if self.header.level == Level::ONE => {
-                Err(Error::Malformed { what: "snapshot policy" })
             }
             Record::Eviction(record) => {
                 self.order.import_record(record);
@@ -122,28 +137,46 @@ impl PartialMachine {
                     Some(_) => Err(Error::Malformed { what: "snapshot staging" }),
                 }
             }
-            Record::Staged(migration, record) => {
-                let staging = self.stagings.get_mut(&migration);
-                let staging = staging.ok_or(Error::Malformed { what: "snapshot staging" })?;
-                staging.restore(&self.keyspace, *record)
-            }
+            Record::Staged(migration, record) => self.add_staged(migration, *record),
         }
     }
 
-    fn add_entry(&mut self, record: &EntryRecord) -> Result<(), Error> {
-        let parts = record.parts();
-        let malformed = Err(Error::Malformed { what: "snapshot entry" });
-        let hash = self.keyspace.hash_of(parts.key);
-        if self.keyspace.find(hash, parts.key).is_some() {
-            return malformed;
+    fn add_staged(&mut self, migration: MigrationId, record: Record) -> Result<(), Error> {
+        let unknown = || Error::Malformed { what: "snapshot staging" };
+        let Record::Page(page) = record else {
+            let staging = self.stagings.get_mut(&migration).ok_or_else(unknown)?;
+            return staging.restore(&self.keyspace, record);
+        };
+        let Some(entry) = self.add_page(&page)? else { return Ok(()) };
+        let staging = self.stagings.get_mut(&migration).ok_or_else(unknown)?;
+        let key = Bytes::copy_from_slice(entry.view().key());
+        match staging.replace_tree(key, Some(StagedEntry { entry, mark: page.entry.mark })) {
+            None => Ok(()),
+            Some(_) => Err(unknown()),
         }
-        let entry = self.keyspace.make_from_record(record);
-        if self.keyspace.bytes() + entry.view().bytes() > self.header.bytes {
-            return malformed;
+    }
+
+    /// Returns the entry after its last page.
+    fn add_page(&mut self, page: &PageRecord) -> Result<Option<Entry>, Error> {
+        let base = self.unfinished.take();
+        if base.as_ref().is_some_and(|base| base.view().key() != page.entry.parts().key) {
+            return Err(Error::Malformed { what: "snapshot page order" });
         }
-        let id = self.keyspace.insert(&entry.view());
-        if record.shape != Shape::Lock {
-            self.marks.push((record.mark, id));
+        self.unfinished = Some(page.apply(base.and_then(Entry::into_tree), self.keyspace.seed())?);
+        Ok(self.unfinished.take_if(|_| page.completed_bytes.is_some()))
+    }
+
+    fn add_entry(&mut self, entry: &Entry, mark: u64) -> Result<(), Error> {
+        let entry = entry.view();
+        if self.keyspace.find(entry.hash(), entry.key()).is_some()
+            || self.keyspace.bytes() + entry.bytes() > self.header.bytes
+            || !entry.tree().is_none_or(is_storable)
+        {
+            return Err(Error::Malformed { what: "snapshot entry" });
+        }
+        let id = self.keyspace.insert(&entry);
+        if !entry.is_lock() {
+            self.marks.push((mark, id));
         }
         Ok(())
     }
@@ -159,7 +192,8 @@ impl PartialMachine {
         let counted = self.keyspace.len() as u64 == header.keys
             && self.keyspace.bytes() == header.bytes
             && self.retries.len() as u64 == header.sessions
-            && self.stagings.len() as u64 == header.stagings;
+            && self.stagings.len() as u64 == header.stagings
+            && self.unfinished.is_none();
         let version_in_range = header.version <= VERSION_IMPORTED_MAX;
         if !(distinct && in_range && counted && version_in_range) {
             return Err(Error::Malformed { what: "snapshot totals" });
@@ -185,6 +219,7 @@ impl PartialMachine {
             removals: self.removals,
             ownership: self.header.ownership,
             stagings: self.stagings,
+            uploads: self.uploads,
         };
         let machine = Machine::assemble(config, time, parts)?;
         if machine.digest() != digest {

@@ -4,6 +4,8 @@
 //! pre-image (a copy if it is small, else a pointer), as in Dragonfly. A bitmap records which ids are dealt with.
 //! So each entry of the snapshot's point is written exactly once, and there are never more pre-images than entries
 //! at that point (INV-8).
+//!
+//! A large collection is cloned when the walk reaches it, and written in pages over as many chunks as it needs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,16 +13,78 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::eviction::{EvictionExport, Links};
-use super::keyspace::{Entry, EntryId, Keyspace};
+use super::keyspace::{Entry, EntryId, EntryRef, Keyspace};
 use super::removals::Removals;
 use super::session::Session;
-use super::snapshot_record::{ChunkWriter, Header};
+use super::snapshot_record::{ChunkWriter, Header, TreeRecords};
 use super::staging::Staging;
+use super::uploads::Uploads;
+use crate::collection::Large;
 use crate::testing::mutant::{Safeguard, is_disabled};
+use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::{MigrationId, Origin};
 
 /// Slab ids looked at in one chunk: bounds the time of a chunk when the slab has many holes.
 const PLACES_PER_CHUNK_MAX: u32 = 64 * 1024;
+
+/// The part of the machine that holds an entry.
+#[derive(Clone, Copy, Debug)]
+enum EntryHome {
+    Keyspace,
+    Staging(MigrationId),
+    Upload,
+}
+
+impl EntryHome {
+    fn put(self, out: &mut ChunkWriter) {
+        match self {
+            EntryHome::Keyspace => {}
+            EntryHome::Staging(migration) => out.staged(migration),
+            EntryHome::Upload => out.upload(),
+        }
+    }
+}
+
+/// Writes entries, and carries a large collection over to the next chunk.
+#[derive(Debug, Default)]
+struct EntryWriter {
+    /// Invariant: only set while the chunk is full, so the pages of two collections never mix.
+    unfinished: Option<(EntryHome, TreeRecords, Large)>,
+    /// Clones that were written. One may be the last, which takes long to drop.
+    written: Vec<Large>,
+}
+
+impl EntryWriter {
+    fn write(
+        &mut self,
+        out: &mut ChunkWriter,
+        home: EntryHome,
+        (entry, mark): (&EntryRef<'_>, u64),
+        bytes_max: usize,
+    ) {
+        let Some(tree) = entry.tree() else {
+            home.put(out);
+            return out.entry(entry, mark);
+        };
+        assert!(self.unfinished.is_none(), "a full chunk takes no entry");
+        let records = TreeRecords::new(entry, mark, tree.pages(bytes_max.min(TRANSFER_PAGE_BYTES)));
+        self.unfinished = Some((home, records, tree.clone()));
+        self.resume(out, bytes_max);
+    }
+
+    fn resume(&mut self, out: &mut ChunkWriter, bytes_max: usize) {
+        let Some((home, records, _)) = &mut self.unfinished else { return };
+        while out.records_bytes() < bytes_max
+            && let Some(record) = records.next()
+        {
+            home.put(out);
+            out.page(&record);
+        }
+        if records.is_done() {
+            self.written.extend(self.unfinished.take().map(|(_, _, tree)| tree));
+        }
+    }
+}
 
 /// The walk's progress through the staged data of one migration.
 #[derive(Debug)]
@@ -31,11 +95,18 @@ struct StagingWalk {
     next: Option<u64>,
     /// Sessions written.
     sessions: usize,
+    /// The key of the last large collection that was begun.
+    tree: Option<Bytes>,
 }
 
 impl StagingWalk {
     /// Continues until the chunk has about `bytes_max` bytes. False at the end.
-    fn write(&mut self, out: &mut ChunkWriter, bytes_max: usize) -> bool {
+    fn write(
+        &mut self,
+        out: &mut ChunkWriter,
+        entries: &mut EntryWriter,
+        bytes_max: usize,
+    ) -> bool {
         let first = match self.next {
             Some(first) => first,
             None => {
@@ -56,6 +127,14 @@ impl StagingWalk {
             }
         }
         self.next = Some(u64::from(u32::MAX) + 1);
+        while let Some((key, staged)) = self.staging.tree_after(self.tree.as_ref()) {
+            if out.records_bytes() >= bytes_max {
+                return true;
+            }
+            let home = EntryHome::Staging(self.migration);
+            entries.write(out, home, (&staged.entry.view(), staged.mark), bytes_max);
+            self.tree = Some(key.clone());
+        }
         for (origin, id, session) in self.staging.sessions().iter().skip(self.sessions) {
             if out.records_bytes() >= bytes_max {
                 return true;
@@ -85,6 +164,8 @@ pub struct SnapshotWalk {
     /// Taken when they are written.
     removals: Option<Removals>,
     stagings: VecDeque<StagingWalk>,
+    uploads: VecDeque<(Entry, u64)>,
+    entries: EntryWriter,
     eviction: EvictionExport,
     finished: bool,
     /// The machine's contents at the first flush since the snapshot's point. They no longer change.
@@ -98,6 +179,7 @@ impl SnapshotWalk {
         keyspace: &Keyspace,
         (sessions, removals): (Vec<(Origin, u128, Arc<Session>)>, Removals),
         stagings: Vec<(MigrationId, Arc<Staging>)>,
+        uploads: &Uploads,
         eviction: EvictionExport,
     ) -> Self {
         let stagings = stagings.into_iter().map(|(migration, staging)| StagingWalk {
@@ -105,6 +187,7 @@ impl SnapshotWalk {
             staging,
             next: None,
             sessions: 0,
+            tree: None,
         });
         let end = keyspace.ids_end();
         let sessions = if is_disabled(Safeguard::SnapshotReplies) { Vec::new() } else { sessions };
@@ -119,6 +202,8 @@ impl SnapshotWalk {
             sessions: sessions.into(),
             removals: Some(removals),
             stagings: stagings.collect(),
+            uploads: uploads.export(keyspace.seed()).collect(),
+            entries: EntryWriter::default(),
             eviction,
             finished: false,
             flushed: None,
@@ -165,6 +250,11 @@ impl SnapshotWalk {
         self.preimages.len()
     }
 
+    /// Takes the clones of large collections that were written, to drop them elsewhere.
+    pub fn take_written(&mut self) -> Vec<Large> {
+        std::mem::take(&mut self.entries.written)
+    }
+
     /// Writes the next chunk of about `bytes_max` bytes; `None` after the last.
     pub fn chunk(&mut self, keyspace: &Keyspace, bytes_max: usize) -> Option<Bytes> {
         if self.finished {
@@ -181,17 +271,23 @@ impl SnapshotWalk {
         if let Some(record) = self.eviction.record.take() {
             out.eviction(&record);
         }
+        self.entries.resume(&mut out, bytes_max);
+        while out.records_bytes() < bytes_max {
+            let Some((entry, next)) = self.uploads.pop_front() else { break };
+            self.entries.write(&mut out, EntryHome::Upload, (&entry.view(), next), bytes_max);
+        }
         // Pre-images first, so that they free their memory soon.
         while out.records_bytes() < bytes_max {
             let Some((entry, mark)) = self.preimages.pop_front() else { break };
-            out.entry(&entry.view(), mark);
+            self.entries.write(&mut out, EntryHome::Keyspace, (&entry.view(), mark), bytes_max);
         }
         let places_end = self.end.min(self.next.saturating_add(PLACES_PER_CHUNK_MAX));
         while out.records_bytes() < bytes_max && self.next < places_end {
             if !self.is_settled(self.next)
                 && let Some(entry) = keyspace.peek(self.next)
             {
-                out.entry(&entry, keyspace.link(self.next).mark);
+                let mark = keyspace.link(self.next).mark;
+                self.entries.write(&mut out, EntryHome::Keyspace, (&entry, mark), bytes_max);
             }
             self.next += 1;
         }
@@ -207,11 +303,15 @@ impl SnapshotWalk {
         }
         while entries_done && self.sessions.is_empty() && out.records_bytes() < bytes_max {
             let Some(staging) = self.stagings.front_mut() else { break };
-            if !staging.write(&mut out, bytes_max) {
+            if !staging.write(&mut out, &mut self.entries, bytes_max) {
                 self.stagings.pop_front();
             }
         }
-        self.finished = entries_done && self.sessions.is_empty() && self.stagings.is_empty();
+        self.finished = entries_done
+            && self.sessions.is_empty()
+            && self.stagings.is_empty()
+            && self.uploads.is_empty()
+            && self.entries.unfinished.is_none();
         self.flushed = flushed;
         Some(out.seal(self.finished))
     }

@@ -12,13 +12,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::eviction::EvictionRecord;
-use super::keyspace::{EntryParts, EntryRef, Refill, Shape};
+use super::keyspace::{Entry, EntryParts, EntryRef, Refill, Shape};
 use super::ownership::Ownership;
 use super::removals::Removals;
 use super::retry_memory::Ages;
 use super::session::Session;
 use super::session_record::{get_session, put_session};
 use super::staging::Staging;
+use crate::collection::{Large, Pages, validate_small};
 use crate::types::commands::fields::{get_key, put_key};
 use crate::types::wire::{
     Error, get_bytes, get_u8, get_u32, get_u64, get_varint, put_bytes, put_varint,
@@ -47,6 +48,14 @@ const RECORD_STAGED: u8 = 7;
 /// From level 2 on: the eviction policy, unless it is the default. Its ghosts follow, a page in each record.
 const RECORD_EVICTION: u8 = 8;
 const RECORD_GHOSTS: u8 = 9;
+/// From level 2 on: an entry whose value is a small collection.
+const RECORD_COLLECTION: u8 = 10;
+/// An entry whose value is one page or patch of a large collection, then `PageRecord::completed_bytes`.
+const RECORD_PAGE: u8 = 11;
+/// Only in a migration: a key that no longer holds a large collection.
+const RECORD_TREE_REMOVED: u8 = 12;
+/// The next record is a page of an unfinished upload.
+const RECORD_UPLOAD: u8 = 13;
 
 /// The version of the layout at a level.
 pub const fn format_of(level: Level) -> u8 {
@@ -205,6 +214,16 @@ impl ChunkWriter {
         put_varint(&mut self.out, migration.0);
     }
 
+    /// Marks the next page as one of an upload.
+    pub fn upload(&mut self) {
+        self.out.put_u8(RECORD_UPLOAD);
+    }
+
+    /// Appends an item of `TreeRecords`.
+    pub fn page(&mut self, record: &[u8]) {
+        self.out.put_slice(record);
+    }
+
     pub fn eviction(&mut self, record: &EvictionRecord) {
         self.out.put_u8(RECORD_EVICTION);
         record.settings.numbers().into_iter().for_each(|number| put_varint(&mut self.out, number));
@@ -243,22 +262,73 @@ impl ChunkWriter {
 }
 
 /// Appends a cache entry as `ChunkWriter::entry` does.
+///
+/// # Panics
+/// If it holds a large collection, which needs `TreeRecords`.
 pub fn put_entry(out: &mut BytesMut, entry: &EntryRef<'_>, mark: u64) {
     out.put_u8(match entry.shape() {
         Shape::Plain => RECORD_ENTRY,
         Shape::Lock => RECORD_LOCK,
         Shape::Filled => RECORD_FILLED,
+        Shape::Collection => RECORD_COLLECTION,
+        Shape::Tree => unreachable!("a large collection is written in pages"),
     });
+    put_entry_head(out, entry, mark);
+    put_bytes(out, entry.value_bytes());
+    if let Some(refill) = entry.refill() {
+        out.put_slice(&refill.to_bytes());
+    }
+}
+
+fn put_entry_head(out: &mut BytesMut, entry: &EntryRef<'_>, mark: u64) {
     out.put_u8(entry.kind.tag());
     // `NEVER` is all ones, so a varint would not be shorter on average.
     out.put_u64_le(entry.deadline_ms);
     put_varint(out, entry.version);
     put_varint(out, mark);
     put_key(out, entry.key());
-    put_bytes(out, entry.value_bytes());
-    if let Some(refill) = entry.refill() {
-        out.put_slice(&refill.to_bytes());
+}
+
+/// The records of an entry with a large collection, encoded on demand from a clone.
+#[derive(Clone, Debug)]
+pub struct TreeRecords {
+    /// The fields that every record begins with.
+    head: Bytes,
+    entry_bytes: u64,
+    pages: Pages,
+}
+
+impl TreeRecords {
+    /// `pages` are those of the entry's collection, or patches that lead to it.
+    pub fn new(entry: &EntryRef<'_>, mark: u64, pages: Pages) -> Self {
+        let mut head = BytesMut::from(&[RECORD_PAGE][..]);
+        put_entry_head(&mut head, entry, mark);
+        TreeRecords { head: head.freeze(), entry_bytes: entry.bytes(), pages }
     }
+
+    pub fn is_done(&self) -> bool {
+        self.pages.is_done()
+    }
+}
+
+impl Iterator for TreeRecords {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        let page = self.pages.next()?;
+        let mut out = BytesMut::with_capacity(self.head.len() + page.len() + 20);
+        out.put_slice(&self.head);
+        put_bytes(&mut out, &page);
+        put_varint(&mut out, if self.is_done() { self.entry_bytes } else { 0 });
+        Some(out.freeze())
+    }
+}
+
+/// Encodes `Record::TreeRemoved`.
+pub fn tree_removed(key: &[u8]) -> Bytes {
+    let mut out = BytesMut::from(&[RECORD_TREE_REMOVED][..]);
+    put_key(&mut out, key);
+    out.freeze()
 }
 
 /// Appends a session as `ChunkWriter::session` does.
@@ -323,6 +393,55 @@ pub enum Record {
     Staging(MigrationId, Box<Staging>),
     /// One of those entries or sessions.
     Staged(MigrationId, Box<Record>),
+    Page(PageRecord),
+    /// The key no longer holds a large collection.
+    TreeRemoved(Bytes),
+    /// A page of an unfinished upload.
+    Upload(PageRecord),
+}
+
+impl Record {
+    /// The lowest level that has this record.
+    pub fn level(&self) -> Level {
+        match self {
+            Record::Entry(entry) if entry.shape == Shape::Collection => Level::TWO,
+            Record::Entry(_) | Record::Session(..) | Record::Removals(_) | Record::Staging(..) => {
+                Level::ONE
+            }
+            Record::Staged(_, record) => record.level(),
+            Record::Eviction(_)
+            | Record::Ghosts(..)
+            | Record::Page(_)
+            | Record::TreeRemoved(_)
+            | Record::Upload(_) => Level::TWO,
+        }
+    }
+}
+
+/// One page or patch of a large collection.
+#[derive(Debug)]
+pub struct PageRecord {
+    /// Its value is the page.
+    pub entry: EntryRecord,
+    /// The last record of a collection has the logical bytes of the whole entry.
+    pub completed_bytes: Option<u64>,
+}
+
+impl PageRecord {
+    /// Applies the page to `base`, the result of the records before it.
+    ///
+    /// # Errors
+    /// If the page is malformed, or completes another value than the sender's.
+    pub fn apply(&self, base: Option<Large>, seed: u64) -> Result<Entry, Error> {
+        let EntryParts { key, value: page, deadline_ms, version, .. } = self.entry.parts();
+        let mut tree = base.map_or_else(|| Large::for_page(page, seed), Ok)?;
+        let is_last = tree.absorb(page)?;
+        let entry = Entry::of_tree(seed, key, tree, deadline_ms, version);
+        match self.completed_bytes == is_last.then(|| entry.view().bytes()) {
+            true => Ok(entry),
+            false => Err(Error::Malformed { what: "collection size" }),
+        }
+    }
 }
 
 /// A cache entry; key and value are slices of the chunk.
@@ -368,6 +487,16 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
             entry.refill = Refill::from_bytes(&input.split_to(Refill::BYTES));
             Ok(Record::Entry(entry))
         }
+        RECORD_COLLECTION => {
+            let entry = get_entry(input, Shape::Collection)?;
+            validate_small(&entry.value).map(|_| Record::Entry(entry))
+        }
+        RECORD_PAGE => get_page(input).map(Record::Page),
+        RECORD_TREE_REMOVED => get_key(input).map(Record::TreeRemoved),
+        RECORD_UPLOAD => match get_u8(input, "upload")? {
+            RECORD_PAGE => get_page(input).map(Record::Upload),
+            tag => Err(Error::Tag { what: "upload", tag: u64::from(tag) }),
+        },
         RECORD_REMOVALS => get_removals(input).map(Record::Removals),
         RECORD_EVICTION => Ok(Record::Eviction(EvictionRecord {
             settings: SetEviction::read(input)?,
@@ -397,6 +526,12 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
         }
         tag => Err(Error::Tag { what: "snapshot record", tag: u64::from(tag) }),
     }
+}
+
+fn get_page(input: &mut Bytes) -> Result<PageRecord, Error> {
+    let entry = get_entry(input, Shape::Tree)?;
+    let bytes = get_varint(input, "collection size")?;
+    Ok(PageRecord { entry, completed_bytes: (bytes > 0).then_some(bytes) })
 }
 
 fn get_removals(input: &mut Bytes) -> Result<Removals, Error> {

@@ -2,6 +2,7 @@
 //! kept beside the keyspace, out of reach of reads, eviction and expiry.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -11,8 +12,10 @@ use super::eviction::tick_of;
 use super::keyspace::{Entry, EntryRef, Keyspace, NEVER, position_of};
 use super::session::Session;
 use super::snapshot_record::{Record, get_record};
+use super::uploads::is_storable;
+use crate::collection::Large;
 use crate::types::wire::{Error, get_u8, get_u64, get_varint, put_varint};
-use crate::types::{Manifest, Origin, Part};
+use crate::types::{Level, Manifest, Origin, Part};
 
 const WHAT: &str = "staging";
 
@@ -53,8 +56,10 @@ pub struct Staging {
     /// Parts received so far.
     parts: u32,
     entries: BTreeMap<u32, Vec<StagedEntry>>,
+    /// The entries with large collections, by key. Until the seal, one may lack pages or patches.
+    trees: BTreeMap<Bytes, StagedEntry>,
     sessions: Vec<StagedSession>,
-    /// Invariant: how many entries there are.
+    /// Invariant: how many entries there are, with the trees.
     keys: u64,
     /// Invariant: the sum of their logical bytes.
     bytes: u64,
@@ -69,23 +74,42 @@ pub struct Staging {
 }
 
 /// The entries and sessions of one part.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct DecodedPart {
+    /// Large collections after the part; `None` if removed. They are changed clones, so a refused part has no effect.
+    trees: BTreeMap<Bytes, Option<StagedEntry>>,
     entries: Vec<(u32, StagedEntry)>,
     sessions: Vec<StagedSession>,
 }
 
 impl DecodedPart {
-    /// Decodes the records of a part, hashing keys with the seed of `keyspace`.
+    /// Decodes the records of the next part of `staging`, hashing keys with the seed of `keyspace`.
     ///
     /// # Errors
-    /// If they are malformed, or an entry is not at one of the part's positions.
-    pub fn new(keyspace: &Keyspace, part: &Part) -> Result<Self, Error> {
+    /// If they are malformed or above `level`, or an entry is not at one of the part's positions.
+    pub fn new(
+        keyspace: &Keyspace,
+        level: Level,
+        staging: &Staging,
+        part: &Part,
+    ) -> Result<Self, Error> {
         let malformed = || Error::Malformed { what: WHAT };
-        let mut decoded = DecodedPart { entries: Vec::new(), sessions: Vec::new() };
+        let mut decoded = DecodedPart::default();
         let mut records = part.records.clone();
         while !records.is_empty() {
             match get_record(&mut records)? {
+                record if record.level() > level => return Err(malformed()),
+                Record::Page(page) => {
+                    let key = Bytes::copy_from_slice(page.entry.parts().key);
+                    let base = decoded
+                        .trees
+                        .remove(&key)
+                        .unwrap_or_else(|| staging.trees.get(&key).cloned());
+                    let entry =
+                        page.apply(base.and_then(|base| base.entry.into_tree()), keyspace.seed())?;
+                    decoded.trees.insert(key, Some(StagedEntry { entry, mark: page.entry.mark }));
+                }
+                Record::TreeRemoved(key) => drop(decoded.trees.insert(key, None)),
                 Record::Entry(record) => {
                     let entry = keyspace.make_from_record(&record);
                     let position = position_of(&entry.view());
@@ -104,6 +128,14 @@ impl DecodedPart {
         Ok(decoded)
     }
 
+    /// Logical bytes that the part adds to the large collections of `staging`.
+    pub fn tree_growth(&self, staging: &Staging) -> u64 {
+        let bytes = |staged: &StagedEntry| staged.entry.view().bytes();
+        let before = self.trees.keys().filter_map(|key| staging.trees.get(key)).map(bytes).sum();
+        self.trees.values().flatten().map(bytes).sum::<u64>().saturating_sub(before)
+    }
+
+    /// All but the large collections.
     pub fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
         self.entries.iter().map(|(_, staged)| staged.entry.view())
     }
@@ -126,36 +158,65 @@ impl Staging {
     }
 
     /// Applies a part. It replaces the entries at its positions, unless `Part::adds` is set.
-    pub fn apply_part(&mut self, part: &Part, decoded: DecodedPart) {
-        for (first, last) in part.positions.iter().filter(|_| !part.adds) {
+    /// Replaced large collections go to `garbage`.
+    pub fn apply_part(&mut self, part: &Part, decoded: DecodedPart, garbage: &mut Vec<Large>) {
+        let ranges = part.positions.iter().filter(|(first, last)| !part.adds && first <= last);
+        for (first, last) in ranges {
             let gone: Vec<u32> = self.entries.range(first..=last).map(|(at, _)| *at).collect();
-            for staged in gone.iter().filter_map(|at| self.entries.remove(at)).flatten() {
-                self.keys -= 1;
-                self.bytes -= staged.entry.view().bytes();
-                self.lock_bytes -=
-                    if staged.entry.view().is_lock() { staged.entry.view().bytes() } else { 0 };
-                self.digest = self.digest.wrapping_sub(of_entry(&staged.entry.view()));
+            for at in gone {
+                for staged in self.entries.remove(&at).unwrap_or_default() {
+                    self.on_remove(&staged.entry.view());
+                }
             }
         }
         decoded.entries.into_iter().for_each(|(position, staged)| self.add(position, staged));
+        for (key, staged) in decoded.trees {
+            garbage.extend(self.replace_tree(key, staged));
+        }
         self.sessions.extend(decoded.sessions);
         self.stream = fold(&[self.stream, part.number.into(), xxh3_64(&part.records)]);
         self.parts += 1;
     }
 
     fn add(&mut self, position: u32, staged: StagedEntry) {
-        self.keys += 1;
-        self.bytes += staged.entry.view().bytes();
-        self.lock_bytes +=
-            if staged.entry.view().is_lock() { staged.entry.view().bytes() } else { 0 };
-        self.digest = self.digest.wrapping_add(of_entry(&staged.entry.view()));
+        self.on_insert(&staged.entry.view());
         self.entries.entry(position).or_default().push(staged);
+    }
+
+    /// Sets or removes the large collection of a key, and returns the previous one.
+    pub fn replace_tree(&mut self, key: Bytes, staged: Option<StagedEntry>) -> Option<Large> {
+        let old = match staged {
+            Some(staged) => {
+                self.on_insert(&staged.entry.view());
+                self.trees.insert(key, staged)
+            }
+            None => self.trees.remove(&key),
+        }?;
+        self.on_remove(&old.entry.view());
+        old.entry.into_tree()
+    }
+
+    fn on_insert(&mut self, entry: &EntryRef<'_>) {
+        self.keys += 1;
+        self.bytes += entry.bytes();
+        self.lock_bytes += if entry.is_lock() { entry.bytes() } else { 0 };
+        self.digest = self.digest.wrapping_add(of_entry(entry));
+    }
+
+    fn on_remove(&mut self, entry: &EntryRef<'_>) {
+        self.keys -= 1;
+        self.bytes -= entry.bytes();
+        self.lock_bytes -= if entry.is_lock() { entry.bytes() } else { 0 };
+        self.digest = self.digest.wrapping_sub(of_entry(entry));
     }
 
     /// Seals the staging if it matches the source's manifest; `log_time_ms` is this group's.
     pub fn seal(&mut self, manifest: &Manifest, log_time_ms: u64) -> bool {
         let totals = (self.parts, self.keys, self.digest);
-        if self.sealed.is_none() && totals == (manifest.parts, manifest.keys, manifest.digest) {
+        if self.sealed.is_none()
+            && totals == (manifest.parts, manifest.keys, manifest.digest)
+            && self.trees.values().filter_map(|staged| staged.entry.view().tree()).all(is_storable)
+        {
             self.sealed = Some((*manifest, log_time_ms));
         }
         self.sealed.is_some_and(|(sealed, _)| sealed == *manifest)
@@ -180,7 +241,8 @@ impl Staging {
 
     /// `None` if it is not sealed.
     pub fn into_sealed(self) -> Option<SealedStaging> {
-        let mut entries: Vec<StagedEntry> = self.entries.into_values().flatten().collect();
+        let mut entries: Vec<StagedEntry> =
+            self.entries.into_values().flatten().chain(self.trees.into_values()).collect();
         // Locks have no mark: their versions tell them apart.
         entries.sort_by_key(|staged| (tick_of(staged.mark), staged.entry.version));
         let (manifest, sealed_ms) = self.sealed?;
@@ -196,6 +258,13 @@ impl Staging {
     /// The entries from a position on.
     pub fn entries_from(&self, position: u32) -> impl Iterator<Item = (u32, &Vec<StagedEntry>)> {
         self.entries.range(position..).map(|(position, staged)| (*position, staged))
+    }
+
+    /// The large collection with the next key; without a key, the first.
+    pub fn tree_after(&self, key: Option<&Bytes>) -> Option<(&Bytes, &StagedEntry)> {
+        self.trees
+            .range::<Bytes, _>((key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+            .next()
     }
 
     pub fn sessions(&self) -> &[StagedSession] {

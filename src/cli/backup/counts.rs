@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use raftcache_core::shard::keyspace::{Refill, Shape, logical_bytes};
-use raftcache_core::shard::snapshot_record::{Record, get_record};
+use raftcache_core::shard::snapshot_record::{PageRecord, Record, get_record};
 use raftcache_core::types::database::client_key;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{SlotSet, wire};
@@ -37,12 +37,18 @@ impl KeyCounts {
         log_time_ms: u64,
     ) -> Result<(), wire::Error> {
         while !records.is_empty() {
-            let Record::Entry(record) = get_record(&mut records)? else { continue };
+            let (record, tree_bytes) = match get_record(&mut records)? {
+                Record::Entry(record) => (record, None),
+                Record::Page(PageRecord { entry, completed_bytes: bytes @ Some(_) }) => {
+                    (entry, bytes)
+                }
+                _ => continue,
+            };
             let entry = record.parts();
             if entry.deadline_ms > log_time_ms && slots.contains(slot_of(entry.key)) {
                 let refill = record.refill.map_or(0, |_| Refill::BYTES);
                 let bytes = client_key(entry.key).len() + entry.value.len() + refill;
-                self.add(record.shape, logical_bytes(bytes));
+                self.add(record.shape, tree_bytes.unwrap_or(logical_bytes(bytes)));
             }
         }
         Ok(())

@@ -1,16 +1,19 @@
 //! Checks whether a backup fits into the cluster, and reads the eviction counters.
 
-use raftcache_core::shard::keyspace::{Refill, logical_bytes};
+use bytes::Bytes;
+use raftcache_core::shard::keyspace::EntryRef;
 use raftcache_core::types::Database;
 use raftcache_core::types::database::client_key;
+use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
 use raftcache_core::types::slot::slot_of;
 
 use super::connections::NodeConnection;
 use super::directory::BackupDirectory;
-use super::restore::{batches, database_of, request_in};
+use super::restore::request_in;
 use super::verify::Inventory;
 use crate::cli::target::{json, refused};
 use crate::pb;
+use crate::runtime::clock::{Clock as _, SystemClock};
 use crate::service::ImportCheck;
 
 /// Bytes of keys in one request, so that a low `clients.message_max` lets it pass.
@@ -65,20 +68,29 @@ pub(super) async fn check_backup(
     let mut slot_keys = slot_bytes.clone();
     for part in &directory.manifest().parts {
         let machine = directory.read(part).await?;
-        for entries in batches(part, &machine) {
-            let longest = entries.iter().map(|entry| entry.key.len()).max().unwrap_or(1);
+        let now_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
+        let is_restored = |entry: &EntryRef<'_>| {
+            !entry.is_lock() && entry.is_alive(now_ms) && part.slots.contains(slot_of(entry.key()))
+        };
+        let restored = machine.entries().filter(is_restored);
+        let mut all: Vec<(&[u8], u64)> =
+            restored.map(|entry| (entry.key(), entry.bytes())).collect();
+        all.sort_by_key(|(key, _)| Database::of(key));
+        let databases = all.chunk_by(|a, b| Database::of(a.0) == Database::of(b.0));
+        let batches =
+            Vec::from_iter(databases.flat_map(|all| all.chunks(TRANSACTION_OPERATIONS_MAX)));
+        for entries in batches {
+            let longest = entries.iter().map(|(key, _)| key.len()).max().unwrap_or(1);
             for entries in entries.chunks(KEYS_BYTES_MAX / longest.max(1)) {
-                let keys = entries.iter().map(|entry| entry.key.slice_ref(client_key(&entry.key)));
+                let keys = entries.iter().map(|(key, _)| Bytes::copy_from_slice(client_key(key)));
                 let message =
                     pb::RestoreCheckRequest { keys: keys.collect(), ..Default::default() };
-                let answer = restore_check(node, database_of(entries), message).await?;
-                for (entry, _) in entries.iter().zip(answer.exist).filter(|(_, exists)| !exists) {
-                    let refill =
-                        if entry.stale_at_ms > 0 || entry.cost_ms > 0 { Refill::BYTES } else { 0 };
-                    let bytes =
-                        logical_bytes(client_key(&entry.key).len() + entry.value.len() + refill);
-                    slot_bytes[usize::from(slot_of(&entry.key).0)] += bytes;
-                    slot_keys[usize::from(slot_of(&entry.key).0)] += 1;
+                let answer = restore_check(node, Database::of(entries[0].0), message).await?;
+                for ((key, bytes), _) in
+                    entries.iter().zip(answer.exist).filter(|(_, exists)| !exists)
+                {
+                    slot_bytes[usize::from(slot_of(key).0)] += bytes;
+                    slot_keys[usize::from(slot_of(key).0)] += 1;
                 }
             }
         }

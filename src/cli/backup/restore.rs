@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, Machine};
+use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, ExportedForm, Machine};
+use raftcache_core::shard::pieces::PieceSource;
 use raftcache_core::types::database::client_key;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, ValueKind};
@@ -40,8 +41,8 @@ const BATCH: ExportLimits = ExportLimits { writes_max: 512, bytes_max: 256 * 102
 /// Requests in flight.
 const IN_FLIGHT_MAX: usize = 8;
 
-/// Entries of one database, with stored keys.
-type Entries = Vec<pb::RestoreEntry>;
+/// Entries of one database and one form.
+type Entries = Vec<ExportedEntry>;
 
 /// The result of `raftcache backup restore`, also as JSON. The first four counts add up to the backup's keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
@@ -64,6 +65,11 @@ pub struct Restored {
 impl Restored {
     fn done(&self) -> u64 {
         self.written + self.present + self.refused
+    }
+
+    fn lose(&mut self, why: String) {
+        self.refused += 1;
+        self.why = Some(why);
     }
 
     /// Counts the answer to a request. Adds the entries that have to be sent again to `retries`, and returns the reason
@@ -95,8 +101,7 @@ impl Restored {
                     let second = entries.split_off(entries.len() / 2);
                     retries.extend([entries, second]);
                 } else {
-                    self.refused += 1;
-                    self.why = Some(format!("{} (clients.message_max)", status.message()));
+                    self.lose(format!("{} (clients.message_max)", status.message()));
                 }
                 None
             }
@@ -170,7 +175,7 @@ pub async fn run_restore(
         let left = parts.len() + 1 - at;
         importer.progress.show(left, format!("part {at} of {}", parts.len()))?;
         let machine = directory.read(part).await?;
-        importer.import(batches(part, &machine), left).await?;
+        importer.import_part(batches(part, &machine), left).await?;
     }
     let Importer { mut restored, progress, connections, .. } = importer;
     drop(progress);
@@ -197,12 +202,56 @@ struct Importer<'a, 'p> {
 }
 
 impl Importer<'_, '_> {
-    /// Imports all batches. `parts_left` is for the progress bar.
+    /// Imports all batches in their order. `parts_left` is for the progress bar.
+    async fn import_part(
+        &mut self,
+        batches: impl Iterator<Item = Entries>,
+        parts_left: usize,
+    ) -> anyhow::Result<()> {
+        let mut batches = batches.peekable();
+        loop {
+            let is_whole = |entries: &Entries| !matches!(entries[0].form, ExportedForm::Tree(_));
+            let whole = std::iter::from_fn(|| batches.next_if(is_whole));
+            for _ in self.import(whole, parts_left).await? {
+                self.restored.lose("the shard found a collection damaged".to_owned());
+            }
+            match batches.next().as_deref() {
+                Some([entry @ ExportedEntry { form: ExportedForm::Tree(tree), .. }]) => {
+                    self.import_pieces(entry, PieceSource::new(tree.clone()), parts_left).await?;
+                }
+                Some(_) => unreachable!("a large collection is exported alone"),
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Sends the pieces that the shard asks for, until the key is counted.
+    async fn import_pieces(
+        &mut self,
+        entry: &ExportedEntry,
+        mut pieces: PieceSource,
+        parts_left: usize,
+    ) -> anyhow::Result<()> {
+        let mut needed = Some(0);
+        while let Some(number) = needed.take() {
+            match pieces.piece(number) {
+                Ok(piece) => {
+                    let batch = std::iter::once(vec![entry.with_piece(piece)]);
+                    needed = self.import(batch, parts_left).await?.pop();
+                }
+                Err(error) => self.restored.lose(error.to_string()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends each batch until it is answered. Returns the numbers of the pieces that incomplete collections need.
     async fn import(
         &mut self,
         mut batches: impl Iterator<Item = Entries>,
         parts_left: usize,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Vec<u64>> {
+        let mut needed = Vec::new();
         let (mut in_flight, mut retries) = (FuturesUnordered::new(), VecDeque::new());
         let mut progressed_at = now();
         loop {
@@ -211,7 +260,11 @@ impl Importer<'_, '_> {
             {
                 in_flight.push(send(self.node.clone(), entries));
             }
-            let Some((addr, entries, answer)) = in_flight.next().await else { return Ok(()) };
+            let Some((addr, entries, answer)) = in_flight.next().await else { return Ok(needed) };
+            let answer = answer.map(|(counts, next_pieces)| {
+                needed.extend(next_pieces);
+                counts
+            });
             if let Some(denial) = answer.as_ref().err().and_then(|status| denial(&addr, status)) {
                 let stopped = format!("stopped after {} keys", self.restored.written);
                 return Err(anyhow::Error::from(denial).context(stopped));
@@ -258,10 +311,6 @@ async fn accepts_restore(node: NodeConnection, _: StatusPage) -> Result<NodeConn
     }
 }
 
-pub(super) fn database_of(entries: &[pb::RestoreEntry]) -> Database {
-    entries.first().map_or(Database::ZERO, |entry| Database::of(&entry.key))
-}
-
 /// A request whose keys belong to this database.
 pub(super) fn request_in<T>(database: Database, message: T) -> Request<T> {
     let mut request = Request::new(message);
@@ -272,45 +321,54 @@ pub(super) fn request_in<T>(database: Database, message: T) -> Request<T> {
     request
 }
 
-/// Returns the node's address and the entries with the answer.
+/// Returns the node's address and the entries with the answer: the counts, and the pieces that are needed next.
 async fn send(
     node: NodeConnection,
     entries: Entries,
-) -> (String, Entries, Result<pb::RestoreResponse, Status>) {
+) -> (String, Entries, Result<(pb::RestoreResponse, Vec<u64>), Status>) {
     let now_unix_ms = SystemClock.wall_ms();
-    let with_client_key = |entry: &pb::RestoreEntry| pb::RestoreEntry {
-        key: entry.key.slice_ref(client_key(&entry.key)),
-        ..entry.clone()
-    };
     let message =
-        pb::RestoreRequest { entries: entries.iter().map(with_client_key).collect(), now_unix_ms };
-    let request = request_in(database_of(&entries), message);
-    let answer = node.admin().restore(request).await;
-    (node.addr, entries, answer.map(tonic::Response::into_inner))
+        pb::RestoreRequest { entries: entries.iter().map(message).collect(), now_unix_ms };
+    let (database, is_string) = entries.first().map_or((Database::ZERO, true), request_kind);
+    let request = request_in(database, message);
+    let answer = if is_string {
+        node.admin().restore(request).await.map(|answer| (answer.into_inner(), Vec::new()))
+    } else {
+        node.admin().restore_pieces(request).await.and_then(|answer| {
+            let pb::RestorePiecesResponse { counts, next_pieces, .. } = answer.into_inner();
+            Ok((counts.ok_or_else(|| Status::internal("the answer has no counts"))?, next_pieces))
+        })
+    };
+    (node.addr, entries, answer)
+}
+
+/// The entry's database, and whether it is a string. The entries of a request agree in both.
+fn request_kind(entry: &ExportedEntry) -> (Database, bool) {
+    (Database::of(&entry.key), entry.form == ExportedForm::String)
 }
 
 /// The keys of a part that are still alive, the next to be evicted first.
-pub(super) fn batches(part: &BackupPart, machine: &Machine) -> impl Iterator<Item = Entries> {
+fn batches(part: &BackupPart, machine: &Machine) -> impl Iterator<Item = Entries> {
     let mut places = machine.ids_in_eviction_order().into_iter().peekable();
     let batches = std::iter::from_fn(move || {
         places.peek()?;
         let at_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
         let mut entries = machine.export(&mut places, at_ms, part.taken_unix_ms, BATCH);
         entries.retain(|entry| part.slots.contains(slot_of(&entry.key)));
-        let mut by_database = BTreeMap::<Database, Entries>::new();
+        let mut by_kind = BTreeMap::<_, Entries>::new();
         for entry in entries {
-            by_database.entry(Database::of(&entry.key)).or_default().push(message(entry));
+            by_kind.entry(request_kind(&entry)).or_default().push(entry);
         }
-        Some(by_database.into_values())
+        Some(by_kind.into_values())
     });
     batches.flatten()
 }
 
-fn message(entry: ExportedEntry) -> pb::RestoreEntry {
+fn message(entry: &ExportedEntry) -> pb::RestoreEntry {
     pb::RestoreEntry {
-        key: entry.key,
+        key: entry.key.slice_ref(client_key(&entry.key)),
         text: entry.value.kind == ValueKind::Text,
-        value: entry.value.data,
+        value: entry.value.data.clone(),
         expire_at_ms: entry.expire_at_ms.unwrap_or(0),
         stale_at_ms: entry.stale_at_ms.unwrap_or(0),
         cost_ms: entry.cost_ms,
@@ -322,7 +380,14 @@ mod tests {
     use super::*;
 
     fn entries(numbers: &[u32]) -> Entries {
-        let entry = |n: &u32| pb::RestoreEntry { key: n.to_string().into(), ..Default::default() };
+        let entry = |n: &u32| ExportedEntry {
+            key: n.to_string().into(),
+            value: raftcache_core::types::Value { data: "v".into(), kind: ValueKind::Text },
+            form: ExportedForm::String,
+            expire_at_ms: None,
+            stale_at_ms: None,
+            cost_ms: 0,
+        };
         numbers.iter().map(entry).collect()
     }
 

@@ -30,6 +30,8 @@ pub struct Inventory {
     pub version: Version,
     /// The highest database that a restore would write to.
     pub database_max: Database,
+    /// The collections that a restore would write.
+    pub collections: u64,
 }
 
 impl Inventory {
@@ -41,6 +43,7 @@ impl Inventory {
             slot_bytes,
             version: Version(0),
             database_max: Database::ZERO,
+            collections: 0,
         }
     }
 
@@ -64,8 +67,13 @@ impl Inventory {
         Ok(inventory)
     }
 
-    /// Refuses a cluster whose level lacks a database of the backup.
+    /// Refuses a cluster whose level lacks a type or a database of the backup.
     pub(super) fn check_level(&self, level: Level) -> Result<(), Error> {
+        if let (count @ 1.., Err(error)) = (self.collections, level.allows(Level::TWO)) {
+            return Err(Error::Usage(format!(
+                "the backup has {count} collections: {error} (not restored)"
+            )));
+        }
         let database = self.database_max;
         level.allows(database.level()).map_err(|error| {
             Error::Usage(format!(
@@ -94,6 +102,7 @@ impl Inventory {
                 self.slot_bytes[usize::from(slot.0)] += entry.bytes();
                 self.slot_keys[usize::from(slot.0)] += 1;
                 self.database_max = self.database_max.max(entry.database());
+                self.collections += u64::from(entry.is_collection());
             }
         }
         self.version = self.version.max(machine.version());

@@ -385,6 +385,19 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         Ok(self.answer(import::response(imported.map_err(|error| self.refused(&error))?)))
     }
 
+    async fn restore_pieces(
+        &self,
+        request: Request<pb::RestoreRequest>,
+    ) -> Result<Response<pb::RestorePiecesResponse>, Status> {
+        let order = format!("RestorePieces of {} keys", request.get_ref().entries.len());
+        self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let (metadata, extensions, message) = request.into_parts();
+        let import = import::check_pieces(message, &metadata, self.front.service.level());
+        let import = import.map_err(|error| self.refused(&error))?;
+        let imported = self.front.service.import(import, deadline(&self.front, &extensions)).await;
+        Ok(self.answer(import::pieces_response(imported.map_err(|error| self.refused(&error))?)))
+    }
+
     async fn status(
         &self,
         _request: Request<pb::StatusRequest>,

@@ -1,6 +1,7 @@
-//! The messages of `AdminService.Restore` and `RestoreCheck`.
+//! The messages of `AdminService.Restore`, `RestorePieces` and `RestoreCheck`.
 
-use raftcache_core::shard::machine::ExportedEntry;
+use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
+use raftcache_core::shard::pieces::CollectionPiece;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
 use raftcache_core::types::{Database, Error, Level, SLOTS, Value, ValueKind};
@@ -66,12 +67,38 @@ pub(super) fn check_counts(request: &pb::RestoreCheckRequest) -> Result<(), Erro
     }
 }
 
+/// As `check`, for a request whose values are pieces of collections.
+///
+/// # Errors
+/// Also `InvalidArgument` for a malformed piece, and `LevelTooLow` at level 1.
+pub(super) fn check_pieces(
+    request: pb::RestoreRequest,
+    metadata: &MetadataMap,
+    level: Level,
+) -> Result<Import, Error> {
+    level.allows(Level::TWO)?;
+    let mut import = check(request, database(metadata, level)?)?;
+    for (at, entry) in import.entries.iter_mut().enumerate() {
+        CollectionPiece::decode(entry.value.data.clone())
+            .and_then(|piece| piece.validate())
+            .map_err(|error| invalid("entries", format!("value {at} is no piece: {error}")))?;
+        entry.form = ExportedForm::Piece;
+    }
+    Ok(import)
+}
+
+pub(super) fn pieces_response(imported: Imported) -> pb::RestorePiecesResponse {
+    let (incomplete, next_pieces) = imported.incomplete.iter().copied().unzip();
+    pb::RestorePiecesResponse { counts: Some(response(imported)), incomplete, next_pieces }
+}
+
 fn entry(message: pb::RestoreEntry, database: Database) -> ExportedEntry {
     let kind = if message.text { ValueKind::Text } else { ValueKind::Bytes };
     let time = |at_ms: u64| (at_ms != 0).then_some(at_ms);
     ExportedEntry {
         key: database.stored_key(message.key),
         value: Value { data: message.value, kind },
+        form: ExportedForm::String,
         expire_at_ms: time(message.expire_at_ms),
         stale_at_ms: time(message.stale_at_ms),
         cost_ms: message.cost_ms,
@@ -106,6 +133,17 @@ mod tests {
         assert_eq!(named("1", Level::ONE).map(|_| ()), Level::ONE.allows(Level::TWO));
         let refused = named("16", Level::TWO).unwrap_err().to_string();
         assert_eq!(refused, "raftcache-database: must be a number from 0 to 15");
+    }
+
+    #[test]
+    fn pieces_need_level_2_and_a_valid_encoding() {
+        let refusal = |level| {
+            let entries = vec![pb::RestoreEntry { value: "\0text".into(), ..Default::default() }];
+            let request = pb::RestoreRequest { entries, now_unix_ms: 1 };
+            check_pieces(request, &MetadataMap::new(), level).unwrap_err().to_string()
+        };
+        assert!(refusal(Level::ONE).contains("raftcache upgrade finish"));
+        assert!(refusal(Level::TWO).starts_with("entries: value 0 is no piece"));
     }
 
     #[test]

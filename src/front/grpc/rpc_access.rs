@@ -37,7 +37,9 @@ pub fn category(path: &str) -> Option<Category> {
             }
             "Doctor" | "EvictionSet" | "HotKeyConfigSet" | "LogLevel" => Category::Admin(None),
             "Backup" | "HotKeys" => Category::Admin(Some(Access::READ)),
-            "Restore" | "RestoreCheck" | "VersionsRaise" => Category::Admin(Some(Access::WRITE)),
+            "Restore" | "RestorePieces" | "RestoreCheck" | "VersionsRaise" => {
+                Category::Admin(Some(Access::WRITE))
+            }
             _ => return None,
         },
         "grpc.health.v1.Health" => Category::Probe,

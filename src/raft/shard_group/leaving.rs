@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use raftcache_core::shard::catch_up::FINAL_DELTA_BYTES_MAX;
 use raftcache_core::shard::machine::{Machine, MigrationLag};
 use raftcache_core::shard::outgoing::FinalDelta;
 use raftcache_core::shard::session::Slots;
@@ -111,6 +112,18 @@ impl Leaving {
         self.bound(None);
     }
 
+    /// Ends a pause or a throttle.
+    pub fn resume_writes(&self) {
+        self.group.inner.throttle.set(None);
+    }
+
+    /// Whether the unsent patches of large collections are small enough to fence; `None` as for `next_parts`.
+    pub fn has_small_patches(&self) -> Option<bool> {
+        let delta =
+            self.group.inner.replica.with_machine(|machine| machine.tree_delta(self.migration))?;
+        Some(delta.encode_within(FINAL_DELTA_BYTES_MAX).is_some())
+    }
+
     fn bound(&self, bytes: Option<u64>) {
         let bound = ChangedBound { migration: self.migration, slots: self.slots.clone(), bytes };
         self.group.inner.throttle.set(Some(bound));
@@ -121,7 +134,8 @@ impl Leaving {
         self.group.inner.replica.with_machine(|machine| machine.lag(self.migration))
     }
 
-    /// The data still unsent when the slots were fenced, and the number of the next part; `None` as for `next_parts`.
+    /// The data still unsent when the slots were fenced, and the number of the next part. `None` as for `next_parts`,
+    /// or if that is too much to send behind the fence.
     pub fn take_final_delta(&self) -> Option<(FinalDelta, u32)> {
         let take = |machine: &mut Machine| machine.take_final_delta(self.migration);
         Some((self.group.inner.replica.with_machine_mut(take)?, self.next))

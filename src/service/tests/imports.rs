@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache_core::shard::machine::{ExportedEntry, Lookup};
+use raftcache_core::shard::machine::{ExportedEntry, ExportedForm, Lookup};
 use raftcache_core::types::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
 use raftcache_core::types::*;
 
@@ -16,7 +16,14 @@ const NOW_MS: u64 = 1_800_000_000_000;
 fn entry(key: &str, value_bytes: usize, expire_at_ms: Option<u64>) -> ExportedEntry {
     let value = Value { data: vec![b'v'; value_bytes].into(), kind: ValueKind::Text };
     let key = Bytes::from(key.to_owned());
-    ExportedEntry { key, value, expire_at_ms, stale_at_ms: None, cost_ms: 0 }
+    ExportedEntry {
+        key,
+        value,
+        form: ExportedForm::String,
+        expire_at_ms,
+        stale_at_ms: None,
+        cost_ms: 0,
+    }
 }
 
 async fn import(pair: &Pair, entries: Vec<ExportedEntry>) -> Imported {

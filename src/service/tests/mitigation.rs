@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftcache_core::cluster::hot_key_config::{HotKeyConfig, Mitigation};
-use raftcache_core::shard::machine::ExportedEntry;
+use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::types::*;
 
 use super::fake::{Cluster, Fault, get, set};
@@ -164,6 +164,7 @@ async fn a_limit_meets_every_key_of_a_command_but_no_restore() {
     let entries = [HOT, COLD].map(|key| ExportedEntry {
         key: key.into(),
         value: value_of("old"),
+        form: ExportedForm::String,
         expire_at_ms: None,
         stale_at_ms: None,
         cost_ms: 0,

@@ -5,8 +5,11 @@ use std::iter::Peekable;
 use bytes::Bytes;
 
 use super::Machine;
+use crate::collection::{CollectionRef, Large};
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
+use crate::shard::pieces::{CollectionPiece, PieceSource};
 use crate::types::Value;
+use crate::types::limits::TRANSFER_PAGE_BYTES;
 
 /// A cache entry outside its group. Its times are milliseconds since the Unix epoch, so they stay the same however long
 /// the import takes.
@@ -15,6 +18,7 @@ pub struct ExportedEntry {
     /// The stored key, which names the database.
     pub key: Bytes,
     pub value: Value,
+    pub form: ExportedForm,
     /// When it expires; `None` if never.
     pub expire_at_ms: Option<u64>,
     /// When a filled value becomes stale; `None` if not before it expires.
@@ -23,7 +27,44 @@ pub struct ExportedEntry {
     pub cost_ms: u32,
 }
 
-/// The size of one export batch; it holds at least one entry.
+/// How an exported entry carries its value.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ExportedForm {
+    String,
+    /// The value is an encoded `CollectionPiece`.
+    Piece,
+    /// The value is empty. The collection needs several pieces, which `PieceSource` makes.
+    Tree(Large),
+}
+
+impl ExportedEntry {
+    /// The entry that carries one piece of this one.
+    pub fn with_piece(&self, data: Bytes) -> Self {
+        ExportedEntry {
+            value: Value { data, ..self.value },
+            form: ExportedForm::Piece,
+            ..self.clone()
+        }
+    }
+}
+
+fn exported_value(entry: &EntryRef<'_>) -> (Bytes, ExportedForm) {
+    match entry.collection() {
+        None => (entry.value(), ExportedForm::String),
+        Some(CollectionRef::Small(_)) => {
+            (CollectionPiece::Small(entry.value()).encode(), ExportedForm::Piece)
+        }
+        Some(CollectionRef::Large(tree)) => {
+            let mut pieces = PieceSource::new(tree.clone());
+            match (tree.logical_bytes() <= TRANSFER_PAGE_BYTES as u64).then(|| pieces.piece(0)) {
+                Some(Ok(piece)) if pieces.is_done() => (piece, ExportedForm::Piece),
+                _ => (Bytes::new(), ExportedForm::Tree(tree.clone())),
+            }
+        }
+    }
+}
+
+/// The size of one export batch. It holds at least one entry, and an `ExportedForm::Tree` alone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ExportLimits {
     /// Most entries.
@@ -79,14 +120,20 @@ impl Machine {
                 places.next();
                 continue;
             };
-            let len = entry.key().len() + entry.value_len();
-            let is_full = writes.len() >= portion.writes_max || bytes + len > portion.bytes_max;
+            let exported = self.exported(entry, taken_ms);
+            let is_alone = matches!(exported.form, ExportedForm::Tree(_));
+            let len = exported.key.len() + exported.value.data.len();
+            let is_full =
+                is_alone || writes.len() >= portion.writes_max || bytes + len > portion.bytes_max;
             if is_full && !writes.is_empty() {
                 break;
             }
             places.next();
             bytes += len;
-            writes.push(self.exported(entry, taken_ms));
+            writes.push(exported);
+            if is_alone {
+                break;
+            }
         }
         writes
     }
@@ -94,9 +141,11 @@ impl Machine {
     fn exported(&self, entry: EntryRef<'_>, taken_ms: u64) -> ExportedEntry {
         let wall_ms = |log_ms| self.wall_time_at(log_ms, taken_ms);
         let soft_ms = entry.refill().map(|refill| refill.soft_ms);
+        let (data, form) = exported_value(&entry);
         ExportedEntry {
             key: Bytes::copy_from_slice(entry.key()),
-            value: Value { data: entry.value(), kind: entry.kind },
+            value: Value { data, kind: entry.kind },
+            form,
             expire_at_ms: (entry.deadline_ms != NEVER).then(|| wall_ms(entry.deadline_ms)),
             stale_at_ms: soft_ms.filter(|soft_ms| *soft_ms < entry.deadline_ms).map(wall_ms),
             cost_ms: entry.refill().map_or(0, |refill| refill.cost_ms),

@@ -2,12 +2,15 @@
 //! state.
 
 use super::Machine;
+use crate::shard::catch_up::FENCED_TREE_BYTES_MAX;
 use crate::shard::eviction::Links;
 use crate::shard::keyspace::{
     EntryId, EntryRef, slot_of_position, slot_position, slot_position_last,
 };
 pub use crate::shard::outgoing::MigrationLag;
 use crate::shard::outgoing::{FinalDelta, OutgoingMigration, PartWriter};
+use crate::shard::outgoing_trees::TreeDelta;
+use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};
 
 impl Machine {
@@ -18,7 +21,9 @@ impl Machine {
 
     /// Stops tracking the slots of a migration.
     pub fn unfollow(&mut self, migration: MigrationId) {
-        self.outgoing.take_if(|outgoing| outgoing.migration == migration);
+        if let Some(outgoing) = self.outgoing.take_if(|outgoing| outgoing.migration == migration) {
+            self.garbage.trees.extend(outgoing.trees.into_clones());
+        }
     }
 
     /// `None` if the migration is not tracked.
@@ -26,8 +31,14 @@ impl Machine {
         self.outgoing.as_ref().filter(|out| out.migration == migration).map(|out| out.lag())
     }
 
-    /// Reads the unread positions, and after those the changed ones. Returns one part, or several if one position
-    /// is larger than a part. `None` if the migration is not tracked.
+    /// The unsent changes of large collections; `None` if the migration is not tracked.
+    pub fn tree_delta(&self, migration: MigrationId) -> Option<TreeDelta> {
+        let outgoing = self.outgoing.as_ref().filter(|out| out.migration == migration)?;
+        Some(outgoing.trees.delta(&self.keyspace))
+    }
+
+    /// Reads the unread positions, and after those the changed ones and the large collections. Returns one part, or
+    /// several if the last position or page does not fit. `None` if the migration is not tracked.
     pub fn next_parts(&mut self, migration: MigrationId, number: u32) -> Option<Vec<Part>> {
         let mut outgoing = self.outgoing.take_if(|out| out.migration == migration)?;
         let mut writer = PartWriter::new(number);
@@ -39,6 +50,7 @@ impl Machine {
                 self.at(position).for_each(|(entry, mark)| writer.entry(position, &entry, mark));
                 writer.end(position);
             }
+            self.read_trees(&mut outgoing, &mut writer);
         } else {
             self.read_unread_positions(&mut outgoing, &mut writer);
         }
@@ -46,9 +58,26 @@ impl Machine {
         Some(writer.finish())
     }
 
-    /// Entries at a position, with their marks.
+    /// Reads about one page: the target inserts its elements one by one.
+    fn read_trees(&mut self, outgoing: &mut OutgoingMigration, writer: &mut PartWriter) {
+        let (mut bytes, was_sending) = (0, outgoing.trees.is_sending());
+        while let Some(record) = outgoing.trees.next_record(&self.keyspace, &mut self.garbage.trees)
+        {
+            writer.tree_record(&record);
+            bytes += record.len();
+            // Once a collection has taken several parts, the leader looks at the lag before it begins the next.
+            if bytes >= TRANSFER_PAGE_BYTES || outgoing.trees.is_sending() || was_sending {
+                break;
+            }
+        }
+    }
+
+    /// Entries at a position, with their marks; no large collections.
     fn at(&self, position: u32) -> impl Iterator<Item = (EntryRef<'_>, u64)> {
-        self.keyspace.places(position, position).map(|(_, id)| self.marked(id))
+        self.keyspace
+            .places(position, position)
+            .map(|(_, id)| self.marked(id))
+            .filter(|(entry, _)| entry.tree().is_none())
     }
 
     fn marked(&self, id: EntryId) -> (EntryRef<'_>, u64) {
@@ -73,7 +102,12 @@ impl Machine {
                 reached = Some(position);
                 let (entry, mark) = self.marked(id);
                 outgoing.count(&entry);
-                writer.entry(position, &entry, mark);
+                if entry.tree().is_some() {
+                    outgoing.trees.on_read(entry.key());
+                    writer.skip();
+                } else {
+                    writer.entry(position, &entry, mark);
+                }
             }
         }
         if writer.adds() {
@@ -105,15 +139,20 @@ impl Machine {
                 ages_ms: self.retries.forgotten(),
             };
             let sessions = self.sessions_to_send(migration, &outgoing.slots);
-            outgoing.final_delta = Some(FinalDelta { changed, sessions, manifest });
+            let delta = FinalDelta { changed, trees: Vec::new(), sessions, manifest };
+            outgoing.final_delta = Some((delta, outgoing.trees.delta(&self.keyspace)));
         }
         self.outgoing = Some(outgoing);
     }
 
-    /// Takes the unsent data of slots that were fenced while they were tracked.
+    /// Takes the unsent data of slots that were fenced while they were tracked. `None` also if large collections have
+    /// changed by more than `FENCED_TREE_BYTES_MAX`: the migration must be aborted.
     pub fn take_final_delta(&mut self, migration: MigrationId) -> Option<FinalDelta> {
         let outgoing = self.outgoing.as_mut().filter(|out| out.migration == migration)?;
-        outgoing.final_delta.take()
+        let (delta, trees) = outgoing.final_delta.take()?;
+        // Later changes concern nobody.
+        outgoing.slots = SlotSet::empty();
+        Some(FinalDelta { trees: trees.encode_within(FENCED_TREE_BYTES_MAX)?, ..delta })
     }
 
     /// The first slots of `among` that together hold about `keys_max` keys and `bytes_max` logical bytes; at least

@@ -36,14 +36,18 @@ impl Machine {
             &self.keyspace,
             (sessions, removals),
             stagings.collect(),
+            &self.uploads,
             self.order.export(),
         ));
     }
 
-    /// Next chunk of about `bytes_max` bytes (more by one entry at most); `None` when the walk is complete or none
-    /// is under way.
+    /// Next chunk of about `bytes_max` bytes (more by one entry or page at most); `None` when the walk is complete
+    /// or none is under way.
     pub fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
-        self.walk.as_mut()?.chunk(&self.keyspace, bytes_max)
+        let walk = self.walk.as_mut()?;
+        let chunk = walk.chunk(&self.keyspace, bytes_max);
+        self.garbage.trees.extend(walk.take_written());
+        chunk
     }
 
     /// Pre-images waiting to be written; 0 if no walk is under way.

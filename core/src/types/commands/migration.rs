@@ -5,7 +5,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{get_bounded, put_bounded};
-use crate::types::limits::{MIGRATION_POSITIONS_MAX, TRANSACTION_BYTES_MAX, VERSION_IMPORTED_MAX};
+use crate::types::limits::{
+    MIGRATION_POSITIONS_MAX, TRANSFER_RECORD_BYTES_MAX, VERSION_IMPORTED_MAX,
+};
 use crate::types::wire::{self, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{MigrationId, RoutingEpoch, SlotSet};
 
@@ -52,7 +54,8 @@ pub struct Part {
     pub positions: Vec<(u32, u32)>,
     /// The entries are added to those already staged at these positions, instead of replacing them.
     pub adds: bool,
-    /// Cache entries and remembered replies, in the snapshot's encoding.
+    /// Cache entries and remembered replies, in the snapshot's encoding. Large collections are staged by key,
+    /// whatever the positions.
     pub records: Bytes,
 }
 
@@ -99,7 +102,7 @@ impl Part {
             out.put_u32_le(*last);
         }
         out.put_u8(self.adds.into());
-        put_bounded(out, &self.records, TRANSACTION_BYTES_MAX);
+        put_bounded(out, &self.records, TRANSFER_RECORD_BYTES_MAX);
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
@@ -117,7 +120,7 @@ impl Part {
             1 => true,
             tag => return Err(wire::Error::Tag { what: WHAT, tag: tag.into() }),
         };
-        let records = get_bounded(input, WHAT, TRANSACTION_BYTES_MAX)?;
+        let records = get_bounded(input, WHAT, TRANSFER_RECORD_BYTES_MAX)?;
         Ok(Part { number, positions, adds, records })
     }
 }

@@ -69,11 +69,14 @@ impl Machine {
         if part.number != staging.next_part() {
             return part.number < staging.next_part();
         }
-        let Ok(decoded) = DecodedPart::new(&self.keyspace, part) else { return false };
+        let Ok(decoded) = DecodedPart::new(&self.keyspace, self.level, staging, part) else {
+            return false;
+        };
         // From level 2 on, the cache may have shrunk since a value was stored.
         let entry_max =
             if self.level == Level::ONE { self.largest_entry() } else { entry_bytes_max(u64::MAX) };
-        let incoming: u64 = decoded.entries().map(|entry| entry.bytes()).sum();
+        let incoming = decoded.entries().map(|entry| entry.bytes()).sum::<u64>()
+            + decoded.tree_growth(staging);
         let too_large = decoded.entries().any(|entry| entry.bytes() > entry_max);
         let locks: u64 = decoded.entries().filter(|e| e.is_lock()).map(|entry| entry.bytes()).sum();
         // As much as a shard may hold: one slot can hold all of another shard's data.
@@ -82,7 +85,11 @@ impl Machine {
             return false;
         }
         let staging = self.stagings.get_mut(&migration);
-        staging.map(|staging| Arc::make_mut(staging).apply_part(part, decoded)).is_some()
+        staging
+            .map(|staging| {
+                Arc::make_mut(staging).apply_part(part, decoded, &mut self.garbage.trees)
+            })
+            .is_some()
     }
 
     fn fence(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
@@ -104,7 +111,7 @@ impl Machine {
     }
 
     fn seal(&mut self, migration: MigrationId, manifest: &Manifest) -> bool {
-        if self.exceeds_lock_budget(0) {
+        if self.exceeds_lock_budget(0) || !self.staged_pop_replies_fit(migration) {
             return false;
         }
         let Some(staging) = self.stagings.get_mut(&migration) else { return false };
@@ -139,6 +146,7 @@ impl Machine {
             let deadline_ms = to_target_time(entry.deadline_ms);
             if deadline_ms <= self.log_time_ms {
                 self.expirations += 1;
+                self.garbage.trees.extend(entry.into_tree());
                 continue;
             }
             let entry = match entry.view().refill() {

@@ -1,0 +1,124 @@
+//! `RestorePiece`: collects the pieces of a collection, and stores it whole or not at all.
+
+use bytes::Bytes;
+
+use crate::collection::Large;
+use crate::shard::keyspace::{Entry, EntryParts, NEVER, Shape, logical_bytes};
+use crate::shard::machine::Machine;
+use crate::shard::machine::evict::Footprint;
+use crate::shard::pieces::{CollectionPiece, NumberedPage};
+use crate::shard::uploads::{Upload, is_storable};
+use crate::types::database::client_key;
+use crate::types::limits::UPLOAD_IDLE_MS_MAX;
+use crate::types::{Refusal, Reply, RestorePiece, ValueKind, Version};
+
+/// Logical bytes of the entry that the piece belongs to.
+fn entry_bytes(key: &[u8], piece: &CollectionPiece) -> u64 {
+    // A piece may state any size.
+    let stated = usize::try_from(piece.logical_bytes()).unwrap_or(usize::MAX).min(usize::MAX / 4);
+    logical_bytes(client_key(key).len() + stated)
+}
+
+impl Machine {
+    /// A repeated, late or damaged piece stores nothing: the reply names the piece that is needed.
+    pub(super) fn restore_piece(&mut self, restore: &RestorePiece, version: u64) -> Reply {
+        let key = &restore.key;
+        let needs =
+            |number: u64| Reply::Integer { version: Version(0), value: number.cast_signed() };
+        if let Some(refusal) = self.check_key(key) {
+            return Reply::Refused(refusal);
+        }
+        if let Some(id) = self.find_alive(key) {
+            self.drop_upload(key);
+            return Reply::ConditionFailed {
+                current: Some(Version(self.keyspace.get(id).version)),
+            };
+        }
+        let Ok(piece) = CollectionPiece::decode(restore.piece.clone()) else { return needs(0) };
+        if let Err(refusal) = self.check_restored_size(key, entry_bytes(key, &piece)) {
+            self.drop_upload(key);
+            return Reply::Refused(refusal);
+        }
+        let deadline_ms = match self.deadline(restore.expiry, NEVER) {
+            Ok(deadline_ms) => deadline_ms,
+            Err(refusal) => return Reply::Refused(refusal),
+        };
+        let entry = match &piece {
+            CollectionPiece::Small(_) if piece.validate().is_err() => return needs(0),
+            CollectionPiece::Small(value) => {
+                let parts = EntryParts { key, value, kind: ValueKind::Bytes, deadline_ms, version };
+                self.keyspace.make(parts).with_shape(Shape::Collection)
+            }
+            CollectionPiece::Page(page) => match self.upload_page(key, page) {
+                Some(tree) => Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version),
+                None => return needs(self.uploads.get(key).map_or(0, |upload| upload.next)),
+            },
+        };
+        if deadline_ms > self.log_time_ms {
+            self.insert(&entry.view());
+        } else {
+            self.garbage.trees.extend(entry.into_tree());
+        }
+        Reply::Set { version: Version(version), created: true }
+    }
+
+    /// Returns the collection once it is complete and has the stated digest.
+    fn upload_page(&mut self, key: &[u8], numbered: &NumberedPage) -> Option<Large> {
+        let NumberedPage { digest, logical_bytes, number, ref page } = *numbered;
+        if self.uploads.get(key).is_some_and(|upload| upload.digest != digest) {
+            self.drop_upload(key);
+        }
+        if number != self.uploads.get(key).map_or(0, |upload| upload.next) {
+            return None;
+        }
+        let mut tree = match self.uploads.take(key) {
+            Some(upload) => upload.tree,
+            None => Large::for_page(page, self.keyspace.seed()).ok()?,
+        };
+        match tree.absorb(page).ok().filter(|_| tree.logical_bytes() <= logical_bytes) {
+            Some(true) if tree.digest() == digest && is_storable(&tree) => return Some(tree),
+            Some(false) => {
+                let (key, next) = (Bytes::copy_from_slice(key), number.saturating_add(1));
+                let deadline_ms = self.log_time_ms.saturating_add(UPLOAD_IDLE_MS_MAX);
+                let upload = Upload { key, tree, digest, next, deadline_ms };
+                self.uploads.push(upload, self.collection_bytes_max(), &mut self.garbage.trees);
+            }
+            Some(true) | None => self.garbage.trees.push(tree),
+        }
+        None
+    }
+
+    fn drop_upload(&mut self, key: &[u8]) {
+        self.garbage.trees.extend(self.uploads.take(key).map(|upload| upload.tree));
+    }
+
+    /// The bytes of the key's upload that `charged_bytes` counts.
+    fn charged_upload_bytes(&self, key: &[u8]) -> u64 {
+        let upload = self.uploads.get(key).filter(|_| self.eviction().policy.protects_keys());
+        upload.map_or(0, |upload| upload.tree.logical_bytes())
+    }
+
+    fn check_restored_size(&self, key: &[u8], bytes: u64) -> Result<(), Refusal> {
+        let bytes_max = self.collection_bytes_max();
+        if bytes > bytes_max {
+            return Err(Refusal::TooLarge { bytes, bytes_max });
+        }
+        let added = Footprint {
+            bytes: bytes + self.staged_bytes() - self.charged_upload_bytes(key),
+            keys: 1,
+        };
+        if self.eviction().policy.protects_keys()
+            && !self.protected().plus(added).fits(self.footprint_max())
+        {
+            return Err(Refusal::OutOfMemory);
+        }
+        Ok(())
+    }
+
+    /// Every piece asks for the quota of its whole collection.
+    pub(in crate::shard::machine) fn growth_of_piece(&self, restore: &RestorePiece) -> u64 {
+        let Ok(piece) = CollectionPiece::decode(restore.piece.clone()) else { return 0 };
+        let bytes = entry_bytes(&restore.key, &piece).min(self.first_bytes_max);
+        bytes.saturating_sub(self.charged_upload_bytes(&restore.key))
+    }
+}

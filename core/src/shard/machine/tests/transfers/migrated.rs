@@ -1,0 +1,226 @@
+use bytes::BytesMut;
+
+use super::*;
+use crate::shard::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
+use crate::shard::machine::MigrationLag;
+use crate::types::slot::slot_of;
+use crate::types::{
+    Command, Flush, Migrate, MigrationId, MigrationStep, Part, Reply, RoutingEpoch, SlotSet,
+};
+
+const MIGRATION: MigrationId = MigrationId(1);
+
+/// Logs a step of the migration of the slot `{t}`. False if it is refused.
+fn log(machine: &mut Machine, step: MigrationStep) -> bool {
+    let (slots, epoch, mut bytes) =
+        (SlotSet::from_iter([slot_of(b"t")]), RoutingEpoch(1), BytesMut::new());
+    Command::Migrate(Migrate { migration: MIGRATION, slots, epoch, step }).encode(&mut bytes);
+    run(machine, Command::decode(&mut bytes.freeze()).unwrap()) == Reply::Done
+}
+
+struct SlotMove {
+    source: Machine,
+    target: Machine,
+    parts: u32,
+}
+
+impl SlotMove {
+    fn begin(mut source: Machine) -> Self {
+        let mut target = started(MachineConfig { owned: SlotSet::empty(), ..level_2() });
+        assert!(log(&mut target, MigrationStep::Begin));
+        source.follow(MIGRATION, SlotSet::from_iter([slot_of(b"t")]));
+        SlotMove { source, target, parts: 0 }
+    }
+
+    fn of_one_key(key: &str, count: usize) -> Self {
+        let mut source = started(level_2());
+        fill(&mut source, key, count, 100);
+        Self::begin(source)
+    }
+
+    fn lag(&self) -> MigrationLag {
+        self.source.lag(MIGRATION).unwrap()
+    }
+
+    fn has_small_patches(&self) -> bool {
+        self.source.tree_delta(MIGRATION).unwrap().encode_within(FINAL_DELTA_BYTES_MAX).is_some()
+    }
+
+    /// Returns the bytes.
+    fn stage(&mut self, parts: Vec<Part>) -> usize {
+        let bytes = parts.iter().map(|part| part.records.len()).sum();
+        for part in parts {
+            self.parts += 1;
+            assert!(log(&mut self.target, MigrationStep::Stage(part)));
+        }
+        bytes
+    }
+
+    fn send(&mut self) -> usize {
+        let parts = self.source.next_parts(MIGRATION, self.parts).unwrap();
+        self.stage(parts)
+    }
+
+    /// Sends until the leader would fence. `write` runs after each part, unless writers have to wait.
+    fn catch_up(&mut self, write: &mut dyn FnMut(&mut Machine)) -> usize {
+        let (mut catch_up, mut bytes) = (CatchUp::new(false), 0);
+        for _ in 0..10_000 {
+            let step = catch_up.next(self.lag());
+            if step == CatchUpStep::Fence {
+                return bytes;
+            }
+            bytes += self.send();
+            match step {
+                CatchUpStep::Pause => {}
+                CatchUpStep::Throttle(bound) if self.lag().changed_bytes > bound => {}
+                _ => write(&mut self.source),
+            }
+        }
+        panic!("the migration does not end: {:?}", self.lag());
+    }
+
+    /// Fences, commits and compares. Returns the bytes that were sent behind the fence.
+    fn finish(mut self) -> usize {
+        assert!(log(&mut self.source, MigrationStep::Fence));
+        let (parts, manifest) =
+            self.source.take_final_delta(MIGRATION).unwrap().into_parts(self.parts);
+        let bytes = self.stage(parts);
+        assert_eq!((self.target.bytes(), self.target.staged_bytes()), (0, self.source.bytes()));
+        assert!(log(&mut self.target, MigrationStep::Seal(manifest)));
+        restart(&mut self.target);
+        assert!(log(&mut self.target, MigrationStep::Own));
+        assert!(contents(&self.target) == contents(&self.source));
+        assert_eq!(
+            self.target.content_digest, self.source.content_digest,
+            "versions and deadlines"
+        );
+        bytes
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn the_target_gets_the_collections_of_the_fence(
+        lines in prop::collection::vec((any_line(), 0..120u8), 0..120),
+    ) {
+        let mut moving = SlotMove::begin(all_forms());
+        for (line, event) in lines {
+            redis(&mut moving.source, &line);
+            match event {
+                0 => drop(run(&mut moving.source, Command::Flush(Flush::all()))),
+                1..8 => restart(&mut moving.target),
+                8..60 => _ = moving.send(),
+                _ => {}
+            }
+        }
+        while moving.lag().unread || !moving.has_small_patches() {
+            moving.send();
+        }
+        moving.finish();
+    }
+}
+
+#[test]
+fn a_hot_collection_is_sent_once_and_then_patched() {
+    const COUNT: usize = 20_000;
+    for (key, lines) in [
+        ("{t}z", ["zincrby {t}z 7777 #", "zpopmin {t}z"]),
+        ("{t}l", ["lpush {t}l #", "rpop {t}l"]),
+        ("{t}l", ["rpush {t}l #", "lpop {t}l"]),
+        ("{t}h", ["hset {t}h # new", "pexpire {t}h 9000"]),
+    ] {
+        let (mut moving, mut n) = (SlotMove::of_one_key(key, COUNT), 0);
+        let mut write = |source: &mut Machine| {
+            for line in lines.iter().cycle().take(100) {
+                n = (n + 7_919) % COUNT;
+                must(source, &line.replace('#', &format!("{n:0100}")));
+            }
+        };
+        let sent = moving.catch_up(&mut write);
+        assert!((sent as u64) < moving.source.bytes() * 3 / 2, "{key}: {sent}");
+        write(&mut moving.source);
+        assert!(moving.has_small_patches(), "{key}");
+        let fenced = moving.finish();
+        assert!((1..sent / 10).contains(&fenced), "{key}: {fenced} of {sent}");
+    }
+}
+
+#[test]
+fn a_whole_collection_is_never_sent_behind_the_fence() {
+    let replace = |source: &mut Machine| {
+        fill(source, "{t}l2", 12_000, 101);
+        must(source, "rename {t}l2 {t}l");
+    };
+    let changes: [fn(&mut Machine); 4] = [
+        |source| must(source, "rename {t}l {t}l2"),
+        |source| must(source, "copy {t}l {t}l2"),
+        |source| fill(source, "{t}l2", 12_000, 100),
+        replace,
+    ];
+    for change in changes {
+        let [mut patient, mut hasty] = [(); 2].map(|()| {
+            let mut moving = SlotMove::of_one_key("{t}l", 12_000);
+            moving.catch_up(&mut |_| {});
+            change(&mut moving.source);
+            assert!(!moving.has_small_patches());
+            moving
+        });
+        assert!(log(&mut hasty.source, MigrationStep::Fence));
+        assert!(hasty.source.take_final_delta(MIGRATION).is_none());
+        patient.send();
+        patient.catch_up(&mut |_| {});
+        assert!(patient.finish() < 100);
+    }
+}
+
+#[test]
+fn a_collection_that_is_renamed_all_the_time_still_moves() {
+    let (mut moving, mut n) = (SlotMove::of_one_key("{t}l0", 12_000), 0);
+    moving.catch_up(&mut |source| {
+        n += 1;
+        must(source, &format!("rename {{t}}l{} {{t}}l{n}", n - 1));
+    });
+    assert!(moving.finish() < 100);
+}
+
+#[test]
+fn the_largest_element_fits_into_a_part() {
+    let mut source = all_forms();
+    add_largest_element(&mut source);
+    let mut moving = SlotMove::begin(source);
+    moving.catch_up(&mut |_| {});
+    assert!(moving.finish() < 100);
+}
+
+#[test]
+fn a_damaged_or_repeated_part_changes_nothing() {
+    let mut moving = SlotMove::begin(all_forms());
+    while moving.lag().unread {
+        for part in moving.source.next_parts(MIGRATION, moving.parts).unwrap() {
+            let staged = |moving: &SlotMove| moving.target.stagings[&MIGRATION].digest();
+            let (before, records) = (staged(&moving), [&part.records[..], &[0xff]].concat().into());
+            assert!(!log(
+                &mut moving.target,
+                MigrationStep::Stage(Part { records, ..part.clone() })
+            ));
+            assert_eq!(staged(&moving), before);
+            assert!(log(&mut moving.target, MigrationStep::Stage(part.clone())));
+            moving.stage(vec![part]);
+        }
+    }
+    moving.finish();
+}
+
+#[test]
+fn a_target_of_level_1_stages_no_collection() {
+    let mut moving = SlotMove::begin(all_forms());
+    let mut target = Machine::new(MachineConfig { owned: SlotSet::empty(), ..config(256 << 20) });
+    assert!(log(&mut target, MigrationStep::Begin));
+    while moving.lag().unread {
+        for part in moving.source.next_parts(MIGRATION, 0).unwrap() {
+            assert!(!log(&mut target, MigrationStep::Stage(part)));
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Collections in snapshots, migrations and restores.
+
+mod migrated;
+mod snapshotted;
+mod uploaded;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use super::call_rows::redis;
+use super::config;
+use crate::shard::machine::commands::tests::{OFF_MS, run, say};
+use crate::shard::machine::{Machine, MachineConfig};
+use crate::shard::restore::MachineRestorer;
+use crate::types::{ClockUpdate, Level, RespValue, wire};
+
+/// `@x` is one of two keys of a family, `@?` any key, `N` a number, and `WIDE` an element that no small form holds.
+const COMMANDS: &str = "hset @h N N,hset @h N WIDE,hdel @h N N,hincrby @h N N,hgetall @h,hscan @h 0 count 5,\
+    lpush @l N N,rpush @l WIDE,lpop @l N,rpop @l,lset @l N N,linsert @l before N N,lrem @l 0 N,ltrim @l 1 -2,\
+    lmove @l @l left right,lrange @l 0 -1,sadd @s N N,sadd @s WIDE,srem @s N,spop @s 3,smove @s @s N,\
+    sunionstore @? @s @s,sdiffstore @s @s @s,smembers @s,sscan @s 0,zadd @z N N,zadd @z N WIDE,zincrby @z N N,\
+    zrem @z N,zpopmin @z N,zremrangebyscore @z N N,zunionstore @? 2 @z @s,zrange @z 0 -1 withscores,zscan @z 0,\
+    xadd @x * N N,xadd @x * N WIDE,xdel @x 1-1,xtrim @x maxlen N,xtrim @x maxlen 0,xrange @x - +,xinfo stream @x,\
+    del @?,set @? N,rename @? @?,copy @? @? replace,pexpire @? N,persist @?,type @?";
+
+fn any_line() -> impl Strategy<Value = String> {
+    let commands = select(Vec::from_iter(COMMANDS.split(',')));
+    (commands, any::<[u8; 8]>()).prop_map(|(command, numbers)| {
+        let fill = |(word, n): (&str, u8)| match word {
+            "N" => (n % 40).to_string(),
+            "WIDE" => format!("{n:03}").repeat(3_000),
+            "@?" => format!("{{t}}{}{}", ["h", "l", "s", "z", "x"][usize::from(n % 5)], n % 2),
+            _ if word.starts_with('@') => format!("{{t}}{}{}", &word[1..], n % 2),
+            _ => word.to_owned(),
+        };
+        Vec::from_iter(command.split(' ').zip(numbers).map(fill)).join(" ")
+    })
+}
+
+fn level_2() -> MachineConfig {
+    MachineConfig { level: Level::TWO, ..config(256 << 20) }
+}
+
+fn started(config: MachineConfig) -> Machine {
+    let mut machine = Machine::new(config);
+    say(&mut machine, ClockUpdate { wall_offset_ms: Some(OFF_MS), ..ClockUpdate::default() });
+    machine
+}
+
+fn must(machine: &mut Machine, line: &str) {
+    let reply = redis(machine, line);
+    assert!(!matches!(reply, RespValue::Error(_)), "{line:.60}: {reply:?}");
+}
+
+/// Gives a key `count` elements of `width` bytes. The letter after its hash tag is its family.
+fn fill(machine: &mut Machine, key: &str, count: usize, width: usize) {
+    for numbers in Vec::from_iter(1..=count).chunks(500) {
+        let singles: String = numbers.iter().map(|n| format!(" {n:0width$}")).collect();
+        let pairs: String = numbers.iter().map(|n| format!(" {n} {n:0width$}")).collect();
+        match &key[3..4] {
+            "h" => must(machine, &format!("hset {key}{pairs}")),
+            "l" => must(machine, &format!("rpush {key}{singles}")),
+            "s" => must(machine, &format!("sadd {key}{singles}")),
+            "z" => must(machine, &format!("zadd {key}{pairs}")),
+            _ => numbers
+                .iter()
+                .for_each(|n| must(machine, &format!("xadd {key} {n}-1 f {n:0width$}"))),
+        }
+    }
+}
+
+/// A small key of each family, and one of several pages.
+fn all_forms() -> Machine {
+    let mut machine = started(level_2());
+    for family in ["h", "l", "s", "z", "x"] {
+        fill(&mut machine, &format!("{{t}}{family}0"), 20, 1);
+        fill(&mut machine, &format!("{{t}}{family}1"), 150, 1_000);
+    }
+    assert_eq!(machine.entries().filter(|entry| entry.tree().is_some()).count(), 6);
+    machine
+}
+
+/// The value of each live key: its bytes, or the digest of its large collection.
+fn contents(machine: &Machine) -> BTreeMap<Bytes, (Bytes, Option<u64>, u64)> {
+    let alive = machine.entries().filter(|entry| entry.is_alive(machine.log_time_ms()));
+    alive
+        .map(|entry| {
+            let value = (entry.value(), entry.tree().map(|tree| tree.digest()), entry.bytes());
+            (Bytes::copy_from_slice(entry.key()), value)
+        })
+        .collect()
+}
+
+fn chunks_of(machine: &mut Machine, bytes_max: usize) -> Vec<Bytes> {
+    machine.snapshot_begin();
+    let chunks = std::iter::from_fn(|| machine.snapshot_chunk(bytes_max)).collect();
+    machine.snapshot_end();
+    chunks
+}
+
+fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Machine, wire::Error> {
+    let mut restorer = MachineRestorer::new();
+    chunks.into_iter().try_for_each(|chunk| restorer.push(chunk))?;
+    restorer.finish()
+}
+
+/// Replaces a machine by the one that its snapshot gives.
+fn restart(machine: &mut Machine) {
+    let restored = restore(chunks_of(machine, 20_000)).unwrap();
+    assert_eq!(
+        (restored.digest(), restored.staged_bytes()),
+        (machine.digest(), machine.staged_bytes())
+    );
+    *machine = restored;
+}
+
+/// Stores a stream whose one entry fills a whole command, under the longest key.
+fn add_largest_element(machine: &mut Machine) {
+    use crate::types::limits::{KEY_BYTES_MAX, TRANSACTION_BYTES_MAX};
+    let half = "v".repeat(TRANSACTION_BYTES_MAX / 2 - 32);
+    must(machine, &format!("xadd {{t}}w 1-1 {half} {half}"));
+    must(machine, &format!("rename {{t}}w {{t}}{}", "w".repeat(KEY_BYTES_MAX - 3)));
+}

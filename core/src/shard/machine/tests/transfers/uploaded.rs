@@ -1,0 +1,133 @@
+use bytes::BytesMut;
+
+use super::*;
+use crate::shard::machine::tests::{apply, at};
+use crate::shard::machine::{ExportLimits, ExportedForm};
+use crate::shard::pieces::PieceSource;
+use crate::types::limits::{UPLOAD_IDLE_MS_MAX, UPLOADS_MAX};
+use crate::types::{Command, EvictionPolicy, Expiry, Refusal, Reply, RestorePiece, SetEviction};
+
+fn send(target: &mut Machine, key: &[u8], piece: &Bytes) -> Reply {
+    let (key, piece, mut bytes) = (Bytes::copy_from_slice(key), piece.clone(), BytesMut::new());
+    Command::RestorePiece(RestorePiece { key, piece, expiry: Expiry::Never }).encode(&mut bytes);
+    run(target, Command::decode(&mut bytes.freeze()).unwrap())
+}
+
+fn needed(reply: &Reply) -> Option<i64> {
+    match reply {
+        Reply::Integer { value, .. } => Some(*value),
+        _ => None,
+    }
+}
+
+fn all_pieces(mut source: PieceSource) -> Vec<Bytes> {
+    (0..).map_while(|number| (!source.is_done()).then(|| source.piece(number).unwrap())).collect()
+}
+
+fn list_source() -> PieceSource {
+    let mut source = started(level_2());
+    fill(&mut source, "{t}l", 150, 1_000);
+    PieceSource::new(source.entry(b"{t}l").unwrap().tree().unwrap().clone())
+}
+
+fn list_pieces() -> [Bytes; 3] {
+    all_pieces(list_source()).try_into().unwrap()
+}
+
+#[test]
+fn exported_collections_appear_whole_under_another_seed() {
+    let (mut source, mut target) =
+        (all_forms(), started(MachineConfig { hash_seed: 99, ..level_2() }));
+    must(&mut source, "xadd {t}empty maxlen 0 7-7 f v");
+    add_largest_element(&mut source);
+    let mut places = source.ids_in_eviction_order().into_iter().peekable();
+    while places.peek().is_some() {
+        let batch =
+            source.export(&mut places, 0, 0, ExportLimits { writes_max: 9, bytes_max: 1 << 20 });
+        for entry in &batch {
+            let mut pieces = match &entry.form {
+                ExportedForm::Tree(tree) if batch.len() == 1 => {
+                    all_pieces(PieceSource::new(tree.clone()))
+                }
+                ExportedForm::Piece => vec![entry.value.data.clone()],
+                _ => panic!("{:?} among {}", entry.key, batch.len()),
+            };
+            let last = pieces.pop().unwrap();
+            for (piece, next) in pieces.iter().zip(1..) {
+                assert_eq!(needed(&send(&mut target, &entry.key, piece)), Some(next));
+                restart(&mut target);
+                assert_eq!(needed(&send(&mut target, &entry.key, piece)), Some(next), "a retry");
+                assert!(target.entry(&entry.key).is_none());
+            }
+            assert!(matches!(send(&mut target, &entry.key, &last), Reply::Set { .. }));
+            assert!(matches!(send(&mut target, &entry.key, &last), Reply::ConditionFailed { .. }));
+        }
+    }
+    assert!(contents(&target) == contents(&source) && target.staged_bytes() == 0);
+    let member = format!("{:01000}", 77);
+    for line in ["hget {t}h1 77", "sismember {t}s1 #", "zrank {t}z1 #", "xadd {t}empty 7-* f v"] {
+        let line = line.replace('#', &member);
+        assert_eq!(redis(&mut target, &line), redis(&mut source, &line));
+    }
+}
+
+#[test]
+fn a_missing_or_damaged_piece_stores_nothing() {
+    let ([first, second, last], mut target) = (list_pieces(), started(level_2()));
+    let mut flipped = second.to_vec();
+    flipped[500] ^= 1;
+    let (flipped, cut, small) = (Bytes::from(flipped), second.slice(..500), Bytes::from("\0text"));
+    for (piece, next) in [
+        (&last, 0),
+        (&first, 1),
+        (&last, 1),
+        (&flipped, 2),
+        (&last, 0),
+        (&first, 1),
+        (&cut, 0),
+        (&small, 0),
+    ] {
+        assert_eq!(needed(&send(&mut target, b"k", piece)), Some(next));
+    }
+    assert_eq!((target.bytes(), target.staged_bytes()), (0, 0));
+}
+
+#[test]
+fn a_key_that_a_client_writes_during_the_upload_stays() {
+    let ([first, second, _], mut target) = (list_pieces(), started(level_2()));
+    send(&mut target, b"k", &first);
+    must(&mut target, "rpush k mine");
+    assert!(matches!(send(&mut target, b"k", &second), Reply::ConditionFailed { .. }));
+    assert_eq!((redis(&mut target, "llen k"), target.staged_bytes()), (RespValue::Integer(1), 0));
+}
+
+/// INV-8.
+#[test]
+fn uploads_are_bounded_in_number_time_and_restarts() {
+    let ([first, ..], mut target) = (list_pieces(), started(level_2()));
+    send(&mut target, b"k", &first);
+    let one = target.staged_bytes();
+    (b'a'..=b'z').for_each(|key| drop(send(&mut target, &[key], &first)));
+    assert!(one > 0 && target.staged_bytes() == one * UPLOADS_MAX as u64);
+    restart(&mut target);
+    apply(&mut target, &at(UPLOAD_IDLE_MS_MAX, Vec::new()));
+    assert_eq!(target.staged_bytes(), 0);
+    let mut source = list_source();
+    assert_eq!((0..100).take_while(|_| source.piece(0).as_ref() == Ok(&first)).count(), 9);
+}
+
+#[test]
+fn a_collection_that_cannot_be_stored_is_refused_at_its_first_piece() {
+    let [first, ..] = list_pieces();
+    let refusal = |mut target: Machine| match send(&mut target, b"k", &first) {
+        Reply::Refused(refusal) if target.staged_bytes() == 0 => refusal,
+        other => panic!("{other:?}"),
+    };
+    assert!(matches!(refusal(started(config(256 << 20))), Refusal::LevelTooLow { .. }));
+    let of_bytes = |bytes_max| started(MachineConfig { bytes_max, ..level_2() });
+    assert!(matches!(refusal(of_bytes(150_000)), Refusal::TooLarge { .. }));
+    let protect = SetEviction { policy: EvictionPolicy::NoEviction, ..SetEviction::default() };
+    let mut full = of_bytes(1 << 20).with_eviction(protect);
+    (0..95).for_each(|n| must(&mut full, &format!("set {n} {n:010000}")));
+    assert_eq!(refusal(full), Refusal::OutOfMemory);
+}
