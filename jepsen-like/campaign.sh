@@ -22,6 +22,7 @@ entry restart-wal-async "$short" --nemesis restart --durability wal-async
 entry no-retries "$short" --nemesis kill,partition,pause,lossy --no-retries
 entry at-once "$short" --nemesis "$mixed,slow-disk,damage" --at-once 2
 entry foreign "$short" --nemesis all --redis-py --grpcio
+entry queues "$short" --nemesis shards,kill,partition --workload queue,list --processes 12
 entry capacity "$short" --nemesis shards --workload capacity
 entry capacity-faults "$short" --nemesis shards,kill,partition,pause --workload capacity
 for strategy in coalesce replicate limit all; do

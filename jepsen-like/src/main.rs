@@ -113,7 +113,7 @@ struct RunArgs {
     /// Clients do not try again.
     #[arg(long)]
     no_retries: bool,
-    /// Redis clients send no Lua scripts: for a cluster at level 1. The nemesis `upgrade` implies it.
+    /// No Lua scripts, and no workloads `list` and `queue`: for a cluster at level 1. The nemesis `upgrade` implies it.
     #[arg(long)]
     no_scripts: bool,
     /// Turns this strategy on for all busy keys of the new processes. The run fails if it is never used.
@@ -323,9 +323,17 @@ impl RunArgs {
         }
         let upgrades = nemeses.contains(&Nemesis::Upgrade);
         let time = if upgrades { UPGRADE_TIME } else { TIME };
+        let at_level_one = self.no_scripts || upgrades;
+        let mut workloads = self.workload.0.clone();
+        workloads.retain(|kind| !(at_level_one && kind.has_collections()));
+        if workloads.is_empty() && !self.workload.0.is_empty() {
+            return Err(
+                "--workload: list and queue go with neither --no-scripts nor upgrade".to_owned()
+            );
+        }
         Ok(Plan {
             time: self.time.unwrap_or(time),
-            workloads: self.workload.0.clone(),
+            workloads,
             nemeses,
             fault: (self.fault, self.calm),
             at_once: usize::from(self.at_once),
@@ -334,7 +342,7 @@ impl RunArgs {
             seed: self.seed.unwrap_or_else(|| u64::from(rand::random::<u32>())),
             deadline: self.deadline,
             retries: !self.no_retries,
-            scripts: !self.no_scripts && !upgrades,
+            scripts: !at_level_one,
             hot_keys: self.hot_keys.clone(),
             foreign: [(self.redis_py, Library::RedisPy), (self.grpcio, Library::Grpcio)]
                 .into_iter()
@@ -533,6 +541,9 @@ mod tests {
         assert_eq!(plan("--nemesis upgrade,kill --old-binary OLD").unwrap().time, UPGRADE_TIME);
         assert!(!plan("--nemesis all").unwrap().nemeses.contains(&Nemesis::Upgrade));
         assert!(!plan("--nemesis upgrade --old-binary OLD").unwrap().scripts);
+        let has_queue = |flags| plan(flags).unwrap().workloads.contains(&Kind::Queue);
+        assert!(has_queue("--nemesis all") && !has_queue("--nemesis upgrade --old-binary OLD"));
+        assert!(plan("--no-scripts --workload list").is_err());
         assert!(plan("--nemesis all").unwrap().scripts && !plan("--no-scripts").unwrap().scripts);
         for (args, why) in [
             ("--nemesis upgrade", "needs --old-binary"),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raftcache_core::types::limits::WHAT_POP_REPLIES;
 use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, ShardId};
 
 use crate::runtime::backoff::Backoff;
@@ -22,6 +23,17 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_m
 
 /// Longest pause while a slot migrates: the last steps of a migration do not change the routing table.
 const MOVED_PAUSE_MAX: Duration = Duration::from_millis(8);
+
+/// Whether the node that refused is the leader: the slot migrates, a script has not had its turn, or a pop waits for
+/// acknowledgements.
+pub(super) fn waits_at_leader(reason: &Reason) -> bool {
+    matches!(
+        reason,
+        Reason::NotOwner { .. }
+            | Reason::ScriptNotRun
+            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES, .. }
+    )
+}
 
 /// What to do after an attempt that failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -112,6 +124,7 @@ impl Attempts {
             | Reason::ReadFailed { .. }
             | Reason::UpgradeWaits { .. }
             | Reason::ScriptNotRun
+            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES, .. }
             // The serving node saw the deadline, by its own clock; ours decides.
             | Reason::DeadlineBeforePropose => RetryDecision::Pause,
             Reason::Lost { .. } | Reason::DeadlineAfterPropose if self.repeatable => RetryDecision::Pause,
@@ -159,6 +172,8 @@ impl Attempts {
             return self.backoff.pause().min(MOVED_PAUSE_MAX);
         }
         let asked = match &self.last {
+            // An acknowledgement takes one commit.
+            Some(error) if waits_at_leader(&error.reason) => None,
             Some(Error { reason: Reason::ResourceExhausted { .. }, retry_after }) => *retry_after,
             _ => None,
         };
@@ -193,6 +208,7 @@ impl Attempts {
             | Reason::StorageFailed { .. }
             | Reason::UpgradeWaits { .. }
             | Reason::ScriptNotRun
+            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES, .. }
             | Reason::ReadFailed { .. } => last.clone(),
             _ => Reason::DeadlineBeforePropose.into(),
         }

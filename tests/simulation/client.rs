@@ -233,22 +233,24 @@ impl Client {
         self.execute(operation(self.id, key, intent), request_id).await
     }
 
-    /// Asks any node that runs, once. It is not noted in the history.
-    pub(crate) async fn execute(
-        &mut self,
-        operation: Operation,
-        request_id: Option<CallerRequestId>,
-    ) -> Tried {
+    /// Any node that runs.
+    pub(crate) fn choose_node(&mut self) -> Option<u64> {
         let mut running = self.cluster.running();
         running.retain(|id| self.through.contains(id));
         if running.len() > 1 {
             // Or all clients would soon wait for that node, and nobody would write meanwhile.
             running.retain(|id| !self.cluster.process(*id).is_paused());
         }
-        let Some(at) = running.get(self.random.bits() as usize % running.len().max(1)).copied()
-        else {
-            return Tried::Failed(Reason::NotReady.into());
-        };
+        running.get(self.random.bits() as usize % running.len().max(1)).copied()
+    }
+
+    /// Asks any node that runs, once. It is not noted in the history.
+    pub(crate) async fn execute(
+        &mut self,
+        operation: Operation,
+        request_id: Option<CallerRequestId>,
+    ) -> Tried {
+        let Some(at) = self.choose_node() else { return Tried::Failed(Reason::NotReady.into()) };
         let Some(life) = self.cluster.life(at) else {
             return Tried::Failed(Reason::NotReady.into());
         };

@@ -334,7 +334,7 @@ impl Cluster {
                 expected_nodes: self.plan.founders() as u16,
                 shards: self.plan.shards,
                 replicas: self.plan.founders().min(self.plan.replicas) as u16,
-                shard_size_max: 1 << 20,
+                shard_size_max: self.plan.shard_bytes,
                 linearizable_reads: self.plan.reads,
                 eviction: self.plan.eviction,
                 ..controller::Cluster::default()

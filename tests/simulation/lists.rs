@@ -21,6 +21,7 @@ use crate::intent::atomic;
 use crate::plan::{Bug, Plan};
 use crate::record::found;
 use crate::run::{beside_faults, first_seeds, in_virtual_time, started, try_all};
+use crate::scripts::{numbers, redis_step, reply};
 
 /// Or `LIST_SEEDS`.
 const SEEDS: u64 = 6;
@@ -29,7 +30,26 @@ const LISTS: u32 = 3;
 const SLOTS: u64 = 4;
 const NO_ORDER: &str = "transactions on lists have no order";
 
-fn step(part: &Part) -> TransactionStep {
+/// How a list is stored.
+#[derive(Clone, Copy)]
+enum ListForm {
+    InString,
+    InList,
+}
+
+fn list_step(part: &Part) -> TransactionStep {
+    let key = |list: u32| format!("{{lists-{}}}{list}", list / LISTS);
+    redis_step(&match *part {
+        Part::Append(list, element) => {
+            // The first list of a slot stays small, the second changes its form, and the third takes several pages.
+            let width = [1, 60, 600][(list % LISTS) as usize];
+            format!("rpush {} {element:0width$}", key(list))
+        }
+        Part::Read(list, _) => format!("lrange {} 0 -1", key(list)),
+    })
+}
+
+fn string_step(part: &Part) -> TransactionStep {
     let key = |list: u32| Bytes::from(format!("{{lists-{}}}{list}", list / LISTS));
     match *part {
         Part::Append(list, element) => {
@@ -64,8 +84,16 @@ fn choose(client: &mut Client) -> Transaction {
 }
 
 /// Works until it is stopped. Gives all that happened, or may have.
-async fn transact(mut client: Client, stop: &CancellationToken) -> Vec<Timed<Transaction>> {
+async fn transact(
+    mut client: Client,
+    stored: ListForm,
+    stop: &CancellationToken,
+) -> Vec<Timed<Transaction>> {
     let (book, mut history) = (Arc::clone(&client.book), Vec::new());
+    let step = match stored {
+        ListForm::InString => string_step,
+        ListForm::InList => list_step,
+    };
     while !stop.is_cancelled() {
         tokio::time::sleep(Duration::from_millis(1 + client.below(300))).await;
         let _at_work = book.rest.read().await;
@@ -77,7 +105,10 @@ async fn transact(mut client: Client, stop: &CancellationToken) -> Vec<Timed<Tra
                 for (part, answer) in parts.iter_mut().zip(answers) {
                     let answer = answer.unwrap();
                     if let Part::Read(_, seen) = part {
-                        *seen = Some(elements(&answer));
+                        *seen = Some(match stored {
+                            ListForm::InString => elements(&answer),
+                            ListForm::InList => numbers(reply(&Response::Shard(answer))),
+                        });
                     }
                 }
             }
@@ -91,7 +122,7 @@ async fn transact(mut client: Client, stop: &CancellationToken) -> Vec<Timed<Tra
     history
 }
 
-async fn under_faults(plan: Plan) -> Vec<String> {
+async fn under_faults(plan: Plan, stored: ListForm) -> Vec<String> {
     let book = Book::new();
     let cluster = match started(plan).await {
         Ok(cluster) => cluster,
@@ -99,7 +130,7 @@ async fn under_faults(plan: Plan) -> Vec<String> {
     };
     let client = |id| Client::new(id, Arc::clone(&cluster), Arc::clone(&book));
     let (mut violations, histories) = beside_faults(&cluster, &book, async |stop| {
-        join_all((103..106).map(|id| transact(client(id), stop))).await
+        join_all((103..106).map(|id| transact(client(id), stored, stop))).await
     })
     .await;
     let history = histories.concat();
@@ -121,14 +152,21 @@ async fn under_faults(plan: Plan) -> Vec<String> {
 fn lists_are_strictly_serializable() {
     try_all(&first_seeds("LIST_SEEDS", SEEDS), |seed| {
         let plan = Plan { durable: true, reshards: true, ..Plan::new(seed, Bug::None) };
-        in_virtual_time(seed, Box::pin(under_faults(plan)))
+        in_virtual_time(seed, Box::pin(under_faults(plan, ListForm::InString)))
+    });
+}
+
+#[test]
+fn redis_lists_are_strictly_serializable() {
+    try_all(&first_seeds("LIST_SEEDS", 4), |seed| {
+        in_virtual_time(seed, Box::pin(under_faults(Plan::of_collections(seed), ListForm::InList)))
     });
 }
 
 #[test]
 fn without_flushes_lists_lose_elements() {
     let seed = (1..=20).find(|seed| {
-        let run = Box::pin(under_faults(Plan::new(*seed, Bug::SkipFsync)));
+        let run = Box::pin(under_faults(Plan::new(*seed, Bug::SkipFsync), ListForm::InString));
         in_virtual_time(*seed, run).0.iter().any(|violation| violation.starts_with(NO_ORDER))
     });
     println!("SkipFsync is seen with seed {} in lists", seed.expect("it stays unseen"));

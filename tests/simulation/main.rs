@@ -21,6 +21,7 @@ mod fills;
 mod history;
 mod intent;
 mod interleavings;
+mod job_queues;
 mod lifetimes;
 mod lists;
 mod locks;

@@ -21,6 +21,7 @@ pub struct Plan {
     /// So many nodes form the cluster. The others join it, and get no replica of the controller.
     pub founders_max: u64,
     pub shards: u16,
+    pub shard_bytes: u64,
     /// Of each shard, if there are as many nodes.
     pub replicas: u64,
     /// The shards' logs survive a crash; otherwise a node that crashes loses its replicas.
@@ -83,6 +84,7 @@ impl Plan {
             nodes: if three { 3 } else { nodes },
             founders_max: if matches!(seed % 50, 45 | 48) { 3 } else { 5 },
             shards: 2 + (random.bits() % 3) as u16,
+            shard_bytes: 1 << 20,
             replicas: 3,
             durable,
             reads: if leased { LinearizableReads::Lease } else { LinearizableReads::Quorum },
@@ -107,6 +109,12 @@ impl Plan {
             lasting: bug == Bug::None && nodes >= 3 && random.bits().is_multiple_of(4),
             without: BTreeSet::new(),
         }
+    }
+
+    /// A run in which slots move, and a replica that lags needs a snapshot.
+    pub fn of_collections(seed: u64) -> Self {
+        let plan = Plan { shard_bytes: 16 << 20, ..Plan::new(seed, Bug::None) };
+        Plan { durable: true, reshards: true, snapshot_log_size: 2 * 1024, ..plan }
     }
 
     /// The nodes that form the cluster.

@@ -80,21 +80,43 @@ pub enum Scripted {
     BalancesPlain,
 }
 
-/// The command of `EVAL` or `EVAL_RO`, as the command table plans it.
-fn eval(name: &str, text: &str, keys: &[&str], args: &[&[u8]]) -> Command {
-    let key_count = keys.len().to_string();
-    let mut all = vec![name.as_bytes(), text.as_bytes(), key_count.as_bytes()];
-    all.extend(keys.iter().map(|key| key.as_bytes()));
-    all.extend_from_slice(args);
-    let all: Vec<Bytes> = all.into_iter().map(Bytes::copy_from_slice).collect();
+fn planned(all: &[&[u8]]) -> CommandPlan {
+    let all: Vec<Bytes> = all.iter().copied().map(Bytes::copy_from_slice).collect();
     let context = Context {
         limits: &Limits::default(),
         now_ms: 0,
         consistency: Consistency::Linearizable,
         database: Database::ZERO,
     };
-    match command_table::find(name.as_bytes()).expect("it is a command").plan(&all, &context) {
-        Ok(CommandPlan::Script(ScriptPlan::Eval(script))) => Command::Script(script),
+    command_table::find(&all[0]).expect("it is a command").plan(&all, &context).unwrap()
+}
+
+/// The step of a Redis command whose arguments have no spaces.
+pub fn redis_step(line: &str) -> TransactionStep {
+    match planned(&Vec::from_iter(line.split(' ').map(str::as_bytes))) {
+        CommandPlan::Step { step, .. } => step,
+        other => panic!("no plan of one step: {other:?}"),
+    }
+}
+
+/// The strings of a reply that are numbers, in order.
+pub fn numbers(reply: RespValue) -> Vec<i64> {
+    match reply.expanded() {
+        RespValue::Array(items) => items.into_iter().flat_map(numbers).collect(),
+        RespValue::Bulk(text) => Vec::from_iter(String::from_utf8_lossy(&text).parse().ok()),
+        RespValue::Null | RespValue::NullArray | RespValue::Integer(_) => Vec::new(),
+        other => panic!("no reply of a list: {other:?}"),
+    }
+}
+
+/// The command of `EVAL` or `EVAL_RO`, as the command table plans it.
+pub fn eval(name: &str, text: &str, keys: &[&str], args: &[&[u8]]) -> Command {
+    let key_count = keys.len().to_string();
+    let mut all = vec![name.as_bytes(), text.as_bytes(), key_count.as_bytes()];
+    all.extend(keys.iter().map(|key| key.as_bytes()));
+    all.extend_from_slice(args);
+    match planned(&all) {
+        CommandPlan::Script(ScriptPlan::Eval(script)) => Command::Script(script),
         other => panic!("no plan of a script: {other:?}"),
     }
 }
@@ -258,10 +280,12 @@ impl Client {
     }
 }
 
-/// How often a key of the scripts changes its shard, until it is stopped.
-async fn count_moves(cluster: &Cluster, stop: &CancellationToken) -> usize {
-    let plain = (0..cluster.plan.keys).map(|slot| format!("key-{slot}"));
-    let names = plain.chain(BANKS.into_iter().chain(COUNTERS).map(str::to_owned));
+/// How often one of these keys changes its shard, until it is stopped.
+pub async fn count_moves(
+    cluster: &Cluster,
+    names: impl Iterator<Item = String>,
+    stop: &CancellationToken,
+) -> usize {
     let slots = Vec::from_iter(names.map(|name| slot_of(name.as_bytes())));
     let (mut owners, mut moves) = (vec![None; slots.len()], 0);
     while !stop.is_cancelled() {
@@ -278,7 +302,9 @@ async fn count_moves(cluster: &Cluster, stop: &CancellationToken) -> usize {
 /// Gives what was violated, and how often a key moved.
 async fn under_faults(plan: Plan) -> (Vec<String>, usize) {
     let (cluster, book) = (started(plan).await.unwrap(), Book::new());
-    let work = async |stop: &CancellationToken| count_moves(&cluster, stop).await;
+    let plain = (0..cluster.plan.keys).map(|slot| format!("key-{slot}"));
+    let names = plain.chain(BANKS.into_iter().chain(COUNTERS).map(str::to_owned));
+    let work = async |stop: &CancellationToken| count_moves(&cluster, names, stop).await;
     let (mut violations, moves) = beside_faults(&cluster, &book, work).await;
     let counts: Counts = *book.counts.lock();
     let ran = [

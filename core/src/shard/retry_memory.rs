@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use super::digest::fold;
 use super::session::{RetryStatus, Session, Slots};
+use super::session_record::{join_fragments, split_session};
 use super::sessions::{Sessions, WriteStamp};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::limits::AGE_STEP_MS_MAX;
 use crate::types::slot_set::SlotSet;
-use crate::types::{IdempotencyKey, Origin, Reply};
+use crate::types::{IdempotencyKey, Origin, Reply, RequestId};
 
 /// The session tables of nodes and of callers, and the group's age.
 #[derive(Debug)]
@@ -80,6 +81,22 @@ impl RetryMemory {
         self.of_mut(idempotency_key.origin).remember(idempotency_key, slots, reply, now);
     }
 
+    /// Pins the reply of a pop that was admitted and just remembered.
+    pub fn pin(&mut self, idempotency_key: &IdempotencyKey) {
+        let age_ms = self.age_ms;
+        self.of_mut(idempotency_key.origin).pin(idempotency_key, age_ms);
+    }
+
+    /// Frees the pinned replies of a request.
+    pub fn acknowledge(&mut self, origin: Origin, id: RequestId) {
+        self.of_mut(origin).acknowledge(id);
+    }
+
+    /// Whether the pinned replies that are not overdue weigh at most `bytes_max`, together with `more` bytes.
+    pub fn pins_fit(&self, origin: Origin, more: usize, bytes_max: usize) -> bool {
+        bytes_max.checked_sub(more).is_some_and(|left| self.of(origin).pins_fit(left, self.age_ms))
+    }
+
     /// Drops idle sessions and those past the bounds. Called after all writes of a log entry were looked up.
     pub fn trim(&mut self) {
         self.nodes.trim(self.age_ms);
@@ -119,7 +136,9 @@ impl RetryMemory {
     pub fn of_slots(&self, slots: &SlotSet) -> Vec<(Origin, u128, Session)> {
         let of = |origin: Origin| {
             let parts = self.of(origin).of_slots(slots);
-            parts.into_iter().map(move |(id, part)| (origin, id, part))
+            parts.into_iter().flat_map(move |(id, part)| {
+                split_session(origin, id, part).into_iter().map(move |part| (origin, id, part))
+            })
         };
         of(Origin::Node).chain(of(Origin::Caller)).collect()
     }
@@ -147,8 +166,10 @@ impl RetryMemory {
         };
         self.nodes.inherit_forgotten_ms(here(nodes_ms));
         self.callers.inherit_forgotten_ms(here(callers_ms));
-        for (origin, id, part) in parts {
-            self.of_mut(*origin).merge(*id, part, age_ms, &mut next_version);
+        // The seal has refused malformed fragments.
+        let joined = join_fragments(parts).unwrap_or_default();
+        for (origin, id, part) in parts.iter().chain(&joined) {
+            self.of_mut(*origin).merge(*id, part, (their_age_ms, age_ms), &mut next_version);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::digest::fold;
@@ -146,11 +147,28 @@ pub struct Session {
     /// Invariant: ascending by sequence and part, at most `SESSION_REPLIES_MAX`, none below
     /// `forgotten_below`.
     replies: VecDeque<RememberedReply>,
-    /// Version of the write behind each reply that carries values: their order of age. Invariant:
-    /// exactly the names of the replies whose `weight` is not 0.
-    heavy: BTreeMap<(u64, u16), u64>,
+    /// Invariant: exactly the names of the replies whose `weight` is not 0.
+    heavy: BTreeMap<(u64, u16), Retention>,
     /// Invariant: the sum of `Slots::boxed_bytes` over the replies.
     boxed_bytes: usize,
+    /// Only in a migration, and then the session has nothing else: a piece of the record of a session that is too large
+    /// for one part.
+    pub fragment: Bytes,
+}
+
+/// The place of a reply that carries values in the order of eviction.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Retention {
+    /// For the reply of a pop: the group's age up to which nothing displaces it.
+    pub pinned_until_ms: Option<u64>,
+    /// Version of the write behind it.
+    pub version: u64,
+}
+
+impl From<u64> for Retention {
+    fn from(version: u64) -> Self {
+        Retention { pinned_until_ms: None, version }
+    }
 }
 
 impl Session {
@@ -192,21 +210,41 @@ impl Session {
         self.replies.iter()
     }
 
-    /// Version of the write behind a reply that carries values.
-    pub fn heavy_version(&self, name: (u64, u16)) -> Option<u64> {
+    /// `None` unless the reply carries values.
+    pub fn retention(&self, name: (u64, u16)) -> Option<Retention> {
         self.heavy.get(&name).copied()
     }
 
-    /// The replies for these slots, for the target of a migration. A reply that is too large to send is replaced by
+    /// Pins a reply that carries values; returns its retention before.
+    pub fn pin(&mut self, name: (u64, u16), until_ms: u64) -> Option<Retention> {
+        let retention = self.heavy.get_mut(&name)?;
+        let pinned = Retention { pinned_until_ms: Some(until_ms), ..*retention };
+        Some(std::mem::replace(retention, pinned))
+    }
+
+    /// The first pinned reply among the parts of a request.
+    pub fn pinned_part(&self, sequence: u64) -> Option<Retention> {
+        let parts = self.heavy.range((sequence, 0)..=(sequence, u16::MAX));
+        parts.map(|(_, retention)| *retention).find(|one| one.pinned_until_ms.is_some())
+    }
+
+    /// The weight of the pinned replies.
+    pub fn pinned_bytes(&self) -> usize {
+        let pinned = self.heavy.iter().filter(|(_, one)| one.pinned_until_ms.is_some());
+        pinned.filter_map(|(name, _)| self.reply(*name)).map(|one| one.reply.weight()).sum()
+    }
+
+    /// The replies for these slots, for the target of a migration. A large reply that is not pinned is replaced by
     /// the refusal that a retry then gets. Many replies are split over several sessions.
     pub fn of_slots(&self, slots: &SlotSet) -> Vec<Session> {
         let new = || Session { forgotten_below: self.forgotten_below, ..Session::default() };
         let (mut parts, mut bytes) = (vec![new()], 0);
         for remembered in self.replies.iter().filter(|remembered| remembered.slots.are_in(slots)) {
             let mut remembered = remembered.clone();
-            let mut version = self.heavy_version(remembered.name());
-            if remembered.reply.weight() > MIGRATION_REPLY_BYTES_MAX {
-                (remembered.reply, version) =
+            let mut retention = self.retention(remembered.name());
+            let is_pinned = retention.is_some_and(|one| one.pinned_until_ms.is_some());
+            if !is_pinned && remembered.reply.weight() > MIGRATION_REPLY_BYTES_MAX {
+                (remembered.reply, retention) =
                     (StoredReply::Whole(Reply::Refused(Refusal::SessionExpired)), None);
             }
             if bytes > MIGRATION_REPLY_BYTES_MAX {
@@ -214,7 +252,7 @@ impl Session {
                 bytes = 0;
             }
             bytes += remembered.reply.weight() + remembered.slots.boxed_bytes();
-            let valid = parts.last_mut().is_some_and(|part| part.import(remembered, version));
+            let valid = parts.last_mut().is_some_and(|part| part.import(remembered, retention));
             debug_assert!(valid, "replies are in their order");
         }
         parts
@@ -228,9 +266,9 @@ impl Session {
         SESSION_BYTES + places * REPLY_BYTES + self.boxed_bytes
     }
 
-    /// Evicts a reply that must go before one of this sequence can be remembered. Returns it, with its version if
+    /// Evicts a reply that must go before one of this sequence can be remembered. Returns it, with its retention if
     /// it carries values.
-    pub fn evict_for(&mut self, sequence: u64) -> Option<(RememberedReply, Option<u64>)> {
+    pub fn evict_for(&mut self, sequence: u64) -> Option<(RememberedReply, Option<Retention>)> {
         let lowest = self.replies.front()?.sequence;
         let full = self.replies.len() >= SESSION_REPLIES_MAX && sequence >= lowest;
         // All parts of a request are forgotten together.
@@ -240,12 +278,12 @@ impl Session {
         self.forgotten_below = self.forgotten_below.max(lowest.saturating_add(1));
         let dropped = self.replies.pop_front()?;
         self.boxed_bytes -= dropped.slots.boxed_bytes();
-        let version = self.heavy.remove(&dropped.name());
-        Some((dropped, version))
+        let retention = self.heavy.remove(&dropped.name());
+        Some((dropped, retention))
     }
 
     /// Remembers a reply, after `evict_for`; false if the reply is itself the one to forget.
-    pub fn remember(&mut self, new: RememberedReply, version: u64) -> bool {
+    pub fn remember(&mut self, new: RememberedReply, retention: impl Into<Retention>) -> bool {
         let full = self.replies.len() >= SESSION_REPLIES_MAX;
         if full || new.sequence < self.forgotten_below {
             self.forgotten_below = self.forgotten_below.max(new.sequence.saturating_add(1));
@@ -259,7 +297,7 @@ impl Session {
         }
         self.boxed_bytes += new.slots.boxed_bytes();
         if new.reply.weight() > 0 {
-            self.heavy.insert(new.name(), version);
+            self.heavy.insert(new.name(), retention.into());
         }
         self.replies.insert(at, new);
         true
@@ -289,14 +327,14 @@ impl Session {
     }
 
     /// Adds a reply of a snapshot; false if it is out of order or one too many.
-    pub fn import(&mut self, reply: RememberedReply, version: Option<u64>) -> bool {
+    pub fn import(&mut self, reply: RememberedReply, retention: Option<Retention>) -> bool {
         let ascending = self.replies.back().is_none_or(|last| last.name() < reply.name());
-        let heavy = (reply.reply.weight() > 0) == version.is_some();
+        let heavy = (reply.reply.weight() > 0) == retention.is_some();
         let valid = ascending
             && heavy
             && reply.sequence >= self.forgotten_below
             && self.replies.len() < SESSION_REPLIES_MAX;
-        valid && self.remember(reply, version.unwrap_or_default())
+        valid && self.remember(reply, retention.unwrap_or(Retention::from(0)))
     }
 
     /// Digest of all but the replies.

@@ -2,20 +2,65 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::session::{RememberedReply, Session, Slots};
+use super::session::{RememberedReply, Retention, Session, Slots};
 use super::stored_reply::StoredReply;
-use crate::types::limits::{SESSION_REPLIES_MAX, TRANSACTION_OPERATIONS_MAX};
+use crate::types::commands::fields::{get_option, put_option};
+use crate::types::limits::{MIGRATION_PART_BYTES, SESSION_REPLIES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::types::reply_record::{get_reply_of, put_reply};
-use crate::types::wire::{Error, get_u8, get_varint, put_varint};
+use crate::types::wire::{Error, get_bytes, get_u8, get_varint, put_bytes, put_varint};
 use crate::types::{Origin, Refusal, Reply, RoutingEpoch, SLOTS, Slot};
+
+/// Flags in the first byte of a session. Level 1 has only the first.
+const OF_CALLER: u8 = 1;
+/// The version of each reply with values is followed by its pin.
+const HAS_PINS: u8 = 4;
+/// Only the id and a fragment follow.
+const IS_FRAGMENT: u8 = 8;
+
+/// Cuts the record of a migrating session into fragments, if its pinned replies are too large for one part.
+pub fn split_session(origin: Origin, id: u128, session: Session) -> Vec<Session> {
+    if session.pinned_bytes() <= MIGRATION_PART_BYTES {
+        return vec![session];
+    }
+    let mut record = BytesMut::new();
+    put_session(&mut record, origin, id, &session);
+    record.chunks(MIGRATION_PART_BYTES).map(of_fragment).collect()
+}
+
+fn of_fragment(fragment: &[u8]) -> Session {
+    let mut session = Session::default();
+    session.fragment = Bytes::copy_from_slice(fragment);
+    session
+}
+
+/// The sessions that the fragments among `parts` were cut from.
+///
+/// # Errors
+/// If the fragments are malformed.
+pub fn join_fragments(
+    parts: &[(Origin, u128, Session)],
+) -> Result<Vec<(Origin, u128, Session)>, Error> {
+    let fragments = Vec::from_iter(parts.iter().map(|(.., part)| &part.fragment[..]));
+    let (mut records, mut sessions) = (Bytes::from(fragments.concat()), Vec::new());
+    while !records.is_empty() {
+        sessions.push(get_session(&mut records)?);
+    }
+    Ok(sessions)
+}
 
 /// Appends a session.
 pub fn put_session(out: &mut BytesMut, origin: Origin, id: u128, session: &Session) {
-    out.put_u8(match origin {
-        Origin::Node => 0,
-        Origin::Caller => 1,
-    });
+    let (has_pins, is_fragment) = (session.pinned_bytes() > 0, !session.fragment.is_empty());
+    let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+    out.put_u8(
+        flag(origin == Origin::Caller, OF_CALLER)
+            | flag(has_pins, HAS_PINS)
+            | flag(is_fragment, IS_FRAGMENT),
+    );
     out.put_u128_le(id);
+    if is_fragment {
+        return put_bytes(out, &session.fragment);
+    }
     put_varint(out, session.used_version);
     put_varint(out, session.used_age_ms);
     put_varint(out, session.forgotten_below);
@@ -28,8 +73,11 @@ pub fn put_session(out: &mut BytesMut, origin: Origin, id: u128, session: &Sessi
         put_varint(out, slots.len() as u64);
         slots.iter().for_each(|slot| out.put_u16_le(slot.0));
         put_remembered(out, &remembered.reply.to_reply());
-        if let Some(version) = session.heavy_version(remembered.name()) {
-            put_varint(out, version);
+        if let Some(retention) = session.retention(remembered.name()) {
+            put_varint(out, retention.version);
+            if has_pins {
+                put_option(out, retention.pinned_until_ms);
+            }
         }
     }
 }
@@ -39,15 +87,18 @@ pub fn put_session(out: &mut BytesMut, origin: Origin, id: u128, session: &Sessi
 /// # Errors
 /// If the bytes are malformed.
 pub fn get_session(input: &mut Bytes) -> Result<(Origin, u128, Session), Error> {
-    let origin = match get_u8(input, "session asker")? {
-        0 => Origin::Node,
-        1 => Origin::Caller,
-        tag => return Err(Error::Tag { what: "session asker", tag: u64::from(tag) }),
-    };
+    let flags = get_u8(input, "session asker")?;
+    if !matches!(flags & !OF_CALLER, 0 | HAS_PINS | IS_FRAGMENT) {
+        return Err(Error::Tag { what: "session asker", tag: flags.into() });
+    }
+    let origin = if flags & OF_CALLER == 0 { Origin::Node } else { Origin::Caller };
     if input.remaining() < 16 {
         return Err(Error::Short { what: "session id" });
     }
     let id = input.get_u128_le();
+    if flags & IS_FRAGMENT != 0 {
+        return Ok((origin, id, of_fragment(&get_bytes(input, "session fragment")?)));
+    }
     let mut session = Session::default();
     session.used_version = get_varint(input, "session use")?;
     session.used_age_ms = get_varint(input, "session age")?;
@@ -64,11 +115,18 @@ pub fn get_session(input: &mut Bytes) -> Result<(Origin, u128, Session), Error> 
         let part = part.map_err(|_| Error::Malformed { what })?;
         let slots = get_slots(input)?;
         let reply = StoredReply::of(&get_remembered(input)?);
-        let version = match reply.weight() {
+        let retention = match reply.weight() {
             0 => None,
-            _ => Some(get_varint(input, "session reply version")?),
+            _ => Some(Retention {
+                version: get_varint(input, "session reply version")?,
+                pinned_until_ms: if flags & HAS_PINS == 0 {
+                    None
+                } else {
+                    get_option(input, what)?
+                },
+            }),
         };
-        if !session.import(RememberedReply { sequence, part, slots, reply }, version) {
+        if !session.import(RememberedReply { sequence, part, slots, reply }, retention) {
             return Err(Error::Malformed { what });
         }
     }

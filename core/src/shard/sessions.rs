@@ -9,7 +9,9 @@
 //!
 //! Replies that carry values are remembered up to `SESSION_REPLY_BYTES_MAX` bytes. Past that, the oldest of them in
 //! any session is replaced by `SessionExpired`. A retry then learns that the write may have been applied, and it
-//! was.
+//! was. The replies of pops are pinned, and have rules of their own (`pins`).
+
+mod pins;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hasher};
@@ -20,12 +22,14 @@ use lru::LruCache;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::digest::fold;
-use super::session::{REPLY_BYTES, RememberedReply, RetryStatus, SESSION_BYTES, Session, Slots};
+use super::session::{
+    REPLY_BYTES, RememberedReply, Retention, RetryStatus, SESSION_BYTES, Session, Slots,
+};
 use super::stored_reply::StoredReply;
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::{
-    SESSION_IDLE_MS_MAX, SESSION_REPLIES_MAX, SESSION_REPLY_BYTES_MAX, SESSIONS_BYTES_MAX,
-    SESSIONS_MAX, TRANSACTION_OPERATIONS_MAX,
+    REMEMBERED_BYTES_MAX, SESSION_IDLE_MS_MAX, SESSION_REPLIES_MAX, SESSION_REPLY_BYTES_MAX,
+    SESSIONS_BYTES_MAX, SESSIONS_MAX, TRANSACTION_OPERATIONS_MAX,
 };
 use crate::types::reply_record::put_reply;
 use crate::types::slot_set::SlotSet;
@@ -74,10 +78,12 @@ struct Totals {
     digest: u64,
     /// Of `Session::bytes`.
     bytes: usize,
-    /// Replies that carry values, oldest first: by the version of the write.
-    heavy: BTreeMap<u64, HeavyReply>,
-    /// Invariant: the sum of `weight` over them, at most `SESSION_REPLY_BYTES_MAX`.
+    /// Replies that carry values, in the order of eviction.
+    heavy: BTreeMap<Retention, HeavyReply>,
+    /// Invariant: the sum of `weight` over them, at most `REMEMBERED_BYTES_MAX`.
     heavy_bytes: usize,
+    /// Invariant: that of the pinned ones. The rest is at most `SESSION_REPLY_BYTES_MAX`.
+    pinned_bytes: usize,
     /// The buffer of `of_reply`, kept for its capacity.
     encoded: BytesMut,
 }
@@ -92,8 +98,8 @@ struct HeavyReply {
 }
 
 impl Totals {
-    fn add(&mut self, id: u128, remembered: &RememberedReply, version: Option<u64>) {
-        self.add_known(id, remembered, &remembered.reply.to_reply(), version);
+    fn add(&mut self, id: u128, remembered: &RememberedReply, retention: Option<Retention>) {
+        self.add_known(id, remembered, &remembered.reply.to_reply(), retention);
     }
 
     /// As `add`, for a caller that still has the reply in full.
@@ -102,28 +108,51 @@ impl Totals {
         id: u128,
         remembered: &RememberedReply,
         reply: &Reply,
-        version: Option<u64>,
+        retention: Option<Retention>,
     ) {
-        let digest = of_reply(id, remembered, reply, version, &mut self.encoded);
-        self.digest = self.digest.wrapping_add(digest);
-        if let Some(version) = version {
-            let (name, weight) = (remembered.name(), remembered.reply.weight());
-            let other =
-                self.heavy.insert(version, HeavyReply { session: id, name, digest, weight });
-            assert!(other.is_none(), "a version is of one write");
-            self.heavy_bytes += weight;
-        }
+        let digest =
+            of_reply(id, remembered, reply, retention.map(|one| one.version), &mut self.encoded);
+        let Some(retention) = retention else {
+            self.digest = self.digest.wrapping_add(digest);
+            return;
+        };
+        let (name, weight) = (remembered.name(), remembered.reply.weight());
+        self.insert_heavy(retention, HeavyReply { session: id, name, digest, weight });
     }
 
-    fn subtract(&mut self, id: u128, remembered: &RememberedReply, version: Option<u64>) {
-        let digest = if let Some(version) = version {
-            let heavy = self.heavy.remove(&version).expect("every heavy reply is kept here");
-            self.heavy_bytes -= heavy.weight;
-            heavy.digest
-        } else {
-            of_reply(id, remembered, &remembered.reply.to_reply(), None, &mut self.encoded)
-        };
+    fn insert_heavy(&mut self, retention: Retention, mut heavy: HeavyReply) {
+        if let Some(until_ms) = retention.pinned_until_ms {
+            heavy.digest = fold(&[heavy.digest, until_ms]);
+            self.pinned_bytes += heavy.weight;
+        }
+        self.digest = self.digest.wrapping_add(heavy.digest);
+        self.heavy_bytes += heavy.weight;
+        let other = self.heavy.insert(retention, heavy);
+        assert!(other.is_none(), "a version is of one write");
+    }
+
+    fn remove_heavy(&mut self, retention: Retention) -> HeavyReply {
+        let heavy = self.heavy.remove(&retention).expect("every heavy reply is kept here");
+        self.digest = self.digest.wrapping_sub(heavy.digest);
+        self.heavy_bytes -= heavy.weight;
+        self.pinned_bytes -= retention.pinned_until_ms.map_or(0, |_| heavy.weight);
+        heavy
+    }
+
+    fn subtract(&mut self, id: u128, remembered: &RememberedReply, retention: Option<Retention>) {
+        if let Some(retention) = retention {
+            self.remove_heavy(retention);
+            return;
+        }
+        let reply = remembered.reply.to_reply();
+        let digest = of_reply(id, remembered, &reply, None, &mut self.encoded);
         self.digest = self.digest.wrapping_sub(digest);
+    }
+
+    /// Whether the bounds hold with further replies of this weight, of which `pinned` is pinned.
+    fn fits(&self, weight: usize, pinned: usize) -> bool {
+        let (all, pinned) = (self.heavy_bytes + weight, self.pinned_bytes + pinned);
+        all - pinned <= SESSION_REPLY_BYTES_MAX && all <= REMEMBERED_BYTES_MAX
     }
 }
 
@@ -278,8 +307,8 @@ impl Sessions {
         let (id, sequence) = (idempotency_key.id.session, idempotency_key.id.sequence);
         let (session, totals) = self.begin_change(id);
         (session.used_version, session.used_age_ms) = (now.version, now.age_ms);
-        while let Some((dropped, version)) = session.evict_for(sequence) {
-            totals.subtract(id, &dropped, version);
+        while let Some((dropped, retention)) = session.evict_for(sequence) {
+            totals.subtract(id, &dropped, retention);
         }
         let remembered = RememberedReply {
             sequence,
@@ -290,23 +319,31 @@ impl Sessions {
         let name = remembered.name();
         if session.remember(remembered, now.version) {
             let remembered = session.reply(name).expect("it was just remembered");
-            totals.add_known(id, remembered, reply, session.heavy_version(name));
+            totals.add_known(id, remembered, reply, session.retention(name));
         }
         totals.bytes += session.bytes();
-        while self.totals.heavy_bytes > SESSION_REPLY_BYTES_MAX {
-            self.forget_oldest_heavy();
+        self.trim_heavy(now.age_ms);
+    }
+
+    fn trim_heavy(&mut self, age_ms: u64) {
+        // First, or the reply of an admitted pop could be evicted before it is pinned.
+        if self.totals.heavy_bytes > REMEMBERED_BYTES_MAX {
+            self.forget_overdue(age_ms);
+        }
+        while !self.totals.fits(0, 0) {
+            let first = self.totals.heavy.keys().next().expect("bytes are those of heavy replies");
+            self.forget_heavy(*first);
         }
     }
 
-    /// Replaces the oldest reply that carries values with a refusal.
-    fn forget_oldest_heavy(&mut self) {
-        let (&version, &HeavyReply { session: id, name, .. }) =
-            self.totals.heavy.first_key_value().expect("bytes are those of heavy replies");
+    /// Replaces a reply that carries values with a refusal.
+    fn forget_heavy(&mut self, retention: Retention) {
+        let HeavyReply { session: id, name, .. } = self.totals.heavy[&retention];
         let session = self.sessions.peek_mut(&id).expect("heavy replies are of sessions held");
         let session = Arc::make_mut(session);
         let forgotten = Reply::Refused(Refusal::SessionExpired);
         let old = session.replace_heavy(name, forgotten).expect("heavy replies are remembered");
-        self.totals.subtract(id, &old, Some(version));
+        self.totals.subtract(id, &old, Some(retention));
         let new = session.reply(name).expect("it was just replaced");
         self.totals.add(id, new, None);
     }
@@ -337,7 +374,7 @@ impl Sessions {
         let session = self.sessions.pop(&id).expect("it was just seen");
         self.forgotten_ms = self.forgotten_ms.max(session.used_age_ms.saturating_add(1));
         for remembered in session.replies() {
-            self.totals.subtract(id, remembered, session.heavy_version(remembered.name()));
+            self.totals.subtract(id, remembered, session.retention(remembered.name()));
         }
         self.totals.bytes -= session.bytes();
     }
@@ -367,7 +404,7 @@ impl Sessions {
         &mut self,
         id: u128,
         part: &Session,
-        age_ms: u64,
+        (source_age_ms, age_ms): (u64, u64),
         mut next_version: impl FnMut() -> u64,
     ) {
         let (session, totals) = self.begin_change(id);
@@ -375,27 +412,30 @@ impl Sessions {
         let below = session.forgotten_below;
         // Lower sequences are forgotten from now on, also if `part` has no reply.
         while session.replies().next().is_some_and(|remembered| remembered.sequence < below)
-            && let Some((dropped, version)) = session.evict_for(below)
+            && let Some((dropped, retention)) = session.evict_for(below)
         {
-            totals.subtract(id, &dropped, version);
+            totals.subtract(id, &dropped, retention);
         }
         for remembered in part.replies() {
             if session.reply(remembered.name()).is_some() {
                 continue;
             }
-            while let Some((dropped, version)) = session.evict_for(remembered.sequence) {
-                totals.subtract(id, &dropped, version);
+            while let Some((dropped, retention)) = session.evict_for(remembered.sequence) {
+                totals.subtract(id, &dropped, retention);
             }
-            if session.remember(remembered.clone(), next_version()) {
-                let (name, heavy) = (remembered.name(), session.heavy_version(remembered.name()));
+            let pinned_until_ms = part
+                .retention(remembered.name())
+                .and_then(|retention| retention.pinned_until_ms)
+                .map(|until_ms| until_ms.saturating_add(age_ms).saturating_sub(source_age_ms));
+            let retention = Retention { pinned_until_ms, version: next_version() };
+            if session.remember(remembered.clone(), retention) {
+                let (name, heavy) = (remembered.name(), session.retention(remembered.name()));
                 totals.add(id, session.reply(name).expect("just remembered"), heavy);
             }
         }
         (session.used_version, session.used_age_ms) = (next_version(), age_ms);
         totals.bytes += session.bytes();
-        while self.totals.heavy_bytes > SESSION_REPLY_BYTES_MAX {
-            self.forget_oldest_heavy();
-        }
+        self.trim_heavy(age_ms);
     }
 
     /// The sessions as they are now, least recently used first.
@@ -412,8 +452,8 @@ impl Sessions {
 
     /// Adds a session of a snapshot; called in the order of `export`. False if it exists already or breaks a bound.
     pub fn import(&mut self, id: u128, session: Session) -> bool {
-        let versions = || session.replies().filter_map(|r| session.heavy_version(r.name()));
-        let distinct: std::collections::BTreeSet<u64> = versions().collect();
+        let versions = || session.replies().filter_map(|r| session.retention(r.name()));
+        let distinct: std::collections::BTreeSet<Retention> = versions().collect();
         let values: usize = session.replies().map(|remembered| remembered.reply.weight()).sum();
         let ordered = self
             .sessions
@@ -423,7 +463,8 @@ impl Sessions {
         let valid = ordered
             && distinct.len() == versions().count()
             && !distinct.iter().any(|version| self.totals.heavy.contains_key(version))
-            && self.totals.heavy_bytes + values <= SESSION_REPLY_BYTES_MAX
+            && self.totals.fits(values, session.pinned_bytes())
+            && session.fragment.is_empty()
             && self.totals.bytes + session.bytes() <= SESSIONS_BYTES_MAX
             && self.sessions.len() < SESSIONS_MAX
             && !self.sessions.contains(&id);
@@ -431,7 +472,7 @@ impl Sessions {
             return false;
         }
         for remembered in session.replies() {
-            self.totals.add(id, remembered, session.heavy_version(remembered.name()));
+            self.totals.add(id, remembered, session.retention(remembered.name()));
         }
         self.open(id);
         self.totals.bytes += session.bytes();

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_client::{
-    Batch, Client, Consistency, Done, Error, Expiry, Found, GetOptions, Only, Outcome, ScanOptions,
-    SetOptions, Transacted, Watch,
+    Batch, CallReply, Client, Consistency, Done, Error, Expiry, Found, GetOptions, Only, Outcome,
+    ScanOptions, SetOptions, Transacted, Watch,
 };
 
 use super::{Answered, Command, Failure, Reply, beginning};
@@ -55,6 +55,20 @@ fn reply(done: Result<Done, Error>) -> Answered<Reply> {
 }
 
 impl Grpc {
+    pub(super) async fn call(&mut self, args: &[&str]) -> Answered<Vec<String>> {
+        let string = |reply| match reply {
+            CallReply::Value(bytes) => Ok(text(&bytes)),
+            CallReply::Integer(number) => Ok(number.to_string()),
+            // If it has acted all the same, the checker finds the effect.
+            other => Err(Failure::rejected(format!("{other:?}"))),
+        };
+        match self.0.call(args).await? {
+            CallReply::Null => Ok(Vec::new()),
+            CallReply::Array(items) => items.into_iter().map(string).collect(),
+            one => Ok(vec![string(one)?]),
+        }
+    }
+
     pub(super) async fn get(&mut self, key: &str) -> Answered<Option<String>> {
         Ok(self.0.get(key).await?.map(of_found))
     }

@@ -279,6 +279,22 @@ impl Http {
         }
     }
 
+    pub(super) async fn call(&mut self, args: &[&str]) -> Answered<Vec<String>> {
+        let asked = Asked::new(Method::POST, "/call".to_owned()).body(json!({ "args": args }));
+        let answer = self.write(asked).await?.good()?;
+        let string = |reply: &Value| {
+            let found = reply.get("value").or_else(|| reply.get("integer"));
+            // If it has acted all the same, the checker finds the effect.
+            found.map(text_of).ok_or_else(|| Failure::rejected(reply.to_string()))
+        };
+        let reply = answer.member("reply")?;
+        match reply["array"].as_array() {
+            Some(items) => items.iter().map(string).collect(),
+            None if reply["null"] == true => Ok(Vec::new()),
+            None => Ok(vec![string(reply)?]),
+        }
+    }
+
     /// Value and version.
     async fn entry(&mut self, key: &str) -> Answered<Option<(String, u64)>> {
         let answer = self.read(Asked::of_key(Method::GET, key)).await?;

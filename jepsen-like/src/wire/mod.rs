@@ -16,6 +16,17 @@ use crate::history::Protocol;
 /// Begins the reason of a failure that only other TLS settings can fix.
 const TLS_REASON: &str = "TLS: ";
 
+/// Runs each argument as a command, and replies with one line of words for each.
+const ATOMIC_CALLS: &str = "
+    local replies = {}
+    for at, line in ipairs(ARGV) do
+        local words = {}
+        for word in string.gmatch(line, '%S+') do words[#words + 1] = word end
+        local reply = redis.call(unpack(words))
+        replies[at] = type(reply) == 'table' and table.concat(reply, ' ') or tostring(reply)
+    end
+    return replies";
+
 /// Why there is no answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
@@ -211,6 +222,28 @@ impl Wire {
         } else {
             answered
         }
+    }
+
+    /// Runs a Redis command. Returns the strings and numbers of its reply in order, and none for nil.
+    pub async fn call(&mut self, args: &[&str]) -> Answered<Vec<String>> {
+        each!(self, wire => wire.call(args))
+    }
+
+    /// Runs Redis commands at one moment: in `MULTI`, or in a script where the protocol has none. The first argument of
+    /// each is its key. No argument or element has a space.
+    pub async fn atomic_calls(&mut self, commands: &[Vec<String>]) -> Answered<Vec<Vec<String>>> {
+        if let Wire::Resp(wire) = self {
+            return wire.atomic_calls(commands).await;
+        }
+        let count = commands.len().to_string();
+        let lines: Vec<String> = commands.iter().map(|words| words.join(" ")).collect();
+        let mut args = vec!["EVAL", ATOMIC_CALLS, &count];
+        args.extend(commands.iter().map(|words| &words[1]).chain(&lines).map(String::as_str));
+        let replies = self.call(&args).await?;
+        Ok(replies
+            .iter()
+            .map(|line| line.split_whitespace().map(str::to_owned).collect())
+            .collect())
     }
 
     /// Runs a script. Only a Redis connection can.

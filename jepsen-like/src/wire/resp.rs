@@ -88,6 +88,13 @@ fn text(value: Value) -> Option<String> {
     }
 }
 
+fn strings(value: Value) -> Vec<String> {
+    match value {
+        Value::Array(items) => items.into_iter().flat_map(strings).collect(),
+        other => Vec::from_iter(text(other)),
+    }
+}
+
 fn is_error(value: &Value) -> bool {
     matches!(value, Value::ServerError(_))
 }
@@ -250,6 +257,19 @@ impl Resp {
             return Err(Failure::unknown("other answers than commands"));
         }
         commands.iter().zip(values).map(|(command, value)| reply(command, value)).collect()
+    }
+
+    pub(super) async fn call(&mut self, args: &[&str]) -> Answered<Vec<String>> {
+        self.one(Cmd::new().arg(args).take()).await.map(strings)
+    }
+
+    pub(super) async fn atomic_calls(
+        &mut self,
+        commands: &[Vec<String>],
+    ) -> Answered<Vec<Vec<String>>> {
+        let commands = commands.iter().map(|words| Cmd::new().arg(words).take()).collect();
+        let values = self.transaction(commands).await?;
+        Ok(values.ok_or_else(|| Failure::rejected("aborted"))?.into_iter().map(strings).collect())
     }
 
     pub(super) async fn script(&mut self, script: &Script, mode: ScriptMode) -> Answered<Vec<i64>> {

@@ -1,14 +1,15 @@
 //! Transactions over three lists of one shard: each part appends an element or reads a list. All of a
-//! transaction happens at one moment, and real time is kept (strictly serializable).
+//! transaction happens at one moment, and real time is kept (strictly serializable). The workload `append` keeps a list in
+//! a string, and `list` in a Redis list.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Caller, Keys, Kind, Values, Workload, elements};
+use super::{Caller, Keys, Kind, Values, Workload, elements, number};
 use crate::check::cycles::{self, Part, Transaction};
 use crate::check::{Verdict, judge};
 use crate::history::{Error, History};
-use crate::wire::Command;
+use crate::wire::{Answered, Command, Reply, Wire};
 
 /// Lists of a group.
 const LISTS: u32 = 3;
@@ -41,37 +42,60 @@ fn step(ops: Vec<Op>, answer: Option<&Value>) -> serde_json::Result<Option<Trans
 ///
 /// # Errors
 /// As [`History::by_key`].
-pub fn check(history: &History) -> Result<Verdict, Error> {
-    Ok(judge(&history.by_key(Kind::Append, step)?, cycles::check))
+pub fn check(history: &History, kind: Kind) -> Result<Verdict, Error> {
+    Ok(judge(&history.by_key(kind, step)?, cycles::check))
 }
 
 #[derive(Debug)]
 pub struct Clients {
+    kind: Kind,
     keys: Keys,
     values: Values,
 }
 
 impl Clients {
     /// On keys that begin so.
-    pub fn new(name: &str) -> Clients {
-        Clients { keys: Keys::new(name, 4, 150), values: Values::default() }
+    pub fn new(name: &str, kind: Kind) -> Clients {
+        Clients { kind, keys: Keys::new(name, 4, 150), values: Values::default() }
     }
 
     async fn transact(&self, caller: &mut Caller, group: &str, ops: &[Op]) {
-        let list = |list: u32| format!("{{{group}}}:{list}");
-        let command = |op: &Op| match *op {
-            Op::Append(at, element) => Command::Append(list(at), format!("{element},")),
-            Op::Read(at) => Command::Get(list(at)),
-        };
-        let commands: Vec<Command> = ops.iter().map(command).collect();
         let call = caller.begin(group, &ops);
-        let replies = caller.wire.atomic(&commands).await;
-        let seen = |(op, reply): (&Op, crate::wire::Reply)| match op {
-            Op::Append(..) => None,
-            Op::Read(_) => Some(elements(reply.text().as_deref())),
+        let lists = match self.kind {
+            Kind::List => on_lists(&mut caller.wire, group, ops).await,
+            _ => on_strings(&mut caller.wire, group, ops).await,
         };
-        call.end(&replies.map(|replies| ops.iter().zip(replies).map(seen).collect::<Vec<_>>()));
+        let seen = |(op, list): (&Op, Vec<i64>)| matches!(op, Op::Read(_)).then_some(list);
+        call.end(&lists.map(|lists| ops.iter().zip(lists).map(seen).collect::<Vec<_>>()));
     }
+}
+
+fn key(group: &str, list: u32) -> String {
+    format!("{{{group}}}:{list}")
+}
+
+async fn on_strings(wire: &mut Wire, group: &str, ops: &[Op]) -> Answered<Vec<Vec<i64>>> {
+    let command = |op: &Op| match *op {
+        Op::Append(at, element) => Command::Append(key(group, at), format!("{element},")),
+        Op::Read(at) => Command::Get(key(group, at)),
+    };
+    let commands: Vec<Command> = ops.iter().map(command).collect();
+    let list = |reply: Reply| elements(reply.text().as_deref());
+    Ok(wire.atomic(&commands).await?.into_iter().map(list).collect())
+}
+
+async fn on_lists(wire: &mut Wire, group: &str, ops: &[Op]) -> Answered<Vec<Vec<i64>>> {
+    let command = |op: &Op| match *op {
+        Op::Append(at, element) => {
+            // The first list stays small, the second changes its form half way, and the third takes several pages.
+            let width = [1, 30, 300][at as usize];
+            vec!["RPUSH".to_owned(), key(group, at), format!("{element:0width$}")]
+        }
+        Op::Read(at) => vec!["LRANGE".to_owned(), key(group, at), "0".to_owned(), "-1".to_owned()],
+    };
+    let commands: Vec<Vec<String>> = ops.iter().map(command).collect();
+    let list = |reply: &Vec<String>| reply.iter().map(|text| number(text)).collect();
+    Ok(wire.atomic_calls(&commands).await?.iter().map(list).collect())
 }
 
 impl Workload for Clients {

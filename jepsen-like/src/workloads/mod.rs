@@ -10,6 +10,7 @@ pub mod capacity;
 pub mod counter;
 pub mod fill;
 pub mod ids;
+pub mod job_queue;
 pub mod lock;
 pub mod register;
 pub mod scan;
@@ -60,6 +61,10 @@ pub enum Kind {
     Fill,
     /// Reads of any replica, within an age.
     Bounded,
+    /// As `append`, on Redis lists.
+    List,
+    /// Job queues with blocking consumers.
+    Queue,
     /// Large hash tags in a cluster near its memory limit: no key is evicted.
     Capacity,
 }
@@ -79,6 +84,8 @@ impl fmt::Display for Kind {
             Kind::Scan => "scan",
             Kind::Fill => "fill",
             Kind::Bounded => "bounded",
+            Kind::List => "list",
+            Kind::Queue => "queue",
             Kind::Capacity => "capacity",
         })
     }
@@ -86,7 +93,7 @@ impl fmt::Display for Kind {
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 13] = [
+    pub const ALL: [Kind; 15] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
@@ -99,12 +106,19 @@ impl Kind {
         Kind::Scan,
         Kind::Fill,
         Kind::Bounded,
+        Kind::List,
+        Kind::Queue,
         Kind::Capacity,
     ];
 
     /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own.
     pub fn is_usual(self) -> bool {
         self != Kind::Capacity
+    }
+
+    /// Whether it needs a cluster at level 2.
+    pub fn has_collections(self) -> bool {
+        matches!(self, Kind::List | Kind::Queue)
     }
 
     /// Whether its Redis clients send some operations as Lua scripts.
@@ -120,7 +134,8 @@ impl Kind {
         match self {
             Kind::Register => register::check(history, search),
             Kind::Set => set::check(history),
-            Kind::Append => append::check(history),
+            Kind::Append | Kind::List => append::check(history, self),
+            Kind::Queue => job_queue::check(history),
             Kind::Counter => counter::check(history),
             Kind::Ids => ids::check(history),
             Kind::Bank => bank::check(history, search),
@@ -149,7 +164,10 @@ impl Kind {
         match self {
             Kind::Register => drive(register::Clients::new(&name), callers, healed).await,
             Kind::Set => drive(set::Clients::new(&name), callers, healed).await,
-            Kind::Append => drive(append::Clients::new(&name), callers, healed).await,
+            Kind::Append | Kind::List => {
+                drive(append::Clients::new(&name, self), callers, healed).await
+            }
+            Kind::Queue => drive(job_queue::Clients::new(&name), callers, healed).await,
             Kind::Counter => drive(counter::Clients::new(&name), callers, healed).await,
             Kind::Ids => drive(ids::Clients::new(&name), callers, healed).await,
             Kind::Bank => drive(bank::Clients::new(&name), callers, healed).await,

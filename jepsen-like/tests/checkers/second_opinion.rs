@@ -29,11 +29,11 @@ impl Object {
         match kind {
             Kind::Register | Kind::Batch => Some(Object::Register(Value::Null)),
             Kind::Set => Some(Object::Set(BTreeSet::new())),
-            Kind::Append => Some(Object::Lists(Default::default())),
+            Kind::Append | Kind::List => Some(Object::Lists(Default::default())),
             Kind::Counter => Some(Object::Counter(Value::Null)),
             Kind::Ids => Some(Object::Claimed(false)),
             Kind::Bank => Some(Object::Bank([0; 4])),
-            Kind::Lock | Kind::Ttl | Kind::Scan | Kind::Fill | Kind::Bounded => None,
+            Kind::Lock | Kind::Ttl | Kind::Scan | Kind::Fill | Kind::Bounded | Kind::Queue => None,
             // Its search is that of `register`.
             Kind::Capacity => None,
         }

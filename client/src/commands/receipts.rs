@@ -1,0 +1,34 @@
+//! Acknowledges the replies of pops. A shard keeps them for a retry until then, and refuses pops while it has too many.
+
+use crate::ask::{Answer, Ask};
+use crate::attempts::Attempts;
+use crate::calls::{Client, Task};
+use crate::error::{Error, Failure};
+use crate::pb;
+use crate::shared::task::spawn;
+
+impl Client {
+    /// As `run`, for a `Call`. If the response has a receipt, returns it in the background.
+    pub(crate) async fn run_call<T>(
+        &self,
+        task: Task,
+        mut read: impl FnMut(Answer, &Attempts) -> Result<T, Failure>,
+    ) -> Result<T, Error> {
+        let request_id =
+            if let Ask::Call(call) = &task.ask { call.request_id.clone() } else { None };
+        let read = |answer: Answer, attempts: &Attempts| {
+            let receipt = if let Answer::Call(response) = &answer { response.receipt } else { 0 };
+            read(answer, attempts).map(|reply| (reply, receipt))
+        };
+        let (reply, receipt) = self.run(task, read).await?;
+        if receipt != 0 {
+            let ask = Ask::Call(pb::CallRequest { request_id, receipt, ..Default::default() });
+            let client = self.clone();
+            // A failure does not concern the caller: the shard gives the reply up once it is overdue.
+            spawn("acknowledge", async move {
+                client.run(Task::of_all_keys(ask, true), |_, _| Ok(())).await
+            });
+        }
+        Ok(reply)
+    }
+}

@@ -1,0 +1,57 @@
+//! A forgotten reply of a pop is a lost element. So a pop acts only if its reply can be pinned, and slots arrive only
+//! if their pinned replies fit (docs/adr/0006-remembered-replies.md).
+
+use super::Machine;
+use crate::redis::pops::is_pop;
+use crate::shard::session_record::join_fragments;
+use crate::shard::staging::StagedSession;
+use crate::types::commands::Acknowledge;
+use crate::types::limits::{POP_REPLIES_BYTES_MAX, REMEMBERED_BYTES_MAX};
+use crate::types::{Command, MigrationId, Origin, Refusal, Reply};
+
+impl Machine {
+    /// Admits a pop while the largest reply still fits, so that nobody has to predict its size.
+    pub(super) fn admit_pop(&self, origin: Origin) -> Result<(), Refusal> {
+        let staged = self.stagings.values().map(|staging| pinned_bytes(staging.sessions(), origin));
+        let fits = self.retries.pins_fit(origin, staged.sum(), POP_REPLIES_BYTES_MAX);
+        if fits { Ok(()) } else { Err(Refusal::PopRepliesFull) }
+    }
+
+    /// The same for a script that has made these writes on the overlay. `origin` is that of its request id.
+    pub(super) fn admit_script(
+        &self,
+        origin: Option<Origin>,
+        writes: &[Command],
+    ) -> Result<(), Refusal> {
+        origin.filter(|_| writes.iter().any(is_pop)).map_or(Ok(()), |origin| self.admit_pop(origin))
+    }
+
+    /// Whether a migration can be sealed: `Own` cannot refuse. The replies of other incoming migrations count too.
+    pub(super) fn staged_pop_replies_fit(&self, migration: MigrationId) -> bool {
+        let fit = |origin| {
+            let mut bytes = 0;
+            for (id, staging) in &self.stagings {
+                let whole = staging.sessions().iter().filter(|(.., one)| one.fragment.is_empty());
+                bytes += match join_fragments(staging.sessions()) {
+                    Ok(joined) => pinned_bytes(whole.chain(&joined), origin),
+                    Err(_) if *id == migration => return false,
+                    // It is incomplete, and is checked at its own seal.
+                    Err(_) => 0,
+                };
+            }
+            self.retries.pins_fit(origin, bytes, REMEMBERED_BYTES_MAX)
+        };
+        fit(Origin::Node) && fit(Origin::Caller)
+    }
+
+    pub(super) fn acknowledge(&mut self, acknowledge: &Acknowledge) -> Reply {
+        acknowledge.ids.iter().for_each(|(origin, id)| self.retries.acknowledge(*origin, *id));
+        Reply::Done
+    }
+}
+
+/// A fragment counts by its length.
+fn pinned_bytes<'a>(staged: impl IntoIterator<Item = &'a StagedSession>, origin: Origin) -> usize {
+    let own = staged.into_iter().filter(|(of, ..)| *of == origin);
+    own.map(|(.., session)| session.pinned_bytes() + session.fragment.len()).sum()
+}
