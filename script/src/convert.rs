@@ -4,10 +4,11 @@ use std::ffi::c_void;
 
 use bytes::Bytes;
 use mlua::{Error, IntoLua, Lua, LuaString, Table, Value};
-use raftcache_core::types::RespValue;
+use raftcache_core::types::double::DoubleText;
 use raftcache_core::types::script::{
     Abort, Halted, REPLY_DEPTH_MAX, REPLY_ELEMENT_BYTES, ScriptHost,
 };
+use raftcache_core::types::{FlatElement, FlatReply, RespValue};
 
 use crate::libraries::number_format::format_g;
 
@@ -111,7 +112,9 @@ impl ToLua<'_> {
             (RespValue::Null | RespValue::NullArray, Resp::Three) => Ok(Value::Nil),
             (RespValue::Bool(value), Resp::Two) => Ok(Value::Number(f64::from(*value))),
             (RespValue::Bool(value), Resp::Three) => Ok(Value::Boolean(*value)),
-            (RespValue::Double(number), Resp::Two) => self.string(double_text(*number)),
+            (RespValue::Double(number), Resp::Two) => {
+                self.string(DoubleText::new(*number).as_bytes())
+            }
             (RespValue::Double(number), Resp::Three) => self.tagged(&fields.double, *number),
             (RespValue::BigNumber(digits), Resp::Three) => {
                 self.tagged(&fields.big_number, self.string(digits)?)
@@ -123,7 +126,16 @@ impl ToLua<'_> {
             (RespValue::Map(pairs), Resp::Two) => {
                 self.array(2 * pairs.len(), pairs.iter().flat_map(|(key, value)| [key, value]))
             }
-            (RespValue::Map(pairs), Resp::Three) => {
+            (RespValue::Flat(flat), Resp::Two) => self.flat_array(flat),
+            (RespValue::Flat(flat), Resp::Three) => self.value(&flat.expand()),
+            (RespValue::NestedMap(pairs), Resp::Two) => {
+                let array = self.lua.create_table_with_capacity(pairs.len(), 0)?;
+                for (key, value) in pairs {
+                    array.raw_push(self.array(2, [key, value].into_iter())?)?;
+                }
+                Ok(Value::Table(array))
+            }
+            (RespValue::Map(pairs) | RespValue::NestedMap(pairs), Resp::Three) => {
                 let map = self.lua.create_table_with_capacity(0, pairs.len())?;
                 for (key, value) in pairs {
                     map.raw_set(self.value(key)?, self.value(value)?)?;
@@ -138,6 +150,19 @@ impl ToLua<'_> {
                 self.tagged(&fields.set, set)
             }
         }
+    }
+
+    fn flat_array(&self, flat: &FlatReply) -> mlua::Result<Value> {
+        let array = self.lua.create_table_with_capacity(flat.count(), 0)?;
+        for (index, element) in flat.iter().enumerate() {
+            let value = match element {
+                FlatElement::Bulk(text) => self.string(text),
+                FlatElement::Double(number) => self.value(&RespValue::Double(number)),
+                FlatElement::Null => self.value(&RespValue::Null),
+            };
+            array.raw_seti(index + 1, value?)?;
+        }
+        Ok(Value::Table(array))
     }
 
     fn string(&self, text: impl AsRef<[u8]>) -> mlua::Result<Value> {
@@ -161,11 +186,6 @@ impl ToLua<'_> {
         }
         Ok(Value::Table(array))
     }
-}
-
-/// The text that a client of RESP2 gets.
-fn double_text(number: f64) -> String {
-    if number.is_nan() { "nan".to_owned() } else { number.to_string() }
 }
 
 pub(crate) fn root_cause(mut error: &Error) -> &Error {

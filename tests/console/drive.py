@@ -30,9 +30,9 @@ class Console:
     def get(self, path):
         return json.loads(self.cluster.entry.request(path))
 
-    def call(self, *args):
+    def call(self, *args, **reply):
         encoded = [base64.b64encode(arg if isinstance(arg, bytes) else arg.encode()).decode() for arg in args]
-        assert json.loads(self.cluster.entry.request("/call", {"args_base64": encoded})) == {"reply": {"status": "OK"}}
+        assert json.loads(self.cluster.entry.request("/call", {"args_base64": encoded})) == {"reply": reply or {"status": "OK"}}
 
     def open(self, title):
         self.page.locator("nav a", has_text=re.compile(title)).press("Enter")
@@ -90,6 +90,27 @@ def keys_and_values_stay_as_they_are(ui):
     ui.open("Slow log")
     ui.shows(MARKUP)
     expect(ui.main.locator("img")).to_have_count(0)
+
+
+def collections_show_their_first_elements_as_text(ui):
+    ui.open("Keys")
+    ui.call("HSET", "hash", MARKUP, b"\xff\0", "long", "€" * 100, integer=2)
+    ui.call("SADD", "set", "left\u202eright", integer=1)
+    ui.call("ZADD", "zset", "inf", MARKUP, "0.1", "low", integer=2)
+    ui.call("XADD", "stream", "1-2", "a", MARKUP, "b", "2", value="1-2")
+    ui.call("RPUSH", "list", *(f"e{n}" for n in range(200)), integer=200)
+    for key, title, length, cells in [
+        ("hash", "Hash", 2, [MARKUP, "hex ff 00", "long", "€" * 85 + "…"]),
+        ("set", "Set", 1, [r"left\u{202e}right"]),
+        ("zset", "Sorted set", 2, ["low", "0.1", MARKUP, "inf"]),
+        ("stream", "Stream", 1, ["1-2", f"a: {MARKUP}\nb: 2"]),
+        ("list", "List", 200, [cell for n in range(50) for cell in (str(n), f"e{n}")]),
+    ]:
+        ui.look_up(key)
+        expect(ui.main.locator("td")).to_have_text(cells)
+        assert ui.main.locator("dd").all_inner_texts()[:2] == [title, str(length)]
+        expect(ui.main.locator("img")).to_have_count(0)
+    ui.shows("The first 50 of 200 elements")
 
 
 def rates_include_other_nodes_and_keep_the_focus(ui):
@@ -182,6 +203,7 @@ def a_lost_quorum_and_stale_figures_are_shown(ui):
 
 STEPS = (
     keys_and_values_stay_as_they_are,
+    collections_show_their_first_elements_as_text,
     rates_include_other_nodes_and_keep_the_focus,
     a_drain_waits_for_its_confirmation,
     transfer_rebalance_and_add_a_shard,

@@ -5,15 +5,15 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::RespValue;
 use super::script::REPLY_DEPTH_MAX;
 use super::wire::{self, get_bytes, get_u8, get_u64, get_varint, put_bytes, put_varint};
+use super::{FlatReply, RespValue};
 
 const WHAT: &str = "RESP value";
 
 /// Longest encoding that needs no allocation. Locks and rate limiters reply with less, so their replies do not count
 /// against the values that a group remembers.
-const INLINE_BYTES_MAX: usize = 22;
+pub const INLINE_BYTES_MAX: usize = 22;
 
 /// An encoded [`RespValue`]. It keeps no other buffer alive.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,9 +28,15 @@ enum Packed {
 
 impl PackedResp {
     pub fn new(value: &RespValue) -> Self {
-        let mut out = Vec::with_capacity(INLINE_BYTES_MAX);
+        let len = value.packed_bytes();
+        if len <= INLINE_BYTES_MAX {
+            let mut inline = [0; INLINE_BYTES_MAX];
+            pack(value, &mut &mut inline[..]);
+            return PackedResp(Packed::Inline(len as u8, inline));
+        }
+        let mut out = Vec::with_capacity(len);
         pack(value, &mut out);
-        Self::copy_of(&out)
+        PackedResp(Packed::Heap(Box::new(out.into())))
     }
 
     fn copy_of(encoded: &[u8]) -> Self {
@@ -53,6 +59,9 @@ impl PackedResp {
 
     /// The value. Its strings share this one's allocation. Malformed bytes give an error reply.
     pub fn unpack(&self) -> RespValue {
+        if let Some(value) = unpack_scalar(self.encoded()) {
+            return value;
+        }
         let mut input = match &self.0 {
             Packed::Inline(..) => Bytes::copy_from_slice(self.encoded()),
             Packed::Heap(bytes) => Bytes::clone(bytes),
@@ -79,7 +88,44 @@ impl PackedResp {
     }
 }
 
-fn pack(value: &RespValue, out: &mut Vec<u8>) {
+impl RespValue {
+    /// The length of its encoding in a [`PackedResp`].
+    pub fn packed_bytes(&self) -> usize {
+        let varint = |number: u64| (number | 1).ilog2() as usize / 7 + 1;
+        let string = |len: usize| varint(len as u64) + len;
+        1 + match self {
+            RespValue::Simple(text) => string(text.len()),
+            RespValue::Error(text) => string(text.len()),
+            RespValue::Status(bytes) | RespValue::Bulk(bytes) | RespValue::BigNumber(bytes) => {
+                string(bytes.len())
+            }
+            RespValue::Verbatim(format, text) => string(text.len()) + format.len(),
+            RespValue::Integer(number) => varint(zigzag(*number)),
+            RespValue::Double(_) => 8,
+            RespValue::Null | RespValue::NullArray | RespValue::Bool(_) => 0,
+            RespValue::Array(items) | RespValue::Set(items) | RespValue::Push(items) => {
+                varint(items.len() as u64) + items.iter().map(Self::packed_bytes).sum::<usize>()
+            }
+            RespValue::Map(pairs) | RespValue::NestedMap(pairs) => {
+                let sizes =
+                    pairs.iter().map(|(key, value)| key.packed_bytes() + value.packed_bytes());
+                varint(pairs.len() as u64) + sizes.sum::<usize>()
+            }
+            RespValue::Flat(flat) => 1 + string(flat.bytes()),
+        }
+    }
+}
+
+/// Small negative numbers stay short.
+fn zigzag(number: i64) -> u64 {
+    ((number << 1) ^ (number >> 63)).cast_unsigned()
+}
+
+fn from_zigzag(zigzag: u64) -> i64 {
+    (zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed()
+}
+
+fn pack(value: &RespValue, out: &mut impl BufMut) {
     let mut string = |tag: u8, bytes: &[u8]| {
         out.put_u8(tag);
         put_bytes(out, bytes);
@@ -96,8 +142,7 @@ fn pack(value: &RespValue, out: &mut Vec<u8>) {
         }
         RespValue::Integer(number) => {
             out.put_u8(6);
-            // Zigzag: small negative numbers stay short.
-            put_varint(out, ((number << 1) ^ (number >> 63)).cast_unsigned());
+            put_varint(out, zigzag(*number));
         }
         RespValue::Double(number) => {
             out.put_u8(7);
@@ -109,8 +154,12 @@ fn pack(value: &RespValue, out: &mut Vec<u8>) {
         RespValue::Array(items) => pack_items(12, items, out),
         RespValue::Set(items) => pack_items(13, items, out),
         RespValue::Push(items) => pack_items(14, items, out),
-        RespValue::Map(pairs) => {
-            out.put_u8(15);
+        RespValue::Flat(flat) => {
+            out.put_u8(17);
+            flat.encode(out);
+        }
+        RespValue::Map(pairs) | RespValue::NestedMap(pairs) => {
+            out.put_u8(if matches!(value, RespValue::Map(_)) { 15 } else { 16 });
             put_varint(out, pairs.len() as u64);
             for (key, value) in pairs {
                 pack(key, out);
@@ -120,10 +169,24 @@ fn pack(value: &RespValue, out: &mut Vec<u8>) {
     }
 }
 
-fn pack_items(tag: u8, items: &[RespValue], out: &mut Vec<u8>) {
+fn pack_items(tag: u8, items: &[RespValue], out: &mut impl BufMut) {
     out.put_u8(tag);
     put_varint(out, items.len() as u64);
     items.iter().for_each(|item| pack(item, out));
+}
+
+/// Unpacks the usual replies of writes without an allocation.
+fn unpack_scalar(encoded: &[u8]) -> Option<RespValue> {
+    match encoded {
+        [6, low @ .., top @ ..0x80] if low.len() < 9 && low.iter().all(|byte| *byte >= 0x80) => {
+            let zigzag =
+                low.iter().rfold(u64::from(*top), |high, byte| high << 7 | u64::from(byte & 0x7f));
+            Some(RespValue::Integer(from_zigzag(zigzag)))
+        }
+        [8] => Some(RespValue::Null),
+        [9] => Some(RespValue::NullArray),
+        _ => None,
+    }
 }
 
 fn unpack(input: &mut Bytes, depth_left: usize) -> Result<RespValue, wire::Error> {
@@ -141,10 +204,7 @@ fn unpack(input: &mut Bytes, depth_left: usize) -> Result<RespValue, wire::Error
             let format = [get_u8(input, WHAT)?, get_u8(input, WHAT)?, get_u8(input, WHAT)?];
             RespValue::Verbatim(format, text)
         }
-        6 => {
-            let zigzag = get_varint(input, WHAT)?;
-            RespValue::Integer((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
-        }
+        6 => RespValue::Integer(from_zigzag(get_varint(input, WHAT)?)),
         7 => RespValue::Double(f64::from_bits(get_u64(input, WHAT)?)),
         8 => RespValue::Null,
         9 => RespValue::NullArray,
@@ -152,11 +212,13 @@ fn unpack(input: &mut Bytes, depth_left: usize) -> Result<RespValue, wire::Error
         12 => RespValue::Array(items(input)?),
         13 => RespValue::Set(items(input)?),
         14 => RespValue::Push(items(input)?),
-        15 => {
+        tag @ (15 | 16) => {
             let pairs = (0..get_varint(input, WHAT)?)
                 .map(|_| Ok((unpack(input, depth_left)?, unpack(input, depth_left)?)));
-            RespValue::Map(pairs.collect::<Result<_, wire::Error>>()?)
+            let pairs = pairs.collect::<Result<_, wire::Error>>()?;
+            if tag == 15 { RespValue::Map(pairs) } else { RespValue::NestedMap(pairs) }
         }
+        17 => RespValue::Flat(Box::new(FlatReply::decode(input)?)),
         tag => return Err(wire::Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }
@@ -164,6 +226,7 @@ fn unpack(input: &mut Bytes, depth_left: usize) -> Result<RespValue, wire::Error
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::{FlatBuilder, FlatShape};
 
     #[test]
     fn every_kind_of_value_keeps_its_bytes() {
@@ -180,11 +243,42 @@ mod tests {
         ]);
         let packed = PackedResp::new(&value);
         assert_eq!(packed.unpack(), value);
+        assert_eq!(value.packed_bytes(), packed.encoded().len());
         assert_eq!(
             wire::hex(packed.encoded()),
             "0c0801024f4b0201450f0103016b0401310501767478740d040600060106ffffffffffffffffff01\
              06feffffffffffffffff010e0307000000000000e03f08090a0b"
         );
+    }
+
+    #[test]
+    fn a_flat_reply_keeps_its_bytes() {
+        let mut flat = FlatBuilder::new(FlatShape::Pairs);
+        flat.bulk(b"m");
+        flat.double(0.5);
+        flat.null();
+        flat.bulk(&[7; 253]);
+        let value = RespValue::NestedMap(vec![(RespValue::text("k"), flat.finish())]);
+        let packed = PackedResp::new(&value);
+        assert_eq!(packed.unpack(), value);
+        assert_eq!(value.packed_bytes(), packed.encoded().len());
+        let start = "100103016b11039202016dfe000000000000e03ffffdfd00000000000000";
+        assert_eq!(wire::hex(packed.encoded()), format!("{start}{}", "07".repeat(253)));
+    }
+
+    #[test]
+    fn a_flat_reply_needs_a_shape_and_whole_elements_and_pairs() {
+        for encoded in [&[17, 4, 0][..], &[17, 0, 1, 5], &[17, 0, 2, 254, 0], &[17, 2, 1, 0]] {
+            assert!(matches!(PackedResp::copy_of(encoded).unpack(), RespValue::Error(_)));
+        }
+    }
+
+    #[test]
+    fn a_lone_integer_of_any_length_keeps_its_value() {
+        for number in (0..64).flat_map(|shift| [i64::MAX >> shift, i64::MIN >> shift, 1 << shift]) {
+            let value = RespValue::Integer(number);
+            assert_eq!(PackedResp::new(&value).unpack(), value);
+        }
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use super::FlatReply;
+
 /// A reply, independent of the client's protocol version
 /// (<https://redis.io/docs/latest/develop/reference/protocol-spec/>). Types that RESP2 lacks are flattened on encoding,
 /// as in Redis: a map becomes an array of keys and values, a set an array, a boolean an integer, a double a bulk
@@ -32,6 +34,10 @@ pub enum RespValue {
     Push(Vec<RespValue>),
     /// Text for people and its format, such as `txt`: `=txt:` in RESP3, a bulk string in RESP2.
     Verbatim([u8; 3], Bytes),
+    /// An aggregate of strings, doubles and nulls in one buffer: the elements of a collection.
+    Flat(Box<FlatReply>),
+    /// A map in RESP3, an array of two-element arrays in RESP2 (`XREAD`).
+    NestedMap(Vec<(RespValue, RespValue)>),
 }
 
 impl RespValue {
@@ -52,6 +58,31 @@ impl RespValue {
     /// Plain text for people.
     pub fn verbatim(text: String) -> Self {
         RespValue::Verbatim(*b"txt", text.into())
+    }
+
+    /// A bulk string with a copy of `bytes`.
+    pub fn bulk(bytes: &[u8]) -> Self {
+        RespValue::Bulk(Bytes::copy_from_slice(bytes))
+    }
+
+    /// An array of two-element arrays.
+    pub fn array_of_pairs(pairs: impl IntoIterator<Item = (RespValue, RespValue)>) -> Self {
+        RespValue::Array(pairs.into_iter().map(|(a, b)| RespValue::Array(vec![a, b])).collect())
+    }
+
+    /// The value that a RESP3 client decodes: without `Flat` and `NestedMap` at any depth.
+    pub fn expanded(self) -> Self {
+        let all = |items: Vec<Self>| items.into_iter().map(Self::expanded).collect();
+        match self {
+            RespValue::Flat(flat) => flat.expand(),
+            RespValue::Array(items) => RespValue::Array(all(items)),
+            RespValue::Set(items) => RespValue::Set(all(items)),
+            RespValue::Push(items) => RespValue::Push(all(items)),
+            RespValue::Map(pairs) | RespValue::NestedMap(pairs) => RespValue::Map(
+                pairs.into_iter().map(|(key, value)| (key.expanded(), value.expanded())).collect(),
+            ),
+            scalar => scalar,
+        }
     }
 
     /// A bulk string of a text.

@@ -1,5 +1,7 @@
 //! Conversions, errors, the `redis` table and the shebang line.
 
+use raftcache_core::types::{FlatBuilder, FlatShape};
+
 use super::*;
 
 #[test]
@@ -30,7 +32,16 @@ fn results_become_replies() {
 #[test]
 fn replies_of_commands_survive_the_round_trip_in_resp3_and_flatten_in_resp2() {
     let (a, one) = (|| RespValue::text("a"), || RespValue::Integer(1));
+    let flat = |shape| {
+        let mut flat = FlatBuilder::new(shape);
+        flat.bulk(b"a");
+        flat.double(0.1);
+        flat.finish()
+    };
     for (reply, resp2) in [
+        (flat(FlatShape::Pairs), "['a' '0.10000000000000001']"),
+        (flat(FlatShape::Map), "['a' '0.10000000000000001']"),
+        (RespValue::NestedMap(vec![(a(), one())]), "[['a' 1]]"),
         (RespValue::Status("OK".into()), "+OK"),
         (RespValue::error("ERR x"), "-ERR x"),
         (RespValue::Null, "Null"),
@@ -45,7 +56,7 @@ fn replies_of_commands_survive_the_round_trip_in_resp3_and_flatten_in_resp2() {
         let mut host = Host { canned: Some(reply.clone()), ..Host::default() };
         let mut vm = LuaVm::new();
         let mut run = |text| vm.run(invocation(&source(text)), &mut host).unwrap();
-        assert_eq!(run("redis.setresp(3) return redis.pcall('canned')"), reply);
+        assert_eq!(run("redis.setresp(3) return redis.pcall('canned')"), reply.expanded());
         assert_eq!(render(&run("return redis.pcall('canned')")), resp2);
     }
 }

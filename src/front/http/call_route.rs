@@ -4,7 +4,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use raftcache_core::types::{Error, OperationKind, RespValue};
-use serde::ser::SerializeMap as _;
+use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 
@@ -103,8 +103,15 @@ struct JsonPairs<'a>(&'a [(RespValue, RespValue)]);
 
 impl Serialize for JsonReply<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let text = String::from_utf8_lossy;
         let mut map = serializer.serialize_map(Some(1))?;
+        self.write_entry(&mut map)?;
+        map.end()
+    }
+}
+
+impl JsonReply<'_> {
+    fn write_entry<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
+        let text = String::from_utf8_lossy;
         match self.0 {
             RespValue::Simple(status) => map.serialize_entry("status", status),
             RespValue::Status(status) => map.serialize_entry("status", &text(status)),
@@ -127,13 +134,15 @@ impl Serialize for JsonReply<'_> {
             RespValue::Array(items) => map.serialize_entry("array", &JsonItems(items)),
             RespValue::Set(items) => map.serialize_entry("set", &JsonItems(items)),
             RespValue::Push(items) => map.serialize_entry("push", &JsonItems(items)),
-            RespValue::Map(pairs) => map.serialize_entry("map", &JsonPairs(pairs)),
+            RespValue::Flat(flat) => JsonReply(&flat.expand()).write_entry(map),
+            RespValue::Map(pairs) | RespValue::NestedMap(pairs) => {
+                map.serialize_entry("map", &JsonPairs(pairs))
+            }
             RespValue::Verbatim(format, body) => {
                 let verbatim = serde_json::json!({ "format": text(format), "text": text(body) });
                 map.serialize_entry("verbatim", &verbatim)
             }
-        }?;
-        map.end()
+        }
     }
 }
 

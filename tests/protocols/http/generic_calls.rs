@@ -32,8 +32,11 @@ async fn redis_commands_run_over_http_and_grpc() {
     errors_of_the_command_are_replies(&node.http).await;
     other_failures_are_problems(&node.http).await;
     a_retry_is_applied_once(&node.http).await;
+    a_blocking_call_waits_within_its_deadline(&node.http).await;
     grpc_takes_text_and_bytes(&node).await;
+    acknowledged_pops_never_fill_the_shard(&node).await;
     grpc_replies_can_be_decoded_at_any_depth(&node).await;
+    collections_have_the_shapes_of_resp3(&node.http).await;
     a_partial_write_is_unknown(&node).await;
     node.stop().await;
 }
@@ -61,6 +64,20 @@ async fn every_kind_of_row_runs(http: &Caller) {
     assert_eq!(http.get("/cache/b").await.json()["value_base64"], "/w==");
     let stale = http.post("/call", &json!({ "args": ["GET", "a"], "consistency": "stale" })).await;
     assert_eq!(stale.json()["reply"], json!({ "value": "-2" }));
+}
+
+async fn collections_have_the_shapes_of_resp3(http: &Caller) {
+    let pair = json!({ "array": [{ "value": "m" }, { "double": 0.1 }] });
+    let fields = json!({ "array": [{ "value": "f" }, { "value": "v" }] });
+    let entries = json!({ "array": [{ "array": [{ "value": "1-0" }, fields] }] });
+    for (args, expected) in [
+        (json!(["ZADD", "scores", 0.1, "m"]), json!({ "integer": 1 })),
+        (json!(["ZPOPMIN", "scores", 2]), json!({ "array": [pair] })),
+        (json!(["XADD", "log", 1, "f", "v"]), json!({ "value": "1-0" })),
+        (json!(["XREAD", "STREAMS", "log", 0]), json!({ "map": [[{ "value": "log" }, entries]] })),
+    ] {
+        assert_eq!(reply(http, args.clone()).await, expected, "{args}");
+    }
 }
 
 async fn errors_of_the_command_are_replies(http: &Caller) {
@@ -103,6 +120,17 @@ async fn a_retry_is_applied_once(http: &Caller) {
     }
 }
 
+async fn a_blocking_call_waits_within_its_deadline(http: &Caller) {
+    let pop = async |key, seconds| {
+        let headers = [JSON, ("idempotency-key", key), ("request-timeout", seconds)];
+        let body = json!({ "args": ["BLPOP", "awaited", 0] }).to_string();
+        http.call("POST", "/call", &headers, body).await.json()["reply"].clone()
+    };
+    let (popped, _) = tokio::join!(pop("a", "60"), reply(http, json!(["RPUSH", "awaited", "x"])));
+    assert_eq!(popped, json!({ "array": [{ "value": "awaited" }, { "value": "x" }] }));
+    assert_eq!(tokio::join!(pop("a", "3"), pop("b", "3")), (popped, json!({ "null": true })));
+}
+
 fn request(args: &[&str]) -> pb::CallRequest {
     let args = args.iter().map(|arg| (*arg).to_owned()).collect();
     pb::CallRequest { args, ..pb::CallRequest::default() }
@@ -130,6 +158,27 @@ async fn grpc_takes_text_and_bytes(node: &OneNode) {
         let detail = grpc(node, refused).await.unwrap_err();
         assert_eq!((detail.reason.as_str(), detail.field.as_str()), ("invalid_argument", "args"));
     }
+}
+
+/// The node acknowledges under its own request ids, and the caller under its own.
+async fn acknowledged_pops_never_fill_the_shard(node: &OneNode) {
+    let element = "e".repeat(100_000);
+    for sequence in 0..60 {
+        assert_eq!(grpc(node, request(&["RPUSH", "jobs", &element])).await, Ok(Kind::Integer(1)));
+        let id = pb::RequestId { session: vec![8; 16].into(), sequence, sent: None };
+        let request_id = (sequence % 2 == 0).then_some(id);
+        let pop = pb::CallRequest { request_id: request_id.clone(), ..request(&["LPOP", "jobs"]) };
+        let pb::CallResponse { reply, receipt } =
+            node.grpc.clone().call(pop).await.unwrap().into_inner();
+        assert!(reply.unwrap().kind == Some(Kind::Value(element.clone())));
+        assert_eq!(receipt != 0, request_id.is_some());
+        if receipt != 0 {
+            let acknowledge = pb::CallRequest { request_id, receipt, ..Default::default() };
+            assert_eq!(grpc(node, acknowledge).await, Ok(Kind::Status("OK".to_owned())));
+        }
+    }
+    let without_id = pb::CallRequest { receipt: 1, ..Default::default() };
+    assert_eq!(grpc(node, without_id).await.unwrap_err().field, "receipt");
 }
 
 async fn grpc_replies_can_be_decoded_at_any_depth(node: &OneNode) {

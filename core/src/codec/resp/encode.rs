@@ -6,7 +6,8 @@ use std::io::IoSlice;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::types::RespValue;
+use crate::types::double::DoubleText;
+use crate::types::{FlatElement, FlatReply, FlatShape, RespValue};
 
 /// A string of at least so many bytes is not copied.
 const SHARED_BYTES_MIN: usize = 2 * 1024;
@@ -68,6 +69,18 @@ impl Output {
         // The tail's earlier content, and what `encode` moved out of the tail, is counted once.
         let gathered: usize = self.tail.len();
         self.bytes = shared_before + shared + gathered;
+    }
+
+    /// Appends a push that is already encoded, except for its type byte.
+    pub fn put_push(&mut self, body: Bytes, protocol: Protocol) {
+        self.tail.put_u8(if protocol == Protocol::Resp3 { b'>' } else { b'*' });
+        self.bytes += 1 + body.len();
+        if body.len() < SHARED_BYTES_MIN {
+            self.tail.extend_from_slice(&body);
+        } else {
+            self.cut();
+            self.pieces.push_back(body);
+        }
     }
 
     /// Appends the pending output of `other`.
@@ -139,8 +152,7 @@ impl Output {
             RespValue::NullArray if resp3 => self.tail.put_slice(b"_\r\n"),
             RespValue::Null => self.tail.put_slice(b"$-1\r\n"),
             RespValue::NullArray => self.tail.put_slice(b"*-1\r\n"),
-            RespValue::Double(number) if resp3 => self.line(b',', double(number).as_bytes()),
-            RespValue::Double(number) => self.bulk(Bytes::from(double(number)), shared),
+            RespValue::Double(number) => self.double(number, resp3),
             RespValue::BigNumber(digits) if resp3 => self.line(b'(', &digits),
             RespValue::BigNumber(digits) => self.bulk(digits, shared),
             RespValue::Bool(truth) if resp3 => {
@@ -154,7 +166,11 @@ impl Output {
             RespValue::Push(items) => {
                 self.items(if resp3 { b'>' } else { b'*' }, items, resp3, shared);
             }
-            RespValue::Map(pairs) => {
+            RespValue::Flat(flat) => self.flat(&flat, resp3, shared),
+            RespValue::NestedMap(pairs) if !resp3 => {
+                self.encode(RespValue::array_of_pairs(pairs), resp3, shared);
+            }
+            RespValue::Map(pairs) | RespValue::NestedMap(pairs) => {
                 let count = if resp3 { pairs.len() } else { pairs.len() * 2 };
                 self.count(if resp3 { b'%' } else { b'*' }, count);
                 for (key, value) in pairs {
@@ -178,6 +194,39 @@ impl Output {
         for item in items {
             self.encode(item, resp3, shared);
         }
+    }
+
+    #[inline(never)]
+    fn flat(&mut self, flat: &FlatReply, resp3: bool, shared: &mut usize) {
+        let shape = if resp3 { flat.shape() } else { FlatShape::Array };
+        match shape {
+            FlatShape::Array => self.count(b'*', flat.count()),
+            FlatShape::Set => self.count(b'~', flat.count()),
+            FlatShape::Map => self.count(b'%', flat.count() / 2),
+            FlatShape::Pairs => self.count(b'*', flat.count() / 2),
+        }
+        for (index, element) in flat.iter().enumerate() {
+            if shape == FlatShape::Pairs && index.is_multiple_of(2) {
+                self.count(b'*', 2);
+            }
+            match element {
+                FlatElement::Bulk(data) if data.len() < SHARED_BYTES_MIN => self.copy_bulk(data),
+                FlatElement::Bulk(data) => self.bulk(flat.share(data), shared),
+                FlatElement::Double(number) => self.double(number, resp3),
+                FlatElement::Null => self.encode(RespValue::Null, resp3, shared),
+            }
+        }
+    }
+
+    fn double(&mut self, number: f64, resp3: bool) {
+        let text = DoubleText::new(number);
+        if resp3 { self.line(b',', text.as_bytes()) } else { self.copy_bulk(text.as_bytes()) }
+    }
+
+    fn copy_bulk(&mut self, data: &[u8]) {
+        self.count(b'$', data.len());
+        self.tail.extend_from_slice(data);
+        self.tail.extend_from_slice(b"\r\n");
     }
 
     fn bulk(&mut self, data: Bytes, shared: &mut usize) {
@@ -243,17 +292,6 @@ impl Output {
     }
 }
 
-/// Formats a double as RESP3 does.
-fn double(number: f64) -> String {
-    if number.is_nan() {
-        return "nan".to_owned();
-    }
-    if number.is_infinite() {
-        return if number > 0.0 { "inf" } else { "-inf" }.to_owned();
-    }
-    number.to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -262,6 +300,7 @@ mod tests {
     use redis_protocol::resp3::decode::complete::decode as decode3;
 
     use super::*;
+    use crate::types::FlatBuilder;
 
     fn written(mut output: Output) -> Vec<u8> {
         let mut all = Vec::new();
@@ -313,6 +352,23 @@ mod tests {
         differ(RespValue::Set(vec![RespValue::OK]), "*1\r\n+OK\r\n", "~1\r\n+OK\r\n");
         differ(RespValue::Push(vec![RespValue::OK]), "*1\r\n+OK\r\n", ">1\r\n+OK\r\n");
         differ(RespValue::verbatim("ab".to_owned()), "$2\r\nab\r\n", "=6\r\ntxt:ab\r\n");
+    }
+
+    #[test]
+    fn flat_replies_and_nested_maps_take_the_shape_of_the_protocol() {
+        let long = "x".repeat(SHARED_BYTES_MIN);
+        for shape in [FlatShape::Array, FlatShape::Set, FlatShape::Map, FlatShape::Pairs] {
+            let mut flat = FlatBuilder::new(shape);
+            flat.bulk(b"");
+            flat.double(1.5);
+            flat.bulk(long.as_bytes());
+            flat.null();
+            let value = RespValue::NestedMap(vec![(RespValue::OK, flat.finish())]);
+            let (two, three) = both(value.clone());
+            let elements = format!("$0\r\n\r\n$3\r\n1.5\r\n$2048\r\n{long}\r\n$-1\r\n");
+            assert_eq!(two, format!("*1\r\n*2\r\n+OK\r\n*4\r\n{elements}"));
+            assert_eq!(three, both(value.expanded()).1);
+        }
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub fn check(request: pb::CallRequest) -> Result<GenericCall, Error> {
 }
 
 pub fn response(reply: RespValue) -> pb::CallResponse {
-    pb::CallResponse { reply: Some(message(reply)) }
+    pb::CallResponse { reply: Some(message(reply)), receipt: 0 }
 }
 
 fn message(reply: RespValue) -> pb::CallReply {
@@ -49,7 +49,10 @@ fn message(reply: RespValue) -> pb::CallReply {
         RespValue::Array(items) => Kind::Array(list(items)),
         RespValue::Set(items) => Kind::Set(list(items)),
         RespValue::Push(items) => Kind::Push(list(items)),
-        RespValue::Map(pairs) => Kind::Map(Pairs { pairs: pairs.into_iter().map(pair).collect() }),
+        RespValue::Flat(flat) => return message(flat.expand()),
+        RespValue::Map(pairs) | RespValue::NestedMap(pairs) => {
+            Kind::Map(Pairs { pairs: pairs.into_iter().map(pair).collect() })
+        }
         RespValue::Verbatim(format, body) => {
             Kind::Verbatim(Verbatim { format: text(&format), text: text(&body) })
         }
@@ -60,9 +63,22 @@ fn message(reply: RespValue) -> pb::CallReply {
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
+    use raftcache_core::types::{FlatBuilder, FlatShape};
 
     use super::*;
     use crate::front::generic_call::NESTING_MAX;
+
+    #[test]
+    fn collections_have_the_shapes_of_resp3() {
+        let mut flat = FlatBuilder::new(FlatShape::Pairs);
+        flat.bulk(b"m");
+        flat.double(0.1);
+        let pairs = RespValue::array_of_pairs([(RespValue::text("m"), RespValue::Double(0.1))]);
+        assert_eq!(
+            message(RespValue::NestedMap(vec![(RespValue::OK, flat.finish())])),
+            message(RespValue::Map(vec![(RespValue::OK, pairs)]))
+        );
+    }
 
     #[test]
     fn the_deepest_reply_can_be_decoded() {

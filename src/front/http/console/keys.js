@@ -1,15 +1,16 @@
 // The page Keys: looks up one key.
 
 import { ApiError, explain, request } from "./api.js";
+import { bytesOf, collectionView, readCollection } from "./collections.js";
 import { h, submitted } from "./dom.js";
-import { bytes, clock, dateTime, visible } from "./format.js";
-import { asText, fromBase64, hex, hexDump, parseKey, slotOf, toBase64, utf8 } from "./key_bytes.js";
+import { bytes, clock, dateTime, integer, visible } from "./format.js";
+import { asText, hex, hexDump, parseKey, slotOf, toBase64, utf8 } from "./key_bytes.js";
 import { redraw, store } from "./store.js";
 import { banner, card, empty, facts, field } from "./widgets.js";
 
 /**
  * @typedef {{version_str: string, value_bytes: number, expires_at_ms?: ?number}} Meta
- * @typedef {{meta: Meta, value: Uint8Array, note: string}} Entry
+ * @typedef {{meta: Meta, value: ?Uint8Array, collection: ?import("./collections.js").Collection, note: string}} Entry
  */
 
 const PREVIEW_BYTES = 16384;
@@ -36,12 +37,18 @@ const read = async (key, consistency) => {
   };
   const meta = await inspect();
   if (!meta) return null;
-  const args = [utf8("GETRANGE"), key, utf8("0"), utf8(String(PREVIEW_BYTES - 1))];
-  const { reply } = await request("call", { args_base64: args.map(toBase64), consistency });
-  if (reply.error) return { meta, value: utf8(""), note: `The value cannot be shown: ${reply.error}` };
+  /** @type {import("./collections.js").Call} */
+  const call = async (command, ...rest) => {
+    const args = [utf8(command), key, ...rest.map((it) => utf8(String(it)))];
+    return (await request("call", { args_base64: args.map(toBase64), consistency })).reply;
+  };
+  const reply = await call("GETRANGE", 0, PREVIEW_BYTES - 1);
+  const collection = /^WRONGTYPE/.test(reply.error) ? await readCollection(call) : null;
+  const { error } = collection || reply;
+  if (error) return { meta, value: null, collection, note: `The value cannot be shown: ${error}` };
   const after = await inspect();
   const note = after && after.version_str === meta.version_str ? "" : "The key changed during the lookup. The value may be of another version.";
-  return { meta, value: "value_base64" in reply ? fromBase64(reply.value_base64) : utf8(reply.value), note };
+  return { meta, value: collection ? null : bytesOf(reply), collection, note };
 };
 
 /** @param {Record<string, string>} fields */
@@ -54,17 +61,22 @@ const lookUp = async ({ key: text, encoding, stale }) => {
     const entry = await read(key, stale ? "stale" : "linearizable");
     Object.assign(own, { busy: false, key, entry, readAt: `${stale ? "Stale read" : "Read"} at ${clock(Date.now())}` });
   } catch (error) {
-    Object.assign(own, { busy: false, failure: explain(error, "+ttl, +getrange and read access to the key") });
+    Object.assign(own, { busy: false, failure: explain(error, "+ttl, +getrange and read access to the key, and +@read for a collection") });
   }
   redraw();
 };
 
-/** @param {Entry} entry */
-const valueView = ({ meta, value, note }) => {
+/** @type {(entry: Entry) => [string, string][]} */
+const typeFacts = ({ value, collection }) => {
+  if (collection) return [["Type", collection.type.title], ["Length", integer(collection.length)]];
+  return value ? [["Type", "String"]] : [];
+};
+
+/** @type {(meta: Meta, value: Uint8Array) => import("./dom.js").View} */
+const valueView = (meta, value) => {
   const cut = meta.value_bytes > PREVIEW_BYTES, text = asText(value, cut);
   const isText = text !== null && !text.includes("\0");
   return [
-    note && banner("warn", note),
     value.length > 0 && h(isText ? "pre.text" : "pre", { tabindex: 0 }, isText ? visible(text) : hexDump(value)),
     cut && h("p.muted", {}, `These are the first ${bytes(PREVIEW_BYTES)}.`),
   ];
@@ -78,11 +90,15 @@ const result = (key) => {
   return card(h("code", {}, visible(asText(key, false) || hex(key))), readAt, !entry
     ? empty("No such key", `Its slot is ${place}.`)
     : h("div.body.stack", {}, facts([
+      ...typeFacts(entry),
       ["Size", bytes(entry.meta.value_bytes)],
       ["Version", entry.meta.version_str],
       ["Expires", entry.meta.expires_at_ms ? dateTime(entry.meta.expires_at_ms) : "Never"],
       ["Slot", place],
-    ]), valueView(entry)));
+    ]),
+    entry.note && banner("warn", entry.note),
+    entry.value && valueView(entry.meta, entry.value),
+    entry.collection && collectionView(entry.collection)));
 };
 
 export const keysPage = () => [

@@ -1,0 +1,244 @@
+//! Union, intersection and difference of sorted sets. A plain set is an operand whose scores are 1.
+//!
+//! Scores are combined from the smallest operand to the largest, as in Redis: a sum of doubles depends on its order.
+
+use bytes::Bytes;
+
+use super::members::{Scored, build, members_reply, store_result, stored_score};
+use crate::collection::{SetRef, SortedSetRef};
+use crate::redis::arguments::at_least;
+use crate::redis::call::{Db, View, wrong_type};
+use crate::redis::elements::number;
+use crate::redis::parse::{is, syntax_error};
+use crate::types::RespValue;
+use crate::types::double::parse_double;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Combination {
+    Union,
+    Intersection,
+    Difference,
+}
+
+#[derive(Clone, Copy)]
+enum ScoreAggregate {
+    Sum,
+    Min,
+    Max,
+}
+
+impl ScoreAggregate {
+    fn parse(arg: &[u8]) -> Result<Self, RespValue> {
+        let names = [("sum", Self::Sum), ("min", Self::Min), ("max", Self::Max)];
+        let found = names.into_iter().find(|(name, _)| is(arg, name));
+        found.map(|(_, aggregate)| aggregate).ok_or_else(syntax_error)
+    }
+
+    /// `f64::min` and `f64::max` may return either of 0 and -0, so replicas could differ.
+    fn apply(self, total: f64, score: f64) -> f64 {
+        match self {
+            Self::Sum => zero_if_nan(total + score),
+            Self::Min if score < total => score,
+            Self::Max if score > total => score,
+            Self::Min | Self::Max => total,
+        }
+    }
+}
+
+fn zero_if_nan(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}
+
+#[derive(Clone, Copy)]
+enum OperandMembers<'a> {
+    Sorted(SortedSetRef<'a>),
+    Plain(SetRef<'a>),
+}
+
+struct WeightedOperand<'a> {
+    members: OperandMembers<'a>,
+    len: usize,
+    weight: f64,
+}
+
+impl<'a> WeightedOperand<'a> {
+    fn read(view: &'a dyn View, key: &[u8]) -> Result<Self, RespValue> {
+        let found = view.any_collection(key)?;
+        let members = match found.map(|found| (found.sorted_set(), found.set())) {
+            None => OperandMembers::Sorted(SortedSetRef::default()),
+            Some((Some(set), _)) => OperandMembers::Sorted(set),
+            Some((_, Some(set))) => OperandMembers::Plain(set),
+            Some((None, None)) => return Err(wrong_type()),
+        };
+        Ok(WeightedOperand { members, len: found.map_or(0, |found| found.len()), weight: 1.0 })
+    }
+
+    /// The members with their weighted scores.
+    fn iter(&self) -> Box<dyn Iterator<Item = Scored<'a>> + 'a> {
+        let weight = self.weight;
+        match self.members {
+            OperandMembers::Sorted(set) => Box::new(
+                set.iter().map(move |(member, score)| (member, zero_if_nan(score * weight))),
+            ),
+            OperandMembers::Plain(set) => Box::new(set.iter().map(move |member| (member, weight))),
+        }
+    }
+
+    /// The weighted score. It is NaN for 0 times infinity: Redis leaves that to the aggregate.
+    fn look_up(&self, view: &dyn View, member: &[u8]) -> Result<Option<f64>, RespValue> {
+        view.charge_lookups(1, member.len())?;
+        Ok(match self.members {
+            OperandMembers::Sorted(set) => set.score(member).map(|score| score * self.weight),
+            OperandMembers::Plain(set) => set.contains(member).then_some(self.weight),
+        })
+    }
+}
+
+fn operands<'a>(view: &'a dyn View, keys: &[Bytes]) -> Result<Vec<WeightedOperand<'a>>, RespValue> {
+    keys.iter().map(|key| WeightedOperand::read(view, key)).collect()
+}
+
+/// `ZUNION`, `ZINTER`, `ZDIFF`.
+pub(super) fn read(
+    view: &dyn View,
+    keys: &[Bytes],
+    args: &[Bytes],
+    combination: Combination,
+) -> Result<RespValue, RespValue> {
+    let (members, with_scores) = combine(view, keys, &args[1..], combination, false)?;
+    members_reply(view, &mut members.into_iter(), with_scores)
+}
+
+pub(super) fn store(
+    db: &mut dyn Db,
+    keys: &[Bytes],
+    args: &[Bytes],
+    combination: Combination,
+) -> Result<RespValue, RespValue> {
+    let (members, _) = combine(db, &keys[1..], &args[1..], combination, true)?;
+    let result = build(db, &mut members.into_iter())?;
+    store_result(db, &keys[0], result)
+}
+
+/// `ZINTERCARD`.
+pub(super) fn count_common(
+    view: &dyn View,
+    keys: &[Bytes],
+    args: &[Bytes],
+) -> Result<RespValue, RespValue> {
+    let operands = operands(view, keys)?;
+    let mut limit = 0;
+    for option in args[1..].chunks(2) {
+        limit = match option {
+            [name, value] if is(name, "limit") => {
+                at_least(value, 0, "ERR LIMIT can't be negative")?
+            }
+            _ => return Err(syntax_error()),
+        };
+    }
+    Ok(number(intersection(view, operands, ScoreAggregate::Sum, limit)?.len()))
+}
+
+/// The result in the order of a sorted set, and whether `WITHSCORES` was given.
+fn combine<'a>(
+    view: &'a dyn View,
+    keys: &[Bytes],
+    mut options: &[Bytes],
+    combination: Combination,
+    stores: bool,
+) -> Result<(Vec<Scored<'a>>, bool), RespValue> {
+    let mut operands = operands(view, keys)?;
+    let (mut aggregate, mut with_scores) = (ScoreAggregate::Sum, false);
+    let combines_scores = combination != Combination::Difference;
+    while let [option, rest @ ..] = options {
+        if combines_scores && is(option, "weights") && rest.len() >= keys.len() {
+            for (operand, weight) in operands.iter_mut().zip(rest) {
+                operand.weight = parse_double(weight)
+                    .ok_or_else(|| RespValue::error("ERR weight value is not a float"))?;
+            }
+            options = &rest[keys.len()..];
+        } else if combines_scores && is(option, "aggregate") && !rest.is_empty() {
+            (aggregate, options) = (ScoreAggregate::parse(&rest[0])?, &rest[1..]);
+        } else if !stores && is(option, "withscores") {
+            (with_scores, options) = (true, rest);
+        } else {
+            return Err(syntax_error());
+        }
+    }
+    let mut members = match combination {
+        Combination::Union => union(view, operands, aggregate),
+        Combination::Intersection => intersection(view, operands, aggregate, 0),
+        Combination::Difference => difference(view, &operands),
+    }?;
+    members.sort_unstable_by(|(a, a_score), (b, b_score)| {
+        stored_score(*a_score).total_cmp(&stored_score(*b_score)).then_with(|| a.cmp(b))
+    });
+    Ok((members, with_scores))
+}
+
+fn smallest_first(operands: &mut [WeightedOperand<'_>]) {
+    operands.sort_by_key(|operand| operand.len);
+}
+
+fn union<'a>(
+    view: &dyn View,
+    mut operands: Vec<WeightedOperand<'a>>,
+    aggregate: ScoreAggregate,
+) -> Result<Vec<Scored<'a>>, RespValue> {
+    smallest_first(&mut operands);
+    view.charge_lookups(operands.iter().map(|operand| operand.len).sum(), 0)?;
+    let mut members: Vec<Scored<'a>> = operands.iter().flat_map(WeightedOperand::iter).collect();
+    view.charge_lookups(0, members.iter().map(|(member, _)| member.len()).sum())?;
+    // A stable sort keeps each member's scores in the order of the operands.
+    members.sort_by_key(|(member, _)| *member);
+    members.dedup_by(|(member, score), (kept, total)| {
+        let is_same = member == kept;
+        if is_same {
+            *total = aggregate.apply(*total, *score);
+        }
+        is_same
+    });
+    Ok(members)
+}
+
+/// Stops after `limit` members, unless it is 0.
+fn intersection<'a>(
+    view: &dyn View,
+    mut operands: Vec<WeightedOperand<'a>>,
+    aggregate: ScoreAggregate,
+    limit: usize,
+) -> Result<Vec<Scored<'a>>, RespValue> {
+    smallest_first(&mut operands);
+    let (smallest, others) = operands.split_first().ok_or_else(syntax_error)?;
+    let mut members = Vec::new();
+    'members: for (member, mut total) in smallest.iter() {
+        for other in others {
+            let Some(score) = other.look_up(view, member)? else { continue 'members };
+            total = aggregate.apply(total, score);
+        }
+        view.charge_lookups(1, member.len())?;
+        members.push((member, total));
+        if members.len() == limit {
+            break;
+        }
+    }
+    Ok(members)
+}
+
+fn difference<'a>(
+    view: &dyn View,
+    operands: &[WeightedOperand<'a>],
+) -> Result<Vec<Scored<'a>>, RespValue> {
+    let (first, others) = operands.split_first().ok_or_else(syntax_error)?;
+    let mut members = Vec::new();
+    'members: for (member, score) in first.iter() {
+        for other in others {
+            if other.look_up(view, member)?.is_some() {
+                continue 'members;
+            }
+        }
+        view.charge_lookups(1, member.len())?;
+        members.push((member, score));
+    }
+    Ok(members)
+}

@@ -1,0 +1,311 @@
+//! Streams, without consumer groups. An emptied stream keeps its key and its last id.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::call::{Db, View};
+use super::parse::{is, parse_i64, printable, syntax_error};
+use super::plan::{Context, Plan};
+use super::render::{self, integer};
+use super::row::Row;
+use super::row::access::{DELETE, LENGTH, READ, UPDATE};
+use super::stream_arguments::{NewEntryId, StreamWrite, entry_id, id_range, read_options};
+use crate::collection::{CollectionRef, StreamFields, StreamId, StreamMeta, StreamMut, StreamRef};
+use crate::types::database::client_key;
+use crate::types::{CollectionType, FlatBuilder, FlatShape, Level, RespValue};
+
+#[rustfmt::skip]
+pub(super) const ROWS: &[Row] = &[
+    Row::write("xadd", -5, 500, Level::TWO, add).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
+        .about("stream", "Append an entry"),
+    Row::write("xdel", -3, 501, Level::TWO, delete).flags(&["write", "fast"]).key(&[DELETE])
+        .about("stream", "Remove entries by their ids"),
+    Row::typed("xinfo", -2, help).categories(&[]).subcommands(XINFO)
+        .about("stream", "A container for commands that describe a stream"),
+    Row::read("xlen", 2, 502, Level::TWO, length).flags(&["readonly", "fast"]).key(&[LENGTH])
+        .about("stream", "Count the entries"),
+    Row::read("xrange", -4, 503, Level::TWO, |view, keys, args| range(view, keys, args, false))
+        .flags(&["readonly"]).key(&[READ])
+        .about("stream", "Get the entries in a range of ids"),
+    Row::read("xread", -4, 504, Level::TWO, read).flags(&["readonly", "blocking", "movablekeys"])
+        .stream_keys(&[READ]).keys_error(read_keys_error)
+        .about("stream", "Get the entries after an id from several streams, or wait for one"),
+    Row::read("xrevrange", -4, 505, Level::TWO, |view, keys, args| range(view, keys, args, true))
+        .flags(&["readonly"]).key(&[READ])
+        .about("stream", "Get the entries in a range of ids, newest first"),
+    Row::write("xsetid", -3, 506, Level::TWO, set_id).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
+        .about("stream", "Set the last id and the counters of a stream"),
+    Row::write("xtrim", -4, 507, Level::TWO, trim).flags(&["write"]).key(&[DELETE])
+        .about("stream", "Remove the oldest entries"),
+];
+
+#[rustfmt::skip]
+const XINFO: &[Row] = &[
+    Row::typed("xinfo|help", 2, help).flags(&["loading", "stale"])
+        .about("stream", "List the subcommands"),
+    Row::read("xinfo|stream", -3, 508, Level::TWO, info).flags(&["readonly"]).keys(2, 2, 1, &[READ])
+        .about("stream", "Describe a stream"),
+];
+
+/// Entries that `XINFO STREAM FULL` lists without `COUNT`.
+const INFO_ENTRIES: usize = 10;
+
+type StreamItem<'a> = (StreamId, StreamFields<'a>);
+
+fn stream<'a>(view: &'a dyn View, key: &[u8]) -> Result<Option<StreamRef<'a>>, RespValue> {
+    Ok(view.collection(key, CollectionType::Stream)?.and_then(CollectionRef::stream))
+}
+
+fn existing_stream<'a>(view: &'a dyn View, key: &[u8]) -> Result<StreamRef<'a>, RespValue> {
+    stream(view, key)?.ok_or_else(|| RespValue::error("ERR no such key"))
+}
+
+/// `edit` returns whether it changed anything.
+fn change(
+    db: &mut dyn Db,
+    key: &[u8],
+    edit: &mut dyn FnMut(&mut StreamMut<'_>) -> bool,
+) -> Result<(), RespValue> {
+    db.update(key, CollectionType::Stream, &mut |collection| {
+        collection.stream_mut().is_some_and(|mut stream| edit(&mut stream))
+    })
+}
+
+fn id_reply(id: StreamId) -> RespValue {
+    RespValue::text(id.to_string())
+}
+
+fn entry_reply(view: &dyn View, (id, fields): StreamItem<'_>) -> Result<RespValue, RespValue> {
+    let (id, bytes) = (id.to_string(), fields.clone().map(<[u8]>::len).sum::<usize>());
+    // The id and the two arrays count as elements too.
+    view.charge_reply(3 + fields.len(), id.len() + bytes)?;
+    let mut flat = FlatBuilder::with_capacity(FlatShape::Array, fields.len() + bytes);
+    fields.for_each(|field| flat.bulk(field));
+    Ok(RespValue::Array(vec![RespValue::text(id), flat.finish()]))
+}
+
+fn entries_reply(
+    view: &dyn View,
+    entries: &mut dyn Iterator<Item = StreamItem<'_>>,
+    count: usize,
+) -> Result<RespValue, RespValue> {
+    let entries = entries.take(count).map(|entry| entry_reply(view, entry));
+    entries.collect::<Result<_, _>>().map(RespValue::Array)
+}
+
+fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let write = StreamWrite::parse(args, true)?;
+    let (key, fields) = (&keys[0], write.fields);
+    if fields.is_empty() || !fields.len().is_multiple_of(2) {
+        return Err(RespValue::error("ERR wrong number of arguments for 'xadd' command"));
+    }
+    if write.id == NewEntryId::Exact(StreamId::MIN) {
+        return Err(RespValue::error("ERR The ID specified in XADD must be greater than 0-0"));
+    }
+    let stream = match stream(db, key)? {
+        None if write.must_exist => return Ok(RespValue::Null),
+        found => found.unwrap_or_default(),
+    };
+    let id = next_id(db, write.id, stream.meta().last_id)?;
+    let trimmed = write.entries_to_trim(stream, Some(id));
+    db.charge_scan(trimmed, 0)?;
+    let bytes = fields.iter().map(Bytes::len).sum();
+    db.check_growth(key, fields.len() / 2, bytes)?;
+    change(db, key, &mut |stream| {
+        let appended = stream.append(id, fields);
+        stream.remove_range(0..trimmed) > 0 || appended
+    })?;
+    Ok(id_reply(id))
+}
+
+/// The id of a new entry. It is above `last`, also if the clock went back.
+fn next_id(view: &dyn View, wanted: NewEntryId, last: StreamId) -> Result<StreamId, RespValue> {
+    let lowest = last.successor().ok_or_else(|| {
+        RespValue::error(
+            "ERR The stream has exhausted the last possible ID, unable to add more items",
+        )
+    })?;
+    match wanted {
+        NewEntryId::Now => Ok(lowest.max(StreamId { ms: view.wall_ms()?, seq: 0 })),
+        NewEntryId::At(ms) if ms >= lowest.ms => Ok(lowest.max(StreamId { ms, seq: 0 })),
+        NewEntryId::Exact(id) if id >= lowest => Ok(id),
+        NewEntryId::At(_) | NewEntryId::Exact(_) => Err(RespValue::error(
+            "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+        )),
+    }
+}
+
+fn trim(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let write = StreamWrite::parse(args, false)?;
+    let trimmed = write.entries_to_trim(stream(db, &keys[0])?.unwrap_or_default(), None);
+    if trimmed > 0 {
+        db.charge_scan(trimmed, 0)?;
+        change(db, &keys[0], &mut |stream| stream.remove_range(0..trimmed) > 0)?;
+    }
+    Ok(integer(trimmed as u64))
+}
+
+fn delete(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let mut removed = 0;
+    if stream(db, &keys[0])?.is_some() {
+        let ids = args.iter().map(|arg| entry_id(arg)).collect::<Result<Vec<_>, _>>()?;
+        change(db, &keys[0], &mut |stream| {
+            removed = ids.iter().filter(|id| stream.remove(**id)).count();
+            removed > 0
+        })?;
+    }
+    Ok(integer(removed as u64))
+}
+
+fn set_id(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let too_small = |what, than| {
+        Err(RespValue::error(format!(
+            "ERR The {what} specified in XSETID is smaller than the {than}"
+        )))
+    };
+    let last_id = entry_id(&args[0])?;
+    let (mut entries_added, mut max_deleted_id) = (None, StreamId::MIN);
+    for option in args[1..].chunks(2) {
+        match option {
+            [name, value] if is(name, "entriesadded") => {
+                let negative = |_| RespValue::error("ERR entries_added must be positive");
+                entries_added = Some(u64::try_from(parse_i64(value)?).map_err(negative)?);
+            }
+            [name, value] if is(name, "maxdeletedid") => max_deleted_id = entry_id(value)?,
+            _ => return Err(syntax_error()),
+        }
+        if last_id < max_deleted_id {
+            return too_small("ID", "provided max_deleted_entry_id");
+        }
+    }
+    let stream = existing_stream(db, &keys[0])?;
+    if stream.iter().next_back().is_some_and(|(top, _)| last_id < top) {
+        return too_small("ID", "target stream top item");
+    }
+    if entries_added.is_some_and(|added| added < stream.len() as u64) {
+        return too_small("entries_added", "target stream length");
+    }
+    let old = stream.meta();
+    if max_deleted_id == StreamId::MIN {
+        max_deleted_id = old.max_deleted_id;
+    }
+    let entries_added = entries_added.unwrap_or(old.entries_added);
+    let new = StreamMeta { last_id, entries_added, max_deleted_id };
+    change(db, &keys[0], &mut |stream| new != old && stream.set_meta(new))?;
+    Ok(RespValue::OK)
+}
+
+fn length(view: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
+    Ok(integer(stream(view, &keys[0])?.unwrap_or_default().len() as u64))
+}
+
+fn range(
+    view: &dyn View,
+    keys: &[Bytes],
+    args: &[Bytes],
+    newest_first: bool,
+) -> Result<RespValue, RespValue> {
+    let (start, end) = if newest_first { (&args[1], &args[0]) } else { (&args[0], &args[1]) };
+    let (first, last) = id_range(start, end)?;
+    let mut count = usize::MAX;
+    for option in args[2..].chunks(2) {
+        count = match option {
+            [name, value] if is(name, "count") => usize::try_from(parse_i64(value)?).unwrap_or(0),
+            _ => return Err(syntax_error()),
+        };
+    }
+    let Some(stream) = stream(view, &keys[0])? else { return Ok(RespValue::Array(Vec::new())) };
+    let mut entries =
+        stream.range(stream.ranks_by_id(Bound::Included(first), Bound::Included(last)));
+    match count {
+        0 => Ok(RespValue::NullArray),
+        _ if newest_first => entries_reply(view, &mut entries.rev(), count),
+        _ => entries_reply(view, &mut entries, count),
+    }
+}
+
+/// `XREAD`, without the wait.
+fn read(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let (count, ids) = read_options(args)?;
+    let mut found = Vec::new();
+    for (key, id) in keys.iter().zip(ids) {
+        let stream = stream(view, key)?.unwrap_or_default();
+        if is(id, ">") {
+            return Err(RespValue::error(
+                "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+            ));
+        }
+        let after = if is(id, "$") { stream.meta().last_id } else { entry_id(id)? };
+        let ranks = stream.ranks_by_id(Bound::Excluded(after), Bound::Unbounded);
+        if !ranks.is_empty() {
+            let name = view.bulk(client_key(key))?;
+            found.push((name, entries_reply(view, &mut stream.range(ranks), count)?));
+        }
+    }
+    Ok(if found.is_empty() { RespValue::NullArray } else { RespValue::NestedMap(found) })
+}
+
+fn read_keys_error(_: &Row, command: &[Bytes]) -> RespValue {
+    read_options(&command[1..]).err().unwrap_or_else(|| {
+        RespValue::error(
+            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
+        )
+    })
+}
+
+/// `XINFO STREAM`.
+fn info(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let stream = existing_stream(view, &keys[0])?;
+    let listed = match &args[1..] {
+        [] => None,
+        [full] if is(full, "full") => Some(INFO_ENTRIES),
+        [full, name, count] if is(full, "full") && is(name, "count") => match parse_i64(count)? {
+            0 => Some(usize::MAX),
+            count => Some(usize::try_from(count).unwrap_or(INFO_ENTRIES)),
+        },
+        _ => {
+            return Err(RespValue::error(format!(
+                "ERR unknown subcommand or wrong number of arguments for '{}'. Try XINFO HELP.",
+                printable(&args[0])
+            )));
+        }
+    };
+    let meta = stream.meta();
+    let mut fields = vec![
+        ("length", integer(stream.len() as u64)),
+        // Clients expect these two fields. The shape of the tree differs between replicas, so it is not reported.
+        ("radix-tree-keys", integer(0)),
+        ("radix-tree-nodes", integer(0)),
+        ("last-generated-id", id_reply(meta.last_id)),
+        ("max-deleted-entry-id", id_reply(meta.max_deleted_id)),
+        ("entries-added", integer(meta.entries_added)),
+        ("recorded-first-entry-id", id_reply(stream.at(0).map_or(StreamId::MIN, |(id, _)| id))),
+    ];
+    let entry =
+        |rank| stream.at(rank).map_or(Ok(RespValue::Null), |entry| entry_reply(view, entry));
+    match listed {
+        Some(count) => fields.extend([
+            ("entries", entries_reply(view, &mut stream.iter(), count)?),
+            ("groups", RespValue::Array(Vec::new())),
+        ]),
+        None => fields.extend([
+            ("groups", integer(0)),
+            ("first-entry", entry(0)?),
+            ("last-entry", entry(stream.len().saturating_sub(1))?),
+        ]),
+    }
+    Ok(RespValue::Map(
+        fields.into_iter().map(|(name, value)| (RespValue::Bulk(name.into()), value)).collect(),
+    ))
+}
+
+fn help(_: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
+    Ok(render::help(&[
+        "XINFO <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+        "STREAM <key> [FULL [COUNT <count>]]",
+        "    Describe the stream. FULL also lists its first <count> entries (default: 10, all: 0).",
+        "HELP",
+        "    Prints this help.",
+    ]))
+}
