@@ -14,6 +14,7 @@
 //! L6  controller              observe, plan, drive one action at a time
 //! L5  service                 the one entry of all front ends: route, forward, admit
 //! L4  raft                    every openraft type: replica, batcher, read barrier
+//!     pubsub                  subscriptions, and messages from node to node
 //! L3  storage, transport      write-ahead log and snapshot files; connections to peers
 //! L2  auth, tls, reply_budget users; certificates; the memory that unsent replies may hold
 //!     trace                   the stages of a request: spans and the slow log
@@ -50,6 +51,7 @@ pub mod diagnostics;
 pub mod front;
 pub mod metrics;
 pub mod node;
+pub mod pubsub;
 pub mod raft;
 pub mod reply_budget;
 pub mod runtime;

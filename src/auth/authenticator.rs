@@ -20,6 +20,7 @@ use super::user::{DEFAULT_USER, User};
 use crate::metrics::Metrics;
 use crate::metrics::denials::{DenialLog, Requester};
 use crate::runtime::clock::now;
+use crate::runtime::watch;
 
 /// A wrong password is answered this long after it came. That also hides whether the user exists.
 const FAILURE_DELAY: Duration = Duration::from_millis(250);
@@ -41,6 +42,8 @@ pub struct Authenticator {
     accounts: RwLock<Option<BTreeMap<String, Account>>>,
     /// See `version`. Changed under the write lock of `accounts`.
     version: AtomicU64,
+    /// A copy of `version`, for connections that send no commands.
+    watched_version: watch::Sender<u64>,
     installs: AtomicU64,
     is_required: bool,
     has_open_metrics: bool,
@@ -56,6 +59,7 @@ impl Authenticator {
         Authenticator {
             accounts: RwLock::new(None),
             version: AtomicU64::new(1),
+            watched_version: watch::Sender::new(1),
             installs: AtomicU64::new(1),
             is_required: settings.required,
             has_open_metrics: settings.open_metrics,
@@ -93,7 +97,15 @@ impl Authenticator {
         };
         *accounts = Some(std::iter::once(default).chain(users).map(account).collect());
         let installs = self.installs.fetch_add(1, Ordering::Relaxed) + 1;
-        self.version.store(if has_users { installs } else { 0 }, Ordering::Release);
+        self.watched_version.send_modify(|version| {
+            *version = if has_users { installs } else { 0 };
+            self.version.store(*version, Ordering::Release);
+        });
+    }
+
+    /// Follows `version`.
+    pub fn watch_version(&self) -> watch::Receiver<u64> {
+        self.watched_version.subscribe()
     }
 
     /// Changes whenever the users do; 0 while there are none and nothing is checked. Read it before a look-up whose

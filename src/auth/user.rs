@@ -246,7 +246,7 @@ impl User {
 
     /// What the leader checks a script's commands against; `None` if it allows all.
     pub fn for_scripts(&self) -> Option<ScriptUser> {
-        (!self.rights.is_unrestricted()).then(|| self.for_scripts.clone())
+        (!self.rights.allows_everything()).then(|| self.for_scripts.clone())
     }
 
     /// Maps a caller's request id to one that no other user can reach, so that a retry never gets another's reply.

@@ -1,4 +1,4 @@
-//! The generic `Call` of gRPC and HTTP: runs one Redis data command in database 0, or `ACL`.
+//! The generic `Call` of gRPC and HTTP: runs one Redis data command in database 0, `PUBLISH` or `ACL`.
 //! See docs/reference/call.md.
 //!
 //! The Redis protocol has one kind of error, and `Call` has two. The command's own error, such as a wrong type, is a
@@ -6,9 +6,11 @@
 
 use bytes::Bytes;
 use raftcache_core::acl::Rights;
+use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::{Context, Plan, RenderOperation};
+use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::{
@@ -19,10 +21,11 @@ use raftcache_core::types::{
 use super::access::Authorization;
 use super::front_end::{Call, FrontEnd};
 use super::validate::invalid;
-use super::{acl_commands, script_commands};
+use super::{acl_commands, publishing, script_commands};
 use crate::auth::User;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::{Clock as _, SystemClock, now};
+use crate::service::blocking::{WaitOptions, WaitStep, Waiter};
 use crate::service::{Execute, Multi, Operation, Response};
 
 /// Most arguments of a command, including its name.
@@ -87,10 +90,61 @@ pub async fn run<S: Execute>(
         return Box::pin(acl_commands::run(&*front.service, row, args, caller, call.deadline))
             .await;
     }
+    if let Ok(Row { run: Run::Server(ServerCommand::Publish(kind)), .. }) = row {
+        let message = match ChannelMessage::parse(*kind, args, &front.limits.commands) {
+            Ok(message) => message,
+            Err(reply) => return Ok(reply),
+        };
+        let id = request.request_id.map(|caller| caller.id);
+        return Box::pin(publishing::publish_once(
+            &*front.service,
+            message,
+            id,
+            user.as_deref(),
+            call,
+        ))
+        .await;
+    }
     let call = Call { command: row.as_ref().ok().map(|row| row.name), ..call };
-    match planned(front, row, &request) {
-        Ok(planned) => execute(front, planned, user.as_deref(), call, budget).await,
-        Err(error) => refuse(error).await,
+    let planned = match planned(front, row.clone(), &request) {
+        Ok(planned) => planned,
+        Err(error) => return refuse(error).await,
+    };
+    if let Ok(row) = row
+        && let Some(command) = BlockingCommand::parse(row, args, &planned.context)
+    {
+        return Box::pin(block(front, (command, row), &request, call, budget)).await;
+    }
+    execute(front, planned, user.as_deref(), call, budget).await
+}
+
+/// Runs a blocking command within the call's deadline. Only its pops count as requests. A caller that leaves drops this
+/// future, and with it the wait.
+async fn block<S: Execute>(
+    front: &FrontEnd<S>,
+    (command, row): (BlockingCommand, &'static Row),
+    request: &GenericCall,
+    call: Call<'_>,
+    budget: &ReplyBudget,
+) -> Result<RespValue, Error> {
+    let options = WaitOptions { deadline: Some(call.deadline), request_id: request.request_id };
+    let mut waiter = Waiter::new(&*front.service, command, options)?;
+    let sender = call.unchecked_sender().unwrap_or_default();
+    loop {
+        let step = waiter.next().await?;
+        let check = |rights: &Rights| rights.check(row, &request.args);
+        let user = sender.authorize(front.service.auth(), check).await?;
+        let checked = match step {
+            WaitStep::Blocked => continue,
+            WaitStep::TimedOut => return Ok(RespValue::NullArray),
+            WaitStep::Run(operation, request_id) => (*operation, request_id),
+        };
+        let authorization = Authorization::Checked(user.as_deref());
+        let call = Call { arrived: now(), authorization, ..call };
+        let result = Box::pin(front.run(checked.0.kind(), Ok(checked), call, budget)).await;
+        if let Some(reply) = waiter.finish(result)? {
+            return Ok(reply);
+        }
     }
 }
 
@@ -128,7 +182,7 @@ async fn execute<S: Execute>(
     if let Some(error) = service_failure(&result, writes) {
         return Err(error);
     }
-    let mut reply = render(result);
+    let mut reply = publishing::finish_script(front.service.broker(), render(result)).await;
     // The answer of another operation: for example, the caller has used its request id twice.
     if matches!(reply, RespValue::Error(_)) && reply == error_reply(&ShardAnswer::mismatch()) {
         return Err(ShardAnswer::mismatch());

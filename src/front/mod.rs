@@ -16,6 +16,7 @@ pub mod grpc;
 pub mod hot_keys_page;
 pub mod http;
 pub mod orders;
+mod publishing;
 pub mod resp;
 pub mod script_commands;
 pub mod socket;

@@ -44,7 +44,7 @@ pub struct DenialLog {
 impl DenialLog {
     pub(super) fn new(total: IntCounterVec) -> Self {
         // `rate()` misses the first denial unless the series starts at 0.
-        for reason in ["auth", "command", "key", "unauthenticated"] {
+        for reason in ["auth", "channel", "command", "key", "unauthenticated"] {
             total.with_label_values(&[reason]);
         }
         DenialLog { entries: Mutex::default(), total }

@@ -8,6 +8,7 @@ pub mod legacy;
 pub mod node_counters;
 pub mod peer_metrics;
 pub mod process;
+pub mod pubsub_metrics;
 pub mod table_metrics;
 
 use std::sync::Arc;
@@ -65,6 +66,7 @@ pub struct Metrics {
     /// Open client connections, by protocol.
     pub connections: IntGaugeVec,
     pub in_flight: IntGauge,
+    pub blocked_clients: IntGauge,
     /// Requests refused by a limit, by limit.
     pub refused: IntCounterVec,
     /// Limit and usage of each byte budget.
@@ -119,6 +121,7 @@ pub struct Metrics {
     pub snapshots_installed: IntCounter,
     pub table: TableMetrics,
     pub hot_keys: hot_key_metrics::HotKeyMetrics,
+    pub pubsub: pubsub_metrics::PubSubMetrics,
     pub peers: PeerMetrics,
     /// Cache entries held, by shard.
     pub shard_keys: IntGaugeVec,
@@ -348,6 +351,7 @@ impl Metrics {
             ),
             connections: r.gauges("active_connections", "Open client connections", &["protocol"]),
             in_flight: r.gauge("requests_in_flight", "Requests in flight"),
+            blocked_clients: r.gauge("blocked_clients", "Clients that wait in a blocking command"),
             refused: r.counters(
                 "requests_refused_total",
                 "Requests refused by a limit",
@@ -418,6 +422,7 @@ impl Metrics {
                 .counter("snapshots_installed_total", "Snapshots that replaced a replica's state"),
             table: TableMetrics::new(&mut r),
             hot_keys: hot_key_metrics::HotKeyMetrics::new(&mut r),
+            pubsub: pubsub_metrics::PubSubMetrics::new(&mut r),
             peers: PeerMetrics::new(&mut r),
             shard_keys: r.gauges("shard_keys", "Cache entries held", shard),
             shard_generation: r.gauges(

@@ -38,8 +38,8 @@ use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::{task, watch};
 use crate::service::{
-    ClusterControl, NodeLevels, Options, Registry, ReplicaStatus, ScriptLookup, Service,
-    ServiceParts, ShutdownPhase, StatusSource, Survivor, Verified,
+    ClusterControl, Execute as _, NodeLevels, Options, Registry, ReplicaStatus, ScriptLookup,
+    Service, ServiceParts, ShutdownPhase, StatusSource, Survivor, Verified,
 };
 use crate::storage::replicas_started::ReplicasStarted;
 use crate::storage::shortened_replicas::ShortenedReplicas;
@@ -358,6 +358,7 @@ impl Node {
         if !times.hand_over.is_zero() {
             self.hand_over_all(now() + times.hand_over).await;
         }
+        self.service.waiters().inspect(|waiters| waiters.stop());
         self.service.admission().stop();
         if tokio::time::timeout(times.drain, self.service.admission().drain()).await.is_err() {
             tracing::warn!("requests still in flight were given up");
@@ -463,6 +464,7 @@ fn service_options(config: &Config) -> Options {
         raft: config.raft.clone(),
         tracing: config.tracing.clone(),
         slowlog: config.slowlog,
+        pubsub_bytes_max: config.resp.pubsub_size_max,
         ..Options::default()
     }
 }

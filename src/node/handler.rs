@@ -56,9 +56,16 @@ impl Handler for PeerHandler {
                 let answer = self.host.cluster_clock.answer();
                 Box::pin(async move { Ok(answer) })
             }
+            FrameKind::WaitCheck | FrameKind::WaitNotices => {
+                let waiters = self.service.waiters().expect("a node's service has waiters");
+                Box::pin(waiters.handle(from, group, kind, payload))
+            }
             FrameKind::HotKeys => {
                 let report = self.service.hot_keys().report();
                 Box::pin(async move { Ok(report) })
+            }
+            FrameKind::Publish | FrameKind::Census => {
+                Box::pin(self.service.peer_broker().handle(from, kind, payload))
             }
             FrameKind::Status => {
                 let counters = (payload == NodeStatus::WITH_COUNTERS)

@@ -69,6 +69,7 @@ pub(super) fn fitted(config: &Config) -> Config {
     fit("clients.replies_size_max", &mut config.clients.replies_size_max, 4);
     fit("clients.http_bodies_size_max", &mut config.clients.http_bodies_size_max, 16);
     fit("resp.buffers_size_max", &mut config.resp.buffers_size_max, 16);
+    fit("resp.pubsub_size_max", &mut config.resp.pubsub_size_max, 16);
     fit("admission.requests_size_max", &mut config.admission.requests_size_max, 8);
     config
 }

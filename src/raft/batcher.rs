@@ -566,8 +566,8 @@ impl Batcher {
             Ok((index, Applied::Replies(mut replies))) => {
                 let timer = self.replica.timer();
                 let times = timer.times(index, replies.len(), callers.scripts_began, proposed);
-                if let Some(order) = &callers.order {
-                    replies = order.restore(replies);
+                if let Some(order) = callers.order {
+                    replies = order.restore(index, replies);
                 }
                 let mut replies = replies.into_iter();
                 for (count, caller) in callers.waiting {

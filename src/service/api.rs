@@ -7,12 +7,17 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::DatabaseStats;
 pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest};
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
-use raftcache_core::types::{CallerRequestId, Error, GroupId, Level, NodeId, ReplicaId, ShardId};
+use raftcache_core::types::{
+    CallerRequestId, Error, GroupId, Level, NodeId, ReplicaId, RequestId, ShardId, Slot,
+};
 use serde::{Deserialize, Serialize};
 
+use super::admission::Permit;
+use super::blocking::Waiters;
 use super::shedder::Shedder;
 use crate::auth::{Authenticator, UserChange};
 use crate::metrics::node_counters::NodeCounters;
+use crate::pubsub::Broker;
 use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::Instant;
 use crate::trace::Tracer;
@@ -72,6 +77,9 @@ pub trait Execute: Send + Sync + 'static {
         self.table().level
     }
 
+    /// A caller has the reply of a pop in this slot, of about this many bytes. Its shard may free it.
+    fn acknowledge_reply(&self, _id: RequestId, _slot: Slot, _bytes: usize) {}
+
     /// The traces and the slow log that all front ends of the node share.
     fn tracer(&self) -> Option<std::sync::Arc<Tracer>> {
         None
@@ -80,6 +88,30 @@ pub trait Execute: Send + Sync + 'static {
     /// The limits by rate and CPU that all front ends of the node share; `None` if they are off.
     fn shedder(&self) -> Option<std::sync::Arc<Shedder>> {
         None
+    }
+
+    /// The blocking commands of this node; `None` if it serves none.
+    fn waiters(&self) -> Option<std::sync::Arc<Waiters>> {
+        None
+    }
+
+    /// The node's pub/sub. A client's command passes `admit_pubsub` first.
+    fn broker(&self) -> Option<&std::sync::Arc<Broker>> {
+        None
+    }
+
+    /// Admits a pub/sub command of `bytes`, as `execute` admits an operation.
+    ///
+    /// # Errors
+    /// `LevelTooLow` below level 2; the node is overloaded, stops, or has not caught up by the deadline.
+    fn admit_pubsub(
+        &self,
+        bytes: usize,
+        arrived: Instant,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Permit<'_>, Error>> + Send {
+        let _ = (bytes, arrived, deadline);
+        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
     }
 
     /// The users that this node knows.

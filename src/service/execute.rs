@@ -10,10 +10,11 @@
 //! change during a proposal is a pause instead of a `Lost` for the client (a rolling restart moves every leadership
 //! once).
 
+mod start_waits;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_core::cluster::eviction_config::EvictionChange;
@@ -21,16 +22,17 @@ use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
-use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{
-    Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RoutingEpoch,
-    ShardId, ShardOp, Version, Write,
+    Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RequestId,
+    RoutingEpoch, ShardId, ShardOp, Slot, Version, Write,
 };
 
+use super::acknowledger::Acknowledger;
 use super::admin_api::Admin;
-use super::admission::Admission;
+use super::admission::{Admission, Permit};
 use super::api::{Execute, NodeStatus, Operation, Request, Response, Verified};
+use super::blocking::Waiters;
 use super::breakers::Breakers;
 use super::check::{check, choose_read_mode, stamp};
 use super::cluster_control::ClusterControl;
@@ -47,21 +49,19 @@ use super::router::Router;
 use super::script_store::ScriptStore;
 use super::service_options::Options;
 use super::shard_recovery::{RecoverShard, ShardRecovery};
-use super::shards::{Caller, NOT_CONNECTED_MS, Shards, Unit};
+use super::shards::{Caller, Shards, Unit};
 use super::shedder::Shedder;
 use super::status::{self, StatusSource};
 use super::usage::{ImportCheck, ShardUsage};
 use crate::auth::{Authenticator, KnownUsers, UserChange};
 use crate::diagnostics::finding::Finding;
 use crate::metrics::Metrics;
+use crate::pubsub::Broker;
 use crate::raft::replica::Chunks;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
 use crate::trace::Tracer;
 use crate::transport::{PeerRefusal, SharedTransport};
-
-/// How often a request at a starting node checks what has no change notification.
-const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The dependencies of a [`Service`].
 pub struct ServiceParts<G> {
@@ -100,6 +100,8 @@ pub(super) struct Inner<G> {
     pub(super) control: Arc<dyn ClusterControl>,
     hot_keys: Arc<HotKeys>,
     scripts: ScriptStore,
+    broker: Arc<Broker>,
+    waiters: Arc<Waiters>,
     users: Arc<KnownUsers>,
     /// Held during a backup, whose snapshot file takes disk space.
     pub(super) backing_up: Arc<tokio::sync::Mutex<()>>,
@@ -113,8 +115,17 @@ impl<G: LocalGroup> Service<G> {
         let control = Arc::clone(&parts.control);
         let scripts = ScriptStore::new(&options.limits, table.clone(), control, &metrics);
         let hot_keys = HotKeys::new(node, &transport, parts.session_seed, &metrics);
+        let broker = Broker::new(
+            node,
+            &transport,
+            &table,
+            parts.session_seed,
+            options.pubsub_bytes_max,
+            &metrics,
+        );
         let wire = Arc::clone(&transport);
         let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
+        let waiters = Waiters::new(node, router.clone(), &transport, parts.session_seed, &metrics);
         let learner = Arc::clone(&router);
         let forwarder = Forwarder::new(Links {
             node,
@@ -142,6 +153,7 @@ impl<G: LocalGroup> Service<G> {
                 router,
                 forwarder,
                 ids: RequestIds::new(parts.session_seed),
+                acknowledger: Acknowledger::new(),
                 measures: Measures::new(&metrics),
                 mitigator: Mitigator::new(&metrics),
                 tracer,
@@ -153,14 +165,21 @@ impl<G: LocalGroup> Service<G> {
             control: parts.control,
             hot_keys,
             scripts,
+            broker,
+            waiters,
             backing_up: Arc::default(),
         };
-        Service { inner: Arc::new(inner) }
+        Service { inner: Acknowledger::attach(inner) }
     }
 
     /// The groups of this node.
     pub fn registry(&self) -> &Registry<G> {
         self.inner.shards.router.registry()
+    }
+
+    /// Serves the pub/sub frames of peers.
+    pub fn peer_broker(&self) -> Arc<Broker> {
+        Arc::clone(&self.inner.broker)
     }
 
     pub fn hot_keys(&self) -> &Arc<HotKeys> {
@@ -220,6 +239,8 @@ impl<G: LocalGroup> Service<G> {
     /// Stops the forwarding tasks and awaits them. Drain first.
     pub async fn shutdown(&self) {
         self.inner.admission.stop();
+        self.inner.waiters.shutdown().await;
+        self.inner.shards.acknowledger.shutdown().await;
         self.inner.shards.forwarder.shutdown().await;
     }
 }
@@ -264,6 +285,10 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.level()
     }
 
+    fn acknowledge_reply(&self, id: RequestId, slot: Slot, bytes: usize) {
+        self.inner.shards.acknowledger.on_receipt(&self.table(), id, slot, bytes);
+    }
+
     fn tracer(&self) -> Option<Arc<Tracer>> {
         Some(Arc::clone(&self.inner.shards.tracer))
     }
@@ -272,8 +297,25 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.shedder.clone()
     }
 
+    fn waiters(&self) -> Option<Arc<Waiters>> {
+        Some(Arc::clone(&self.inner.waiters))
+    }
+
     fn auth(&self) -> &Authenticator {
         self.inner.users.auth()
+    }
+
+    fn broker(&self) -> Option<&Arc<Broker>> {
+        Some(&self.inner.broker)
+    }
+
+    async fn admit_pubsub(
+        &self,
+        bytes: usize,
+        arrived: Instant,
+        deadline: Instant,
+    ) -> Result<Permit<'_>, Error> {
+        self.inner.admit_keyless(bytes, arrived, deadline).await
     }
 
     fn has_current_users(&self) -> bool {
@@ -455,46 +497,6 @@ impl<G: LocalGroup> Inner<G> {
         }
         // The table is read last: it may just have caught up.
         self.shards.status.possible_level().unwrap_or(Level::ONE).max(level())
-    }
-
-    /// Waits until the table has the level, or the cluster is known to lack it.
-    async fn wait_for_level(&self, needed: Level, deadline: Instant) -> Result<(), Error> {
-        let router = &self.shards.router;
-        loop {
-            let seen = router.seen();
-            if router.table().level >= needed || self.level() < needed {
-                return Ok(());
-            }
-            if now() >= deadline {
-                return Err(Reason::NotReady.into());
-            }
-            router.changed(None, None, seen, deadline.min(now() + START_POLL_INTERVAL)).await;
-        }
-    }
-
-    /// Holds a request until this node has caught up with the cluster's users, and refuses it if they differ from those
-    /// that it was checked against.
-    async fn confirm_users(&self, arrived: Instant, deadline: Instant) -> Result<(), Error> {
-        while !self.users.is_confirmed() {
-            let (shards, group) = (self.shards.router.table().shards.len(), GroupId::CONTROLLER);
-            let mut out_of_reach = self.shards.status.out_of_reach();
-            out_of_reach.remove(&group);
-            if shards > 0 && out_of_reach.len() >= shards {
-                let error = Error::from(Reason::NoQuorum { group, silent_ms: NOT_CONNECTED_MS });
-                return Err(error.retry_after(RETRY_AFTER));
-            }
-            if now() >= deadline {
-                return Err(if shards == 0 {
-                    Reason::NotReady
-                } else {
-                    Reason::NoLeader { group }
-                }
-                .into());
-            }
-            let until = deadline.min(now() + START_POLL_INTERVAL);
-            let _ = tokio::time::timeout_at(until, self.users.wait_confirmed()).await;
-        }
-        self.users.check_arrival(arrived)
     }
 
     fn execute(&self, request: Request) -> impl Future<Output = Result<Response, Error>> {

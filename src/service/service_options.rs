@@ -2,7 +2,7 @@
 
 use raftcache_core::section;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
-use raftcache_core::types::limits::FORWARD_WAITING_MAX;
+use raftcache_core::types::limits::{FORWARD_WAITING_MAX, PUBSUB_BYTES_DEFAULT};
 use raftcache_core::types::units::size;
 
 use super::admission::AdmissionLimits;
@@ -23,6 +23,8 @@ pub struct Options {
     pub local_ids: bool,
     pub tracing: TraceSettings,
     pub slowlog: SlowLogSettings,
+    /// `resp.pubsub_size_max`.
+    pub pubsub_bytes_max: usize,
 }
 
 impl Default for Options {
@@ -36,6 +38,7 @@ impl Default for Options {
             local_ids: true,
             tracing: TraceSettings::default(),
             slowlog: SlowLogSettings::default(),
+            pubsub_bytes_max: PUBSUB_BYTES_DEFAULT,
         }
     }
 }

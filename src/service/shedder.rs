@@ -42,6 +42,15 @@ pub struct Demand<'a> {
     pub continues: bool,
 }
 
+/// A `Demand` without its operation.
+#[derive(Clone, Copy)]
+struct WeighedDemand<'a> {
+    weight: usize,
+    user: Option<&'a User>,
+    address: Option<IpAddr>,
+    continues: bool,
+}
+
 #[derive(Debug)]
 pub struct Shedder {
     address: Option<NamedRate>,
@@ -124,17 +133,46 @@ impl Shedder {
     /// # Errors
     /// `ResourceExhausted` with a time to retry. No rate is charged then.
     pub fn admit(&self, demand: Demand<'_>, at: Instant) -> Result<(), Error> {
-        // `default` usually has all rights, and is the user of every client that names none.
-        let is_admin =
-            |user: &User| user.name() != DEFAULT_USER && user.rights().check_order(None).is_ok();
-        if demand.user.is_some_and(is_admin) || matches!(demand.operation, Operation::KillScripts) {
-            return Ok(());
-        }
+        let Demand { operation, user, address, continues } = demand;
         // The load of other clients must not cost a holder its lock.
-        let is_holder = match demand.operation {
+        let is_holder = match operation {
+            Operation::KillScripts => return Ok(()),
             Operation::Shard(ShardOp::Write(write)) => is_by_holder(&write.command),
             _ => false,
         };
+        self.admit_weighed(
+            WeighedDemand { weight: operation.weight(), user, address, continues },
+            is_holder,
+            at,
+        )
+    }
+
+    /// As `admit`, for `weight` commands that go to no shard.
+    ///
+    /// # Errors
+    /// As `admit`.
+    pub fn admit_keyless(
+        &self,
+        weight: usize,
+        user: Option<&User>,
+        address: Option<IpAddr>,
+        at: Instant,
+    ) -> Result<(), Error> {
+        self.admit_weighed(WeighedDemand { weight, user, address, continues: false }, false, at)
+    }
+
+    fn admit_weighed(
+        &self,
+        demand: WeighedDemand<'_>,
+        is_holder: bool,
+        at: Instant,
+    ) -> Result<(), Error> {
+        // `default` usually has all rights, and is the user of every client that names none.
+        let is_admin =
+            |user: &User| user.name() != DEFAULT_USER && user.rights().check_order(None).is_ok();
+        if demand.user.is_some_and(is_admin) {
+            return Ok(());
+        }
         let share = self.cpu_share.load(Ordering::Relaxed);
         let may_shed = share > 0 && !is_holder && !demand.continues;
         if may_shed && self.draw.fetch_add(DRAW_STEP, Ordering::Relaxed) < share {
@@ -146,7 +184,7 @@ impl Shedder {
 
     fn charge(
         &self,
-        demand: Demand<'_>,
+        demand: WeighedDemand<'_>,
         of_node: Option<&NamedRate>,
         at: Instant,
     ) -> Result<(), Error> {
@@ -172,7 +210,7 @@ impl Shedder {
             return Err(Error::exhausted(rate.what, rate.per_second as usize).retry_after(wait));
         }
         for (rate, until) in rates.into_iter().flatten() {
-            rate.limit.charge(until, demand.operation.weight(), at);
+            rate.limit.charge(until, demand.weight, at);
         }
         Ok(())
     }

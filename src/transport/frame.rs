@@ -198,11 +198,17 @@ mod tests {
             Users,
             Applied,
             HotKeys,
+            WaitCheck,
+            WaitNotices,
         ];
-        for (tag, kind) in (1..).zip(kinds) {
+        for (tag, kind) in (1..).zip(kinds).chain([(20, Publish), (21, Census)]) {
             assert_eq!(kind.tag(), tag);
             assert_eq!(FrameKind::from_tag(tag), Some(kind));
         }
-        assert!([0, 18, u8::MAX].iter().all(|tag| FrameKind::from_tag(*tag).is_none()));
+        assert!(
+            [0, kinds.len() as u8 + 1, u8::MAX]
+                .iter()
+                .all(|tag| FrameKind::from_tag(*tag).is_none())
+        );
     }
 }

@@ -69,6 +69,14 @@ pub enum FrameKind {
     Applied = 16,
     /// Read the load of a node's busiest keys. A build of level 1 refuses it as unknown.
     HotKeys = 17,
+    /// Queue a blocked client at a group's leader, and read whether its keys are ready. Sent from level 2 on.
+    WaitCheck = 18,
+    /// Wake blocked clients, or take them off their queues. Sent from level 2 on.
+    WaitNotices = 19,
+    /// Published messages. Sent from level 2 on.
+    Publish = 20,
+    /// Count a node's subscribers. Sent from level 2 on.
+    Census = 21,
 }
 
 impl FrameKind {
@@ -92,6 +100,10 @@ impl FrameKind {
             15 => FrameKind::Users,
             16 => FrameKind::Applied,
             17 => FrameKind::HotKeys,
+            18 => FrameKind::WaitCheck,
+            19 => FrameKind::WaitNotices,
+            20 => FrameKind::Publish,
+            21 => FrameKind::Census,
             _ => return None,
         })
     }

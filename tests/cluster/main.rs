@@ -6,6 +6,8 @@
 
 mod alarms;
 mod backup;
+mod blocked;
+mod collection_transfers;
 mod containers;
 mod dev;
 mod diagnose;
@@ -25,7 +27,9 @@ mod orders;
 mod otlp;
 mod overload;
 mod pages;
+mod pubsub;
 mod quotas;
+mod redis_import;
 mod refusals;
 mod resp_cluster;
 mod restored;

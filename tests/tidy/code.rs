@@ -7,7 +7,7 @@ use crate::source::{Source, repository, sources};
 
 /// Layers from the bottom up; a module may use those of lower layers and itself. Those of L8
 /// (80 and above) build on each other in this order.
-const LAYERS: [(&str, u32); 19] = [
+const LAYERS: [(&str, u32); 20] = [
     ("allocator", 0),
     ("runtime", 0),
     ("metrics", 10),
@@ -20,6 +20,7 @@ const LAYERS: [(&str, u32); 19] = [
     ("storage", 30),
     ("transport", 30),
     ("raft", 40),
+    ("pubsub", 40),
     ("service", 50),
     ("controller", 60),
     ("front", 70),
@@ -30,9 +31,10 @@ const LAYERS: [(&str, u32); 19] = [
 ];
 
 /// The same for the core crate. Its two state machines and its time do not know each other.
-const CORE_LAYERS: [(&str, u32); 8] = [
+const CORE_LAYERS: [(&str, u32); 9] = [
     ("types", 0),
     ("testing", 1),
+    ("collection", 1),
     ("redis", 2),
     ("acl", 3),
     ("shard", 4),

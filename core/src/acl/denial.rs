@@ -44,6 +44,8 @@ pub enum Denial {
     Command(&'static str),
     /// The key is shortened for messages.
     Key(String),
+    /// A channel or a pattern, shortened too.
+    Channel(String),
     /// The request covers the whole keyspace.
     AllKeys(Access),
     /// An order to the cluster.
@@ -57,6 +59,7 @@ impl Denial {
             Denial::Command(name) => ("command", name),
             Denial::Admin => ("command", "@admin"),
             Denial::Key(key) => ("key", key),
+            Denial::Channel(name) => ("channel", name),
             Denial::AllKeys(_) => ("key", "*"),
         }
     }
@@ -72,6 +75,7 @@ impl fmt::Display for Denial {
         match self {
             Denial::Command(name) => write!(f, "run the '{name}' command"),
             Denial::Key(key) => write!(f, "access the '{key}' key"),
+            Denial::Channel(name) => write!(f, "access the '{name}' channel"),
             Denial::AllKeys(access) => write!(f, "access all keys ({}*)", access.prefix()),
             Denial::Admin => f.write_str("give orders to the cluster (@admin)"),
         }

@@ -8,7 +8,9 @@ use super::denial::{Access, Denial};
 use super::selector::{RuleError, Selector};
 use crate::redis::command_table;
 use crate::redis::parse::printable;
-use crate::redis::row::Row;
+use crate::redis::pubsub::ChannelKind;
+use crate::redis::row::{Row, Run};
+use crate::redis::server::ServerCommand;
 use crate::types::limits::RIGHTS_BYTES_MAX;
 
 /// By default nothing is allowed. Invariant: `parse` of its text gives the same rights.
@@ -73,6 +75,18 @@ impl Rights {
     /// # Errors
     /// The missing right, as for every check.
     pub fn check(&self, row: &'static Row, args: &[Bytes]) -> Result<(), Denial> {
+        match row.run {
+            Run::Server(ServerCommand::Publish(kind)) => {
+                return self.check_channels(row, args, kind, 1);
+            }
+            Run::Server(ServerCommand::Subscribe(kind)) => {
+                return self.check_channels(row, args, kind, args.len());
+            }
+            Run::Server(ServerCommand::Unsubscribe(kind)) => {
+                return self.check_channels(row, args, kind, 0);
+            }
+            _ => {}
+        }
         if self.is_unrestricted() || row.has_flag("no_auth") {
             return Ok(());
         }
@@ -111,6 +125,37 @@ impl Rights {
             };
         }
         Err(denial)
+    }
+
+    /// Checks a command whose first `count` arguments are channels.
+    fn check_channels(
+        &self,
+        row: &'static Row,
+        args: &[Bytes],
+        kind: ChannelKind,
+        count: usize,
+    ) -> Result<(), Denial> {
+        let (mut denial, first_argument) =
+            (Denial::Command(row.name), args.get(1).map(|first| &first[..]));
+        for selector in
+            self.selectors().filter(|selector| selector.has_command(row, first_argument))
+        {
+            match args.iter().skip(1).take(count).find(|name| !selector.has_channel(kind, name)) {
+                Some(name) => denial = Denial::Channel(printable(name)),
+                None => return Ok(()),
+            }
+        }
+        Err(denial)
+    }
+
+    /// Whether any selector allows a channel or a pattern.
+    pub fn has_channel(&self, kind: ChannelKind, name: &[u8]) -> bool {
+        self.selectors().any(|selector| selector.has_channel(kind, name))
+    }
+
+    /// Whether every command is allowed on every key and every channel.
+    pub fn allows_everything(&self) -> bool {
+        self.is_unrestricted() && self.root.has_all_channels()
     }
 
     /// Checks an order to the cluster, and its access to all keys if it has any.

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::denial::Access;
 use crate::redis::command_table;
+use crate::redis::pubsub::ChannelKind;
 use crate::redis::row::Row;
 use crate::types::glob;
 use crate::types::limits::RIGHTS_BYTES_MAX;
@@ -147,7 +148,7 @@ impl Selector {
     }
 
     fn add_channels(&mut self, pattern: &str) -> Result<(), RuleError> {
-        if self.channels == ["*"] {
+        if self.has_all_channels() {
             return Err(RuleError::AfterAll("channels", "channels"));
         }
         if !self.channels.iter().any(|known| known == pattern) {
@@ -185,6 +186,19 @@ impl Selector {
         self.keys.iter().any(|(access, pattern)| access.covers(needed) && pattern == "*")
     }
 
+    /// A pattern needs a rule with the same text, as in Redis.
+    pub(super) fn has_channel(&self, kind: ChannelKind, name: &[u8]) -> bool {
+        let allows = |rule: &String| match kind {
+            ChannelKind::Pattern => rule.as_bytes() == name,
+            ChannelKind::Plain | ChannelKind::Sharded => glob::matches(rule.as_bytes(), name).0,
+        };
+        self.has_all_channels() || self.channels.iter().any(allows)
+    }
+
+    pub(super) fn has_all_channels(&self) -> bool {
+        self.channels == ["*"]
+    }
+
     pub(super) fn is_unrestricted(&self) -> bool {
         self.all_commands && self.commands.is_empty() && self.has_all_keys(Access::BOTH)
     }
@@ -217,7 +231,7 @@ impl Selector {
 /// As in `ACL LIST`.
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reset = if self.channels == ["*"] { "" } else { "resetchannels" };
+        let reset = if self.has_all_channels() { "" } else { "resetchannels" };
         for rules in [&self.key_rules(), reset, &self.channel_rules()] {
             if !rules.is_empty() {
                 write!(f, "{rules} ")?;

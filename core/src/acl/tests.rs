@@ -46,6 +46,24 @@ fn a_command_needs_its_name_and_its_keys_in_one_selector() {
 }
 
 #[test]
+fn a_channel_needs_a_channel_rule_and_no_key_rule() {
+    for (rules, line, expected) in [
+        ("+@all ~*", "publish a m", "a"),
+        ("+@pubsub &a*", "publish ab m", ""),
+        ("+@pubsub &a*", "spublish ab m", ""),
+        ("+@pubsub &a*", "ssubscribe ab b", "b"),
+        ("+@pubsub &a*", "psubscribe a* ab*", "ab*"),
+        ("+@pubsub &*", "psubscribe ab*", ""),
+        ("+@pubsub", "sunsubscribe a", ""),
+        ("+publish &*", "subscribe a", "subscribe"),
+        ("+publish &a (+subscribe &b)", "subscribe a", "a"),
+    ] {
+        assert_eq!(denied(rules, line), expected, "{rules}: {line}");
+    }
+    assert!(!rights("+@all ~*").allows_everything() && rights("+@all ~* &*").allows_everything());
+}
+
+#[test]
 fn rules_are_listed_as_redis_lists_them() {
     let given = "~a* %R~b* %w~b* %W~c* &c +@READ -get +select|1 +config|get +hget ( +set ~z )";
     let listed = "~a* ~b* %W~c* resetchannels &c -@all +@read -get +select|1 +config|get +hget \

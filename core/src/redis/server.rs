@@ -2,6 +2,7 @@
 
 use ServerCommand::*;
 
+use super::pubsub::ChannelKind;
 use super::row::Row;
 
 /// The commands that the front end runs. A container stands for all its subcommands except `HELP`.
@@ -24,13 +25,17 @@ pub enum ServerCommand {
     Latency,
     Multi,
     Ping,
+    PubSub,
+    Publish(ChannelKind),
     Quit,
     ReadOnly,
     ReadWrite,
     Reset,
     Select,
     SlowLog,
+    Subscribe(ChannelKind),
     Time,
+    Unsubscribe(ChannelKind),
     Unwatch,
     Wait,
     Watch,

@@ -76,7 +76,10 @@ impl<S: Execute> RespConnection<S> {
 
     /// Serves the client until it leaves, breaks the protocol, or the front end closes.
     pub(super) async fn serve(mut self) {
-        let end = match self.work().await {
+        let end = self.work().await;
+        self.session.subscriptions = None;
+        self.follow_subscriptions();
+        let end = match end {
             Ok(Exit::Stopped) => self.refuse_the_rest().await,
             end => end,
         };
@@ -130,7 +133,10 @@ impl<S: Execute> RespConnection<S> {
                     return Ok(exit);
                 }
                 self.activity.set_partial_request(partial);
-                let event = closing.run(pin!(self.wire.next(output_bytes_max))).await;
+                let event = match self.session.subscriptions {
+                    None => closing.run(pin!(self.wire.next(output_bytes_max))).await,
+                    Some(_) => closing.run(Box::pin(self.next_subscribed()).as_mut()).await,
+                };
                 match event.transpose()? {
                     None => return Ok(self.exit_reason()),
                     Some(Event::End) => return Ok(Exit::Done),
@@ -188,6 +194,10 @@ impl<S: Execute> RespConnection<S> {
                 // During a pause, commands are checked one by one.
                 behind = requests.split_off(1);
             }
+            if self.session.subscriptions.is_some() {
+                Box::pin(self.put_messages()).await;
+                (time, *since) = (None, now());
+            }
             if client.closing.is_cancelled() {
                 requests.extend(behind);
                 if resp.cancel.is_cancelled() {
@@ -200,6 +210,7 @@ impl<S: Execute> RespConnection<S> {
             let (session, wire) = (&mut self.session, &mut self.wire);
             Pipeline::new(resp, session, wire, activity, waited).run(&mut requests).await;
             self.wire.check()?;
+            self.follow_subscriptions();
             requests.extend(behind);
             *since = now();
             self.session.usage.took(*since - began);
@@ -213,6 +224,33 @@ impl<S: Execute> RespConnection<S> {
             }
         }
         Ok(None)
+    }
+
+    /// Tells the wire and the time-outs whether the connection receives pushes.
+    fn follow_subscriptions(&mut self) {
+        self.wire.pushes = self.session.subscriptions.as_ref().map(|it| Arc::clone(&it.feed));
+        self.activity.set_subscribed(self.wire.pushes.is_some());
+    }
+
+    /// As `Wire::next`. A change of the users ends the wait too, because a subscriber may never send a command.
+    async fn next_subscribed(&mut self) -> io::Result<Event> {
+        let (front, Session { subscriptions, login, .. }) = (&self.resp.front, &mut self.session);
+        let next = self.wire.next(front.limits.resp.output_size_max);
+        let Some(subscriptions) = subscriptions else { return next.await };
+        subscriptions.check_rights(login, front.service.auth(), Some(&self.activity)).await;
+        tokio::select! {
+            biased;
+            event = next => event,
+            () = subscriptions.feed.users_changed() => Ok(Event::Drained),
+        }
+    }
+
+    /// Messages that were published before a command come before its reply.
+    async fn put_messages(&mut self) {
+        let (front, Session { subscriptions, login, .. }) = (&self.resp.front, &mut self.session);
+        let Some(subscriptions) = subscriptions else { return };
+        let (user, bytes_max) = ((login, front.service.auth()), front.limits.resp.output_size_max);
+        subscriptions.put_messages(user, &mut self.wire, bytes_max, Some(&self.activity)).await;
     }
 
     async fn renew_login(&mut self) {
@@ -296,8 +334,10 @@ impl<S: Execute> RespConnection<S> {
                 | Action::Acl(..)
                 | Action::SetEviction(_)
                 | Action::Plan(..)
+                | Action::Block(..)
                 | Action::Watch(_)
                 | Action::Exec
+                | Action::PubSub(_)
                 | Action::Sleep(_) => {
                     refused = true;
                     // Commands after a refused `EXEC` must not be queued.

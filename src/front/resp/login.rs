@@ -39,6 +39,11 @@ impl Login {
         self.user.as_ref().ok()?.as_deref()
     }
 
+    /// The `Authenticator::version` that `user` belongs to.
+    pub(super) fn users_version(&self) -> u64 {
+        self.users_version
+    }
+
     pub(super) fn is_stranger(&self) -> bool {
         self.user.is_err()
     }

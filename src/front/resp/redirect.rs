@@ -34,7 +34,7 @@ pub(super) fn check<S: Execute>(
     let may_be_stale = |command: &Row| session.readonly && command.has_flag("readonly");
     if resp.is_cluster_port && is_exec(command) {
         let queued = &session.queue.as_ref().filter(|queue| !queue.dirty)?.requests;
-        let keys = queued.iter().flat_map(|(command, args)| command.keys_of(args));
+        let keys = queued.iter().flat_map(|(command, args)| routed_keys(command, args));
         return check_keys(
             resp,
             &mut session.burst,
@@ -42,7 +42,15 @@ pub(super) fn check<S: Execute>(
             queued.iter().all(|(command, _)| may_be_stale(command)),
         );
     }
-    check_keys(resp, &mut session.burst, command.keys_of(args), may_be_stale(command))
+    check_keys(resp, &mut session.burst, routed_keys(command, args), may_be_stale(command))
+}
+
+/// A sharded channel has the position of a key, but every node serves it.
+fn routed_keys<'a>(command: &Row, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+    use ServerCommand::{Publish, Subscribe, Unsubscribe};
+    let has_channels =
+        matches!(command.run, Run::Server(Publish(_) | Subscribe(_) | Unsubscribe(_)));
+    command.keys_of(args).filter(move |_| !has_channels)
 }
 
 pub(super) fn is_exec(command: &Row) -> bool {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use raftcache_core::codec::resp::parse::RequestLimits;
 use raftcache_core::section;
+use raftcache_core::types::limits::PUBSUB_BYTES_DEFAULT;
 use raftcache_core::types::units::{size, time};
 use serde::{Deserialize, Serialize};
 
@@ -43,5 +44,9 @@ section! {
         /// Keys in one answer of `KEYS`, counting 32 bytes for each.
         #[serde(with = "size")]
         keys_size_max: usize = 32 << 20, 1..=1 << 30;
+        /// Published messages that wait for subscribers, over all connections. The other limits of pub/sub are shares
+        /// of it.
+        #[serde(with = "size")]
+        pubsub_size_max: usize = PUBSUB_BYTES_DEFAULT, 4 << 20..=1 << 40;
     }
 }

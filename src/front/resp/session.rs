@@ -15,8 +15,10 @@ use raftcache_core::types::{Database, ShardId, Watch};
 use super::clients::Registration;
 use super::login::Login;
 use super::resp_options::Redirect;
+use super::subscriptions::Subscriptions;
 use super::usage::Usage;
-use raftcache_core::redis::row::Row;
+use raftcache_core::redis::row::{Row, Run};
+use raftcache_core::redis::server::ServerCommand;
 
 pub(super) struct Session {
     pub(super) registration: Registration,
@@ -34,6 +36,9 @@ pub(super) struct Session {
     pub(super) queue: Option<MultiState>,
     /// Keys that must not change until `EXEC`.
     pub(super) watches: Vec<Watch>,
+    pub(super) failed_watches: FailedWatches,
+    /// `None` without a subscription.
+    pub(super) subscriptions: Option<Box<Subscriptions>>,
     pub(super) replies: ReplyMode,
     /// Set by `QUIT`, and by a `CLIENT KILL` of this connection.
     pub(super) close_after_reply: bool,
@@ -76,6 +81,15 @@ pub(super) struct MultiState {
     pub(super) writes: bool,
 }
 
+/// The keys whose `WATCH` failed. A client may have pipelined its transaction, so `EXEC` aborts while there are any.
+#[derive(Debug, Default)]
+pub(super) struct FailedWatches {
+    /// A later `WATCH` that succeeds removes its keys.
+    pub(super) keys: Vec<Bytes>,
+    /// There were more keys than can be watched.
+    pub(super) has_overflowed: bool,
+}
+
 /// Arguments below this are copied when they are kept, bytes.
 const OWNED_BYTES_MAX: usize = 16 * 1024;
 
@@ -100,7 +114,8 @@ impl Session {
     pub(super) fn held_bytes(&self) -> usize {
         let queued = self.queue.as_ref().map_or(0, |queue| queue.bytes);
         let watched = |watch: &Watch| size_of::<Watch>() + watch.key.len();
-        queued + self.watches.iter().map(watched).sum::<usize>()
+        let failed = self.failed_watches.keys.iter().map(|key| size_of::<Bytes>() + key.len());
+        queued + failed.sum::<usize>() + self.watches.iter().map(watched).sum::<usize>()
     }
 
     pub(super) fn new(registration: Registration, redirect: Redirect) -> Self {
@@ -115,6 +130,8 @@ impl Session {
             asked_slots: false,
             queue: None,
             watches: Vec::new(),
+            failed_watches: FailedWatches::default(),
+            subscriptions: None,
             replies: ReplyMode::All,
             close_after_reply: false,
             value_replies_max: VALUE_REPLIES_INITIAL,
@@ -144,8 +161,10 @@ impl Session {
         self.readonly = false;
         self.redirect = self.redirect_default;
         self.asked_slots = false;
+        self.subscriptions = None;
         self.queue = None;
         self.watches.clear();
+        self.failed_watches = FailedWatches::default();
         self.replies = ReplyMode::All;
         self.registration.client.update(|state| {
             state.name.clear();
@@ -153,6 +172,37 @@ impl Session {
             state.readonly = false;
             state.queued = None;
         });
+    }
+
+    /// Publishes the number of subscriptions to `CLIENT LIST`, and leaves the subscribed mode after the last.
+    pub(super) fn subscriptions_changed(&mut self) {
+        match self.subscriptions.as_deref().map(Subscriptions::counts) {
+            None | Some([0, 0, 0]) => self.subscriptions = None,
+            Some(counts) => self.registration.client.update(|state| state.subscriptions = counts),
+        }
+    }
+
+    /// In RESP2 a client cannot tell a reply from a message, so a subscriber has only a few commands.
+    pub(super) fn is_in_subscribed_mode(&self) -> bool {
+        self.subscriptions.is_some() && self.protocol == Protocol::Resp2
+    }
+
+    /// The error reply if the subscribed mode forbids this command.
+    #[inline]
+    pub(super) fn check_subscribed_mode(&self, command: &Row) -> Option<RespValue> {
+        use ServerCommand::{Ping, Quit, Reset, Subscribe, Unsubscribe};
+        let is_forbidden = self.is_in_subscribed_mode()
+            && !matches!(
+                command.run,
+                Run::Server(Subscribe(_) | Unsubscribe(_) | Ping | Quit | Reset)
+            );
+        is_forbidden.then(|| {
+            RespValue::error(format!(
+                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+                 allowed in this context",
+                command.name
+            ))
+        })
     }
 
     /// `SELECT`.
@@ -204,6 +254,7 @@ impl Session {
     /// `UNWATCH`.
     pub(super) fn unwatch(&mut self) -> RespValue {
         self.watches.clear();
+        self.failed_watches = FailedWatches::default();
         self.publish_queued();
         RespValue::OK
     }

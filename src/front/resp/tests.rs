@@ -123,6 +123,10 @@ impl ReplySink for Output {
         Output::put(self, value, protocol);
     }
 
+    fn put_push(&mut self, body: Bytes, protocol: Protocol) {
+        Output::put_push(self, body, protocol);
+    }
+
     fn charge(&self) {}
 
     async fn write_during<F: Future + Send>(&mut self, work: F) -> F::Output
@@ -130,6 +134,10 @@ impl ReplySink for Output {
         F::Output: Send,
     {
         work.await
+    }
+
+    async fn closed(&mut self) {
+        std::future::pending().await
     }
 
     async fn drain_to(&mut self, _: usize, _: &CancellationToken) -> bool {

@@ -5,30 +5,36 @@
 //! as changed, as in Redis. An absent key is watched by the version of the shard's state, which is compared with
 //! the versions of later removals. All keys belong to one shard.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{
     Answer, Consistency, Error, Inspect, Query, Reply, ShardAnswer, TransactionStep, Watch,
 };
 
-use super::action::Action;
+use super::action::{Action, PubSubAction};
 use super::dispatch;
 use super::pending::{PendingReply, unexpected_reply};
 use super::session::{Session, detach};
 use super::shared::Resp;
 use super::usage::Usage;
+use crate::front::publishing::count_reply;
 use crate::front::script_commands;
+use crate::pubsub::Broker;
 use crate::runtime::clock::Instant;
 use crate::service::{Execute, Multi, Operation, Response};
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::Plan;
 
-/// Returns the keys not yet watched, and the operation that reads their versions.
+/// Returns the keys not yet watched, and the operation that reads their versions. They count as failed until `watched`
+/// has the versions.
 ///
 /// # Errors
 /// The reply, if they are too many.
 pub(super) fn watch(
-    session: &Session,
+    session: &mut Session,
     keys: Vec<Bytes>,
     operations_max: usize,
 ) -> Result<(Vec<Bytes>, Operation), RespValue> {
@@ -40,9 +46,16 @@ pub(super) fn watch(
             new.push(detach(key));
         }
         if session.watches.len() + new.len() > operations_max {
+            session.failed_watches.has_overflowed = true;
             let text = format!("ERR at most {operations_max} keys can be watched");
             return Err(RespValue::error(text));
         }
+    }
+    let failed = &mut session.failed_watches;
+    failed.keys.retain(|key| !new.contains(key));
+    match failed.keys.len() + new.len() > operations_max {
+        true => failed.has_overflowed = true,
+        false => failed.keys.extend_from_slice(&new),
     }
     let inspect = |key: &Bytes| TransactionStep::Read(Query::Inspect(Inspect { key: key.clone() }));
     let steps = new.iter().map(inspect).collect();
@@ -72,6 +85,7 @@ pub(super) fn watched(
             other => return unexpected_reply(other),
         }
     }
+    session.failed_watches.keys.retain(|key| watches.iter().all(|watch| watch.key != key));
     session.watches.extend(watches);
     session.publish_queued();
     RespValue::OK
@@ -83,6 +97,10 @@ pub(super) struct Exec {
     pub(super) operation: Option<Operation>,
     /// The commands, in their order, by their names.
     commands: Vec<(&'static str, PendingReply)>,
+    /// Of its `PUBLISH` commands.
+    pub(super) messages: Vec<ChannelMessage>,
+    /// The places of those commands.
+    publishers: Vec<usize>,
 }
 
 impl Exec {
@@ -99,7 +117,8 @@ impl Exec {
             return Err(RespValue::error("ERR EXEC without MULTI"));
         };
         let watches = std::mem::take(&mut session.watches);
-        if queue.dirty {
+        let failed = std::mem::take(&mut session.failed_watches);
+        if queue.dirty || failed.has_overflowed || !failed.keys.is_empty() {
             session.publish_queued();
             let text = "EXECABORT Transaction discarded because of previous errors.";
             return Err(RespValue::error(text));
@@ -113,6 +132,7 @@ impl Exec {
             return Err(denied);
         }
         let (mut steps, mut commands) = (Vec::new(), Vec::with_capacity(queue.requests.len()));
+        let (mut messages, mut publishers) = (Vec::new(), Vec::new());
         for (row, args) in queue.requests {
             let action = match dispatch::call(resp, session, row, &args) {
                 Action::Plan(Plan::Script(script), consistency) => {
@@ -124,6 +144,12 @@ impl Exec {
                     let plan = plan.inspect_err(|_| session.publish_queued());
                     Action::Plan(plan.map_err(|error| error_reply(&error))?, consistency)
                 }
+                Action::PubSub(PubSubAction::Publish(message)) => {
+                    messages.push(*message);
+                    publishers.push(commands.len());
+                    // `finish` puts the number of receivers here.
+                    Action::Reply(RespValue::Null)
+                }
                 action => action,
             };
             commands.push((row.name, pending(session, action, &mut steps)));
@@ -133,13 +159,19 @@ impl Exec {
         let asks = !steps.is_empty() || !watches.is_empty();
         let consistency = Consistency::Linearizable;
         let multi = Multi { steps, atomic: true, watches, consistency };
-        Ok(Exec { operation: asks.then_some(Operation::Multi(multi)), commands })
+        Ok(Exec {
+            operation: asks.then_some(Operation::Multi(multi)),
+            commands,
+            messages,
+            publishers,
+        })
     }
 
-    /// Renders the reply of `EXEC`, and counts the commands that failed. `answered` is `None` if no request was
-    /// needed.
-    pub(super) fn render(
+    /// Renders the reply of `EXEC`, and counts the commands that failed. Publishes the messages of a transaction that
+    /// is known to have committed. `answered` is `None` if no request was needed.
+    pub(super) async fn finish(
         self,
+        broker: Option<&Arc<Broker>>,
         answered: Option<Result<Response, Error>>,
         usage: &mut Usage,
     ) -> RespValue {
@@ -152,12 +184,25 @@ impl Exec {
             Some(other) => return unexpected_reply(other),
         };
         let mut results = results.into_iter();
-        let values = self.commands.into_iter().map(|(name, command)| {
-            let value = command.render(&mut results);
+        let mut queued = self.publishers.into_iter().zip(self.messages).peekable();
+        let (mut values, mut messages, mut places) =
+            (Vec::with_capacity(self.commands.len()), Vec::new(), Vec::new());
+        for (name, command) in self.commands {
+            if let Some((place, message)) = queued.next_if(|(place, _)| *place == values.len()) {
+                places.push((place, messages.len()));
+                messages.push(message);
+            }
+            let value = detach_messages(command.render(&mut results), &mut messages);
             usage.of(name).failed += u64::from(matches!(value, RespValue::Error(_)));
-            value
-        });
-        RespValue::Array(values.collect())
+            values.push(value);
+        }
+        if let Some(broker) = broker.filter(|_| !messages.is_empty()) {
+            let counts = broker.publish(&messages).await;
+            for (place, message) in places {
+                values[place] = count_reply(counts[message]);
+            }
+        }
+        RespValue::Array(values)
     }
 }
 
@@ -181,11 +226,13 @@ fn pending(
         }
         // Not queued in the first place.
         Action::Plan(Plan::Operation { .. } | Plan::Procedure(_) | Plan::Script(_), _)
+        | Action::Block(..)
         | Action::LogIn(..)
         | Action::Acl(..)
         | Action::SetEviction(_)
         | Action::Watch(_)
         | Action::Exec
+        | Action::PubSub(_)
         | Action::Info(_)
         | Action::Sleep(_) => PendingReply::Ready(RespValue::error(
             "ERR the command cannot be part of a transaction here",

@@ -3,15 +3,17 @@
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
 use raftcache_core::types::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio_util::sync::CancellationToken;
 
+use super::push_feed::PushFeed;
 use super::reply_sink::ReplySink;
 use crate::front::socket::connection::Connection;
 use crate::reply_budget::HeldReplyBytes;
@@ -32,6 +34,10 @@ pub(super) struct Wire {
     pub(super) output: Output,
     /// Charges `output` to the node's reply budget.
     held: HeldReplyBytes,
+    /// Set while the connection receives pushes.
+    pub(super) pushes: Option<Arc<PushFeed>>,
+    /// The start of `output` that `held` leaves out. Many connections share a long push, and it has its own budget.
+    pushed_bytes: usize,
     /// A write failed while a command was executing: the client is gone.
     failed: Option<io::Error>,
     /// Something was written since the last flush.
@@ -60,6 +66,8 @@ impl Wire {
             input: BytesMut::new(),
             output: Output::default(),
             held,
+            pushes: None,
+            pushed_bytes: 0,
             failed: None,
             dirty: false,
             read_bytes: READ_BYTES_MIN,
@@ -82,7 +90,7 @@ impl Wire {
         let full = self.output.len() > output_bytes_max;
         let waited = !self.output.is_empty();
         poll_fn(|cx| {
-            let wrote = self.poll_write(cx)?;
+            let wrote = self.poll_write_pushes(cx)?;
             if full {
                 let drained = wrote.is_ready() || self.output.len() <= output_bytes_max;
                 return if drained { Poll::Ready(Ok(Event::Drained)) } else { Poll::Pending };
@@ -100,7 +108,7 @@ impl Wire {
     /// is read as far as one read takes.
     pub(super) async fn closed(&mut self) {
         poll_fn(|cx| {
-            if let Err(error) = self.poll_write(cx) {
+            if let Err(error) = self.poll_write_pushes(cx) {
                 self.failed = Some(error);
                 return Poll::Ready(());
             }
@@ -155,8 +163,27 @@ impl Wire {
     /// Ready when nothing waits to be written.
     fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
         let written = self.poll_write_output(cx);
-        self.held.resize(self.output.len());
+        self.charge();
         written
+    }
+
+    /// As `poll_write`, and refills an empty output with pushes. Only waits between replies use it.
+    fn poll_write_pushes(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+        let written = self.poll_write(cx)?;
+        let Some(feed) = self.pushes.clone().filter(|_| written.is_ready()) else {
+            return Ok(written);
+        };
+        feed.queue.wake_on_push(cx.waker());
+        if feed.put_some(feed.queue.waiting(), self) == 0 {
+            return Ok(written);
+        }
+        self.pushed_bytes = self.output.len();
+        let written = self.poll_write(cx)?;
+        // One refill a poll, so that input is still read under a flood of pushes.
+        if written.is_ready() && feed.queue.mark_written() {
+            cx.waker().wake_by_ref();
+        }
+        Ok(written)
     }
 
     fn poll_write_output(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
@@ -173,6 +200,7 @@ impl Wire {
                 Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(written)) => {
                     self.output.advance(written);
+                    self.pushed_bytes = self.pushed_bytes.saturating_sub(written);
                     self.dirty = true;
                 }
                 Poll::Ready(Err(error)) => return Err(error),
@@ -218,8 +246,12 @@ impl ReplySink for Wire {
         self.output.put(value, protocol);
     }
 
+    fn put_push(&mut self, body: Bytes, protocol: Protocol) {
+        self.output.put_push(body, protocol);
+    }
+
     fn charge(&self) {
-        self.held.resize(self.output.len());
+        self.held.resize(self.output.len() - self.pushed_bytes);
     }
 
     async fn write_during<F: Future + Send>(&mut self, work: F) -> F::Output
@@ -235,6 +267,10 @@ impl ReplySink for Wire {
             work.as_mut().poll(cx)
         })
         .await
+    }
+
+    async fn closed(&mut self) {
+        Wire::closed(self).await;
     }
 
     async fn drain_to(&mut self, bytes_max: usize, closing: &CancellationToken) -> bool {

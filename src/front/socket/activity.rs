@@ -112,6 +112,8 @@ pub struct Activity {
     taken_us: AtomicU64,
     /// The connection's permit went to another.
     reclaimed: AtomicBool,
+    /// The client waits for pushes, so it is never idle.
+    subscribed: AtomicBool,
     /// The task that waits to read, and must learn of that.
     reader: AtomicWaker,
 }
@@ -140,6 +142,7 @@ impl Activity {
             offered: AtomicUsize::new(0),
             taken_us: AtomicU64::new(0),
             reclaimed: AtomicBool::new(false),
+            subscribed: AtomicBool::new(false),
             reader: AtomicWaker::new(),
         }
     }
@@ -187,6 +190,10 @@ impl Activity {
         }
     }
 
+    pub(in crate::front) fn set_subscribed(&self, subscribed: bool) {
+        self.subscribed.store(subscribed, Ordering::Relaxed);
+    }
+
     /// A request begins.
     pub(in crate::front) fn request_began(&self) {
         self.requests.fetch_add(1, Ordering::Relaxed);
@@ -222,7 +229,9 @@ impl Activity {
 
     /// Time since its last request ended, or since it was accepted; zero while a request is under way.
     pub(super) fn quiet_for(&self) -> Duration {
-        if self.requests.load(Ordering::Relaxed) > 0 || self.partial_us.load(Ordering::Relaxed) > 0
+        if self.requests.load(Ordering::Relaxed) > 0
+            || self.subscribed.load(Ordering::Relaxed)
+            || self.partial_us.load(Ordering::Relaxed) > 0
         {
             return Duration::ZERO;
         }
@@ -277,6 +286,9 @@ impl Activity {
             // Without a time-out for the handshake, the one for idleness counts from the start.
             if !self.has_greeted() && handshake_us != u64::MAX {
                 due(0, handshake_us, CloseReason::Handshake)?;
+            } else if self.subscribed.load(Ordering::Relaxed) {
+                // Idleness begins now at the earliest.
+                due(now_us, idle_us, CloseReason::Idle)?;
             } else {
                 due(self.used_us.load(Ordering::Relaxed), idle_us, CloseReason::Idle)?;
             }
@@ -359,6 +371,18 @@ mod tests {
         activity.request_ended();
         assert_eq!(activity.verdict(activity.now_us(), None), Ok(5_600 * S));
         assert_eq!(activity.verdict(5_600 * S, None), Err(CloseReason::Idle));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_subscriber_is_never_idle() {
+        let activity = activity(None);
+        activity.request_began();
+        activity.set_subscribed(true);
+        activity.request_ended();
+        tokio::time::sleep(Duration::from_secs(5_000)).await;
+        assert_eq!(activity.verdict(5_000 * S, None), Ok(5_600 * S));
+        assert_eq!(activity.quiet_for(), Duration::ZERO);
+        assert_eq!(activity.verdict(5_000 * S, Some(0)), Err(CloseReason::Stalled));
     }
 
     #[tokio::test(start_paused = true)]

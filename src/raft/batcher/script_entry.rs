@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use raftcache_core::shard::machine::ScriptBatch;
+use raftcache_core::shard::machine::{ScriptBatch, ScriptMessages};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::{Batch, Error, Reason, Reply, Write};
@@ -34,17 +34,22 @@ pub(super) fn wait_if_needed(
     }
 }
 
-/// For each write in the order of its callers, whether it has a script. The entry has the scripts first.
-pub(super) struct ScriptOrder(Vec<bool>);
+/// What the callers of an entry with scripts need besides its replies.
+pub(super) struct ScriptOrder {
+    /// For each write in the order of its callers, whether it has a script. The entry has the scripts first.
+    is_script: Vec<bool>,
+    published: ScriptMessages,
+}
 
 impl ScriptOrder {
-    /// Puts the replies of the entry into the order of the callers.
-    pub(super) fn restore(&self, mut replies: Vec<Reply>) -> Vec<Reply> {
-        let scripts = self.0.iter().filter(|is_script| **is_script).count();
+    /// Puts the replies of the entry at `index` into the order of the callers, with the scripts' messages.
+    pub(super) fn restore(self, index: u64, mut replies: Vec<Reply>) -> Vec<Reply> {
+        self.published.attach(index, &mut replies);
+        let scripts = self.is_script.iter().filter(|is_script| **is_script).count();
         let mut others = replies.split_off(scripts.min(replies.len())).into_iter();
         let mut scripts = replies.into_iter();
         let next = |is_script: &bool| if *is_script { scripts.next() } else { others.next() };
-        self.0.iter().filter_map(next).collect()
+        self.is_script.iter().filter_map(next).collect()
     }
 }
 
@@ -59,7 +64,7 @@ impl Batcher {
         stamp: &Stamp,
         writes: Vec<Write>,
     ) -> Result<(Vec<Write>, ScriptOrder), Error> {
-        let order = ScriptOrder(writes.iter().map(|write| write.command.has_script()).collect());
+        let is_script = writes.iter().map(|write| write.command.has_script()).collect();
         let (scripts, others): (Vec<Write>, Vec<Write>) =
             writes.into_iter().partition(|write| write.command.has_script());
         let after_index = self.replica.with_applied(|_, _, index| index);
@@ -85,6 +90,6 @@ impl Batcher {
         }
         run.touches.into_iter().for_each(|hash| self.touches.push(hash));
         run.writes.extend(others);
-        Ok((run.writes, order))
+        Ok((run.writes, ScriptOrder { is_script, published: run.published }))
     }
 }

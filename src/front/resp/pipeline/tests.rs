@@ -120,3 +120,21 @@ async fn a_pipeline_goes_in_few_requests_and_then_in_one() {
         assert_eq!(seen.iter().map(keys).collect::<Vec<_>>(), expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn exec_aborts_while_a_key_whose_watch_failed_is_unwatched() {
+    let resp = front(FrontLimits::default());
+    let (mut session, takes_ms) = (session(&resp), &resp.front.service.takes_ms);
+    for (between, aborts) in
+        [("PING", true), ("WATCH a", true), ("WATCH a b", false), ("UNWATCH", false)]
+    {
+        takes_ms.store(3_600_000, Ordering::Relaxed);
+        assert!(ask(&resp, &mut session, &["WATCH a b"]).await.starts_with('-'));
+        takes_ms.store(0, Ordering::Relaxed);
+        let replies = ask(&resp, &mut session, &[between, "MULTI", "DEL a", "EXEC"]).await;
+        assert_eq!(replies.contains("-EXECABORT"), aborts, "{between}: {replies}");
+        assert!(
+            ask(&resp, &mut session, &["MULTI", "DEL a", "EXEC"]).await.ends_with("*1\r\n:0\r\n")
+        );
+    }
+}

@@ -15,8 +15,12 @@ use raftcache_core::redis::parse::{self, is, parse_i64, syntax_error};
 /// The version of Redis whose behaviour clients may expect.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
-pub(super) fn ping(args: &[Bytes]) -> RespValue {
+pub(super) fn ping(session: &Session, args: &[Bytes]) -> RespValue {
     match args {
+        [_] | [_, _] if session.is_in_subscribed_mode() => {
+            let text = args.get(1).cloned().unwrap_or_default();
+            RespValue::Array(vec![RespValue::text("pong"), RespValue::Bulk(text)])
+        }
         [_] => RespValue::Simple("PONG"),
         [_, text] => RespValue::Bulk(text.clone()),
         _ => RespValue::error("ERR wrong number of arguments for 'ping' command"),
@@ -113,6 +117,9 @@ fn greet(session: &mut Session, protocol: Protocol, name: Option<Bytes>) -> Resp
         return error;
     }
     session.protocol = protocol;
+    if let Some(subscriptions) = &session.subscriptions {
+        subscriptions.feed.set_protocol(protocol);
+    }
     session.registration.client.update(|state| state.protocol = protocol);
     let id = i64::try_from(session.registration.client.id).unwrap_or(i64::MAX);
     let pair = |key: &str, value| (RespValue::text(key), value);

@@ -18,6 +18,7 @@ fn lines(container: &str) -> Option<&'static [&'static str]> {
         "command" => COMMAND,
         "config" => CONFIG,
         "latency" => LATENCY,
+        "pubsub" => PUBSUB,
         "slowlog" => SLOWLOG,
         _ => return None,
     })
@@ -174,6 +175,20 @@ const CONFIG: &[&str] = &[
     "    Accepted without effect: statistics are counters in /metrics.",
 ];
 
+const PUBSUB: &[&str] = &[
+    "PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CHANNELS [<pattern>]",
+    "    List the channels that have subscribers.",
+    "NUMPAT",
+    "    Count the patterns that have subscribers.",
+    "NUMSUB [<channel> ...]",
+    "    Count the subscribers of each channel, without those of patterns.",
+    "SHARDCHANNELS [<pattern>]",
+    "    List the sharded channels that have subscribers.",
+    "SHARDNUMSUB [<channel> ...]",
+    "    Count the subscribers of each sharded channel.",
+];
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -181,7 +196,7 @@ mod tests {
 
     #[test]
     fn each_subcommand_is_named_and_no_other() {
-        for container in ["client", "cluster", "command", "config"] {
+        for container in ["client", "cluster", "command", "config", "pubsub"] {
             let named: Vec<String> = lines(container)
                 .expect("it has help")
                 .iter()

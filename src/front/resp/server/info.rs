@@ -71,8 +71,7 @@ fn fields<S: Execute>(resp: &Resp<S>, section: &str, status: &NodeStatus) -> Fie
         "clients" => named([
             ("connected_clients", resp.clients.count().to_string()),
             ("maxclients", resp.front.limits.clients.connections_max.to_string()),
-            // By `CLIENT PAUSE`: no command waits for another client.
-            ("blocked_clients", resp.clients.pause.waiting().to_string()),
+            ("blocked_clients", resp.clients.blocked().to_string()),
         ]),
         "memory" => memory(status, &resp.front.table()),
         "persistence" => named([
@@ -158,6 +157,7 @@ fn memory(status: &NodeStatus, table: &RoutingTable) -> Fields {
 
 fn stats<S>(resp: &Resp<S>) -> Fields {
     let (clients, metrics) = (&resp.clients, &resp.metrics);
+    let [channels, patterns, sharded] = &metrics.pubsub.channels;
     named([
         ("total_connections_received", clients.total().to_string()),
         ("total_commands_processed", clients.commands.load(Ordering::Relaxed).to_string()),
@@ -166,6 +166,9 @@ fn stats<S>(resp: &Resp<S>) -> Fields {
         ("evicted_keys", metrics.leader_evictions.get().to_string()),
         ("keyspace_hits", metrics.hits.get().to_string()),
         ("keyspace_misses", metrics.misses.get().to_string()),
+        ("pubsub_channels", channels.get().to_string()),
+        ("pubsub_patterns", patterns.get().to_string()),
+        ("pubsubshard_channels", sharded.get().to_string()),
     ])
 }
 

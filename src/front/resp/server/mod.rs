@@ -16,10 +16,11 @@ use bytes::Bytes;
 pub(super) use info::info;
 use raftcache_core::types::RespValue;
 
-use super::action::Action;
+use super::action::{Action, PubSubAction};
 use super::session::Session;
 use super::shared::Resp;
 use crate::service::Execute;
+use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::Row;
 use raftcache_core::redis::server::ServerCommand;
 
@@ -32,7 +33,7 @@ pub(super) fn run<S: Execute>(
 ) -> Action {
     match server_command {
         ServerCommand::Help => Action::Reply(help::of(command)),
-        ServerCommand::Ping => Action::Reply(hello::ping(&args)),
+        ServerCommand::Ping => Action::Reply(hello::ping(session, &args)),
         ServerCommand::Echo => {
             Action::Reply(args.into_iter().nth(1).map_or(RespValue::Null, RespValue::Bulk))
         }
@@ -61,6 +62,19 @@ pub(super) fn run<S: Execute>(
             args.into_iter().skip(1).map(|key| session.database.stored_key(key)).collect(),
         ),
         ServerCommand::Unwatch => Action::Reply(session.unwatch()),
+        ServerCommand::Publish(kind) => {
+            match ChannelMessage::parse(kind, &args, &resp.front.limits.commands) {
+                Ok(message) => Action::PubSub(PubSubAction::Publish(Box::new(message))),
+                Err(error) => Action::Reply(error),
+            }
+        }
+        ServerCommand::Subscribe(kind) => {
+            Action::PubSub(PubSubAction::Subscribe(kind, args[1..].to_vec()))
+        }
+        ServerCommand::Unsubscribe(kind) => {
+            Action::PubSub(PubSubAction::Unsubscribe(kind, args[1..].to_vec()))
+        }
+        ServerCommand::PubSub => Action::PubSub(PubSubAction::Inspect(args)),
         ServerCommand::Client => client::run(resp, session, command, &args),
         ServerCommand::Cluster => cluster::run(resp, session, command, &args),
         ServerCommand::Command => Action::Reply(command::run(command, &args)),

@@ -1,0 +1,122 @@
+//! The subscriptions of one Redis connection.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftcache_core::redis::pubsub::ChannelKind;
+use raftcache_core::types::{Error, RespValue};
+
+use super::clients::Client;
+use super::login::Login;
+use super::push_feed::PushFeed;
+use super::reply_sink::ReplySink;
+use crate::auth::Authenticator;
+use crate::front::publishing::count_reply;
+use crate::front::socket::activity::Activity;
+use crate::pubsub::Subscriber;
+
+/// A name, and the number of subscriptions that its confirmation shows.
+pub(super) type Confirmation = (Option<Bytes>, usize);
+
+/// The push that answers `command` for one name.
+pub(super) fn confirm(command: &'static str, (name, count): Confirmation) -> RespValue {
+    let name = name.map_or(RespValue::Null, RespValue::Bulk);
+    RespValue::Push(vec![RespValue::Bulk(command.into()), name, count_reply(count as u64)])
+}
+
+pub(super) struct Subscriptions {
+    pub(super) subscriber: Subscriber,
+    pub(super) feed: Arc<PushFeed>,
+    pub(super) client: Arc<Client>,
+}
+
+impl Subscriptions {
+    /// By `ChannelKind`.
+    pub(super) fn counts(&self) -> [usize; 3] {
+        ChannelKind::ALL.map(|kind| self.subscriber.names(kind).len())
+    }
+
+    /// Redis counts channels and patterns together, and sharded channels apart.
+    fn count(&self, kind: ChannelKind) -> usize {
+        let [plain, patterns, sharded] = self.counts();
+        if kind == ChannelKind::Sharded { sharded } else { plain + patterns }
+    }
+
+    /// Subscribes to all names, or at a limit to none.
+    pub(super) fn add(
+        &mut self,
+        kind: ChannelKind,
+        names: Vec<Bytes>,
+    ) -> Result<Vec<Confirmation>, Error> {
+        let mut count = self.count(kind);
+        let added = self.subscriber.subscribe(kind, &names)?;
+        let confirmations = names.into_iter().zip(added).map(|(name, is_new)| {
+            count += usize::from(is_new);
+            (Some(name), count)
+        });
+        Ok(confirmations.collect())
+    }
+
+    /// Without names, ends all subscriptions of the kind.
+    pub(super) fn remove(&mut self, kind: ChannelKind, mut names: Vec<Bytes>) -> Vec<Confirmation> {
+        if names.is_empty() {
+            names.extend(self.subscriber.names(kind).iter().cloned());
+        }
+        if names.is_empty() {
+            return vec![(None, self.count(kind))];
+        }
+        let confirmations = names.into_iter().map(|name| {
+            self.subscriber.unsubscribe(kind, &name);
+            (Some(name), self.count(kind))
+        });
+        confirmations.collect()
+    }
+
+    /// After a change of the users, closes the connection if its login or the right to a subscription is gone.
+    pub(super) async fn check_rights(
+        &self,
+        login: &mut Login,
+        auth: &Authenticator,
+        activity: Option<&Activity>,
+    ) {
+        if self.feed.is_checked() {
+            return;
+        }
+        if !login.is_current(auth) {
+            Box::pin(login.renew(auth, activity)).await;
+        }
+        let is_allowed = |kind: ChannelKind| {
+            let mut names = self.subscriber.names(kind).iter();
+            login.user().is_none_or(|user| names.all(|name| user.rights().has_channel(kind, name)))
+        };
+        match !login.is_stranger() && ChannelKind::ALL.into_iter().all(is_allowed) {
+            true => self.feed.set_checked(login.users_version()),
+            false => self.client.closing.cancel(),
+        }
+    }
+
+    /// Moves the queued messages to the output, unless the connection closes.
+    pub(super) async fn put_messages(
+        &self,
+        (login, auth): (&mut Login, &Authenticator),
+        sink: &mut impl ReplySink,
+        output_bytes_max: usize,
+        activity: Option<&Activity>,
+    ) {
+        let closing = &self.client.closing;
+        loop {
+            self.check_rights(login, auth, activity).await;
+            if closing.is_cancelled()
+                || self.feed.put_all(sink, output_bytes_max, activity, closing).await
+            {
+                return;
+            }
+        }
+    }
+}
+
+impl Drop for Subscriptions {
+    fn drop(&mut self) {
+        self.client.update(|state| state.subscriptions = [0; 3]);
+    }
+}

@@ -1,0 +1,182 @@
+//! Pub/sub between the clients of three nodes.
+
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+
+use raftcache::pb;
+use raftcache_test_support::client::client;
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::ports::free_ports;
+use raftcache_test_support::process::until;
+
+use crate::half_a_turn;
+
+/// Commands and replies are words with spaces between them.
+struct WordClient(BufReader<TcpStream>);
+
+impl WordClient {
+    fn connect(address: &str) -> Self {
+        let socket = TcpStream::connect(address).unwrap();
+        socket.set_read_timeout(Some(FORMS)).unwrap();
+        socket.set_nodelay(true).unwrap();
+        WordClient(BufReader::new(socket))
+    }
+
+    /// Sends one command for each line, all together.
+    fn send(&mut self, lines: &str) {
+        let packed = |line: &str| {
+            redis::Cmd::new().arg(Vec::from_iter(line.split(' '))).get_packed_command()
+        };
+        self.0.get_mut().write_all(&Vec::from_iter(lines.lines().map(packed)).concat()).unwrap();
+    }
+
+    fn line(&mut self) -> String {
+        let mut line = String::new();
+        assert!(self.0.read_line(&mut line).unwrap() > 0, "the node closed the connection");
+        line.trim_end().to_owned()
+    }
+
+    fn read(&mut self) -> String {
+        match self.line().split_at(1) {
+            ("*" | ">", count) => self.read_many(count.parse().unwrap()),
+            ("%", count) => self.read_many(2 * count.parse::<usize>().unwrap()),
+            ("$", _) => self.line(),
+            (_, text) => text.to_owned(),
+        }
+    }
+
+    fn read_many(&mut self, count: usize) -> String {
+        Vec::from_iter((0..count).map(|_| self.read())).join(" ")
+    }
+
+    fn ask(&mut self, lines: &str) -> String {
+        self.send(lines);
+        self.read_many(lines.lines().count())
+    }
+
+    /// The number of bytes that come before the node closes the connection.
+    fn rest(&mut self) -> u64 {
+        io::copy(&mut self.0, &mut io::sink()).unwrap()
+    }
+
+    async fn wait_for(&mut self, command: &str, reply: &str) {
+        until(command, FORMS, async || (self.ask(command) == reply).then_some(())).await;
+    }
+}
+
+fn at(cluster: &ProcessCluster, node: usize) -> WordClient {
+    WordClient::connect(&cluster.members[node].resp)
+}
+
+fn subscriber(cluster: &ProcessCluster, node: usize, channel: &str) -> WordClient {
+    let mut client = at(cluster, node);
+    assert_eq!(client.ask(&format!("SUBSCRIBE {channel}")), format!("subscribe {channel} 1"));
+    client
+}
+
+/// Over six keys, so that several shards run the scripts.
+fn plain_queued_and_scripted_messages_keep_their_order(cluster: &ProcessCluster) {
+    let mut subscribers = [0, 1, 2].map(|node| subscriber(cluster, node, "c"));
+    let mut publisher = at(cluster, 0);
+    for key in 0..6 {
+        let script = format!("EVAL return(redis.call('publish','c',ARGV[1])) 1 {key}");
+        let replies = publisher.ask(&format!(
+            "PUBLISH c 0\nPUBLISH c 1\n{script} 2\nMULTI\nSETEX {key} 600 v\nPUBLISH c 3\n{script} 4\nEXEC\nPUBLISH c 5"
+        ));
+        assert!(replies.contains(" 0 OK QUEUED QUEUED QUEUED OK "), "{replies}");
+        for subscriber in &mut subscribers {
+            (0..6).for_each(|number| assert_eq!(subscriber.read(), format!("message c {number}")));
+        }
+    }
+    assert_eq!(publisher.ask("PUBSUB NUMSUB c d\nPUBSUB CHANNELS"), "c 3 d 0 c");
+}
+
+async fn a_retried_call_publishes_once(cluster: &ProcessCluster) {
+    let mut subscriber = subscriber(cluster, 1, "call");
+    let script = ["EVAL", "redis.call('publish', 'call', 'script')", "1", "k"];
+    for (sequence, args) in [(1, &["PUBLISH", "call", "plain"][..]), (2, &script)] {
+        let request_id = Some(pb::RequestId { session: vec![7; 16].into(), sequence, sent: None });
+        let args = args.iter().map(|arg| (*arg).to_owned()).collect();
+        let request = pb::CallRequest { args, request_id, ..Default::default() };
+        for node in [0, 2] {
+            client(&cluster.members[node].grpc).call(request.clone()).await.unwrap();
+        }
+    }
+    assert_eq!(subscriber.read_many(2), "message call plain message call script");
+    at(cluster, 2).ask("PUBLISH call last");
+    assert_eq!(subscriber.read(), "message call last");
+}
+
+async fn a_blocked_client_gets_its_pushes(cluster: &ProcessCluster) {
+    let (mut blocked, mut other) = (at(cluster, 1), at(cluster, 2));
+    blocked.ask("HELLO 3");
+    blocked.send("PSUBSCRIBE b*\nBLPOP jobs 0");
+    assert_eq!(blocked.read(), "psubscribe b* 1");
+    other.ask("PUBLISH bell ring");
+    assert_eq!(blocked.read(), "pmessage b* bell ring");
+    assert_ne!(at(cluster, 1).ask("CLIENT KILL TYPE pubsub"), "0");
+    other.wait_for("PUBSUB NUMPAT", "0").await;
+}
+
+/// INV-8.
+async fn only_the_slow_subscriber_is_closed(cluster: &ProcessCluster) {
+    let [mut slow, mut fast] = [1, 1].map(|node| subscriber(cluster, node, "large"));
+    let (mut publisher, payload) = (at(cluster, 0), "x".repeat(1 << 19));
+    let closed_after = (0..200).find(|_| {
+        publisher.ask(&format!("PUBLISH large {payload}"));
+        assert!(fast.read().ends_with(&payload));
+        publisher.ask("PUBSUB NUMSUB large") == "large 1"
+    });
+    assert!(slow.rest() < closed_after.expect("the limit is 2 MiB") << 19);
+    let (_, metrics) = cluster.page(1, "/metrics").await;
+    assert!(metrics.contains("raftcache_pubsub_slow_subscribers_total 1\n"));
+}
+
+async fn a_subscriber_that_loses_its_channel_is_closed(cluster: &ProcessCluster) {
+    let mut admin = at(cluster, 0);
+    assert_eq!(admin.ask("ACL SETUSER app on nopass ~* +@all &kept &lost"), "OK");
+    let mut clients = [1, 1].map(|node| at(cluster, node));
+    for (client, channel) in clients.iter_mut().zip(["kept", "lost"]) {
+        client.wait_for("AUTH app any", "OK").await;
+        for command in
+            ["SUBSCRIBE x", "PUBLISH x 1", "EVAL return(redis.call('publish','x',1)) 1 k"]
+        {
+            assert!(
+                client.ask(command).contains("no permissions to access the 'x' channel"),
+                "{command}"
+            );
+        }
+        assert_eq!(client.ask(&format!("SUBSCRIBE {channel}")), format!("subscribe {channel} 1"));
+    }
+    assert_eq!(admin.ask("ACL SETUSER app resetchannels &kept"), "OK");
+    assert_eq!(clients[1].rest(), 0);
+    admin.ask("PUBLISH kept 1");
+    assert_eq!(clients[0].read(), "message kept 1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_reach_every_node_once_and_in_order() {
+    let _turn = half_a_turn().await;
+    let flags = &["--set", "resp.pubsub_size_max=8MiB"];
+    let mut cluster = ProcessCluster::start(Shape { shards: 3, flags, ..Shape::new("wal") }).await;
+    plain_queued_and_scripted_messages_keep_their_order(&cluster);
+    a_retried_call_publishes_once(&cluster).await;
+    a_blocked_client_gets_its_pushes(&cluster).await;
+    only_the_slow_subscriber_is_closed(&cluster).await;
+    a_subscriber_that_loses_its_channel_is_closed(&cluster).await;
+
+    let (mut survivor, mut publisher) = (subscriber(&cluster, 1, "c"), at(&cluster, 0));
+    cluster.kill(2);
+    publisher.ask("PUBLISH c down");
+    let cluster_port = format!("127.0.0.1:{}", free_ports(1, 1)[0]);
+    cluster.launch_with(2, &["--resp-cluster", &cluster_port]);
+    cluster.all_ready().await;
+    // The node has replayed the scripts of its log.
+    at(&cluster, 2).ask("PUBLISH c up");
+    assert_eq!(survivor.read_many(2), "message c down message c up");
+
+    let mut sharded = WordClient::connect(&cluster_port);
+    assert_eq!(sharded.ask("PUBSUB NUMSUB c\nSSUBSCRIBE s"), "c 0 ssubscribe s 1");
+    publisher.wait_for("SPUBLISH s 1", "1").await;
+    assert_eq!(sharded.read(), "smessage s 1");
+}
