@@ -294,7 +294,7 @@ fn rank(
 ) -> Result<RespValue, RespValue> {
     let set = sorted_set(view, &keys[0])?;
     let rank = set.rank(&args[0]).map(|rank| order.window(0..set.len(), rank, 1).start);
-    Ok(rank.map_or(RespValue::Null, |rank| number(rank)))
+    Ok(rank.map_or(RespValue::Null, number))
 }
 
 fn random_members(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
