@@ -6,7 +6,7 @@ use prometheus::{IntCounter, IntCounterVec};
 use raftcache_core::types::limits::{
     WHAT_DISK_SPACE, WHAT_FILL_KEYS_BYTES, WHAT_FILL_TOKENS, WHAT_FILL_WAITERS,
     WHAT_FILL_WAITERS_KEY, WHAT_FORWARD_WAITING, WHAT_LOCKS, WHAT_LOG_WITHOUT_SNAPSHOT,
-    WHAT_MEMORY,
+    WHAT_MEMORY, WHAT_POP_REPLIES,
 };
 use raftcache_core::types::{Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer};
 
@@ -15,7 +15,7 @@ use crate::metrics::Metrics;
 use crate::reply_budget::is_over_budget;
 
 /// Each limit's name in errors, and its label in metrics.
-const LIMITS: [(&str, &str); 22] = [
+const LIMITS: [(&str, &str); 23] = [
     ("requests in flight", "requests"),
     ("bytes in flight", "request_bytes"),
     ("milliseconds of waiting at the front end", "admission_delay"),
@@ -31,6 +31,7 @@ const LIMITS: [(&str, &str); 22] = [
     (WHAT_FORWARD_WAITING, "forward_waiters"),
     (WHAT_HOT_KEY, "hot_key"),
     (WHAT_LOCKS, "locks"),
+    (WHAT_POP_REPLIES, "pop_replies"),
     (WHAT_FILL_TOKENS, "fill_tokens"),
     (WHAT_FILL_KEYS_BYTES, "fill_key_bytes"),
     (WHAT_FILL_WAITERS, "fill_waiters"),

@@ -1,10 +1,12 @@
 //! L5: the entry point of all front ends (`execute`), admission, routing, retries and forwarding.
 
+mod acknowledger;
 mod admin_api;
 mod admission;
 mod api;
 mod attempts;
 mod backups;
+pub mod blocking;
 pub mod breakers;
 mod check;
 mod cluster_breaker;

@@ -15,7 +15,8 @@ use raftcache_core::types::{
     Origin, Query, Reason, Sent, ShardAnswer, ShardOp, Slot, Write,
 };
 
-use super::attempts::{Attempts, RetryDecision};
+use super::acknowledger::Acknowledger;
+use super::attempts::{Attempts, RetryDecision, waits_at_leader};
 use super::forward::Forwarder;
 use super::local_group::LocalGroup;
 use super::measure::Measures;
@@ -41,6 +42,7 @@ pub(super) struct Shards<G> {
     pub(super) router: Arc<Router<G>>,
     pub(super) forwarder: Forwarder,
     pub(super) ids: RequestIds,
+    pub(super) acknowledger: Acknowledger<G>,
     pub(super) measures: Measures,
     pub(super) mitigator: Mitigator,
     pub(super) tracer: Arc<Tracer>,
@@ -140,7 +142,8 @@ impl<G: LocalGroup> Shards<G> {
         loop {
             let at = self.router.locate(unit.route);
             if first_time.take().unwrap_or_else(now) >= deadline {
-                return Err(run.attempts.expired(at.ok().map(|at| at.shard)));
+                let error = run.attempts.expired(at.ok().map(|at| at.shard));
+                return Err(self.measures.refused(error));
             }
             let at = match at {
                 Ok(at) => at,
@@ -161,7 +164,12 @@ impl<G: LocalGroup> Shards<G> {
             let believed = at.local.as_ref().and_then(LocalGroup::leader);
             let target = self.target(&mut run, &at);
             let error = match self.attempt(&mut run, &at, target).await {
-                Some(Ok(answer)) => return Ok(answer),
+                Some(Ok(answer)) => {
+                    if let Some(id) = run.issued.as_ref().map(IssuedId::id) {
+                        self.acknowledger.on_answer(id, at.shard, &unit.operation, &answer);
+                    }
+                    return Ok(answer);
+                }
                 Some(Err(error)) => error,
                 None => self.no_target_error(&at),
             };
@@ -297,9 +305,7 @@ impl<G: LocalGroup> Shards<G> {
             }
         }
         match target {
-            // The node is the leader; only the slot has moved, or the script has not had its turn.
-            Target::Remote(_)
-                if matches!(error.reason, Reason::NotOwner { .. } | Reason::ScriptNotRun) => {}
+            Target::Remote(_) if waits_at_leader(&error.reason) => {}
             Target::Remote(node) => {
                 self.router.forget_leader(at.group, node);
                 run.avoid = Some(node);

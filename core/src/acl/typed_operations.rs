@@ -75,10 +75,12 @@ impl Rights {
             | Command::Transaction(_)
             | Command::Flush(_)
             | Command::Migrate(_)
+            | Command::RestorePiece(_)
             | Command::SetLimit(_)
             | Command::SetLevel(_)
             | Command::SetEviction(_)
             | Command::RaiseVersions(_)
+            | Command::Acknowledge(_)
             | Command::Tick => return Err(Denial::Command(command.name())),
         };
         command.keys().try_for_each(|key| self.check_stored(name, key, access))

@@ -12,6 +12,7 @@ pub mod grpc_server;
 pub mod health;
 mod import;
 pub mod pipeline;
+mod receipts;
 pub mod routing;
 pub mod rpc_access;
 pub mod service;

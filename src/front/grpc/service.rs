@@ -10,14 +10,14 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::commands::transaction::CheckedMany;
-use super::commands::{ShardRequest, generic_call, scan, transaction};
+use super::commands::{ShardRequest, scan, transaction};
 use super::pipeline::{self, PipelineStream};
 use super::rpc_access::sender;
 use super::{error_status, routing};
 use crate::front::access::{Authorization, authorization};
 use crate::front::front_end::{Call, Checked, FrontEnd};
 use crate::front::socket::tracking::ConnectionHandle;
-use crate::front::{self, FrontLimits, validate};
+use crate::front::{FrontLimits, validate};
 use crate::pb;
 use crate::runtime::clock::{Instant, now};
 use crate::service::{self, Execute, NodeStatus};
@@ -354,10 +354,9 @@ impl<S: Execute> pb::cache_service_server::CacheService for CacheGrpc<S> {
         let info = call_info(&extensions);
         let call = self.context(&info, &metadata);
         let budget = self.front.grpc_reply_budget(call.activity, 1);
-        let request = generic_call::check(message);
-        let reply = front::generic_call::run(&self.front, request, call, &budget).await;
+        let reply = super::receipts::serve_call(&self.front, message, call, &budget).await;
         let reply = reply.map_err(|error| self.refuse(&error))?;
-        let mut response = self.answer(generic_call::response(reply));
+        let mut response = self.answer(reply);
         response.extensions_mut().insert(budget);
         Ok(response)
     }

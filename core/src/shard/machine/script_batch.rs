@@ -8,6 +8,7 @@ use super::overlay::Overlay;
 use super::protected_keys::ProtectedBudget;
 use super::script_host::ScriptRun;
 use crate::acl::Denial;
+use crate::redis::pubsub::without_messages;
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::session::Slots;
 use crate::types::commands::StopCause;
@@ -15,7 +16,7 @@ use crate::types::limits::{
     BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX, BATCH_WRITES_MAX, SCRIPT_BUSY_MS,
 };
 use crate::types::script::Interpreter;
-use crate::types::{Batch, Command, Refusal, Reply, Script, ScriptResult, Write};
+use crate::types::{Batch, Command, Origin, Refusal, Reply, Script, ScriptResult, Write};
 
 /// What running scripts needs from outside the core.
 pub trait ScriptShell {
@@ -67,6 +68,27 @@ pub struct ScriptsRun {
     pub writes: Vec<Write>,
     /// Recency hints for the keys that were used.
     pub touches: Vec<u32>,
+    pub published: ScriptMessages,
+}
+
+/// The replies that carry published messages. Only the leader that ran the scripts has them, so neither a replay nor a
+/// retry publishes.
+#[derive(Debug)]
+pub struct ScriptMessages {
+    after_index: u64,
+    /// With their places in the entry.
+    replies: Vec<(usize, Reply)>,
+}
+
+impl ScriptMessages {
+    /// Adds the messages to the replies of the entry at `index`, if apply has taken its scripts.
+    pub fn attach(self, index: u64, applied: &mut [Reply]) {
+        for (at, reply) in self.replies.into_iter().filter(|_| index == self.after_index + 1) {
+            if let Some(logged @ (Reply::Resp(_) | Reply::Transaction(_))) = applied.get_mut(at) {
+                *logged = reply;
+            }
+        }
+    }
 }
 
 /// What the scripts so far have taken of their entry.
@@ -113,6 +135,7 @@ impl ScriptBatch {
         let mut is_full = self.batch.clock.counted_ms.is_some();
         let (mut spent, mut ids, began_us) = (Spent::default(), BTreeSet::new(), shell.now_us());
         let (mut writes, mut now_us) = (Vec::with_capacity(scripts.len()), began_us);
+        let mut published = ScriptMessages { after_index: self.after_index, replies: Vec::new() };
         for Write { request_id, command } in scripts {
             let slots = Slots::of(&command);
             let is_new = request_id.as_ref().is_none_or(|key| {
@@ -127,8 +150,15 @@ impl ScriptBatch {
                     protected: &mut protected,
                     free_bytes,
                     began_us: now_us,
+                    has_published: false,
+                    origin: request_id.map(|key| key.origin),
                 };
                 let outcome = attempt.run(&command, shell, interpreter, &mut result);
+                if attempt.has_published {
+                    let logged = without_messages(&result.reply);
+                    let reply = std::mem::replace(&mut result.reply, logged);
+                    published.replies.push((writes.len(), reply));
+                }
                 let ended_us = shell.now_us();
                 shell.on_finished(outcome, ended_us.saturating_sub(now_us));
                 now_us = ended_us;
@@ -137,7 +167,7 @@ impl ScriptBatch {
             }
             writes.push(Write { request_id, command: Command::ScriptResult(Box::new(result)) });
         }
-        ScriptsRun { writes, touches: overlay.touches }
+        ScriptsRun { writes, touches: overlay.touches, published }
     }
 }
 
@@ -157,6 +187,10 @@ struct Attempt<'a> {
     /// Logical bytes that the shard can add without eviction.
     free_bytes: u64,
     began_us: u64,
+    /// The reply carries messages.
+    has_published: bool,
+    /// Of its request id.
+    origin: Option<Origin>,
 }
 
 impl Attempt<'_> {
@@ -170,10 +204,13 @@ impl Attempt<'_> {
         let settings = command.scripts().next().map(|script| script.settings).unwrap_or_default();
         let mut run = ScriptRun::new(self.overlay, shell, settings, self.began_us);
         let reply = run.command(command, interpreter);
-        let ScriptRun { writes, bytes, work, failed, .. } = run;
+        let ScriptRun { writes, bytes, work, failed, message_bytes, .. } = run;
+        let admit = || shell.with_machine(|shard| shard.admit_script(self.origin, &writes));
+        let reply = reply.and_then(|reply| admit().map(|()| reply));
         match reply.and_then(|reply| self.check_growth(command).map(|()| reply)) {
             Ok(reply) => {
                 self.overlay.commit();
+                self.has_published = message_bytes > 0;
                 self.spent.writes += writes.len();
                 self.spent.bytes += bytes + reply.payload_bytes();
                 self.spent.work += work;

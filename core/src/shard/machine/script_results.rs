@@ -4,6 +4,7 @@
 //! entry directly follows the state that they ran on, and none of them was applied before.
 
 use super::Machine;
+use crate::redis::pops::is_pop;
 use crate::shard::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::{Command, Refusal, Reply, ScriptResult, Write};
@@ -79,6 +80,9 @@ impl Machine {
             !(result.writes.is_empty() && is_disabled(Safeguard::ScriptReplyLogged));
         if let Some(id) = id.filter(|_| status == RetryStatus::New && is_remembered) {
             self.retries.remember(id, slots, &result.reply, version);
+            if is_pop(&write.command) {
+                self.retries.pin(id);
+            }
         }
         result.reply.clone()
     }

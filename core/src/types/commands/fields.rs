@@ -411,14 +411,14 @@ pub fn get_key(input: &mut Bytes) -> Result<Bytes, wire::Error> {
     }
 }
 
-pub(super) fn put_option(out: &mut BytesMut, value: Option<u64>) {
+pub(crate) fn put_option(out: &mut BytesMut, value: Option<u64>) {
     out.put_u8(u8::from(value.is_some()));
     if let Some(value) = value {
         put_varint(out, value);
     }
 }
 
-pub(super) fn get_option(
+pub(crate) fn get_option(
     input: &mut Bytes,
     what: &'static str,
 ) -> Result<Option<u64>, wire::Error> {
