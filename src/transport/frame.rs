@@ -200,8 +200,10 @@ mod tests {
             HotKeys,
             WaitCheck,
             WaitNotices,
+            Publish,
+            Census,
         ];
-        for (tag, kind) in (1..).zip(kinds).chain([(20, Publish), (21, Census)]) {
+        for (tag, kind) in (1..).zip(kinds) {
             assert_eq!(kind.tag(), tag);
             assert_eq!(FrameKind::from_tag(tag), Some(kind));
         }

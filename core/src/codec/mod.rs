@@ -6,6 +6,7 @@ mod forward_error;
 pub mod forward_timing;
 pub mod log_record;
 pub mod resp;
+pub mod wait_frames;
 
 #[cfg(test)]
 mod tests;
