@@ -1,5 +1,6 @@
 //! The front end for Redis clients, over real sockets to real nodes in this process.
 
+mod big_keys;
 mod client;
 mod conditions;
 mod databases;
