@@ -182,6 +182,11 @@ impl Keyspace {
         self.totals.locks
     }
 
+    /// Makes a copy of some keys of `whole` count all of its locks, so that both refuse the same new one.
+    pub fn count_locks_of(&mut self, whole: &Keyspace) {
+        self.totals.locks = whole.totals.locks;
+    }
+
     /// Logical bytes that a volatile policy may evict.
     pub fn volatile_bytes(&self) -> u64 {
         self.totals.volatile_bytes

@@ -69,6 +69,7 @@ impl Overlay {
             }
             trial.before_write(key);
         }
+        trial.machine.keyspace.count_locks_of(&shard.keyspace);
         trial
     }
 

@@ -12,8 +12,7 @@ use crate::types::{
 
 impl Model {
     pub(super) fn execute(&mut self, command: &Command, version: u64) -> Reply {
-        let mut keys = command.keys();
-        if keys.any(|key| !self.owned.contains(slot_of(key))) {
+        if command.keys().any(|key| !self.owned.contains(slot_of(key))) {
             return Reply::Refused(Refusal::NotOwner { epoch: RoutingEpoch(0) });
         }
         if self.meets_a_lock(command) {
