@@ -174,6 +174,12 @@ pub fn commands() -> Target {
             request.get(1).is_some_and(|word| fewer.iter().any(|f| word.eq_ignore_ascii_case(f)))
         };
         requests.retain(|request| !switches(request));
+        // These answer once for each channel.
+        for request in &mut requests {
+            if request[0].to_ascii_lowercase().ends_with(b"subscribe") {
+                request.truncate(2);
+            }
+        }
         if requests.is_empty() {
             return false;
         }
