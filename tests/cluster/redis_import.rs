@@ -144,6 +144,27 @@ async fn every_type_arrives_with_its_ttl_and_existing_keys_stay() {
         let (code, said) = import(&cluster, &source.url.replace("p%40ss", password), &[]);
         assert!(code == 2 && !said.contains("wrong"), "{said}");
     }
+    let (code, said) = import(&cluster, &format!("{}/99", source.url), &[]);
+    assert!(code == 1 && said.contains("out of range"), "{said}");
+    ask::<()>(&mut theirs, "ACL SETUSER default -multi");
+    let (code, said) = import(&cluster, &source.url, &[]);
+    assert!(code == 2 && said.contains("NOPERM"), "{said}");
+    let silent_master = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = silent_master.local_addr().unwrap().port();
+    ask::<()>(&mut theirs, &format!("REPLICAOF 127.0.0.1 {port}"));
+    let (code, said) = import(&cluster, &source.url, &[]);
+    assert!(code == 1 && said.contains("replica without a link"), "{said}");
+}
+
+#[tokio::test]
+async fn the_script_leaves_no_key_whose_ttl_was_refused() {
+    let Some(server) = SourceProcess::start("no").await else { return };
+    let mut server = connect(&server.url).unwrap();
+    ask::<()>(&mut server, "ACL SETUSER default -pexpire");
+    let script = include_str!("../../src/cli/redis_import/copy_key.lua");
+    let args = Vec::from_iter("2 staging key 0 false 60000 LLEN 1 1 RPUSH a".split(' '));
+    redis::cmd("EVAL").arg(script).arg(args).exec(&mut server).unwrap_err();
+    assert_eq!(ask::<u64>(&mut server, "DBSIZE"), 0);
 }
 
 #[tokio::test]
@@ -157,6 +178,7 @@ async fn a_key_that_cannot_be_taken_is_named_and_leaves_no_part() {
         for n = 1, 3000 do r('RPUSH', 'tail', n) r('RPUSH', 'turning', n) end
         r('RPUSH', 'tail', long) r('SET', 'long\n', long) r('PFADD', 'hll', 'a') r('SET', '', 'v')
         r('XGROUP', 'CREATE', 'grouped', 'g', '$', 'MKSTREAM') r('SET', 'fine', 'v')
+        r('RPUSH', 'huge', string.rep(long, 5))
         r('SELECT', 16) r('SET', 'far', 'v')";
     lua(&mut theirs, fill);
     let is_done = AtomicBool::new(false);
@@ -174,6 +196,7 @@ async fn a_key_that_cannot_be_taken_is_named_and_leaves_no_part() {
     for key in ["tail", r"long\n", "hll", "", "grouped", "far"] {
         assert!(said.contains(&format!("key \"{key}\": ")), "{key}: {said}");
     }
+    assert!(said.contains("\"huge\": an element takes"), "{said}");
     // The writer may have paused for a whole read.
     let turning: BTreeSet<u32> = ask(&mut ours, "LRANGE turning 0 -1");
     assert_eq!(turning.len(), if said.contains("\"turning\": it changed") { 0 } else { 3_000 });
@@ -202,6 +225,12 @@ async fn all_masters_of_a_cluster_are_copied_and_eviction_fails_the_import() {
     let (code, said) = import(&cluster, &first.url, &[]);
     assert_eq!(code, 0, "{said}");
     assert_eq!(contents(&mut ours), masters.iter_mut().flat_map(contents).collect());
+
+    let second_id: String = ask(&mut masters[1], "CLUSTER MYID");
+    ask::<()>(&mut masters[0], &format!("CLUSTER SETSLOT 0 MIGRATING {second_id}"));
+    let (code, said) = import(&cluster, &second.url, &[]);
+    assert!(code == 1 && said.contains("is migrating a slot"), "{said}");
+    ask::<()>(&mut masters[0], "CLUSTER SETSLOT 0 STABLE");
 
     for number in 0..60 {
         ask::<()>(&mut masters[0], &format!("SETRANGE {{bar}}{number} 250000 x"));

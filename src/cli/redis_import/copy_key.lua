@@ -9,23 +9,29 @@ local function fail(reply)
   return reply
 end
 
+-- Returns the command's error, or else nil and its reply.
+local function run(name, ...)
+  local reply = redis.pcall(name, staging, ...)
+  if type(reply) == 'table' and reply.err then return reply end
+  return nil, reply
+end
+
 if replace == 'false' and redis.call('EXISTS', key) == 1 then return fail(0) end
-local at = 6
+local at, problem, found = 6, nil, nil
 while at <= #ARGV do
   local last = at + 1 + tonumber(ARGV[at])
-  local reply = redis.pcall(ARGV[at + 1], staging, unpack(ARGV, at + 2, last))
-  if type(reply) == 'table' and reply.err then return fail(reply) end
+  problem = run(unpack(ARGV, at + 1, last))
+  if problem then return fail(problem) end
   at = last + 1
 end
 
-local written = staging
-if length_command ~= '' then
-  if redis.call(length_command, staging) ~= tonumber(length) then
-    return fail(redis.error_reply('ERR the copy is incomplete: a part of it was evicted, or the key changed'))
+-- Writes stay after an error, so the rename comes last. A TTL of 0 would delete the staging key.
+if ttl_ms == '-1' then problem = run('PERSIST') else problem = run('PEXPIRE', ttl_ms == '0' and '1' or ttl_ms) end
+if not problem and length_command ~= '' then
+  problem, found = run(length_command)
+  if not problem and found ~= tonumber(length) then
+    problem = redis.error_reply('ERR the copy is incomplete: a part of it was evicted, or the key changed')
   end
-  local reply = redis.pcall('RENAME', staging, key)
-  if reply.err then return fail(reply) end
-  written = key
+  problem = problem or run('RENAME', key)
 end
-if ttl_ms == '-1' then redis.call('PERSIST', written) else redis.call('PEXPIRE', written, ttl_ms) end
-return 1
+return problem and fail(problem) or 1

@@ -6,7 +6,7 @@ use raftcache_client::{self as client, CallReply, Client};
 use raftcache_core::types::Database;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::ids::SLOTS;
-use raftcache_core::types::limits::TTL_MS_MAX;
+use raftcache_core::types::limits::{KEY_BYTES_MAX, TRANSACTION_BYTES_MAX, TTL_MS_MAX};
 use raftcache_core::types::slot::slot_of;
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -102,6 +102,11 @@ impl StagedCopy<'_> {
         let key = self.key;
         ensure!(Database::new(self.database).is_some(), "the last database is {}", DATABASES - 1);
         ensure!(!key.is_empty(), "an empty key is not supported");
+        ensure!(
+            key.len() <= KEY_BYTES_MAX,
+            "the key has {} bytes, at most {KEY_BYTES_MAX}",
+            key.len()
+        );
         let found = source.ask_all(&[command!["UNWATCH"], command!["TYPE", key]]).await?;
         let Some(kind) = SourceType::of(&found)? else { return Ok(Some(KeyResult::Gone)) };
         let mut start = PageStart::default();
@@ -142,12 +147,18 @@ impl StagedCopy<'_> {
     ) -> anyhow::Result<bool> {
         let (mut first, mut bytes) = (0, 0);
         for (at, write) in writes.iter().enumerate() {
-            bytes += request_bytes(write);
+            // Checked here, so that the transport's limit on messages cannot end the whole import.
+            let size = request_bytes(write);
+            ensure!(
+                size <= TRANSACTION_BYTES_MAX,
+                "an element takes {size} bytes, at most {TRANSACTION_BYTES_MAX}"
+            );
+            bytes += size;
             if bytes > REQUEST_BYTES && at > first {
                 if !self.send(&writes[first..at], None).await? {
                     return Ok(false);
                 }
-                (first, bytes) = (at, request_bytes(write));
+                (first, bytes) = (at, size);
             }
         }
         self.send(&writes[first..], last).await

@@ -148,11 +148,10 @@ impl RedisImport<'_> {
         let masters = source.masters().await?;
         let mut databases = Vec::new();
         for address in masters.keys() {
-            for (database, keys) in source.connect(address, 0).await?.databases().await? {
-                if source.database.is_none_or(|only| only == database) {
-                    databases.push((address, database));
-                    self.keys += keys;
-                }
+            let mut master = source.connect(address, 0).await?;
+            for (database, keys) in master.databases(source.database).await? {
+                databases.push((address, database));
+                self.keys += keys;
             }
         }
         for (address, database) in databases {
@@ -185,7 +184,7 @@ impl RedisImport<'_> {
                 }
                 anyhow::Ok(())
             };
-            try_join_all(connections.iter_mut().map(|connection| copy_keys(connection))).await?;
+            try_join_all(connections.iter_mut().map(copy_keys)).await?;
             if now() - self.reported >= PROGRESS_INTERVAL {
                 self.report().await?;
             }

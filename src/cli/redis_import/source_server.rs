@@ -40,9 +40,17 @@ impl RedisSource {
     }
 
     /// The address of each master, with its slot ranges if the source is a cluster.
+    ///
+    /// # Errors
+    /// Also if a scan of these servers could miss keys.
     pub async fn masters(&self) -> anyhow::Result<BTreeMap<String, BTreeSet<(i64, i64)>>> {
         let mut seed = self.connect(&self.address, 0).await?;
         if !seed.info("cluster").await?.contains("cluster_enabled:1") {
+            ensure!(
+                !seed.info("replication").await?.contains("master_link_status:down"),
+                "the source is a replica without a link to its master, and may lack keys; \
+                 name the master, or promote the replica"
+            );
             return Ok([(self.address.clone(), BTreeSet::new())].into());
         }
         let mut masters = BTreeMap::<String, BTreeSet<_>>::new();
@@ -62,6 +70,14 @@ impl RedisSource {
         let ranges = masters.values().flatten();
         let served: u128 = ranges.map(|(first, last)| u128::from(last.abs_diff(*first)) + 1).sum();
         ensure!(served == u128::from(SLOTS), "the source serves {served} of {SLOTS} slots");
+        for address in masters.keys() {
+            // Only the two nodes of a migration show it, and its target may own no slot yet.
+            let nodes = self.connect(address, 0).await?.text(command!["CLUSTER", "NODES"]).await?;
+            ensure!(
+                !nodes.contains("->-") && !nodes.contains("-<-"),
+                "{address} is migrating a slot; run the import when that has ended"
+            );
+        }
         Ok(masters)
     }
 }
@@ -102,7 +118,9 @@ impl SourceConnection {
             let BytesFrame::Error(error) = reply else { continue };
             let (name, text) = (command[0].escape_ascii(), error.replace(char::is_control, " "));
             let problem = format!("{} answers {name} with {text}", self.address);
-            ensure!(!error.starts_with("NOAUTH"), Error::Denied(problem));
+            // A missing right to a key fails only that key.
+            let lacks_command = error.starts_with("NOPERM") && error.contains(" to run the ");
+            ensure!(!error.starts_with("NOAUTH") && !lacks_command, Error::Denied(problem));
             bail!(problem);
         }
         replies.pop().context(UNEXPECTED)
@@ -113,19 +131,24 @@ impl SourceConnection {
     }
 
     async fn info(&mut self, section: &str) -> anyhow::Result<String> {
-        let text = bulk(&self.ask(command!["INFO", section]).await?)?;
+        self.text(command!["INFO", section]).await
+    }
+
+    async fn text(&mut self, command: Vec<Bytes>) -> anyhow::Result<String> {
+        let text = bulk(&self.ask(command).await?)?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// The databases with their numbers of keys. Database 0 is always listed: a server that loads its data shows no
-    /// keys, but refuses the scan.
-    pub async fn databases(&mut self) -> anyhow::Result<BTreeMap<u32, u64>> {
-        let of_line = |line: &str| {
+    /// The databases with their numbers of keys. Database `only`, or else 0, is listed even without keys: a server
+    /// that loads its data, or has no such database, then refuses the scan.
+    pub async fn databases(&mut self, only: Option<u32>) -> anyhow::Result<BTreeMap<u32, u64>> {
+        let of_line = |line: &str| -> Option<(u32, u64)> {
             let (number, counts) = line.strip_prefix("db")?.split_once(":keys=")?;
             Some((number.parse().ok()?, counts.split(',').next()?.parse().ok()?))
         };
-        let mut databases = BTreeMap::from([(0, 0)]);
+        let mut databases = BTreeMap::from([(only.unwrap_or(0), 0)]);
         databases.extend(self.info("keyspace").await?.lines().filter_map(of_line));
+        databases.retain(|database, _| only.is_none_or(|only| only == *database));
         Ok(databases)
     }
 

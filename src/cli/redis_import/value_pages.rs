@@ -72,7 +72,7 @@ pub(super) struct SourcePage {
 }
 
 impl SourceConnection {
-    /// Reads a page in one transaction. `None` if the key no longer has this type.
+    /// Reads a page in one transaction. `None` if the key no longer has this type, or has lost a field since.
     pub async fn page(
         &mut self,
         key: &Bytes,
@@ -125,7 +125,13 @@ impl SourceConnection {
             }
             SourceType::Hash => {
                 let (cursor, pairs) = scan_step(elements)?;
-                self.refuse_field_expiry(key, &pairs).await?;
+                if self.has_field_expiry && !pairs.is_empty() {
+                    let mut ask = command!["HTTL", key, "FIELDS", (pairs.len() / 2).to_string()];
+                    ask.extend(pairs.iter().step_by(2).cloned());
+                    if !fields_persist(&self.ask(ask).await?)? {
+                        return Ok(None);
+                    }
+                }
                 (add_all("HSET", &pairs, 2), cursor.map(by_cursor))
             }
             SourceType::Stream => {
@@ -142,18 +148,13 @@ impl SourceConnection {
         };
         Ok(Some(page))
     }
+}
 
-    /// A copy of such a field would never expire.
-    async fn refuse_field_expiry(&mut self, key: &Bytes, pairs: &[Bytes]) -> anyhow::Result<()> {
-        if self.has_field_expiry && !pairs.is_empty() {
-            let mut ask = command!["HTTL", key, "FIELDS", (pairs.len() / 2).to_string()];
-            ask.extend(pairs.iter().step_by(2).cloned());
-            for ttl in array(&self.ask(ask).await?)? {
-                ensure!(integer(ttl)? < 0, "the expiry of hash fields is not supported");
-            }
-        }
-        Ok(())
-    }
+/// Checks the reply of `HTTL`, because a copied field never expires. False if a field is gone: it may have expired.
+fn fields_persist(reply: &BytesFrame) -> anyhow::Result<bool> {
+    let ttls: Vec<i64> = array(reply)?.iter().map(integer).collect::<Result<_, _>>()?;
+    ensure!(ttls.iter().all(|ttl| *ttl < 0), "the expiry of hash fields is not supported");
+    Ok(!ttls.is_empty() && ttls.iter().all(|ttl| *ttl == -1))
 }
 
 fn reads(key: &Bytes, kind: SourceType, start: &PageStart) -> Vec<Vec<Bytes>> {
@@ -230,4 +231,17 @@ fn finish_stream(info: &[BytesFrame], length: i64) -> anyhow::Result<Vec<Vec<Byt
 fn field<'a>(map: &'a [BytesFrame], name: &str) -> Option<&'a BytesFrame> {
     let mut pairs = map.chunks_exact(2);
     pairs.find(|pair| bulk(&pair[0]).is_ok_and(|found| found == name)).map(|pair| &pair[1])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_that_expired_after_its_read_is_not_copied() {
+        let persist = |ttls: [i64; 2]| {
+            fields_persist(&BytesFrame::Array(ttls.map(BytesFrame::Integer).into())).ok()
+        };
+        assert_eq!([[-1, -1], [-1, -2], [-2, 0]].map(persist), [Some(true), Some(false), None]);
+    }
 }
