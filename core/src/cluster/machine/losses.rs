@@ -150,7 +150,7 @@ impl ClusterMachine {
         let generation = Generation(before.0.max(self.state.generations_from) + 1);
         let (bytes_max, leaves) = (table.formed.bytes_max, placement.leaves);
         let quota = placement.quota.of_next_generation(bytes_max);
-        // Also above those of generations that a lost controller may have begun.
+        // Level 1 estimates the epochs of a lost controller from the generation. From level 2, `recover` skips them.
         let version_epoch = placement.version_epoch.max(generation.0.saturating_sub(2)) + 1;
         let old: Vec<ReplicaId> = placement.all().map(|placed| placed.replica).collect();
         let replicas = nodes.into_iter().map(|node| self.state.replica_on(node)).collect();

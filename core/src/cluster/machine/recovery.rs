@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{ClusterMachine, ClusterReply, ClusterState, FormationSettings, NODE_ID_MAX};
 use crate::cluster::placement::{Sites, best_node};
 use crate::cluster::table::{ReplicaPlacement, RoutingTable};
-use crate::types::{MigrationId, NodeId, ReplicaId, RoutingEpoch};
+use crate::types::{Level, MigrationId, NodeId, ReplicaId, RoutingEpoch};
 
 /// Epochs and replica ids start at n * 2^48 for the n-th forced controller, far above those of any earlier one.
 const LINEAGE_BITS: u32 = 48;
@@ -19,7 +19,7 @@ const LINEAGE_BITS: u32 = 48;
 const ATTEMPT_BITS: u32 = 24;
 const _: () = assert!(NODE_ID_MAX < 1 << LINEAGE_BITS);
 /// Generations that the lost controller may have started unseen by any survivor. Kept small: fencing tokens grow by
-/// 2^40 with each, and are exact in JSON only up to 2^53.
+/// 2^50 with each, and are exact in JSON only up to 2^53.
 const GENERATIONS_UNSEEN_MAX: u32 = 3;
 /// Shards that the lost controller may have created unseen.
 const SHARDS_UNSEEN_MAX: u16 = 1024;
@@ -45,7 +45,7 @@ pub struct Recover {
 impl ClusterMachine {
     /// Applies only to a state machine that has not formed. A repeat changes nothing.
     pub(super) fn recover(&mut self, recover: Recover) -> Option<ClusterReply> {
-        let Recover { table, seed, gone } = recover;
+        let Recover { mut table, seed, gone } = recover;
         let known = self.state.table.cluster_id;
         if known != 0 {
             let other = known != table.cluster_id || self.state.table.epoch < table.epoch;
@@ -54,6 +54,9 @@ impl ClusterMachine {
         if table.cluster_id == 0 || !table.is_consistent() || !table.has_valid_placement() {
             let problem = "table: it is of no cluster".to_owned();
             return Some(ClusterReply::Invalid { problem });
+        }
+        if table.level >= Level::TWO {
+            table.skip_unseen_version_epochs();
         }
         let generations = table.shards.values().map(|placement| placement.generation.0);
         let last_shard = table.shards.keys().last().map_or(0, |shard| shard.0);
@@ -91,6 +94,15 @@ impl RoutingTable {
         let placed = groups.chain(self.controller_group().all()).map(|placed| placed.replica);
         let named = self.lost.iter().chain(&self.moved).copied();
         placed.chain(named).max().unwrap_or(ReplicaId(0))
+    }
+
+    /// INV-7: each unseen generation took an epoch, and an unseen migration may have carried it to any shard. The
+    /// generation does not bound the epoch, because restores and migrations raise only the epoch.
+    fn skip_unseen_version_epochs(&mut self) {
+        let seen = self.shards.values().map(|placement| placement.version_epoch).max().unwrap_or(0);
+        for placement in self.shards.values_mut() {
+            placement.version_epoch = seen.saturating_add(GENERATIONS_UNSEEN_MAX);
+        }
     }
 
     /// Every group has replicas, each on a node of its own.
@@ -184,6 +196,21 @@ mod tests {
         assert!(table.controller_replacing.is_none());
         assert!(table.controller.iter().all(|placed| !table.lost.contains(&placed.replica)));
         assert!(table.shards.values().all(|shard| shard.generation == Generation(5)));
+    }
+
+    /// INV-7. After a restore into epoch 7, the lost controller may have begun the epochs 8 to 10.
+    #[test]
+    fn from_level_two_a_new_generation_skips_the_version_epochs_of_unseen_ones() {
+        for (level, restored, begun) in
+            [(Level::TWO, 7, 11), (Level::TWO, 0, 4), (Level::ONE, 7, 8)]
+        {
+            let mut old = Cluster::formed(3, 2);
+            old.done(ClusterCommand::RaiseVersions(restored));
+            let survived = RoutingTable { level, ..RoutingTable::clone(&old.machine.table()) };
+            for shard in recover(&survived, 1, &[2, 3]).machine.table().shards.values() {
+                assert_eq!(shard.genesis.version_epoch, begun, "{level:?}, {restored}");
+            }
+        }
     }
 
     #[test]
