@@ -10,6 +10,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::BufMut as _;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::summary::RunSummary;
@@ -93,7 +94,14 @@ impl Blob {
 
     pub fn new(key: &[u8], value: &[u8]) -> Self {
         let (hash, key_len) = (hash(key, value).to_le_bytes(), (key.len() as u32).to_le_bytes());
-        Blob([&hash[..], &key_len, key, value].concat().into())
+        // Filled in place: an `Arc` made from a `Vec` allocates and copies again.
+        let mut bytes: Arc<[u8]> =
+            std::iter::repeat_n(0, Self::HEADER + key.len() + value.len()).collect();
+        let mut rest = Arc::get_mut(&mut bytes).expect("it is not shared yet");
+        for part in [&hash[..], &key_len, key, value] {
+            rest.put_slice(part);
+        }
+        Blob(bytes)
     }
 
     fn hash(&self) -> u64 {

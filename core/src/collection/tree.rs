@@ -14,8 +14,7 @@ use super::leaf::{LEAF_ELEMENTS_MAX, Leaf};
 use super::summary::RunSummary;
 use crate::types::CollectionType;
 
-/// Tests get deep trees from few elements.
-const CHILDREN_MAX: usize = if cfg!(test) { 8 } else { 32 };
+pub const CHILDREN_MAX: usize = 32;
 
 #[derive(Clone, Debug)]
 pub enum TreePage {
@@ -50,7 +49,10 @@ impl TreePage {
     fn width_max(&self) -> usize {
         match self {
             TreePage::Leaf(_) => LEAF_ELEMENTS_MAX,
+            #[cfg(not(test))]
             TreePage::Branch(_) => CHILDREN_MAX,
+            #[cfg(test)]
+            TreePage::Branch(_) => super::tests::FAN_OUT.get(),
         }
     }
 

@@ -157,3 +157,35 @@ fn the_memory_check_finds_a_flipped_bit_in_either_tree() {
     check(10, |leaf| leaf.locators[3].at ^= 1 << 15);
     check(300, |leaf| Arc::make_mut(&mut leaf.blobs[3].0)[100] ^= 1);
 }
+
+/// INV-3. The lists grow at both ends, and all values are large enough to split and merge branches.
+#[test]
+fn the_servers_fan_out_gives_the_same_values_as_that_of_the_tests() {
+    let history = |of, fan_out| {
+        let usual = FAN_OUT.replace(fan_out);
+        let (mut value, mut mirror, mut states) =
+            (filled(of, 6000, 0), Mirror::default(), Vec::new());
+        for number in 0..3000_u32 {
+            if let Some(mut list) = value.list_mut() {
+                list.push_front(&number.to_le_bytes());
+            }
+        }
+        for step in 0..=300 {
+            if step % 100 == 0 {
+                mirror.check(&value);
+                states.push((
+                    value.view().logical_bytes(),
+                    Vec::from_iter(large(&value).pages(4000)),
+                ));
+            }
+            let rank = step * 7919 % value.view().len();
+            value.remove_range(rank..rank + step % 40);
+            add(&mut value, 6000 + step, step);
+        }
+        FAN_OUT.set(usual);
+        states
+    };
+    for of in CollectionType::ALL {
+        assert!(history(of, tree::CHILDREN_MAX) == history(of, FAN_OUT.get()), "{of:?}");
+    }
+}

@@ -12,6 +12,11 @@ use crate::types::CollectionType;
 
 const SEED: u64 = 7;
 
+thread_local! {
+    /// Replaces `CHILDREN_MAX`, so that tests get deep trees from few elements.
+    pub static FAN_OUT: std::cell::Cell<usize> = const { std::cell::Cell::new(8) };
+}
+
 fn large(value: &Collection) -> Large {
     let CollectionRef::Large(large) = value.view() else { panic!("the value is small") };
     large.clone()
