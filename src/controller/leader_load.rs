@@ -126,7 +126,9 @@ impl LoadSpreader {
         let nodes = || table.nodes.keys().copied();
         let (mut best, mut best_gain) = (None, 0.0);
         for from in nodes().filter(|node| loads.iter().all(|load| load.is_busy(*node))) {
-            for (shard, to) in movable(from).flat_map(|shard| nodes().map(move |to| (shard, to))) {
+            let heavy =
+                movable(from).filter(|shard| loads.iter().all(|load| load.is_heavy(*shard, from)));
+            for (shard, to) in heavy.flat_map(|shard| nodes().map(move |to| (shard, to))) {
                 for back in std::iter::once(None).chain(movable(to).map(Some)) {
                     let shift = LeaderShift { shard, from, to, back };
                     let gain = loads.iter().map(|load| load.gain(shift)).fold(f64::MAX, f64::min);
@@ -168,6 +170,11 @@ impl<'a> WindowLoad<'a> {
     fn is_busy(&self, node: NodeId) -> bool {
         let mean = self.nodes.values().sum::<f64>() / self.nodes.len() as f64;
         self.nodes[&node] >= BUSY_RATE_MIN.max(mean * BUSY_FACTOR)
+    }
+
+    /// A shift gains at most its shard's rate. At most ten shards of a node pass, so the search does not try all pairs.
+    fn is_heavy(&self, shard: ShardId, node: NodeId) -> bool {
+        self.shards.get(&shard).is_some_and(|rate| *rate >= self.nodes[&node] * GAIN_MIN)
     }
 
     /// How far the larger load of the two nodes falls; 0 if that is too little.
@@ -265,6 +272,16 @@ mod tests {
         for rates in [&low[..], &single, &nearly_even, &[9_000; 6], &[9_000; 4]] {
             assert_eq!(Scene::new(rates.len() as u16).run(3_600, rates), [], "{rates:?}");
         }
+    }
+
+    #[test]
+    fn only_shards_that_can_gain_are_searched() {
+        let table = Scene::new(1_024).table;
+        let mut rates: ShardRates = table.shards.keys().map(|shard| (*shard, 10.0)).collect();
+        rates.insert(ShardId(3), 500.0);
+        let (load, node) = (WindowLoad::new(&table, &rates), NodeId(0));
+        let heavy = table.preferred_on(node).filter(|shard| load.is_heavy(*shard, node));
+        assert_eq!(Vec::from_iter(heavy), [ShardId(3)]);
     }
 
     #[test]
