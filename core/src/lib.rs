@@ -10,6 +10,7 @@
 //! shard, cluster, time   a shard's state machine; the controller's state machine; log time
 //! acl                    a user's rights, in the rules of Redis
 //! redis                  the command table: a row and a function for each Redis command
+//! collection             hashes, lists, sets, sorted sets and streams, small and large
 //! testing                probes and switches for known bugs; empty without the feature `testing`
 //! types                  ids, commands (the log format), replies, errors, limits
 //! ```
@@ -20,6 +21,7 @@
 pub mod acl;
 pub mod cluster;
 pub mod codec;
+pub mod collection;
 pub mod redis;
 pub mod shard;
 pub mod testing;

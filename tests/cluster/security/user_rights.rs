@@ -306,6 +306,7 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
         ("Backup", json!({})),
         ("HotKeys", json!({})),
         ("Restore", json!({})),
+        ("RestorePieces", json!({})),
     ] {
         assert_eq!(
             grpc(node, "app", method, message).await,

@@ -3,6 +3,7 @@
 //! input in every run of the tests, `tests/fuzz/guided` lets libFuzzer look for new ways through them.
 
 mod access;
+mod collection_seeds;
 mod grammars;
 mod grpc;
 mod http;
