@@ -160,7 +160,7 @@ pub fn reply(response: &Response) -> RespValue {
     match answer {
         Some(
             ShardAnswer::Written(Reply::Resp(packed))
-            | ShardAnswer::Read { answer: Answer::Resp(packed), .. },
+            | ShardAnswer::Read { answer: Answer::Resp(packed, _), .. },
         ) => packed.unpack(),
         _ => panic!("no reply of a script: {response:?}"),
     }

@@ -363,7 +363,7 @@ pub fn answer_bytes(answer: &Answer) -> usize {
         | Answer::Size(_)
         | Answer::WrongKind
         | Answer::Deferred
-        | Answer::Resp(_)
+        | Answer::Resp(..)
         | Answer::NotOwner(_) => 0,
     };
     answer.payload_bytes() + 5 * keys + 64

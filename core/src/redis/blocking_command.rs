@@ -150,7 +150,7 @@ pub fn readiness_query(awaited: Awaited, stored_key: &Bytes) -> Query {
 /// `NotOwner` if the key's slot has left the shard.
 pub fn available(answer: &Answer) -> Result<Option<u128>, Error> {
     let reply = match answer {
-        Answer::Resp(packed) => packed.unpack(),
+        Answer::Resp(packed, _) => packed.unpack(),
         Answer::NotOwner(epoch) => return Err(Reason::NotOwner { epoch: *epoch }.into()),
         _ => return Err(ShardAnswer::mismatch()),
     };

@@ -22,7 +22,7 @@ pub fn answer<A>(
 pub fn resp(result: Result<ShardAnswer, Error>) -> RespValue {
     answer(result, |answer| match answer {
         ShardAnswer::Written(Reply::Resp(packed))
-        | ShardAnswer::Read { answer: Answer::Resp(packed), .. } => Some(packed.unpack()),
+        | ShardAnswer::Read { answer: Answer::Resp(packed, _), .. } => Some(packed.unpack()),
         _ => None,
     })
 }

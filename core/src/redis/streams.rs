@@ -111,11 +111,24 @@ fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
     let trimmed = write.entries_to_trim(stream, Some(id));
     db.charge_scan(trimmed, 0)?;
     let bytes = fields.iter().map(Bytes::len).sum();
-    db.check_growth(key, fields.len() / 2, bytes)?;
-    change(db, key, &mut |stream| {
+    let mut edit = |stream: &mut StreamMut<'_>| {
         let appended = stream.append(id, fields);
         stream.remove_range(0..trimmed) > 0 || appended
-    })?;
+    };
+    if let Err(full) = db.check_growth(key, fields.len() / 2, bytes) {
+        if trimmed == 0 || stream.is_empty() {
+            return Err(full);
+        }
+        // The trim may make room. A copy, which shares the pages, tells how much.
+        let mut copy = stream.collection().to_collection(db.seed());
+        edit(&mut copy.stream_mut().ok_or(full)?);
+        let growth =
+            copy.view().logical_bytes().saturating_sub(stream.collection().logical_bytes());
+        if growth > 0 {
+            db.check_growth(key, 0, growth as usize)?;
+        }
+    }
+    change(db, key, &mut edit)?;
     Ok(id_reply(id))
 }
 

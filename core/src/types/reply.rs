@@ -317,8 +317,8 @@ pub enum Answer {
     WrongKind,
     /// For any query: the group does not serve the slots, according to the routing table of this epoch.
     NotOwner(RoutingEpoch),
-    /// Of `Call`; may be a Redis error.
-    Resp(PackedResp),
+    /// Of `Call`: its reply, which may be a Redis error, and whether any of its keys exists.
+    Resp(PackedResp, bool),
     /// Of `Call`: the reads before it have used up the work limit, so it must be sent again.
     Deferred,
 }
@@ -329,7 +329,7 @@ impl Answer {
         match self {
             Answer::Value(Some(found)) => found.value.data.len(),
             Answer::Keys(keys) => keys.payload_bytes(),
-            Answer::Resp(packed) => packed.heap_bytes(),
+            Answer::Resp(packed, _) => packed.heap_bytes(),
             Answer::Value(None)
             | Answer::Meta(_)
             | Answer::Size(_)
@@ -354,7 +354,7 @@ impl Answer {
             | Answer::Size(_)
             | Answer::WrongKind
             | Answer::Deferred
-            | Answer::Resp(_)
+            | Answer::Resp(..)
             | Answer::NotOwner(_) => {}
         }
     }
@@ -368,7 +368,7 @@ impl Answer {
             | Answer::Size(_)
             | Answer::WrongKind
             | Answer::Deferred
-            | Answer::Resp(_)
+            | Answer::Resp(..)
             | Answer::NotOwner(_) => None,
         }
     }
@@ -378,11 +378,11 @@ impl Answer {
         match self {
             Answer::Value(found) => Some(found.is_some()),
             Answer::Meta(meta) => Some(meta.is_some()),
+            Answer::Resp(_, is_hit) => Some(*is_hit),
             Answer::Keys(_)
             | Answer::Size(_)
             | Answer::WrongKind
             | Answer::Deferred
-            | Answer::Resp(_)
             | Answer::NotOwner(_) => None,
         }
     }

@@ -345,8 +345,8 @@ pub fn put_answer(out: &mut BytesMut, answer: &Answer) {
             out.put_u8(6);
             wire::put_varint(out, epoch.0);
         }
-        Answer::Resp(packed) => {
-            out.put_u8(7);
+        Answer::Resp(packed, is_hit) => {
+            out.put_u8(if *is_hit { 7 } else { 10 });
             packed.encode(out);
         }
     }
@@ -362,7 +362,7 @@ pub fn get_answer(input: &mut Bytes) -> Result<Answer, Error> {
         5 => Answer::WrongKind,
         9 => Answer::Deferred,
         6 => Answer::NotOwner(RoutingEpoch(wire::get_varint(input, WHAT)?)),
-        7 => Answer::Resp(PackedResp::decode(input)?),
+        tag @ (7 | 10) => Answer::Resp(PackedResp::decode(input)?, tag == 7),
         8 => {
             let frequency = Some(wire::get_u8(input, WHAT)?);
             let meta = get_meta(input)?.ok_or(Error::Malformed { what: WHAT })?;

@@ -373,7 +373,7 @@ impl Drop for Waiter {
 fn reply_of(response: Response) -> Result<RespValue, Error> {
     let unpack = |answer| match answer {
         ShardAnswer::Written(Reply::Resp(packed))
-        | ShardAnswer::Read { answer: Answer::Resp(packed), .. } => Ok(packed.unpack()),
+        | ShardAnswer::Read { answer: Answer::Resp(packed, _), .. } => Ok(packed.unpack()),
         _ => Err(ShardAnswer::mismatch()),
     };
     let Response::Multi(reads) = response else { return unpack(response.into_shard()?) };

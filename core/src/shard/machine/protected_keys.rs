@@ -8,14 +8,15 @@ use bytes::Bytes;
 use super::Machine;
 use super::evict::Footprint;
 use super::overlay::Overlay;
+use crate::collection::CollectionRef;
 use crate::shard::keyspace::{EntryRef, NEVER};
 use crate::types::{CallEffect, Command, EvictionPolicy, Refusal, Reply, Write};
 
 /// Expired entries reaped before a write may be refused.
 const REAP_BEFORE_REFUSAL: usize = 64;
-/// Moves of elements may exceed the limits by one part in this many: workers must be able to drain a full shard, and
-/// their first `LMOVE` creates a key.
-const MOVES_RESERVE_SHARE: u64 = 16;
+/// A request that takes elements from a collection may exceed the limits by one part in this many. Workers must be able
+/// to drain a full shard, and they record each job that they take in other keys.
+const DRAIN_RESERVE_SHARE: u64 = 16;
 
 /// Counts the protected entries against the limits, over a series of requests.
 pub(super) struct ProtectedBudget {
@@ -37,6 +38,8 @@ impl ProtectedBudget {
             return Ok(());
         }
         let (mut all, mut protected) = ([Footprint::default(); 2], [Footprint::default(); 2]);
+        let mut drains = false;
+        let changes = changes.inspect(|[old, new]| drains |= elements(*new) < elements(*old));
         for (side, entry) in changes.flat_map(|pair| pair.into_iter().enumerate()) {
             let Some(entry) = entry else { continue };
             all[side] = all[side].plus(Footprint::of(&entry));
@@ -50,14 +53,31 @@ impl ProtectedBudget {
             keys: self.used.keys.saturating_sub(protected[0].keys),
         };
         let ([before, after], needed) = (all, others.plus(all[1]));
-        if (after.bytes > before.bytes && needed.bytes > self.limit.bytes)
-            || (after.keys > before.keys && needed.keys > self.limit.keys)
+        let allowed = |limit: u64| {
+            limit.saturating_add(if drains { limit.div_ceil(DRAIN_RESERVE_SHARE) } else { 0 })
+        };
+        if (after.bytes > before.bytes && needed.bytes > allowed(self.limit.bytes))
+            || (after.keys > before.keys && needed.keys > allowed(self.limit.keys))
         {
             return Err(Refusal::OutOfMemory);
         }
         self.used = others.plus(protected[1]);
         Ok(())
     }
+}
+
+fn elements(entry: Option<EntryRef<'_>>) -> usize {
+    entry.and_then(|entry| entry.collection()).map_or(0, CollectionRef::len)
+}
+
+/// Whether a step may copy what an earlier step has built or renamed. `Machine::growth` cannot bound that.
+fn copies_own_result(command: &Command) -> bool {
+    let Command::Transaction(transaction) = command else { return false };
+    transaction.steps.iter().skip(1).any(|step| match step.write() {
+        Some(Command::Copy(_)) => true,
+        Some(Command::Call(call)) => call.effect == CallEffect::Stores,
+        _ => false,
+    })
 }
 
 fn keys_of(command: &Command) -> impl Iterator<Item = &Bytes> {
@@ -103,18 +123,7 @@ impl Machine {
         self.reap(REAP_BEFORE_REFUSAL);
         let mut trial = Overlay::for_trial(self, keys_of(command));
         trial.machine.execute(command, version);
-        let mut budget = self.protected_budget();
-        if !command.may_increase_size()
-            && command.calls().any(|call| call.effect == CallEffect::Moves)
-        {
-            let with_reserve =
-                |limit: u64| limit.saturating_add(limit.div_ceil(MOVES_RESERVE_SHARE));
-            budget.limit = Footprint {
-                bytes: with_reserve(budget.limit.bytes),
-                keys: with_reserve(budget.limit.keys),
-            };
-        }
-        if let Err(refusal) = budget.charge(trial.changes()) {
+        if let Err(refusal) = self.protected_budget().charge(trial.changes()) {
             self.budget.entry_work = trial.machine.budget.entry_work;
             return Reply::Refused(refusal);
         }
@@ -129,6 +138,9 @@ impl Machine {
     }
 
     fn surely_fits(&self, write: &Write) -> bool {
+        if copies_own_result(&write.command) {
+            return false;
+        }
         let growth = Footprint { bytes: self.growth(std::slice::from_ref(write)), keys: 0 };
         let ProtectedBudget { used, limit, .. } = self.protected_budget();
         // `used` has the protected entries already.

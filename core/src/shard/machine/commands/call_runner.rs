@@ -64,7 +64,10 @@ impl Machine {
         *reply_bytes += packed.as_ref().map_or(0, PackedResp::heap_bytes);
         match packed {
             Ok(packed) if may_write => Reply::Resp(packed),
-            Ok(packed) => Reply::Read(Box::new(Answer::Resp(packed))),
+            Ok(packed) => {
+                let is_hit = call.keys.iter().any(|key| self.live_entry(key).is_some());
+                Reply::Read(Box::new(Answer::Resp(packed, is_hit)))
+            }
             Err(refusal) => Reply::Refused(refusal),
         }
     }
@@ -106,8 +109,9 @@ impl Machine {
         seed: u64,
         work: &mut usize,
     ) -> Result<Answer, Due> {
+        let mut is_hit = false;
         for key in &call.keys {
-            self.lookup(key, leader_now_ms)?;
+            is_hit |= self.lookup(key, leader_now_ms)?.is_some();
         }
         let meter = CallMeter::new(0, 0);
         let packed = match self.too_much_work(call) {
@@ -119,7 +123,8 @@ impl Machine {
             ),
         };
         *work += meter.work();
-        Ok(Answer::Resp(packed.unwrap_or_else(|refusal| PackedResp::new(&limit_error(refusal)))))
+        let packed = packed.unwrap_or_else(|refusal| PackedResp::new(&limit_error(refusal)));
+        Ok(Answer::Resp(packed, is_hit))
     }
 
     /// Answers a call of `read_all`, whose calls have done `work` so far.

@@ -8,6 +8,7 @@ use crate::codec::log_record::{decode_batch, encode_batch};
 use crate::types::RespValue::{self, Integer};
 use crate::types::commands::fields::{CacheSettings, Limits};
 use crate::types::limits::SHARD_BYTES_MAX_DEFAULT;
+use crate::types::reply_record::{get_answer, put_answer};
 use crate::types::{CallOrigin, EvictionPolicy};
 
 const ENTRY_FULL: Reply = Reply::Refused(Refusal::EntryFull);
@@ -141,4 +142,43 @@ fn calls_beyond_the_work_of_an_entry_run_when_they_are_sent_again() {
     assert!(replies[9] == ENTRY_FULL && matches!(replies[10], Reply::Set { .. }));
     assert_eq!(redis(&mut machine, "llen k"), Integer(20));
     assert!(apply(&mut machine, &at(0, vec![last]))[0].payload_bytes() > 100_000);
+}
+
+#[test]
+fn a_full_stream_takes_an_entry_if_its_trim_makes_room() {
+    let (mut machine, long) = (level_two(1 << 20), "v".repeat(10_000));
+    let add = format!("xadd k * f {long}");
+    apply(&mut machine, &at(0, vec![command(&add); 90]));
+    assert_refused(&mut machine, &add, "ERR value: the cache entry takes");
+    let Integer(len) = redis(&mut machine, "xlen k") else { panic!("no length") };
+    let capped = format!("xadd k maxlen {len} * f {long}");
+    assert!(matches!(redis(&mut machine, &capped), RespValue::Bulk(_)));
+    assert_refused(&mut machine, &format!("{capped}{long}{long}"), "ERR value: the cache entry");
+    assert_eq!(redis(&mut machine, "xlen k"), Integer(len));
+}
+
+#[test]
+fn copies_of_a_renamed_collection_must_fit_beside_protected_keys() {
+    let mut machine = level_two(1 << 20);
+    apply(&mut machine, &at(0, vec![change(EvictionPolicy::NoEviction, 0)]));
+    assert_eq!(redis(&mut machine, &format!("sadd k {}", "v".repeat(400_000))), Integer(1));
+    for copy in [["copy a b", "copy a c"], ["sunionstore b a", "sunionstore c a"]] {
+        let reply = together(&mut machine, &["rename k a", copy[0], copy[1]], CallOrigin::Request);
+        assert_eq!((reply, machine.keys()), (Reply::Refused(Refusal::OutOfMemory), 1));
+    }
+}
+
+#[test]
+fn a_read_is_a_hit_if_its_key_exists() {
+    let mut machine = level_two(1 << 20);
+    redis(&mut machine, "hset k f v");
+    for (line, is_hit) in [("hget k absent", true), ("hget absent f", false)] {
+        let answer = machine.read(&read(line), 0).unwrap();
+        assert_eq!(answer.hit(), Some(is_hit));
+        let mut out = bytes::BytesMut::new();
+        put_answer(&mut out, &answer);
+        assert_eq!(get_answer(&mut out.freeze()).unwrap(), answer);
+        let logged = together(&mut machine, &[line], CallOrigin::Request);
+        assert_eq!(logged, Reply::Transaction(vec![Reply::Read(Box::new(answer))]));
+    }
 }

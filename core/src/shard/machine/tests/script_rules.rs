@@ -12,8 +12,8 @@ use crate::redis::tests::plan_of;
 use crate::shard::machine::commands::tests::{WALL_MS, get, machine, put, run, set, version};
 use crate::shard::machine::{Machine, ScriptBatch, ScriptOutcome, ScriptShell};
 use crate::testing::mutant::{Safeguard, disable};
-use crate::types::commands::StopCause;
 use crate::types::commands::fields::{CacheSettings, Limits};
+use crate::types::commands::{ScriptUser, StopCause};
 use crate::types::script::{Abort, Interpreter, Invocation, ScriptHost};
 use crate::types::slot::slot_of;
 use crate::types::*;
@@ -412,4 +412,60 @@ fn only_the_first_reply_of_an_applied_script_carries_its_messages() {
     assert_eq!(published(INDEX + 1, script(1, "PUBLISH c news")), 1);
     assert_eq!(published(INDEX + 1, script(1, "PUBLISH c news")), 0, "a retry");
     assert_eq!(published(INDEX + 1, script(2, "PUBLISH c news; LOOP")), 0, "stopped");
+}
+
+#[test]
+fn keys_works_in_a_script_if_no_other_shard_can_match() {
+    let mut machine = shard();
+    redis(&mut machine, "MSET {a}:1 v {a}x v");
+    let only = |key: &'static str| RespValue::Array(vec![RespValue::text(key)]);
+    let text = "KEYS *:*; RENAME {a}:1 {a}:2; KEYS {a}:*";
+    let expected = replied(&[only("{a}:1"), RespValue::OK, only("{a}:2")]);
+    assert_eq!(eval(&mut machine, vec![script(1, text)]), [expected]);
+    let slot = slot_of(b"b");
+    for step in [MigrationStep::Fence, MigrationStep::Drop] {
+        let (migration, slots, epoch) =
+            (MigrationId(1), [slot].into_iter().collect(), RoutingEpoch(9));
+        run(&mut machine, Command::Migrate(Migrate { migration, slots, epoch, step }));
+    }
+    let replies = eval(&mut machine, vec![script(2, "KEYS {a}:*"), script(3, "KEYS {b}*")]);
+    let foreign = Reply::Refused(Refusal::ForeignKey { slot: slot.0 });
+    assert_eq!(replies, [replied(&[only("{a}:2")]), foreign]);
+    for (id, pattern) in (4..).zip(["*", "*{a}", "{a*}", "{}{a}*"]) {
+        let replies = eval(&mut machine, vec![script(id, &format!("KEYS {pattern}"))]);
+        let Reply::Resp(packed) = &replies[0] else { panic!("{replies:?}") };
+        assert!(format!("{:?}", packed.unpack()).contains("cannot be called"), "{pattern}");
+    }
+}
+
+#[test]
+fn a_script_checks_its_time_after_each_long_read() {
+    let mut machine = super::collection_limits::with_long_elements(1);
+    let limits = Limits { script_time_max: units::time::ms(1), ..Limits::default() };
+    let reads = command(&["LINDEX k 0"; 110].join("; "), &limits);
+    let stopped = Refusal::ScriptStopped { cause: StopCause::Time, limit: 1 };
+    assert_eq!(eval(&mut machine, vec![reads.into()]), [Reply::Refused(stopped)]);
+}
+
+#[test]
+fn only_a_script_that_takes_elements_uses_the_reserve_of_a_full_shard() {
+    let mut machine = super::policies::limited(EvictionPolicy::NoEviction, 1);
+    redis(&mut machine, "RPUSH a 1 2 3");
+    let scripts = ["LREM a 0 x; SADD b 1", "LPOP a; SADD b 1", "LPOP a; SADD c 2"];
+    let replies =
+        eval(&mut machine, (1..).zip(scripts).map(|(id, text)| script(id, text)).collect());
+    let refused = replies.iter().map(|reply| *reply == Reply::Refused(Refusal::OutOfMemory));
+    assert_eq!(Vec::from_iter(refused), [true, false, true]);
+    assert_eq!((redis(&mut machine, "LLEN a"), machine.keys()), (RespValue::Integer(2), 2));
+}
+
+#[test]
+fn keys_in_a_script_returns_only_what_its_user_may_read() {
+    let mut machine = shard();
+    redis(&mut machine, "MSET a v theirs v");
+    let mut write = script(1, "KEYS *");
+    let Command::Script(script) = &mut write.command else { panic!("a script") };
+    script.user = Some(ScriptUser { name: "app".into(), rules: "+@all ~a".into() });
+    let own = RespValue::Array(vec![RespValue::text("a")]);
+    assert_eq!(eval(&mut machine, vec![write]), [replied(&[own])]);
 }
