@@ -14,6 +14,9 @@ use crate::pb::pipeline_response::Result as Reply;
 use crate::shared::channel::Channel;
 use crate::shared::clock::{Instant, now};
 
+/// The metadata of a receipt, in both directions.
+const RECEIPT: &str = "raftcache-receipt";
+
 /// A request to a node.
 #[derive(Clone, Debug)]
 pub(super) enum Ask {
@@ -27,6 +30,8 @@ pub(super) enum Ask {
     Flush(pb::FlushRequest),
     /// A Redis command.
     Call(pb::CallRequest),
+    /// Returns the receipt of the reply to a request.
+    Receipt(pb::RequestId, u64),
 }
 
 /// A node's reply.
@@ -38,7 +43,8 @@ pub(super) enum Answer {
     Scan(pb::ScanResponse),
     Size(pb::SizeResponse),
     Flush(pb::FlushResponse),
-    Call(pb::CallResponse),
+    /// With its receipt, if it has one.
+    Call(pb::CallResponse, Option<u64>),
 }
 
 /// A reply, and the routing epoch of the node that sent it.
@@ -52,7 +58,7 @@ impl Ask {
             Ask::Batch(batch) => batch.encoded_len(),
             Ask::Scan(scan) => scan.encoded_len(),
             Ask::Call(call) => call.encoded_len(),
-            Ask::Size(_) | Ask::Flush(_) => 0,
+            Ask::Size(_) | Ask::Flush(_) | Ask::Receipt(..) => 0,
         }
     }
 
@@ -69,7 +75,7 @@ impl Ask {
             Ask::Batch(batch) => &mut batch.request_id,
             Ask::Flush(flush) => &mut flush.request_id,
             Ask::Call(call) => &mut call.request_id,
-            Ask::Scan(_) | Ask::Size(_) => return None,
+            Ask::Scan(_) | Ask::Size(_) | Ask::Receipt(..) => return None,
             Ask::One(operation) => return request_id(operation),
         };
         id.as_mut()
@@ -110,7 +116,15 @@ pub(super) async fn call(
                 Ok(answered(client.flush(within(message, until)).await?, Answer::Flush))
             }
             Ask::Call(message) => {
-                Ok(answered(client.call(within(message, until)).await?, Answer::Call))
+                let response = client.call(within(message, until)).await?;
+                let receipt = number(&response, RECEIPT);
+                Ok(answered(response, |reply| Answer::Call(reply, receipt)))
+            }
+            Ask::Receipt(id, receipt) => {
+                let message = pb::CallRequest { request_id: Some(id), ..Default::default() };
+                let mut request = within(message, until);
+                request.metadata_mut().insert(RECEIPT, receipt.into());
+                Ok(answered(client.call(request).await?, |reply| Answer::Call(reply, None)))
             }
         }
     };
@@ -181,7 +195,10 @@ fn within<T>(message: T, until: Instant) -> Request<T> {
 }
 
 fn answered<A>(response: Response<A>, wrap: impl FnOnce(A) -> Answer) -> Answered {
-    let epoch = response.metadata().get("raftcache-epoch").and_then(|text| text.to_str().ok());
-    let epoch = epoch.and_then(|text| text.parse().ok()).unwrap_or(0);
+    let epoch = number(&response, "raftcache-epoch").unwrap_or(0);
     (wrap(response.into_inner()), epoch)
+}
+
+fn number<A>(response: &Response<A>, name: &str) -> Option<u64> {
+    response.metadata().get(name)?.to_str().ok()?.parse().ok()
 }

@@ -86,7 +86,7 @@ impl CallReply {
 }
 
 pub(super) fn read(answer: Answer, attempts: &Attempts) -> Result<CallReply, Failure> {
-    let Answer::Call(response) = answer else { return other_answer("a call") };
+    let Answer::Call(response, _) = answer else { return other_answer("a call") };
     match CallReply::of(response.reply)? {
         // INV-5: this node lacks the script, but an earlier attempt may have run it. The caller must not take
         // `NOSCRIPT` as permission to send `EVAL`.
@@ -159,7 +159,6 @@ impl Client {
             request_id: Some(ticket.id()),
             consistency,
             max_staleness,
-            receipt: 0,
         });
         self.run_call(Task { wait, ..Task::of_all_keys(ask, true) }, read).await
     }
@@ -194,7 +193,7 @@ mod tests {
     #[test]
     fn a_missing_script_is_no_reply_after_a_lost_attempt() {
         let reply = pb::CallReply { kind: Some(Kind::Error("NOSCRIPT none".to_owned())) };
-        let answer = Answer::Call(pb::CallResponse { reply: Some(reply), receipt: 0 });
+        let answer = Answer::Call(pb::CallResponse { reply: Some(reply) }, None);
         let mut attempts = Attempts::new(true, &Options::new(["a:1"]));
         let first = read(answer.clone(), &attempts);
         assert_eq!(first, Ok(CallReply::Error("NOSCRIPT none".to_owned())));

@@ -4,7 +4,6 @@ use crate::ask::{Answer, Ask};
 use crate::attempts::Attempts;
 use crate::calls::{Client, Task};
 use crate::error::{Error, Failure};
-use crate::pb;
 use crate::shared::task::spawn;
 
 impl Client {
@@ -17,12 +16,12 @@ impl Client {
         let request_id =
             if let Ask::Call(call) = &task.ask { call.request_id.clone() } else { None };
         let read = |answer: Answer, attempts: &Attempts| {
-            let receipt = if let Answer::Call(response) = &answer { response.receipt } else { 0 };
+            let receipt = if let Answer::Call(_, receipt) = &answer { *receipt } else { None };
             read(answer, attempts).map(|reply| (reply, receipt))
         };
         let (reply, receipt) = self.run(task, read).await?;
-        if receipt != 0 {
-            let ask = Ask::Call(pb::CallRequest { request_id, receipt, ..Default::default() });
+        if let Some((request_id, receipt)) = request_id.zip(receipt) {
+            let ask = Ask::Receipt(request_id, receipt);
             let client = self.clone();
             // A failure does not concern the caller: the shard gives the reply up once it is overdue.
             spawn("acknowledge", async move {

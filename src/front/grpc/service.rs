@@ -354,9 +354,12 @@ impl<S: Execute> pb::cache_service_server::CacheService for CacheGrpc<S> {
         let info = call_info(&extensions);
         let call = self.context(&info, &metadata);
         let budget = self.front.grpc_reply_budget(call.activity, 1);
-        let reply = super::receipts::serve_call(&self.front, message, call, &budget).await;
-        let reply = reply.map_err(|error| self.refuse(&error))?;
+        let reply = super::receipts::serve_call(&self.front, message, &metadata, call, &budget);
+        let (reply, receipt) = reply.await.map_err(|error| self.refuse(&error))?;
         let mut response = self.answer(reply);
+        if let Some(receipt) = receipt {
+            response.metadata_mut().insert(super::receipts::RECEIPT, receipt.into());
+        }
         response.extensions_mut().insert(budget);
         Ok(response)
     }

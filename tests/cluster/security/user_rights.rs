@@ -331,6 +331,7 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
         let reply = http(node, user, "POST /cache/mine3/increment", "").await.1;
         assert_eq!(serde_json::from_str::<Value>(&reply).unwrap()["value"], count);
     }
+    a_receipt_frees_only_the_reply_of_its_user(node).await;
     grpc(node, "app", "Rebalance", json!({})).await.unwrap();
     let log = cluster.process(0).err();
     for (user, order) in [("default", "ACL SETUSER app"), ("app", "Rebalance")] {
@@ -393,4 +394,32 @@ async fn a_change_reaches_open_connections_transactions_and_streams() {
         }
     }
     admin.expect("GET k => 1\nACL USERS => default").await;
+}
+
+async fn a_receipt_frees_only_the_reply_of_its_user(node: &Member) {
+    let request = |user: &str, line: &str| {
+        let id = pb::RequestId { session: vec![9; 16].into(), sequence: 1, sent: None };
+        let args = line.split_whitespace().map(str::to_owned).collect();
+        let message = pb::CallRequest { args, request_id: Some(id), ..Default::default() };
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("authorization", basic(user).unwrap().parse().unwrap());
+        request
+    };
+    // Large enough for its acknowledgement to be logged at once.
+    let element = "e".repeat(100_000);
+    let push = json!({ "args": ["RPUSH", "mine9", element, element] });
+    grpc(node, "app", "Call", push).await.unwrap();
+    let mut cache = client::client(&node.grpc);
+    let theirs = cache.call(request("default", "LPOP mine9")).await.unwrap().into_inner();
+    let mine = cache.call(request("app", "LPOP mine9")).await.unwrap();
+    let receipt = mine.metadata().get("raftcache-receipt").unwrap().clone();
+    let mut acknowledge = request("app", "");
+    acknowledge.metadata_mut().insert("raftcache-receipt", receipt);
+    cache.call(acknowledge).await.unwrap();
+    let is_freed = async || {
+        let status = cache.clone().call(request("app", "LPOP mine9")).await.err()?;
+        (status.metadata().get("raftcache-reason")? == "session_expired").then_some(())
+    };
+    until("the reply is freed", FORMS, is_freed).await;
+    assert!(cache.call(request("default", "LPOP mine9")).await.unwrap().into_inner() == theirs);
 }

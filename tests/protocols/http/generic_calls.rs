@@ -168,17 +168,30 @@ async fn acknowledged_pops_never_fill_the_shard(node: &OneNode) {
         let id = pb::RequestId { session: vec![8; 16].into(), sequence, sent: None };
         let request_id = (sequence % 2 == 0).then_some(id);
         let pop = pb::CallRequest { request_id: request_id.clone(), ..request(&["LPOP", "jobs"]) };
-        let pb::CallResponse { reply, receipt } =
-            node.grpc.clone().call(pop).await.unwrap().into_inner();
+        let (metadata, pb::CallResponse { reply }, _) =
+            node.grpc.clone().call(pop).await.unwrap().into_parts();
         assert!(reply.unwrap().kind == Some(Kind::Value(element.clone())));
-        assert_eq!(receipt != 0, request_id.is_some());
-        if receipt != 0 {
-            let acknowledge = pb::CallRequest { request_id, receipt, ..Default::default() };
-            assert_eq!(grpc(node, acknowledge).await, Ok(Kind::Status("OK".to_owned())));
+        let receipt = metadata.get("raftcache-receipt");
+        assert_eq!(receipt.is_some(), request_id.is_some());
+        if let Some(receipt) = receipt {
+            let acknowledge = with_receipt(request_id, receipt.to_str().unwrap());
+            node.grpc.clone().call(acknowledge).await.unwrap();
         }
     }
-    let without_id = pb::CallRequest { receipt: 1, ..Default::default() };
-    assert_eq!(grpc(node, without_id).await.unwrap_err().field, "receipt");
+    let id = pb::RequestId { session: vec![8; 16].into(), sequence: 0, sent: None };
+    for (id, receipt) in [(None, "1"), (Some(id.clone()), "text"), (Some(id), "65535")] {
+        let status = node.grpc.clone().call(with_receipt(id, receipt)).await.unwrap_err();
+        assert_eq!(detail_of(&status).unwrap().field, "raftcache-receipt");
+    }
+}
+
+fn with_receipt(
+    request_id: Option<pb::RequestId>,
+    receipt: &str,
+) -> tonic::Request<pb::CallRequest> {
+    let mut request = tonic::Request::new(pb::CallRequest { request_id, ..Default::default() });
+    request.metadata_mut().insert("raftcache-receipt", receipt.parse().unwrap());
+    request
 }
 
 async fn grpc_replies_can_be_decoded_at_any_depth(node: &OneNode) {

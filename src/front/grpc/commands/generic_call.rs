@@ -23,7 +23,7 @@ pub fn check(request: pb::CallRequest) -> Result<GenericCall, Error> {
 }
 
 pub fn response(reply: RespValue) -> pb::CallResponse {
-    pb::CallResponse { reply: Some(message(reply)), receipt: 0 }
+    pb::CallResponse { reply: Some(message(reply)) }
 }
 
 fn message(reply: RespValue) -> pb::CallReply {
