@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use raftcache_core::cluster::capacity::{entries_shortage, import_shortage, removal_shortage};
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::limits::COLLECTION_PERCENT_MAX;
 use raftcache_core::types::{
     Answer, Error, Inspect, Query, Reason, ReplicaId, ShardAnswer, ShardId, TransactionStep,
 };
@@ -92,6 +93,9 @@ pub struct ImportCheck {
     /// The figures, if the keys do not fit.
     pub shortage: Option<String>,
     pub usage: ShardUsage,
+    /// Logical bytes of the largest entry that holds a collection. Older builds do not send it.
+    #[serde(default)]
+    pub collection_bytes_max: Option<u64>,
 }
 
 /// The refusal of a command that would evict.
@@ -123,7 +127,8 @@ impl<G: LocalGroup> Inner<G> {
         let table = self.shards.router.table();
         let shortage = import_shortage(&table, &usage.bytes(), slot_bytes)
             .or_else(|| entries_shortage(&table, &usage.keys(), slot_keys));
-        ImportCheck { shortage, usage }
+        let share = table.formed.bytes_max.saturating_mul(COLLECTION_PERCENT_MAX) / 100;
+        ImportCheck { shortage, usage, collection_bytes_max: Some(share) }
     }
 
     /// See `Admin::remove_shard`.

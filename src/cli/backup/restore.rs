@@ -162,6 +162,9 @@ pub async fn run_restore(
         true => fit::check(&node, Vec::new()).await?,
         false => fit::check_backup(&node, &directory, &inventory).await?,
     };
+    if let Some(bytes_max) = before.collection_bytes_max.filter(|_| !allow_eviction) {
+        inventory.check_collections(bytes_max)?;
+    }
     if let Some(shortage) = &before.shortage {
         return Err(Error::Usage(format!("{} (not restored)", capacity_error(shortage))).into());
     }

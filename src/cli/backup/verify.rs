@@ -32,6 +32,8 @@ pub struct Inventory {
     pub database_max: Database,
     /// The collections that a restore would write.
     pub collections: u64,
+    /// Logical bytes of the largest of them.
+    pub largest_collection_bytes: u64,
 }
 
 impl Inventory {
@@ -44,6 +46,7 @@ impl Inventory {
             version: Version(0),
             database_max: Database::ZERO,
             collections: 0,
+            largest_collection_bytes: 0,
         }
     }
 
@@ -82,6 +85,18 @@ impl Inventory {
         })
     }
 
+    /// Refuses a cluster whose shards are too small for a collection of the backup.
+    pub(super) fn check_collections(&self, bytes_max: u64) -> Result<(), Error> {
+        let bytes = self.largest_collection_bytes;
+        if bytes <= bytes_max {
+            return Ok(());
+        }
+        Err(Error::Usage(format!(
+            "the backup has a collection of {bytes} bytes, and the limit is {bytes_max}. Raise the shard size \
+             (cluster.shard_size_max), or pass --allow-eviction to restore the other keys (not restored)"
+        )))
+    }
+
     /// Reads a part and adds it. Returns the counts of this part alone.
     async fn add_part(
         &mut self,
@@ -102,7 +117,11 @@ impl Inventory {
                 self.slot_bytes[usize::from(slot.0)] += entry.bytes();
                 self.slot_keys[usize::from(slot.0)] += 1;
                 self.database_max = self.database_max.max(entry.database());
-                self.collections += u64::from(entry.is_collection());
+                if entry.is_collection() {
+                    self.collections += 1;
+                    self.largest_collection_bytes =
+                        self.largest_collection_bytes.max(entry.bytes());
+                }
             }
         }
         self.version = self.version.max(machine.version());
@@ -157,4 +176,17 @@ fn row(part: &BackupPart, counts: anyhow::Result<KeyCounts>) -> Vec<String> {
     };
     let (slots, size) = (part.slots.len().to_string(), size::print_rounded(bytes));
     vec![part.shard.0.to_string(), slots, keys.to_string(), size, utc(part.taken_unix_ms), state]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_collection_above_the_limit_is_refused_with_both_sizes() {
+        let inventory = Inventory { largest_collection_bytes: 900, ..Inventory::empty() };
+        assert!(inventory.check_collections(900).is_ok());
+        let refusal = inventory.check_collections(899).unwrap_err().to_string();
+        assert!(refusal.contains("900 bytes, and the limit is 899"), "{refusal}");
+    }
 }
