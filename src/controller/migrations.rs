@@ -316,6 +316,8 @@ impl Migrations {
                 return Err(internal(
                     "large collections change although writes are paused".to_owned(),
                 ));
+            } else if attempts > SETTLE_ATTEMPTS {
+                leaving.pause_writes_and_scripts();
             }
             self.send_round(start, &mut leaving, step).await?;
         }
@@ -419,7 +421,7 @@ impl Migrations {
             match catch_up.next(leaving.behind().ok_or_else(tracking_lost)?) {
                 CatchUpStep::Send => {}
                 CatchUpStep::Throttle(bytes) => leaving.throttle(bytes),
-                CatchUpStep::Pause => leaving.pause_writes(),
+                CatchUpStep::Pause => leaving.pause_writes_and_scripts(),
                 CatchUpStep::Fence => return Ok(slowest),
                 CatchUpStep::Split => {
                     let fewer = (portion_bytes / 4).max(FINAL_DELTA_BYTES_MAX);

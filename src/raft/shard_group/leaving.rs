@@ -28,6 +28,14 @@ struct ChangedBound {
     migration: MigrationId,
     slots: SlotSet,
     bytes: Option<u64>,
+    holds_scripts: bool,
+}
+
+impl ChangedBound {
+    fn covers(&self, write: &Write) -> bool {
+        Slots::of(&write.command).are_in(&self.slots)
+            || (self.holds_scripts && write.command.scripts().any(|script| !script.read_only))
+    }
 }
 
 impl Throttle {
@@ -49,13 +57,15 @@ pub struct Leaving {
     slots: SlotSet,
     /// Number of the next part.
     next: u32,
+    /// Whether the scripts of other slots count as writers.
+    holds_scripts: bool,
 }
 
 impl ShardGroup {
     /// Starts to track outgoing slots. One migration at a time.
     pub fn follow(&self, migration: MigrationId, slots: SlotSet) -> Leaving {
         self.inner.replica.with_machine_mut(|machine| machine.follow(migration, slots.clone()));
-        Leaving { group: self.clone(), migration, slots, next: 0 }
+        Leaving { group: self.clone(), migration, slots, next: 0, holds_scripts: false }
     }
 
     /// Waits until the throttle lets these writes pass.
@@ -67,7 +77,7 @@ impl ShardGroup {
         let waits = |bound: &ChangedBound| {
             let behind = self.inner.replica.with_machine(|machine| machine.lag(bound.migration));
             behind.is_some_and(|behind| Some(behind.changed_bytes) > bound.bytes)
-                && writes.iter().any(|write| Slots::of(&write.command).are_in(&bound.slots))
+                && writes.iter().any(|write| bound.covers(write))
         };
         let mut bound = self.inner.throttle.bound.subscribe();
         while bound.borrow_and_update().as_ref().is_some_and(waits) {
@@ -112,6 +122,12 @@ impl Leaving {
         self.bound(None);
     }
 
+    /// The last resort: all scripts of the shard wait too, because a script can write keys that it does not declare.
+    pub fn pause_writes_and_scripts(&mut self) {
+        self.holds_scripts = true;
+        self.pause_writes();
+    }
+
     /// Ends a pause or a throttle.
     pub fn resume_writes(&self) {
         self.group.inner.throttle.set(None);
@@ -125,7 +141,12 @@ impl Leaving {
     }
 
     fn bound(&self, bytes: Option<u64>) {
-        let bound = ChangedBound { migration: self.migration, slots: self.slots.clone(), bytes };
+        let bound = ChangedBound {
+            migration: self.migration,
+            slots: self.slots.clone(),
+            bytes,
+            holds_scripts: self.holds_scripts,
+        };
         self.group.inner.throttle.set(Some(bound));
     }
 
@@ -147,5 +168,41 @@ impl Drop for Leaving {
         let unfollow = |machine: &mut Machine| machine.unfollow(self.migration);
         self.group.inner.replica.with_machine_mut(unfollow);
         self.group.inner.throttle.set(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::types::script::ScriptSource;
+    use raftcache_core::types::slot::slot_of;
+    use raftcache_core::types::{Command, Database, Script};
+
+    use super::*;
+
+    fn script(key: &'static str) -> Write {
+        Write::from(Command::Script(Box::new(Script {
+            source: ScriptSource::new("return 1".into()),
+            keys: vec![key.into()],
+            is_keyless: false,
+            args: vec![key.into()],
+            key_count: 1,
+            database: Database::ZERO,
+            read_only: false,
+            settings: Default::default(),
+            user: None,
+            growth: 0,
+        })))
+    }
+
+    #[test]
+    fn scripts_of_other_slots_wait_only_as_the_last_resort() {
+        for holds_scripts in [false, true] {
+            let slots = SlotSet::from_iter([slot_of(b"moving")]);
+            let bound =
+                ChangedBound { migration: MigrationId(1), slots, bytes: None, holds_scripts };
+            assert!(bound.covers(&script("{moving}:wait")));
+            assert_eq!(bound.covers(&script("other")), holds_scripts);
+            assert!(!bound.covers(&Write::from(Command::Tick)));
+        }
     }
 }
