@@ -132,6 +132,8 @@ async fn block<S: Execute>(
     let sender = call.unchecked_sender().unwrap_or_default();
     loop {
         let step = waiter.next().await?;
+        // Taken before the check of rights: a starting node refuses a request that is older than its users.
+        let arrived = now();
         let check = |rights: &Rights| rights.check(row, &request.args);
         let user = sender.authorize(front.service.auth(), check).await?;
         let checked = match step {
@@ -140,7 +142,7 @@ async fn block<S: Execute>(
             WaitStep::Run(operation, request_id) => (*operation, request_id),
         };
         let authorization = Authorization::Checked(user.as_deref());
-        let call = Call { arrived: now(), authorization, ..call };
+        let call = Call { arrived, authorization, ..call };
         let result = Box::pin(front.run(checked.0.kind(), Ok(checked), call, budget)).await;
         if let Some(reply) = waiter.finish(result)? {
             return Ok(reply);

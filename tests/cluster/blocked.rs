@@ -1,5 +1,7 @@
 //! Blocked clients while leaders die, nodes stop or pause, and rights change.
 
+use std::io::Write as _;
+
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 use redis::{Connection, FromRedisValue, RedisResult};
@@ -105,4 +107,66 @@ async fn a_waiter_pops_nothing_while_paused_or_without_its_rights() {
     call::<()>(here, "RPUSH q c");
     assert_eq!(receive::<()>(&mut revoked).unwrap_err().code(), Some("NOPERM"));
     assert_eq!(call::<u64>(here, "LLEN q"), 1);
+}
+
+/// The kill races with the pop. Whichever wins, the element is with the client or in the list.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_client_gets_the_element_that_it_has_popped() {
+    let _turn = half_a_turn().await;
+    let cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("wal") }).await;
+    let at = leader(&cluster).await;
+    let control = &mut connect(&cluster, at);
+    for round in 0..16 {
+        let mut victim = block(&cluster, at, &["BLPOP q 0"]).await;
+        call::<()>(control, "RPUSH q x");
+        (0..round % 4).for_each(|_| call::<()>(control, "PING"));
+        call::<()>(control, "CLIENT KILL TYPE normal");
+        let has_element = receive::<(String, String)>(&mut victim).is_ok();
+        assert_eq!(call::<u64>(control, "DEL q"), u64::from(!has_element), "round {round}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_on_several_shards_outlives_their_leaders() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::start(Shape { shards: 3, ..Shape::new("wal") }).await;
+    let old = leader(&cluster).await;
+    let (keys, mut waiters) = (["a", "b", "c", "d", "e", "f"], Vec::new());
+    let line = format!("BLPOP {} 0", keys.join(" "));
+    for number in 0..keys.len() {
+        waiters.push(block(&cluster, (old + 1 + number % 2) % 3, &[line.as_str()]).await);
+    }
+    cluster.kill(old);
+    let control = &mut connect(&cluster, (old + 1) % 3);
+    for key in keys {
+        until("the key has a leader", FORMS, async || {
+            send(control, &format!("LLEN {key}"));
+            receive::<u64>(control).ok()
+        })
+        .await;
+        call::<()>(control, &format!("RPUSH {key} {key}"));
+    }
+    let mut elements: Vec<String> = waiters.iter_mut().map(popped).collect();
+    elements.sort();
+    assert_eq!(elements, keys);
+    assert_eq!(call::<u64>(control, &format!("EXISTS {}", keys.join(" "))), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wait_is_neither_idle_nor_slow() {
+    let _turn = half_a_turn().await;
+    let flags = &["--set", "clients.idle_timeout=3s", "--set", "slowlog.threshold=3s"];
+    let cluster =
+        ProcessCluster::start(Shape { nodes: 1, shards: 1, flags, ..Shape::new("memory") }).await;
+    let mut waiter = block(&cluster, 0, &["BLPOP q 0"]).await;
+    // The end of a younger connection shows that the wait has outlasted both settings.
+    let mut idle = std::net::TcpStream::connect(&cluster.members[0].resp).unwrap();
+    idle.set_read_timeout(Some(FORMS)).unwrap();
+    idle.write_all(b"PING\r\n").unwrap();
+    assert_eq!(std::io::read_to_string(idle).unwrap(), "+PONG\r\n");
+    let control = &mut connect(&cluster, 0);
+    call::<()>(control, "SLOWLOG RESET");
+    call::<()>(control, "RPUSH q x");
+    assert_eq!(popped(&mut waiter), "x");
+    assert_eq!(call::<u64>(&mut waiter, "SLOWLOG LEN"), 0);
 }

@@ -154,6 +154,18 @@ async fn a_subscriber_that_loses_its_channel_is_closed(cluster: &ProcessCluster)
     assert_eq!(clients[0].read(), "message kept 1");
 }
 
+fn a_blocked_subscriber_follows_changes_of_its_user(cluster: &ProcessCluster) {
+    let (mut blocked, mut admin) = (at(cluster, 0), at(cluster, 0));
+    assert_eq!(admin.ask("ACL SETUSER worker on nopass ~* +@all &bell"), "OK");
+    blocked.ask("HELLO 3 AUTH worker any");
+    blocked.send("SUBSCRIBE bell\nBLPOP jobs 0");
+    assert_eq!(blocked.read(), "subscribe bell 1");
+    admin.ask("ACL SETUSER worker &more\nPUBLISH bell ring");
+    assert_eq!(blocked.read(), "message bell ring");
+    assert_eq!(admin.ask("ACL SETUSER worker resetchannels"), "OK");
+    assert_eq!(blocked.rest(), 0);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_reach_every_node_once_and_in_order() {
     let _turn = half_a_turn().await;
@@ -164,6 +176,7 @@ async fn messages_reach_every_node_once_and_in_order() {
     a_blocked_client_gets_its_pushes(&cluster).await;
     only_the_slow_subscriber_is_closed(&cluster).await;
     a_subscriber_that_loses_its_channel_is_closed(&cluster).await;
+    a_blocked_subscriber_follows_changes_of_its_user(&cluster);
 
     let (mut survivor, mut publisher) = (subscriber(&cluster, 1, "c"), at(&cluster, 0));
     cluster.kill(2);

@@ -58,7 +58,7 @@ enum Exit {
     Refused(String),
     /// The node is stopping. A client that sent a command got an error.
     Stopped,
-    /// `CLIENT KILL`: no more replies are sent.
+    /// `CLIENT KILL`: no more replies are sent, unless a blocking pop's is among them.
     Killed,
 }
 
@@ -94,6 +94,7 @@ impl<S: Execute> RespConnection<S> {
                 Exit::Done if self.busy => Some(limits.clients.stall_timeout),
                 Exit::Stopped if self.busy => Some(limits.shutdown.quiet),
                 Exit::Done | Exit::Stopped => None,
+                Exit::Killed if self.session.has_unsent_pop => Some(REFUSED_LINGER),
                 Exit::Killed => return self.set_busy(false),
             };
             // Closing fails if the client is gone.
@@ -125,6 +126,7 @@ impl<S: Execute> RespConnection<S> {
                     return Ok(Exit::Refused(broken.reply()));
                 }
                 if self.wire.output.is_empty() {
+                    self.session.has_unsent_pop = false;
                     self.set_busy(false);
                 }
                 self.wire.shrink_input();

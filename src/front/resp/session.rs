@@ -42,6 +42,8 @@ pub(super) struct Session {
     pub(super) replies: ReplyMode,
     /// Set by `QUIT`, and by a `CLIENT KILL` of this connection.
     pub(super) close_after_reply: bool,
+    /// The output may hold the reply of a blocking pop, and so the only copy of an element.
+    pub(super) has_unsent_pop: bool,
     /// Most value-returning commands in one request. It doubles while their replies fit the budget.
     pub(super) value_replies_max: usize,
     /// Ends the batch after this command, because a pause may block the next.
@@ -134,6 +136,7 @@ impl Session {
             subscriptions: None,
             replies: ReplyMode::All,
             close_after_reply: false,
+            has_unsent_pop: false,
             value_replies_max: VALUE_REPLIES_INITIAL,
             yields: false,
             command: "",

@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::{Context, Plan};
-use raftcache_core::types::limits::WAITERS_MAX;
+use raftcache_core::types::limits::{
+    CALL_KEYS_MAX, KEY_BYTES_MAX, WAIT_CHECKS_IN_FLIGHT_MAX, WAITERS_MAX,
+};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::waiting::{Awaited, WaitCheck, WantedKey};
 use raftcache_core::types::*;
@@ -14,6 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::waiter::OUTAGE_MAX;
+use super::waiters::permits_of;
 use super::{WaitOptions, run_blocking};
 use crate::runtime::clock::now;
 use crate::runtime::task::spawn;
@@ -186,4 +189,48 @@ async fn a_full_node_refuses_waiters_and_a_stopping_one_ends_them() {
     assert_eq!(reply(block(&pair, 0, "BLPOP a 0").await).await, "resource_exhausted");
     waiters.stop();
     assert_eq!(reply(first).await, "stopping");
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_follow_their_slot_and_keep_their_order() {
+    let (pair, slots) = (pair(), std::iter::once(slot_of(b"a")).collect::<SlotSet>());
+    let oldest = block(&pair, 1, "BLPOP a 0").await;
+    let mover = block(&pair, 0, "BLMOVE a {a}taken LEFT LEFT 0").await;
+    let youngest = block(&pair, 1, "BLPOP b a 0").await;
+    pair.give(1, &slots);
+    sleep(200 * TICK).await;
+    let pushed = now();
+    write(&pair, 0, "RPUSH a x");
+    assert_eq!((reply(oldest).await.as_str(), now()), ("a x", pushed));
+    write(&pair, 0, "RPUSH a y");
+    assert_eq!(reply(mover).await, "y");
+    // The element leaves with its slot before the waiter is woken.
+    write(&pair, 0, "RPUSH a z");
+    pair.give(0, &slots);
+    assert_eq!(reply(youngest).await, "a z");
+    assert_eq!(reply(block(&pair, 0, "BLPOP a {a}taken 1").await).await, "{a}taken y");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_on_two_shards_is_served_by_one_while_the_other_has_no_leader() {
+    let (pair, group) = (pair(), GroupId::of_shard(ShardId(1)));
+    let first = block(&pair, 0, "BLPOP a b 0").await;
+    let second = block(&pair, 0, "BLPOP a b 0").await;
+    let replica = pair.nodes[1].registry().remove(group).unwrap();
+    write(&pair, 1, "RPUSH a x");
+    write(&pair, 0, "RPUSH b y");
+    assert_eq!(reply(first).await, "b y");
+    pair.nodes[1].registry().insert(group, replica);
+    assert_eq!((reply(second).await.as_str(), pops(&pair)), ("a x", 2));
+}
+
+/// INV-8.
+#[test]
+fn the_longest_check_travels_alone() {
+    let permits = |count: usize, bytes: usize| {
+        let keys = vec![WantedKey { key: vec![0_u8; bytes].into(), wanted: 1 }; count];
+        permits_of(&WaitCheck { waiter: 0, age_us: 0, awaited: Awaited::List, keys }) as usize
+    };
+    assert_eq!(permits(10, 100), 1);
+    assert_eq!(permits(CALL_KEYS_MAX, KEY_BYTES_MAX), WAIT_CHECKS_IN_FLIGHT_MAX);
 }

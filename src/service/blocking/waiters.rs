@@ -32,6 +32,8 @@ use crate::transport::{FrameKind, PeerRefusal, SharedTransport};
 /// The deadline of one check, and of one frame of notices.
 pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(2);
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
+/// A check takes one more permit for each so many bytes of keys.
+const PERMIT_BYTES: usize = 2048;
 
 /// The blocking commands of one node, and the queues for the keys that it leads.
 pub struct Waiters {
@@ -220,7 +222,7 @@ impl Waiters {
             let new = || Arc::new(Semaphore::new(WAIT_CHECKS_IN_FLIGHT_MAX));
             Arc::clone(state.check_permits.entry(node).or_insert_with(new))
         };
-        let _permit = permits.acquire().await.expect("it is never closed");
+        let _permit = permits.acquire_many(permits_of(check)).await.expect("it is never closed");
         if node == self.node {
             return self.serve(node, group, check.clone(), deadline).await;
         }
@@ -235,6 +237,12 @@ impl Waiters {
         }
         Ok(keys)
     }
+}
+
+/// Bounds the bytes in flight to a node as well as the frames. The longest checks travel alone.
+pub(super) fn permits_of(check: &WaitCheck) -> u32 {
+    let bytes: usize = check.keys.iter().map(|wanted| wanted.key.len()).sum();
+    (1 + bytes / PERMIT_BYTES).min(WAIT_CHECKS_IN_FLIGHT_MAX) as u32
 }
 
 /// The side of the leader, and the notices in both directions.

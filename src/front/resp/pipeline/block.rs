@@ -46,6 +46,7 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
                 Err(reply) => return reply,
             };
             if let Some(result) = self.take_turn(&mut waiter, *operation).await.transpose() {
+                self.session.has_unsent_pop |= row.writes;
                 return result.unwrap_or_else(|error| error_reply(&error));
             }
         }
@@ -60,13 +61,10 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
         args: &[Bytes],
     ) -> Result<Box<Operation>, RespValue> {
         let resp = self.resp;
-        let (auth, pause) = (resp.front.service.auth(), &resp.clients.pause);
+        let pause = &resp.clients.pause;
         loop {
             let step = self.unless_interrupted(blocked, waiter.next()).await?;
-            if !self.session.login.is_current(auth) {
-                Box::pin(self.session.login.renew(auth, self.activity)).await;
-                self.session.login.check(auth, row, args, false).map_or(Ok(()), Err)?;
-            }
+            self.check_rights_again(row, args).await?;
             match step.map_err(|error| error_reply(&error))? {
                 WaitStep::TimedOut => return Err(RespValue::NullArray),
                 WaitStep::Blocked => blocked.show(),
@@ -88,6 +86,25 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
                 }
             }
         }
+    }
+
+    /// After a change of the users, checks the command, and the subscriptions whose pushes are held back until then.
+    async fn check_rights_again(
+        &mut self,
+        row: &'static Row,
+        args: &[Bytes],
+    ) -> Result<(), RespValue> {
+        let (auth, session) = (self.resp.front.service.auth(), &mut *self.session);
+        if session.subscriptions.is_none() && session.login.is_current(auth) {
+            return Ok(());
+        }
+        if !session.login.is_current(auth) {
+            Box::pin(session.login.renew(auth, self.activity)).await;
+        }
+        if let Some(subscriptions) = &session.subscriptions {
+            subscriptions.check_rights(&mut session.login, auth, self.activity).await;
+        }
+        session.login.check(auth, row, args, false).map_or(Ok(()), Err)
     }
 
     /// Awaits `wait`, and writes the earlier replies meanwhile. The error is the reply to an interrupted command.
