@@ -25,6 +25,8 @@ const SUBSCRIPTION_BYTES: usize = 384;
 const TURN_STEPS: usize = 1 << 17;
 /// The work of a look-up or a push, in the same unit.
 const PUSH_STEPS: usize = 32;
+/// Bytes that are copied in the time of one step.
+const STEP_BYTES: usize = 8;
 
 type Receivers = BTreeMap<u64, Arc<PushQueue>>;
 
@@ -47,6 +49,13 @@ struct TableState {
     pattern_bytes: usize,
     /// The receivers of recent messages, by retry id.
     delivered: LruCache<u128, u64>,
+}
+
+/// A message whose patterns take more than one turn.
+struct PartialDelivery {
+    /// Its receivers so far.
+    count: u64,
+    next_pattern: Bytes,
 }
 
 impl SubscriptionTable {
@@ -83,7 +92,7 @@ impl SubscriptionTable {
         messages: &[ChannelMessage],
         is_current: impl Fn() -> bool,
     ) -> Vec<u64> {
-        let mut counts = Vec::with_capacity(messages.len());
+        let (mut counts, mut begun) = (Vec::<u64>::with_capacity(messages.len()), None);
         loop {
             {
                 let (mut state, mut steps) = (self.state.lock(), 0);
@@ -92,44 +101,62 @@ impl SubscriptionTable {
                 }
                 while steps < TURN_STEPS {
                     let Some(message) = messages.get(counts.len()) else { return counts };
-                    counts.push(self.deliver_one(&mut state, message, &mut steps));
+                    counts.extend(self.deliver_one(&mut state, message, &mut begun, &mut steps));
                 }
             }
             tokio::task::yield_now().await;
         }
     }
 
+    /// Begins or continues a message. Returns its receivers, or `None` if the turn has ended among the patterns.
     fn deliver_one(
         &self,
         state: &mut TableState,
         message: &ChannelMessage,
+        begun: &mut Option<PartialDelivery>,
         steps: &mut usize,
-    ) -> u64 {
+    ) -> Option<u64> {
         let ChannelMessage { is_sharded, channel, payload, retry_id } = message;
-        if let Some(count) = retry_id.and_then(|id| state.delivered.get(&id)) {
-            return *count;
+        *steps += PUSH_STEPS;
+        if begun.is_none()
+            && let Some(count) = retry_id.and_then(|id| state.delivered.get(&id))
+        {
+            return Some(*count);
         }
-        let send = |receivers: &Receivers, fields: &[&[u8]]| {
-            let body = self.pushes.share(push_body(fields));
-            receivers.values().filter(|queue| queue.push(&body)).count()
-        };
         let [plain, patterns, sharded] = &state.names;
         let (channels, name) = if *is_sharded { (sharded, "smessage") } else { (plain, "message") };
-        let mut count =
-            channels.get(channel).map_or(0, |to| send(to, &[name.as_bytes(), channel, payload]));
-        for (pattern, to) in patterns.iter().take_while(|_| !is_sharded) {
-            let (matches, took) = glob::matches(pattern, channel);
-            *steps += took;
-            if matches {
-                count += send(to, &[b"pmessage", pattern, channel, payload]);
+        let (mut count, from) = match begun.take() {
+            Some(PartialDelivery { count, next_pattern }) => (count, Bound::Included(next_pattern)),
+            None => {
+                let fields: [&[u8]; 3] = [name.as_bytes(), channel, payload];
+                let count = channels.get(channel).map_or(0, |to| self.send(to, &fields, steps));
+                (count, Bound::Unbounded)
+            }
+        };
+        let patterns = patterns.range::<Bytes, _>((from, Bound::<Bytes>::Unbounded));
+        for (pattern, to) in patterns.take_while(|_| !is_sharded) {
+            if *steps >= TURN_STEPS {
+                *begun = Some(PartialDelivery { count, next_pattern: pattern.clone() });
+                break;
+            }
+            if is_match(pattern, channel, steps) {
+                count += self.send(to, &[b"pmessage", pattern, channel, payload], steps);
             }
         }
-        *steps += (1 + count) * PUSH_STEPS;
-        self.metrics.delivered.inc_by(count as u64);
+        // Also after a part: a retry may arrive between two turns.
         if let Some(id) = retry_id {
-            state.delivered.put(*id, count as u64);
+            state.delivered.put(*id, count);
         }
-        count as u64
+        begun.is_none().then_some(count)
+    }
+
+    /// Queues one push for all receivers. Returns how many have taken it.
+    fn send(&self, receivers: &Receivers, fields: &[&[u8]], steps: &mut usize) -> u64 {
+        let body = self.pushes.share(push_body(fields));
+        *steps += body.len() / STEP_BYTES + receivers.len() * PUSH_STEPS;
+        let count = receivers.values().filter(|queue| queue.push(&body)).count() as u64;
+        self.metrics.delivered.inc_by(count);
+        count
     }
 
     pub(super) fn subscribers_of(&self, kind: ChannelKind, name: &[u8]) -> u64 {
@@ -147,17 +174,23 @@ impl SubscriptionTable {
         let (state, mut steps) = (self.state.lock(), 0);
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         for (name, to) in state.names[kind as usize].range::<Bytes, _>(range) {
-            let (matches, took) = glob::matches(pattern, name);
-            if matches {
+            if is_match(pattern, name, &mut steps) {
                 visit(name, to.len() as u64);
             }
-            steps += PUSH_STEPS + took;
+            steps += PUSH_STEPS;
             if steps >= TURN_STEPS {
                 return Some(name.clone());
             }
         }
         None
     }
+}
+
+/// Adds the work of the match to `steps`. The matcher counts a class as one step, however long it is.
+fn is_match(pattern: &[u8], name: &[u8], steps: &mut usize) -> bool {
+    let (matches, took) = glob::matches(pattern, name);
+    *steps += if pattern.contains(&b'[') { took * pattern.len() } else { took };
+    matches
 }
 
 /// An array of bulk strings without its type byte, which depends on the receiver's protocol.

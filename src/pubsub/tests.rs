@@ -246,3 +246,24 @@ fn frames_have_these_bytes_and_short_ones_are_refused() {
     assert_eq!(wire::hex(&census.encode()), "02010163");
     assert_eq!(Census::decode(census.encode()).unwrap(), census);
 }
+
+/// INV-8.
+#[tokio::test(start_paused = true)]
+async fn one_message_to_many_patterns_yields_and_arrives_once_for_each() {
+    let slow_to_match = ChannelMessage { channel: vec![b'c'; 1000].into(), ..message(0) };
+    let slow_to_copy = ChannelMessage { payload: vec![b'0'; 1 << 17].into(), ..message(0) };
+    for (costly, length) in [(slow_to_match, 100), (slow_to_copy, 1)] {
+        let two = brokers(PeerCondition::Healthy);
+        let pattern = |stars: usize| Bytes::from(["*".repeat(stars), "c".repeat(length)].concat());
+        let patterns: Vec<Bytes> = (1..=16).map(pattern).collect();
+        let mut subscriber = two.far.subscriber(CancellationToken::new());
+        subscriber.subscribe(ChannelKind::Pattern, &patterns).unwrap();
+        drop(two.subscriber);
+        let messages = [ChannelMessage { retry_id: Some(9), ..costly }];
+        let mut first = Box::pin(two.far.publish(&messages));
+        assert_eq!(futures_util::FutureExt::now_or_never(&mut first), None);
+        assert!((1..16).contains(&subscriber.queue().waiting()));
+        two.far.publish(&messages).await;
+        assert_eq!((first.await, subscriber.queue().waiting()), (vec![16], 16));
+    }
+}
