@@ -5,6 +5,8 @@
 
 mod broker;
 mod census;
+#[cfg(feature = "testing")]
+pub mod fuzzed_frames;
 mod message_frame;
 mod outbox;
 mod push_queue;

@@ -71,7 +71,8 @@ fn parse_url(url: &str) -> Result<(String, Option<u32>, SecurityBuilder), &'stat
     if !password.is_empty() {
         builder = builder.password(percent_decode_str(password).collect::<Vec<u8>>());
     }
-    if rest.contains('?') {
+    // The `@` may be that of a password in a query.
+    if rest.contains('?') || credentials.contains("password=") {
         return Err("a query is not supported; write the database as a path, such as /1");
     }
     let (server, path) = rest.trim_end_matches('/').split_once('/').unzip();
@@ -105,7 +106,15 @@ mod tests {
             let credentials = credentials.map(|(user, password)| (user, password.as_bytes()));
             assert_eq!(builder.build().unwrap().credentials(), credentials, "{url}");
         }
-        for url in ["", "http://a", "redis://a:x", "redis://a/x", "redis://a?db=1", "redis://p@"] {
+        for url in [
+            "",
+            "http://a",
+            "redis://a:x",
+            "redis://a/x",
+            "redis://a?db=1",
+            "redis://p@",
+            "a?password=p@q",
+        ] {
             assert!(parse_url(url).is_err(), "{url}");
         }
     }

@@ -129,7 +129,9 @@ pub(super) fn context<'a, S>(
 
 /// Whether a command writes, publishes, or runs a script that may.
 pub(super) fn may_write(command: &Row) -> bool {
-    command.writes || matches!(command.run, Run::Server(ServerCommand::Publish(_))) || command.has_flag("no_mandatory_keys") && !command.has_flag("readonly")
+    command.writes
+        || matches!(command.run, Run::Server(ServerCommand::Publish(_)))
+        || command.has_flag("no_mandatory_keys") && !command.has_flag("readonly")
 }
 
 /// Commands that a connection between `MULTI` and `EXEC` does not queue.

@@ -63,6 +63,8 @@ targets! {
     remembered_replies: peers::remembered_replies,
     cluster_records: peers::cluster_records,
     raft_frames: peers::raft_frames,
+    pubsub_frames: peers::pubsub_frames,
+    wait_frames: peers::wait_frames,
     acl_rules: access::acl_rules,
     authorization_headers: access::authorization_headers,
     globs: grammars::globs,

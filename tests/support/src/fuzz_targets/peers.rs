@@ -8,6 +8,7 @@ use raftcache::controller::founders::Founders;
 use raftcache::controller::messages::{
     ControlAnswer, ControlRequest, Hello, TableAnswer, TableRequest, decode, encode,
 };
+use raftcache::pubsub::fuzzed_frames;
 use raftcache::raft::fuzzing;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, AlarmKind, RaiseAlarm};
 use raftcache_core::cluster::machine::{
@@ -16,6 +17,7 @@ use raftcache_core::cluster::machine::{
 use raftcache_core::cluster::table::{
     LinearizableReads, NodeInfo, OnMajorityLoss, ReplicaPlacement,
 };
+use raftcache_core::codec::wait_frames as waits;
 use raftcache_core::codec::{cluster_record, forward};
 use raftcache_core::types::Level;
 use raftcache_core::types::reply_record::{get_answer, get_found, get_reply, put_reply};
@@ -222,4 +224,22 @@ pub fn cluster_records() -> Target {
 
 pub fn raft_frames() -> Target {
     Target::new(fuzzing::sound(), fuzzing::take)
+}
+
+pub fn pubsub_frames() -> Target {
+    Target::new(fuzzed_frames::samples(), fuzzed_frames::decodes)
+}
+
+pub fn wait_frames() -> Target {
+    let valid: [&[u8]; 3] = [&[7, 9, 2, 1, 1, b'k', 3, 4], &[0, 1, 1, 1, 0, 5], &[2, 0, 4, 1, 5]];
+    Target::new(valid, |input| {
+        let input = Bytes::copy_from_slice(input);
+        let check = waits::decode_check(input.clone()).map(|check| {
+            assert_eq!(waits::decode_check(waits::encode_check(&check)).ok(), Some(check));
+        });
+        let notices = waits::decode_notices(input.clone()).map(|notices| {
+            assert_eq!(waits::decode_notices(waits::encode_notices(&notices)).ok(), Some(notices));
+        });
+        waits::decode_answer(input).is_ok() || check.or(notices).is_ok()
+    })
 }
