@@ -123,6 +123,7 @@ def run_cluster(report, cluster, selected):
     target = Target(f"shards={cluster.shards}", address["resp"], address["resp_cluster"], cluster.shards)
 
     def run():
+        cluster.settings["cluster.eviction"] = "noeviction"
         cluster.start()
         run_libraries(report, target, selected, cluster)
         cluster.assert_alive()

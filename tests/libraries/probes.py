@@ -115,7 +115,7 @@ def sherlock_lock(target, key):
 
 def python_redis_lock(target, key):
     logging.getLogger("redis_lock").setLevel(logging.ERROR)
-    two_locks(*(redis_lock.Lock(client(target), f"{{{key}}}", expire=60) for _ in range(2)))
+    two_locks(*(redis_lock.Lock(client(target), key, expire=60) for _ in range(2)))
 
 
 class Origin(requests.adapters.HTTPAdapter):
