@@ -13,6 +13,8 @@ const IN_BLOB: u8 = u8::MAX;
 /// Buffers grow in small steps: doubling would waste a quarter of the memory.
 const SPARE_LOCATORS: usize = 8;
 const SPARE_BYTES_MIN: usize = 64;
+/// About the locators of one cache line.
+const SEARCH_STRIDE: usize = 6;
 
 const _: () = assert!(2 * (LEAF_ELEMENTS_MAX + 1) * INLINE_BYTES_MAX <= u16::MAX as usize);
 
@@ -69,10 +71,20 @@ impl Leaf {
     }
 
     pub fn search(&self, order: u64, key: &[u8]) -> Result<usize, usize> {
-        self.locators.binary_search_by(|locator| {
+        // These loads do not depend on each other, so their cache misses overlap. Those of a binary search do not.
+        let (mut below, mut not_above) = (0_usize, 0);
+        for chunk in self.locators.chunks(SEARCH_STRIDE) {
+            let first = chunk[0].order;
+            below += usize::from(first < order);
+            not_above += usize::from(first <= order);
+        }
+        let start = below.saturating_sub(1) * SEARCH_STRIDE;
+        let candidates = &self.locators[start..self.len().min(not_above * SEARCH_STRIDE)];
+        let found = candidates.binary_search_by(|locator| {
             let (own, by_key) = (locator.order, || self.resolve(*locator).map(|own| own.key));
             own.cmp(&order).then_with(|| by_key().cmp(&Some(key)))
-        })
+        });
+        found.map(|index| start + index).map_err(|index| start + index)
     }
 
     pub fn insert(&mut self, index: usize, element: &Element<'_>) {

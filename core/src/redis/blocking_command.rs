@@ -2,6 +2,7 @@
 //! ready, and the command for a part of the keys. The rows themselves never wait.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -26,7 +27,7 @@ pub struct BlockingCommand {
     /// For each awaited key, see `WantedKey::wanted`. `None` for a `$` that is not resolved yet.
     pub wanted: Vec<Option<u128>>,
     /// The non-blocking form. Its first `wanted.len()` keys are awaited; a further one is a destination.
-    call: Box<Call>,
+    call: Arc<Call>,
     /// The argument of `call` that counts the keys.
     count_at: Option<usize>,
 }
@@ -58,7 +59,7 @@ impl BlockingCommand {
         Some(BlockingCommand { awaited, timeout_ms, wanted, call, count_at: count.map(|_| 1) })
     }
 
-    fn parse_xread(call: Box<Call>) -> Option<Self> {
+    fn parse_xread(call: Arc<Call>) -> Option<Self> {
         let ids = id_positions(&call);
         let mut block = None;
         for option in call.args[..ids.start.checked_sub(1)?].chunks(2) {
@@ -91,12 +92,12 @@ impl BlockingCommand {
 
     /// The pop from the awaited keys with these indices.
     pub fn pop(&self, keys: &[usize]) -> Command {
-        let mut call = self.call.clone();
+        let mut call = Call::clone(&self.call);
         call.keys.splice(..self.wanted.len(), keys.iter().map(|at| self.call.keys[*at].clone()));
         if let Some(at) = self.count_at {
             call.args[at] = keys.len().to_string().into();
         }
-        Command::Call(call)
+        Command::Call(Arc::new(call))
     }
 
     /// The `XREAD` of one stream; `None` while its `$` is not resolved.
@@ -105,7 +106,7 @@ impl BlockingCommand {
         let mut args = self.call.args[..id_positions(&self.call).start].to_vec();
         args.push(format!("{}-{}", after >> 64, after as u64).into());
         let keys = vec![self.call.keys[at].clone()];
-        Some(Query::Call(Box::new(Call { keys, args, ..*self.call })))
+        Some(Query::Call(Arc::new(Call { keys, args, ..*self.call })))
     }
 }
 
@@ -120,7 +121,7 @@ fn entry_id(text: &[u8]) -> Option<u128> {
     Some(u128::from(id.ms) << 64 | u128::from(id.seq))
 }
 
-fn call_of(plan: Plan) -> Option<Box<Call>> {
+fn call_of(plan: Plan) -> Option<Arc<Call>> {
     match plan {
         Plan::Step { step: TransactionStep::Write(Command::Call(call)), .. }
         | Plan::Step { step: TransactionStep::Read(Query::Call(call)), .. } => Some(call),
@@ -140,7 +141,7 @@ pub fn readiness_query(awaited: Awaited, stored_key: &Bytes) -> Query {
     let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
     let plan = command_table::find(&args[0]).and_then(|row| row.plan(&args, &context).ok());
     let mut call = plan.and_then(call_of).expect("each line is a well-formed call");
-    call.keys[0] = stored_key.clone();
+    Arc::make_mut(&mut call).keys[0] = stored_key.clone();
     Query::Call(call)
 }
 

@@ -1,5 +1,7 @@
 //! Call rows: commands that are logged as their id and arguments, and run against the shard's state.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::error_reply::error_reply;
@@ -203,7 +205,7 @@ pub(super) fn plan(
     // A longer value is refused when the call runs.
     let length =
         call.length.map(|length| length(&others)).filter(|n| *n <= context.limits.value_max as u64);
-    let logged = Box::new(Call {
+    let logged = Arc::new(Call {
         id: call.id,
         level: call.level,
         keys,

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::members::{Scored, build, members_reply, store_result, stored_score};
+use super::scored_members::{Scored, build, members_reply, store_result, stored_score};
 use crate::collection::{SetRef, SortedSetRef};
 use crate::redis::arguments::at_least;
 use crate::redis::call::{Db, View, wrong_type};

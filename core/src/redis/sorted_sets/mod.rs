@@ -1,15 +1,15 @@
 //! Sorted sets: the rows, and the commands on single members and on both ends.
 
 mod algebra;
-mod members;
 mod ranges;
+mod scored_members;
 
 use bytes::Bytes;
 
 use self::algebra::Combination::{Difference, Intersection, Union};
-use self::members::ScoreOrder::{self, Ascending, Descending};
-use self::members::{change, members_reply, remove_ranks, sorted_set, stored_score};
 use self::ranges::RangeBy;
+use self::scored_members::ScoreOrder::{self, Ascending, Descending};
+use self::scored_members::{change, members_reply, remove_ranks, sorted_set, stored_score};
 use super::arguments::{self, ScanOptions};
 use super::call::{Db, View};
 use super::elements::{is_scanned, number};

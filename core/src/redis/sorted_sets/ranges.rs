@@ -4,7 +4,9 @@ use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 
-use super::members::{ScoreOrder, build, members_reply, remove_ranks, sorted_set, store_result};
+use super::scored_members::{
+    ScoreOrder, build, members_reply, remove_ranks, sorted_set, store_result,
+};
 use crate::collection::SortedSetRef;
 use crate::redis::arguments::rank_range;
 use crate::redis::call::{Db, View};

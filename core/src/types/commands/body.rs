@@ -1,5 +1,7 @@
 //! The trait that the struct of every command and query implements.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 
 use super::fields::{CacheSettings, Limits};
@@ -67,37 +69,45 @@ pub(super) trait Extended {
     fn extend(&mut self, extension: u64) -> Result<(), wire::Error>;
 }
 
-/// Large commands are boxed, so that they do not enlarge every `Command`.
-impl<T: CommandBody> CommandBody for Box<T> {
-    fn key(&self) -> Option<&Bytes> {
-        T::key(self)
-    }
+macro_rules! behind_pointer {
+    ($pointer:ident, $to_mut:path) => {
+        impl<T: CommandBody + Clone> CommandBody for $pointer<T> {
+            fn key(&self) -> Option<&Bytes> {
+                T::key(self)
+            }
 
-    fn other_keys(&self) -> &[Bytes] {
-        T::other_keys(self)
-    }
+            fn other_keys(&self) -> &[Bytes] {
+                T::other_keys(self)
+            }
 
-    fn value_bytes(&self) -> usize {
-        T::value_bytes(self)
-    }
+            fn value_bytes(&self) -> usize {
+                T::value_bytes(self)
+            }
 
-    fn encoded_bytes(&self) -> usize {
-        T::encoded_bytes(self)
-    }
+            fn encoded_bytes(&self) -> usize {
+                T::encoded_bytes(self)
+            }
 
-    fn check(&self, limits: &Limits) -> Result<(), Error> {
-        T::check(self, limits)
-    }
+            fn check(&self, limits: &Limits) -> Result<(), Error> {
+                T::check(self, limits)
+            }
 
-    fn stamp(&mut self, limits: &Limits, cache: &CacheSettings) {
-        T::stamp(self, limits, cache);
-    }
+            fn stamp(&mut self, limits: &Limits, cache: &CacheSettings) {
+                T::stamp($to_mut(self), limits, cache);
+            }
 
-    fn encode(&self, out: &mut BytesMut) {
-        T::encode(self, out);
-    }
+            fn encode(&self, out: &mut BytesMut) {
+                T::encode(self, out);
+            }
 
-    fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        T::decode(input).map(Box::new)
-    }
+            fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+                T::decode(input).map($pointer::new)
+            }
+        }
+    };
 }
+
+// Large commands are boxed, so that they do not enlarge every `Command`.
+behind_pointer!(Box, Box::as_mut);
+// A call is shared, because a node clones it for each attempt.
+behind_pointer!(Arc, Arc::make_mut);

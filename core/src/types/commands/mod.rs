@@ -24,6 +24,8 @@ mod strings;
 mod transaction;
 
 pub use acknowledge::Acknowledge;
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes, BytesMut};
 pub use calls::{Call, CallEffect, CallOrigin};
 pub use counters::{Increment, IncrementFloat};
@@ -242,7 +244,7 @@ commands! {
         /// Raise the group's level; the only way it ever changes.
         SetLevel(SetLevel) = 32, Outcome;
         /// A Redis command that writes, by its row in the command table.
-        Call(Box<Call>) = 33, Outcome;
+        Call(Arc<Call>) = 33, Outcome;
         /// Run a script. The leader logs a `ScriptResult` in its place.
         Script(Box<Script>) = 34, Outcome;
         /// The writes and the reply of a script, or of a transaction with scripts.
@@ -276,7 +278,7 @@ commands! {
         /// The number of live keys.
         Size(Size) = 5 or 8, Outcome;
         /// A Redis command that only reads, by its row in the command table.
-        Call(Box<Call>) = 6, Outcome;
+        Call(Arc<Call>) = 6, Outcome;
     }
 }
 

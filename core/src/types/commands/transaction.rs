@@ -1,5 +1,7 @@
 //! Transactions: several operations on one shard, applied atomically.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::body::{CommandBody, OVERHEAD_BYTES};
@@ -139,7 +141,9 @@ impl TransactionStep {
 
     pub fn call_mut(&mut self) -> Option<&mut Call> {
         match self {
-            Self::Write(Command::Call(call)) | Self::Read(Query::Call(call)) => Some(call),
+            Self::Write(Command::Call(call)) | Self::Read(Query::Call(call)) => {
+                Some(Arc::make_mut(call))
+            }
             _ => None,
         }
     }
