@@ -357,6 +357,7 @@ fn keys_added_since() -> Vec<&'static str> {
         "raft.snapshot_rate_max",
         "shutdown.heal_timeout",
         "shutdown.quiet",
+        "resp.pubsub_size_max",
         "slowlog.entries_max",
         "slowlog.threshold",
         "tls.ca",

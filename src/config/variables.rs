@@ -23,7 +23,7 @@ const MISTAKEN_FOR: [(&str, &[&str]); 3] = [
     ("RAFTCACHE_TLS", &["tls.cert"]),
 ];
 /// Earlier releases start with a misspelled variable for these keys, so it stays a warning.
-const LATER_KEYS: [&str; 14] = [
+const LATER_KEYS: [&str; 15] = [
     "admission.address_",
     "admission.burst",
     "admission.cpu_",
@@ -36,6 +36,7 @@ const LATER_KEYS: [&str; 14] = [
     "debug.",
     "tls.",
     "cluster.secret",
+    "resp.pubsub_",
     "slowlog.",
     "tracing.",
 ];

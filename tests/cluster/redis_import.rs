@@ -232,8 +232,8 @@ async fn all_masters_of_a_cluster_are_copied_and_eviction_fails_the_import() {
     assert!(code == 1 && said.contains("is migrating a slot"), "{said}");
     ask::<()>(&mut masters[0], "CLUSTER SETSLOT 0 STABLE");
 
-    for number in 0..60 {
-        ask::<()>(&mut masters[0], &format!("SETRANGE {{bar}}{number} 250000 x"));
+    for number in 0..300 {
+        ask::<()>(&mut masters[0], &format!("SETRANGE {{bar}}{number} 50000 x"));
     }
     let (code, said) = import(&cluster, &first.url, &[]);
     assert!(code == 1 && said.contains("EVICTED"), "{said}");
