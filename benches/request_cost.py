@@ -40,8 +40,8 @@ class Cost(NamedTuple):
 
 PIPELINED = 16
 # Of pipelined commands: Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
-EXPECTED = {"SET": Cost(50_000, 4.5), "GET": Cost(10_200, 1.8)}
-# Either way, so that a gain is recorded too. The node's timers add a few percent on a slow machine.
+EXPECTED = {"SET": Cost(44_500, 4.1), "GET": Cost(10_300, 1.8)}
+# Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.12
 ALLOCATIONS_TOLERANCE = 0.5
 
@@ -113,17 +113,23 @@ def by_function(profile: str) -> str:
     return "".join(f"{count / KEYS:7.0f} {name}\n" for name, count in own.most_common())
 
 
-def measure(binary: str, depths: list[int]) -> Iterator[tuple[str, int, str]]:
-    """Command, depth and profile of each row."""
+def measure(binary: str, depths: list[int]) -> Iterator[tuple[str, int, Cost, str]]:
+    """Command, depth, cost and profile of each row."""
     with tempfile.TemporaryDirectory() as directory, counted_node(binary, Path(directory)) as (pid, connection):
         for depth in depths:
             for name in EXPECTED:
-                rounds = []
+                rounds, idle = [], []
                 for _ in range(ROUNDS):
+                    started = time.monotonic()
                     run_on_all_keys(connection, name, depth)
+                    seconds = time.monotonic() - started
                     rounds.append(dump_counts(pid, Path(directory)))
-                # Timers and first uses only add to a round.
-                yield name, depth, min(rounds, key=cost_of)
+                    # The node's timers add more on a slower machine. An idle time of the same length counts them.
+                    time.sleep(seconds)
+                    idle.append(cost_of(dump_counts(pid, Path(directory))))
+                # Rare timers and first uses only add to a round.
+                profile = min(rounds, key=cost_of)
+                yield name, depth, Cost(*(total - timers for total, timers in zip(cost_of(profile), min(idle), strict=True))), profile
 
 
 def is_near(cost: Cost, expected: Cost) -> bool:
@@ -140,8 +146,7 @@ def main() -> None:
     parser.add_argument("--check", action="store_true", help="fail if a pipelined command is off its expected cost")
     options = parser.parse_args()
     off = {}
-    for name, depth, profile in measure(options.binary, [PIPELINED] if options.check else [PIPELINED, 1]):
-        cost = cost_of(profile)
+    for name, depth, cost, profile in measure(options.binary, [PIPELINED] if options.check else [PIPELINED, 1]):
         print(f"{name}, {depth:2} in flight: {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations")
         if options.profiles:
             (options.profiles / f"{name}-{depth}").write_text(by_function(profile))
