@@ -83,7 +83,9 @@ def many_jobs(library, target, cluster, count):
         producer, kills, done = pool.submit(produce), 0, 0
         for node in itertools.cycle(cluster.nodes[1:]):
             goal = min(done + max(count // 25, 1), count)
-            cluster.wait(f"{goal} jobs to run", lambda goal=goal: (producer.done() and producer.result()) or len(runs()) >= goal)
+            while (done := len(runs())) < goal:
+                # The producer's result is its error, if it has one.
+                cluster.wait(f"job {done + 1}", lambda done=done: (producer.done() and producer.result()) or len(runs()) > done)
             if goal == count:
                 break
             cluster.kill_leader(node)
