@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use raftcache_core::cluster::capacity::{entries_shortage, import_shortage, removal_shortage};
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::limits::COLLECTION_PERCENT_MAX;
+use raftcache_core::types::limits::collection_share_of;
 use raftcache_core::types::{
     Answer, Error, Inspect, Query, Reason, ReplicaId, ShardAnswer, ShardId, TransactionStep,
 };
@@ -127,7 +127,7 @@ impl<G: LocalGroup> Inner<G> {
         let table = self.shards.router.table();
         let shortage = import_shortage(&table, &usage.bytes(), slot_bytes)
             .or_else(|| entries_shortage(&table, &usage.keys(), slot_keys));
-        let share = table.formed.bytes_max.saturating_mul(COLLECTION_PERCENT_MAX) / 100;
+        let share = collection_share_of(table.formed.bytes_max);
         ImportCheck { shortage, usage, collection_bytes_max: Some(share) }
     }
 

@@ -76,7 +76,7 @@ async fn a_healthy_start_is_a_few_lines_and_a_clean_stop_has_no_error() {
     }
 }
 
-struct Killed(Child);
+pub struct Killed(pub Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {

@@ -1,7 +1,7 @@
 //! `raftcache import` from real Redis servers. `IMPORT_FROM=valkey-server` chooses another program.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
@@ -9,18 +9,13 @@ use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 use redis::{Connection, FromRedisValue, Value};
 
+use crate::logs::Killed;
+
 struct SourceProcess {
-    child: Child,
+    _child: Killed,
     ports: Vec<u16>,
     url: String,
     _dir: tempfile::TempDir,
-}
-
-impl Drop for SourceProcess {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
 }
 
 impl SourceProcess {
@@ -36,7 +31,7 @@ impl SourceProcess {
             .spawn();
         let child = child.inspect_err(|error| eprintln!("*** SKIPPED: {program}: {error}")).ok()?;
         let url = format!("redis://:p%40ss@127.0.0.1:{}", ports[0]);
-        let source = SourceProcess { child, ports, url, _dir: dir };
+        let source = SourceProcess { _child: Killed(child), ports, url, _dir: dir };
         until("the source listens", FORMS, async || connect(&source.url).ok()).await;
         Some(source)
     }

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::forward_error::{get_error, put_error};
 use crate::types::Error;
-use crate::types::commands::fields::{get_key, put_key};
+use crate::types::commands::fields::{get_bool, get_count, get_key, put_key};
 use crate::types::limits::{CALL_KEYS_MAX, WAITERS_MAX};
 use crate::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice, WantedKey};
 use crate::types::wire::{self, finish, get_u8, get_varint, put_varint};
@@ -53,14 +53,13 @@ pub fn encode_answer(answer: &CheckAnswer) -> Bytes {
 }
 
 pub fn decode_answer(mut input: Bytes) -> Result<CheckAnswer, wire::Error> {
-    let get_bool = |input: &mut Bytes| get_tagged(input, [false, true]);
-    if get_bool(&mut input)? {
+    if get_bool(&mut input, WHAT)? {
         let error = get_error(&mut input)?;
         return finish(&input, WHAT).map(|()| Err(error));
     }
     let keys = get_rest(input, CALL_KEYS_MAX, |input| {
-        let has_turn = get_bool(input)?;
-        let available = get_bool(input)?.then(|| get_u128(input)).transpose()?;
+        let has_turn = get_bool(input, WHAT)?;
+        let available = get_bool(input, WHAT)?.then(|| get_u128(input)).transpose()?;
         Ok(KeyReadiness { available, has_turn })
     });
     keys.map(Ok)
@@ -107,8 +106,8 @@ fn get_rest<T>(
     count_max: usize,
     get: impl Fn(&mut Bytes) -> Result<T, wire::Error>,
 ) -> Result<Vec<T>, wire::Error> {
-    let count = get_varint(&mut input, WHAT)?;
-    if !(1..=count_max as u64).contains(&count) {
+    let count = get_count(&mut input, WHAT, count_max)?;
+    if count == 0 {
         return Err(wire::Error::Malformed { what: WHAT });
     }
     let items = (0..count).map(|_| get(&mut input)).collect::<Result<_, _>>()?;

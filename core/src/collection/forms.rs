@@ -53,6 +53,11 @@ impl<'a> CollectionRef<'a> {
         self.len() == 0
     }
 
+    /// Whether a key may hold it. As in Redis, only a stream exists without elements.
+    pub fn is_storable(self) -> bool {
+        !self.is_empty() || self.collection_type() == CollectionType::Stream
+    }
+
     /// The size that counts against limits, without the key.
     pub fn logical_bytes(self) -> u64 {
         match self {

@@ -85,11 +85,9 @@ impl SortedSetMut<'_> {
         old
     }
 
-    /// Returns the member's score.
-    pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        let score = self.view().score(member)?;
-        self.0.remove(member);
-        Some(score)
+    /// Returns whether it was a member.
+    pub fn remove(&mut self, member: &[u8]) -> bool {
+        self.0.remove(member)
     }
 
     /// Returns the number of removed members. Each costs a search.

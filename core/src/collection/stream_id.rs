@@ -20,11 +20,11 @@ impl StreamId {
         self.number().checked_sub(1).map(Self::from_number)
     }
 
-    fn number(self) -> u128 {
+    pub(crate) fn number(self) -> u128 {
         u128::from(self.ms) << 64 | u128::from(self.seq)
     }
 
-    fn from_number(number: u128) -> Self {
+    pub(crate) fn from_number(number: u128) -> Self {
         StreamId { ms: (number >> 64) as u64, seq: number as u64 }
     }
 

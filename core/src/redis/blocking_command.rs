@@ -11,6 +11,7 @@ use super::parse::{is, parse_i64};
 use super::plan::{Context, Plan};
 use super::row::Row;
 use super::{command_table, stream_arguments};
+use crate::collection::StreamId;
 use crate::types::commands::fields::Limits;
 use crate::types::waiting::Awaited;
 use crate::types::{
@@ -104,7 +105,7 @@ impl BlockingCommand {
     pub fn stream_read(&self, at: usize) -> Option<Query> {
         let after = self.wanted[at]?;
         let mut args = self.call.args[..id_positions(&self.call).start].to_vec();
-        args.push(format!("{}-{}", after >> 64, after as u64).into());
+        args.push(StreamId::from_number(after).to_string().into());
         let keys = vec![self.call.keys[at].clone()];
         Some(Query::Call(Arc::new(Call { keys, args, ..*self.call })))
     }
@@ -117,8 +118,7 @@ fn id_positions(call: &Call) -> Range<usize> {
 
 /// A stream's entry id as one number with the same order.
 fn entry_id(text: &[u8]) -> Option<u128> {
-    let id = stream_arguments::entry_id(text).ok()?;
-    Some(u128::from(id.ms) << 64 | u128::from(id.seq))
+    stream_arguments::entry_id(text).ok().map(StreamId::number)
 }
 
 fn call_of(plan: Plan) -> Option<Arc<Call>> {

@@ -1,7 +1,5 @@
 //! Which writes are pops. The reply of a pop may hold the only copy of an element.
 
-use std::sync::LazyLock;
-
 use super::command_table;
 use super::row::{Row, Run};
 use crate::types::{Command, TransactionStep};
@@ -21,14 +19,7 @@ pub fn is_pop(command: &Command) -> bool {
 
 #[inline]
 fn removes(command: &Command) -> bool {
-    static IDS: LazyLock<Vec<u16>> = LazyLock::new(|| {
-        let id = |row: &&Row| match row.run {
-            Run::Call(call) if row_removes(row) => Some(call.id),
-            _ => None,
-        };
-        command_table::commands().iter().filter_map(id).collect()
-    });
-    matches!(command, Command::Call(call) if IDS.contains(&call.id))
+    matches!(command, Command::Call(call) if command_table::row_of(call.id).is_some_and(row_removes))
 }
 
 /// Whether a command may turn out to be a pop.

@@ -54,7 +54,7 @@ use crate::testing::probe::{Probe, reached};
 use crate::types::commands::fields::value_digest;
 use crate::types::database::client_key;
 use crate::types::limits::{
-    BATCH_WRITES_MAX, COLLECTION_PERCENT_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS,
+    BATCH_WRITES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS, collection_share_of,
 };
 use crate::types::slot::{Slot, slot_of};
 use crate::types::slot_set::SlotSet;
@@ -421,7 +421,7 @@ impl Machine {
     }
 
     fn collection_share(&self) -> u64 {
-        self.first_bytes_max.saturating_mul(COLLECTION_PERCENT_MAX) / 100
+        collection_share_of(self.first_bytes_max)
     }
 
     /// Commands on strings refuse a key that holds a lock or a collection.

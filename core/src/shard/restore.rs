@@ -12,7 +12,7 @@ use super::removals::Removals;
 use super::retry_memory::RetryMemory;
 use super::snapshot_record::{Chunk, Header, PageRecord, Record, get_record};
 use super::staging::{StagedEntry, Staging};
-use super::uploads::{Uploads, is_storable};
+use super::uploads::Uploads;
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::Error;
 use crate::types::{MigrationId, SlotSet};
@@ -170,7 +170,7 @@ impl PartialMachine {
         let entry = entry.view();
         if self.keyspace.find(entry.hash(), entry.key()).is_some()
             || self.keyspace.bytes() + entry.bytes() > self.header.bytes
-            || !entry.tree().is_none_or(is_storable)
+            || !entry.tree().is_none_or(|tree| tree.view().is_storable())
         {
             return Err(Error::Malformed { what: "snapshot entry" });
         }

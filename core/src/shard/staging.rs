@@ -12,7 +12,6 @@ use super::eviction::tick_of;
 use super::keyspace::{Entry, EntryRef, Keyspace, NEVER, position_of};
 use super::session::Session;
 use super::snapshot_record::{Record, get_record};
-use super::uploads::is_storable;
 use crate::collection::Large;
 use crate::types::wire::{Error, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{Level, Manifest, Origin, Part};
@@ -215,7 +214,11 @@ impl Staging {
         let totals = (self.parts, self.keys, self.digest);
         if self.sealed.is_none()
             && totals == (manifest.parts, manifest.keys, manifest.digest)
-            && self.trees.values().filter_map(|staged| staged.entry.view().tree()).all(is_storable)
+            && self
+                .trees
+                .values()
+                .filter_map(|staged| staged.entry.view().tree())
+                .all(|tree| tree.view().is_storable())
         {
             self.sealed = Some((*manifest, log_time_ms));
         }

@@ -9,15 +9,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::digest::fold;
 use super::keyspace::Entry;
 use crate::collection::Large;
-use crate::types::CollectionType;
 use crate::types::database::split_stored_key;
 use crate::types::limits::UPLOADS_MAX;
 use crate::types::wire::Error;
-
-/// Whether a key may hold this collection: only a stream may be empty.
-pub fn is_storable(tree: &Large) -> bool {
-    !tree.is_empty() || tree.collection_type() == CollectionType::Stream
-}
 
 /// The pages of one collection so far.
 #[derive(Debug)]

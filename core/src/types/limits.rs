@@ -76,7 +76,13 @@ pub const PATTERN_BYTES_MAX: usize = 1024;
 pub const CONFIG_PATTERNS_MAX: usize = 64;
 
 /// Share of a shard's configured limit that one collection may take, percent.
-pub const COLLECTION_PERCENT_MAX: u64 = 80;
+const COLLECTION_PERCENT_MAX: u64 = 80;
+
+/// That share, in logical bytes.
+pub fn collection_share_of(shard_bytes: u64) -> u64 {
+    shard_bytes.saturating_mul(COLLECTION_PERCENT_MAX) / 100
+}
+
 /// Counted against `TRANSACTION_REPLY_BYTES_MAX` for each element of a call's reply, besides its bytes.
 pub const REPLY_ELEMENT_BYTES: usize = 4;
 /// Counted against the limits on work for each element that a call passes over in order, besides its bytes.

@@ -175,7 +175,8 @@ fn sorted_set_history(mut draws: Draws) {
                 scores.insert(member, score);
             }
         } else if draws.below(2) == 0 {
-            assert_eq!(set.remove(&member), scores.remove(&member));
+            assert_eq!(set.view().score(&member), scores.get(&member).copied());
+            assert_eq!(set.remove(&member), scores.remove(&member).is_some());
             model.drain(own);
         } else {
             let ranks = draws.ranks(model.len());

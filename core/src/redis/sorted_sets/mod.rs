@@ -259,7 +259,7 @@ fn increment(
 fn remove(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let mut removed = 0;
     change(db, &keys[0], &mut |set| {
-        removed = args.iter().filter_map(|member| set.remove(member)).count();
+        removed = args.iter().filter(|member| set.remove(member)).count();
         removed > 0
     })?;
     Ok(number(removed))

@@ -95,11 +95,6 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
     }
 }
 
-/// As in Redis, only a stream exists without elements.
-fn is_gone(value: CollectionRef<'_>) -> bool {
-    value.is_empty() && value.collection_type() != CollectionType::Stream
-}
-
 impl CallScope<'_, &mut Machine> {
     /// A slot and a version name one entry, so no two writes share one.
     fn next_version(&self) -> u64 {
@@ -157,7 +152,7 @@ impl CallScope<'_, &mut Machine> {
         value: CollectionRef<'_>,
         deadline_ms: u64,
     ) {
-        if is_gone(value) {
+        if !value.is_storable() {
             if found.is_some() {
                 self.remove(key, found);
             }
@@ -189,7 +184,7 @@ impl CallScope<'_, &mut Machine> {
         self.machine.change_tree(id, |tree| {
             let mut value = Collection::from_form(Form::Large(tree), seed);
             is_changed = change(&mut value) || value.is_changed();
-            is_emptied = is_gone(value.view());
+            is_emptied = !value.view().is_storable();
             let Form::Large(tree) = value.into_form() else {
                 unreachable!("a large collection stays large")
             };
@@ -274,7 +269,7 @@ impl Db for CallScope<'_, &mut Machine> {
 
     fn store(&mut self, key: &[u8], value: Collection) -> Result<(), RespValue> {
         let found = self.find(key)?;
-        if !is_gone(value.view()) {
+        if value.view().is_storable() {
             self.check_size(key, value.view().logical_bytes())?;
         }
         self.put(key, found, value.view(), self.deadline_ms(None));

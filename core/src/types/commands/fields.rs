@@ -360,7 +360,7 @@ pub(super) fn put_bounded(out: &mut BytesMut, bytes: &[u8], max: usize) {
 }
 
 /// Reads the length of a list, at most `max`.
-pub(super) fn get_count(
+pub(crate) fn get_count(
     input: &mut Bytes,
     what: &'static str,
     max: usize,
@@ -425,7 +425,7 @@ pub(crate) fn get_option(
     Ok(if get_bool(input, what)? { Some(get_varint(input, what)?) } else { None })
 }
 
-pub(super) fn get_bool(input: &mut Bytes, what: &'static str) -> Result<bool, wire::Error> {
+pub(crate) fn get_bool(input: &mut Bytes, what: &'static str) -> Result<bool, wire::Error> {
     match get_u8(input, what)? {
         0 => Ok(false),
         1 => Ok(true),

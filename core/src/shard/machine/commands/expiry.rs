@@ -14,7 +14,7 @@ enum ExpireOutcome {
 
 impl Machine {
     pub(super) fn expire(&mut self, expire: &Expire, version: u64) -> Reply {
-        match self.change_deadline(expire, version) {
+        match self.change_deadline(expire, version, false) {
             Err(reply) => reply,
             Ok(ExpireOutcome::Deleted(found)) => Reply::Deleted { version: found.version },
             Ok(ExpireOutcome::Alive(id)) => {
@@ -26,25 +26,27 @@ impl Machine {
     }
 
     pub(super) fn get_expire(&mut self, expire: &Expire, version: u64) -> Reply {
-        if self.live_entry(&expire.key).is_some_and(|entry| entry.is_collection()) {
-            return Reply::Refused(self.check_key(&expire.key).unwrap_or(Refusal::WrongKind));
-        }
-        match self.change_deadline(expire, version) {
+        match self.change_deadline(expire, version, true) {
             Err(reply) => reply,
             Ok(ExpireOutcome::Deleted(found)) => Reply::DeletedWithValue(Box::new(found)),
             Ok(ExpireOutcome::Alive(id)) => Reply::ExpiresWithValue(Box::new(self.found(id))),
         }
     }
 
-    fn change_deadline(&mut self, expire: &Expire, version: u64) -> Result<ExpireOutcome, Reply> {
+    fn change_deadline(
+        &mut self,
+        expire: &Expire,
+        version: u64,
+        returns_value: bool,
+    ) -> Result<ExpireOutcome, Reply> {
         if let Some(refusal) = self.check_key(&expire.key) {
             return Err(Reply::Refused(refusal));
         }
         let Some(id) = self.find_alive(&expire.key) else { return Err(Reply::NotFound) };
-        if self.keyspace.get(id).is_lock() {
+        let entry = self.keyspace.get(id);
+        if entry.is_lock() || (returns_value && entry.is_collection()) {
             return Err(Reply::Refused(Refusal::WrongKind));
         }
-        let entry = self.keyspace.get(id);
         let (kept_ms, old_version) = (entry.deadline_ms, entry.version);
         let deadline_ms = self.deadline(expire.expiry, kept_ms).map_err(Reply::Refused)?;
         if !allows(expire.condition, kept_ms, deadline_ms) {

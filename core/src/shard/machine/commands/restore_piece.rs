@@ -7,7 +7,7 @@ use crate::shard::keyspace::{Entry, EntryParts, NEVER, Shape, logical_bytes};
 use crate::shard::machine::Machine;
 use crate::shard::machine::evict::Footprint;
 use crate::shard::pieces::{CollectionPiece, NumberedPage};
-use crate::shard::uploads::{Upload, is_storable};
+use crate::shard::uploads::Upload;
 use crate::types::database::client_key;
 use crate::types::limits::UPLOAD_IDLE_MS_MAX;
 use crate::types::{Refusal, Reply, RestorePiece, ValueKind, Version};
@@ -76,7 +76,9 @@ impl Machine {
             None => Large::for_page(page, self.keyspace.seed()).ok()?,
         };
         match tree.absorb(page).ok().filter(|_| tree.logical_bytes() <= logical_bytes) {
-            Some(true) if tree.digest() == digest && is_storable(&tree) => return Some(tree),
+            Some(true) if tree.digest() == digest && tree.view().is_storable() => {
+                return Some(tree);
+            }
             Some(false) => {
                 let (key, next) = (Bytes::copy_from_slice(key), number.saturating_add(1));
                 let deadline_ms = self.log_time_ms.saturating_add(UPLOAD_IDLE_MS_MAX);
