@@ -81,6 +81,9 @@ impl Rights {
             | Command::SetEviction(_)
             | Command::RaiseVersions(_)
             | Command::Acknowledge(_)
+            | Command::RecordFeed(_)
+            | Command::SetRole(_)
+            | Command::Replicate(_)
             | Command::Tick => return Err(Denial::Command(command.name())),
         };
         command.keys().try_for_each(|key| self.check_stored(name, key, access))

@@ -11,7 +11,7 @@ use super::render;
 use super::row::Row;
 use crate::collection::{Collection, CollectionRef};
 use crate::types::{
-    Call, CallEffect, CallOrigin, CollectionType, Command, Level, Query, Reason, RespValue,
+    Call, CallEffect, CallOrigin, Cause, CollectionType, Command, Level, Query, Reason, RespValue,
     TransactionStep,
 };
 
@@ -89,6 +89,9 @@ pub trait View {
 /// What a call can change. Each write gets a version of its own, and nothing is evicted before the call ends. A write
 /// stays if the call fails later, so a call checks all that it can first.
 pub trait Db: View {
+    /// Names the cause of the next writes for the change feed, in place of `Cause::of_row`.
+    fn set_cause(&mut self, cause: Cause);
+
     /// Checks that a string of this length can be stored, before it is built.
     ///
     /// # Errors

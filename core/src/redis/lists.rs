@@ -15,7 +15,7 @@ use super::row::Row;
 use super::row::access::{DELETE, INSERT, LENGTH, POP, READ, UPDATE};
 use crate::collection::{CollectionRef, ListMut, ListRef};
 use crate::types::database::client_key;
-use crate::types::{CollectionType, FlatShape, Level, RespValue};
+use crate::types::{Cause, CollectionType, FlatShape, Level, RespValue};
 use ListEnd::{Left, Right};
 
 #[rustfmt::skip]
@@ -97,6 +97,10 @@ impl ListEnd {
         )
     }
 
+    fn pop_cause(self) -> Cause {
+        if self == Left { Cause::Lpop } else { Cause::Rpop }
+    }
+
     fn peek(self, list: ListRef<'_>) -> Option<&[u8]> {
         list.at(if self == Left { 0 } else { list.len().checked_sub(1)? })
     }
@@ -174,6 +178,7 @@ fn take(
             &mut end.walk(list).take(count).map(|(_, element)| element),
         )?,
     };
+    db.set_cause(end.pop_cause());
     update(db, key, &mut |list| end.remove(list, count.unwrap_or(1)))?;
     Ok(Some(reply))
 }
@@ -258,6 +263,12 @@ fn move_element(
     db.charge_reply(1, element.len())?;
     let element = Bytes::copy_from_slice(element);
     if source == destination {
+        db.set_cause(match (to, from) {
+            (Left, Left) => Cause::LpushLpop,
+            (Left, Right) => Cause::LpushRpop,
+            (Right, Left) => Cause::RpushLpop,
+            (Right, Right) => Cause::RpushRpop,
+        });
         // In one update, so that a list of one element is not deleted with its deadline.
         update(db, source, &mut |list| {
             from.remove(list, 1);
@@ -265,7 +276,9 @@ fn move_element(
         })?;
     } else {
         db.check_growth(destination, 1, element.len())?;
+        db.set_cause(if to == Left { Cause::Lpush } else { Cause::Rpush });
         update(db, destination, &mut |list| to.push(list, &element))?;
+        db.set_cause(from.pop_cause());
         update(db, source, &mut |list| from.remove(list, 1))?;
     }
     Ok(RespValue::Bulk(element))

@@ -12,7 +12,7 @@ use super::picks;
 use super::row::Row;
 use super::row::access::{DELETE, INSERT, LENGTH, OVERWRITE, POP, READ, UPDATE};
 use crate::collection::{Collection, CollectionRef, SetMut, SetRef};
-use crate::types::{CollectionType, FlatShape, Level, RespValue};
+use crate::types::{Cause, CollectionType, FlatShape, Level, RespValue};
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
@@ -106,7 +106,9 @@ fn smove(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, R
     let is_member = source.contains(&args[0]);
     if is_member && keys[0] != keys[1] {
         // Only the addition can be refused, so it comes first.
+        db.set_cause(Cause::Sadd);
         sadd(db, &keys[1..], args)?;
+        db.set_cause(Cause::Srem);
         srem(db, keys, args)?;
     }
     Ok(flag(is_member))

@@ -13,7 +13,7 @@ use super::row::access::{DELETE, LENGTH, READ, UPDATE};
 use super::stream_arguments::{NewEntryId, StreamWrite, entry_id, id_range, read_options};
 use crate::collection::{CollectionRef, StreamFields, StreamId, StreamMeta, StreamMut, StreamRef};
 use crate::types::database::client_key;
-use crate::types::{CollectionType, FlatBuilder, FlatShape, Level, RespValue};
+use crate::types::{Cause, CollectionType, FlatBuilder, FlatShape, Level, RespValue};
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
@@ -128,6 +128,7 @@ fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
             db.check_growth(key, 0, growth as usize)?;
         }
     }
+    db.set_cause(if trimmed > 0 { Cause::XaddXtrim } else { Cause::Xadd });
     change(db, key, &mut edit)?;
     Ok(id_reply(id))
 }

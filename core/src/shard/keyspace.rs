@@ -52,7 +52,7 @@ pub fn position_of(entry: &EntryRef<'_>) -> u32 {
     position(entry.key(), entry.hash())
 }
 
-fn position(key: &[u8], hash: u32) -> u32 {
+pub(super) fn position(key: &[u8], hash: u32) -> u32 {
     slot_position(slot_of(key)) | (hash >> (32 - POSITION_HASH_BITS))
 }
 
@@ -246,8 +246,11 @@ impl Keyspace {
         let has = |id: &EntryId| self.get(*id).hash() == hash;
         found.extend(self.index.candidates(hash).filter(has));
         if found.len() > 1 {
-            // Within a slot no two entries have one version.
-            found.sort_unstable_by_key(|id| (self.get(*id).version, slot_of(self.get(*id).key())));
+            // Within a slot no two entries have one version, unless a follower's source is faulty.
+            found.sort_unstable_by_key(|id| {
+                let entry = self.get(*id);
+                (entry.version, slot_of(entry.key()), entry.key())
+            });
         }
     }
 

@@ -8,6 +8,8 @@ mod call_scope;
 mod commands;
 mod evict;
 mod export;
+mod feed_hooks;
+mod feed_reads;
 mod outgoing;
 mod overlay;
 mod pop_replies;
@@ -29,15 +31,18 @@ use std::sync::Arc;
 
 pub use commands::{Garbage, decimal_sum};
 pub use export::{ExportLimits, ExportedEntry, ExportedForm};
+pub use feed_hooks::FeedStats;
 pub use outgoing::MigrationLag;
 pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX};
 pub use refill::{Refillable, Refilled};
 pub use script_batch::{ScriptBatch, ScriptMessages, ScriptOutcome, ScriptShell, ScriptsRun};
 
 use self::call_budget::CallBudget;
+use self::feed_hooks::MachineFeed;
 use super::digest::{of_entry, of_mark};
 use super::eviction::{Links, VictimOrder};
 use super::expiry::Deadlines;
+use super::follower::CopyState;
 use super::keyspace::{EntryId, EntryRef, Keyspace, NEVER, logical_bytes};
 use super::outgoing::OutgoingMigration;
 use super::ownership::Ownership;
@@ -108,6 +113,7 @@ pub(super) struct RestoredParts {
     pub(super) order: VictimOrder,
     pub(super) retries: RetryMemory,
     pub(super) removals: Removals,
+    pub(super) copy: CopyState,
     pub(super) ownership: Ownership,
     pub(super) stagings: BTreeMap<MigrationId, Staging>,
     pub(super) uploads: Uploads,
@@ -136,6 +142,8 @@ pub struct Machine {
     order: VictimOrder,
     retries: RetryMemory,
     removals: Removals,
+    /// The role, and on a follower its position in the source's feed.
+    copy: CopyState,
     /// Invariant: the wrapping sum of `of_entry` over all entries.
     content_digest: u64,
     /// Invariant: the wrapping sum of `of_mark` over all entries.
@@ -154,6 +162,7 @@ pub struct Machine {
     outgoing: Option<Box<OutgoingMigration>>,
     /// Notified of changes; not replicated.
     watcher: Option<SharedWatcher>,
+    feed: MachineFeed,
     evictions: u64,
     expirations: u64,
     touches: u64,
@@ -179,6 +188,7 @@ impl Machine {
             order: VictimOrder::at_tick(0),
             retries,
             removals: Removals::new(),
+            copy: CopyState::default(),
             content_digest: 0,
             order_digest: 0,
             walk: None,
@@ -190,6 +200,7 @@ impl Machine {
             evicts_later: false,
             outgoing: None,
             watcher: None,
+            feed: MachineFeed::new(),
             evictions: 0,
             expirations: 0,
             touches: 0,
@@ -208,6 +219,7 @@ impl Machine {
 
     /// Inherits the watcher of the machine that this one replaces, and notifies it that every key may have changed.
     pub fn take_over(&mut self, old: &Machine) {
+        self.inherit_feed(old);
         if let Some(watcher) = &old.watcher {
             watcher.all_changed();
             self.watch(watcher.clone());
@@ -229,6 +241,7 @@ impl Machine {
             order,
             retries,
             removals,
+            copy,
             ownership,
             stagings,
             uploads,
@@ -240,6 +253,7 @@ impl Machine {
             wall_offset_ms,
             retries,
             removals,
+            copy,
             ownership,
             stagings,
             uploads,
@@ -255,7 +269,8 @@ impl Machine {
             }
         }
         versions.sort_unstable();
-        if versions.windows(2).any(|pair| pair[0] == pair[1]) {
+        // Copied versions come from another cluster. Apply has refused those that would make an order ambiguous.
+        if !machine.copy.is_used() && versions.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err(wire::Error::Malformed { what: "snapshot versions" });
         }
         for (id, entry) in keyspace.entries() {
@@ -280,11 +295,12 @@ impl Machine {
     pub fn apply_at(&mut self, index: u64, batch: &Batch, replies: &mut Vec<Reply>) {
         let positions = positions(&batch.writes);
         assert!(positions <= BATCH_WRITES_MAX, "a batch is bounded at both ends");
+        self.feed_entry(index);
         self.advance_log_time(batch);
         self.reap(REAP_STEP + 2 * positions);
         self.uploads.expire(self.log_time_ms, &mut self.garbage.trees);
-        for hash in &batch.touches {
-            self.touch(*hash);
+        if self.takes_touches() {
+            batch.touches.iter().for_each(|hash| self.touch(*hash));
         }
         self.prefetch_writes(&batch.writes);
         replies.reserve(batch.writes.len());
@@ -293,11 +309,13 @@ impl Machine {
         for write in &batch.writes[scripts..] {
             let version = self.version + 1;
             self.version += write.command.positions() as u64;
+            self.feed_group();
             replies.push(self.write(write, version));
         }
         // After the writes: a retry among them is looked up before its reply can be dropped.
         self.retries.trim();
         self.compact();
+        self.feed_applied(index);
     }
 
     /// Advances log time and updates the wall offset.
@@ -322,7 +340,7 @@ impl Machine {
         // Migration steps are idempotent, so their replies are not remembered. The sessions that they import get
         // later versions.
         let is_step = matches!(write.command, Command::Migrate(_));
-        let may_refuse = self.order.settings().policy.protects_keys();
+        let may_refuse = self.order.settings().policy.protects_keys() || self.is_follower();
         let Some(idempotency_key) = write.request_id.as_ref().filter(|_| !is_step) else {
             return match may_refuse {
                 true => self.execute_if_fits(write, version),

@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use super::digest::of_entry;
 use super::keyspace::{Entry, EntryRef, logical_bytes, position_of, slot_of_position};
 use super::outgoing_trees::{OutgoingTrees, TreeDelta};
+use super::recording::recording_lease::FeedLease;
 use super::snapshot_record::{put_entry, put_session_record};
 use super::staging::StagedSession;
 use crate::types::limits::{MIGRATION_PART_BYTES, MIGRATION_POSITIONS_MAX};
@@ -63,10 +64,12 @@ pub struct MigrationLag {
 pub struct FinalDelta {
     /// Positions that had changed, with their entries and the entries' marks.
     pub changed: Vec<(u32, Vec<(Entry, u64)>)>,
-    /// The records of large collections.
+    /// The records of large collections, and of a follower's cursor.
     pub trees: Vec<Bytes>,
     /// The remembered replies for the slots.
     pub sessions: Vec<StagedSession>,
+    /// The source's remaining lease: the target must record for the readers that follow the slots.
+    pub feed_lease: FeedLease,
     /// The source's totals; `parts` is not set yet.
     pub manifest: Manifest,
 }
@@ -272,7 +275,10 @@ impl FinalDelta {
             entries.iter().for_each(|(entry, mark)| writer.entry(*position, &entry.view(), *mark));
             writer.end(*position);
         }
-        self.trees.iter().for_each(|record| writer.tree_record(record));
+        self.trees
+            .iter()
+            .chain(&self.feed_lease.to_record())
+            .for_each(|record| writer.tree_record(record));
         for session in &self.sessions {
             if writer.is_full() {
                 writer.cut();

@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::eviction::{VictimOrder, tick_of};
+use super::follower::CopyState;
 use super::keyspace::{Entry, EntryId, Keyspace};
 use super::machine::{Machine, MachineConfig, RestoredParts};
+use super::recording::recording_lease::FeedLease;
 use super::removals::Removals;
 use super::retry_memory::RetryMemory;
 use super::snapshot_record::{Chunk, Header, PageRecord, Record, get_record};
@@ -35,8 +37,10 @@ struct PartialMachine {
     order: VictimOrder,
     retries: RetryMemory,
     removals: Removals,
+    copy: CopyState,
     stagings: BTreeMap<MigrationId, Staging>,
     uploads: Uploads,
+    feed_lease: FeedLease,
     /// The large collection whose last page has not come yet.
     unfinished: Option<Entry>,
 }
@@ -88,8 +92,10 @@ impl PartialMachine {
             keyspace: Keyspace::new(header.hash_seed),
             retries: RetryMemory::of_ages(header.hash_seed, header.ages),
             removals: Removals::new(),
+            copy: CopyState::default(),
             stagings: BTreeMap::new(),
             uploads: Uploads::default(),
+            feed_lease: FeedLease::default(),
             unfinished: None,
             marks: Vec::new(),
             order: VictimOrder::at_tick(header.tick),
@@ -123,6 +129,11 @@ impl PartialMachine {
                 self.order.import_record(record);
                 Ok(())
             }
+            Record::FeedLease(lease) => {
+                self.feed_lease = lease;
+                Ok(())
+            }
+            Record::Follower(item) => self.copy.import(item),
             Record::Ghosts(list, hashes) => {
                 self.order.import_ghosts(list, &hashes);
                 Ok(())
@@ -217,11 +228,13 @@ impl PartialMachine {
             order,
             retries: self.retries,
             removals: self.removals,
+            copy: self.copy,
             ownership: self.header.ownership,
             stagings: self.stagings,
             uploads: self.uploads,
         };
-        let machine = Machine::assemble(config, time, parts)?;
+        let mut machine = Machine::assemble(config, time, parts)?;
+        machine.restore_feed_lease(self.feed_lease);
         if machine.digest() != digest {
             return Err(Error::Malformed { what: "snapshot digest" });
         }

@@ -16,7 +16,7 @@ use super::eviction::{EvictionExport, Links};
 use super::keyspace::{Entry, EntryId, EntryRef, Keyspace};
 use super::removals::Removals;
 use super::session::Session;
-use super::snapshot_record::{ChunkWriter, Header, TreeRecords};
+use super::snapshot_record::{ChunkWriter, Header, TreeRecords, follower_record};
 use super::staging::Staging;
 use super::uploads::Uploads;
 use crate::collection::Large;
@@ -111,6 +111,10 @@ impl StagingWalk {
             Some(first) => first,
             None => {
                 out.staging(self.migration, &self.staging);
+                if let Some(moved) = &self.staging.cursor {
+                    out.staged(self.migration);
+                    out.page(&follower_record(&moved.encode()));
+                }
                 0
             }
         };
@@ -166,7 +170,11 @@ pub struct SnapshotWalk {
     stagings: VecDeque<StagingWalk>,
     uploads: VecDeque<(Entry, u64)>,
     entries: EntryWriter,
+    /// The unwritten items of `CopyState::export`.
+    pub(super) follower: VecDeque<Bytes>,
     eviction: EvictionExport,
+    /// The record of an active feed lease, until it is written.
+    pub(super) feed_lease: Option<Bytes>,
     finished: bool,
     /// The machine's contents at the first flush since the snapshot's point. They no longer change.
     flushed: Option<Keyspace>,
@@ -204,7 +212,9 @@ impl SnapshotWalk {
             stagings: stagings.collect(),
             uploads: uploads.export(keyspace.seed()).collect(),
             entries: EntryWriter::default(),
+            follower: VecDeque::new(),
             eviction,
+            feed_lease: None,
             finished: false,
             flushed: None,
         }
@@ -271,10 +281,15 @@ impl SnapshotWalk {
         if let Some(record) = self.eviction.record.take() {
             out.eviction(&record);
         }
+        self.feed_lease.take().inspect(|record| out.page(record));
         self.entries.resume(&mut out, bytes_max);
         while out.records_bytes() < bytes_max {
             let Some((entry, next)) = self.uploads.pop_front() else { break };
             self.entries.write(&mut out, EntryHome::Upload, (&entry.view(), next), bytes_max);
+        }
+        while out.records_bytes() < bytes_max {
+            let Some(item) = self.follower.pop_front() else { break };
+            out.page(&follower_record(&item));
         }
         // Pre-images first, so that they free their memory soon.
         while out.records_bytes() < bytes_max {
@@ -311,6 +326,7 @@ impl SnapshotWalk {
             && self.sessions.is_empty()
             && self.stagings.is_empty()
             && self.uploads.is_empty()
+            && self.follower.is_empty()
             && self.entries.unfinished.is_none();
         self.flushed = flushed;
         Some(out.seal(self.finished))

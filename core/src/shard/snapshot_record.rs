@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::eviction::EvictionRecord;
 use super::keyspace::{Entry, EntryParts, EntryRef, Refill, Shape};
 use super::ownership::Ownership;
+use super::recording::recording_lease::{FeedLease, RECORD_FEED_LEASE};
 use super::removals::Removals;
 use super::retry_memory::Ages;
 use super::session::Session;
@@ -56,6 +57,8 @@ const RECORD_PAGE: u8 = 11;
 const RECORD_TREE_REMOVED: u8 = 12;
 /// The next record is a page of an unfinished upload.
 const RECORD_UPLOAD: u8 = 13;
+/// In a snapshot, an item of `CopyState::export`. In a migration, a `MovedCursor`.
+const RECORD_FOLLOWER: u8 = 20;
 
 /// The version of the layout at a level.
 pub const fn format_of(level: Level) -> u8 {
@@ -219,7 +222,7 @@ impl ChunkWriter {
         self.out.put_u8(RECORD_UPLOAD);
     }
 
-    /// Appends an item of `TreeRecords`.
+    /// Appends an encoded record, such as an item of `TreeRecords`.
     pub fn page(&mut self, record: &[u8]) {
         self.out.put_slice(record);
     }
@@ -324,6 +327,13 @@ impl Iterator for TreeRecords {
     }
 }
 
+/// Encodes `Record::Follower`.
+pub fn follower_record(item: &[u8]) -> Bytes {
+    let mut out = BytesMut::from(&[RECORD_FOLLOWER][..]);
+    put_bytes(&mut out, item);
+    out.freeze()
+}
+
 /// Encodes `Record::TreeRemoved`.
 pub fn tree_removed(key: &[u8]) -> Bytes {
     let mut out = BytesMut::from(&[RECORD_TREE_REMOVED][..]);
@@ -394,10 +404,13 @@ pub enum Record {
     /// One of those entries or sessions.
     Staged(MigrationId, Box<Record>),
     Page(PageRecord),
+    /// State that only a follower cluster has.
+    Follower(Bytes),
     /// The key no longer holds a large collection.
     TreeRemoved(Bytes),
     /// A page of an unfinished upload.
     Upload(PageRecord),
+    FeedLease(FeedLease),
 }
 
 impl Record {
@@ -410,8 +423,10 @@ impl Record {
             }
             Record::Staged(_, record) => record.level(),
             Record::Eviction(_)
+            | Record::FeedLease(_)
             | Record::Ghosts(..)
             | Record::Page(_)
+            | Record::Follower(_)
             | Record::TreeRemoved(_)
             | Record::Upload(_) => Level::TWO,
         }
@@ -492,11 +507,13 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
             validate_small(&entry.value).map(|_| Record::Entry(entry))
         }
         RECORD_PAGE => get_page(input).map(Record::Page),
+        RECORD_FOLLOWER => get_bytes(input, "follower").map(Record::Follower),
         RECORD_TREE_REMOVED => get_key(input).map(Record::TreeRemoved),
         RECORD_UPLOAD => match get_u8(input, "upload")? {
             RECORD_PAGE => get_page(input).map(Record::Upload),
             tag => Err(Error::Tag { what: "upload", tag: u64::from(tag) }),
         },
+        RECORD_FEED_LEASE => FeedLease::decode(input).map(Record::FeedLease),
         RECORD_REMOVALS => get_removals(input).map(Record::Removals),
         RECORD_EVICTION => Ok(Record::Eviction(EvictionRecord {
             settings: SetEviction::read(input)?,

@@ -9,7 +9,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::digest::{fold, of_entry};
 use super::eviction::tick_of;
+use super::follower::MovedCursor;
 use super::keyspace::{Entry, EntryRef, Keyspace, NEVER, position_of};
+use super::recording::recording_lease::FeedLease;
 use super::session::Session;
 use super::snapshot_record::{Record, get_record};
 use crate::collection::Large;
@@ -54,6 +56,8 @@ pub fn to_target_time(then_ms: u64, manifest: &Manifest, sealed_ms: u64) -> u64 
 pub struct Staging {
     /// Parts received so far.
     parts: u32,
+    /// Only in a follower cluster.
+    pub(super) cursor: Option<MovedCursor>,
     entries: BTreeMap<u32, Vec<StagedEntry>>,
     /// The entries with large collections, by key. Until the seal, one may lack pages or patches.
     trees: BTreeMap<Bytes, StagedEntry>,
@@ -75,6 +79,9 @@ pub struct Staging {
 /// The entries and sessions of one part.
 #[derive(Debug, Default)]
 pub struct DecodedPart {
+    cursor: Option<MovedCursor>,
+    /// The source's remaining lease, in one of the last parts.
+    pub feed_lease: FeedLease,
     /// Large collections after the part; `None` if removed. They are changed clones, so a refused part has no effect.
     trees: BTreeMap<Bytes, Option<StagedEntry>>,
     entries: Vec<(u32, StagedEntry)>,
@@ -98,6 +105,7 @@ impl DecodedPart {
         while !records.is_empty() {
             match get_record(&mut records)? {
                 record if record.level() > level => return Err(malformed()),
+                Record::Follower(item) => decoded.cursor = Some(MovedCursor::decode(item)?),
                 Record::Page(page) => {
                     let key = Bytes::copy_from_slice(page.entry.parts().key);
                     let base = decoded
@@ -108,6 +116,7 @@ impl DecodedPart {
                         page.apply(base.and_then(|base| base.entry.into_tree()), keyspace.seed())?;
                     decoded.trees.insert(key, Some(StagedEntry { entry, mark: page.entry.mark }));
                 }
+                Record::FeedLease(lease) => decoded.feed_lease = lease,
                 Record::TreeRemoved(key) => drop(decoded.trees.insert(key, None)),
                 Record::Entry(record) => {
                     let entry = keyspace.make_from_record(&record);
@@ -174,6 +183,7 @@ impl Staging {
         }
         self.sessions.extend(decoded.sessions);
         self.stream = fold(&[self.stream, part.number.into(), xxh3_64(&part.records)]);
+        self.cursor = decoded.cursor.or(self.cursor.take());
         self.parts += 1;
     }
 
@@ -307,6 +317,9 @@ impl Staging {
     /// If it is neither.
     pub fn restore(&mut self, keyspace: &Keyspace, record: Record) -> Result<(), Error> {
         match record {
+            Record::Follower(item) => {
+                MovedCursor::decode(item).map(|moved| self.cursor = Some(moved))
+            }
             Record::Entry(record) => {
                 let entry = keyspace.make_from_record(&record);
                 self.add(position_of(&entry.view()), StagedEntry { entry, mark: record.mark });

@@ -218,10 +218,27 @@ pub const WHAT_WAIT_LIST: &str = "bytes of keys that blocked clients wait for";
 /// Checks of waiters in flight to one node.
 pub const WAIT_CHECKS_IN_FLIGHT_MAX: usize = PEER_QUEUE_MAX / 16;
 
+/// Addresses of a follower cluster's source.
+pub const SOURCE_ADDRS_MAX: usize = 16;
+/// Longest such address, bytes.
+pub const SOURCE_ADDR_BYTES_MAX: usize = 255;
+/// All of them with their separators, bytes.
+pub const SOURCE_NAME_BYTES_MAX: usize = SOURCE_ADDRS_MAX * (SOURCE_ADDR_BYTES_MAX + 1);
+/// Certificates, key, user and password for the source, bytes.
+pub const SOURCE_SECRET_BYTES_MAX: usize = 512 * 1024;
+/// One update from the source, which a shard applies at once, bytes.
+pub const UPDATE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The highest version epoch of a source. The rest is left for the follower's promotion and new generations.
+pub const SOURCE_VERSION_EPOCH_MAX: u32 = VERSION_EPOCH_MAX / 4 * 3;
+
 /// Most shards of a cluster.
 pub const SHARDS_MAX: u16 = 1024;
+/// Distinct positions in the cursor of a watch. A reader has one for each shard, and more while slots migrate.
+pub const CURSOR_TRACKS_MAX: usize = 2 * SHARDS_MAX as usize;
+/// The text of a cursor with that many positions, even if no two slots of one position are adjacent.
+pub const CURSOR_TEXT_BYTES_MAX: usize = 256 * 1024;
 /// Most alarms that wait to be acknowledged: one of each kind for each shard.
-pub const ALARMS_MAX: usize = 3 * SHARDS_MAX as usize;
+pub const ALARMS_MAX: usize = 4 * SHARDS_MAX as usize;
 /// Default shards of a cluster: `docs/adr/0013`.
 pub const SHARDS_DEFAULT: u16 = 6;
 /// Most replicas of the controller.
@@ -235,6 +252,24 @@ pub const MIGRATION_PART_BYTES: usize = 256 * 1024;
 pub const TRANSFER_PAGE_BYTES: usize = 64 * 1024;
 /// Most bytes of such a page with its key and framing, and so of a part: one element may fill a whole command.
 pub const TRANSFER_RECORD_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 2 * KEY_BYTES_MAX;
+
+/// How long a shard records its change feed after the last renewal, milliseconds of log time.
+pub const FEED_LEASE_MS: u64 = 300_000;
+/// The size of a replica's ring of effects, unless its node sets another.
+pub const FEED_RING_BYTES_DEFAULT: usize = 4 * 1024 * 1024;
+/// A read of the feed ends with the group that reaches this size.
+pub const FEED_READ_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// The largest atomic group that a reader can get. A larger one causes a resync.
+pub const FEED_GROUP_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A large collection up to this logical size travels inside its effect.
+pub const FEED_INLINE_TREE_BYTES_MAX: u64 = 64 * 1024;
+/// A longer patch is replaced by the whole collection.
+pub const FEED_PATCH_BYTES_MAX: usize = VALUE_BYTES_MAX;
+/// Clones of large collections that a replica keeps for current transfers, and as many for future ones.
+pub const FEED_PINS_MAX: usize = 256;
+/// An unused clone is dropped after this much log time.
+pub const FEED_PIN_IDLE_MS_MAX: u64 = 60_000;
+const _: () = assert!(FEED_READ_BYTES_MAX + FEED_GROUP_BYTES_MAX + 256 * 1024 < FRAME_BYTES_MAX);
 /// Large collections that are being restored into one shard. A further one replaces the least recently continued.
 pub const UPLOADS_MAX: usize = 8;
 /// An upload that is not continued for this long is dropped, milliseconds of log time.

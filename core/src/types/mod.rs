@@ -1,5 +1,6 @@
 //! Ids, commands (the log format), replies, errors and limits.
 
+pub mod cause;
 pub mod collection_type;
 pub mod commands;
 pub mod database;
@@ -29,14 +30,15 @@ pub mod validate;
 pub mod waiting;
 pub mod wire;
 
+pub use cause::{Cause, KeyspaceEvent};
 pub use collection_type::CollectionType;
 pub use commands::{
     Append, Call, CallEffect, CallOrigin, Command, Condition, CopyKey, Delete, Expire,
-    ExpireCondition, Expiry, Fill, FillAnswer, Flush, FlushTarget, Get, GetOrFill, GetRange,
-    Increment, IncrementFloat, Inspect, Lock, Manifest, Migrate, MigrationStep, OperationKind,
-    Part, Query, RaiseVersions, Renew, RestorePiece, Scan, Script, ScriptResult, Set, SetEviction,
-    SetLevel, SetLimit, SetRange, Size, Transaction, TransactionStep, Unlock, Value, ValueKind,
-    Watch,
+    ExpireCondition, Expiry, FeedMode, Fill, FillAnswer, Flush, FlushTarget, FollowedSource, Get,
+    GetOrFill, GetRange, Increment, IncrementFloat, Inspect, Lock, Manifest, Migrate,
+    MigrationStep, OperationKind, Part, Query, RaiseVersions, RecordFeed, Renew, Replicate,
+    RestorePiece, Scan, Script, ScriptResult, Set, SetEviction, SetLevel, SetLimit, SetRange,
+    ShardRole, Size, Transaction, TransactionStep, Unlock, Value, ValueKind, Watch,
 };
 pub use database::{Database, KeyScope};
 pub use deadline::Deadline;

@@ -20,7 +20,7 @@ use super::row::access::{DELETE, LENGTH, OVERWRITE, POP, READ, READ_UPDATE, UPDA
 use crate::collection::{CollectionRef, SortedSetRef};
 use crate::types::database::client_key;
 use crate::types::double::{DoubleText, parse_double};
-use crate::types::{FlatBuilder, FlatShape, Level, RespValue};
+use crate::types::{Cause, FlatBuilder, FlatShape, Level, RespValue};
 
 const GROUP: &str = "sorted-set";
 
@@ -252,6 +252,7 @@ fn increment(
     if new.is_nan() {
         return Err(RespValue::error("ERR resulting score is not a number (NaN)"));
     }
+    db.set_cause(Cause::Zincr);
     change(db, key, &mut |set| set.insert(member, stored_score(new)) != Some(new))?;
     Ok(RespValue::Double(new))
 }
@@ -432,6 +433,10 @@ fn take(
         .walk(set, ranks.clone())
         .map(|(member, score)| Ok([db.bulk(member)?, RespValue::Double(score)]))
         .collect::<Result<_, RespValue>>()?;
+    db.set_cause(match order {
+        Ascending => Cause::Zpopmin,
+        Descending => Cause::Zpopmax,
+    });
     remove_ranks(db, key, ranks)?;
     Ok(popped)
 }

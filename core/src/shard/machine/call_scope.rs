@@ -13,7 +13,9 @@ use crate::redis::call::{Db, Ttl, View, wrong_type};
 use crate::shard::digest::fold;
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, Shape};
 use crate::types::limits::{WORK_LOOKUP_BYTES, WORK_SCAN_BYTES};
-use crate::types::{Call, CallOrigin, CollectionType, Condition, Refusal, RespValue, ValueKind};
+use crate::types::{
+    Call, CallOrigin, Cause, CollectionType, Condition, Refusal, RespValue, ValueKind,
+};
 
 /// The elements of a reply share buffers of this size.
 const REPLY_BUFFER_BYTES: usize = 1024;
@@ -199,6 +201,10 @@ impl CallScope<'_, &mut Machine> {
 }
 
 impl Db for CallScope<'_, &mut Machine> {
+    fn set_cause(&mut self, cause: Cause) {
+        self.machine.feed_cause(cause);
+    }
+
     fn check_length(&self, key: &[u8], length: u64) -> Result<(), RespValue> {
         let fits = length <= self.call.value_bytes_max as u64
             && self.machine.too_large(key, length as usize).is_none();

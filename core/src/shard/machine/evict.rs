@@ -7,7 +7,7 @@ use super::Machine;
 use crate::shard::eviction::EvictionStep;
 use crate::shard::keyspace::{EntryId, EntryRef};
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::{Level, Reply, SetEviction};
+use crate::types::{Cause, Level, Reply, SetEviction};
 
 /// Entries evicted by one write beyond those it needs, on the way down to 99.5 % of the limit in bytes.
 const EVICT_AHEAD_MAX: usize = 16;
@@ -131,6 +131,7 @@ impl Machine {
         assert!(
             self.footprint().plus(added).fits(needed)
                 || self.keys() == 0
+                || self.is_follower()
                 || self.eviction().policy.protects_keys(),
             "eviction keeps the limit"
         );
@@ -167,9 +168,11 @@ impl Machine {
     /// Frees one entry other than `spared`: an expired one if there is any, else the policy's victim. False if all are
     /// protected.
     pub(super) fn evict_one(&mut self, spared: Option<EntryId>) -> bool {
+        if self.is_follower() {
+            return false;
+        }
         if let Some(id) = self.deadlines.first_due(self.log_time_ms) {
-            self.expirations += 1;
-            self.remove(id);
+            self.remove_expired(id);
             return true;
         }
         let mut requeues = 0;
@@ -178,7 +181,7 @@ impl Machine {
                 EvictionStep::Requeue(id, grade) => self.requeue(id, grade),
                 EvictionStep::Evict(id) => {
                     self.evictions += 1;
-                    self.remove(id);
+                    self.remove_for(id, Some(Cause::Evicted));
                     return true;
                 }
             }

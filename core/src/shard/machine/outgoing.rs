@@ -139,7 +139,8 @@ impl Machine {
                 ages_ms: self.retries.forgotten(),
             };
             let sessions = self.sessions_to_send(migration, &outgoing.slots);
-            let delta = FinalDelta { changed, trees: Vec::new(), sessions, manifest };
+            let feed_lease = self.feed.lease.remaining(self.log_time_ms);
+            let delta = FinalDelta { feed_lease, changed, trees: Vec::new(), sessions, manifest };
             outgoing.final_delta = Some((delta, outgoing.trees.delta(&self.keyspace)));
         }
         self.outgoing = Some(outgoing);
@@ -152,7 +153,9 @@ impl Machine {
         let (delta, trees) = outgoing.final_delta.take()?;
         // Later changes concern nobody.
         outgoing.slots = SlotSet::empty();
-        Some(FinalDelta { trees: trees.encode_within(FENCED_TREE_BYTES_MAX)?, ..delta })
+        let mut trees = trees.encode_within(FENCED_TREE_BYTES_MAX)?;
+        trees.extend(self.cursor_to_send(migration));
+        Some(FinalDelta { trees, ..delta })
     }
 
     /// The first slots of `among` that together hold about `keys_max` keys and `bytes_max` logical bytes; at least

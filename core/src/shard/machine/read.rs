@@ -305,9 +305,14 @@ impl Machine {
         self.wall_offset_ms
     }
 
-    /// The earliest deadline of any entry, milliseconds of log time; it may have passed.
+    /// The earliest deadline of any entry, milliseconds of log time. It may have passed, except on a follower, which
+    /// keeps such entries.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.deadlines.first()
+        if self.is_follower() {
+            self.deadlines.first_after(self.log_time_ms)
+        } else {
+            self.deadlines.first()
+        }
     }
 
     /// Limit of logical bytes.
@@ -375,7 +380,12 @@ impl Machine {
         if self.level == Level::ONE {
             of_level_1
         } else {
-            fold(&[of_level_1, self.level.0.into(), self.order.digest(), self.uploads.digest()])
+            self.feed.lease.fold_into(fold(&[
+                of_level_1,
+                self.level.0.into(),
+                self.order.digest(),
+                self.copy.digest(self.uploads.digest()),
+            ]))
         }
     }
 

@@ -70,6 +70,7 @@ impl Machine {
                 RetryStatus::New => RUN_AGAIN,
             };
         }
+        self.feed_group();
         for command in &result.writes {
             // Its reply is the one that the script has seen.
             let version = self.extra_version();

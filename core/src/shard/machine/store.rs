@@ -1,5 +1,5 @@
-//! The primitive changes that apply is made of. Each keeps keyspace, deadlines, eviction order, digests and the
-//! snapshot walk in step.
+//! The primitive changes that apply is made of. Each keeps keyspace, deadlines, eviction order, digests, the
+//! snapshot walk and the change feed in step.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::shard::digest::{of_entry, of_mark};
 use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{EntryId, EntryParts, EntryRef, NEVER, Shape};
 use crate::shard::packed::PACKED_BYTES_MAX;
-use crate::types::{Found, Value, Version};
+use crate::types::{Cause, Found, Value, Version};
 
 /// Entries that one log entry may move in memory, besides one for each hole that it made.
 const COMPACT_STEP: usize = 16;
@@ -28,8 +28,10 @@ impl Machine {
         if self.keyspace.get(id).is_alive(self.log_time_ms) {
             return Some(id);
         }
-        self.expirations += 1;
-        self.remove(id);
+        if self.is_follower() {
+            return None;
+        }
+        self.remove_expired(id);
         None
     }
 
@@ -50,6 +52,9 @@ impl Machine {
 
     pub(super) fn insert(&mut self, entry: &EntryRef<'_>) -> EntryId {
         self.evict_to_fit(self.footprint(), Footprint::of(entry), None);
+        if self.is_recording() {
+            self.record_put(entry, None);
+        }
         let id = self.keyspace.insert(entry);
         self.after_allocation(id);
         self.on_insert(entry, id);
@@ -62,6 +67,9 @@ impl Machine {
 
     /// Returns the entry's id, which may be a new one. The ids of other entries stay.
     pub(super) fn replace(&mut self, old_id: EntryId, entry: &EntryRef<'_>) -> EntryId {
+        if self.is_recording() {
+            self.record_put(entry, Some(old_id));
+        }
         let before = self.footprint();
         let old = self.before_removal(old_id);
         let (old_version, was_lock) = (old.version, old.is_lock());
@@ -87,12 +95,30 @@ impl Machine {
     /// As `replace`, for a large collection that changes in place: see `Keyspace::change_tree`. The caller evicts.
     pub(super) fn change_tree(&mut self, id: EntryId, change: impl FnOnce(Large) -> (Large, u64)) {
         let old_version = self.before_removal(id).version;
+        let base = self.patch_base(id);
         let entry = self.keyspace.change_tree(id, change);
+        if self.is_recording() && entry.version != old_version {
+            self.record_tree_change(&entry.view(), old_version, base);
+        }
         self.on_insert(&entry.view(), id);
         self.promote(id, old_version, entry.version);
     }
 
+    /// Removes an entry for the current command.
+    #[inline]
     pub(super) fn remove(&mut self, id: EntryId) {
+        self.remove_for(id, None);
+    }
+
+    pub(super) fn remove_expired(&mut self, id: EntryId) {
+        self.expirations += 1;
+        self.remove_for(id, Some(Cause::Expired));
+    }
+
+    pub(super) fn remove_for(&mut self, id: EntryId, cause: Option<Cause>) {
+        if self.is_recording() {
+            self.record_removal(id, cause);
+        }
         let entry = self.before_removal(id);
         let (hash, version, is_lock) = (entry.hash(), entry.version, entry.is_lock());
         if let Some(tree) = entry.tree().cloned() {
@@ -167,10 +193,12 @@ impl Machine {
 
     /// Reaps up to `step` expired entries.
     pub(super) fn reap(&mut self, step: usize) {
+        if self.is_follower() {
+            return;
+        }
         for _ in 0..step {
             let Some(id) = self.deadlines.first_due(self.log_time_ms) else { break };
-            self.expirations += 1;
-            self.remove(id);
+            self.remove_expired(id);
         }
     }
 
@@ -188,7 +216,11 @@ impl Machine {
             return;
         }
         let held = self.keyspace.entries().filter(|(_, e)| e.is_lock() && e.is_alive(before_ms));
-        for id in held.map(|(id, _)| id).collect::<Vec<_>>() {
+        let mut held: Vec<EntryId> = held.map(|(id, _)| id).collect();
+        // Ids differ between replicas, and the order of effects must not.
+        held.sort_unstable_by_key(|id| self.keyspace.get(*id).key());
+        self.feed_cause(Cause::Expire);
+        for id in held {
             let lock = self.keyspace.get(id);
             let (deadline_ms, token) = (lock.deadline_ms.saturating_add(guessed_ms), lock.version);
             let longer = self.keyspace.clone_with_deadline(id, deadline_ms, token);

@@ -6,6 +6,8 @@ mod collection_keys;
 mod collection_limits;
 mod databases;
 mod element_commands;
+mod feed;
+mod followed_feed;
 mod layout;
 mod level_change;
 pub(crate) mod model;

@@ -31,7 +31,7 @@ impl Machine {
         };
         let stagings = self.stagings.iter().map(|(id, staging)| (*id, Arc::clone(staging)));
         let (sessions, removals) = (self.retries.export(), self.removals.clone());
-        self.walk = Some(SnapshotWalk::new(
+        let walk = self.walk.insert(SnapshotWalk::new(
             header,
             &self.keyspace,
             (sessions, removals),
@@ -39,6 +39,10 @@ impl Machine {
             &self.uploads,
             self.order.export(),
         ));
+        walk.feed_lease = self.feed.lease.to_record();
+        if let Some(walk) = &mut self.walk {
+            walk.follower = self.copy.export().collect();
+        }
     }
 
     /// Next chunk of about `bytes_max` bytes (more by one entry or page at most); `None` when the walk is complete

@@ -11,8 +11,10 @@ mod body;
 mod calls;
 mod counters;
 mod expiry;
+mod feed_lease;
 pub mod fields;
 mod fills;
+mod following;
 mod group;
 mod keys;
 mod locks;
@@ -30,8 +32,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 pub use calls::{Call, CallEffect, CallOrigin};
 pub use counters::{Increment, IncrementFloat};
 pub use expiry::{Expire, ExpireCondition};
+pub use feed_lease::{FeedMode, RecordFeed};
 pub use fields::{Condition, Expiry, Value, ValueKind};
 pub use fills::{Fill, FillAnswer, GetOrFill};
+pub use following::{FollowedSource, Replicate, ShardRole};
 pub use group::{Flush, FlushTarget, RaiseVersions, SetEviction, SetLevel, SetLimit};
 pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
@@ -255,6 +259,12 @@ commands! {
         Acknowledge(Acknowledge) = 39, Outcome;
         /// Restore a piece of a collection.
         RestorePiece(RestorePiece) = 40, Outcome;
+        /// Start or continue to record the change feed.
+        RecordFeed(RecordFeed) = 41, Outcome;
+        /// Make the group a follower of another cluster, or end that.
+        SetRole(Box<ShardRole>) = 42, Outcome;
+        /// A part of an update from that cluster.
+        Replicate(Replicate) = 43, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
@@ -316,6 +326,9 @@ impl Command {
             | Command::ScriptResult(_)
             | Command::KillScript
             | Command::Acknowledge(_)
+            | Command::RecordFeed(_)
+            | Command::SetRole(_)
+            | Command::Replicate(_)
             | Command::SetEviction(_) => Level::TWO,
             Command::Expire(Expire { key, .. })
             | Command::GetExpire(Expire { key, .. })
@@ -352,7 +365,9 @@ impl Command {
             | Command::Tick
             | Command::KillScript
             | Command::Acknowledge(_)
+            | Command::RecordFeed(_)
             | Command::SetEviction(_)
+            | Command::SetRole(_)
             | Command::Flush(_) => false,
             Command::Script(script) => !script.read_only,
             Command::Call(call) => call.effect.may_increase_size(),
@@ -372,6 +387,7 @@ impl Command {
             | Command::Fill(_)
             | Command::RestorePiece(_)
             | Command::ScriptResult(_)
+            | Command::Replicate(_)
             | Command::Copy(_) => true,
         }
     }
@@ -524,14 +540,17 @@ kinds! {
     SetEviction = "set_eviction",
     RestorePiece = "restore_piece",
     Acknowledge = "acknowledge",
+    RecordFeed = "record_feed",
+    SetRole = "set_role",
+    Replicate = "replicate",
 }
 
 impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{
-            Acknowledge, Migrate, RaiseVersions, ScriptResult, SetEviction, SetLevel, SetLimit,
-            Tick,
+            Acknowledge, Migrate, RaiseVersions, RecordFeed, Replicate, ScriptResult, SetEviction,
+            SetLevel, SetLimit, SetRole, Tick,
         };
         !matches!(
             self,
@@ -542,6 +561,9 @@ impl OperationKind {
                 | SetEviction
                 | ScriptResult
                 | Acknowledge
+                | RecordFeed
+                | SetRole
+                | Replicate
         )
     }
 }

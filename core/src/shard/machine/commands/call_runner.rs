@@ -80,6 +80,7 @@ impl Machine {
         meter: &CallMeter,
         version: u64,
     ) -> (FunctionResult, bool) {
+        self.feed_call(call);
         self.evicting_others_after(call.target().map(|key| &key[..]), |machine| {
             let mut scope = CallScope::new(machine, call, meter, version);
             (run(&mut scope, &call.keys, &call.args), scope.has_written)

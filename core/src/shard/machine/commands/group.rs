@@ -12,6 +12,7 @@ use crate::shard::expiry::Deadlines;
 use crate::shard::keyspace::{EntryId, Keyspace, slot_position, slot_position_last};
 use crate::shard::machine::Machine;
 use crate::shard::ownership::SlotState;
+use crate::shard::recording::recorder::Unrecorded;
 use crate::shard::staging::Staging;
 use crate::types::{
     Database, Flush, FlushTarget, RaiseVersions, Reply, SetLevel, SetLimit, SlotSet,
@@ -60,6 +61,7 @@ impl Machine {
         if flush.target == FlushTarget::Unspecified && !self.keyspace.holds_only(Database::ZERO) {
             return Reply::Refused(self.not_owner());
         }
+        self.record_flush(flush);
         self.removals.note_all(version);
         if let Some(watcher) = &self.watcher {
             watcher.all_changed();
@@ -74,7 +76,9 @@ impl Machine {
             FlushTarget::Database(_) | FlushTarget::All | FlushTarget::Unspecified => None,
         };
         if database.is_some() || !flush.slots.contains_all(self.ownership.owned()) {
-            self.flush_some(&flush.slots, database);
+            self.unrecorded(Unrecorded::Removals, |machine| {
+                machine.flush_some(&flush.slots, database)
+            });
             return Reply::Done;
         }
         if let Some(outgoing) = &mut self.outgoing {

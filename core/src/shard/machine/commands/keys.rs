@@ -5,7 +5,7 @@ use crate::shard::keyspace::{Entry, EntryParts, Shape};
 use crate::shard::machine::call_budget::collection_too_large;
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds};
-use crate::types::{CopyKey, Delete, Refusal, Reply, Version};
+use crate::types::{Cause, CopyKey, Database, Delete, Refusal, Reply, Version};
 
 impl Machine {
     pub(super) fn delete(&mut self, delete: &Delete, version: u64) -> Reply {
@@ -103,8 +103,15 @@ impl Machine {
             }
             None => self.keyspace.make(parts),
         };
+        let is_move = Database::of(&copy.key) != Database::of(&copy.to);
+        let (leaves, arrives) = if is_move {
+            (Cause::MoveFrom, Cause::MoveTo)
+        } else {
+            (Cause::RenameFrom, Cause::RenameTo)
+        };
+        self.feed_cause(if rename { arrives } else { Cause::CopyTo });
         if rename {
-            self.remove(from);
+            self.remove_for(from, Some(leaves));
             self.note_removal(&copy.key, version);
         }
         self.put(to, &entry.view());

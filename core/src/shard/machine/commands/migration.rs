@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{
-    Entry, EntryId, EntryParts, EntryRef, Refill, Shape, slot_position, slot_position_last,
+    Entry, EntryId, EntryParts, EntryRef, NEVER, Refill, Shape, slot_position, slot_position_last,
 };
 use crate::shard::machine::{Machine, entry_bytes_max};
 use crate::shard::ownership::SlotState;
+use crate::shard::recording::recorder::Unrecorded;
 use crate::shard::staging::{DecodedPart, SealedStaging, StagedEntry, Staging, to_target_time};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::QUOTA_FACTOR_MAX;
@@ -28,14 +29,17 @@ impl Machine {
             MigrationStep::Stage(part) => self.stage(migration, part),
             MigrationStep::Fence => self.fence(migration, slots),
             MigrationStep::Seal(manifest) => self.seal(migration, manifest),
-            MigrationStep::Own => self.own(migration, slots),
+            MigrationStep::Own => {
+                self.unrecorded(Unrecorded::Inserts, |machine| machine.own(migration, slots))
+            }
             MigrationStep::Drop => {
-                self.ownership.drop_fenced(migration);
+                self.recording_move(migration, |ownership| ownership.drop_fenced(migration));
                 self.free(migration);
+                self.drop_cursors();
                 true
             }
             MigrationStep::Unfence => {
-                self.ownership.unfence(migration, slots);
+                self.recording_move(migration, |ownership| ownership.unfence(migration, slots));
                 true
             }
             MigrationStep::Discard => {
@@ -84,6 +88,7 @@ impl Machine {
         if too_large || staged + incoming > staged_max || self.exceeds_lock_budget(locks) {
             return false;
         }
+        self.feed.lease.inherit(decoded.feed_lease, self.log_time_ms);
         let staging = self.stagings.get_mut(&migration);
         staging
             .map(|staging| {
@@ -93,7 +98,7 @@ impl Machine {
     }
 
     fn fence(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
-        let fenced = self.ownership.fence(migration, slots);
+        let fenced = self.recording_move(migration, |ownership| ownership.fence(migration, slots));
         if fenced {
             reached(Probe::SlotsFenced);
             self.capture_final_delta(migration);
@@ -129,6 +134,8 @@ impl Machine {
             return self.ownership.own(migration, slots, 0);
         }
         let staging = self.stagings.remove(&migration).map(Arc::unwrap_or_clone);
+        let shift_ms =
+            staging.as_ref().and_then(|staged| self.adopt_cursor(staged.cursor.as_ref()?));
         let sealed = staging.and_then(Staging::into_sealed);
         let SealedStaging { manifest, sealed_ms, entries, sessions } =
             sealed.expect("what is sealed is staged");
@@ -136,7 +143,11 @@ impl Machine {
         let owned = self.ownership.own(migration, slots, self.version);
         assert!(owned, "sealed slots are owned next");
         reached(Probe::SlotsCame);
-        let to_target_time = |then_ms| to_target_time(then_ms, &manifest, sealed_ms);
+        self.if_recording(|recorder| recorder.owned(migration));
+        let to_target_time = |then_ms: u64| match shift_ms.filter(|_| then_ms != NEVER) {
+            Some(shift_ms) => then_ms.saturating_add_signed(shift_ms),
+            None => to_target_time(then_ms, &manifest, sealed_ms),
+        };
         // Callers see how long ago a value became stale, so that age is preserved.
         let stale_at = |then_ms: u64| match manifest.log_time_ms.checked_sub(then_ms) {
             Some(ago_ms) => sealed_ms.saturating_sub(ago_ms),
@@ -144,8 +155,9 @@ impl Machine {
         };
         for StagedEntry { entry, mark } in entries {
             let deadline_ms = to_target_time(entry.deadline_ms);
-            if deadline_ms <= self.log_time_ms {
+            if self.ends_on_arrival(&entry.view(), deadline_ms) {
                 self.expirations += 1;
+                self.record_expired_arrival(&entry.view());
                 self.garbage.trees.extend(entry.into_tree());
                 continue;
             }

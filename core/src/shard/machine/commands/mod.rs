@@ -11,6 +11,8 @@ mod keys;
 mod locks;
 mod migration;
 mod restore_piece;
+mod roles;
+mod source_updates;
 mod strings;
 mod transaction;
 
@@ -24,6 +26,7 @@ use crate::types::{Command, Refusal, Reply};
 
 impl Machine {
     pub(super) fn execute(&mut self, command: &Command, version: u64) -> Reply {
+        self.feed_command(command);
         match command {
             Command::Set(set) => self.set(set, version),
             Command::GetSet(set) => self.get_set(set, version),
@@ -60,6 +63,9 @@ impl Machine {
                 Reply::Refused(Refusal::RunAgain { growth: 0 })
             }
             Command::Acknowledge(acknowledge) => self.acknowledge(acknowledge),
+            Command::RecordFeed(record) => self.record_feed(*record),
+            Command::SetRole(role) => self.set_role(role, version),
+            Command::Replicate(replicate) => self.replicate(replicate),
             Command::KillScript => Reply::NotFound,
         }
     }
@@ -104,6 +110,9 @@ impl Machine {
             | Command::SetLimit(_)
             | Command::RaiseVersions(_)
             | Command::Acknowledge(_)
+            | Command::RecordFeed(_)
+            | Command::SetRole(_)
+            | Command::Replicate(_)
             | Command::SetLevel(_)
             | Command::SetEviction(_)
             | Command::Flush(_)

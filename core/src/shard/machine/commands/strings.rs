@@ -4,7 +4,7 @@ use crate::shard::keyspace::{EntryId, EntryParts, NEVER};
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds, is_wrong_kind_for};
 use crate::types::limits::VALUE_BYTES_MAX;
-use crate::types::{Append, Expiry, Refusal, Reply, Set, SetRange, ValueKind, Version};
+use crate::types::{Append, Cause, Expiry, Refusal, Reply, Set, SetRange, ValueKind, Version};
 
 impl Machine {
     pub(super) fn set(&mut self, set: &Set, version: u64) -> Reply {
@@ -62,6 +62,7 @@ impl Machine {
         found: Option<EntryId>,
         version: u64,
     ) -> Result<(), Refusal> {
+        self.if_recording(|recorder| recorder.cause = Cause::of_set(set.expiry));
         let kept_ms = match (found, set.expiry) {
             (Some(id), Expiry::Keep | Expiry::KeepOrAfterMs(_)) => {
                 self.keyspace.get(id).deadline_ms

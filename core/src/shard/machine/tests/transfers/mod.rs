@@ -1,5 +1,6 @@
 //! Collections in snapshots, migrations and restores.
 
+mod followed;
 mod migrated;
 mod snapshotted;
 mod uploaded;
@@ -26,7 +27,7 @@ const COMMANDS: &str = "hset @h N N,hset @h N WIDE,hdel @h N N,hincrby @h N N,hg
     xadd @x * N N,xadd @x * N WIDE,xdel @x 1-1,xtrim @x maxlen N,xtrim @x maxlen 0,xrange @x - +,xinfo stream @x,\
     del @?,set @? N,rename @? @?,copy @? @? replace,pexpire @? N,persist @?,type @?";
 
-fn any_line() -> impl Strategy<Value = String> {
+pub(super) fn any_line() -> impl Strategy<Value = String> {
     let commands = select(Vec::from_iter(COMMANDS.split(',')));
     (commands, any::<[u8; 8]>()).prop_map(|(command, numbers)| {
         let fill = |(word, n): (&str, u8)| match word {
@@ -50,13 +51,13 @@ fn started(config: MachineConfig) -> Machine {
     machine
 }
 
-fn must(machine: &mut Machine, line: &str) {
+pub(super) fn must(machine: &mut Machine, line: &str) {
     let reply = redis(machine, line);
     assert!(!matches!(reply, RespValue::Error(_)), "{line:.60}: {reply:?}");
 }
 
 /// Gives a key `count` elements of `width` bytes. The letter after its hash tag is its family.
-fn fill(machine: &mut Machine, key: &str, count: usize, width: usize) {
+pub(super) fn fill(machine: &mut Machine, key: &str, count: usize, width: usize) {
     for numbers in Vec::from_iter(1..=count).chunks(500) {
         let singles: String = numbers.iter().map(|n| format!(" {n:0width$}")).collect();
         let pairs: String = numbers.iter().map(|n| format!(" {n} {n:0width$}")).collect();
@@ -73,7 +74,7 @@ fn fill(machine: &mut Machine, key: &str, count: usize, width: usize) {
 }
 
 /// A small key of each family, and one of several pages.
-fn all_forms() -> Machine {
+pub(super) fn all_forms() -> Machine {
     let mut machine = started(level_2());
     for family in ["h", "l", "s", "z", "x"] {
         fill(&mut machine, &format!("{{t}}{family}0"), 20, 1);
@@ -94,14 +95,14 @@ fn contents(machine: &Machine) -> BTreeMap<Bytes, (Bytes, Option<u64>, u64)> {
         .collect()
 }
 
-fn chunks_of(machine: &mut Machine, bytes_max: usize) -> Vec<Bytes> {
+pub(super) fn chunks_of(machine: &mut Machine, bytes_max: usize) -> Vec<Bytes> {
     machine.snapshot_begin();
     let chunks = std::iter::from_fn(|| machine.snapshot_chunk(bytes_max)).collect();
     machine.snapshot_end();
     chunks
 }
 
-fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Machine, wire::Error> {
+pub(super) fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Machine, wire::Error> {
     let mut restorer = MachineRestorer::new();
     chunks.into_iter().try_for_each(|chunk| restorer.push(chunk))?;
     restorer.finish()

@@ -1,0 +1,210 @@
+//! Answers the readers of the change feed: effects from the ring, listings, and pages of large collections.
+
+use super::{Machine, version_epoch};
+use crate::feed::{
+    Content, Detail, Effect, FeedHead, FeedRead, FeedRecord, FeedReply, FeedRequest, KeyEffect,
+    KeyMatch, ListPage, ListRequest, Point, ReadFrom, RecordBody, TreeReply, TreeRequest,
+};
+use crate::shard::keyspace::{position, slot_of_position, slot_position, slot_position_last};
+use crate::shard::ownership::SlotState;
+use crate::shard::recording::effect_ring::{
+    Attachment, EffectHeader, EffectRef, EffectRing, Recorded,
+};
+use crate::shard::recording::pinned_trees::PinnedTree;
+use crate::types::limits::{FEED_GROUP_BYTES_MAX, FEED_READ_BYTES_MAX};
+
+/// Records, and keys of a listing, that one read examines under the machine's lock.
+const EXAMINED_MAX: usize = 8192;
+/// Counted for a record besides its effect or its slots.
+const RECORD_OVERHEAD_BYTES: usize = 32;
+
+/// The size of the reply so far.
+struct FeedReplySize {
+    bytes: usize,
+    bytes_max: usize,
+    /// The reader must fetch a tree before it goes on, so a reply pins few.
+    has_tree: bool,
+}
+
+impl FeedReplySize {
+    fn is_full(&self) -> bool {
+        self.has_tree || self.bytes >= self.bytes_max
+    }
+}
+
+impl Machine {
+    /// Answers a request. The caller checks its shard, its generation and `confirm`.
+    pub fn read_feed(&self, request: &FeedRequest) -> FeedReply {
+        self.read_feed_where(request, &mut |_| true)
+    }
+
+    /// As `read_feed`, and skips the effects on stored keys that are not wanted. Those cost no allocation.
+    pub fn read_feed_where(
+        &self,
+        request: &FeedRequest,
+        is_wanted: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> FeedReply {
+        let Some(recorder) = &self.feed.recorder else { return FeedReply::NotRecording };
+        let Some(floor) = recorder.floor(request.filter.detail) else {
+            return FeedReply::NotRecording;
+        };
+        let end = Point::after_entry(self.feed.applied);
+        let from = match request.from {
+            ReadFrom::Now => end,
+            ReadFrom::Point(point) if point > end => return FeedReply::Behind,
+            ReadFrom::Point(point) if point < floor => return FeedReply::TooOld,
+            ReadFrom::Point(point) => point,
+            ReadFrom::Owned(migration) => {
+                return match recorder.arrival(migration) {
+                    Some(next) if next >= floor => {
+                        FeedReply::Read(FeedRead { records: Vec::new(), next, head: None })
+                    }
+                    _ if self.ownership.slot_state(migration) == Some(SlotState::Sealed) => {
+                        FeedReply::Behind
+                    }
+                    _ => FeedReply::TooOld,
+                };
+            }
+        };
+        let bytes_max = (request.bytes_max as usize).clamp(1, FEED_READ_BYTES_MAX);
+        let mut size = FeedReplySize { bytes: 0, bytes_max, has_tree: false };
+        let (records, stop) = self.read_groups(&recorder.ring, from, request, is_wanted, &mut size);
+        if stop == Some(from) {
+            // The group fits no message.
+            return FeedReply::TooOld;
+        }
+        let head = stop.is_none().then(|| {
+            let served = self.ownership.owned().clone();
+            let list = request.list.as_ref().filter(|list| served.contains_all(&list.slots));
+            let list = list.filter(|_| size.bytes <= FEED_READ_BYTES_MAX);
+            let page = list.map(|list| self.list_page(list, request, &mut size));
+            FeedHead { served, version_epoch: version_epoch(self.version()), page }
+        });
+        FeedReply::Read(FeedRead { records, next: stop.unwrap_or(end), head })
+    }
+
+    /// Reads whole groups. Also returns the first unread one, if there is any.
+    fn read_groups(
+        &self,
+        ring: &EffectRing,
+        from: Point,
+        FeedRequest { slots: wanted, filter, .. }: &FeedRequest,
+        is_wanted: &mut dyn FnMut(&[u8]) -> bool,
+        size: &mut FeedReplySize,
+    ) -> (Vec<FeedRecord>, Option<Point>) {
+        let mut records = Vec::new();
+        let (mut group, mut records_before, mut bytes_before) = (from, 0, 0);
+        for (examined, (point, recorded)) in ring.records_from(from).enumerate() {
+            if point != group {
+                if size.is_full() || examined >= EXAMINED_MAX {
+                    return (records, Some(point));
+                }
+                (group, records_before, bytes_before) = (point, records.len(), size.bytes);
+            }
+            let body = match recorded {
+                Recorded::Key(effect)
+                    if wanted.contains(slot_of_position(effect.header.scan_position))
+                        && filter.matches(effect.key)
+                        && is_wanted(effect.key) =>
+                {
+                    RecordBody::Effect(Effect::Key(self.deliver(effect, filter.detail, size)))
+                }
+                Recorded::Slots(RecordBody::Effect(Effect::Flush { database, .. }))
+                    if !filter.matches_flush(*database) =>
+                {
+                    continue;
+                }
+                Recorded::Slots(
+                    body @ (RecordBody::Effect(Effect::Flush { slots, .. })
+                    | RecordBody::Moved { slots, .. }),
+                ) if wanted.intersects(slots) => {
+                    size.bytes += RECORD_OVERHEAD_BYTES + slots.encoded_bytes();
+                    body.clone()
+                }
+                Recorded::Key(_) | Recorded::Slots(_) => continue,
+            };
+            if size.bytes - bytes_before > FEED_GROUP_BYTES_MAX {
+                records.truncate(records_before);
+                return (records, Some(point));
+            }
+            records.push(FeedRecord { point, body });
+        }
+        (records, None)
+    }
+
+    /// Lists whole scan positions, at least one.
+    fn list_page(
+        &self,
+        list: &ListRequest,
+        FeedRequest { filter, .. }: &FeedRequest,
+        size: &mut FeedReplySize,
+    ) -> ListPage {
+        let (first, last) = match (&filter.keys, filter.database) {
+            (KeyMatch::Key(key), Some(database)) => {
+                let stored = database.stored_key(key.clone());
+                let only = position(&stored, self.keyspace.hash_of(&stored));
+                (list.first.max(only), only)
+            }
+            _ => (list.first, u32::MAX),
+        };
+        let entries = list.slots.ranges().into_iter().flat_map(|(low, high)| {
+            self.keyspace.walk(first.max(slot_position(low)), last.min(slot_position_last(high)))
+        });
+        let (mut keys, mut reached) = (Vec::new(), None);
+        for (examined, (position, entry)) in entries.enumerate() {
+            let is_next = reached.replace(position).is_some_and(|reached| reached != position);
+            if is_next && (size.is_full() || examined >= EXAMINED_MAX) {
+                return ListPage { keys, next: Some(position) };
+            }
+            // A follower cluster keeps a key until its source expires it, and may still patch it.
+            let is_listed =
+                entry.is_alive(self.log_time_ms) || filter.detail == Detail::Replication;
+            if is_listed && filter.matches(entry.key()) {
+                let header = &EffectHeader::of(&entry, self.wall_offset_ms);
+                let (value, attachment) = Attachment::of(&entry);
+                let effect =
+                    EffectRef { header, key: entry.key(), value, attachment: attachment.as_ref() };
+                keys.push(self.deliver(effect, filter.detail, size));
+            }
+        }
+        ListPage { keys, next: None }
+    }
+
+    /// Builds an effect of the reply, counts it, and pins the tree that it names.
+    fn deliver(
+        &self,
+        effect: EffectRef<'_>,
+        detail: Detail,
+        size: &mut FeedReplySize,
+    ) -> KeyEffect {
+        let effect = effect.to_effect(detail);
+        size.bytes += RECORD_OVERHEAD_BYTES + effect.encoded_bytes();
+        if let Content::Tree { digest, .. } = effect.content {
+            size.has_tree = true;
+            self.with_pin(&effect.key, digest, |pin| pin.is_awaited = true);
+        }
+        effect
+    }
+
+    /// One page of a collection that an effect or a listing has named.
+    pub fn read_tree(&self, request: &TreeRequest) -> TreeReply {
+        self.with_pin(&request.key, request.digest, |pin| pin.page(request.number))
+            .unwrap_or(TreeReply::Gone)
+    }
+
+    /// `None` if this replica no longer has that state of the collection.
+    fn with_pin<T>(
+        &self,
+        key: &[u8],
+        digest: u64,
+        read: impl FnOnce(&mut PinnedTree) -> T,
+    ) -> Option<T> {
+        let recorder =
+            self.feed.recorder.as_ref().filter(|recorder| recorder.replication_floor.is_some())?;
+        let (mut pins, stored) = (recorder.pins(), self.entry(key).and_then(|entry| entry.tree()));
+        let result = pins.pin((key, digest), stored, self.log_time_ms).map(read);
+        // A clone of a stored value costs nothing until the next log entry, which applies the bounds in bytes.
+        pins.trim(u64::MAX, u64::MAX, self.log_time_ms);
+        result
+    }
+}

@@ -1,0 +1,114 @@
+//! The keyspace events of each command.
+
+use super::*;
+use crate::redis::command_table::row_of;
+use crate::types::RespValue;
+
+/// Commands in sequence, with the class and name of their events. Redis 7.0 has the same events, in another order for
+/// `RENAME`, `MOVE` and `SMOVE`.
+const SESSION: &str = "\
+set a 1 => n:new $:set
+set a 2 ex 90 => $:set g:expire
+set a 3 keepttl => $:set
+set a 4 nx =>
+persist a => g:persist
+getex a ex 90 => g:expire
+decr a => $:incrby
+incrbyfloat a 1 => $:incrbyfloat
+append a 1 => $:append
+setrange a 0 1 => $:setrange
+setbit a 0 1 => $:setbit
+bitfield a set u8 0 1 => $:setbit
+bitop not b a => n:new $:set
+bitop not b absent => g:del
+copy a b => n:new g:copy_to
+expire b -1 => g:del
+rename a b => g:rename_from n:new g:rename_to
+move b 1 => g:move_from n:new g:move_to
+hset h a 1 => n:new h:hset
+hmset h a 2 => h:hset
+hsetnx h b 1 => h:hset
+hincrby h a 1 => h:hincrby
+hincrbyfloat h a 1 => h:hincrbyfloat
+hdel h a b => h:hdel g:del
+rpush l 1 2 3 4 5 6 7 8 9 => n:new l:rpush
+lpush l 0 => l:lpush
+lpushx l 0 => l:lpush
+rpushx l 0 => l:rpush
+lset l 0 x => l:lset
+linsert l before x y => l:linsert
+lrem l 0 y => l:lrem
+lpop l => l:lpop
+rpop l => l:rpop
+blpop l 1 => l:lpop
+brpop l 1 => l:rpop
+lmpop 1 l right => l:rpop
+blmpop 1 1 l left => l:lpop
+lmove l m left right => n:new l:rpush l:lpop
+rpoplpush m l => l:lpush l:rpop g:del
+blmove l l left right 1 => l:rpush l:lpop
+brpoplpush l l 1 => l:lpush l:rpop
+ltrim l 1 0 => l:ltrim g:del
+sadd s 1 2 3 => n:new s:sadd
+sadd s 1 =>
+srem s 3 => s:srem
+smove s t 2 => n:new s:sadd s:srem
+sunionstore t s => s:sunionstore
+sinterstore t s => s:sinterstore
+sdiffstore t s => s:sdiffstore
+sdiffstore t s s => g:del
+spop s => s:spop g:del
+zadd z 1 a 2 b 3 c 4 d 5 e 6 f 7 g 8 h 9 i 10 j => n:new z:zadd
+zadd z incr 1 j => z:zincr
+zincrby z 1 j => z:zincr
+zunionstore y 1 z => n:new z:zunionstore
+zinterstore y 1 z => z:zinterstore
+zdiffstore y 1 z => z:zdiffstore
+zrangestore y z 0 1 => z:zrangestore
+del y => g:del
+zrem z a => z:zrem
+zremrangebyscore z 2 2 => z:zremrangebyscore
+zremrangebyrank z 0 0 => z:zremrangebyrank
+zpopmin z => z:zpopmin
+zpopmax z => z:zpopmax
+bzpopmin z 1 => z:zpopmin
+bzpopmax z 1 => z:zpopmax
+zmpop 1 z max => z:zpopmax
+bzmpop 1 1 z min => z:zpopmin
+zremrangebylex z - + => z:zremrangebylex g:del
+xadd x 1 a b => n:new t:xadd
+xadd x maxlen 1 2 a b => t:xadd t:xtrim
+xadd x 3 a b => t:xadd
+xdel x 2 => t:xdel
+xtrim x maxlen 0 => t:xtrim
+xsetid x 9 => t:xsetid
+";
+
+fn events(machine: &Machine, from: Point) -> String {
+    let events = key_effects(read(machine, &request(from, Detail::Keys)))
+        .flat_map(|effect| effect.cause.events(effect.is_new, effect.kind != EffectKind::Set));
+    Vec::from_iter(events.map(|event| format!("{}:{}", char::from(event.class), event.name)))
+        .join(" ")
+}
+
+#[test]
+fn commands_have_the_events_of_redis() {
+    let mut machine = shard();
+    for (line, expected) in SESSION.lines().map(|line| line.split_once(" =>").unwrap()) {
+        let from = end(&machine);
+        assert!(!matches!(redis(&mut machine, line), RespValue::Error(_)), "{line}");
+        assert_eq!(events(&machine, from), expected.trim(), "{line}");
+    }
+    must(&mut machine, "set a 1");
+    let from = end(&machine);
+    tick(&mut machine, 90_000);
+    run(&mut machine, Command::SetLimit(SetLimit { bytes_max: 1 }));
+    assert_eq!(events(&machine, from), "x:expired e:evicted e:evicted");
+}
+
+#[test]
+fn every_call_row_that_writes_has_a_line() {
+    for row in (0..=u16::MAX).filter_map(row_of).filter(|row| row.writes) {
+        assert!(SESSION.contains(&format!("\n{} ", row.name)), "{}", row.name);
+    }
+}

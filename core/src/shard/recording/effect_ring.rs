@@ -1,0 +1,313 @@
+//! The newest effects of one replica, bounded in bytes (INV-8).
+//!
+//! Effects are appended to a segment, and the oldest segment is dropped as a whole. Keys and short values are copied into
+//! the segment's buffer, so a small effect needs no allocation.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::collection::Large;
+use crate::feed::{Content, Detail, EffectKind, KeyEffect, Point, RecordBody, ValueType};
+use crate::shard::PACKED_BYTES_MAX;
+use crate::shard::keyspace::{EntryRef, position_of};
+use crate::types::limits::{FEED_INLINE_TREE_BYTES_MAX, TRANSFER_PAGE_BYTES};
+use crate::types::{Cause, Deadline, SLOTS, Value, ValueKind, Version};
+
+const SEGMENT_BYTES: usize = 64 * 1024;
+/// A small ring has smaller segments, so that dropping one keeps most effects.
+const SEGMENTS_MIN: usize = 8;
+
+/// The fixed-size fields of a `KeyEffect`.
+#[derive(Clone, Copy, Debug)]
+pub struct EffectHeader {
+    pub version: Version,
+    pub deadline: Deadline,
+    pub scan_position: u32,
+    pub kind: EffectKind,
+    pub cause: Cause,
+    pub is_new: bool,
+    value_type: ValueType,
+    value_kind: ValueKind,
+}
+
+impl EffectHeader {
+    /// The entry as a listing shows it.
+    pub fn of(entry: &EntryRef<'_>, wall_offset_ms: Option<i64>) -> Self {
+        EffectHeader {
+            version: Version(entry.version),
+            deadline: Deadline::new(entry.deadline_ms, wall_offset_ms),
+            scan_position: position_of(entry),
+            kind: EffectKind::Set,
+            cause: Cause::Set,
+            is_new: false,
+            value_type: match entry.collection() {
+                Some(value) => ValueType::Collection(value.collection_type()),
+                None if entry.is_lock() => ValueType::Lock,
+                None => ValueType::String,
+            },
+            value_kind: entry.kind,
+        }
+    }
+
+    /// Whether the effect has content at this detail.
+    pub fn has_content(&self, detail: Detail) -> bool {
+        self.kind == EffectKind::Set
+            && match self.value_type {
+                ValueType::String => detail >= Detail::Values,
+                ValueType::Lock => false,
+                ValueType::Collection(_) => detail == Detail::Replication,
+            }
+    }
+}
+
+/// Content that is kept outside a segment's buffer.
+#[derive(Debug)]
+pub enum Attachment {
+    /// A handle on a long string or a packed collection.
+    Shared(Bytes),
+    /// A clone of a short tree. Only a read encodes its pages.
+    InlineTree(Large),
+    /// A patch, or the digest of a pinned tree.
+    Content(Content),
+}
+
+impl Attachment {
+    /// An entry's value, as bytes to copy or as an attachment.
+    pub fn of<'a>(entry: &EntryRef<'a>) -> (&'a [u8], Option<Self>) {
+        let attachment = match entry.tree() {
+            None if entry.value_len() <= PACKED_BYTES_MAX => return (entry.value_bytes(), None),
+            None => Attachment::Shared(entry.value()),
+            Some(tree) if tree.logical_bytes() <= FEED_INLINE_TREE_BYTES_MAX => {
+                Attachment::InlineTree(tree.clone())
+            }
+            Some(tree) => Attachment::Content(Content::Tree {
+                digest: tree.digest(),
+                logical_bytes: tree.logical_bytes(),
+            }),
+        };
+        (&[], Some(attachment))
+    }
+
+    fn bytes(&self, key: &[u8]) -> usize {
+        size_of::<Self>()
+            + match self {
+                // The value's allocation begins with the key.
+                Attachment::Shared(value) => key.len() + value.len(),
+                Attachment::InlineTree(tree) => tree.logical_bytes() as usize,
+                Attachment::Content(content) => content.inline_bytes(),
+            }
+    }
+}
+
+/// A borrowed `KeyEffect`.
+#[derive(Clone, Copy, Debug)]
+pub struct EffectRef<'a> {
+    pub header: &'a EffectHeader,
+    pub key: &'a [u8],
+    pub value: &'a [u8],
+    pub attachment: Option<&'a Attachment>,
+}
+
+impl EffectRef<'_> {
+    /// Copies the key and a short value, so that a watcher's queue keeps no segment alive.
+    pub fn to_effect(self, detail: Detail) -> KeyEffect {
+        let EffectHeader {
+            version,
+            deadline,
+            scan_position,
+            kind,
+            cause,
+            is_new,
+            value_type,
+            value_kind,
+        } = *self.header;
+        let flat = |data| match value_type {
+            ValueType::String => Content::String(Value { data, kind: value_kind }),
+            ValueType::Lock | ValueType::Collection(_) => Content::Small(data),
+        };
+        let content = match self.attachment {
+            _ if !self.header.has_content(detail) => Content::None,
+            None => flat(Bytes::copy_from_slice(self.value)),
+            Some(Attachment::Shared(value)) => flat(value.clone()),
+            Some(Attachment::InlineTree(tree)) => {
+                Content::Patch(tree.pages(TRANSFER_PAGE_BYTES).collect())
+            }
+            Some(Attachment::Content(content)) => content.clone(),
+        };
+        let key = Bytes::copy_from_slice(self.key);
+        KeyEffect {
+            kind,
+            key,
+            scan_position,
+            version,
+            value_type,
+            deadline,
+            is_new,
+            cause,
+            content,
+        }
+    }
+}
+
+/// A record as the ring returns it.
+#[derive(Clone, Copy, Debug)]
+pub enum Recorded<'a> {
+    Key(EffectRef<'a>),
+    /// A flush, or the end of a migration.
+    Slots(&'a RecordBody),
+}
+
+#[derive(Debug)]
+enum RingRow {
+    /// The key begins at `offset` in the segment's buffer, and the value follows it.
+    Key {
+        header: EffectHeader,
+        offset: u16,
+        key_len: u16,
+        value_len: u16,
+        attachment: Option<Box<Attachment>>,
+    },
+    Slots(Box<RecordBody>),
+}
+
+#[derive(Debug)]
+struct RingSegment {
+    /// Invariant: not empty, and ordered by point.
+    rows: Vec<(Point, RingRow)>,
+    buffer: Vec<u8>,
+    bytes: usize,
+}
+
+impl RingSegment {
+    fn view<'a>(&'a self, row: &'a RingRow) -> Recorded<'a> {
+        match row {
+            RingRow::Key { header, offset, key_len, value_len, attachment } => {
+                let (key, rest) =
+                    self.buffer[usize::from(*offset)..].split_at(usize::from(*key_len));
+                let (value, attachment) = (&rest[..usize::from(*value_len)], attachment.as_deref());
+                Recorded::Key(EffectRef { header, key, value, attachment })
+            }
+            RingRow::Slots(body) => Recorded::Slots(body),
+        }
+    }
+
+    fn last_point(&self) -> Point {
+        self.rows.last().expect("a segment is opened for a row").0
+    }
+}
+
+/// The records from a floor on.
+#[derive(Debug)]
+pub struct EffectRing {
+    segments: VecDeque<RingSegment>,
+    /// Invariant: only grows, and no record at or after it was dropped.
+    floor: Point,
+    /// Invariant: the sum over the segments, and at most `bytes_max`.
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl EffectRing {
+    pub fn new(floor: Point, bytes_max: usize) -> Self {
+        EffectRing { segments: VecDeque::new(), floor, bytes: 0, bytes_max }
+    }
+
+    pub fn floor(&self) -> Point {
+        self.floor
+    }
+
+    pub fn raise_floor(&mut self, floor: Point) {
+        self.floor = self.floor.max(floor);
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
+    pub fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+        self.trim();
+    }
+
+    pub fn push_key(
+        &mut self,
+        point: Point,
+        header: EffectHeader,
+        key: &[u8],
+        (value, attachment): (&[u8], Option<Attachment>),
+    ) {
+        let attached = attachment.as_ref().map_or(0, |attachment| attachment.bytes(key));
+        let short = |len: usize| {
+            u16::try_from(len).expect("keys, copied values and open segments are short")
+        };
+        self.push(point, key.len() + value.len() + attached, |buffer| {
+            let (offset, key_len, value_len) =
+                (short(buffer.len()), short(key.len()), short(value.len()));
+            buffer.extend_from_slice(key);
+            buffer.extend_from_slice(value);
+            RingRow::Key {
+                header,
+                offset,
+                key_len,
+                value_len,
+                attachment: attachment.map(Box::new),
+            }
+        });
+    }
+
+    pub fn push_slots(&mut self, point: Point, body: RecordBody) {
+        let bytes = size_of::<RecordBody>() + usize::from(SLOTS) / 8;
+        self.push(point, bytes, |_| RingRow::Slots(Box::new(body)));
+    }
+
+    fn push(&mut self, point: Point, bytes: usize, write: impl FnOnce(&mut Vec<u8>) -> RingRow) {
+        let bytes = bytes + size_of::<(Point, RingRow)>();
+        let segment = self.open_segment();
+        let row = write(&mut segment.buffer);
+        segment.rows.push((point, row));
+        segment.bytes += bytes;
+        self.bytes += bytes;
+        self.trim();
+    }
+
+    fn open_segment(&mut self) -> &mut RingSegment {
+        let full_bytes = SEGMENT_BYTES.min(self.bytes_max / SEGMENTS_MIN);
+        if self.segments.back().is_none_or(|last| last.bytes >= full_bytes) {
+            // The new segment will probably resemble the full one.
+            let (rows, buffer) = self.segments.back_mut().map_or((0, 0), |full| {
+                full.rows.shrink_to_fit();
+                full.buffer.shrink_to_fit();
+                (full.rows.len(), full.buffer.len())
+            });
+            let (rows, buffer) = (Vec::with_capacity(rows), Vec::with_capacity(buffer));
+            self.segments.push_back(RingSegment { rows, buffer, bytes: 0 });
+        }
+        self.segments.back_mut().expect("it was just opened")
+    }
+
+    fn trim(&mut self) {
+        while self.bytes > self.bytes_max
+            && let Some(oldest) = self.segments.pop_front()
+        {
+            self.bytes -= oldest.bytes;
+            // The last group may continue in the next segment. Nobody may read that part alone.
+            let last = oldest.last_point();
+            self.raise_floor(Point { group: last.group + 1, ..last });
+        }
+    }
+
+    /// The records at and after a point, which must not be below the floor.
+    pub fn records_from(&self, from: Point) -> impl Iterator<Item = (Point, Recorded<'_>)> {
+        assert!(from >= self.floor, "a read has no gap");
+        let first = self.segments.partition_point(|segment| segment.last_point() < from);
+        self.segments.range(first..).flat_map(move |segment| {
+            let first = segment.rows.partition_point(|(point, _)| *point < from);
+            segment.rows[first..].iter().map(|(point, row)| (*point, segment.view(row)))
+        })
+    }
+}
