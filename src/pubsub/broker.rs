@@ -92,6 +92,19 @@ impl Broker {
         counts
     }
 
+    /// Delivers messages on this node only. `allows` decides by the index of a message and a `Subscriber::id`.
+    pub async fn publish_here(
+        &self,
+        messages: &[ChannelMessage],
+        allows: impl Fn(usize, u64) -> bool,
+    ) {
+        self.subscriptions.deliver_if(messages, || true, allows).await;
+    }
+
+    pub fn watch_routing(&self) -> watch::Receiver<Arc<RoutingTable>> {
+        self.routing.clone()
+    }
+
     async fn publish_batch(&self, messages: &[ChannelMessage]) -> Vec<u64> {
         let (outboxes, mut encoded, mut answers) = (self.outboxes(), None, Vec::new());
         for outbox in outboxes.iter() {

@@ -92,6 +92,16 @@ impl SubscriptionTable {
         messages: &[ChannelMessage],
         is_current: impl Fn() -> bool,
     ) -> Vec<u64> {
+        self.deliver_if(messages, is_current, |_, _| true).await
+    }
+
+    /// As `deliver`. `allows` decides by the index of a message and the id of a subscriber.
+    pub(super) async fn deliver_if(
+        &self,
+        messages: &[ChannelMessage],
+        is_current: impl Fn() -> bool,
+        allows: impl Fn(usize, u64) -> bool,
+    ) -> Vec<u64> {
         let (mut counts, mut begun) = (Vec::<u64>::with_capacity(messages.len()), None);
         loop {
             {
@@ -101,7 +111,10 @@ impl SubscriptionTable {
                 }
                 while steps < TURN_STEPS {
                     let Some(message) = messages.get(counts.len()) else { return counts };
-                    counts.extend(self.deliver_one(&mut state, message, &mut begun, &mut steps));
+                    let allows = |id| allows(counts.len(), id);
+                    let count =
+                        self.deliver_one(&mut state, message, &allows, &mut begun, &mut steps);
+                    counts.extend(count);
                 }
             }
             tokio::task::yield_now().await;
@@ -113,6 +126,7 @@ impl SubscriptionTable {
         &self,
         state: &mut TableState,
         message: &ChannelMessage,
+        allows: &impl Fn(u64) -> bool,
         begun: &mut Option<PartialDelivery>,
         steps: &mut usize,
     ) -> Option<u64> {
@@ -129,7 +143,8 @@ impl SubscriptionTable {
             Some(PartialDelivery { count, next_pattern }) => (count, Bound::Included(next_pattern)),
             None => {
                 let fields: [&[u8]; 3] = [name.as_bytes(), channel, payload];
-                let count = channels.get(channel).map_or(0, |to| self.send(to, &fields, steps));
+                let count =
+                    channels.get(channel).map_or(0, |to| self.send(to, allows, &fields, steps));
                 (count, Bound::Unbounded)
             }
         };
@@ -140,7 +155,7 @@ impl SubscriptionTable {
                 break;
             }
             if is_match(pattern, channel, steps) {
-                count += self.send(to, &[b"pmessage", pattern, channel, payload], steps);
+                count += self.send(to, allows, &[b"pmessage", pattern, channel, payload], steps);
             }
         }
         // Also after a part: a retry may arrive between two turns.
@@ -151,10 +166,17 @@ impl SubscriptionTable {
     }
 
     /// Queues one push for all receivers. Returns how many have taken it.
-    fn send(&self, receivers: &Receivers, fields: &[&[u8]], steps: &mut usize) -> u64 {
+    fn send(
+        &self,
+        receivers: &Receivers,
+        allows: &impl Fn(u64) -> bool,
+        fields: &[&[u8]],
+        steps: &mut usize,
+    ) -> u64 {
         let body = self.pushes.share(push_body(fields));
         *steps += body.len() / STEP_BYTES + receivers.len() * PUSH_STEPS;
-        let count = receivers.values().filter(|queue| queue.push(&body)).count() as u64;
+        let count =
+            receivers.values().filter(|queue| allows(queue.id) && queue.push(&body)).count() as u64;
         self.metrics.delivered.inc_by(count);
         count
     }
@@ -215,6 +237,11 @@ pub struct Subscriber {
 }
 
 impl Subscriber {
+    /// Unique on this node.
+    pub fn id(&self) -> u64 {
+        self.queue.id
+    }
+
     pub fn queue(&self) -> &Arc<PushQueue> {
         &self.queue
     }

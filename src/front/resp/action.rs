@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::types::Consistency;
 use raftcache_core::types::RespValue;
 
 use super::session::Session;
+use super::tracking::TrackingOptions;
 use crate::auth::Credentials;
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::plan::Plan;
@@ -47,6 +49,10 @@ pub(super) enum PubSubAction {
     Unsubscribe(ChannelKind, Vec<Bytes>),
     /// `PUBSUB` with these arguments.
     Inspect(Vec<Bytes>),
+    /// `CLIENT TRACKING ON`.
+    Track(Box<TrackingOptions>),
+    /// `CONFIG SET notify-keyspace-events`.
+    SetKeyspaceEvents(KeyspaceEvents),
 }
 
 impl Action {

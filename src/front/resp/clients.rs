@@ -8,15 +8,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftcache_core::acl::Access;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::{Database, RespValue};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use super::invalidations::Invalidations;
 use super::pause::Pause;
 use super::rate::Rate;
 use super::usage::Usage;
-use crate::auth::{DEFAULT_USER, User};
+use crate::auth::{Authenticator, DEFAULT_USER, User};
 use crate::front::front_end::NamedClient;
 use crate::runtime::clock::{Instant, now};
 
@@ -55,8 +57,9 @@ pub(super) struct Client {
     since: Instant,
     /// Milliseconds from `since` to its last command.
     active_ms: AtomicU64,
-    /// Cancelled by `CLIENT KILL`, and when the node stops.
+    /// Cancelled by `CLIENT KILL`, when the node stops, and when the connection has ended.
     pub(super) closing: CancellationToken,
+    pub(super) invalidations: Invalidations,
     /// parking_lot: held for a copy, never across an await.
     state: Mutex<ClientState>,
     /// Takes the reply of `CLIENT UNBLOCK` while the client waits in a blocking command. parking_lot: as `state`.
@@ -114,6 +117,21 @@ pub(super) struct BufferSizes {
     pub(super) output_capacity: usize,
 }
 
+/// `CLIENT TRACKING`, as other commands report it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TrackingState {
+    /// `None` if tracking is off; 0 without `REDIRECT`.
+    pub(super) redirect: Option<u64>,
+    pub(super) is_broadcast: bool,
+    pub(super) has_broken_redirect: bool,
+}
+
+impl TrackingState {
+    pub(super) fn redirect_id(self) -> i64 {
+        self.redirect.map_or(-1, u64::cast_signed)
+    }
+}
+
 /// The state of a client that `CLIENT LIST` and `INFO` report.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClientState {
@@ -129,6 +147,7 @@ pub(super) struct ClientState {
     pub(super) blocked: bool,
     /// Their number, by `ChannelKind`.
     pub(super) subscriptions: [usize; 3],
+    pub(super) tracking: TrackingState,
     /// Set by `CLIENT NO-EVICT ON`.
     pub(super) no_evict: bool,
     /// Commands queued behind `MULTI`; `None` outside of it.
@@ -234,11 +253,16 @@ impl Clients {
             since: now(),
             active_ms: AtomicU64::new(0),
             closing: stop.child_token(),
+            invalidations: Invalidations::default(),
             state: Mutex::default(),
             unblock: Mutex::default(),
         });
         self.by_id.lock().insert(id, Arc::clone(&client));
         Registration { clients: Arc::clone(self), client }
+    }
+
+    pub(super) fn find(&self, id: u64) -> Option<Arc<Client>> {
+        self.by_id.lock().get(&id).cloned()
     }
 
     pub(super) fn count(&self) -> usize {
@@ -283,7 +307,7 @@ impl Clients {
 
     /// Ends a client's blocking command with `reply`. False if it does not wait, or its pop has begun.
     pub(super) fn unblock(&self, id: u64, reply: RespValue) -> bool {
-        let Some(client) = self.by_id.lock().get(&id).cloned() else { return false };
+        let Some(client) = self.find(id) else { return false };
         // Sent under the lock, so that `BlockedClient::end` finds either the sender or the reply.
         let mut unblock = client.unblock.lock();
         unblock.take().is_some_and(|sender| sender.send(reply).is_ok())
@@ -307,6 +331,28 @@ fn millis(time: Duration) -> u64 {
 impl Client {
     pub(super) fn address(&self) -> SocketAddr {
         self.endpoints.peer
+    }
+
+    /// The user as of the last command.
+    pub(super) fn user(&self) -> Option<Arc<User>> {
+        self.state.lock().user.clone()
+    }
+
+    /// The same user with the rules that it has now.
+    pub(super) fn current_user(&self, auth: &Authenticator) -> Option<Arc<User>> {
+        auth.user(self.user()?.name().as_bytes())
+    }
+
+    /// Whether the client may learn that this key has changed.
+    pub(super) fn may_read(&self, auth: &Authenticator, key: &[u8]) -> bool {
+        !auth.has_users()
+            || self.current_user(auth).is_some_and(|user| user.rights().has_key(key, Access::READ))
+    }
+
+    /// The protocol, and whether the client is a subscriber.
+    pub(super) fn push_mode(&self) -> (Protocol, bool) {
+        let state = self.state.lock();
+        (state.protocol, state.kind() == ClientType::PubSub)
     }
 
     fn is_waiting(&self) -> bool {
@@ -342,6 +388,9 @@ impl Client {
             (state.kind() == ClientType::PubSub, 'P'),
             (state.queued.is_some(), 'x'),
             (state.blocked || self.is_waiting(), 'b'),
+            (state.tracking.redirect.is_some(), 't'),
+            (state.tracking.has_broken_redirect, 'R'),
+            (state.tracking.is_broadcast, 'B'),
             (state.readonly, 'r'),
             (state.no_evict, 'e'),
         ];
@@ -364,13 +413,14 @@ impl Client {
             "id={id} addr={peer} laddr={local} fd={fd} name={} age={} idle={} flags={flags} db={} sub={sub} \
              psub={psub} ssub={ssub} multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={arguments} \
              multi-mem={queued} rbs={output_capacity} rbp={} obl={output} oll=0 omem=0 tot-mem={all} \
-             events={events} cmd={command} user={} redir=-1 resp={}",
+             events={events} cmd={command} user={} redir={} resp={}",
             state.name,
             age_ms / 1_000,
             idle_ms / 1_000,
             state.database,
             state.output_peak,
             state.user_name(),
+            state.tracking.redirect_id(),
             state.protocol.number(),
         );
         for (name, value) in [("lib-name", state.library), ("lib-ver", state.library_version)] {
@@ -399,6 +449,7 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
+        self.client.closing.cancel();
         let mut departed = self.clients.departed.lock();
         self.clients.by_id.lock().remove(&self.client.id);
         self.client.update(|state| departed.take(&mut state.usage));

@@ -5,10 +5,12 @@
 //! replies are unsent, so neither a slow client nor a pipeline of a million commands makes the node hold more.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use raftcache_core::codec::resp::parse::{Parsed, Parser, ProtocolError};
@@ -70,13 +72,16 @@ impl<S: Execute> RespConnection<S> {
         let registration = resp.clients.add(endpoints, &resp.cancel);
         let session = Session::new(registration, resp.front.limits.resp.redirect);
         let share = resp.budget.share();
-        let wire = Wire::new(socket);
+        let wire = Wire::new(socket, Arc::clone(&session.registration.client));
         RespConnection { resp, activity, wire, parser, session, share, batch_bytes: 0, busy: false }
     }
 
     /// Serves the client until it leaves, breaks the protocol, or the front end closes.
     pub(super) async fn serve(mut self) {
+        let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+        self.session.registration.client.invalidations.wake_on_push(&task);
         let end = self.work().await;
+        self.session.tracking = None;
         self.session.subscriptions = None;
         self.follow_subscriptions();
         let end = match end {
@@ -212,6 +217,8 @@ impl<S: Execute> RespConnection<S> {
             let (session, wire) = (&mut self.session, &mut self.wire);
             Pipeline::new(resp, session, wire, activity, waited).run(&mut requests).await;
             self.wire.check()?;
+            // In one write with the replies, so that a client finds them before it uses its cache again.
+            self.wire.put_invalidations();
             self.follow_subscriptions();
             requests.extend(behind);
             *since = now();

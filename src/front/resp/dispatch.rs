@@ -86,6 +86,9 @@ pub(super) fn call<S: Execute>(
         session.end_burst();
         return server::run(resp, session, (command, server_command), args.to_vec());
     }
+    if let Some(tracking) = &mut session.tracking {
+        tracking.on_command(command, args, resp.front.limits.commands.key_max);
+    }
     let context = context(resp, session, command.writes);
     // A plan is large, so it is checked where it lies.
     let mut planned = command.plan(args, &context);
@@ -108,14 +111,15 @@ pub(super) fn call<S: Execute>(
 }
 
 /// What a command of this connection is planned with. One that is flagged `write` is never stale, even when it only
-/// reads (`GETEX` without a time, an empty `SETRANGE`): clients take its reply as current.
+/// reads (`GETEX` without a time, an empty `SETRANGE`): clients take its reply as current. Nor is a tracked read: the
+/// invalidation of a stale value may have passed already.
 pub(super) fn context<'a, S>(
     resp: &'a Resp<S>,
     session: &mut Session,
     writes: bool,
 ) -> Context<'a> {
     let limits = &resp.front.limits;
-    let consistency = match writes || !session.readonly {
+    let consistency = match writes || !session.readonly || session.tracking.is_some() {
         true => Consistency::Linearizable,
         false => Consistency::Bounded { staleness_ms_max: millis(limits.resp.readonly_staleness) },
     };

@@ -6,11 +6,14 @@
 
 mod action;
 mod budget;
+mod change_relay;
 mod clients;
 mod closing;
 mod connection;
 mod dispatch;
+mod invalidations;
 mod login;
+mod notifications;
 mod parts;
 mod pause;
 mod pending;
@@ -26,6 +29,7 @@ mod server;
 mod session;
 mod shared;
 mod subscriptions;
+mod tracking;
 mod transaction;
 mod usage;
 mod wire;

@@ -6,6 +6,7 @@
 
 mod block;
 mod channels;
+mod feed_commands;
 mod flush;
 mod request;
 
@@ -117,6 +118,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             // A reply that waits for no step is encoded at once, so that its bytes are counted.
             if self.steps.is_empty() {
                 self.flush().await;
+                self.settle_tracking();
             }
             let yields = std::mem::take(&mut self.session.yields);
             let has_budget =
@@ -129,6 +131,15 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             }
         }
         self.flush().await;
+        self.settle_tracking();
+    }
+
+    /// The replies of all started commands are in the output.
+    #[inline]
+    fn settle_tracking(&mut self) {
+        if let Some(tracking) = &mut self.session.tracking {
+            tracking.settle(self.resp.front.service.auth());
+        }
     }
 
     /// Dispatches a command, and adds it to the batch if that needs no wait. Otherwise returns its action.
@@ -292,7 +303,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             Some(operation) => Some(self.execute(operation).await),
             None => None,
         };
-        exec.finish(self.resp.front.service.broker(), answered, &mut self.session.usage).await
+        exec.finish(self.resp.front.service.broker(), answered, self.session).await
     }
 
     /// Adds a data command's steps to the batch. A command that is its own operation is executed at once.

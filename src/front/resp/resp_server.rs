@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::budget::BufferBudget;
+use super::change_relay::ChangeRelay;
 use super::clients::Clients;
 use super::connection::RespConnection;
 use super::shared::Resp;
@@ -51,12 +52,14 @@ pub fn serve_resp<S: Execute>(
     let quiet = quiet_after(&cancel, &limits);
     let clients = Arc::<Clients>::default();
     let budget = BufferBudget::new(limits.resp.buffers_size_max, metrics);
+    let relay = ChangeRelay::new(limits.resp.pubsub_size_max, metrics);
     let state_of = |port: &ClientPort, is_cluster_port: bool| {
         Arc::new(Resp {
             front: FrontEnd::new("resp", Arc::clone(&service), limits, metrics),
             node,
             clients: Arc::clone(&clients),
             budget: Arc::clone(&budget),
+            relay: Arc::clone(&relay),
             metrics: Arc::clone(metrics),
             clock: Arc::new(SystemClock),
             port: port.socket.local_addr().map_or(0, |address| address.port()),
@@ -71,6 +74,7 @@ pub fn serve_resp<S: Execute>(
     let ports: Vec<_> = std::iter::once((resp, plain)).chain(cluster).collect();
     spawn("resp front end", async move {
         let connections = TaskTracker::new();
+        drop(spawn("resp change relay", connections.track_future(relay.serve(service, cancel))));
         let mut accepting = Vec::new();
         for (resp, listener) in ports {
             accepting.push(accept(resp, listener, &connections, &quiet));

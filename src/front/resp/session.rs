@@ -16,6 +16,7 @@ use super::clients::Registration;
 use super::login::Login;
 use super::resp_options::Redirect;
 use super::subscriptions::Subscriptions;
+use super::tracking::Tracking;
 use super::usage::Usage;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
@@ -39,6 +40,8 @@ pub(super) struct Session {
     pub(super) failed_watches: FailedWatches,
     /// `None` without a subscription.
     pub(super) subscriptions: Option<Box<Subscriptions>>,
+    /// `None` unless `CLIENT TRACKING` is on.
+    pub(super) tracking: Option<Box<Tracking>>,
     pub(super) replies: ReplyMode,
     /// Set by `QUIT`, and by a `CLIENT KILL` of this connection.
     pub(super) close_after_reply: bool,
@@ -134,6 +137,7 @@ impl Session {
             watches: Vec::new(),
             failed_watches: FailedWatches::default(),
             subscriptions: None,
+            tracking: None,
             replies: ReplyMode::All,
             close_after_reply: false,
             has_unsent_pop: false,
@@ -165,6 +169,7 @@ impl Session {
         self.redirect = self.redirect_default;
         self.asked_slots = false;
         self.subscriptions = None;
+        self.tracking = None;
         self.queue = None;
         self.watches.clear();
         self.failed_watches = FailedWatches::default();
@@ -277,6 +282,10 @@ impl Session {
 
     /// Ends the current command.
     pub(super) fn end(&mut self) {
+        if let Some(tracking) = &mut self.tracking {
+            tracking.is_caching_set &=
+                self.queue.is_some() || self.last_command.starts_with("client|");
+        }
         if self.replies == ReplyMode::Skip {
             self.replies = ReplyMode::All;
         }

@@ -1,4 +1,4 @@
-//! The state that the Redis connections of one port share. The clients and the budget are those of both ports.
+//! The state that the Redis connections of one port share. Both ports have the same clients, budget and relay.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use raftcache_core::types::NodeId;
 use tokio_util::sync::CancellationToken;
 
 use super::budget::BufferBudget;
+use super::change_relay::ChangeRelay;
 use super::clients::Clients;
 use crate::front::front_end::FrontEnd;
 use crate::metrics::Metrics;
@@ -16,6 +17,7 @@ pub(super) struct Resp<S> {
     pub(super) node: NodeId,
     pub(super) clients: Arc<Clients>,
     pub(super) budget: Arc<BufferBudget>,
+    pub(super) relay: Arc<ChangeRelay>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) clock: SharedClock,
     pub(super) port: u16,

@@ -6,8 +6,10 @@ use bytes::Bytes;
 use raftcache_core::redis::pubsub::ChannelKind;
 use raftcache_core::types::{Error, RespValue};
 
+use super::change_relay::FeedDemand;
 use super::clients::Client;
 use super::login::Login;
+use super::notifications::names_notifications;
 use super::push_feed::PushFeed;
 use super::reply_sink::ReplySink;
 use crate::auth::Authenticator;
@@ -28,6 +30,8 @@ pub(super) struct Subscriptions {
     pub(super) subscriber: Subscriber,
     pub(super) feed: Arc<PushFeed>,
     pub(super) client: Arc<Client>,
+    /// Set while subscriptions can match keyspace notifications, with their number.
+    pub(super) notified: Option<(FeedDemand, usize)>,
 }
 
 impl Subscriptions {
@@ -42,14 +46,23 @@ impl Subscriptions {
         if kind == ChannelKind::Sharded { sharded } else { plain + patterns }
     }
 
-    /// Subscribes to all names, or at a limit to none.
+    /// Subscribes to all names, or at a limit to none. `demand` is set if a name can match keyspace notifications.
     pub(super) fn add(
         &mut self,
         kind: ChannelKind,
         names: Vec<Bytes>,
+        demand: Option<FeedDemand>,
     ) -> Result<Vec<Confirmation>, Error> {
         let mut count = self.count(kind);
         let added = self.subscriber.subscribe(kind, &names)?;
+        if let Some(demand) = demand {
+            let need = demand.need;
+            let listen = || (demand.listen(self.subscriber.id(), &self.client), 0);
+            let (demand, matching) = self.notified.get_or_insert_with(listen);
+            demand.raise(need);
+            let new = names.iter().zip(&added).filter(|(_, is_new)| **is_new);
+            *matching += new.filter_map(|(name, _)| names_notifications(kind, name)).count();
+        }
         let confirmations = names.into_iter().zip(added).map(|(name, is_new)| {
             count += usize::from(is_new);
             (Some(name), count)
@@ -66,6 +79,12 @@ impl Subscriptions {
             return vec![(None, self.count(kind))];
         }
         let confirmations = names.into_iter().map(|name| {
+            if let Some((_, matching)) = &mut self.notified
+                && self.subscriber.names(kind).contains(&name)
+            {
+                *matching -= usize::from(names_notifications(kind, &name).is_some());
+            }
+            self.notified.take_if(|(_, matching)| *matching == 0);
             self.subscriber.unsubscribe(kind, &name);
             (Some(name), self.count(kind))
         });

@@ -19,6 +19,7 @@ use raftcache_core::types::{
 use tokio_util::sync::CancellationToken;
 
 use super::budget::BufferBudget;
+use super::change_relay::ChangeRelay;
 use super::clients::{Clients, Endpoints};
 use super::pipeline::Pipeline;
 use super::reply_sink::ReplySink;
@@ -105,6 +106,7 @@ pub(super) fn front(limits: FrontLimits) -> Resp<Noting> {
         node: NodeId(1),
         clients: Arc::default(),
         budget: BufferBudget::new(limits.resp.buffers_size_max, &metrics),
+        relay: ChangeRelay::new(limits.resp.pubsub_size_max, &metrics),
         metrics,
         clock: Arc::new(SystemClock),
         port: 0,

@@ -17,9 +17,9 @@ use raftcache_core::types::{
 use super::action::{Action, PubSubAction};
 use super::dispatch;
 use super::pending::{PendingReply, unexpected_reply};
+use super::server::enable_tracking;
 use super::session::{Session, detach};
 use super::shared::Resp;
-use super::usage::Usage;
 use crate::front::publishing::count_reply;
 use crate::front::script_commands;
 use crate::pubsub::Broker;
@@ -150,6 +150,9 @@ impl Exec {
                     // `finish` puts the number of receivers here.
                     Action::Reply(RespValue::Null)
                 }
+                Action::PubSub(PubSubAction::Track(options)) => {
+                    Action::Reply(enable_tracking(resp, session, *options))
+                }
                 action => action,
             };
             commands.push((row.name, pending(session, action, &mut steps)));
@@ -173,7 +176,7 @@ impl Exec {
         self,
         broker: Option<&Arc<Broker>>,
         answered: Option<Result<Response, Error>>,
-        usage: &mut Usage,
+        session: &mut Session,
     ) -> RespValue {
         let results = match answered {
             None => Vec::new(),
@@ -187,13 +190,18 @@ impl Exec {
         let mut queued = self.publishers.into_iter().zip(self.messages).peekable();
         let (mut values, mut messages, mut places) =
             (Vec::with_capacity(self.commands.len()), Vec::new(), Vec::new());
+        // After a switch, tracking has seen only some of the commands.
+        let has_switched = self.commands.iter().any(|(name, _)| *name == "client|tracking");
         for (name, command) in self.commands {
             if let Some((place, message)) = queued.next_if(|(place, _)| *place == values.len()) {
                 places.push((place, messages.len()));
                 messages.push(message);
             }
             let value = detach_messages(command.render(&mut results), &mut messages);
-            usage.of(name).failed += u64::from(matches!(value, RespValue::Error(_)));
+            if let Some(tracking) = session.tracking.as_mut().filter(|_| !has_switched) {
+                tracking.on_reply(name, &value);
+            }
+            session.usage.of(name).failed += u64::from(matches!(value, RespValue::Error(_)));
             values.push(value);
         }
         if let Some(broker) = broker.filter(|_| !messages.is_empty()) {

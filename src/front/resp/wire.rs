@@ -13,6 +13,7 @@ use raftcache_core::types::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio_util::sync::CancellationToken;
 
+use super::clients::Client;
 use super::push_feed::PushFeed;
 use super::reply_sink::ReplySink;
 use crate::front::socket::connection::Connection;
@@ -28,6 +29,7 @@ const LINGER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 pub(super) struct Wire {
     socket: Connection,
+    client: Arc<Client>,
     /// Read and not yet parsed.
     pub(super) input: BytesMut,
     /// Not yet written.
@@ -59,10 +61,11 @@ pub(super) enum Event {
 }
 
 impl Wire {
-    pub(super) fn new(socket: Connection) -> Self {
+    pub(super) fn new(socket: Connection, client: Arc<Client>) -> Self {
         let held = socket.handle().0.replies().hold(0);
         Wire {
             socket,
+            client,
             input: BytesMut::new(),
             output: Output::default(),
             held,
@@ -167,9 +170,33 @@ impl Wire {
         written
     }
 
+    /// Appends the invalidations that wait. Returns whether there were any.
+    #[inline]
+    pub(super) fn put_invalidations(&mut self) -> bool {
+        let has_any = self.client.invalidations.has_any();
+        if has_any {
+            let (protocol, is_subscriber) = self.client.push_mode();
+            let batch = self.client.invalidations.take();
+            batch.render(protocol, is_subscriber, |push| self.output.put(push, protocol));
+            self.charge();
+        }
+        has_any
+    }
+
+    /// As `poll_write`, and refills an empty output with invalidations. They do not wait for a slow command.
+    #[inline]
+    fn poll_write_invalidations(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+        let written = self.poll_write(cx)?;
+        if written.is_ready() && self.put_invalidations() {
+            self.poll_write(cx)
+        } else {
+            Ok(written)
+        }
+    }
+
     /// As `poll_write`, and refills an empty output with pushes. Only waits between replies use it.
     fn poll_write_pushes(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
-        let written = self.poll_write(cx)?;
+        let written = self.poll_write_invalidations(cx)?;
         let Some(feed) = self.pushes.clone().filter(|_| written.is_ready()) else {
             return Ok(written);
         };
@@ -260,9 +287,10 @@ impl ReplySink for Wire {
     {
         let mut work = pin!(work);
         poll_fn(|cx| {
-            if (!self.output.is_empty() || self.dirty) && self.failed.is_none() {
+            let has_output = !self.output.is_empty() || self.dirty;
+            if (has_output || self.client.invalidations.has_any()) && self.failed.is_none() {
                 // A pending write does not matter here: only `work` is awaited.
-                self.failed = self.poll_write(cx).err();
+                self.failed = self.poll_write_invalidations(cx).err();
             }
             work.as_mut().poll(cx)
         })

@@ -35,6 +35,7 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
                 Err(error) => return error_reply(&error),
             };
         loop {
+            self.settle_tracking();
             let (began, mut blocked) =
                 (now(), BlockedClient::new(&self.session.registration.client));
             let turn = self.wait_for_turn(&mut waiter, &mut blocked, row, args).await;
@@ -45,6 +46,9 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
                 Ok(operation) => operation,
                 Err(reply) => return reply,
             };
+            if let Some(tracking) = &mut self.session.tracking {
+                tracking.on_command(row, args, self.resp.front.limits.commands.key_max);
+            }
             if let Some(result) = self.take_turn(&mut waiter, *operation).await.transpose() {
                 self.session.has_unsent_pop |= row.writes;
                 return result.unwrap_or_else(|error| error_reply(&error));

@@ -31,6 +31,12 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             PubSubAction::Publish(message) => return self.publish(*message, requests).await,
             PubSubAction::Subscribe(kind, names) => self.subscribe(kind, names).await.err(),
             PubSubAction::Unsubscribe(kind, names) => return self.unsubscribe(kind, names).await,
+            PubSubAction::Track(options) => {
+                Some(self.track(*options).await.unwrap_or_else(|error| error))
+            }
+            PubSubAction::SetKeyspaceEvents(events) => {
+                Some(self.set_keyspace_events(events).await.unwrap_or_else(|error| error))
+            }
             PubSubAction::Inspect(args) => {
                 Some(self.inspect(&args).await.unwrap_or_else(|error| error))
             }
@@ -89,6 +95,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
     async fn subscribe(&mut self, kind: ChannelKind, names: Vec<Bytes>) -> Result<(), RespValue> {
         check_channels(&names)?;
         let (broker, _permit) = self.admit_pubsub(&[]).await?;
+        let demand = self.open_feed_for(kind, &names).await?;
         let (session, auth) = (&mut *self.session, self.resp.front.service.auth());
         let subscriptions = session.subscriptions.get_or_insert_with(|| {
             let client = Arc::clone(&session.registration.client);
@@ -101,9 +108,9 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             );
             // The connection hands the feed to its wire before the next command.
             session.yields = true;
-            Box::new(Subscriptions { subscriber, feed, client })
+            Box::new(Subscriptions { subscriber, feed, client, notified: None })
         });
-        let added = subscriptions.add(kind, names);
+        let added = subscriptions.add(kind, names, demand);
         self.session.subscriptions_changed();
         self.confirm_all(added.map_err(|error| error_reply(&error))?);
         Ok(())

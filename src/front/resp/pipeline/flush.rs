@@ -107,6 +107,9 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
                 break;
             };
             let value = reply.render(&mut results);
+            if let Some(tracking) = &mut self.session.tracking {
+                tracking.on_reply(command, &value);
+            }
             if !command.is_empty() && matches!(value, RespValue::Error(_)) {
                 self.session.usage.of(command).failed += 1;
             }

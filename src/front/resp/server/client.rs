@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::types::{Reason, RespValue};
 
+use super::client_tracking;
 use crate::auth::Authenticator;
 use crate::front::resp::action::Action;
 use crate::front::resp::clients::{ClientState, ClientType, Filter};
@@ -70,19 +71,12 @@ pub(super) fn run<S: Execute>(
             RespValue::error("ERR this port always answers MOVED; listen.resp can forward commands")
         }
         ("client|redirect", Some(arg)) => set_redirect(session, arg),
-        ("client|tracking", Some(arg)) => match on_off(arg) {
-            Some(false) => RespValue::OK,
-            Some(true) => RespValue::error(
-                "ERR client side caching is not served: nobody would tell the client of changes",
-            ),
-            None => syntax_error(),
-        },
-        ("client|trackinginfo", _) => tracking_info(),
-        ("client|caching", _) => RespValue::error(
-            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
-             OPTOUT mode enabled",
-        ),
-        ("client|getredir", _) => RespValue::Integer(-1),
+        ("client|tracking", _) => return client_tracking::switch(resp, session, &args[2..]),
+        ("client|trackinginfo", _) => client_tracking::info(session),
+        ("client|caching", Some(answer)) => client_tracking::caching(session, answer),
+        ("client|getredir", _) => {
+            RespValue::Integer(session.registration.client.state().tracking.redirect_id())
+        }
         (name, _) => RespValue::error(format!("ERR '{name}' is not served here")),
     };
     Action::Reply(reply)
@@ -219,15 +213,6 @@ fn unblock<S>(resp: &Resp<S>, id: &Bytes, args: &[Bytes]) -> RespValue {
     };
     let unblock = |id| u64::try_from(id).is_ok_and(|id| resp.clients.unblock(id, reply));
     parse_i64(id).map_or_else(|error| error, |id| RespValue::Integer(unblock(id).into()))
-}
-
-/// `CLIENT TRACKINGINFO`: it is never on.
-fn tracking_info() -> RespValue {
-    RespValue::Map(vec![
-        (RespValue::text("flags"), RespValue::Set(vec![RespValue::text("off")])),
-        (RespValue::text("redirect"), RespValue::Integer(-1)),
-        (RespValue::text("prefixes"), RespValue::Array(Vec::new())),
-    ])
 }
 
 /// Gives the client a name; an empty one takes it away.

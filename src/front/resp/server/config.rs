@@ -11,14 +11,16 @@ use tracing::Level;
 use super::{maxmemory, slowlog};
 use crate::diagnostics::live_filter;
 use crate::front::access::audit;
-use crate::front::resp::action::Action;
+use crate::front::resp::action::{Action, PubSubAction};
 use crate::front::resp::session::Session;
 use crate::front::resp::shared::Resp;
 use crate::front::validate;
 use crate::service::Execute;
 use raftcache_core::redis::error_reply::error_reply;
-use raftcache_core::redis::parse::printable;
+use raftcache_core::redis::parse::{is, printable};
 use raftcache_core::redis::row::Row;
+
+const KEYSPACE_EVENTS: &str = "notify-keyspace-events";
 
 pub(super) fn run<S: Execute>(
     resp: &Resp<S>,
@@ -34,6 +36,11 @@ pub(super) fn run<S: Execute>(
         return maxmemory::parse(pairs, replicas as u64)
             .map_or_else(Action::Reply, Action::SetEviction);
     }
+    if let ("config|set", (pairs, [])) = (command.name, args.as_chunks::<2>())
+        && pairs.iter().any(|[name, _]| is(name, KEYSPACE_EVENTS))
+    {
+        return set_keyspace_events(pairs);
+    }
     Action::Reply(match command.name {
         "config|get" => get(resp, args),
         "config|set" => match args {
@@ -45,6 +52,19 @@ pub(super) fn run<S: Execute>(
         "config|resetstat" => RespValue::OK,
         name => RespValue::error(format!("ERR '{name}' is not served here")),
     })
+}
+
+fn set_keyspace_events(pairs: &[[Bytes; 2]]) -> Action {
+    let events = match pairs {
+        [[_, classes]] => String::from_utf8_lossy(classes).parse(),
+        _ => Err("can't be set together with other settings"),
+    };
+    match events {
+        Ok(events) => Action::PubSub(PubSubAction::SetKeyspaceEvents(events)),
+        Err(problem) => Action::error(format!(
+            "ERR CONFIG SET failed (possibly related to argument '{KEYSPACE_EVENTS}') - {problem}"
+        )),
+    }
 }
 
 /// What Redis would say, where this cache has something like it.
@@ -70,6 +90,7 @@ fn settings<S: Execute>(resp: &Resp<S>) -> Vec<(&'static str, String)> {
         ("maxclients", limits.clients.connections_max.to_string()),
         ("maxmemory", table.budget_of(status.node).to_string()),
         ("maxmemory-policy", table.eviction.policy.redis_name().to_owned()),
+        (KEYSPACE_EVENTS, table.keyspace_events.to_string()),
         ("port", resp.port.to_string()),
         ("proto-max-bulk-len", limits.resp.command.bulk_max.to_string()),
         ("save", String::new()),

@@ -14,6 +14,8 @@ use raftcache_core::redis::parse::{self, is, parse_i64, syntax_error};
 
 /// The version of Redis whose behaviour clients may expect.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
+/// The version in the reply to `HELLO 3`. redis-py refuses client-side caching with a lower one.
+const RESP3_HELLO_VERSION: &str = "7.4.0";
 
 pub(super) fn ping(session: &Session, args: &[Bytes]) -> RespValue {
     match args {
@@ -122,10 +124,11 @@ fn greet(session: &mut Session, protocol: Protocol, name: Option<Bytes>) -> Resp
     }
     session.registration.client.update(|state| state.protocol = protocol);
     let id = i64::try_from(session.registration.client.id).unwrap_or(i64::MAX);
+    let version = if protocol == Protocol::Resp3 { RESP3_HELLO_VERSION } else { REDIS_VERSION };
     let pair = |key: &str, value| (RespValue::text(key), value);
     RespValue::Map(vec![
         pair("server", RespValue::text("redis")),
-        pair("version", RespValue::text(REDIS_VERSION)),
+        pair("version", RespValue::text(version)),
         pair("proto", RespValue::Integer(protocol.number())),
         pair("id", RespValue::Integer(id)),
         pair("mode", RespValue::text("cluster")),

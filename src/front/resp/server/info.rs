@@ -13,6 +13,7 @@ use raftcache_core::types::{Database, RespValue};
 use super::hello::REDIS_VERSION;
 use crate::front::resp::shared::Resp;
 use crate::metrics::process;
+use crate::service::follow::FeederStatus;
 use crate::service::{Execute, NodeStatus};
 use raftcache_core::redis::parse::is;
 
@@ -72,6 +73,7 @@ fn fields<S: Execute>(resp: &Resp<S>, section: &str, status: &NodeStatus) -> Fie
             ("connected_clients", resp.clients.count().to_string()),
             ("maxclients", resp.front.limits.clients.connections_max.to_string()),
             ("blocked_clients", resp.clients.blocked().to_string()),
+            ("tracking_clients", resp.relay.tracked.lock().counts()[0].to_string()),
         ]),
         "memory" => memory(status, &resp.front.table()),
         "persistence" => named([
@@ -82,16 +84,7 @@ fn fields<S: Execute>(resp: &Resp<S>, section: &str, status: &NodeStatus) -> Fie
             ("raftcache_durability", status.durability.clone()),
         ]),
         "stats" => stats(resp),
-        "replication" => {
-            let table = resp.front.table();
-            let copies = table.shards.values().map(|shard| shard.replicas.len()).min();
-            named([
-                ("role", "master".to_owned()),
-                ("connected_slaves", status.peers_connected.to_string()),
-                // Of the shard that has the fewest; a majority of them has a write before its answer.
-                ("raftcache_replicas", copies.unwrap_or(0).to_string()),
-            ])
-        }
+        "replication" => replication(status, &resp.front.table()),
         "cpu" => process::used().map_or_else(Vec::new, |used| {
             named([
                 ("used_cpu_sys", format!("{:.6}", used.system_seconds)),
@@ -155,9 +148,30 @@ fn memory(status: &NodeStatus, table: &RoutingTable) -> Fields {
     fields
 }
 
+fn replication(status: &NodeStatus, table: &RoutingTable) -> Fields {
+    let copies = table.shards.values().map(|shard| shard.replicas.len()).min();
+    let mut fields = named([
+        // Also in a follower cluster, as in `CLUSTER NODES`: clients send reads to masters.
+        ("role", "master".to_owned()),
+        ("connected_slaves", status.peers_connected.to_string()),
+        // Of the shard that has the fewest; a majority of them has a write before its answer.
+        ("raftcache_replicas", copies.unwrap_or(0).to_string()),
+    ]);
+    if let Some(source) = &table.follow.role.source {
+        let lag_ms = FeederStatus::highest_lag_ms(&status.feeders);
+        fields.extend(named([
+            ("raftcache_follow_state", table.follow.phase.name().to_owned()),
+            ("raftcache_follow_source", source.name.clone()),
+            ("raftcache_follow_lag_ms", lag_ms.map_or("-1".to_owned(), |ms| ms.to_string())),
+        ]));
+    }
+    fields
+}
+
 fn stats<S>(resp: &Resp<S>) -> Fields {
     let (clients, metrics) = (&resp.clients, &resp.metrics);
     let [channels, patterns, sharded] = &metrics.pubsub.channels;
+    let [_, tracked_keys, tracked_prefixes] = resp.relay.tracked.lock().counts();
     named([
         ("total_connections_received", clients.total().to_string()),
         ("total_commands_processed", clients.commands.load(Ordering::Relaxed).to_string()),
@@ -169,6 +183,8 @@ fn stats<S>(resp: &Resp<S>) -> Fields {
         ("pubsub_channels", channels.get().to_string()),
         ("pubsub_patterns", patterns.get().to_string()),
         ("pubsubshard_channels", sharded.get().to_string()),
+        ("tracking_total_keys", tracked_keys.to_string()),
+        ("tracking_total_prefixes", tracked_prefixes.to_string()),
     ])
 }
 

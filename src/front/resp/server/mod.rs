@@ -1,6 +1,7 @@
 //! Commands of the connection, the server and the cluster.
 
 mod client;
+mod client_tracking;
 mod cluster;
 mod command;
 mod config;
@@ -13,6 +14,7 @@ mod slowlog;
 mod time;
 
 use bytes::Bytes;
+pub(super) use client_tracking::enable_tracking;
 pub(super) use info::info;
 use raftcache_core::types::RespValue;
 

@@ -1,0 +1,15 @@
+//! `CLIENT TRACKING`: invalidation messages for the caches of Redis clients (docs/guide/client-caching.md).
+//!
+//! A connection's [`Tracking`] enters each key into the node's [`TrackingTable`] before the key is read. The change feed
+//! ([`super::change_relay`]) looks changed keys up there, and queues [`super::invalidations`].
+
+mod tracked_commands;
+mod tracking_options;
+mod tracking_table;
+
+pub(super) use tracked_commands::Tracking;
+pub(super) use tracking_options::{TrackingMode, TrackingOptions};
+pub(super) use tracking_table::TrackingTable;
+
+#[cfg(test)]
+mod tests;
