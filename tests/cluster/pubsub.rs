@@ -1,4 +1,4 @@
-//! Pub/sub between the clients of three nodes.
+//! Pub/sub, keyspace notifications and invalidations between the clients of three nodes.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -41,6 +41,7 @@ impl WordClient {
             ("*" | ">", count) => self.read_many(count.parse().unwrap()),
             ("%", count) => self.read_many(2 * count.parse::<usize>().unwrap()),
             ("$", _) => self.line(),
+            ("_", _) => "null".to_owned(),
             (_, text) => text.to_owned(),
         }
     }
@@ -192,4 +193,55 @@ async fn messages_reach_every_node_once_and_in_order() {
     assert_eq!(sharded.ask("PUBSUB NUMSUB c\nSSUBSCRIBE s"), "c 0 ssubscribe s 1");
     publisher.wait_for("SPUBLISH s 1", "1").await;
     assert_eq!(sharded.read(), "smessage s 1");
+}
+
+/// Skips the invalidations of everything, which a busy machine may cause at any time.
+fn next_specific(client: &mut WordClient) -> String {
+    let mut frames = std::iter::repeat_with(|| client.read()).take(30);
+    frames.find(|frame| frame != "invalidate null").expect("the feed recovers")
+}
+
+async fn changes_of_unreadable_keys_stay_hidden(cluster: &ProcessCluster) {
+    let (mut admin, mut notified, mut caching) = (at(cluster, 0), at(cluster, 1), at(cluster, 1));
+    assert_eq!(admin.ask("CONFIG SET notify-keyspace-events E$x"), "OK");
+    assert_eq!(admin.ask("ACL SETUSER app on nopass ~own* &* +@all"), "OK");
+    notified.wait_for("AUTH app any", "OK").await;
+    notified.wait_for("CONFIG GET notify-*", "notify-keyspace-events $xE").await;
+    assert_eq!(notified.ask("PSUBSCRIBE *"), "psubscribe * 1");
+    assert!(caching.ask("HELLO 3 AUTH app any\nCLIENT TRACKING on BCAST").ends_with(" OK"));
+    for tag in 0..6 {
+        admin.ask(&format!("SET hidden{{{tag}}} 1\nSET own{{{tag}}} 1"));
+        assert_eq!(notified.read(), format!("pmessage * __keyevent@0__:set own{{{tag}}}"));
+        assert_eq!(next_specific(&mut caching), format!("invalidate own{{{tag}}}"));
+    }
+    admin.ask("PEXPIRE own{0} 100");
+    assert_eq!(notified.read(), "pmessage * __keyevent@0__:expired own{0}");
+    assert_eq!(admin.ask("ACL DELUSER app"), "1");
+    assert_eq!(notified.rest(), 0);
+    caching.rest();
+}
+
+fn a_closed_redirect_is_reported(cluster: &ProcessCluster) {
+    let (mut caching, mut target) = (at(cluster, 0), at(cluster, 0));
+    let id = target.ask("CLIENT ID");
+    caching.ask(&format!("HELLO 3\nCLIENT TRACKING on REDIRECT {id}\nEXISTS k"));
+    assert_eq!(at(cluster, 0).ask(&format!("CLIENT KILL ID {id}\nSET k 1")), "1 OK");
+    assert_eq!(caching.read(), format!("tracking-redir-broken {id}"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn key_changes_reach_other_nodes_and_a_gap_is_reported() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::start(Shape { shards: 3, ..Shape::new("memory") }).await;
+    changes_of_unreadable_keys_stay_hidden(&cluster).await;
+    a_closed_redirect_is_reported(&cluster);
+
+    let mut notified = subscriber(&cluster, 0, "__keyevent@0__:expired");
+    let mut caching = at(&cluster, 0);
+    caching.ask("HELLO 3\nCLIENT TRACKING on\nGET k");
+    (1..3).for_each(|node| cluster.kill(node));
+    assert_eq!(caching.read(), "invalidate null");
+    // The shards have lost their majorities, and begin new generations.
+    (1..3).for_each(|node| cluster.launch(node));
+    assert_eq!(notified.rest(), 0);
 }

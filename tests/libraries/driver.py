@@ -13,15 +13,17 @@ import time
 import traceback
 import uuid
 from dataclasses import dataclass
+from itertools import cycle, islice
 from pathlib import Path
 
+import caching
 import checks
 import probes
 import queues
 from checks import Skip, node_redis
 from cluster import PATIENCE_S, Cluster, Node, free_ports
 
-CHECKS = checks.CHECKS | queues.CHECKS
+CHECKS = checks.CHECKS | queues.CHECKS | caching.CHECKS
 SHARDS = (1, 6)
 # The row that is also tried while a node is removed.
 REMOVAL_ROW = "node-redis: createCluster"
@@ -86,17 +88,17 @@ class Worker(threading.Thread):
                 return
 
     def check(self):
-        CHECKS[self.name](self.target, self.keys())
+        figures = CHECKS[self.name](self.target, self.keys())
         assert self.rounds > 0, "the check did no round"
         assert self.kills > 0 or self.target.shards is None, "no leader was killed during the check"
-        return f": {self.rounds} rounds, {self.kills} kills"
+        return f": {self.rounds} rounds, {self.kills} kills{figures or ''}"
 
     def run(self):
         self.report.run(self.target.label, self.name, self.check)
         self.warm.set()
 
 
-def run_libraries(report, target, selected, cluster=None):
+def run_libraries(report, target, selected, cluster=None, kills=0):
     for name in filter(selected, probes.PROBES):
         report.run(target.label, name, lambda name=name: probes.run(name, target, fresh_key()))
     stop = threading.Event()
@@ -105,7 +107,7 @@ def run_libraries(report, target, selected, cluster=None):
         deadline = time.monotonic() + 2 * PATIENCE_S
         for worker in workers:
             assert worker.warm.wait(deadline - time.monotonic()), f"{worker.name} hangs in its first round"
-        for node in cluster.nodes[1:] if cluster else []:
+        for node in islice(cycle(cluster.nodes[1:]), kills) if cluster else []:
             cluster.kill_leader(node)
             for worker in workers:
                 worker.kills += 1
@@ -118,14 +120,14 @@ def run_libraries(report, target, selected, cluster=None):
     assert not hanging, f"these checks hang: {hanging}"
 
 
-def run_cluster(report, cluster, selected):
+def run_cluster(report, cluster, selected, kills):
     address = cluster.entry.address
     target = Target(f"shards={cluster.shards}", address["resp"], address["resp_cluster"], cluster.shards)
 
     def run():
         cluster.settings["cluster.eviction"] = "noeviction"
         cluster.start()
-        run_libraries(report, target, selected, cluster)
+        run_libraries(report, target, selected, cluster, kills)
         cluster.assert_alive()
 
     report.run(target.label, "the cluster", run)
@@ -155,10 +157,10 @@ def run_removal(report, cluster, spare):
     report.run(target.label, REMOVAL_ROW, run)
 
 
-def run_clusters(report, binary, selected):
+def run_clusters(report, binary, selected, kills):
     root, ports = Path(tempfile.mkdtemp(prefix="raftcache-libraries-")), free_ports()
     clusters = [Cluster(binary, shards, ports, root / f"shards{shards}") for shards in SHARDS]
-    threads = [threading.Thread(target=run_cluster, args=(report, cluster, selected), daemon=True) for cluster in clusters]
+    threads = [threading.Thread(target=run_cluster, args=(report, cluster, selected, kills), daemon=True) for cluster in clusters]
     if selected(REMOVAL_ROW):
         clusters.append(Cluster(binary, max(SHARDS), ports, root / "removal"))
         spare = Node(4, ports, root / "removal")
@@ -214,7 +216,10 @@ def main():
     parser.add_argument("--redis-cluster", metavar="HOST:PORT", help="with --redis: a Redis Cluster node, for createCluster")
     parser.add_argument("--only", metavar="REGEX", type=re.compile, default="", help="run the rows that match, such as '^limits'")
     parser.add_argument("--jobs", metavar="COUNT", type=int, help="instead, run so many jobs on each queue library under kills")
+    parser.add_argument("--kills", metavar="COUNT", type=int, default=2, help="kills of leaders during the checks (default: 2)")
     args = parser.parse_args()
+    if args.kills < 1:
+        parser.error("--kills: needs a count above 0")
     if args.jobs is not None and not (args.jobs > 0 and args.binary and any(map(args.only.search, queues.APPS))):
         parser.error(f"--jobs: needs a count above 0, --binary, and one of {', '.join(queues.APPS)}")
     if args.binary and not shutil.which(args.binary):
@@ -228,7 +233,7 @@ def main():
     if args.jobs:
         run_many_jobs(report, shutil.which(args.binary), args.only.search, args.jobs)
     elif args.binary:
-        run_clusters(report, shutil.which(args.binary), args.only.search)
+        run_clusters(report, shutil.which(args.binary), args.only.search, args.kills)
     else:
         target = Target("Redis", args.redis, args.redis_cluster)
         report.run(target.label, "the server", lambda: run_libraries(report, target, args.only.search))

@@ -12,6 +12,7 @@ mod exempt;
 mod families;
 mod generate;
 mod info;
+mod key_changes;
 mod long;
 mod lua;
 mod pair;
