@@ -105,6 +105,7 @@ impl Config {
             bounds("raft", &self.raft),
             bounds("raft.fills", &self.raft.fills),
             bounds("peer", &self.peer),
+            bounds("feed", &self.feed),
             bounds("forward", &self.forward),
             bounds("admission", &self.admission),
             bounds("cache", &self.cache),

@@ -21,6 +21,7 @@ use crate::front::resp::resp_options::RespOptions;
 use crate::metrics::legacy::MetricsOptions;
 use crate::raft::settings::RaftSettings;
 use crate::runtime::watchdog;
+use crate::service::feed::FeedLimits;
 use crate::service::{AdmissionLimits, ForwardLimits};
 use crate::tls::TlsSettings;
 use crate::trace::{SlowLogSettings, TraceSettings};
@@ -47,6 +48,8 @@ pub struct Config {
     pub peer: PeerOptions,
     /// Limits of requests forwarded to other nodes.
     pub forward: ForwardLimits,
+    /// Limits of watches.
+    pub feed: FeedLimits,
     /// Limits of concurrent requests.
     pub admission: AdmissionLimits,
     /// Defaults for writes. Should be the same on every node.

@@ -23,7 +23,7 @@ const MISTAKEN_FOR: [(&str, &[&str]); 3] = [
     ("RAFTCACHE_TLS", &["tls.cert"]),
 ];
 /// Earlier releases start with a misspelled variable for these keys, so it stays a warning.
-const LATER_KEYS: [&str; 15] = [
+const LATER_KEYS: [&str; 17] = [
     "admission.address_",
     "admission.burst",
     "admission.cpu_",
@@ -34,6 +34,8 @@ const LATER_KEYS: [&str; 15] = [
     "cluster.spread_by_load",
     "auth.",
     "debug.",
+    "feed.",
+    "raft.feed_",
     "tls.",
     "cluster.secret",
     "resp.pubsub_",

@@ -3,6 +3,8 @@
 
 pub mod budgets;
 pub mod denials;
+pub mod feed_metrics;
+pub mod follow_metrics;
 pub mod hot_key_metrics;
 pub mod legacy;
 pub mod node_counters;
@@ -121,7 +123,9 @@ pub struct Metrics {
     pub snapshots_installed: IntCounter,
     pub table: TableMetrics,
     pub hot_keys: hot_key_metrics::HotKeyMetrics,
+    pub feed: feed_metrics::FeedMetrics,
     pub pubsub: pubsub_metrics::PubSubMetrics,
+    pub follow: follow_metrics::FollowMetrics,
     pub peers: PeerMetrics,
     /// Cache entries held, by shard.
     pub shard_keys: IntGaugeVec,
@@ -422,7 +426,9 @@ impl Metrics {
                 .counter("snapshots_installed_total", "Snapshots that replaced a replica's state"),
             table: TableMetrics::new(&mut r),
             hot_keys: hot_key_metrics::HotKeyMetrics::new(&mut r),
+            feed: feed_metrics::FeedMetrics::new(&mut r),
             pubsub: pubsub_metrics::PubSubMetrics::new(&mut r),
+            follow: follow_metrics::FollowMetrics::new(&mut r),
             peers: PeerMetrics::new(&mut r),
             shard_keys: r.gauges("shard_keys", "Cache entries held", shard),
             shard_generation: r.gauges(

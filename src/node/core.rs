@@ -1,17 +1,13 @@
 //! A node without its front ends: replicas, controller, service, peers.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
-use raftcache_core::cluster::machine::{LoadScript, Order};
-use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
-use raftcache_core::types::script::ScriptSha;
-use raftcache_core::types::{Error, Level, NodeId, ReplicaId, RoutingEpoch, ShardId};
+use raftcache_core::cluster::table::NodeInfo;
+use raftcache_core::types::{Level, NodeId, RoutingEpoch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -20,12 +16,13 @@ use super::environment::Environment;
 use super::handler::PeerHandler;
 use super::host::Host;
 use super::host_roles::ControlHost;
+use super::node_control::NodeControl;
 use super::shard_tasks::balance_shards;
 use super::{
     above_quota, clock_guard, host_lost, last_majority, leftovers, local_users, memory_check,
     memory_guard, quorum_guard, storage_guard,
 };
-use crate::auth::{KnownUsers, UserChange};
+use crate::auth::KnownUsers;
 use crate::config::Config;
 use crate::controller::{Controller, ControllerSettings, Driver, MoveAlarm, ReplicaHost};
 use crate::diagnostics::finding::Finding;
@@ -37,9 +34,10 @@ use crate::raft::send_rate::SendRate;
 use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::{task, watch};
+use crate::service::follow::{FeederStatus, Feeders, SourceDialer};
 use crate::service::{
-    ClusterControl, Execute as _, NodeLevels, Options, Registry, ReplicaStatus, ScriptLookup,
-    Service, ServiceParts, ShutdownPhase, StatusSource, Survivor, Verified,
+    Execute as _, NodeLevels, Options, Registry, ReplicaStatus, Service, ServiceParts,
+    ShutdownPhase, StatusSource, Verified,
 };
 use crate::storage::replicas_started::ReplicasStarted;
 use crate::storage::shortened_replicas::ShortenedReplicas;
@@ -57,6 +55,7 @@ struct NodeStatusSource {
     controller: Controller,
     stops: Arc<Mutex<ShutdownPhase>>,
     move_alarm: MoveAlarm,
+    feeders: Arc<Feeders>,
 }
 
 impl StatusSource for NodeStatusSource {
@@ -103,6 +102,10 @@ impl StatusSource for NodeStatusSource {
         warnings
     }
 
+    fn feeders(&self) -> Vec<FeederStatus> {
+        self.feeders.status()
+    }
+
     fn levels(&self) -> NodeLevels {
         self.controller.levels()
     }
@@ -144,96 +147,6 @@ impl StatusSource for NodeStatusSource {
     }
 }
 
-/// The service's access to the controller and to the replicas that this node set aside.
-struct NodeControl {
-    controller: Controller,
-    host: Arc<Host>,
-}
-
-impl ClusterControl for NodeControl {
-    fn acknowledge(
-        &self,
-        which: AckAlarms,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Vec<Alarm>, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.acknowledge(which, deadline).await }.boxed()
-    }
-
-    fn order(
-        &self,
-        order: Order,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.order(order, deadline).await }.boxed()
-    }
-
-    fn recover(
-        &self,
-        gone: BTreeSet<NodeId>,
-        accept_data_loss: bool,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.recover(&gone, accept_data_loss, deadline).await }.boxed()
-    }
-
-    fn finish_upgrade(
-        &self,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.finish_upgrade(deadline).await }.boxed()
-    }
-
-    fn survivor(
-        &self,
-        shard: ShardId,
-        replica: Option<ReplicaId>,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Survivor, Error>> {
-        let host = Arc::clone(&self.host);
-        async move { host.survivor(shard, replica, deadline).await }.boxed()
-    }
-
-    fn load_script(
-        &self,
-        load: LoadScript,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<RoutingEpoch, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.load_script(load, deadline).await }.boxed()
-    }
-
-    fn find_script(
-        &self,
-        sha: ScriptSha,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<ScriptLookup, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.find_script(sha, deadline).await }.boxed()
-    }
-
-    fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'static, Result<(), Error>> {
-        let controller = self.controller.clone();
-        async move { controller.flush_scripts(deadline).await }.boxed()
-    }
-
-    fn users(&self) -> Arc<KnownUsers> {
-        Arc::clone(self.controller.users())
-    }
-
-    fn change_users(
-        &self,
-        change: UserChange,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<usize, Error>> {
-        let controller = self.controller.clone();
-        async move { controller.change_users(&change, deadline).await }.boxed()
-    }
-}
-
 /// A running node.
 pub struct Node {
     service: Service<ShardGroup>,
@@ -261,19 +174,10 @@ impl Node {
         let registry = Registry::<ShardGroup>::default();
         let users = local_users::load(config, &environment).await?;
         let host = Arc::new(make_host(config, &environment, &registry, &cancel).await?);
-        let controller = Controller::open(
-            controller_settings(config, &environment, &host, users),
-            Arc::clone(&environment.transport),
-            Arc::new(ControlHost(Arc::clone(&host))),
-            Arc::clone(&environment.founders),
-            cancel.clone(),
-        )
-        .context("cannot read who founded the cluster")?;
-        let _ = host.table.set(controller.table()); // Both are set once, here.
-        let _ = host.join_state.set(controller.join_state());
+        let controller = open_controller(config, &environment, &host, users, &cancel)?;
         let (stops, move_alarm) = (Arc::new(Mutex::new(ShutdownPhase::No)), MoveAlarm::default());
         let epoch_seen = Arc::new(watch::Sender::new(RoutingEpoch(0)));
-        let control = NodeControl { controller: controller.clone(), host: Arc::clone(&host) };
+        let (control, feeders) = make_control(&controller, &host, Arc::clone(&environment.dialer));
         let service = Service::new(ServiceParts {
             node: NodeId(config.node.id),
             options: service_options(config),
@@ -288,8 +192,9 @@ impl Node {
                 controller: controller.clone(),
                 stops: Arc::clone(&stops),
                 move_alarm: move_alarm.clone(),
+                feeders: Arc::clone(&feeders),
             }),
-            control: Arc::new(control),
+            control,
             session_seed: environment.session_seed,
         });
         let handler = Arc::new(PeerHandler {
@@ -306,6 +211,7 @@ impl Node {
         let guard = memory_guard::run(service.clone(), counted, memory, driver_cancel.clone());
         guards.push(task::spawn("memory guard", guard));
         guards.extend(balance_shards(&controller, &service, move_alarm, &driver_cancel));
+        guards.push(task::spawn("feeders", feeders.run(driver_cancel.clone())));
         guards.push(local_users::spawn(config, &environment, &controller, &driver_cancel));
         let clocks = spawn_clock_poller(&host, &controller, environment.transport, &cancel);
         let epochs = watch_epochs(epoch_seen.subscribe(), controller.clone(), cancel.clone());
@@ -359,6 +265,7 @@ impl Node {
             self.hand_over_all(now() + times.hand_over).await;
         }
         self.service.waiters().inspect(|waiters| waiters.stop());
+        self.service.feed_hub().stop();
         self.service.admission().stop();
         if tokio::time::timeout(times.drain, self.service.admission().drain()).await.is_err() {
             tracing::warn!("requests still in flight were given up");
@@ -409,6 +316,38 @@ impl Node {
         let _ = self.controller_task.await;
         let _ = self.clocks.await;
     }
+}
+
+fn open_controller(
+    config: &Config,
+    environment: &Environment,
+    host: &Arc<Host>,
+    users: Arc<KnownUsers>,
+    cancel: &CancellationToken,
+) -> anyhow::Result<Controller> {
+    let controller = Controller::open(
+        controller_settings(config, environment, host, users),
+        Arc::clone(&environment.transport),
+        Arc::new(ControlHost(Arc::clone(host))),
+        Arc::clone(&environment.founders),
+        cancel.clone(),
+    )
+    .context("cannot read who founded the cluster")?;
+    let _ = host.table.set(controller.table()); // Both are set once, here.
+    let _ = host.join_state.set(controller.join_state());
+    Ok(controller)
+}
+
+fn make_control(
+    controller: &Controller,
+    host: &Arc<Host>,
+    dialer: Arc<dyn SourceDialer>,
+) -> (Arc<NodeControl>, Arc<Feeders>) {
+    let control =
+        Arc::new(NodeControl { controller: controller.clone(), host: Arc::clone(host), dialer });
+    let (registry, metrics) = (host.registry.clone(), host.metrics.follow.clone());
+    let feeders = Feeders::new(host.node, registry, controller.table(), control.clone(), metrics);
+    (control, Arc::new(feeders))
 }
 
 fn spawn_guards(
@@ -464,6 +403,7 @@ fn service_options(config: &Config) -> Options {
         raft: config.raft.clone(),
         tracing: config.tracing.clone(),
         slowlog: config.slowlog,
+        feed: config.feed,
         pubsub_bytes_max: config.resp.pubsub_size_max,
         ..Options::default()
     }

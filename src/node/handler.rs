@@ -48,6 +48,7 @@ impl Handler for PeerHandler {
             | FrameKind::Table
             | FrameKind::Level
             | FrameKind::Script
+            | FrameKind::FollowSecret
             | FrameKind::Users => {
                 let controller = self.controller.clone();
                 Box::pin(async move { controller.handle(from, kind, payload).await })
@@ -60,6 +61,7 @@ impl Handler for PeerHandler {
                 let waiters = self.service.waiters().expect("a node's service has waiters");
                 Box::pin(waiters.handle(from, group, kind, payload))
             }
+            FrameKind::Feed => Box::pin(self.service.feed_hub().handle(group, payload)),
             FrameKind::HotKeys => {
                 let report = self.service.hot_keys().report();
                 Box::pin(async move { Ok(report) })

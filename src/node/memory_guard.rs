@@ -61,7 +61,8 @@ pub(super) fn fitted(config: &Config) -> Config {
     let fit = |key: &str, bytes: &mut usize, share: u64| {
         let most = usize::try_from(limit / share).unwrap_or(usize::MAX);
         if *bytes > most {
-            let to = size::print(most as u64 >> 20 << 20);
+            let unit_bits = if most < 1 << 20 { 10 } else { 20 };
+            let to = size::print(most as u64 >> unit_bits << unit_bits);
             tracing::info!(key, to, "setting lowered to fit the memory limit");
             *bytes = most;
         }
@@ -70,6 +71,9 @@ pub(super) fn fitted(config: &Config) -> Config {
     fit("clients.http_bodies_size_max", &mut config.clients.http_bodies_size_max, 16);
     fit("resp.buffers_size_max", &mut config.resp.buffers_size_max, 16);
     fit("resp.pubsub_size_max", &mut config.resp.pubsub_size_max, 16);
+    fit("feed.buffers_size_max", &mut config.feed.buffers_size_max, 16);
+    let rings = u64::from(config.cluster.shards).max(1);
+    fit("raft.feed_ring_size", &mut config.raft.feed_ring_size, 8 * rings);
     fit("admission.requests_size_max", &mut config.admission.requests_size_max, 8);
     config
 }

@@ -10,6 +10,7 @@ pub(super) mod limit;
 mod retry_horizon;
 mod script_entry;
 mod take;
+mod ticks;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,9 +27,7 @@ use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::time::queue_delay::DelayLimits;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
-use raftcache_core::types::{
-    Batch, ClockUpdate, Command, Error, Reason, Reply, SetLimit, Write, positions,
-};
+use raftcache_core::types::{Batch, Command, Error, Reason, Reply, SetLimit, Write, positions};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::limit::{Decision, LimitGate, QuotaLink};
@@ -53,9 +52,6 @@ const DELAY: &str = "milliseconds of queueing at the shard";
 
 /// Most touches in an entry that carries nothing else.
 const TOUCHES_ALONE_MAX: usize = 256;
-/// Interval of ticks while a deadline exists and nothing is written. Bounds the log time that is lost when all replicas
-/// restart.
-const IDLE_TICK: Duration = Duration::from_secs(10);
 
 type UnitResult = Result<Vec<Reply>, Error>;
 type UnitSender = oneshot::Sender<Result<(Vec<Reply>, Option<EntryTimes>), Error>>;
@@ -229,6 +225,8 @@ pub struct Batcher {
     /// Last term for which `begin_term` checked whether an opening entry is needed.
     checked_term: u64,
     proposed_at: Instant,
+    /// The machine's count of expirations before the tick in flight.
+    expired_before_tick: Option<u64>,
     delay: DelayWatch,
     gate: LimitGate,
     scripts: ScriptRunner,
@@ -287,6 +285,7 @@ impl Batcher {
             opening: None,
             checked_term: 0,
             proposed_at: now(),
+            expired_before_tick: None,
             delay,
             gate,
             scripts,
@@ -472,32 +471,6 @@ impl Batcher {
         false
     }
 
-    /// Proposes a tick that nobody waits for, unless an entry is on its way anyhow.
-    async fn propose_tick(&mut self) {
-        if self.in_flight.is_empty()
-            && self.backlog.is_empty()
-            && self.replica.log_has_capacity()
-            && let Ok(Some(stamp)) = self.stamp()
-        {
-            let tick = Write { request_id: None, command: Command::Tick };
-            self.propose(stamp, vec![tick], Vec::new(), Callers::default()).await;
-        }
-    }
-
-    /// Called once a second. Expires due keys without writes, and advances log time while any deadline exists. A group
-    /// without deadlines proposes nothing, unless it has an excess to evict.
-    async fn tick_if_due(&mut self) {
-        if self.replica.with_machine(Machine::has_excess) {
-            return self.propose_tick().await;
-        }
-        let Some(next_ms) = self.replica.with_machine(Machine::next_deadline_ms) else { return };
-        let Ok(Some(stamp)) = self.stamp() else { return };
-        let has_clock_update = stamp.clock_update != ClockUpdate::default();
-        if next_ms <= stamp.at_ms || has_clock_update || self.proposed_at.elapsed() >= IDLE_TICK {
-            self.propose_tick().await;
-        }
-    }
-
     fn needs_touches(&self) -> bool {
         self.replica.with_machine(Machine::needs_touches)
     }
@@ -554,6 +527,7 @@ impl Batcher {
         #[cfg(test)]
         self.panic_if_asked(2);
         self.gate.on_answered();
+        self.continue_expiring();
         let concluded = self.replica.conclude(result);
         self.has_untracked_entries &= concluded.is_err();
         if let Some(term) = self.opening.take()

@@ -36,6 +36,10 @@ impl StateMachine for Machine {
         Ok(Applied::Replies(replies))
     }
 
+    fn skip_to(&mut self, index: u64) {
+        self.feed_applied(index);
+    }
+
     fn check_format(payload: &Bytes) -> Result<(), wire::Newer> {
         wire::only_newer(check_batch_format(payload))
     }

@@ -30,6 +30,11 @@ impl ClusterStateMachine {
         self.machine.table()
     }
 
+    /// The credentials for the source of a follower cluster, as applied.
+    pub fn follow_secret(&self) -> Bytes {
+        Bytes::copy_from_slice(&self.machine.follow_secret().0)
+    }
+
     /// A loaded script, as applied.
     pub fn script(&self, sha: &ScriptSha) -> Option<&ScriptSource> {
         self.machine.scripts().get(sha)

@@ -74,6 +74,8 @@ pub struct NetworkContext {
     lost: LostReplicas,
     pub(super) quorum: Arc<QuorumTracker>,
     pub(super) spares: Arc<Spares>,
+    /// See `Replica::announced_commit`.
+    pub(super) announced_commit: Arc<AtomicU64>,
     /// Held for moments.
     followers: Arc<Mutex<BTreeMap<ReplicaId, Arc<FollowerLock>>>>,
     /// Shortest promise of this replica and of any follower that answered, milliseconds. Never grows: a follower's
@@ -190,6 +192,7 @@ impl NetworkContext {
             clock,
             lost,
             quorum: Arc::default(),
+            announced_commit: Arc::default(),
             followers: Arc::default(),
             promise_ms: Arc::new(AtomicU64::new(millis(settings.promise()))),
         }
@@ -432,6 +435,8 @@ impl<M: StateMachine> PeerNetwork<M> {
         if is_doubted && last == prev && self.context.holds_back_an_election(term, self.target) {
             return Box::pin(async { Err(unreachable_because("no majority answers this leader")) });
         }
+        let committed = request.leader_commit.map_or(0, |id| id.index);
+        self.context.announced_commit.fetch_max(committed, Ordering::AcqRel);
         let frame = encode_append(self.target, request, extras);
         let call = self.call_append(&request.vote, frame, timeout);
         let (follower, lost) = (Arc::clone(&self.follower), self.context.lost.clone());

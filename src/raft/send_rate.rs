@@ -22,7 +22,7 @@ impl SendRate {
     }
 
     /// Waits until so many bytes may go.
-    pub(super) async fn pass(&self, bytes: usize) {
+    pub async fn pass(&self, bytes: usize) {
         let takes = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         let turn = {
             let mut next = self.next.lock();

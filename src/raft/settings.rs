@@ -71,6 +71,9 @@ section! {
         /// the front ends.
         #[serde(with = "time")]
         queue_delay_interval: Duration = time::ms(100), time::ms(1)..=time::secs(60);
+        /// Recent changes that each replica of a watched shard keeps. A watch that falls further behind gets a `Resync`.
+        #[serde(with = "size")]
+        feed_ring_size: usize = 16 << 20, 1 << 10..=1 << 40;
         /// Limits on fill tokens and their waiters.
         fills: FillLimits = FillLimits::default();
     }

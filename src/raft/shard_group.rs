@@ -2,6 +2,7 @@
 
 mod fills;
 mod leaving;
+mod recording;
 mod script_writes;
 
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::Level;
 use raftcache_core::types::{
     Answer, Command, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply,
-    SetEviction, Write,
+    SetEviction, ShardRole, Write,
 };
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -72,6 +73,8 @@ struct Inner {
     /// When the last tick was proposed. A tokio lock: held while the tick is applied, so that all
     /// reads that need one share it.
     ticked: Mutex<Option<Instant>>,
+    /// A tokio lock: held while `RecordFeed` is applied, so that all readers share one entry.
+    renewing: Mutex<()>,
     cancel: CancellationToken,
     tasks: TaskTracker,
 }
@@ -82,14 +85,15 @@ impl ShardGroup {
         key: LogKey,
         node: NodeId,
         machine: MachineConfig,
-        eviction: SetEviction,
+        (eviction, role): (SetEviction, ShardRole),
         ran_before: bool,
         deps: ReplicaDeps,
     ) -> Result<Self, StartError> {
         let (metrics, transport) = (Arc::clone(&deps.metrics), Arc::clone(&deps.transport));
         let fill_tokens = FillTokens::new(deps.settings.fills);
         let is_simulated = deps.files.is_simulated();
-        let mut machine = Machine::new(machine).with_eviction(eviction);
+        let mut machine = Machine::new(machine).with_eviction(eviction).with_role(role);
+        machine.set_feed_bytes_max(deps.settings.feed_ring_size);
         let key_watches = Arc::<KeyWatches>::default();
         machine.watch(Arc::new(ShardWatchers(Arc::clone(&fill_tokens), Arc::clone(&key_watches))));
         // Boxed: about 20 kB, which every caller would carry.
@@ -123,7 +127,6 @@ impl ShardGroup {
             let report = || reports.run(&read, &transport);
             stop.run_until_cancelled(task::restarted("read reports", report)).await;
         }));
-        let ticked = Mutex::new(None);
         let fill_answers = metrics.fill_answers.clone();
         let inner = Inner {
             replica,
@@ -137,7 +140,8 @@ impl ShardGroup {
             fill_tokens,
             key_watches,
             fill_answers,
-            ticked,
+            ticked: Mutex::default(),
+            renewing: Mutex::default(),
             cancel,
             tasks,
         };
@@ -281,7 +285,11 @@ impl ShardGroup {
         let replica = &self.inner.replica;
         let term = replica.leader_term()?;
         let began_ms = replica.clock().now_ms(term)?;
+        let announced = replica.announced_commit();
         let (answers, freshness) = self.read_machine(queries, began_ms).ok()?;
+        if freshness.index < announced && replica.with_machine(Machine::is_recording) {
+            return None;
+        }
         // The lease is checked after the read: the machine may have been paused before or since.
         let leased = replica.leased_term() == Some(term) && freshness.term == term;
         (leased || is_disabled(Safeguard::LeaseAfterRead)).then(|| {

@@ -32,6 +32,9 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// that passed its checksum cannot be decoded): the replica stops.
     fn apply(&mut self, index: u64, payload: Bytes) -> Result<Applied, wire::Error>;
 
+    /// The log has reached `index` without `apply`: by an entry without a payload, or by a snapshot.
+    fn skip_to(&mut self, _index: u64) {}
+
     /// Fails if a newer build wrote the payload of an entry. Such an entry must not enter the log.
     fn check_format(_payload: &Bytes) -> Result<(), wire::Newer> {
         Ok(())

@@ -234,6 +234,9 @@ impl<M: StateMachine> StateStore<M> {
         let before = state.machine.removed();
         let index = entry.log_id.index;
         assert!(state.applied.is_none_or(|id| id.index < index), "entries apply once, in order");
+        if !matches!(entry.payload, EntryPayload::Normal(_)) {
+            state.machine.skip_to(index);
+        }
         let applied = match entry.payload {
             EntryPayload::Blank => Applied::Nothing,
             EntryPayload::Normal(payload) => state
@@ -315,6 +318,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         self.digests.clear();
         let mut state = self.shared.write();
         machine.take_over(&state.machine);
+        machine.skip_to(meta.last_log_id.map_or(0, |id| id.index));
         *state = AppliedMachine {
             machine,
             applied: meta.last_log_id,

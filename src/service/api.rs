@@ -3,6 +3,7 @@
 use std::future::Future;
 
 use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::DatabaseStats;
 pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest};
@@ -14,6 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::admission::Permit;
 use super::blocking::Waiters;
+use super::feed::{FeedWatch, WatchOptions};
+use super::follow::FeederStatus;
 use super::shedder::Shedder;
 use crate::auth::{Authenticator, UserChange};
 use crate::metrics::node_counters::NodeCounters;
@@ -114,6 +117,20 @@ pub trait Execute: Send + Sync + 'static {
         std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
     }
 
+    /// Opens a watch. One from now gets every write that begins after the return. The caller checks the rights.
+    ///
+    /// # Errors
+    /// As `admit_pubsub`; too many watches; a watch from now has not reached all its shards by the deadline.
+    fn watch(
+        &self,
+        options: WatchOptions,
+        arrived: Instant,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<FeedWatch, Error>> + Send {
+        let _ = (options, arrived, deadline);
+        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
+    }
+
     /// The users that this node knows.
     fn auth(&self) -> &Authenticator {
         Authenticator::without_users()
@@ -156,6 +173,19 @@ pub trait Execute: Send + Sync + 'static {
         deadline: Instant,
     ) -> impl Future<Output = Result<std::sync::Arc<RoutingTable>, Error>> + Send {
         let _ = (change, deadline);
+        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
+    }
+
+    /// Changes `notify-keyspace-events` for the cluster, and waits until this node has the change.
+    ///
+    /// # Errors
+    /// `LevelTooLow` below level 2; any error of the controller's group.
+    fn set_keyspace_events(
+        &self,
+        events: KeyspaceEvents,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(), Error>> + Send {
+        let _ = (events, deadline);
         std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
     }
 
@@ -240,6 +270,9 @@ pub struct NodeStatus {
     pub levels: NodeLevels,
     /// Replicas running here.
     pub replicas: Vec<ReplicaStatus>,
+    /// In a follower cluster, the shards that this node leads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub feeders: Vec<FeederStatus>,
     /// Only from `Admin::peer_status_with_counters`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counters: Option<NodeCounters>,

@@ -10,36 +10,35 @@
 //! change during a proposal is a pause instead of a `Lost` for the client (a rolling restart moves every leadership
 //! once).
 
+mod admin_calls;
 mod start_waits;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::Order;
-use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{
     Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RequestId,
-    RoutingEpoch, ShardId, ShardOp, Slot, Version, Write,
+    RoutingEpoch, ShardId, ShardOp, Slot, Write,
 };
 
 use super::acknowledger::Acknowledger;
-use super::admin_api::Admin;
+use super::admin_api::Admin as _;
 use super::admission::{Admission, Permit};
-use super::api::{Execute, NodeStatus, Operation, Request, Response, Verified};
+use super::api::{Execute, NodeStatus, Operation, Request, Response};
 use super::blocking::Waiters;
-use super::breakers::Breakers;
 use super::check::{check, choose_read_mode, stamp};
 use super::cluster_control::ClusterControl;
+use super::feed::{FeedHub, FeedWatch, WatchOptions};
 use super::forward::{Forwarder, Links};
 use super::forwarded::serve_frame;
-use super::hot_keys::{HotKeys, HotSet, HotView};
-use super::import::{Import, Imported};
+use super::hot_keys::{HotKeys, HotSet};
 use super::local_group::LocalGroup;
 use super::measure::Measures;
 use super::mitigator::Mitigator;
@@ -48,16 +47,12 @@ use super::request_ids::RequestIds;
 use super::router::Router;
 use super::script_store::ScriptStore;
 use super::service_options::Options;
-use super::shard_recovery::{RecoverShard, ShardRecovery};
 use super::shards::{Caller, Shards, Unit};
 use super::shedder::Shedder;
 use super::status::{self, StatusSource};
-use super::usage::{ImportCheck, ShardUsage};
 use crate::auth::{Authenticator, KnownUsers, UserChange};
-use crate::diagnostics::finding::Finding;
 use crate::metrics::Metrics;
 use crate::pubsub::Broker;
-use crate::raft::replica::Chunks;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
 use crate::trace::Tracer;
@@ -102,6 +97,7 @@ pub(super) struct Inner<G> {
     scripts: ScriptStore,
     broker: Arc<Broker>,
     waiters: Arc<Waiters>,
+    feed: Arc<FeedHub>,
     users: Arc<KnownUsers>,
     /// Held during a backup, whose snapshot file takes disk space.
     pub(super) backing_up: Arc<tokio::sync::Mutex<()>>,
@@ -126,6 +122,7 @@ impl<G: LocalGroup> Service<G> {
         let wire = Arc::clone(&transport);
         let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
         let waiters = Waiters::new(node, router.clone(), &transport, parts.session_seed, &metrics);
+        let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
         let learner = Arc::clone(&router);
         let forwarder = Forwarder::new(Links {
             node,
@@ -167,6 +164,7 @@ impl<G: LocalGroup> Service<G> {
             scripts,
             broker,
             waiters,
+            feed,
             backing_up: Arc::default(),
         };
         Service { inner: Acknowledger::attach(inner) }
@@ -180,6 +178,10 @@ impl<G: LocalGroup> Service<G> {
     /// Serves the pub/sub frames of peers.
     pub fn peer_broker(&self) -> Arc<Broker> {
         Arc::clone(&self.inner.broker)
+    }
+
+    pub fn feed_hub(&self) -> Arc<FeedHub> {
+        Arc::clone(&self.inner.feed)
     }
 
     pub fn hot_keys(&self) -> &Arc<HotKeys> {
@@ -240,6 +242,7 @@ impl<G: LocalGroup> Service<G> {
     pub async fn shutdown(&self) {
         self.inner.admission.stop();
         self.inner.waiters.shutdown().await;
+        self.inner.feed.shutdown().await;
         self.inner.shards.acknowledger.shutdown().await;
         self.inner.shards.forwarder.shutdown().await;
     }
@@ -318,6 +321,17 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.admit_keyless(bytes, arrived, deadline).await
     }
 
+    async fn watch(
+        &self,
+        options: WatchOptions,
+        arrived: Instant,
+        deadline: Instant,
+    ) -> Result<FeedWatch, Error> {
+        let _permit = self.inner.admit_keyless(0, arrived, deadline).await?;
+        self.inner.shards.placed(deadline).await?;
+        FeedWatch::open(&self.inner.feed, options, deadline).await
+    }
+
     fn has_current_users(&self) -> bool {
         self.inner.users.is_confirmed() || self.inner.level() == Level::ONE
     }
@@ -339,6 +353,11 @@ impl<G: LocalGroup> Execute for Service<G> {
     ) -> Result<Arc<RoutingTable>, Error> {
         self.inner.wait_for_level(Level::TWO, deadline).await?;
         self.order(Order::SetEviction(change), deadline).await
+    }
+
+    async fn set_keyspace_events(&self, to: KeyspaceEvents, until: Instant) -> Result<(), Error> {
+        self.inner.wait_for_level(Level::TWO, until).await?;
+        self.order(Order::SetKeyspaceEvents(to), until).await.map(drop)
     }
 
     fn cached_script(&self, sha: &ScriptSha) -> Option<ScriptSource> {
@@ -372,114 +391,6 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.wait_for_level(Level::TWO, deadline).await?;
         self.inner.scripts.flush(deadline).await
-    }
-}
-
-impl<G: LocalGroup> Admin for Service<G> {
-    async fn acknowledge(&self, which: AckAlarms, deadline: Instant) -> Result<Vec<Alarm>, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
-        self.inner.control.acknowledge(which, deadline).await
-    }
-
-    async fn order(&self, order: Order, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
-        self.inner.control.order(order, deadline).await
-    }
-
-    async fn recover(
-        &self,
-        gone: BTreeSet<NodeId>,
-        accept_data_loss: bool,
-        deadline: Instant,
-    ) -> Result<Arc<RoutingTable>, Error> {
-        self.inner.control.recover(gone, accept_data_loss, deadline).await
-    }
-
-    async fn finish_upgrade(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
-        self.inner.control.finish_upgrade(deadline).await
-    }
-
-    async fn recover_shard(
-        &self,
-        recover: RecoverShard,
-        deadline: Instant,
-    ) -> Result<ShardRecovery, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
-        self.inner.recover_shard(recover, deadline).await
-    }
-
-    async fn back_up(&self, shard: ShardId, deadline: Instant) -> Result<Chunks, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
-        self.inner.back_up(shard, deadline).await
-    }
-
-    async fn raise_versions(&self, above: Version, deadline: Instant) -> Result<Version, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
-        self.inner.raise_versions(above, deadline).await
-    }
-
-    async fn import(&self, import: Import, deadline: Instant) -> Result<Imported, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
-        Ok(self.inner.import(import, deadline).await)
-    }
-
-    async fn usage(&self) -> ShardUsage {
-        self.inner.usage().await
-    }
-
-    async fn check_import(&self, slot_bytes: &[u64], slot_keys: &[u64]) -> ImportCheck {
-        self.inner.check_import(slot_bytes, slot_keys).await
-    }
-
-    async fn exist(&self, keys: &[bytes::Bytes], deadline: Instant) -> Result<Vec<bool>, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
-        self.inner.exist(keys, deadline).await
-    }
-
-    async fn remove_shard(
-        &self,
-        shard: ShardId,
-        deadline: Instant,
-    ) -> Result<Arc<RoutingTable>, Error> {
-        self.inner.confirm_users(now(), deadline).await?;
-        self.inner.remove_shard(shard, deadline).await
-    }
-
-    fn hot_view(&self) -> Arc<HotView> {
-        self.inner.hot_keys.view()
-    }
-
-    fn breakers(&self) -> Breakers {
-        let Shards { node, router, status, mitigator, .. } = &self.inner.shards;
-        let (table, at) = (router.table(), now());
-        let peers = table.nodes.keys().filter(|peer| *peer != node);
-        let peers = peers.map(|peer| router.breakers.show(*peer, router.is_connected(*peer), at));
-        Breakers {
-            cluster: router.cluster_breaker(status.as_ref()),
-            peers: peers.collect(),
-            keys: mitigator.key_breakers(),
-        }
-    }
-
-    async fn examine(&self) -> Vec<Finding> {
-        self.inner.shards.status.examine().await
-    }
-
-    async fn verify(&self) -> Vec<Verified> {
-        self.inner.shards.status.verify().await
-    }
-
-    async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {
-        self.inner.shards.router.peer_status(node, &[], deadline).await
-    }
-
-    async fn peer_status_with_counters(
-        &self,
-        node: NodeId,
-        deadline: Instant,
-    ) -> Result<NodeStatus, String> {
-        self.inner.shards.router.peer_status(node, NodeStatus::WITH_COUNTERS, deadline).await
     }
 }
 

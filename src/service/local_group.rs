@@ -9,6 +9,7 @@ use raftcache_core::types::{
     Write,
 };
 
+use super::feed::FeedReplica;
 use crate::raft::key_watches::{ChangedKeys, KeyWatch};
 use crate::raft::replica::Chunks;
 use crate::raft::shard_group::ShardGroup;
@@ -50,6 +51,11 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
         Err(Reason::NotReady.into())
     }
 
+    /// The replica's change feed; `None` if it serves none.
+    fn into_feed_replica(self) -> Option<Box<dyn FeedReplica>> {
+        None
+    }
+
     /// The error for callers if the group has lacked a quorum for too long to wait; nothing was proposed.
     fn lost_quorum(&self) -> Option<Error> {
         None
@@ -86,6 +92,10 @@ impl LocalGroup for ShardGroup {
 
     fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> Result<KeyWatch, Error> {
         Ok(ShardGroup::watch_key(self, key, changed))
+    }
+
+    fn into_feed_replica(self) -> Option<Box<dyn FeedReplica>> {
+        Some(Box::new(self))
     }
 
     async fn snapshot(&self, deadline: Instant) -> Result<Chunks, Error> {

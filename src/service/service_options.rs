@@ -6,6 +6,7 @@ use raftcache_core::types::limits::{FORWARD_WAITING_MAX, PUBSUB_BYTES_DEFAULT};
 use raftcache_core::types::units::size;
 
 use super::admission::AdmissionLimits;
+use super::feed::FeedLimits;
 use crate::raft::settings::RaftSettings;
 use crate::trace::{SlowLogSettings, TraceSettings};
 
@@ -16,6 +17,7 @@ pub struct Options {
     pub limits: Limits,
     /// Defaults for writes, such as the time to live.
     pub cache: CacheSettings,
+    pub feed: FeedLimits,
     pub forward: ForwardLimits,
     /// Forwarded frames are as large as Raft entries, and wait as long.
     pub raft: RaftSettings,
@@ -33,6 +35,7 @@ impl Default for Options {
             admission: AdmissionLimits::default(),
             limits: Limits::default(),
             cache: CacheSettings::default(),
+            feed: FeedLimits::default(),
             forward: ForwardLimits::default(),
             raft: RaftSettings::default(),
             local_ids: true,

@@ -6,14 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
+use raftcache_core::feed::{FeedReply, FeedRequest, Point, TreeReply, TreeRequest};
 use raftcache_core::shard::machine::{Due, Machine, MachineConfig};
 use raftcache_core::types::Level;
 use raftcache_core::types::{
-    Answer, Batch, ClockUpdate, Command, Consistency, Error, FillAnswer, Freshness, Get, GetOrFill,
-    GroupId, NodeId, Query, Reason, Reply, RoutingEpoch, SlotSet, Write,
+    Answer, Batch, ClockUpdate, Command, Consistency, Error, FeedMode, FillAnswer, Freshness, Get,
+    GetOrFill, GroupId, NodeId, Query, Reason, RecordFeed, Reply, RoutingEpoch, SlotSet, Write,
 };
 
+use super::feed::FeedReplica;
 use super::{
     LocalGroup, NoController, Options, Registry, ReplicaStatus, ServiceParts, StatusSource,
 };
@@ -60,7 +62,7 @@ pub struct MachineGroup {
     leader: NodeId,
     yields: bool,
     fills_busy: bool,
-    /// Wakes callers that wait for a fill.
+    /// Wakes callers that wait for a fill or for the feed.
     written: Arc<watch::Sender<()>>,
     key_watches: Arc<KeyWatches>,
 }
@@ -141,7 +143,8 @@ impl MachineGroupState {
         };
         let clock = ClockUpdate { wall_offset_ms, ..ClockUpdate::default() };
         let mut replies = Vec::new();
-        self.machine.apply(&Batch { stamp_ms, clock, touches: Vec::new(), writes }, &mut replies);
+        let batch = Batch { stamp_ms, clock, touches: Vec::new(), writes };
+        self.machine.apply_at(self.index, &batch, &mut replies);
         replies
     }
 
@@ -218,6 +221,10 @@ impl LocalGroup for MachineGroup {
         }
     }
 
+    fn into_feed_replica(self) -> Option<Box<dyn FeedReplica>> {
+        Some(Box::new(self))
+    }
+
     fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> Result<KeyWatch, Error> {
         Ok(self.key_watches.watch(self.state.lock().machine.hash_of(key), key, changed))
     }
@@ -231,6 +238,47 @@ impl LocalGroup for MachineGroup {
             true => std::future::pending().await,
             false => self.leader(),
         }
+    }
+}
+
+impl FeedReplica for MachineGroup {
+    fn belongs_to(&self, _: &ShardPlacement) -> bool {
+        true
+    }
+
+    fn end(&self) -> Point {
+        Point::after_entry(self.state.lock().index)
+    }
+
+    fn wait_applied(&self, point: Point) -> BoxFuture<'_, ()> {
+        let mut written = self.written.subscribe();
+        Box::pin(async move {
+            while self.end() <= point {
+                written.changed().await.expect("the group lives");
+            }
+        })
+    }
+
+    fn prepare(&self, mode: FeedMode, _: bool, _: Instant) -> BoxFuture<'_, Result<(), Error>> {
+        let mut state = self.state.lock();
+        let is_due = |due_ms| state.wall_clock && due_ms <= SystemClock.wall_ms();
+        if state.machine.feed_lease_ms(mode) == 0 || state.machine.feed_due_ms().is_some_and(is_due)
+        {
+            state.apply(vec![Command::RecordFeed(RecordFeed::new(mode)).into()]);
+        }
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn read_feed(
+        &self,
+        request: &FeedRequest,
+        is_wanted: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Result<FeedReply, Error> {
+        Ok(self.state.lock().machine.read_feed_where(request, is_wanted))
+    }
+
+    fn read_tree(&self, request: &TreeRequest) -> Result<TreeReply, Error> {
+        Ok(self.state.lock().machine.read_tree(request))
     }
 }
 

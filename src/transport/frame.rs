@@ -202,6 +202,8 @@ mod tests {
             WaitNotices,
             Publish,
             Census,
+            FollowSecret,
+            Feed,
         ];
         for (tag, kind) in (1..).zip(kinds) {
             assert_eq!(kind.tag(), tag);

@@ -77,6 +77,10 @@ pub enum FrameKind {
     Publish = 20,
     /// Count a node's subscribers. Sent from level 2 on.
     Census = 21,
+    /// Read the credentials for a follower cluster's source at the controller. Sent from level 2 on.
+    FollowSecret = 22,
+    /// Read a replica's change feed. Sent from level 2 on.
+    Feed = 23,
 }
 
 impl FrameKind {
@@ -104,6 +108,8 @@ impl FrameKind {
             19 => FrameKind::WaitNotices,
             20 => FrameKind::Publish,
             21 => FrameKind::Census,
+            22 => FrameKind::FollowSecret,
+            23 => FrameKind::Feed,
             _ => return None,
         })
     }

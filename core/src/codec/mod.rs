@@ -1,6 +1,7 @@
 //! Encodings of log entries, forwarded operations and the Redis protocol.
 
 pub mod cluster_record;
+pub mod feed_frames;
 pub mod forward;
 mod forward_error;
 pub mod forward_timing;

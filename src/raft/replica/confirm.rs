@@ -25,7 +25,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-use raftcache_core::types::{Error, NodeId, ReplicaId};
+use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 use tokio::time::timeout_at;
 
 use super::{Replica, StateMachine};
@@ -58,7 +58,7 @@ impl<M: StateMachine> Replica<M> {
     /// # Errors
     /// `NotLeader`, or `ReadFailed` if no majority answers in time.
     pub async fn confirm(&self, deadline: Instant) -> Result<(), Error> {
-        let settings = &self.inner.settings;
+        let (settings, announced) = (&self.inner.settings, self.announced_commit());
         let mut patience = 2 * settings.heartbeat;
         while !self.is_confirmed(deadline.min(now() + patience)).await {
             // The replica is newly elected, cut off or deposed: openraft waits, or returns the reason.
@@ -66,7 +66,17 @@ impl<M: StateMachine> Replica<M> {
             // A majority seems to answer, perhaps slowly.
             patience = settings.election_min;
         }
+        if self.with_applied(|_, _, applied| applied < announced) {
+            let late = |_| Reason::ReadFailed { detail: "deadline passed".to_owned() };
+            timeout_at(deadline, self.applied_past(announced - 1)).await.map_err(late)?;
+        }
         Ok(())
+    }
+
+    /// The highest commit index that was sent to a follower. That follower may apply the entry first, and report it to
+    /// a watch. INV-1: a read that follows the event must see the entry, so it waits for this index.
+    pub(in crate::raft) fn announced_commit(&self) -> u64 {
+        self.inner.context.announced_commit.load(std::sync::atomic::Ordering::Acquire)
     }
 
     /// Whether a majority says by `until` that it has voted for no later leader.

@@ -112,7 +112,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The term in which this replica leads, as `is_leader` believes it.
-    pub(in crate::raft) fn leader_term(&self) -> Option<u64> {
+    pub fn leader_term(&self) -> Option<u64> {
         self.leader().filter(|l| l.replica == self.inner.key.replica).map(|l| l.term)
     }
 

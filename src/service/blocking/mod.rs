@@ -4,7 +4,6 @@
 //! in a `wait_list` and wake it when it has its turn. It then hands its caller an ordinary pop. So only the log decides
 //! who gets an element, and a lost or wrong wake-up costs only time. [`Waiters`] holds a node's part of both sides.
 
-mod shard_access;
 mod wait_list;
 mod waiter;
 mod waiters;

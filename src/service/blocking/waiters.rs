@@ -20,13 +20,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::shard_access::ShardAccess;
 use super::wait_list::WaitList;
 use crate::metrics::Metrics;
 use crate::raft::key_watches::{ChangedKeys, KeyWatch};
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::task;
 use crate::service::router::Target;
+use crate::service::shard_access::ShardAccess;
 use crate::transport::{FrameKind, PeerRefusal, SharedTransport};
 
 /// The deadline of one check, and of one frame of notices.

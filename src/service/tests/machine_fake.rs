@@ -58,6 +58,7 @@ impl Transport for Wire {
             let service = net.services.lock()[&to].clone();
             let answer = match kind {
                 FrameKind::Forward => service.handle_forward(from, group, payload).await,
+                FrameKind::Feed => service.feed_hub().handle(group, payload).await,
                 _ => service.waiters().unwrap().handle(from, group, kind, payload).await,
             };
             let answer =

@@ -4,9 +4,12 @@
 
 mod access;
 mod collection_seeds;
+mod feed_formats;
+mod follower_updates;
 mod grammars;
 mod grpc;
 mod http;
+mod link_messages;
 mod peers;
 mod records;
 mod resp;
@@ -65,6 +68,11 @@ targets! {
     raft_frames: peers::raft_frames,
     pubsub_frames: peers::pubsub_frames,
     wait_frames: peers::wait_frames,
+    feed_calls: peers::feed_calls,
+    feed_cursors: feed_formats::cursors,
+    feed_messages: feed_formats::messages,
+    link_messages: link_messages::link_messages,
+    follower_updates: follower_updates::applied,
     acl_rules: access::acl_rules,
     authorization_headers: access::authorization_headers,
     globs: grammars::globs,

@@ -17,8 +17,10 @@ use raftcache_core::cluster::machine::{
 use raftcache_core::cluster::table::{
     LinearizableReads, NodeInfo, OnMajorityLoss, ReplicaPlacement,
 };
+use raftcache_core::codec::feed_frames::{self, FeedAnswer, FeedCall};
 use raftcache_core::codec::wait_frames as waits;
 use raftcache_core::codec::{cluster_record, forward};
+use raftcache_core::feed::{FeedReply, TreeRequest};
 use raftcache_core::types::Level;
 use raftcache_core::types::reply_record::{get_answer, get_found, get_reply, put_reply};
 use raftcache_core::types::{
@@ -241,5 +243,21 @@ pub fn wait_frames() -> Target {
             assert_eq!(waits::decode_notices(waits::encode_notices(&notices)).ok(), Some(notices));
         });
         waits::decode_answer(input).is_ok() || check.or(notices).is_ok()
+    })
+}
+
+pub fn feed_calls() -> Target {
+    let tree = TreeRequest { key: Bytes::from_static(b"k"), digest: 7, number: 1 };
+    let valid = [
+        feed_frames::encode_call(&FeedCall::Tree(tree)),
+        feed_frames::encode_answer(&Ok(FeedAnswer::Read(FeedReply::TooOld))),
+        feed_frames::encode_answer(&Err(raftcache_core::types::Reason::Stopping.into())),
+    ];
+    Target::new(valid, |input| {
+        let input = Bytes::copy_from_slice(input);
+        let call = feed_frames::decode_call(input.clone()).map(|call| {
+            assert_eq!(feed_frames::decode_call(feed_frames::encode_call(&call)).ok(), Some(call));
+        });
+        feed_frames::decode_answer(input).is_ok() || call.is_ok()
     })
 }

@@ -1,4 +1,4 @@
-//! The router as waiters use it, without the type of its groups.
+//! The router as waiters and watches use it, without the type of its groups.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use raftcache_core::types::{Answer, Consistency, Error, GroupId, NodeId, Query, 
 
 use crate::raft::key_watches::{ChangedKeys, KeyWatch};
 use crate::runtime::clock::Instant;
+use crate::service::feed::FeedReplica;
 use crate::service::local_group::LocalGroup;
 use crate::service::router::{Route, Router, Target};
 
@@ -30,6 +31,8 @@ pub(in crate::service) trait ShardAccess: Send + Sync {
         key: &Bytes,
         changed: &Arc<ChangedKeys>,
     ) -> Result<KeyWatch, Error>;
+
+    fn feed_replica(&self, group: GroupId) -> Option<Box<dyn FeedReplica>>;
 
     /// Runs readiness queries at the local replica.
     fn read_available<'a>(
@@ -71,6 +74,10 @@ impl<G: LocalGroup> ShardAccess for Router<G> {
             Some(node) if node == leader => local.watch_key(key, changed),
             leader => Err(Reason::NotLeader { group, leader }.into()),
         }
+    }
+
+    fn feed_replica(&self, group: GroupId) -> Option<Box<dyn FeedReplica>> {
+        self.registry().get(group)?.into_feed_replica()
     }
 
     fn read_available<'a>(
