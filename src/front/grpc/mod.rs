@@ -16,5 +16,6 @@ mod receipts;
 pub mod routing;
 pub mod rpc_access;
 pub mod service;
+mod watch_rpc;
 
 pub use import::DATABASE_METADATA;

@@ -3,6 +3,8 @@
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use futures_util::TryStreamExt as _;
+use futures_util::stream::BoxStream;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, OperationKind, Reason};
 use tokio_util::sync::CancellationToken;
@@ -13,11 +15,11 @@ use super::commands::transaction::CheckedMany;
 use super::commands::{ShardRequest, scan, transaction};
 use super::pipeline::{self, PipelineStream};
 use super::rpc_access::sender;
-use super::{error_status, routing};
+use super::{error_status, routing, watch_rpc};
 use crate::front::access::{Authorization, authorization};
 use crate::front::front_end::{Call, Checked, FrontEnd};
 use crate::front::socket::tracking::ConnectionHandle;
-use crate::front::{FrontLimits, validate};
+use crate::front::{FrontLimits, validate, watch_session};
 use crate::pb;
 use crate::runtime::clock::{Instant, now};
 use crate::service::{self, Execute, NodeStatus};
@@ -387,6 +389,23 @@ impl<S: Execute> pb::cache_service_server::CacheService for CacheGrpc<S> {
         let (known_epoch, service) = (request.get_ref().known_epoch, &self.front.service);
         let leader = |shard| service.leader(shard);
         Ok(self.answer(routing::response(&self.front.table(), known_epoch, leader)))
+    }
+
+    type WatchStream = BoxStream<'static, Result<pb::WatchResponse, Status>>;
+
+    async fn watch(
+        &self,
+        request: Request<pb::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let (metadata, extensions, message) = request.into_parts();
+        let (info, front) = (call_info(&extensions), Arc::clone(&self.front));
+        let refuse = move |error: Error| error_status::status(&error, &front.table());
+        let parameters = watch_rpc::parameters(message).map_err(&refuse)?;
+        let call = self.context(&info, &metadata);
+        let activity = info.handle.clone().map(|handle| handle.0);
+        let messages = watch_session::open(&self.front, parameters, call, activity).await;
+        let responses = messages.map_err(&refuse)?.map_ok(watch_rpc::response).map_err(refuse);
+        Ok(self.answer::<Self::WatchStream>(Box::pin(responses)))
     }
 
     type PipelineStream = PipelineStream;

@@ -1,5 +1,6 @@
 //! The head of a request: its connection, time-out, read consistency and trace.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::ConnectInfo;
@@ -11,6 +12,7 @@ use super::path::Parameters;
 use super::{route_access, seconds};
 use crate::front::access::{Authorization, Sender, authorization};
 use crate::front::front_end::{Call, FrontEnd};
+use crate::front::socket::activity::Activity;
 use crate::front::socket::tracking::ConnectionHandle;
 use crate::front::validate::{self, invalid};
 use crate::reply_budget::ReplyBudget;
@@ -45,6 +47,10 @@ impl RequestHead {
 
     pub(super) fn sender(&self) -> Sender<'_> {
         route_access::sender(&self.parts)
+    }
+
+    pub(super) fn activity(&self) -> Option<Arc<Activity>> {
+        self.handle.clone().map(|handle| handle.0)
     }
 
     pub(super) fn method(&self) -> &axum::http::Method {

@@ -101,6 +101,15 @@ impl<'a> JsonValue<'a> {
             Err(_) => JsonValue::Bytes(data),
         }
     }
+
+    /// The members `value` and `value_base64`, of which one is present.
+    pub(super) fn members(self) -> (Option<OfText<'a>>, Option<Base64<'a>>) {
+        match self {
+            JsonValue::Json(json) => (Some(OfText::Json(json)), None),
+            JsonValue::Text(text) => (Some(OfText::Text(text)), None),
+            JsonValue::Bytes(bytes) => (None, Some(Base64(bytes))),
+        }
+    }
 }
 
 /// A cache entry as JSON shows it: `value`, or `value_base64` if it is not UTF-8.
@@ -126,11 +135,7 @@ pub(super) enum OfText<'a> {
 
 impl<'a> Entry<'a> {
     pub(super) fn of(found: &'a Found) -> Self {
-        let (value, value_base64) = match JsonValue::of(&found.value.data) {
-            JsonValue::Json(json) => (Some(OfText::Json(json)), None),
-            JsonValue::Text(text) => (Some(OfText::Text(text)), None),
-            JsonValue::Bytes(bytes) => (None, Some(Base64(bytes))),
-        };
+        let (value, value_base64) = JsonValue::of(&found.value.data).members();
         Entry { value, value_base64, version: found.version.into(), ttl: found.ttl_ms.map(OfMs) }
     }
 }

@@ -158,6 +158,7 @@ async fn walk_rpcs(node: &Member) {
     let fields = json!({
         "key": "k", "keys": [{ "key": "k" }], "value": "v", "owner": "eA==", "ttl": ttl, "token": 1, "delta": "1",
         "args": ["del", "k"], "entries": [set], "operations": [{ "set": set }], "set": set,
+        "database": 1,
     });
     for method in POOL.services().flat_map(|service| Vec::from_iter(service.methods())) {
         let (name, path) =
@@ -211,14 +212,19 @@ async fn walk_routes(node: &Member) {
                 _ if method == "PUT" => r#"{"value": 7}"#,
                 _ => "",
             };
-            let request =
-                if request == "DELETE /cache" { request + "?confirm=flush" } else { request };
+            let request = match request.as_str() {
+                "DELETE /cache" => request + "?confirm=flush",
+                // A permitted watch never ends, and the reader may not select a database.
+                "GET /watch" => request + "?database=1",
+                _ => request,
+            };
             let (stranger, reader) = (
                 http(node, STRANGER, &request, body).await,
                 http(node, "reader", &request, body).await,
             );
             let expected = match (method.as_str(), path.as_str()) {
                 (_, "/health" | "/live" | "/ready" | "/console" | "/console/app.js") => (200, 200),
+                ("HEAD", "/watch") => (401, 200),
                 (_, "/" | "/console/") => (307, 307),
                 ("GET" | "HEAD", "/cache/batch") => (401, 404),
                 ("GET" | "HEAD", "/cache" | "/cache/k" | "/openapi.json") => (401, 200),
@@ -305,6 +311,8 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
         ("Flush", json!({})),
         ("Backup", json!({})),
         ("HotKeys", json!({})),
+        ("Replicate", json!({})),
+        ("FollowStart", json!({})),
         ("Restore", json!({})),
         ("RestorePieces", json!({})),
     ] {

@@ -94,10 +94,23 @@ impl Caller {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<Answer, hyper::Error> {
+        let (parts, body) = self.send(method, path, headers, body).await?.into_parts();
+        let body = body.collect().await?.to_bytes();
+        Ok(Answer { status: parts.status.as_u16(), headers: parts.headers, body })
+    }
+
+    /// Returns after the head. The connection ends with the body.
+    pub async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<http::Response<hyper::body::Incoming>, hyper::Error> {
         let socket = TcpStream::connect(&self.addr).await.unwrap();
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
-        let connection = spawn("test connection", connection);
+        spawn("test connection", connection);
         let method = Method::from_bytes(method.as_bytes()).unwrap();
         let mut request = http::Request::builder().method(method).uri(path);
         if !headers.iter().any(|(name, _)| *name == "host") {
@@ -106,12 +119,7 @@ impl Caller {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let response = sender.send_request(request.body(Full::new(body)).unwrap()).await?;
-        let (parts, body) = response.into_parts();
-        let body = body.collect().await?.to_bytes();
-        drop(sender);
-        connection.abort();
-        Ok(Answer { status: parts.status.as_u16(), headers: parts.headers, body })
+        sender.send_request(request.body(Full::new(body)).unwrap()).await
     }
 
     pub async fn get(&self, path: &str) -> Answer {

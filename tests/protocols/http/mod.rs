@@ -8,6 +8,7 @@ mod browsers;
 mod caller;
 mod conditions;
 mod errors;
+mod event_stream;
 mod generic_calls;
 mod hot_key_routes;
 mod idempotency;
@@ -37,6 +38,7 @@ async fn a_real_node_does_what_the_document_says() {
     keys::all(&node).await;
     generic_calls::an_absent_key_is_null(&node.http).await;
     pages::all(&node).await;
+    event_stream::lists_follows_and_resumes(&node.http).await;
     alarms::all(&node).await;
     nodes::all(&node).await;
     nodes::orders(&node).await;

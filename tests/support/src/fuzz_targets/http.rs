@@ -10,6 +10,8 @@ use raftcache::front::FrontLimits;
 use raftcache::front::http::router;
 use raftcache::front::http::value::{JsonValue, of_json};
 use raftcache::metrics::Metrics;
+use raftcache::runtime::clock::Instant;
+use raftcache::service::feed::{FeedWatch, WatchOptions};
 use raftcache::service::{Admin, Execute, NodeStatus, Operation, Request, Response};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
@@ -75,6 +77,11 @@ impl Execute for Yes {
         })
     }
 
+    /// Refuses, because a stream would never end.
+    async fn watch(&self, _: WatchOptions, _: Instant, _: Instant) -> Result<FeedWatch, Error> {
+        Err(Error::exhausted("watchers", 0))
+    }
+
     fn status(&self) -> NodeStatus {
         NodeStatus { node: NodeId(1), ready: true, ..NodeStatus::default() }
     }
@@ -101,7 +108,7 @@ fn request(input: &[u8]) -> Option<http::Request<Body>> {
     request.body(Body::from(body.to_vec())).ok()
 }
 
-const SOUND: [&str; 12] = [
+const SOUND: [&str; 13] = [
     "PUT /cache/k?ttl=1.5\ncontent-type:text/plain\nif-match:\"7\", W/\"8\"\nidempotency-key:\"a\"\n\nraw",
     "PUT /cache/a%2Fb%ff\ncontent-type:application/json\n\n{\"value\":{\"a\":[1,\"\\u00e9\"]},\"ttl\":60.25}",
     "PUT /cache/k\ncontent-type:application/json\nif-none-match:*\n\n{\"value_base64\":\"/wA=\",\"ttl\":\"keep\"}",
@@ -113,6 +120,7 @@ const SOUND: [&str; 12] = [
     "POST /cache/batch\ncontent-type:application/json\nidempotency-key:b\n\n{\"operations\":[{\"op\":\"set\",\"key\":\"a\",\"value\":null,\"ttl\":1,\"if_absent\":true},{\"op\":\"get_set\",\"key_base64\":\"/w==\",\"value_base64\":\"AA==\"},{\"op\":\"get\",\"key\":\"a\"},{\"op\":\"increment\",\"key\":\"a\",\"by\":5},{\"op\":\"append\",\"key\":\"a\",\"value\":\"x\"},{\"op\":\"expire\",\"key\":\"a\",\"ttl\":0.5},{\"op\":\"delete\",\"key\":\"a\",\"if_version\":7}]}",
     "POST /cache/batch\ncontent-type:application/json\n\n{\"atomic\":true,\"watches\":[{\"key\":\"a\",\"version\":null}],\"operations\":[{\"op\":\"exists\",\"key\":\"a\"},{\"op\":\"persist\",\"key\":\"a\"},{\"op\":\"get_delete\",\"key\":\"a\"}]}",
     "GET /cache?cursor=12&match=a*%5B&count=10&consistency=stale\n\n",
+    "GET /watch?prefix=a&values&list=1&cursor=&progress_interval=0.5\naccept:text/event-stream\nlast-event-id:\n\n",
     "DELETE /cache?confirm=flush\n\n",
 ];
 
