@@ -58,6 +58,7 @@ pub mod shared;
 mod table;
 #[cfg(feature = "tls")]
 mod tls;
+mod watching;
 
 pub use answers::{Found, Value};
 pub use batch::{Batch, Watch};
@@ -85,3 +86,7 @@ pub use requests::{
 pub use router::Router;
 pub use security::{Security, SecurityBuilder};
 pub use shared::outcome::Outcome;
+pub use watching::local_cache::{LocalCache, LocalCacheOptions, LocalCacheStats};
+pub use watching::watch_options::WatchOptions;
+pub use watching::watch_stream::WatchStream;
+pub use watching::watch_update::{EventKind, Resync, SlotRanges, WatchEvent, WatchUpdate};

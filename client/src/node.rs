@@ -50,6 +50,8 @@ struct Connection {
 pub struct Node {
     /// `host:port`.
     pub address: String,
+    endpoint: Endpoint,
+    connect_timeout: Duration,
     call_mode: CallMode,
     in_flight_max: usize,
     connections: Vec<Connection>,
@@ -88,10 +90,17 @@ impl Node {
             connections: (0..options.connections)
                 .map(|_| connection(Channel::lazy(&endpoint, security, connect_timeout)))
                 .collect(),
+            endpoint,
+            connect_timeout,
             turn: AtomicUsize::new(0),
             breaker: Mutex::new(Breaker::new(options.breaker_failures, options.breaker_open)),
             heard_out: Arc::new(Semaphore::new(options.breaker_failures as usize)),
         }))
+    }
+
+    /// A new connection, which closes with its last call.
+    pub(crate) fn connect(&self, security: &Security) -> CacheServiceClient<Channel> {
+        client_of(Channel::lazy(&self.endpoint, security, self.connect_timeout))
     }
 
     /// Whether the node may be asked now; see [`Breaker::allows`].

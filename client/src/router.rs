@@ -14,6 +14,8 @@ use super::error::{Error, Failure};
 use super::node::Node;
 use super::options::Options;
 use super::table::Table;
+use crate::pb::cache_service_client::CacheServiceClient;
+use crate::shared::channel::Channel;
 use crate::shared::clock::now;
 use crate::{Security, pb};
 
@@ -112,6 +114,11 @@ impl Router {
         let node = Node::new(address, &self.options, &self.security).ok()?;
         nodes.insert(address.to_owned(), Arc::clone(&node));
         Some(node)
+    }
+
+    /// A connection for one stream. On a shared one, its unread responses would block the other calls.
+    pub(crate) fn own_connection(&self, node: &Node) -> CacheServiceClient<Channel> {
+        node.connect(&self.security)
     }
 
     /// The node that a hint names.

@@ -294,7 +294,7 @@ fn millis(time: Duration) -> u64 {
 }
 
 /// Adds a version as a number and as a string: JavaScript and `jq` round numbers above 2^53.
-fn with_version(mut object: serde_json::Value, version: u64) -> serde_json::Value {
+pub(super) fn with_version(mut object: serde_json::Value, version: u64) -> serde_json::Value {
     object["version"] = json!(version);
     object["version_str"] = json!(version.to_string());
     object

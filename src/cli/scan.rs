@@ -90,7 +90,7 @@ fn line(key: &[u8], format: KeyFormat) -> Vec<u8> {
 }
 
 /// Keeps printable text and escapes all else as `\n`, `\u{1b}` or `\xff`.
-fn escaped(key: &[u8]) -> String {
+pub(super) fn escaped(key: &[u8]) -> String {
     let mut text = String::new();
     for chunk in key.utf8_chunks() {
         for c in chunk.valid().chars() {

@@ -11,7 +11,7 @@ use crate::requests::{Consistency, ScanOptions};
 use crate::{messages, pb};
 
 /// A random slot: any node can fan the request out, so this spreads the load.
-fn anywhere() -> Slot {
+pub(crate) fn anywhere() -> Slot {
     Slot(rand::random_range(0..SLOTS))
 }
 
