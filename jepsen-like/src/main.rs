@@ -113,7 +113,7 @@ struct RunArgs {
     /// Clients do not try again.
     #[arg(long)]
     no_retries: bool,
-    /// No Lua scripts, and no workloads `list` and `queue`: for a cluster at level 1. The nemesis `upgrade` implies it.
+    /// No Lua scripts, and no workloads `list`, `queue` and `watch`: for a cluster at level 1. The nemesis `upgrade` implies it.
     #[arg(long)]
     no_scripts: bool,
     /// Turns this strategy on for all busy keys of the new processes. The run fails if it is never used.
@@ -325,10 +325,11 @@ impl RunArgs {
         let time = if upgrades { UPGRADE_TIME } else { TIME };
         let at_level_one = self.no_scripts || upgrades;
         let mut workloads = self.workload.0.clone();
-        workloads.retain(|kind| !(at_level_one && kind.has_collections()));
+        workloads.retain(|kind| !(at_level_one && kind.needs_level_two()));
         if workloads.is_empty() && !self.workload.0.is_empty() {
             return Err(
-                "--workload: list and queue go with neither --no-scripts nor upgrade".to_owned()
+                "--workload: list, queue and watch go with neither --no-scripts nor upgrade"
+                    .to_owned(),
             );
         }
         Ok(Plan {

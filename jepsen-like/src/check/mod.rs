@@ -7,6 +7,7 @@ pub mod fifo;
 pub mod layers;
 pub mod register;
 pub mod search;
+pub mod watch_promises;
 
 use std::fmt;
 use std::time::Duration;

@@ -266,8 +266,9 @@ impl Caller {
             result: Outcome::Unknown("never returned".to_owned()),
             protocol: Some(wire.protocol()),
             node: wire.node().map(str::to_owned),
-            // Keys of a scan are in every shard.
-            shard: if self.kind == Kind::Scan { None } else { (self.book.shard_of)(key) },
+            // Keys of a scan or a watch are in every shard.
+            shard: (self.book.shard_of)(key)
+                .filter(|_| !matches!(self.kind, Kind::Scan | Kind::Watch)),
             script: false,
         };
         let (book, failures) = (Arc::clone(&self.book), Arc::clone(&self.failures));

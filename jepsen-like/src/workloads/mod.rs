@@ -16,6 +16,7 @@ pub mod register;
 pub mod scan;
 pub mod set;
 pub mod ttl;
+pub mod watchers;
 
 use std::fmt;
 use std::future::Future;
@@ -65,6 +66,8 @@ pub enum Kind {
     List,
     /// Job queues with blocking consumers.
     Queue,
+    /// Watchers of transactions: every change in order, or a resync.
+    Watch,
     /// Large hash tags in a cluster near its memory limit: no key is evicted.
     Capacity,
 }
@@ -86,6 +89,7 @@ impl fmt::Display for Kind {
             Kind::Bounded => "bounded",
             Kind::List => "list",
             Kind::Queue => "queue",
+            Kind::Watch => "watch",
             Kind::Capacity => "capacity",
         })
     }
@@ -93,7 +97,7 @@ impl fmt::Display for Kind {
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 15] = [
+    pub const ALL: [Kind; 16] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
@@ -108,6 +112,7 @@ impl Kind {
         Kind::Bounded,
         Kind::List,
         Kind::Queue,
+        Kind::Watch,
         Kind::Capacity,
     ];
 
@@ -117,8 +122,8 @@ impl Kind {
     }
 
     /// Whether it needs a cluster at level 2.
-    pub fn has_collections(self) -> bool {
-        matches!(self, Kind::List | Kind::Queue)
+    pub fn needs_level_two(self) -> bool {
+        matches!(self, Kind::List | Kind::Queue | Kind::Watch)
     }
 
     /// Whether its Redis clients send some operations as Lua scripts.
@@ -136,6 +141,7 @@ impl Kind {
             Kind::Set => set::check(history),
             Kind::Append | Kind::List => append::check(history, self),
             Kind::Queue => job_queue::check(history),
+            Kind::Watch => watchers::check(history),
             Kind::Counter => counter::check(history),
             Kind::Ids => ids::check(history),
             Kind::Bank => bank::check(history, search),
@@ -168,6 +174,7 @@ impl Kind {
                 drive(append::Clients::new(&name, self), callers, healed).await
             }
             Kind::Queue => drive(job_queue::Clients::new(&name), callers, healed).await,
+            Kind::Watch => drive(watchers::Clients::new(&name), callers, healed).await,
             Kind::Counter => drive(counter::Clients::new(&name), callers, healed).await,
             Kind::Ids => drive(ids::Clients::new(&name), callers, healed).await,
             Kind::Bank => drive(bank::Clients::new(&name), callers, healed).await,
