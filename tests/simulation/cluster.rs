@@ -23,7 +23,6 @@ use raftcache::runtime::sim_process::SimProcess;
 use raftcache::runtime::task;
 use raftcache::service::{Execute, NodeStatus, ReplicaStatus, Service};
 use raftcache::storage::directory_level::{DirectoryLevel as _, MemoryLevel};
-use raftcache::storage::disk::{Disk, FileReader, FileWriter};
 use raftcache::storage::health::{NodeStorage, StorageHealth};
 use raftcache::storage::sim_files::{SimFiles, SimFilesBackup};
 use raftcache::storage::sim_wal::{DiskCopy, SimDisk, SimWal};
@@ -37,7 +36,9 @@ use raftcache_core::types::{Command, Generation, GroupId, Level, NodeId, ShardId
 use tokio_util::sync::CancellationToken;
 
 use crate::fills::Leading;
+use crate::life_files::LifeFiles;
 use crate::plan::{Bug, Plan};
+use crate::source_link::SimDialer;
 
 /// A copy of the shards' logs and snapshots of a node.
 pub type Backup = (DiskCopy, SimFilesBackup);
@@ -47,58 +48,6 @@ const SNAPSHOTS: &str = "/data/snapshots";
 
 /// Room that a simulated disk must have.
 pub const RESERVE_BYTES: u64 = 1 << 20;
-
-/// The plain files of one life of a node: when it dies, what it left running cannot touch them.
-#[derive(Debug)]
-struct LifeFiles {
-    files: Arc<SimFiles>,
-    dead: Arc<AtomicBool>,
-}
-
-impl LifeFiles {
-    fn alive(&self) -> std::io::Result<&SimFiles> {
-        match self.dead.load(Ordering::SeqCst) {
-            true => Err(std::io::Error::other("the node crashed")),
-            false => Ok(&self.files),
-        }
-    }
-}
-
-impl Disk for LifeFiles {
-    fn create(&self, path: &Path) -> std::io::Result<Box<dyn FileWriter>> {
-        self.alive()?.create(path)
-    }
-    fn open(&self, path: &Path) -> std::io::Result<Box<dyn FileReader>> {
-        self.alive()?.open(path)
-    }
-    fn rename(&self, from: &Path, to: &Path) -> std::io::Result<()> {
-        self.alive()?.rename(from, to)
-    }
-    fn remove(&self, path: &Path) -> std::io::Result<()> {
-        self.alive()?.remove(path)
-    }
-    fn create_dir(&self, dir: &Path) -> std::io::Result<()> {
-        self.alive()?.create_dir(dir)
-    }
-    fn list(&self, dir: &Path) -> std::io::Result<Vec<String>> {
-        self.alive()?.list(dir)
-    }
-    fn sync_dir(&self, dir: &Path) -> std::io::Result<()> {
-        self.alive()?.sync_dir(dir)
-    }
-    fn free_bytes(&self, dir: &Path) -> std::io::Result<Option<u64>> {
-        self.alive()?.free_bytes(dir)
-    }
-    fn used_bytes(&self, dir: &Path) -> std::io::Result<u64> {
-        self.alive()?.used_bytes(dir)
-    }
-    fn drop_cached(&self, dir: &Path) -> std::io::Result<()> {
-        self.alive()?.drop_cached(dir)
-    }
-    fn simulated(&self) -> bool {
-        true
-    }
-}
 
 /// Serves frames as tasks of the node: while it is paused they wait, as they would in its sockets.
 struct LifeHandler {
@@ -166,10 +115,26 @@ pub struct Life {
     node: Mutex<Option<Node>>,
 }
 
+impl Life {
+    /// Runs `work` as a request to this node. Gives `None` if the node crashes first.
+    pub fn serve<F: Future>(&self, work: F) -> impl Future<Output = Option<F::Output>> {
+        let work = self.process.task("request", work);
+        async {
+            tokio::select! {
+                biased;
+                () = self.dead.cancelled() => None,
+                done = work => Some(done),
+            }
+        }
+    }
+}
+
 /// The cluster. Shared by clients and nemesis, all in one thread.
 pub struct Cluster {
     pub plan: Plan,
     pub network: SimNetwork,
+    /// To the cluster that this one follows.
+    pub dialer: Arc<SimDialer>,
     /// Both locks are held for moments, never across an await.
     stores: Mutex<BTreeMap<u64, Store>>,
     lives: Mutex<BTreeMap<u64, Arc<Life>>>,
@@ -215,6 +180,7 @@ impl Cluster {
         Arc::new(Cluster {
             plan,
             network,
+            dialer: Arc::default(),
             stores: Mutex::new(stores),
             lives: Mutex::default(),
             metrics: Mutex::default(),
@@ -304,6 +270,7 @@ impl Cluster {
         let mut random = Random::new(self.plan.seed ^ (id << 40) ^ (store.lives << 20));
         let environment = Environment {
             transport: self.network.transport(NodeId(id)),
+            dialer: self.dialer.clone(),
             clock: store.clock.clone(),
             storage,
             founders: store.founders.clone(),
@@ -341,6 +308,7 @@ impl Cluster {
             },
             raft: RaftSettings {
                 snapshot_log_size: self.plan.snapshot_log_size,
+                feed_ring_size: self.plan.feed_ring_size,
                 ..RaftSettings::default()
             },
             ..Config::default()
@@ -371,6 +339,14 @@ impl Cluster {
         // What is left is a ghost without hands; it is told to end so that it costs nothing.
         let ghost = life.node.lock().take().expect("a life ends once");
         drop(task::spawn("ghost", ghost.stop()));
+    }
+
+    /// Crashes the nodes together, and starts them again.
+    pub async fn restart(&self, ids: &[u64]) {
+        ids.iter().for_each(|id| self.crash(*id));
+        for id in ids {
+            self.start(*id).await;
+        }
     }
 
     /// Test of the tests: the node's shard logs, and its memory of having had any, are gone.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use raftcache::raft::settings::RaftSettings;
 use raftcache::runtime::random::Random;
 use raftcache_core::cluster::table::LinearizableReads;
 use raftcache_core::types::{EvictionPolicy, Level};
@@ -36,6 +37,7 @@ pub struct Plan {
     /// Of one flush of the log.
     pub flush: Duration,
     pub snapshot_log_size: u64,
+    pub feed_ring_size: usize,
     /// Wall clocks differ by up to this many milliseconds from the true time, each way.
     pub clocks_differ_ms: u64,
     /// Slots go from shard to shard. Each shard has a log time of its own.
@@ -99,6 +101,7 @@ impl Plan {
                 _ => 1,
             }),
             snapshot_log_size: if compacts { 2 * 1024 } else { 8 << 20 },
+            feed_ring_size: RaftSettings::default().feed_ring_size,
             clocks_differ_ms: if far_apart && leaps { 3_600_000 } else { 10_000 },
             reshards: bug == Bug::OwnedSlots || bug == Bug::None && seed % 3 == 1,
             clients: 4,
@@ -115,6 +118,12 @@ impl Plan {
     pub fn of_collections(seed: u64) -> Self {
         let plan = Plan { shard_bytes: 16 << 20, ..Plan::new(seed, Bug::None) };
         Plan { durable: true, reshards: true, snapshot_log_size: 2 * 1024, ..plan }
+    }
+
+    /// Three durable nodes that lose no frames and keep their logs, for a test that brings its own faults.
+    pub fn steady(seed: u64, shards: u16) -> Self {
+        let plan = Plan { nodes: 3, shards, ..Plan::of_collections(seed) };
+        Plan { drop_probability: 0.0, snapshot_log_size: 8 << 20, ..plan }
     }
 
     /// The nodes that form the cluster.

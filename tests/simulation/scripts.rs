@@ -91,11 +91,18 @@ fn planned(all: &[&[u8]]) -> CommandPlan {
     command_table::find(&all[0]).expect("it is a command").plan(&all, &context).unwrap()
 }
 
-/// The step of a Redis command whose arguments have no spaces.
+/// The only one of [`redis_steps`].
 pub fn redis_step(line: &str) -> TransactionStep {
+    let [step] = redis_steps(line).try_into().expect("a plan of one step");
+    step
+}
+
+/// The steps of a Redis command whose arguments have no spaces.
+pub fn redis_steps(line: &str) -> Vec<TransactionStep> {
     match planned(&Vec::from_iter(line.split(' ').map(str::as_bytes))) {
-        CommandPlan::Step { step, .. } => step,
-        other => panic!("no plan of one step: {other:?}"),
+        CommandPlan::Step { step, .. } => vec![step],
+        CommandPlan::Steps { steps, .. } => steps,
+        other => panic!("no plan of steps: {other:?}"),
     }
 }
 

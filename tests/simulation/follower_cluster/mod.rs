@@ -1,0 +1,263 @@
+//! Two whole clusters with different numbers of shards, of which one follows the other.
+
+mod contents;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftcache::front::follow_page::{FollowPage, FollowStartOrder, PromoteOrder};
+use raftcache::runtime::clock::now;
+use raftcache::service::{Admin as _, Response};
+use raftcache_core::cluster::machine::{ChangeShards, Order};
+use raftcache_core::types::{Reason, Reply, ShardAnswer, Version};
+use tokio::time::sleep;
+
+use self::contents::{Contents, SHORT_TTL, answer, change, contents, differences};
+use crate::book::Book;
+use crate::client::Client;
+use crate::cluster::Cluster;
+use crate::disks::put;
+use crate::intent::{Intent, operation};
+use crate::nemesis::Nemesis;
+use crate::plan::Plan;
+use crate::run::{
+    beside_faults, equal, first_seeds, formed, in_virtual_time, settled, started, try_all,
+};
+use crate::source_link::address;
+
+/// Or `FOLLOW_SEEDS`.
+const SEEDS: u64 = 4;
+/// Virtual time in which healthy clusters must get anything done.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// After faults of clocks, a shard may log a new offset to wall time, which moves its deadlines (ADR 0005).
+const CLOCK_FAULTS_MS: u64 = 2_000;
+
+/// A cluster, and a client of it.
+struct Site {
+    cluster: Arc<Cluster>,
+    client: Client,
+}
+
+impl Site {
+    async fn start(plan: Plan) -> Site {
+        let cluster = Box::pin(started(Plan { clocks_differ_ms: 100, ..plan })).await.unwrap();
+        Site { client: Client::new(103, Arc::clone(&cluster), Book::new()), cluster }
+    }
+
+    async fn follow(&self, source: &Site, order: FollowStartOrder) {
+        self.cluster.dialer.connect(&source.cluster);
+        let order = FollowStartOrder {
+            from: source.cluster.ids().into_iter().map(address).collect(),
+            ..order
+        };
+        let life = self.cluster.life(1).unwrap();
+        Box::pin(order.perform(&life.service, now() + PATIENCE)).await.unwrap();
+    }
+
+    async fn promote(&self) {
+        let life = self.cluster.life(1).unwrap();
+        Box::pin(PromoteOrder {}.perform(&life.service, now() + PATIENCE)).await.unwrap();
+    }
+
+    async fn wait_for(&self, is_done: impl Fn(&FollowPage) -> bool) {
+        let (life, until) = (self.cluster.life(1).unwrap(), now() + PATIENCE);
+        loop {
+            let page = Box::pin(FollowPage::gather(&life.service)).await;
+            if is_done(&page) {
+                return;
+            }
+            assert!(now() < until, "liveness: seed {}: {page:?}", self.cluster.plan.seed);
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// The contents at the first moment when the reported lag covers the present.
+    async fn copy(&mut self) -> Contents {
+        let began = now();
+        self.wait_for(|page| {
+            page.lag_ms.is_some_and(|ms| Duration::from_millis(ms) < now() - began)
+        })
+        .await;
+        contents(&mut self.client).await
+    }
+
+    /// Makes changes, and returns the contents once the short TTLs are over.
+    async fn write(&mut self, changes: usize) -> Contents {
+        for _ in 0..changes {
+            change(&mut self.client).await;
+        }
+        sleep(SHORT_TTL + Duration::from_millis(CLOCK_FAULTS_MS)).await;
+        let contents = contents(&mut self.client).await;
+        assert!(contents.len() > 10, "only {} keys were written", contents.len());
+        contents
+    }
+
+    /// Takes locks in all shards.
+    async fn fencing_tokens(&mut self, owner: u32) -> Vec<Version> {
+        let mut tokens = Vec::new();
+        for number in 0..16 {
+            let lock = || {
+                operation(owner, &format!("fenced-{number}"), &Intent::Lock { ttl_ms: 3_600_000 })
+            };
+            match answer(&mut self.client, lock).await {
+                Response::Shard(ShardAnswer::Written(Reply::Locked { token, .. })) => {
+                    tokens.push(token)
+                }
+                other => panic!("the lock is not free: {other:?}"),
+            }
+        }
+        tokens
+    }
+
+    /// In `memory` durability, every shard begins a new generation.
+    async fn lose_majority(&self) {
+        let before = self.cluster.generations();
+        self.cluster.restart(&[2, 3]).await;
+        formed(&self.cluster).await.unwrap();
+        assert!(self.cluster.generations().iter().all(|(shard, new)| *new > before[shard]));
+    }
+
+    async fn add_shard(&self) {
+        let shards = self.cluster.generations().len() as u16 + 1;
+        let add = Order::ChangeShards(ChangeShards::Add { shards });
+        self.cluster.life(1).unwrap().service.order(add, now() + PATIENCE).await.unwrap();
+        settled(&self.cluster).await.unwrap();
+    }
+}
+
+async fn under_faults(seed: u64) -> Vec<String> {
+    let plan = Plan::of_collections(seed);
+    // With a small ring, a cut link ends in a new listing.
+    let feed_ring_size = if seed.is_multiple_of(2) { 64 << 10 } else { plan.feed_ring_size };
+    let mut source = Site::start(Plan { shards: 3, feed_ring_size, ..plan }).await;
+    let mut follower =
+        Site::start(Plan { shards: 2, ..Plan::of_collections(seed + 1_000_001) }).await;
+    source.write(100).await;
+    follower.follow(&source, FollowStartOrder::default()).await;
+    let (book, its_book) = (Arc::clone(&source.client.book), Arc::clone(&follower.client.book));
+    let (mut violations, _) = beside_faults(&source.cluster, &book, async |stop| {
+        let writes = async {
+            while !stop.is_cancelled() {
+                sleep(Duration::from_millis(1 + source.client.below(60))).await;
+                let _at_work = book.rest.read().await;
+                change(&mut source.client).await;
+            }
+        };
+        let cut = async {
+            sleep(Duration::from_millis(follower.client.below(15_000))).await;
+            follower.cluster.dialer.cut();
+            sleep(Duration::from_millis(follower.client.below(8_000))).await;
+            follower.cluster.dialer.connect(&source.cluster);
+        };
+        let nemesis = Nemesis::new(Arc::clone(&follower.cluster), Arc::clone(&its_book));
+        tokio::join!(writes, cut, Box::pin(nemesis.run()))
+    })
+    .await;
+    follower.cluster.network.set_drop_probability(0.0);
+    violations.extend(formed(&follower.cluster).await.err());
+    violations.extend(settled(&follower.cluster).await.err());
+    let (tokens, written) = (source.fencing_tokens(1).await, source.write(0).await);
+    violations.extend(differences(&written, &follower.copy().await, CLOCK_FAULTS_MS));
+    follower.promote().await;
+    if follower.fencing_tokens(2).await.iter().min() <= tokens.iter().max() {
+        violations.push("a fencing token did not grow at the promotion".to_owned());
+    }
+    violations.extend(equal(&follower.cluster, &its_book).await.err());
+    violations.extend(its_book.close(&follower.cluster.plan).0);
+    if source.cluster.digest_mismatches() + follower.cluster.digest_mismatches() > 0 {
+        violations.push("INV-3: a replica differed from its leader".to_owned());
+    }
+    violations
+}
+
+#[test]
+fn a_follower_equals_its_source_after_faults_on_both_sides() {
+    try_all(&first_seeds("FOLLOW_SEEDS", SEEDS), |seed| {
+        in_virtual_time(seed, Box::pin(under_faults(seed)))
+    });
+}
+
+/// Runs a test on a source, its follower and their contents. Both have `memory` durability.
+fn simulate(test: impl AsyncFnOnce(Site, Site, Contents)) {
+    let run = async {
+        let plan = |seed, shards| Plan {
+            durable: false,
+            feed_ring_size: 64 << 10,
+            ..Plan::steady(seed, shards)
+        };
+        let (mut source, mut follower) =
+            (Site::start(plan(5, 3)).await, Site::start(plan(6, 2)).await);
+        source.write(100).await;
+        follower.follow(&source, FollowStartOrder::default()).await;
+        let written = source.write(100).await;
+        assert!(written.values().any(|(_, deadline)| deadline.wall_ms().is_some()));
+        assert_same(&written, &follower.copy().await);
+        test(source, follower, written).await;
+    };
+    let ((), panics) = in_virtual_time(5, Box::pin(run));
+    assert!(panics.is_empty(), "{panics:?}");
+}
+
+#[track_caller]
+fn assert_same(source: &Contents, copy: &Contents) {
+    assert_eq!(differences(source, copy, 0), [""; 0]);
+}
+
+fn is_halted(page: &FollowPage) -> bool {
+    page.shards.iter().map(|shard| shard.halted_slots).sum::<usize>() == 16_384
+}
+
+#[test]
+fn a_follower_catches_up_after_the_rings_have_moved_on_and_after_its_own_loss() {
+    simulate(async |mut source, mut follower, _| {
+        follower.cluster.dialer.cut();
+        let written = source.write(600).await;
+        follower.add_shard().await;
+        follower.cluster.dialer.connect(&source.cluster);
+        assert_same(&written, &follower.copy().await);
+        follower.lose_majority().await;
+        let refused = put(&follower.cluster, 1, "key", "value").await.unwrap_err();
+        assert!(matches!(refused.reason, Reason::ReadOnly { .. }), "{refused}");
+        assert_same(&written, &follower.copy().await);
+    });
+}
+
+#[test]
+fn a_source_that_lost_its_keys_gets_them_back_from_its_promoted_follower() {
+    simulate(async |mut source, mut follower, written| {
+        source.lose_majority().await;
+        let tokens = source.fencing_tokens(1).await;
+        follower.wait_for(is_halted).await;
+        assert_same(&written, &contents(&mut follower.client).await);
+        follower.promote().await;
+        assert!(follower.fencing_tokens(2).await.iter().min() > tokens.iter().max());
+        source.write(50).await;
+        source
+            .follow(
+                &follower,
+                FollowStartOrder { replace_keys: true, ..FollowStartOrder::default() },
+            )
+            .await;
+        assert_same(&written, &source.copy().await);
+    });
+}
+
+#[test]
+fn a_loss_and_a_move_behind_a_cut_link_empty_no_follower_until_an_operator_accepts_it() {
+    simulate(async |mut source, mut follower, written| {
+        follower.cluster.dialer.cut();
+        source.lose_majority().await;
+        source.add_shard().await;
+        let after_loss = source.write(50).await;
+        follower.cluster.dialer.connect(&source.cluster);
+        follower.wait_for(is_halted).await;
+        assert_same(&written, &contents(&mut follower.client).await);
+        follower
+            .follow(
+                &source,
+                FollowStartOrder { accept_data_loss: true, ..FollowStartOrder::default() },
+            )
+            .await;
+        assert_same(&after_loss, &follower.copy().await);
+    });
+}
