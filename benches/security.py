@@ -4,7 +4,6 @@ Usage: python3 benches/security.py target/release/raftcache
 """
 
 import asyncio
-import json
 import os
 import resource
 import ssl
@@ -13,27 +12,18 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ProcessPoolExecutor
-from typing import Any
 
-from local_cluster import LocalCluster, output, running
+from local_cluster import TURN_S, LocalCluster, bench, output, running
 
 ROUNDS = 5
-SECONDS = 2
 HANDSHAKES = 2_000
-
-
-def bench(binary: str, cluster: LocalCluster, *load: str) -> dict[str, Any]:
-    flags = ["--json", "--threads=1", "--keys=10000", "--warmup=500ms", f"--duration={SECONDS}", "--via=resp-cluster"]
-    addresses = f"--addr={cluster.addresses('resp')}"
-    report: dict[str, Any] = json.loads(output(binary, "bench", *flags, addresses, *cluster.client_flags, *load))
-    return report
 
 
 def shake_hands(port: int, ca: str) -> int:
     """Opens HANDSHAKES connections at once, again and again for the time of one run. Returns their number."""
     # Real clients have their own processors.
     os.nice(19)
-    context, count, end = ssl.create_default_context(cafile=ca), 0, time.monotonic() + SECONDS + 1
+    context, count, end = ssl.create_default_context(cafile=ca), 0, time.monotonic() + TURN_S + 1
 
     async def wave() -> None:
         connecting = (asyncio.open_connection("127.0.0.1", port, ssl=context) for _ in range(HANDSHAKES))
