@@ -11,6 +11,7 @@ use crate::config::{Config, Durability, WalEngine};
 use crate::controller::{FoundersFile, FoundersStore};
 use crate::metrics::Metrics;
 use crate::runtime::clock::{SharedClock, SystemClock};
+use crate::service::follow::{GrpcDialer, SourceDialer};
 use crate::storage::directory_level::DirectoryLevel;
 use crate::storage::disk::{Disk, RealDisk};
 use crate::storage::health::{NodeStorage, StorageHealth};
@@ -28,6 +29,8 @@ use crate::transport::tcp_peer::TcpTransport;
 #[derive(Clone, Debug)]
 pub struct Environment {
     pub transport: SharedTransport,
+    /// Reaches the source, if the cluster is a follower.
+    pub dialer: Arc<dyn SourceDialer>,
     pub clock: SharedClock,
     /// Disk, write-ahead logs and their health.
     pub storage: Arc<NodeStorage>,
@@ -124,6 +127,7 @@ impl Environment {
         });
         let environment = Environment {
             transport,
+            dialer: Arc::new(GrpcDialer),
             clock: Arc::new(SystemClock),
             storage: Arc::clone(&storage),
             founders: Arc::new(FoundersFile::new(dir)),

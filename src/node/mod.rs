@@ -23,6 +23,7 @@ mod local_users;
 mod memory_check;
 mod memory_guard;
 mod newer_data;
+mod node_control;
 pub mod open_files;
 mod quorum_guard;
 pub mod serve;

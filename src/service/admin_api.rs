@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
@@ -11,6 +12,7 @@ use raftcache_core::types::{Error, NodeId, Reason, ShardId, Version};
 
 use super::api::{Execute, NodeStatus, Verified};
 use super::breakers::Breakers;
+use super::follow::{Replication, StartFollowing};
 use super::hot_keys::HotView;
 use super::import::{Import, Imported};
 use super::shard_recovery::{RecoverShard, ShardRecovery};
@@ -138,6 +140,32 @@ pub trait Admin: Execute {
         deadline: Instant,
     ) -> impl Future<Output = Result<Arc<RoutingTable>, Error>> + Send {
         let _ = (shard, deadline);
+        std::future::ready(Err(Reason::NotReady.into()))
+    }
+
+    /// Streams the feed that a shard of a follower cluster asks for, in `follow::link_format`.
+    fn replicate(&self, request: Bytes) -> Result<Replication, Error> {
+        let _ = request;
+        Err(Reason::NotReady.into())
+    }
+
+    /// Makes this cluster a follower, if the source answers. Returns once every shard refuses writes.
+    fn start_following(
+        &self,
+        start: StartFollowing,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(), Error>> + Send {
+        let _ = (start, deadline);
+        std::future::ready(Err(Reason::NotReady.into()))
+    }
+
+    /// Stops or promotes a follower. Returns once every shard has logged that.
+    fn change_follow(
+        &self,
+        order: FollowOrder,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(), Error>> + Send {
+        let _ = (order, deadline);
         std::future::ready(Err(Reason::NotReady.into()))
     }
 

@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::machine::{LoadScript, Order};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
 
+use super::follow::SourceDialer;
 use super::shard_recovery::Survivor;
 use crate::auth::{KnownUsers, UserChange};
 use crate::runtime::clock::Instant;
@@ -102,6 +105,23 @@ pub trait ClusterControl: Send + Sync + 'static {
     /// Any error of the controller's group.
     fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'static, Result<(), Error>>;
 
+    /// As `Admin::change_follow`.
+    fn change_follow(
+        &self,
+        order: FollowOrder,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<(), Error>>;
+
+    /// The stored credentials for the source, if the cluster's role still has this epoch.
+    fn follow_secret(
+        &self,
+        epoch: RoutingEpoch,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Bytes, Error>>;
+
+    /// This node's way to other clusters.
+    fn dialer(&self) -> Result<&dyn SourceDialer, Error>;
+
     /// The users of this node.
     fn users(&self) -> Arc<KnownUsers>;
 
@@ -118,6 +138,26 @@ pub trait ClusterControl: Send + Sync + 'static {
 pub struct NoController;
 
 impl ClusterControl for NoController {
+    fn change_follow(
+        &self,
+        _order: FollowOrder,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<(), Error>> {
+        std::future::ready(Err(Reason::NotReady.into())).boxed()
+    }
+
+    fn follow_secret(
+        &self,
+        _epoch: RoutingEpoch,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<Bytes, Error>> {
+        std::future::ready(Err(Reason::NotReady.into())).boxed()
+    }
+
+    fn dialer(&self) -> Result<&dyn SourceDialer, Error> {
+        Err(Reason::NotReady.into())
+    }
+
     fn users(&self) -> Arc<KnownUsers> {
         Arc::default()
     }

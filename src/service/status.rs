@@ -6,6 +6,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{GroupId, Level, NodeId};
 
 use super::api::{NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified};
+use super::follow::FeederStatus;
 use super::registry::Registry;
 use crate::diagnostics::finding::Finding;
 
@@ -29,6 +30,10 @@ pub trait StatusSource: Send + Sync + 'static {
 
     /// Problems that need an operator, although the node serves.
     fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn feeders(&self) -> Vec<FeederStatus> {
         Vec::new()
     }
 
@@ -124,13 +129,16 @@ pub(super) fn assemble(
     source: &dyn StatusSource,
 ) -> NodeStatus {
     let (peers, peers_connected) = source.peers();
+    let (mut warnings, feeders) = (source.warnings(), source.feeders());
+    warnings.extend(feeders.iter().filter_map(FeederStatus::warning));
     NodeStatus {
         node,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         ready: not_ready_because.is_empty(),
         stops: source.stops(),
         not_ready_because,
-        warnings: source.warnings(),
+        warnings,
+        feeders,
         move_stalled: source.move_stalled(),
         durability: source.durability().to_owned(),
         peers,

@@ -225,6 +225,7 @@ impl Execute for Fake {
             snapshot_rate_max: 0,
             levels: Default::default(),
             counters: None,
+            feeders: Vec::new(),
             replicas: vec![replica],
         }
     }

@@ -1,0 +1,35 @@
+//! The request and the messages between a follower cluster and its source.
+
+use bytes::Bytes;
+use raftcache::service::follow::link_format::{
+    ChunkJoiner, LinkMessage, LinkRequest, LinkStep, SourceIdentity,
+};
+use raftcache_core::feed::{Cursor, FeedEvent};
+use raftcache_core::types::SlotSet;
+
+use super::Target;
+
+pub fn link_messages() -> Target {
+    let request =
+        LinkRequest { slots: SlotSet::all(), cursor: Cursor::new(7), bytes_per_second: 1 << 20 };
+    let events = vec![FeedEvent::ListingBegan { slots: SlotSet::all() }];
+    let step = LinkMessage::Step(LinkStep {
+        events,
+        cursor: Cursor::new(7),
+        version_epoch: 1,
+        sent_ms: 900,
+        age_ms: Some(0),
+    });
+    let greeting = LinkMessage::Greeting(SourceIdentity { cluster_id: 7, version_epoch: 1 });
+    let valid = [request.encode(), greeting.encode(), step.encode()];
+    Target::new(valid.into_iter().chain(step.chunks()), |input| {
+        let input = Bytes::copy_from_slice(input);
+        let request = LinkRequest::decode(input.clone())
+            .map(|request| assert_eq!(LinkRequest::decode(request.encode()), Ok(request)));
+        let message = LinkMessage::decode(input.clone())
+            .map(|message| assert_eq!(LinkMessage::decode(message.encode()), Ok(message)));
+        matches!(ChunkJoiner::default().push(input), Ok(Some(_)))
+            || request.is_ok()
+            || message.is_ok()
+    })
+}
