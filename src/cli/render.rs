@@ -36,6 +36,10 @@ pub fn cluster(status: &ClusterStatus) -> String {
         text.push('\n');
         text.push_str(&eviction(page));
     }
+    if !table.follows.is_empty() {
+        let source = table.follows.join(",");
+        text += &format!("\nread-only follower of {source}; see raftcache follow status\n");
+    }
     if !table.alarms.is_empty() {
         text.push('\n');
         text.push_str(&alarms(&table.alarms, STATUS_ALARMS_MAX));

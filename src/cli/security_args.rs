@@ -62,7 +62,7 @@ impl SecurityArgs {
 }
 
 /// True if an address asks for TLS.
-fn strip_tls_schemes(addrs: &mut [String]) -> Result<bool, Error> {
+pub(super) fn strip_tls_schemes(addrs: &mut [String]) -> Result<bool, Error> {
     let mut asks_for_tls = false;
     for addr in addrs {
         // Messages and reports print addresses.

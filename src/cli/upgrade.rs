@@ -1,12 +1,13 @@
 //! `raftcache upgrade status|finish`: shows and raises the cluster's level.
 
-use std::io::{IsTerminal as _, Write, stderr, stdin, stdout};
+use std::io::{Write, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use raftcache_core::types::Level;
 use tokio::time::sleep;
 
+use super::confirmation::confirm;
 use super::target::{Admin, Target, TargetArgs, json, refused};
 use super::{block_on, exit, render};
 use crate::front::http::page::StatusPage;
@@ -42,26 +43,9 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Status(target) => block_on(run_status(&target.try_into()?, &mut stdout())),
         Command::Finish(FinishArgs { yes, target }) => {
-            confirm(yes)?;
+            confirm(yes, NO_WAY_BACK, "Finish the upgrade?")?;
             block_on(run_finish(&target.try_into()?, &mut stdout()))
         }
-    }
-}
-
-fn confirm(yes: bool) -> anyhow::Result<()> {
-    if !yes && !stdin().is_terminal() {
-        return Err(exit::Error::Usage(format!("{NO_WAY_BACK}; confirm with --yes")).into());
-    }
-    writeln!(stderr(), "warning: {NO_WAY_BACK}")?;
-    if yes {
-        return Ok(());
-    }
-    write!(stderr(), "Finish the upgrade? [y/N] ")?;
-    let mut answer = String::new();
-    stdin().read_line(&mut answer)?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(exit::Error::Usage("not confirmed; nothing was changed".to_owned()).into()),
     }
 }
 

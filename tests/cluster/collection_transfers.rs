@@ -16,7 +16,7 @@ use crate::orders::raftcache;
 /// Elements of a small collection, of a large one in one piece, and of one in several.
 const SIZES: [usize; 3] = [3, 200, 2_000];
 
-async fn call(client: &Client, line: &str) -> CallReply {
+pub async fn call(client: &Client, line: &str) -> CallReply {
     let reply = client.call(line.split(' ')).await.unwrap();
     assert!(!matches!(reply, CallReply::Error(_)), "{line:.60}: {reply:?}");
     reply

@@ -48,6 +48,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         snapshot_rate_max: 0,
         levels: Default::default(),
         counters: None,
+        feeders: Vec::new(),
         replicas,
     };
     NodeReport { node: NodeId(node), status: Some(status), error: None }
@@ -77,6 +78,7 @@ fn three_nodes() -> ClusterStatus {
         nodes: (1..=3).map(summary).collect(),
         shards: vec![placement(0, 1), placement(1, 4)],
         eviction: None,
+        follows: Vec::new(),
         alarms: Vec::new(),
     };
     let error = Some("cannot ask 127.0.0.1:8085: connection refused".to_owned());

@@ -3,10 +3,11 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use raftcache_core::acl::Access;
-use raftcache_core::cluster::machine::alarms::{Alarm, AlarmKind};
+use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::types::{Error, Reason, Version};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +20,7 @@ use crate::front::access::Category;
 use crate::front::alarm_ack::Ack;
 use crate::front::diagnosis::{DoctorPage, LogLevelOrder};
 use crate::front::eviction_page::EvictionOrder;
+use crate::front::follow_page::{FollowPage, FollowStartOrder, FollowStopOrder, PromoteOrder};
 use crate::front::front_end::FrontEnd;
 use crate::front::hot_keys_page::{HotKeyOrder, HotKeysPage};
 use crate::front::http::page::{CheckPage, SlotsPage, StatusPage};
@@ -29,6 +31,7 @@ use crate::front::upgrade_page::{FinishOrder, UpgradePage};
 use crate::front::validate::invalid;
 use crate::pb;
 use crate::service::Admin;
+use crate::service::follow::SourceAccess;
 
 /// Serves `cache.AdminService` by `S`.
 #[derive(Debug)]
@@ -38,7 +41,7 @@ pub struct AdminGrpc<S> {
 }
 
 impl<S: Admin> AdminGrpc<S> {
-    /// Backups end when `cancel` is cancelled.
+    /// Streams end when `cancel` is cancelled.
     pub fn new(front: Arc<FrontEnd<S>>, cancel: CancellationToken) -> Self {
         AdminGrpc { front, cancel }
     }
@@ -74,6 +77,33 @@ impl<S: Admin> AdminGrpc<S> {
                 .map_err(|error| Reason::Internal { detail: error.to_string() }.into())
         });
         json.map_err(|error| self.refused(&error))
+    }
+
+    /// Streams chunks until their user loses the right to read all keys, or the node stops.
+    fn stream_keys<Q, A: Send + 'static>(
+        &self,
+        request: Request<Q>,
+        chunks: Result<BoxStream<'static, Result<Bytes, Error>>, Error>,
+        wrap: fn(Bytes) -> A,
+    ) -> Result<Response<BoxStream<'static, Result<A, Status>>>, Status> {
+        let (metadata, extensions, _) = request.into_parts();
+        let call = Arc::new((Arc::clone(&self.front), metadata, extensions));
+        let chunks = chunks.map_err(|error| self.refused(&error))?.then(move |chunk| {
+            let call = Arc::clone(&call);
+            async move {
+                let (front, metadata, extensions) = &*call;
+                let category = Category::Admin(Some(Access::READ));
+                let admitted = sender(metadata.as_ref(), extensions)
+                    .admit(front.service.auth(), category)
+                    .await;
+                admitted
+                    .and(chunk)
+                    .map(wrap)
+                    .map_err(|error| error_status::status(&error, &front.table()))
+            }
+        });
+        // The reader of a backup notices the cut: it misses the last chunk.
+        Ok(self.answer(chunks.take_until(self.cancel.clone().cancelled_owned()).boxed()))
     }
 
     fn answer<A>(&self, message: A) -> Response<A> {
@@ -311,28 +341,63 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         request: Request<pb::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         self.audit(&request, Some(Access::READ)).await?;
-        let (metadata, extensions, message) = request.into_parts();
-        let deadline = deadline(&self.front, &extensions);
-        let chunks = match shard_id(message.shard_id.into()) {
+        let deadline = deadline(&self.front, request.extensions());
+        let chunks = match shard_id(request.get_ref().shard_id.into()) {
             Ok(shard) => self.front.service.back_up(shard, deadline).await,
             Err(error) => Err(error),
         };
-        let call = Arc::new((Arc::clone(&self.front), metadata, extensions));
-        let chunks = chunks.map_err(|error| self.refused(&error))?.then(move |chunk| {
-            let call = Arc::clone(&call);
-            async move {
-                let (front, metadata, extensions) = &*call;
-                // The stream ends when its user loses the right.
-                let category = Category::Admin(Some(Access::READ));
-                let admitted = sender(metadata.as_ref(), extensions)
-                    .admit(front.service.auth(), category)
-                    .await;
-                let chunk = admitted.and(chunk).map(|chunk| pb::BackupChunk { chunk });
-                chunk.map_err(|error| error_status::status(&error, &front.table()))
-            }
-        });
-        // Cut short when the node stops; whoever reads it misses the last chunk.
-        Ok(self.answer(chunks.take_until(self.cancel.clone().cancelled_owned()).boxed()))
+        self.stream_keys(request, chunks, |chunk| pb::BackupChunk { chunk })
+    }
+
+    type ReplicateStream = BoxStream<'static, Result<pb::ReplicateChunk, Status>>;
+
+    async fn replicate(
+        &self,
+        request: Request<pb::ReplicateRequest>,
+    ) -> Result<Response<Self::ReplicateStream>, Status> {
+        self.audit_as(&request, Some(Access::READ), "Replicate".to_owned()).await?;
+        let chunks = self.front.service.replicate(request.get_ref().request.clone());
+        self.stream_keys(request, chunks, |chunk| pb::ReplicateChunk { chunk })
+    }
+
+    async fn follow_start(
+        &self,
+        request: Request<pb::FollowStartRequest>,
+    ) -> Result<Response<pb::FollowResponse>, Status> {
+        let request = request.map(start_order);
+        self.audit_as(&request, Some(Access::WRITE), request.get_ref().audited()).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(request.into_inner().perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::FollowResponse { json }))
+    }
+
+    async fn follow_status(
+        &self,
+        request: Request<pb::FollowStatusRequest>,
+    ) -> Result<Response<pb::FollowResponse>, Status> {
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(Ok(FollowPage::gather_by(&*self.front.service, deadline).await))?;
+        Ok(self.answer(pb::FollowResponse { json }))
+    }
+
+    async fn follow_stop(
+        &self,
+        request: Request<pb::FollowStopRequest>,
+    ) -> Result<Response<pb::FollowResponse>, Status> {
+        self.audit(&request, None).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(FollowStopOrder {}.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::FollowResponse { json }))
+    }
+
+    async fn follow_promote(
+        &self,
+        request: Request<pb::FollowPromoteRequest>,
+    ) -> Result<Response<pb::FollowResponse>, Status> {
+        self.audit(&request, None).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(PromoteOrder {}.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::FollowResponse { json }))
     }
 
     async fn versions_raise(
@@ -407,20 +472,27 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
     }
 }
 
+fn start_order(given: pb::FollowStartRequest) -> FollowStartOrder {
+    let pb::FollowStartRequest { tls, cacert, tls_server_name, user, .. } = given;
+    let [cert, key, password] =
+        [given.cert, given.key, given.password].map(|text| text.map(Into::into));
+    FollowStartOrder {
+        from: given.from,
+        rate: given.rate,
+        replace_keys: given.replace_keys,
+        accept_data_loss: given.accept_data_loss,
+        source: SourceAccess { tls, cacert, cert, key, tls_server_name, user, password },
+    }
+}
+
 fn alarm(alarm: &Alarm) -> pb::Alarm {
-    use pb::alarm::Kind as Wire;
-    let kind = match alarm.kind {
-        AlarmKind::MajorityLost => Wire::MajorityLost,
-        AlarmKind::ReplicaLost => Wire::ReplicaLost,
-        AlarmKind::DigestDiffers => Wire::DigestDiffers,
-    };
     let replicas = alarm
         .replicas
         .iter()
         .map(|replica| pb::AlarmReplica { replica_id: replica.replica.0, node_id: replica.node.0 });
     pb::Alarm {
         id: alarm.id,
-        kind: kind.into(),
+        kind: alarm.kind.tag().into(),
         shard_id: alarm.shard.0.into(),
         generation_before: alarm.generation_before.0,
         generation: alarm.generation.0,

@@ -4,6 +4,7 @@
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use raftcache_core::types::Error;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,6 +16,7 @@ use super::path::Parameters;
 use super::problem::Problem;
 use super::request_head::RequestHead;
 use crate::front::eviction_page::{EvictionOrder, EvictionPage};
+use crate::front::follow_page::{FollowStopOrder, PromoteOrder};
 use crate::front::hot_keys_page::HotKeyOrder;
 use crate::front::orders::{
     LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder,
@@ -48,6 +50,8 @@ orders! {
     finish_upgrade: FinishOrder;
     set_eviction: EvictionOrder;
     set_hot_key_config: HotKeyOrder;
+    stop_following: FollowStopOrder;
+    promote: PromoteOrder;
 }
 
 pub(super) async fn eviction<S: Execute>(State(http): Shared<S>) -> Response {
@@ -67,6 +71,16 @@ impl<S: Execute> Http<S> {
         &self,
         request: Request,
     ) -> Result<(T, Instant), Problem> {
+        let (order, head, body) = self.parse_order(request).await?;
+        self.audit(&head, &body).await?;
+        Ok((order, head.call(&self.front).map_err(|error| self.problem(&error))?.deadline))
+    }
+
+    /// The caller must audit the order.
+    pub(super) async fn parse_order<T: DeserializeOwned>(
+        &self,
+        request: Request,
+    ) -> Result<(T, RequestHead, Bytes), Problem> {
         let (parts, body) = request.into_parts();
         let head = RequestHead::new(parts);
         let refused = |error| self.problem(&error);
@@ -74,8 +88,7 @@ impl<S: Execute> Http<S> {
         let body =
             self.bodies.read(head.headers(), body, self.limits().clients.message_max).await?;
         let order = parsed::<T>(json_or_empty(head.headers(), &body)?).map_err(refused)?;
-        self.audit(&head, &body).await?;
-        Ok((order, head.call(&self.front).map_err(refused)?.deadline))
+        Ok((order, head, body))
     }
 
     pub(super) async fn audit(&self, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {

@@ -38,6 +38,8 @@ struct ClusterStatusPage {
     controller: Group,
     shards: Vec<Shard>,
     alarms: Vec<Alarm>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    follows: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -158,6 +160,7 @@ impl ClusterStatusPage {
             controller: Group::new(GroupId::CONTROLLER, &[], &by_group),
             shards,
             alarms: table.alarms.clone(),
+            follows: table.follows.clone(),
         }
     }
 }

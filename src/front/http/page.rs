@@ -51,6 +51,9 @@ pub struct TableSummary {
     /// `None` from a build of level 1.
     #[serde(default)]
     pub eviction: Option<EvictionPage>,
+    /// The addresses of the source, if the cluster is a follower.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub follows: Vec<String>,
 }
 
 /// Answer of `GET /admin/alarms` and `POST /admin/alarms/ack`; the JSON of `raftcache alarm --json`.
@@ -281,6 +284,7 @@ impl TableSummary {
             shards: ShardsPage::new(table).shards,
             alarms: table.alarms.active().to_vec(),
             eviction: Some(EvictionPage::new(table)),
+            follows: table.follow.addrs.clone(),
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::metrics::legacy::{self, MetricsOptions};
 use crate::metrics::node_counters::NodeCounters;
 use crate::runtime::task;
 use crate::service::breakers::{BreakerState, Breakers};
+use crate::service::follow::{FeederState, FeederStatus};
 use crate::service::{NodeStatus, ReplicaStatus};
 
 /// Renders the metrics of a node.
@@ -82,6 +83,7 @@ impl Scrape {
             refresh(&metrics, replica);
         }
         refresh_cluster(&metrics, table);
+        refresh_feeders(&metrics, &status.feeders);
         metrics.table.refresh(table, status.node, &status.durability);
         let stalled = metrics.alarms_active.with_label_values(&["move_stalled"]);
         stalled.set(i64::from(status.move_stalled.is_some()));
@@ -101,6 +103,18 @@ fn refresh_cluster(metrics: &Metrics, table: &RoutingTable) {
     for kind in AlarmKind::ALL {
         let count = i64::try_from(table.alarms.count(kind)).unwrap_or(i64::MAX);
         metrics.alarms_active.with_label_values(&[kind.name()]).set(count);
+    }
+}
+
+fn refresh_feeders(metrics: &Metrics, feeders: &[FeederStatus]) {
+    for state in FeederState::REPORTED {
+        let count = feeders.iter().map(|of| i64::from(of.state == state)).sum();
+        metrics.follow.shards.with_label_values(&[state.name()]).set(count);
+    }
+    metrics.follow.lag.reset();
+    for (shard, lag_ms) in feeders.iter().filter_map(|of| Some((of.shard, of.lag_ms?))) {
+        let lag = Duration::from_millis(lag_ms).as_secs_f64();
+        metrics.follow.lag.with_label_values(&[shard.0.to_string()]).set(lag);
     }
 }
 

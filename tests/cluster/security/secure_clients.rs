@@ -4,6 +4,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache::service::follow::FeederState;
 use raftcache_client::shared::pem;
 use raftcache_client::{CallMode, Client, Options, Outcome, Security, SecurityBuilder};
 use raftcache_test_support::binary;
@@ -14,7 +15,7 @@ use redis::cluster::ClusterClient;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use crate::half_a_turn;
+use crate::{following, half_a_turn};
 
 /// Of every user. No output may have it.
 const PASSWORD: &str = "correct-horse";
@@ -350,4 +351,39 @@ async fn a_failure_of_tls_is_named_and_not_retried_until_the_deadline() {
             "{error:?}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_needs_the_ca_and_a_user_of_its_source_and_shows_no_secret() {
+    let _turn = half_a_turn().await;
+    let source = Secured::start(1, "").await;
+    let mut follower = ProcessCluster::start(Shape { shards: 3, ..Shape::new("memory") }).await;
+    let addr = follower.members[0].grpc.clone();
+    let start = format!("$BINARY follow start --addr {addr} --timeout-ms 50s --from $GRPC");
+    let login = "--source-cacert ca.crt --source-password-file password --source-user";
+    source.expect(&format!(
+        "rc user add root --preset admin < password => 0
+        rc user add link --rules '+@admin -acl -config %R~*' < password => 0
+        rc user add reader --preset read-only < password => 0
+        rc set k copied => 0
+        rc user passwd default --generate => 0
+        {start} => 2 TLS
+        {start} --source-cacert other/ca.crt => 2 unknown CA
+        {start} --source-cacert ca.crt => 2 authentication required
+        {start} {login} reader => 2 permissions
+        {start} {login} link => 0 following"
+    ));
+    let cacert = String::from_utf8(source.read("ca.crt")).unwrap();
+    let access = serde_json::json!({ "password": PASSWORD, "user": "link", "cacert": cacert });
+    let order = serde_json::json!({ "from": [source.0.members[0].grpc], "source": access });
+    following::post(&follower, "start", order).await;
+    following::catch_up(&follower).await;
+    source.expect(&format!(
+        "$BINARY get k --addr {addr} => 0 copied
+        $BINARY status --json --addr {addr} => 0 feeders
+        as root user remove link => 0"
+    ));
+    following::reach(&follower, FeederState::Connecting).await;
+    let log = follower.process(0).err() + &follower.process(0).out();
+    assert!(log.matches("FollowStart").count() == 6 && !log.contains(PASSWORD), "{log}");
 }

@@ -24,7 +24,29 @@ async fn eviction(node: &OneNode) {
     assert_eq!(http.post(PATH, &json!({ "policy": "lru" })).await.json(), before);
 }
 
+/// Every start here is refused before the node dials.
+async fn follow(node: &OneNode) {
+    let http = &node.http;
+    assert_eq!(http.get("/admin/follow").await.json()["state"], "none");
+    assert_eq!(http.call("HEAD", "/admin/follow", &[], "").await.status, 200);
+    let own = http.get(NODES).await.json()["nodes"][0]["grpc_addr"].as_str().unwrap().to_owned();
+    for (order, field) in [
+        (json!({}), "from"),
+        (json!({ "from": vec![&own; 17] }), "from"),
+        (json!({ "from": [format!("{own}/path")] }), "from"),
+        (json!({ "from": [format!("user:password@{own}")] }), "from"),
+        (json!({ "from": [own], "rate": "1KiB/s" }), "rate"),
+        (json!({ "from": [own], "rate": "fast" }), "rate"),
+    ] {
+        http.post("/admin/follow/start", &order).await.names(field);
+    }
+    for path in ["/admin/follow/stop", "/admin/follow/promote"] {
+        http.post(path, &json!({})).await.is(400, "invalid_argument");
+    }
+}
+
 pub async fn all(node: &OneNode) {
+    follow(node).await;
     eviction(node).await;
     let http = &node.http;
     let listed = http.get(NODES).await.json();

@@ -251,7 +251,10 @@ pub async fn nothing_else_is_served(http: &Caller) {
 }
 
 /// What has no success on one node that is well, or acts on the whole process; `tests/cluster` asks for it.
-const ELSEWHERE: [&str; 4] = [
+const ELSEWHERE: [&str; 7] = [
+    "/admin/follow/start",
+    "/admin/follow/stop",
+    "/admin/follow/promote",
     "/admin/controller/recover",
     "/admin/shards/recover",
     "/admin/log-level",

@@ -117,6 +117,12 @@ export const ofAlarm = ({ kind, shard, generation, generation_before, replicas }
       advice: `Run \`raftcache shard recover ${shard} --from NODE\` with a surviving node, or ${waits ? "pass `--empty`" : "refill the cache"}. Then acknowledge the alarm.`,
     };
   }
+  if (kind === "source_lost") {
+    return {
+      tone: "bad", title: `The source may have lost keys of shard ${shard}`, detail: "This follower keeps those slots, and no longer updates them.",
+      advice: "Run `raftcache follow promote`, or repeat `raftcache follow start` with `--accept-data-loss`.", runbook: "Handle an alarm",
+    };
+  }
   const where = replicas.length > 0 ? ` on ${named("node", replicas.map((it) => it.node))}` : "";
   return kind === "digest_differs" ? {
     tone: "bad", title: `A replica of shard ${shard} was corrupt`, detail: `The data${where} differed from what was written.`,
@@ -152,6 +158,10 @@ export const findings = (status, readings) => {
     failed >= 2 && share > FAILED_SHARE_HIGH && {
       tone: "warn", title: "Requests fail", detail: `${percent(share)} of the requests end in an error, ${compact(failed)} per second.`,
       advice: "Read the clients' errors. Under overload, `raftcache_requests_refused_total` names the limit.", runbook: "Requests fail",
+    },
+    status.follows !== undefined && {
+      tone: "info", title: "The cluster is a follower", detail: `It refuses writes. Its source is ${status.follows.join(", ")}.`,
+      advice: "Run `raftcache follow status` for the state and the lag of each shard.", runbook: "",
     },
     status.nodes.some((it) => it.upgrade_pending) && {
       tone: "info", title: "The upgrade is not finished", detail: "Every node has a build above the cluster's level.",

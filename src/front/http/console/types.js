@@ -10,6 +10,7 @@
  * @property {Group} controller
  * @property {Shard[]} shards
  * @property {Alarm[]} alarms
+ * @property {string[]} [follows]
  */
 
 /**
