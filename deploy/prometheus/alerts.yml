@@ -416,3 +416,37 @@ groups:
           summary: An upgrade has not finished.
           description: '{{ $labels.job }} runs several versions, or waits for raftcache upgrade finish.'
           runbook_url: docs/operate/runbook.md#raftcacheupgradeunfinished
+
+  - name: raftcache-follower
+    rules:
+      - alert: RaftcacheFollowerLagging
+        expr: max by (job) (raftcache_follow_lag_seconds{job=~".*raftcache.*"}) > 30
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: A follower cluster lags behind its source.
+          description: '{{ $labels.job }} is {{ $value | humanizeDuration }} behind.'
+          runbook_url: docs/operate/runbook.md#raftcachefollowerlagging
+
+      - alert: RaftcacheFollowerNotCaughtUp
+        expr: |
+          sum by (job) (raftcache_follow_shards{job=~".*raftcache.*"}) > 0
+          unless sum by (job) (raftcache_follow_shards{job=~".*raftcache.*"})
+            == count by (job) (raftcache_follow_lag_seconds{job=~".*raftcache.*"})
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A follower cluster has not caught up with its source.
+          description: 'The lag of some shards of {{ $labels.job }} is unknown.'
+          runbook_url: docs/operate/runbook.md#raftcachefollowernotcaughtup
+
+      - alert: RaftcacheSourceLost
+        expr: max by (job) (raftcache_alarms_active{job=~".*raftcache.*", kind="source_lost"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: The source of a follower cluster may have lost data.
+          description: 'Shards of {{ $labels.job }} that have halted slots: {{ $value }}.'
+          runbook_url: docs/operate/runbook.md#raftcachesourcelost

@@ -373,3 +373,24 @@ tests:
               summary: A certificate expires within 2 days, or has expired.
               description: 'tls.cert of a2 of raftcache-a has 1d 0h 0m 0s left.'
               runbook_url: docs/operate/runbook.md#raftcachecertificateexpiring
+
+  - name: a follower lags, and then halts
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_follow_shards{job="raftcache-a", instance="a1", state="connecting"}', values: 1x20}
+      - {series: 'raftcache_follow_lag_seconds{job="raftcache-a", instance="a1", shard="0"}', values: 0.3 60 120 180 stale}
+      - {series: 'raftcache_alarms_active{job="raftcache-a", instance="a1", kind="source_lost"}', values: 0x3 1x16}
+      - {series: 'raftcache_follow_shards{job="raftcache-b", instance="b1", state="streaming"}', values: 1x20}
+      - {series: 'raftcache_follow_lag_seconds{job="raftcache-b", instance="b1", shard="0"}', values: 0.3x20}
+      - {series: 'raftcache_follow_shards{job="raftcache-c", instance="c1", state="streaming"}', values: 0x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 2m, exp_samples: []}
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheFollowerLagging", job="raftcache-a"}', value: 1}
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheFollowerNotCaughtUp", job="raftcache-a"}', value: 1}
+          - {labels: '{alertname="RaftcacheSourceLost", job="raftcache-a"}', value: 1}
