@@ -156,11 +156,10 @@ impl<G: LocalGroup> Shards<G> {
                         left.extend([second, first]);
                         None
                     }
-                    Err((Error { reason: Reason::OutOfMemory, .. }, items))
-                        if !has_caller_id
-                            && items.iter().any(TransactionStep::may_increase_size) =>
+                    Err((error, items))
+                        if !has_caller_id && items.iter().any(|step| concerns(&error, step)) =>
                     {
-                        left.extend(refuse_growth(Placed { places, items }, &mut results));
+                        left.extend(refuse_steps(Placed { places, items }, &error, &mut results));
                         None
                     }
                     // Slots have migrated: split the steps by shard again.
@@ -301,15 +300,25 @@ fn record_replies(
     }
 }
 
-/// Refuses all steps that may add data to a full shard, so that `MSET` stays atomic. Returns the others.
-fn refuse_growth(
+/// Whether the step is of the kind for which a full shard, or a follower, refused its transaction.
+fn concerns(error: &Error, step: &TransactionStep) -> bool {
+    match error.reason {
+        Reason::OutOfMemory => step.may_increase_size(),
+        Reason::ReadOnly { .. } => step.write().is_some(),
+        _ => false,
+    }
+}
+
+/// Refuses all steps that the error concerns, so that `MSET` stays atomic. Returns the others.
+fn refuse_steps(
     steps: Placed<TransactionStep>,
+    error: &Error,
     results: &mut Placed<StepResult>,
 ) -> Option<Placed<TransactionStep>> {
     let mut others = Placed::with_capacity(0);
     for (at, step) in steps.places.into_iter().zip(steps.items) {
-        match step.may_increase_size() {
-            true => results.push(at, Err(Reason::OutOfMemory.into())),
+        match concerns(error, &step) {
+            true => results.push(at, Err(error.clone())),
             false => others.push(at, step),
         }
     }

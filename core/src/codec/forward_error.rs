@@ -123,6 +123,7 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
         | Reason::UpgradeWaits { detail }
         | Reason::ScriptStopped { detail }
         | Reason::PermissionDenied { detail }
+        | Reason::ReadOnly { source_addrs: detail }
         | Reason::StorageFailed { detail } => {
             wire::put_bytes(out, detail.as_bytes());
         }
@@ -179,6 +180,7 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
         ReasonTag::Unauthenticated => Reason::Unauthenticated,
         ReasonTag::WrongPassword => Reason::WrongPassword,
         ReasonTag::PermissionDenied => Reason::PermissionDenied { detail: get_text(input)? },
+        ReasonTag::ReadOnly => Reason::ReadOnly { source_addrs: get_text(input)? },
         ReasonTag::NotReady => Reason::NotReady,
         ReasonTag::ResourceExhausted => {
             let what = known(&get_text(input)?).unwrap_or(LIMIT_GENERIC);

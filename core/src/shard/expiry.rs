@@ -102,6 +102,13 @@ impl Deadlines {
         }
     }
 
+    /// The entry other than a lock that has this very place in the order.
+    pub fn find(&self, deadline_ms: u64, slot: Slot, version: u64) -> Option<EntryId> {
+        let wanted = Expiring { place: place(deadline_ms, slot), version, id: 0 };
+        let next = (deadline_ms != NEVER).then(|| self.values.iter_from(wanted).next())??;
+        (Expiring { id: 0, ..next } == wanted).then_some(next.id)
+    }
+
     /// The entry with the earliest deadline, if it has expired at this log time.
     pub fn first_due(&self, log_time_ms: u64) -> Option<EntryId> {
         let first = self.earliest()?;

@@ -481,6 +481,16 @@ reasons! {
         redis: Exact("OOM command not allowed when used memory > 'maxmemory'."),
     }
 
+    /// The cluster is a follower, and takes no writes.
+    #[error("this cluster is a read-only follower; write to its source at {source_addrs}")]
+    ReadOnly {
+        source_addrs: String = "east:7000".to_owned(),
+    } => {
+        tag: 50, name: "read_only", outcome: Rejected, retryable: false,
+        grpc: FailedPrecondition, http: 409, title: "The cluster is a read-only follower",
+        redis: Prefix("READONLY"),
+    }
+
     /// An internal error of this node; its log has the details.
     #[error("internal: {detail}")]
     Internal {

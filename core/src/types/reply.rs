@@ -238,6 +238,8 @@ pub enum Refusal {
     EntryFull,
     /// The reply of this pop could not be kept until it is acknowledged.
     PopRepliesFull,
+    /// The shard belongs to a follower cluster.
+    ReadOnly { source_addrs: Box<str> },
 }
 
 impl Refusal {
@@ -250,6 +252,7 @@ impl Refusal {
             | Refusal::OutOfMemory
             | Refusal::EntryFull
             | Refusal::PopRepliesFull
+            | Refusal::ReadOnly { .. }
             | Refusal::RunAgain { .. }
             | Refusal::ForeignKey { .. }
             | Refusal::LevelTooLow { .. } => true,
@@ -286,6 +289,7 @@ impl From<Refusal> for Error {
             Refusal::OutdatedToken => Reason::OutdatedToken,
             Refusal::NoWallTime => Reason::NoWallTime,
             Refusal::PopRepliesFull => return Error::exhausted(WHAT_POP_REPLIES, POP_REPLIES_BYTES_MAX),
+            Refusal::ReadOnly { source_addrs } => Reason::ReadOnly { source_addrs: source_addrs.into() },
             Refusal::OutOfMemory => Reason::OutOfMemory,
             Refusal::RunAgain { .. } | Refusal::EntryFull => Reason::ScriptNotRun,
             Refusal::ForeignKey { slot } => Reason::ForeignKey { slot: Slot(slot) },

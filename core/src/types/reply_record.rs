@@ -112,7 +112,15 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::OutOfMemory) => 40,
         Reply::Refused(Refusal::EntryFull) => 42,
         Reply::Refused(Refusal::PopRepliesFull) => 41,
+        Reply::Refused(Refusal::ReadOnly { .. }) => 50,
     }
+}
+
+fn get_read_only(input: &mut Bytes) -> Result<Refusal, Error> {
+    let what = "source addresses";
+    let text = wire::get_bytes(input, what)?;
+    let text = str::from_utf8(&text).map_err(|_| Error::Malformed { what })?;
+    Ok(Refusal::ReadOnly { source_addrs: text.into() })
 }
 
 fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
@@ -135,6 +143,7 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
         | Refusal::EntryFull
         | Refusal::PopRepliesFull
         | Refusal::NoWallTime => {}
+        Refusal::ReadOnly { source_addrs } => wire::put_bytes(out, source_addrs.as_bytes()),
         Refusal::Locks { limit } => wire::put_varint(out, *limit),
         Refusal::RunAgain { growth } => wire::put_varint(out, *growth),
         Refusal::ForeignKey { slot } => wire::put_varint(out, (*slot).into()),
@@ -236,6 +245,7 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
         37 => Reply::Refused(Refusal::RunAgain { growth: number(input)? }),
         38 => Reply::Refused(Refusal::ForeignKey { slot: get_slot(input)?.0 }),
         41 => Reply::Refused(Refusal::PopRepliesFull),
+        50 => Reply::Refused(get_read_only(input)?),
         42 => Reply::Refused(Refusal::EntryFull),
         40 => Reply::Refused(Refusal::OutOfMemory),
         39 => Reply::Refused(Refusal::ScriptStopped {

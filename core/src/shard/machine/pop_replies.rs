@@ -23,6 +23,7 @@ impl Machine {
         origin: Option<Origin>,
         writes: &[Command],
     ) -> Result<(), Refusal> {
+        self.check_writable(writes)?;
         origin.filter(|_| writes.iter().any(is_pop)).map_or(Ok(()), |origin| self.admit_pop(origin))
     }
 

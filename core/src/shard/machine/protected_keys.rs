@@ -93,6 +93,7 @@ impl Machine {
     pub(super) fn protected(&self) -> Footprint {
         let held = self.footprint();
         match self.eviction().policy {
+            _ if self.is_follower() => held,
             EvictionPolicy::NoEviction => held,
             policy if policy.is_volatile() => Footprint {
                 bytes: held.bytes - self.keyspace.volatile_bytes(),
@@ -113,10 +114,14 @@ impl Machine {
         ProtectedBudget { policy: self.eviction().policy, used, limit: self.footprint_max() }
     }
 
-    /// As `execute`, under a policy that protects keys.
+    /// As `execute`, under a policy that protects keys, or on a follower.
     #[inline(never)]
     pub(super) fn execute_if_fits(&mut self, write: &Write, version: u64) -> Reply {
         let command = &write.command;
+        if self.is_follower() {
+            let writable = self.check_writable(std::slice::from_ref(command));
+            return writable.map_or_else(Reply::Refused, |()| self.execute(command, version));
+        }
         if self.surely_fits(write) || keys_of(command).any(|key| self.not_owned(key).is_some()) {
             return self.execute(command, version);
         }

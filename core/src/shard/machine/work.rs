@@ -83,6 +83,9 @@ impl Machine {
     /// Upper bound of the logical bytes that these writes add if they are applied now. Replaced values are not
     /// subtracted, and incoming slots are not counted.
     pub fn growth(&self, writes: &[Write]) -> u64 {
+        if self.is_follower() {
+            return Self::replicated_growth(writes);
+        }
         // A copy may be of a value that an earlier one of these writes makes.
         let mut largest = 0;
         let mut add = |command: &Command| {

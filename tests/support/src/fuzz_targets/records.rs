@@ -66,6 +66,7 @@ fn commands() -> Vec<Command> {
         Command::RaiseVersions(RaiseVersions { above: Version(300) }),
         Command::SetLevel(SetLevel { level: Level::TWO }),
         Command::SetEviction(Default::default()),
+        Command::SetRole(Box::default()),
         Command::GetDelete(delete(Condition::IfDigest(7))),
         Command::GetSet(set("key")),
         Command::GetDelete(delete(Condition::IfNotValue(same()))),

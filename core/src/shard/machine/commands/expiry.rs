@@ -60,8 +60,10 @@ impl Machine {
         }
         let persists = expire.expiry == Expiry::Never && kept_ms == NEVER;
         if matches!(expire.expiry, Expiry::Keep | Expiry::KeepOrAfterMs(_)) || persists {
-            self.before_change(id);
-            self.promote(id, old_version, old_version);
+            if self.takes_touches() {
+                self.before_change(id);
+                self.promote(id, old_version, old_version);
+            }
             return Ok(ExpireOutcome::Alive(id));
         }
         let entry = self.keyspace.clone_with_deadline(id, deadline_ms, version);

@@ -1,0 +1,10 @@
+//! A shard of a follower cluster: its replicated state, and the updates that its feeder logs
+//! (docs/adr/0032-follower.md). `machine` applies them.
+
+mod copy_state;
+mod update_packer;
+mod update_record;
+
+pub(super) use copy_state::{CopyState, MovedCursor};
+pub use update_packer::{FollowPoint, UpdateError, UpdatePacker};
+pub(super) use update_record::{SourceStep, SourceUpdate, key_effect, stored_bytes};

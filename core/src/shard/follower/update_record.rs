@@ -1,0 +1,128 @@
+//! An update from the source, as the parts of `Replicate` hold it. Its content comes from another cluster, so decoding
+//! checks every limit that apply relies on.
+//!
+//! ```text
+//! page   0 | a piece of a collection
+//! step   1 | version epoch, varint | cursor | events
+//! ```
+
+use bytes::{BufMut, Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::collection::{validate_page, validate_small};
+use crate::feed::{Content, Cursor, Effect, EffectKind, FeedEvent, KeyEffect, ValueType};
+use crate::shard::pieces::{CollectionPiece, NumberedPage};
+use crate::types::Replicate;
+use crate::types::database::client_key;
+use crate::types::limits::{
+    SOURCE_VERSION_EPOCH_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS, logical_bytes,
+};
+use crate::types::wire::{Error, get_u8, get_varint, put_varint};
+
+const WHAT: &str = "update from the source";
+const MALFORMED: Error = Error::Malformed { what: WHAT };
+/// Above any real collection, and low enough that sums of stated sizes cannot overflow.
+const STATED_BYTES_MAX: u64 = 1 << 40;
+
+pub enum SourceUpdate {
+    /// A page of a large collection that the next step stores.
+    Page(NumberedPage),
+    Step(SourceStep),
+}
+
+/// Events of the source's feed, and the cursor after them.
+pub struct SourceStep {
+    pub events: Vec<FeedEvent>,
+    pub cursor: Cursor,
+    /// The highest of the whole source cluster.
+    pub version_epoch: u32,
+}
+
+impl SourceUpdate {
+    pub fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        match self {
+            SourceUpdate::Page(page) => {
+                out.put_u8(0);
+                out.put_slice(&CollectionPiece::Page(page.clone()).encode());
+            }
+            SourceUpdate::Step(SourceStep { events, cursor, version_epoch }) => {
+                out.put_u8(1);
+                put_varint(&mut out, (*version_epoch).into());
+                cursor.encode(&mut out);
+                events.iter().for_each(|event| event.encode(&mut out));
+            }
+        }
+        out.freeze()
+    }
+
+    /// # Errors
+    /// If the input is malformed, or holds a value that no shard could store.
+    pub fn decode(mut input: Bytes) -> Result<Self, Error> {
+        match get_u8(&mut input, WHAT)? {
+            0 => match CollectionPiece::decode(input)? {
+                CollectionPiece::Page(page) => Ok(SourceUpdate::Page(page)),
+                CollectionPiece::Small(_) => Err(MALFORMED),
+            },
+            1 => {
+                let version_epoch =
+                    u32::try_from(get_varint(&mut input, WHAT)?).unwrap_or(u32::MAX);
+                let (cursor, mut events) = (Cursor::decode(&mut input)?, Vec::new());
+                while !input.is_empty() {
+                    events.push(FeedEvent::decode(&mut input)?);
+                }
+                if version_epoch > SOURCE_VERSION_EPOCH_MAX
+                    || !events.iter().filter_map(key_effect).all(is_valid)
+                {
+                    return Err(MALFORMED);
+                }
+                Ok(SourceUpdate::Step(SourceStep { events, cursor, version_epoch }))
+            }
+            tag => Err(Error::Tag { what: WHAT, tag: tag.into() }),
+        }
+    }
+}
+
+/// Pages are checked when they are absorbed.
+fn is_valid(effect: &KeyEffect) -> bool {
+    let is_stored = effect.kind == EffectKind::Set && effect.value_type != ValueType::Lock;
+    effect.version.0 >> VERSION_EPOCH_BITS <= SOURCE_VERSION_EPOCH_MAX.into()
+        && match &effect.content {
+            Content::None => !is_stored,
+            Content::String(value) => is_stored && value.data.len() <= VALUE_BYTES_MAX,
+            Content::Small(packed) => is_stored && validate_small(packed).is_ok(),
+            Content::Patch(_) | Content::Tree { .. } => is_stored,
+        }
+}
+
+pub fn key_effect(event: &FeedEvent) -> Option<&KeyEffect> {
+    match event {
+        FeedEvent::Change { effect: Effect::Key(effect), .. } | FeedEvent::Listed(effect) => {
+            Some(effect)
+        }
+        _ => None,
+    }
+}
+
+/// Upper bound of the logical bytes of a key after an effect, if it had `before`.
+pub fn stored_bytes(effect: &KeyEffect, before: u64) -> u64 {
+    let with = |value_bytes: usize| logical_bytes(client_key(&effect.key).len() + value_bytes);
+    match &effect.content {
+        Content::None => 0,
+        Content::String(_) | Content::Small(_) => with(effect.content.inline_bytes()),
+        Content::Tree { logical_bytes, .. } => with(STATED_BYTES_MAX.min(*logical_bytes) as usize),
+        Content::Patch(pages) => {
+            pages.iter().filter_map(|page| validate_page(page).ok()).fold(before, |bytes, page| {
+                match page.is_first {
+                    true => with(page.growth_bytes_max as usize),
+                    false => bytes + page.growth_bytes_max.next_multiple_of(16),
+                }
+            })
+        }
+    }
+}
+
+/// The `after` of the command that follows this one.
+pub fn chain_after(replicate: &Replicate) -> u64 {
+    xxh3_64_with_seed(&replicate.part, replicate.after)
+}

@@ -1,0 +1,310 @@
+//! `Replicate`: applies the source's effects together with their cursor (docs/adr/0032-follower.md).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::collection::Large;
+use crate::feed::{Cause, Content, Effect, EffectKind, FeedEvent, KeyEffect};
+use crate::shard::eviction::{Grade, Links, tick_of};
+use crate::shard::follower::{SourceStep, SourceUpdate, UpdateError, key_effect, stored_bytes};
+use crate::shard::keyspace::{
+    Entry, EntryId, EntryParts, NEVER, Shape, slot_position, slot_position_last,
+};
+use crate::shard::machine::evict::Footprint;
+use crate::shard::machine::{Machine, versions_from};
+use crate::shard::ownership::SlotState;
+use crate::shard::pieces::NumberedPage;
+use crate::shard::uploads::Upload;
+use crate::types::limits::{QUOTA_FACTOR_MAX, UPLOAD_IDLE_MS_MAX};
+use crate::types::slot::slot_of;
+use crate::types::{Expiry, Flush, FlushTarget, Replicate, Reply, Slot, SlotSet, ValueKind};
+
+/// A step may store several states of one key, so uploads are named by their digest.
+fn upload_key(digest: u64) -> Bytes {
+    format!("{digest:016x}").into()
+}
+
+fn footprint_of(bytes: u64) -> Footprint {
+    Footprint { bytes, keys: u64::from(bytes > 0) }
+}
+
+impl Machine {
+    pub(super) fn replicate(&mut self, replicate: &Replicate) -> Reply {
+        self.apply_update_part(replicate).map_or_else(UpdateError::reply, |()| Reply::Done)
+    }
+
+    fn apply_update_part(&mut self, replicate: &Replicate) -> Result<(), UpdateError> {
+        if !self.copy.push_part(replicate) {
+            return Err(UpdateError::Outdated);
+        }
+        if replicate.is_last {
+            let (update, chain) = self.copy.take_update();
+            match SourceUpdate::decode(update).map_err(|_| UpdateError::Malformed)? {
+                SourceUpdate::Page(page) => self.stage_source_page(&page)?,
+                SourceUpdate::Step(step) => self.apply_source_step(&step)?,
+            }
+            self.copy.chain = chain;
+        }
+        Ok(())
+    }
+
+    fn stage_source_page(&mut self, numbered: &NumberedPage) -> Result<(), UpdateError> {
+        let NumberedPage { digest, logical_bytes, number, ref page } = *numbered;
+        if logical_bytes > self.first_bytes_max.saturating_mul(QUOTA_FACTOR_MAX) {
+            return Err(UpdateError::Full);
+        }
+        let key = upload_key(digest);
+        let mut tree = match self.uploads.take(&key) {
+            Some(upload) if upload.next == number => upload.tree,
+            other => {
+                self.garbage.trees.extend(other.map(|upload| upload.tree));
+                if number > 0 {
+                    return Err(UpdateError::Outdated);
+                }
+                Large::for_page(page, self.keyspace.seed()).map_err(|_| UpdateError::Malformed)?
+            }
+        };
+        if tree.absorb(page).is_err() || tree.logical_bytes() > logical_bytes {
+            self.garbage.add_tree(tree);
+            return Err(UpdateError::Malformed);
+        }
+        let deadline_ms = self.log_time_ms.saturating_add(UPLOAD_IDLE_MS_MAX);
+        let upload = Upload { key, tree, digest, next: number.saturating_add(1), deadline_ms };
+        self.uploads.push(upload, self.bytes_max, &mut self.garbage.trees);
+        Ok(())
+    }
+
+    fn apply_source_step(&mut self, step: &SourceStep) -> Result<(), UpdateError> {
+        let fed = self.fed_slots();
+        self.check_source_step(step, &fed)?;
+        let (mut diverged, mut group) = (SlotSet::empty(), None);
+        for event in &step.events {
+            let position =
+                if let FeedEvent::Change { position, .. } = event { Some(position) } else { None };
+            if std::mem::replace(&mut group, position) != position || position.is_none() {
+                self.feed_group();
+            }
+            self.apply_source_event(event, &fed, &mut diverged);
+        }
+        self.version = self.version.max(versions_from(step.version_epoch));
+        self.uploads.expire(u64::MAX, &mut self.garbage.trees);
+        self.copy.cursor.merge(&step.cursor.restrict(&fed));
+        if diverged.is_empty() {
+            return Ok(());
+        }
+        self.copy.cursor.relist(&diverged);
+        self.copy.fence_feeders();
+        Err(UpdateError::Diverged)
+    }
+
+    /// Finds every reason for a refusal before the first change.
+    fn check_source_step(&self, step: &SourceStep, fed: &SlotSet) -> Result<(), UpdateError> {
+        if step.cursor.cluster_id() != self.copy.cursor.cluster_id() {
+            return Err(UpdateError::Malformed);
+        }
+        let is_fenced = self.ownership.moves().any(|(_, state)| state == SlotState::Fenced);
+        // If the step were applied to the other slots, an aborted migration would leave a gap in the fenced ones.
+        if !self.ownership.owned().contains_all(&step.cursor.slots()) {
+            return Err(UpdateError::Outdated);
+        }
+        let mut added = Footprint::default();
+        for event in &step.events {
+            if is_fenced && matches!(event, FeedEvent::Change { effect: Effect::Flush { .. }, .. })
+            {
+                return Err(UpdateError::Outdated);
+            }
+            let Some(effect) = key_effect(event) else { continue };
+            if !fed.contains(slot_of(&effect.key)) {
+                return Err(UpdateError::Outdated);
+            }
+            // A listing can be repeated until the source knows the wall time. A recorded change cannot.
+            let can_wait = self.wall_offset_ms.is_none() || matches!(event, FeedEvent::Listed(_));
+            if can_wait && effect.content != Content::None && self.copied_deadline(effect).is_none()
+            {
+                return Err(UpdateError::NoWallTime);
+            }
+            added = added.plus(footprint_of(stored_bytes(effect, 0)));
+        }
+        let staged = Footprint { bytes: self.staged_bytes() - self.uploads.bytes(), keys: 0 };
+        let (held, limit) = (self.footprint().plus(staged), self.footprint_max());
+        if held.plus(added).fits(limit) {
+            return Ok(());
+        }
+        let (added, freed) = self.net_change(&step.events);
+        let fits = |of: fn(Footprint) -> u64| {
+            of(added).saturating_sub(of(freed)) <= of(limit).saturating_sub(of(held))
+        };
+        if fits(|it| it.bytes) && fits(|it| it.keys) { Ok(()) } else { Err(UpdateError::Full) }
+    }
+
+    /// What the events store, and what they replace or remove.
+    fn net_change(&self, events: &[FeedEvent]) -> (Footprint, Footprint) {
+        let mut after: BTreeMap<&[u8], u64> = BTreeMap::new();
+        let (mut begun, mut gone) = (SlotSet::empty(), Vec::new());
+        for event in events {
+            if let Some(effect) = key_effect(event) {
+                let found = self.keyspace.find(self.keyspace.hash_of(&effect.key), &effect.key);
+                let before = found.map_or(0, |id| self.keyspace.get(id).bytes());
+                let bytes = after.entry(&effect.key).or_insert(before);
+                *bytes = stored_bytes(effect, *bytes);
+                gone.extend(found);
+            }
+            match event {
+                FeedEvent::Change { effect: Effect::Flush { slots, database }, .. } => {
+                    let ids = slots.iter().flat_map(|slot| self.ids_of_slot(slot));
+                    gone.extend(ids.filter(|id| {
+                        database.is_none_or(|of| self.keyspace.get(*id).database() == of)
+                    }));
+                }
+                FeedEvent::ListingBegan { slots } => begun.insert_all(slots),
+                FeedEvent::ListingEnded { slots } => {
+                    for slot in slots.iter() {
+                        let tick = begun
+                            .contains(slot)
+                            .then_some(&u64::MAX)
+                            .or(self.copy.unswept.get(&slot));
+                        gone.extend(tick.into_iter().flat_map(|tick| self.unmarked(slot, *tick)));
+                    }
+                }
+                _ => {}
+            }
+        }
+        gone.sort_unstable();
+        gone.dedup();
+        let freed = gone.into_iter().map(|id| Footprint::of(&self.keyspace.get(id)));
+        let added = after.into_values().map(footprint_of);
+        (
+            added.fold(Footprint::default(), Footprint::plus),
+            freed.fold(Footprint::default(), Footprint::plus),
+        )
+    }
+
+    fn apply_source_event(&mut self, event: &FeedEvent, fed: &SlotSet, diverged: &mut SlotSet) {
+        match event {
+            FeedEvent::Change { effect: Effect::Key(effect), .. } | FeedEvent::Listed(effect) => {
+                if self.copy_key(effect, matches!(event, FeedEvent::Listed(_))).is_none() {
+                    diverged.insert(slot_of(&effect.key));
+                }
+            }
+            FeedEvent::Change { effect: Effect::Flush { slots, database }, .. } => {
+                let target = database.map_or(FlushTarget::All, FlushTarget::Database);
+                let reply =
+                    self.flush(&Flush { slots: slots.intersection(fed), target }, self.version);
+                assert_eq!(reply, Reply::Done, "the slots are served, and none is fenced");
+            }
+            FeedEvent::ListingBegan { slots } => {
+                for slot in slots.intersection(fed).iter() {
+                    if self.ids_of_slot(slot).next().is_some() {
+                        self.copy.unswept.insert(slot, self.order.tick());
+                    }
+                }
+            }
+            FeedEvent::ListingEnded { slots } => {
+                slots.intersection(fed).iter().for_each(|slot| self.sweep(slot))
+            }
+            FeedEvent::Halted { slots, .. } => {
+                self.copy.halted.insert_all(&slots.intersection(fed))
+            }
+            // A listing follows.
+            FeedEvent::Resync { .. } => {}
+        }
+    }
+
+    /// In this shard's log time; `None` if either side does not know the wall time.
+    fn copied_deadline(&self, effect: &KeyEffect) -> Option<u64> {
+        match effect.deadline.is_never() {
+            true => Some(NEVER),
+            false => self.deadline(Expiry::AtMs(effect.deadline.wall_ms()?), NEVER).ok(),
+        }
+    }
+
+    /// Stores or removes a key, also one that is due. `None` if it does not have the source's state afterwards.
+    fn copy_key(&mut self, effect: &KeyEffect, is_listed: bool) -> Option<()> {
+        let (key, version) = (&effect.key[..], effect.version.0);
+        let (hash, slot) = (self.keyspace.hash_of(key), slot_of(key));
+        let found = self.keyspace.find(hash, key);
+        self.version = self.version.max(version);
+        self.feed_cause(effect.cause);
+        if effect.content == Content::None {
+            if effect.kind == EffectKind::Set {
+                // A lock has taken the key's place.
+                self.feed_cause(Cause::Del);
+            }
+            found.into_iter().for_each(|id| self.remove(id));
+            self.note_removal(key, self.version);
+            return Some(());
+        }
+        let deadline_ms = self.copied_deadline(effect)?;
+        let old = found.map(|id| self.keyspace.get(id));
+        if old.is_some_and(|old| old.is_lock())
+            || self.deadlines.find(deadline_ms, slot, version).is_some_and(|id| Some(id) != found)
+        {
+            return None;
+        }
+        let parts = |value, kind| EntryParts { key, value, kind, deadline_ms, version };
+        let is_same =
+            old.is_some_and(|old| (old.version, old.deadline_ms) == (version, deadline_ms));
+        match &effect.content {
+            _ if is_listed && is_same => {}
+            Content::String(value) => self.put_hashed(found, hash, parts(&value.data, value.kind)),
+            Content::Small(packed) => {
+                self.put_shaped(found, hash, parts(packed, ValueKind::Bytes), Shape::Collection);
+            }
+            content => {
+                let tree = self.copied_tree(content, old.and_then(|old| old.tree()))?;
+                let entry = Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version);
+                let is_patched = matches!(content, Content::Patch(_));
+                self.if_recording(|recorder| recorder.is_patched = is_patched);
+                self.put(found, &entry.view());
+            }
+        }
+        if found.is_some() && self.copy.unswept.contains_key(&slot) {
+            // Not every policy gives an overwritten key a new tick.
+            let id = self.keyspace.find(hash, key)?;
+            self.requeue(id, Grade::of(self.keyspace.link(id).mark));
+        }
+        Some(())
+    }
+
+    /// The large collection of an effect; `None` if its upload is gone, or its patch was made for another value.
+    fn copied_tree(&self, content: &Content, old: Option<&Large>) -> Option<Large> {
+        let tree = match content {
+            Content::Tree { digest, logical_bytes } => {
+                let tree = &self.uploads.get(&upload_key(*digest))?.tree;
+                (tree.digest() == *digest && tree.logical_bytes() <= *logical_bytes)
+                    .then(|| tree.clone())
+            }
+            Content::Patch(pages) => {
+                let new = || Large::for_page(pages.first()?, self.keyspace.seed()).ok();
+                let mut tree = old.cloned().or_else(new)?;
+                let is_complete = pages.iter().try_fold(true, |_, page| tree.absorb(page)).ok()?;
+                is_complete.then_some(tree)
+            }
+            Content::None | Content::String(_) | Content::Small(_) => None,
+        };
+        tree.filter(|tree| tree.view().is_storable())
+    }
+
+    fn ids_of_slot(&self, slot: Slot) -> impl Iterator<Item = EntryId> {
+        self.keyspace.places(slot_position(slot), slot_position_last(slot)).map(|(_, id)| id)
+    }
+
+    fn unmarked(&self, slot: Slot, tick: u64) -> impl Iterator<Item = EntryId> {
+        self.ids_of_slot(slot).filter(move |id| tick_of(self.keyspace.link(*id).mark) <= tick)
+    }
+
+    /// Removes the keys that the source has not sent since the slot's listing began.
+    fn sweep(&mut self, slot: Slot) {
+        let Some(tick) = self.copy.unswept.remove(&slot) else { return };
+        let mut ids = Vec::from_iter(self.unmarked(slot, tick));
+        // Watchers see the same order on every replica.
+        ids.sort_unstable_by_key(|id| self.keyspace.link(*id).mark);
+        for id in ids {
+            self.feed_group();
+            self.feed_cause(Cause::Del);
+            self.remove(id);
+        }
+        self.removals.note_all(self.version);
+    }
+}
