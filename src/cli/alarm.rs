@@ -101,13 +101,7 @@ fn show(target: &Target, page: &AlarmsPage, out: &mut impl Write) -> anyhow::Res
 
 /// `None` for a kind that a newer node may know.
 fn alarm(alarm: pb::Alarm) -> Option<Alarm> {
-    use pb::alarm::Kind as Wire;
-    let kind = match alarm.kind() {
-        Wire::MajorityLost => AlarmKind::MajorityLost,
-        Wire::ReplicaLost => AlarmKind::ReplicaLost,
-        Wire::DigestDiffers => AlarmKind::DigestDiffers,
-        Wire::Unspecified => return None,
-    };
+    let kind = AlarmKind::from_tag(u8::try_from(alarm.kind).ok()?)?;
     let replicas = alarm.replicas.iter().map(|replica| ReplicaPlacement {
         replica: ReplicaId(replica.replica_id),
         node: NodeId(replica.node_id),

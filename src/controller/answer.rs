@@ -41,7 +41,7 @@ fn control_answer(result: Result<Bytes, Error>) -> ControlAnswer {
 }
 
 impl Controller {
-    /// Answers a peer's hello, control, table, level, script or users frame.
+    /// Answers a peer's hello, control, table, level, script, credentials or users frame.
     ///
     /// # Errors
     /// The frame is malformed, of another kind, or of another cluster.
@@ -69,6 +69,11 @@ impl Controller {
                 let sha = ScriptSha(decode(&request.command, "name of a script")?);
                 let read = self.read_script_here(sha, attempt_deadline(request.timeout_ms)).await;
                 Ok(encode(&control_answer(read)))
+            }
+            FrameKind::FollowSecret => {
+                let request: ControlRequest = decode(&payload, "credentials request")?;
+                let epoch = decode(&request.command, "epoch of a role")?;
+                Ok(encode(&control_answer(self.read_secret_here(epoch))))
             }
             FrameKind::Users => self.on_users(&payload).await,
             kind => Err(PeerRefusal(format!("{kind:?} is not for the controller"))),

@@ -78,6 +78,7 @@ impl Controller {
                 ClusterCommand::LoadScript(_)
                 | ClusterCommand::FlushScripts
                 | ClusterCommand::Reconfigure(_)
+                | ClusterCommand::Follow(_)
                 | ClusterCommand::SetUsers(_),
             ) => self.propose_for_client(replica, command, until).await,
             Ok(_) | Err(_) => self.propose_here(replica, command, until).await,

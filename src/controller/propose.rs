@@ -17,7 +17,8 @@ use crate::runtime::clock::{Instant, now};
 use crate::transport::{self, FrameKind};
 
 /// The field names that an `Invalid` reply of the state machine can start with.
-const FIELDS: [&str; 6] = ["entries_max", "ids", "node", "shard", "shards", "size"];
+const FIELDS: [&str; 9] =
+    ["from", "cluster", "credentials", "entries_max", "ids", "node", "shard", "shards", "size"];
 
 /// The reply to a proposal, and the leader that gave it.
 pub(super) struct Proposed<R = ClusterReply> {

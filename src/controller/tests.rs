@@ -61,6 +61,7 @@ impl Handler for NodeHandler {
                 | FrameKind::Table
                 | FrameKind::Level
                 | FrameKind::Script
+                | FrameKind::FollowSecret
                 | FrameKind::Users => controller.handle(from, kind, payload).await,
                 _ => {
                     let replica = controller.replica();

@@ -189,8 +189,8 @@ impl Host {
             migrations_after: start.genesis.migrations_after,
             level: start.genesis.level,
         };
-        let eviction = start.genesis.eviction.into();
-        let group = ShardGroup::start(key, self.node, machine, eviction, ran_before, deps).await;
+        let settings = (start.genesis.eviction.into(), (*start.genesis.role).clone());
+        let group = ShardGroup::start(key, self.node, machine, settings, ran_before, deps).await;
         let group = group.map_err(|error| self.start_error(key, &error, &storage))?;
         if !ran_before {
             // A durable log holds a mark by now, so an empty one can be told from a lost one. No peer has reached the

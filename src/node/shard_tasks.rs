@@ -5,7 +5,9 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::controller::{Controller, Migrations, MoveAlarm, Quotas, leader_load, shard_levels};
+use crate::controller::{
+    Controller, Migrations, MoveAlarm, Quotas, leader_load, shard_levels, shard_roles,
+};
 use crate::raft::shard_group::ShardGroup;
 use crate::runtime::task;
 use crate::service::Service;
@@ -16,7 +18,7 @@ pub(super) fn balance_shards(
     service: &Service<ShardGroup>,
     move_alarm: MoveAlarm,
     cancel: &CancellationToken,
-) -> [JoinHandle<Option<()>>; 5] {
+) -> [JoinHandle<Option<()>>; 6] {
     let migrations = Migrations::new(controller.clone(), service.clone());
     let hot_keys = Arc::clone(service.hot_keys());
     let leaders = leader_load::run(controller.clone(), Arc::clone(&hot_keys), cancel.clone());
@@ -25,6 +27,7 @@ pub(super) fn balance_shards(
         task::spawn("migrations", migrations.run(move_alarm, cancel.clone())),
         task::spawn("hot keys", hot_keys.run(controller.table(), cancel.clone())),
         task::spawn("leader load", leaders),
+        task::spawn("roles", shard_roles::run(controller.clone(), service.clone(), cancel.clone())),
         task::spawn("quotas", quotas.run(cancel.clone())),
         task::spawn(
             "levels",

@@ -1,6 +1,7 @@
 //! The controller's state machine: nodes, settings, and the routing table it publishes. Pure.
 
 mod controller_replicas;
+mod follow_orders;
 mod leaders;
 mod levels;
 mod losses;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::alarms::{AckAlarms, RaiseAlarm};
+pub use self::follow_orders::{FollowCommand, RoleReport};
 pub use self::leaders::{LeaderShift, TransferLeader};
 pub use self::levels::{ReportLevel, SetClusterLevel};
 pub use self::losses::ReportLost;
@@ -34,7 +36,9 @@ pub use self::recovery::{Recover, lineage_of};
 pub use self::replacements::{BeginReplacement, EndReplacement, Majority, ReportVoters};
 pub use self::stored_scripts::{LoadScript, ScriptWalk, StoredScripts};
 use super::eviction_config::{EvictionChange, EvictionConfig};
+use super::follow_config::FollowSecret;
 use super::hot_key_config::HotKeyConfig;
+use super::keyspace_events::KeyspaceEvents;
 use super::placement::plan;
 use super::ring;
 use super::stored_users::StoredUsers;
@@ -53,6 +57,8 @@ pub mod alarms;
 const SNAPSHOT_FORMAT_LEVEL_1: u8 = 12;
 /// Its version at `Level::MAX`. Each level has the next number.
 const SNAPSHOT_FORMAT: u8 = snapshot_format(Level::MAX);
+/// Begins a snapshot that has a `FollowSecret` before its format, which is never 0.
+const SECRET_TAG: u8 = 0;
 /// Largest node id, so that replica ids counted on from node ids never overflow.
 pub const NODE_ID_MAX: u64 = u32::MAX as u64;
 /// Most replicas of a shard.
@@ -124,6 +130,8 @@ pub enum ClusterCommand {
     SetUsers(StoredUsers),
     /// A setting of the cluster changes, or a shard has applied one.
     Reconfigure(Reconfigure),
+    /// The cluster's role as a follower changes, or a shard has applied it.
+    Follow(FollowCommand),
 }
 
 /// An operator's request to a formed cluster.
@@ -149,6 +157,8 @@ pub enum Order {
     SetEviction(EvictionChange),
     /// Change how hot keys are detected and mitigated.
     SetHotKeys(HotKeyConfig),
+    /// Change `notify-keyspace-events`.
+    SetKeyspaceEvents(KeyspaceEvents),
 }
 
 impl Order {
@@ -174,6 +184,9 @@ impl Order {
                 ClusterCommand::Reconfigure(Reconfigure::Eviction { change, after })
             }
             Order::SetHotKeys(config) => ClusterCommand::Reconfigure(Reconfigure::HotKeys(config)),
+            Order::SetKeyspaceEvents(events) => {
+                ClusterCommand::Reconfigure(Reconfigure::KeyspaceEvents(events))
+            }
         }
     }
 }
@@ -329,6 +342,7 @@ pub struct ClusterMachine {
     published: Arc<RoutingTable>,
     /// Invariant: empty at level 1.
     scripts: StoredScripts,
+    credentials: FollowSecret,
 }
 
 impl ClusterMachine {
@@ -371,6 +385,7 @@ impl ClusterMachine {
             ClusterCommand::FlushScripts => self.flush_scripts(),
             ClusterCommand::SetUsers(users) => self.set_users(users),
             ClusterCommand::Reconfigure(command) => self.reconfigure(command),
+            ClusterCommand::Follow(command) => self.follow(command),
         };
         if refused.is_none() {
             self.place();
@@ -379,6 +394,7 @@ impl ClusterMachine {
             self.move_replicas();
             self.move_controller();
             self.share_memory();
+            self.advance_promotion();
         }
         if self.state.table != before {
             assert!(refused.is_none(), "a refused command changes nothing");
@@ -503,7 +519,11 @@ impl ClusterMachine {
         if table.level == Level::ONE {
             return table_record::encode(&(format, &self.state), Some(table));
         }
-        table_record::encode(&(format, self.scripts.summary(), &self.state), Some(table))
+        let record = (format, self.scripts.summary(), &self.state);
+        match self.credentials.0.is_empty() {
+            true => table_record::encode(&record, Some(table)),
+            false => table_record::encode(&(SECRET_TAG, &self.credentials, record), Some(table)),
+        }
     }
 
     /// Reads a snapshot without scripts, as `encode_snapshot` wrote it.
@@ -514,6 +534,11 @@ impl ClusterMachine {
     /// Reads what `encode_snapshot` wrote. `scripts` were restored from the chunks after it.
     pub fn decode_snapshot_with(bytes: &[u8], scripts: StoredScripts) -> Result<Self, wire::Error> {
         const WHAT: &str = "cluster snapshot";
+        let (credentials, bytes) = match bytes {
+            [SECRET_TAG, rest @ ..] => postcard::take_from_bytes(rest)
+                .map_err(|_| wire::Error::Malformed { what: WHAT })?,
+            _ => (FollowSecret::default(), bytes),
+        };
         let (format, rest) = bytes.split_first().ok_or(wire::Error::Short { what: WHAT })?;
         wire::check_format(WHAT, *format, SNAPSHOT_FORMAT_LEVEL_1..=SNAPSHOT_FORMAT)?;
         let (summary, rest) = if *format == SNAPSHOT_FORMAT_LEVEL_1 {
@@ -529,7 +554,8 @@ impl ClusterMachine {
         if !state.table.is_consistent() || !has_its_format || !has_its_scripts {
             return Err(wire::Error::Malformed { what: WHAT });
         }
-        Ok(ClusterMachine { published: Arc::new(state.table.clone()), state, scripts })
+        let published = Arc::new(state.table.clone());
+        Ok(ClusterMachine { state, published, scripts, credentials })
     }
 }
 

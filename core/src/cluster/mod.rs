@@ -3,7 +3,9 @@
 
 pub mod capacity;
 pub mod eviction_config;
+pub mod follow_config;
 pub mod hot_key_config;
+pub mod keyspace_events;
 pub mod machine;
 pub mod membership;
 pub mod placement;

@@ -7,13 +7,15 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::eviction_config::{EvictionConfig, LostLimits};
+use super::follow_config::{AppliedRole, FollowConfig};
 use super::hot_key_config::HotKeyConfig;
+use super::keyspace_events::KeyspaceEvents;
 use super::machine::alarms::Alarms;
 use super::placement::Site;
 use super::stored_users::StoredUsers;
 use crate::types::{
-    Generation, GroupId, Level, MigrationId, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId, Slot,
-    SlotSet,
+    Generation, GroupId, Level, MigrationId, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId,
+    ShardRole, Slot, SlotSet,
 };
 
 /// What the controller publishes. Cheap to share behind an `Arc`.
@@ -78,6 +80,12 @@ pub struct RoutingTable {
     /// Invariant: the default at level 1.
     #[serde(skip)]
     pub hot_keys: HotKeyConfig,
+    /// Invariant: the default at level 1.
+    #[serde(skip)]
+    pub keyspace_events: KeyspaceEvents,
+    /// Invariant: the default at level 1.
+    #[serde(skip)]
+    pub follow: FollowConfig,
 }
 
 /// Settings that are fixed when the cluster forms, except for `bytes_max`.
@@ -212,6 +220,8 @@ pub struct ShardPlacement {
     /// An operator chose the preferred leader, so load does not change it. Invariant: false at level 1.
     #[serde(skip)]
     pub is_leader_pinned: bool,
+    #[serde(skip)]
+    pub role: AppliedRole,
 }
 
 /// A shard's share of its nodes' memory, logical bytes: see `cluster::machine::quotas`.
@@ -261,6 +271,8 @@ pub struct Genesis {
     /// For `shard recover`, oldest first. Empty while the cluster has the default settings.
     #[serde(skip)]
     pub previous: Vec<LostLimits>,
+    #[serde(skip)]
+    pub role: Box<ShardRole>,
 }
 
 /// The replacement of a replica that is lost or must move. It is recorded before the group's voters change, so that the
@@ -309,6 +321,7 @@ impl ShardPlacement {
             level: Level::ONE,
             eviction_epoch: RoutingEpoch(0),
             is_leader_pinned: false,
+            role: AppliedRole::default(),
         }
     }
 
@@ -398,6 +411,20 @@ impl NodeInfo {
 /// node at each step of a migration.
 pub(super) fn owners_of_runs(owners: &[ShardId]) -> impl Iterator<Item = &ShardId> {
     owners.chunk_by(|owner, next| owner == next).map(|run| &run[0])
+}
+
+impl crate::feed::Topology for RoutingTable {
+    fn owner(&self, slot: Slot) -> Option<ShardId> {
+        RoutingTable::owner(self, slot)
+    }
+
+    fn generation(&self, shard: ShardId) -> Option<Generation> {
+        self.shards.get(&shard).map(|placement| placement.generation)
+    }
+
+    fn shards(&self) -> Vec<ShardId> {
+        self.shards.keys().copied().collect()
+    }
 }
 
 impl RoutingTable {

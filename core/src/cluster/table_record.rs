@@ -4,7 +4,9 @@
 //! its postcard encoding of level 1, then this extension. At level 1 the extension is empty.
 //!
 //! ```text
-//! extension = level u8 | for each shard, by id: (first level u8 | level u8) | script flush epoch, varint
+//! extension = (0 | the roles, postcard), if the cluster ever followed another
+//!             | level u8 | for each shard, by id: (first level u8 | level u8) | script flush epoch, varint
+//!             | (0 | 0 | 'K' | the keyspace events, postcard), if there are any
 //!             | (0 | the settings, postcard), unless they are the defaults | the users, if there ever were any
 //! ```
 
@@ -13,14 +15,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::eviction_config::{EvictionConfig, LostLimits};
+use super::follow_config::{AppliedRole, FollowConfig};
 use super::hot_key_config::HotKeyConfig;
+use super::keyspace_events::KeyspaceEvents;
 use super::stored_users::StoredUsers;
 use super::table::RoutingTable;
 use crate::types::wire::{Error, finish, get_u8, get_varint, put_varint};
-use crate::types::{Level, RoutingEpoch};
+use crate::types::{Level, RoutingEpoch, ShardRole};
 
 /// Precedes the settings. The users begin with their epoch, which is not 0.
 const SETTINGS_TAG: u8 = 0;
+
+/// Precedes `notify-keyspace-events`. The settings never begin with 0, which is no valid hot-key threshold.
+const KEYSPACE_EVENTS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'K'];
 
 /// Those of the cluster; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
 type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
@@ -63,15 +70,61 @@ fn decode_settings<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a 
     (is_valid && has_settings(table)).then_some(rest)
 }
 
+/// Precedes the roles. No level is 0.
+const ROLES_TAG: u8 = 0;
+
+/// That of the cluster; then for each shard that of its genesis, and the one that it has applied.
+type RolesRecord = (FollowConfig, Vec<(Box<ShardRole>, AppliedRole)>);
+
+fn encode_roles(table: &RoutingTable, out: &mut Vec<u8>) {
+    if table.follow.role.epoch > RoutingEpoch(0) {
+        let shards = table.shards.values().map(|of| (of.genesis.role.clone(), of.role));
+        let roles: RolesRecord = (table.follow.clone(), shards.collect());
+        out.push(ROLES_TAG);
+        out.extend(postcard::to_stdvec(&roles).expect("plain data into a vector cannot fail"));
+    }
+}
+
+/// Returns the rest of the input; `None` if it is malformed.
+fn decode_roles<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
+    let [ROLES_TAG, input @ ..] = input else { return Some(input) };
+    let ((follow, shards), rest) = postcard::take_from_bytes::<RolesRecord>(input).ok()?;
+    let is_valid = follow.role.is_valid()
+        && (1..=table.epoch.0).contains(&follow.role.epoch.0)
+        && shards.len() == table.shards.len()
+        && shards.iter().all(|(first, _)| first.is_valid());
+    table.follow = follow;
+    for (of, roles) in table.shards.values_mut().zip(shards) {
+        (of.genesis.role, of.role) = roles;
+    }
+    is_valid.then_some(rest)
+}
+
+fn encode_keyspace_events(events: KeyspaceEvents, out: &mut Vec<u8>) {
+    if events != KeyspaceEvents::default() {
+        out.extend(KEYSPACE_EVENTS_TAG);
+        out.extend(postcard::to_stdvec(&events).expect("plain data into a vector cannot fail"));
+    }
+}
+
+/// As `decode_settings`.
+fn decode_keyspace_events<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
+    let Some(mut rest) = input.strip_prefix(&KEYSPACE_EVENTS_TAG) else { return Some(input) };
+    (table.keyspace_events, rest) = postcard::take_from_bytes(rest).ok()?;
+    (table.keyspace_events != KeyspaceEvents::default()).then_some(rest)
+}
+
 /// Encodes a record and the extension of the table within it.
 pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
     let mut out = postcard::to_stdvec(record).expect("plain data into a vector cannot fail");
     if let Some(table) = table.filter(|table| table.level > Level::ONE) {
+        encode_roles(table, &mut out);
         out.push(table.level.0);
         for placement in table.shards.values() {
             out.extend([placement.genesis.level.0, placement.level.0]);
         }
         put_varint(&mut out, table.script_flush_epoch.0);
+        encode_keyspace_events(table.keyspace_events, &mut out);
         encode_settings(table, &mut out);
         if table.users.epoch > RoutingEpoch(0) {
             out.extend_from_slice(&table.users.encode());
@@ -93,12 +146,15 @@ pub fn decode<T: DeserializeOwned>(
         postcard::take_from_bytes(bytes).map_err(|_| Error::Malformed { what })?;
     let mut input = Bytes::copy_from_slice(rest);
     if let Some(table) = table(&mut record).filter(|_| !input.is_empty()) {
+        input = input.slice_ref(decode_roles(table, &input).ok_or(Error::Malformed { what })?);
         let mut next = || Level::decode(get_u8(&mut input, what)?.into());
         table.level = next()?;
         for placement in table.shards.values_mut() {
             (placement.genesis.level, placement.level) = (next()?, next()?);
         }
         table.script_flush_epoch = RoutingEpoch(get_varint(&mut input, what)?);
+        let rest = decode_keyspace_events(table, &input).ok_or(Error::Malformed { what })?;
+        input = input.slice_ref(rest);
         input = input.slice_ref(decode_settings(table, &input).ok_or(Error::Malformed { what })?);
         if !input.is_empty() {
             table.users = StoredUsers::decode(&std::mem::take(&mut input))?.into();

@@ -41,7 +41,7 @@ mod proto {
 }
 
 /// The highest field number of `Command` in `proto/cluster.proto`. It serves as the format of a command.
-const COMMAND_FIELD_MAX: u64 = 27;
+const COMMAND_FIELD_MAX: u64 = 28;
 /// Longest address or zone, bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 /// Longest command that is decoded, bytes: decoded lists take more memory than their encoding. The longest part of a
@@ -127,6 +127,7 @@ pub fn encode_command(command: &ClusterCommand) -> Bytes {
         }
         ClusterCommand::FlushScripts => Change::FlushScripts(proto::Nothing {}),
         ClusterCommand::SetUsers(users) => Change::SetUsers(users.encode()),
+        ClusterCommand::Follow(it) => Change::Follow(table_record::encode(&it, None)),
         ClusterCommand::Reconfigure(it) => Change::Reconfigure(table_record::encode(&it, None)),
     };
     proto::Command { change: Some(change) }.encode_to_vec().into()
@@ -207,6 +208,7 @@ pub fn decode_command(input: Bytes) -> Result<ClusterCommand, Error> {
         Change::LoadScript(load) => ClusterCommand::LoadScript(load_script(load)?),
         Change::FlushScripts(proto::Nothing {}) => ClusterCommand::FlushScripts,
         Change::SetUsers(users) => ClusterCommand::SetUsers(StoredUsers::decode(&users)?),
+        Change::Follow(bytes) => ClusterCommand::Follow(settings(&bytes)?),
         Change::Reconfigure(bytes) => ClusterCommand::Reconfigure(settings(&bytes)?),
     })
 }
@@ -551,6 +553,8 @@ fn node_change(message: &proto::ChangeNode) -> Result<NodeChange, Error> {
 
 fn kind(tag: u32) -> Result<AlarmKind, Error> {
     let known = u8::try_from(tag).ok().and_then(AlarmKind::from_tag);
+    // A build of level 1 could not read that kind in the log.
+    let known = known.filter(|kind| *kind != AlarmKind::SourceLost);
     known.ok_or(Error::Tag { what: "kind of alarm", tag: tag.into() })
 }
 

@@ -27,18 +27,25 @@ pub enum AlarmKind {
     ReplicaLost,
     /// A replica held other data than was written to it. It is lost if a majority is there without it.
     DigestDiffers,
+    /// A follower cluster's shard has halted slots that its source may have lost.
+    SourceLost,
 }
 
 impl AlarmKind {
-    pub const ALL: [AlarmKind; 3] =
-        [AlarmKind::MajorityLost, AlarmKind::ReplicaLost, AlarmKind::DigestDiffers];
+    pub const ALL: [AlarmKind; 4] = [
+        AlarmKind::MajorityLost,
+        AlarmKind::ReplicaLost,
+        AlarmKind::DigestDiffers,
+        AlarmKind::SourceLost,
+    ];
 
-    /// The tag in commands.
+    /// The tag in commands, and the number in the gRPC API.
     pub fn tag(self) -> u8 {
         match self {
             AlarmKind::MajorityLost => 1,
             AlarmKind::ReplicaLost => 2,
             AlarmKind::DigestDiffers => 3,
+            AlarmKind::SourceLost => 4,
         }
     }
 
@@ -52,6 +59,7 @@ impl AlarmKind {
             AlarmKind::MajorityLost => "majority_lost",
             AlarmKind::ReplicaLost => "replica_lost",
             AlarmKind::DigestDiffers => "digest_differs",
+            AlarmKind::SourceLost => "source_lost",
         }
     }
 }
@@ -99,6 +107,11 @@ impl fmt::Display for Alarm {
                  began empty",
                 self.generation_before.0, self.generation.0
             ),
+            AlarmKind::SourceLost => write!(
+                f,
+                "shard {shard} keeps keys that the source may have lost, and no longer updates them: run raftcache \
+                 follow promote, or follow start with --accept-data-loss"
+            ),
             AlarmKind::ReplicaLost => {
                 write!(f, "shard {shard} lost acknowledged log entries of replica {}", replicas())
             }
@@ -116,7 +129,7 @@ impl fmt::Display for Alarm {
 /// A node raises an alarm about a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RaiseAlarm {
-    /// Never `MajorityLost`, which only the controller can detect.
+    /// Never `MajorityLost` or `SourceLost`, which the controller raises.
     pub kind: AlarmKind,
     pub shard: ShardId,
     pub replica: ReplicaPlacement,
@@ -194,6 +207,18 @@ impl Alarms {
         });
     }
 
+    pub(super) fn source_lost(&mut self, shard: ShardId, generation: Generation, unix_ms: u64) {
+        let (kind, generation_before) = (AlarmKind::SourceLost, generation);
+        self.record(AlarmEvent {
+            kind,
+            shard,
+            generation_before,
+            generation,
+            replica: None,
+            unix_ms,
+        });
+    }
+
     fn record(&mut self, event: AlarmEvent) {
         let active = self.active.iter();
         let known = active.clone().position(|a| a.kind == event.kind && a.shard == event.shard);
@@ -243,7 +268,9 @@ impl Alarms {
 impl Alarm {
     /// True if the event is already recorded. A replica older than every one in a full list counts as recorded.
     fn includes(&self, event: &AlarmEvent) -> bool {
-        let Some(new) = event.replica else { return self.generation >= event.generation };
+        let Some(new) = event.replica else {
+            return event.kind != AlarmKind::SourceLost && self.generation >= event.generation;
+        };
         let full = self.replicas.len() >= usize::from(SHARD_REPLICAS_MAX);
         self.replicas.iter().any(|known| known.replica == new.replica)
             || full && self.replicas.iter().all(|known| known.replica > new.replica)
@@ -254,7 +281,7 @@ impl ClusterMachine {
     /// Records a node's alarm until it is acknowledged.
     pub(super) fn raise(&mut self, raise: RaiseAlarm) -> Option<ClusterReply> {
         let RaiseAlarm { kind, shard, replica } = raise;
-        if kind == AlarmKind::MajorityLost {
+        if matches!(kind, AlarmKind::MajorityLost | AlarmKind::SourceLost) {
             let problem = "kind: only the controller knows of a lost majority".to_owned();
             return Some(ClusterReply::Invalid { problem });
         }

@@ -158,7 +158,9 @@ impl ClusterMachine {
         let table = &mut self.state.table;
         let (slots, migrations_after) = (table.owned_by(shard), table.last_migration);
         let (level, eviction) = (table.level, table.eviction.share(slots.len()));
-        let genesis = Genesis { slots, version_epoch, migrations_after, level, eviction, previous };
+        let role = table.follow.first_role();
+        let genesis =
+            Genesis { slots, version_epoch, migrations_after, level, eviction, previous, role };
         table.lost.retain(|replica| !old.contains(replica));
         table.alarms.majority_lost(shard, (before, generation), self.state.unix_ms);
         let placement = ShardPlacement::new(generation, bytes_max, hash_seed, replicas);

@@ -142,8 +142,12 @@ impl ClusterMachine {
         let (generation, seed) = (Generation(1), self.state.hash_seed());
         let placement = ShardPlacement::new(generation, formed.bytes_max, seed, replicas);
         let table = &mut self.state.table;
-        let genesis =
-            Genesis { level: table.level, eviction: table.eviction.share(0), ..Genesis::default() };
+        let genesis = Genesis {
+            level: table.level,
+            eviction: table.eviction.share(0),
+            role: table.follow.first_role(),
+            ..Genesis::default()
+        };
         table.shards.insert(shard, placement.with_genesis(genesis));
         table.balance_leaders();
         shard
@@ -243,6 +247,9 @@ impl ClusterMachine {
         // Neither group may change its level during the migration.
         if table.shards_below_level().any(|shard| shard == from || shard == to) {
             return invalid("shard: it has not reached the cluster's level".to_owned());
+        }
+        if table.shards_before_role().any(|shard| shard == from || shard == to) {
+            return invalid("shard: it has not logged the cluster's role".to_owned());
         }
         table.last_migration.0 += 1;
         let migration = Migration::new(from, to, slots, driver);

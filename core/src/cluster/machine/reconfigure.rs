@@ -7,6 +7,7 @@ use crate::cluster::eviction_config::{
     ENTRIES_MAX, EvictionChange, EvictionConfig, SHARD_BYTES_MAX,
 };
 use crate::cluster::hot_key_config::HotKeyConfig;
+use crate::cluster::keyspace_events::KeyspaceEvents;
 use crate::cluster::table::RoutingTable;
 use crate::types::limits::SHARD_BYTES_MAX_FLOOR;
 use crate::types::units::size::print_rounded;
@@ -31,6 +32,7 @@ pub enum Reconfigure {
     },
     HotKeys(HotKeyConfig),
     ShiftLeaders(LeaderShift),
+    KeyspaceEvents(KeyspaceEvents),
 }
 
 impl ClusterMachine {
@@ -54,6 +56,10 @@ impl ClusterMachine {
             }
             Reconfigure::HotKeys(config) => config.check().map(|()| table.hot_keys = config),
             Reconfigure::ShiftLeaders(shift) => return self.shift_leaders(shift),
+            Reconfigure::KeyspaceEvents(events) => {
+                table.keyspace_events = events;
+                Ok(())
+            }
         };
         changed.err().map(|problem| ClusterReply::Invalid { problem })
     }

@@ -215,5 +215,5 @@ fn bytes_are_golden() {
         let json = serde_json::to_value(alarm(kind)).unwrap();
         assert_eq!(json["kind"], kind.name());
     }
-    assert_eq!(AlarmKind::from_tag(4), None);
+    assert_eq!(AlarmKind::from_tag(5), None);
 }
