@@ -209,7 +209,8 @@ impl ChangeRelay {
         // For the clients that could not wait.
         *fresh_at.lock() = now();
         self.tracked.lock().reset_all();
-        if now() >= began + SILENCE_MAX {
+        let had_failed = matches!(self.state.borrow().opened, Some(Err(_)));
+        if had_failed || now() >= began + SILENCE_MAX {
             self.close_listeners(service);
         }
         self.state.send_modify(|state| state.opened = Some(Ok(())));

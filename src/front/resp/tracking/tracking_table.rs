@@ -12,7 +12,7 @@ use lru::LruCache;
 use raftcache_core::types::Error;
 
 use super::{TrackingMode, TrackingOptions};
-use crate::auth::Authenticator;
+use crate::auth::{Authenticator, User};
 use crate::front::resp::clients::Client;
 use crate::front::resp::invalidations::InvalidationBudget;
 use crate::metrics::Metrics;
@@ -40,8 +40,8 @@ pub(in crate::front::resp) struct TrackingTable {
 struct Tracker {
     client: Arc<Client>,
     options: TrackingOptions,
-    /// The rules of its user when it began to broadcast.
-    rules: Option<String>,
+    /// Its user at the last check.
+    user: Option<Arc<User>>,
     keys: BTreeSet<Bytes>,
     in_flight: CommandsInFlight,
 }
@@ -73,6 +73,16 @@ fn bytes_of<'a>(names: impl IntoIterator<Item = &'a Bytes>) -> usize {
 impl Tracker {
     fn is_broadcast(&self) -> bool {
         self.options.mode == TrackingMode::Broadcast
+    }
+
+    /// With other rules, the login may be void, or a cached key hidden.
+    fn close_if_user_changed(&mut self, auth: &Authenticator) {
+        let old = std::mem::replace(&mut self.user, self.client.current_user(auth));
+        if old.as_ref().map(Arc::as_ptr) != self.user.as_ref().map(Arc::as_ptr)
+            && old.as_deref().map(User::rules) != self.user.as_deref().map(User::rules)
+        {
+            self.client.closing.cancel();
+        }
     }
 
     fn invalidate(&mut self, key: &[u8], budget: &InvalidationBudget) {
@@ -136,12 +146,12 @@ impl TrackingTable {
         let tracker = self.trackers.entry(client.id).or_insert_with(|| Tracker {
             client: Arc::clone(client),
             options: TrackingOptions::default(),
-            rules: None,
+            user: None,
             keys: BTreeSet::new(),
             in_flight: CommandsInFlight::default(),
         });
         tracker.options = options.clone();
-        tracker.rules = client.user().filter(|_| tracker.is_broadcast()).map(|user| user.rules());
+        tracker.user = client.user();
         self.evict();
         Ok(())
     }
@@ -254,7 +264,10 @@ impl TrackingTable {
         let lengths = self.prefixes.range(..=key.len());
         for id in lengths.filter_map(|(length, prefixes)| prefixes.get(&key[..*length])).flatten() {
             let tracker = self.trackers.get_mut(id).expect("`disable` removes the prefixes");
-            if selects(*id) && tracker.client.may_read(auth, key) {
+            if !tracker.client.may_read(auth, key) {
+                // The periodic check misses an `AUTH`, and a right that returns within a tick.
+                tracker.close_if_user_changed(auth);
+            } else if selects(*id) {
                 tracker.invalidate(key, &self.budget);
             }
         }
@@ -322,12 +335,10 @@ impl TrackingTable {
         was_writing
     }
 
-    /// Closes the broadcasting connections whose user has changed: the login may be void, or a cached key hidden.
-    pub(in crate::front::resp) fn on_users_changed(&self, auth: &Authenticator) {
-        for Tracker { client, rules, .. } in self.trackers.values().filter(|it| it.is_broadcast()) {
-            if client.current_user(auth).map(|user| user.rules()) != *rules {
-                client.closing.cancel();
-            }
+    /// Closes the broadcasting connections whose user has changed.
+    pub(in crate::front::resp) fn on_users_changed(&mut self, auth: &Authenticator) {
+        for tracker in self.trackers.values_mut().filter(|it| it.is_broadcast()) {
+            tracker.close_if_user_changed(auth);
         }
     }
 }
