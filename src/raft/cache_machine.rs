@@ -40,6 +40,10 @@ impl StateMachine for Machine {
         self.feed_applied(index);
     }
 
+    fn is_recording(&self) -> bool {
+        Machine::is_recording(self)
+    }
+
     fn check_format(payload: &Bytes) -> Result<(), wire::Newer> {
         wire::only_newer(check_batch_format(payload))
     }

@@ -73,7 +73,7 @@ section! {
         queue_delay_interval: Duration = time::ms(100), time::ms(1)..=time::secs(60);
         /// Recent changes that each replica of a watched shard keeps. A watch that falls further behind gets a `Resync`.
         #[serde(with = "size")]
-        feed_ring_size: usize = 16 << 20, 1 << 10..=1 << 40;
+        feed_ring_size: usize = limits::FEED_RING_BYTES_DEFAULT, 1 << 10..=1 << 40;
         /// Limits on fill tokens and their waiters.
         fills: FillLimits = FillLimits::default();
     }

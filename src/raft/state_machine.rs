@@ -35,6 +35,11 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// The log has reached `index` without `apply`: by an entry without a payload, or by a snapshot.
     fn skip_to(&mut self, _index: u64) {}
 
+    /// Whether replicas record a change feed, from which a client can learn of an entry before the leader applies it.
+    fn is_recording(&self) -> bool {
+        false
+    }
+
     /// Fails if a newer build wrote the payload of an entry. Such an entry must not enter the log.
     fn check_format(_payload: &Bytes) -> Result<(), wire::Newer> {
         Ok(())

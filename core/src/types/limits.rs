@@ -256,7 +256,7 @@ pub const TRANSFER_RECORD_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 2 * KEY_BYT
 /// How long a shard records its change feed after the last renewal, milliseconds of log time.
 pub const FEED_LEASE_MS: u64 = 300_000;
 /// The size of a replica's ring of effects, unless its node sets another.
-pub const FEED_RING_BYTES_DEFAULT: usize = 4 * 1024 * 1024;
+pub const FEED_RING_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
 /// A read of the feed ends with the group that reaches this size.
 pub const FEED_READ_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// The largest atomic group that a reader can get. A larger one causes a resync.

@@ -66,7 +66,7 @@ impl<M: StateMachine> Replica<M> {
             // A majority seems to answer, perhaps slowly.
             patience = settings.election_min;
         }
-        if self.with_applied(|_, _, applied| applied < announced) {
+        if self.with_applied(|machine, _, applied| applied < announced && machine.is_recording()) {
             let late = |_| Reason::ReadFailed { detail: "deadline passed".to_owned() };
             timeout_at(deadline, self.applied_past(announced - 1)).await.map_err(late)?;
         }
