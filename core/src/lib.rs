@@ -8,6 +8,7 @@
 //! ```text
 //! codec                  log records, forwarded operations, the Redis protocol: bytes <-> types
 //! shard, cluster, time   a shard's state machine; the controller's state machine; log time
+//! feed                   the change feed: effects, cursors and their reader
 //! acl                    a user's rights, in the rules of Redis
 //! redis                  the command table: a row and a function for each Redis command
 //! collection             hashes, lists, sets, sorted sets and streams, small and large
@@ -22,6 +23,7 @@ pub mod acl;
 pub mod cluster;
 pub mod codec;
 pub mod collection;
+pub mod feed;
 pub mod redis;
 pub mod shard;
 pub mod testing;

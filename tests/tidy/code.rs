@@ -31,12 +31,13 @@ const LAYERS: [(&str, u32); 20] = [
 ];
 
 /// The same for the core crate. Its two state machines and its time do not know each other.
-const CORE_LAYERS: [(&str, u32); 9] = [
+const CORE_LAYERS: [(&str, u32); 10] = [
     ("types", 0),
     ("testing", 1),
     ("collection", 1),
     ("redis", 2),
     ("acl", 3),
+    ("feed", 3),
     ("shard", 4),
     ("cluster", 4),
     ("time", 4),
@@ -45,7 +46,7 @@ const CORE_LAYERS: [(&str, u32); 9] = [
 
 /// What nodes may use of the client's crate; the client itself is for the command line. That neither it nor
 /// the load generator uses the server, cargo sees to: the server depends on both.
-const SHARED_WITH_CLIENTS: [&str; 2] = ["pb", "shared"];
+const SHARED_WITH_CLIENTS: [&str; 3] = ["Security", "pb", "shared"];
 
 /// Crates that the core crate must not depend on, directly or not.
 const NOT_BELOW_CORE: [&str; 5] = ["tokio", "tonic", "prometheus", "openraft", "raftcache-client"];

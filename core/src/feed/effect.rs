@@ -1,0 +1,110 @@
+//! The changes that applying a log entry makes to keys.
+
+use bytes::Bytes;
+
+use crate::types::{
+    Cause, CollectionType, Database, Deadline, SLOTS, Slot, SlotSet, Value, Version,
+};
+
+/// One change.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Effect {
+    Key(KeyEffect),
+    /// A flush removed the keys of these slots, in one database or in all.
+    Flush {
+        slots: SlotSet,
+        database: Option<Database>,
+    },
+}
+
+/// The change of one key, or one key of a listing.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct KeyEffect {
+    pub kind: EffectKind,
+    /// The stored key, which includes the database.
+    pub key: Bytes,
+    /// The key's position in a scan (docs/adr/0008-scan.md).
+    pub scan_position: u32,
+    /// The version of the stored value, or of the removed one.
+    pub version: Version,
+    pub value_type: ValueType,
+    pub deadline: Deadline,
+    /// The key was absent before this `Set`.
+    pub is_new: bool,
+    pub cause: Cause,
+    pub content: Content,
+}
+
+impl KeyEffect {
+    pub fn slot(&self) -> Slot {
+        Slot((self.scan_position >> (u32::BITS - SLOTS.trailing_zeros())) as u16)
+    }
+}
+
+/// What happened to a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EffectKind {
+    /// The key has a new value or a new deadline.
+    Set,
+    Delete,
+    Expire,
+    Evict,
+}
+
+impl EffectKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            EffectKind::Set => "set",
+            EffectKind::Delete => "delete",
+            EffectKind::Expire => "expire",
+            EffectKind::Evict => "evict",
+        }
+    }
+}
+
+/// The type of a key. Unlike `TYPE`, the feed tells locks from strings.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ValueType {
+    String,
+    Lock,
+    Collection(CollectionType),
+}
+
+impl ValueType {
+    pub fn name(self) -> &'static str {
+        match self {
+            ValueType::String => "string",
+            ValueType::Lock => "lock",
+            ValueType::Collection(of) => of.name(),
+        }
+    }
+}
+
+/// The value after a `Set`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Content {
+    /// A removal, a lock, or a value that the reader did not ask for.
+    None,
+    String(Value),
+    /// A small collection in its packed form.
+    Small(Bytes),
+    /// Pages for `Large::absorb` that change the key's previous large collection. Empty if only the deadline changed.
+    Patch(Vec<Bytes>),
+    /// A whole large collection. A `TreeRequest` fetches its pages.
+    Tree {
+        digest: u64,
+        logical_bytes: u64,
+    },
+}
+
+impl Content {
+    /// The bytes that travel with the effect.
+    pub fn inline_bytes(&self) -> usize {
+        match self {
+            Content::None | Content::Tree { .. } => 0,
+            Content::String(value) => value.data.len(),
+            Content::Small(packed) => packed.len(),
+            Content::Patch(pages) => pages.iter().map(Bytes::len).sum(),
+        }
+    }
+}
