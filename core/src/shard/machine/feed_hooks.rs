@@ -205,12 +205,9 @@ impl Machine {
     /// Records an entry that is about to be inserted, or to replace the one at `old`.
     #[inline(never)]
     pub(super) fn record_put(&mut self, entry: &EntryRef<'_>, old: Option<EntryId>) {
-        let Some(recorder) = &mut self.feed.recorder else { return };
-        let is_patched = std::mem::take(&mut recorder.is_patched);
         // A diff against an unrelated collection would compare all elements.
-        let base = entry
-            .tree()
-            .and_then(|new| self.patch_base(old?).filter(|base| is_patched || base.is_same(new)));
+        let base =
+            entry.tree().and_then(|new| self.patch_base(old?).filter(|base| base.is_same(new)));
         self.record_set(entry, old.is_none(), base.as_ref());
     }
 

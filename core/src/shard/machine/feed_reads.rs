@@ -45,6 +45,10 @@ impl Machine {
         is_wanted: &mut dyn FnMut(&[u8]) -> bool,
     ) -> FeedReply {
         let Some(recorder) = &self.feed.recorder else { return FeedReply::NotRecording };
+        // INV-7: a source that begins to follow is emptied, and its own followers must not copy that.
+        if request.filter.detail == Detail::Replication && self.is_follower() {
+            return FeedReply::NotRecording;
+        }
         let Some(floor) = recorder.floor(request.filter.detail) else {
             return FeedReply::NotRecording;
         };

@@ -48,8 +48,6 @@ pub struct Recorder {
     pub unrecorded: Option<Unrecorded>,
     /// A large collection has lost its last element, and is removed next. Readers know it by this version.
     pub emptied: Option<Version>,
-    /// The next large collection that is stored was made from the one that it replaces.
-    pub is_patched: bool,
     /// Records of the current log entry.
     pub entry_records: u64,
     /// The current group. Invariant: only grows, and depends on nothing but the log.
@@ -71,7 +69,6 @@ impl Recorder {
             cause: Cause::default(),
             unrecorded: None,
             emptied: None,
-            is_patched: false,
             entry_records: 0,
             point: floor,
             is_atomic: false,

@@ -88,6 +88,8 @@ impl Machine {
             // Keys keep the source's versions, which must never be compared with those of another cluster.
             let slots = self.ownership.owned().clone();
             self.flush(&Flush { slots, target: FlushTarget::All }, version);
+            // Followers of this cluster must not read that flush after a promotion either.
+            self.if_recording(|recorder| recorder.replication_floor = None);
             self.copy = CopyState::new(role.clone());
         } else {
             let accepts = role.accepted > self.role().accepted;

@@ -254,8 +254,6 @@ impl Machine {
             content => {
                 let tree = self.copied_tree(content, old.and_then(|old| old.tree()))?;
                 let entry = Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version);
-                let is_patched = matches!(content, Content::Patch(_));
-                self.if_recording(|recorder| recorder.is_patched = is_patched);
                 self.put(found, &entry.view());
             }
         }

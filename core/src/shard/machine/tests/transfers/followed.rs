@@ -6,8 +6,8 @@ use super::super::script_rules::{eval, script};
 use super::super::{apply, at, write};
 use super::*;
 use crate::feed::{
-    Content, Cursor, Detail, FeedEvent, Filter, Reader, ReaderOptions, Topology, TreeReply,
-    TreeRequest,
+    Content, Cursor, Detail, FeedEvent, FeedReply, Filter, Reader, ReaderOptions, Topology,
+    TreeReply, TreeRequest,
 };
 use crate::shard::follower::{UpdateError, UpdatePacker, key_effect};
 use crate::shard::machine::commands::tests::{get, put, version};
@@ -402,16 +402,21 @@ fn a_promotion_fences_the_feeder_and_the_old_source_can_follow() {
     SourceShard::of(promoted).sync(&mut old.machine);
 }
 
+/// INV-7.
 #[test]
-fn a_follower_feeds_another() {
-    let mut source = SourceShard::of(all_forms());
-    let mut middle = SourceShard::of(follower());
-    let mut last = middle.synced();
-    for line in ["lpop {t}l1 3", "zadd {t}z1 5 a", "rename {t}s1 {t}x1", "pexpire {t}h1 9"] {
-        source.must(line);
-        source.sync(&mut middle.machine);
-        middle.sync(&mut last);
-    }
+fn a_source_that_begins_to_follow_does_not_empty_its_follower() {
+    let mut source = SourceShard::with_keys(5);
+    let mut follower = source.synced();
+    set_role(&mut source.machine, role(1));
+    let filter = Filter { detail: Detail::Replication, ..Filter::default() };
+    let options = ReaderOptions { filter, list: true, halt_on_loss: true, bytes_max: 4096 };
+    let request = Reader::new(SOURCE_ID, SlotSet::all(), options).request(ShardId(0), &source);
+    assert_eq!(source.machine.read_feed(&request.unwrap()), FeedReply::NotRecording);
+    let (since, epoch) = (RoutingEpoch(5), RoutingEpoch(5));
+    let promoted = ShardRole { since, epoch, version_epoch: 2, ..Default::default() };
+    set_role(&mut source.machine, promoted);
+    source.send(&mut follower).unwrap();
+    assert_eq!((follower.keys(), follower.halted_slots()), (5, SlotSet::all()));
 }
 
 /// `shard recover` does that.
