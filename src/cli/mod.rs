@@ -9,12 +9,14 @@ mod call_command;
 mod cert;
 pub mod check;
 mod config;
+mod confirmation;
 pub mod controller;
 mod dev;
 mod doctor;
 mod every_node;
 mod eviction_command;
 pub mod exit;
+mod follow_command;
 mod format3;
 mod hot_keys_command;
 mod http_addr;
@@ -42,6 +44,7 @@ pub mod target;
 mod trace_file;
 mod upgrade;
 mod users;
+mod watch_command;
 
 use std::io;
 use std::path::PathBuf;
@@ -101,6 +104,9 @@ enum Command {
     Backup(backup::Command),
     /// Copy the keys of a running Redis, Valkey or Dragonfly. Exit code 1 if a key is not copied, or is evicted.
     Import(Box<redis_import::Args>),
+    /// Keep this cluster as a read-only copy of another one, or promote it.
+    #[command(subcommand)]
+    Follow(follow_command::Command),
     /// Recover the controller, the Raft group that holds the cluster state.
     #[command(subcommand)]
     Controller(controller::Command),
@@ -128,6 +134,8 @@ enum Command {
     Incr(keys::IncrArgs),
     /// List keys, one per line, unordered. Exit code 1 if no key matches.
     Scan(scan::Args),
+    /// Print every change of a key, a prefix or all keys.
+    Watch(watch_command::Args),
     /// Run a Redis data command, for example SETBIT k 7 1. Exit code 1 if its reply is an error.
     Call(call_command::Args),
     /// Check a configuration file.
@@ -178,6 +186,7 @@ impl Command {
             Command::LogLevel(args) => log_level::run(args),
             Command::Backup(command) => backup::run(command),
             Command::Import(args) => redis_import::run(*args),
+            Command::Follow(command) => follow_command::run(command),
             Command::Controller(command) => controller::run(command),
             Command::Eviction(command) => eviction_command::run(command),
             Command::Upgrade(command) => upgrade::run(command),
@@ -189,6 +198,7 @@ impl Command {
             Command::Del(args) => keys::del(args),
             Command::Incr(args) => keys::incr(args),
             Command::Scan(args) => scan::run(args),
+            Command::Watch(args) => watch_command::run(args),
             Command::Call(args) => call_command::run(args),
             Command::Config(command) => Ok(config::run(command)),
             Command::Store(args) => store::run(args),

@@ -8,6 +8,7 @@ mod acl_commands;
 pub mod alarm_ack;
 pub mod diagnosis;
 pub mod eviction_page;
+pub mod follow_page;
 pub mod front_end;
 pub mod front_handle;
 pub mod front_limits;
@@ -22,6 +23,7 @@ pub mod script_commands;
 pub mod socket;
 pub mod upgrade_page;
 pub mod validate;
+mod watch_session;
 
 pub use front_handle::FrontHandle;
 pub use front_limits::FrontLimits;

@@ -13,6 +13,7 @@ mod dev;
 mod diagnose;
 mod directories;
 mod disk;
+mod following;
 mod formation;
 mod health;
 mod kill;
@@ -41,6 +42,7 @@ mod smart_client;
 mod stop;
 mod store_export;
 mod trace;
+mod watches;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 

@@ -24,20 +24,21 @@ pub fn category(path: &str) -> Option<Category> {
             "Get" | "Set" | "Delete" | "Inspect" | "Expire" | "Increment" | "IncrementFloat"
             | "Append" | "GetRange" | "SetRange" | "MultiGet" | "MultiSet" | "Batch" | "Scan"
             | "Size" | "Flush" | "Lock" | "Renew" | "Unlock" | "GetOrFill" | "GetOrLease"
-            | "Fill" | "Call" | "Pipeline" => Category::Data,
+            | "Fill" | "Call" | "Pipeline" | "Watch" => Category::Data,
             "Routing" => Category::Connection,
             "Health" => Category::Probe,
             _ => return None,
         },
         "cache.AdminService" => match method {
-            "Status" | "AlarmList" | "UpgradeStatus" => Category::Monitor,
+            "Status" | "AlarmList" | "UpgradeStatus" | "FollowStatus" => Category::Monitor,
             "AlarmAck" | "NodeChange" | "LeaderTransfer" | "Rebalance" | "Check"
             | "ControllerRecover" | "ShardRecover" | "SlotsChange" | "UpgradeFinish" => {
                 Category::Admin(None)
             }
             "Doctor" | "EvictionSet" | "HotKeyConfigSet" | "LogLevel" => Category::Admin(None),
-            "Backup" | "HotKeys" => Category::Admin(Some(Access::READ)),
-            "Restore" | "RestorePieces" | "RestoreCheck" | "VersionsRaise" => {
+            "FollowStop" | "FollowPromote" => Category::Admin(None),
+            "Backup" | "HotKeys" | "Replicate" => Category::Admin(Some(Access::READ)),
+            "Restore" | "RestorePieces" | "RestoreCheck" | "VersionsRaise" | "FollowStart" => {
                 Category::Admin(Some(Access::WRITE))
             }
             _ => return None,

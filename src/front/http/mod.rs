@@ -7,6 +7,7 @@
 mod admin_alarms;
 pub mod admin_breakers;
 mod admin_diagnosis;
+mod admin_follow;
 mod admin_hot_keys;
 mod admin_nodes;
 mod admin_orders;
@@ -40,6 +41,7 @@ pub mod route_access;
 mod scrape;
 mod seconds;
 pub mod value;
+mod watch_route;
 
 use std::sync::Arc;
 
@@ -68,10 +70,15 @@ pub fn router<S: Admin>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metr
     Router::new()
         .route("/cache", get(keys::scan::<S>).delete(keys::flush::<S>))
         .route("/call", post(call_route::call::<S>))
+        .route("/watch", get(watch_route::watch::<S>))
         .route("/admin/alarms", get(admin_alarms::list::<S>))
         .route("/admin/alarms/ack", post(admin_alarms::ack::<S>))
         .route("/admin/nodes", get(admin_nodes::list::<S>).post(admin_orders::change_node::<S>))
         .route("/admin/eviction", get(admin_orders::eviction).post(admin_orders::set_eviction))
+        .route("/admin/follow", get(admin_follow::status::<S>))
+        .route("/admin/follow/start", post(admin_follow::start::<S>))
+        .route("/admin/follow/stop", post(admin_orders::stop_following::<S>))
+        .route("/admin/follow/promote", post(admin_orders::promote::<S>))
         .route("/admin/hot-keys", get(admin_hot_keys::list::<S>))
         .route("/admin/hot-key-config", get(admin_hot_keys::config).post(admin_hot_keys::set))
         .route("/admin/circuit-breakers", get(admin_breakers::list::<S>))

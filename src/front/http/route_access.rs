@@ -12,7 +12,7 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
     let reads = matches!(*method, Method::GET | Method::HEAD);
     Some(match path {
         _ if path.starts_with("/cache/") => Category::Data,
-        "/cache" | "/call" => Category::Data,
+        "/cache" | "/call" | "/watch" => Category::Data,
         "/health" | "/live" | "/ready" => Category::Probe,
         "/" | "/console" => Category::Probe,
         _ if path.starts_with("/console/") => Category::Probe,
@@ -24,6 +24,7 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         | "/admin/cluster/status"
         | "/admin/eviction"
         | "/admin/hot-key-config"
+        | "/admin/follow"
         | "/admin/placement"
         | "/admin/upgrade"
             if reads =>
@@ -43,6 +44,8 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         | "/admin/shards/recover"
         | "/admin/upgrade/finish" => Category::Admin(None),
         "/admin/circuit-breakers" | "/admin/hot-keys" => Category::Admin(Some(Access::READ)),
+        "/admin/follow/start" => Category::Admin(Some(Access::WRITE)),
+        "/admin/follow/stop" | "/admin/follow/promote" => Category::Admin(None),
         "/admin/doctor" | "/admin/log-level" => Category::Admin(None),
         _ if path.starts_with("/debug/pprof") => Category::Admin(None),
         _ => return None,
