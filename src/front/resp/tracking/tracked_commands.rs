@@ -33,7 +33,8 @@ pub struct Tracking {
 /// Whether a reply proves that the command changed each of its keys.
 fn proves_change(command: &str, reply: &RespValue) -> bool {
     match command {
-        "set" | "setex" | "psetex" | "mset" | "hmset" => *reply == RespValue::OK,
+        "set" | "setex" | "psetex" | "mset" => *reply == RespValue::OK,
+        "hmset" => matches!(reply, RespValue::Simple(_) | RespValue::Status(_)),
         "incr" | "decr" | "incrby" | "decrby" | "hset" | "hincrby" | "lpush" | "rpush" => {
             matches!(reply, RespValue::Integer(_))
         }
