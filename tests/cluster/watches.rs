@@ -161,6 +161,8 @@ async fn a_watch_follows_the_rights_of_its_user() {
     for watch in [&mut all, &mut app.watch(before).await.unwrap()] {
         expect(watch, "rights_changed, listed b 2, Synced").await;
     }
+    // A cluster without users checks no passwords.
+    call(&admin, "ACL SETUSER other").await;
     call(&admin, "ACL DELUSER app").await;
     assert_eq!(next(&mut all).await.unwrap_err().reason, "wrong_password");
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use porcupine_rs::{CheckResult, Operation, check_operations_timeout};
 
 use crate::book::Span;
-use crate::model::{Register, Step};
+use crate::model::{Register, Step, Wrote};
 
 /// How long the search for an order may take, wall clock.
 const SEARCH_MAX: Duration = Duration::from_secs(30);
@@ -41,6 +41,28 @@ impl History {
     /// What was done to a key.
     pub fn events(&self, key: &str) -> &[Event] {
         self.keys.get(key).map_or(&[], Vec::as_slice)
+    }
+
+    /// Checks the history of a follower cluster: it takes no write, and reads only what was written at its source.
+    pub fn check_as_copy_of(&self, source: &History) -> Result<(), String> {
+        for (key, events) in &self.keys {
+            let was_written = |read, version| {
+                source.events(key).iter().any(|event| {
+                    matches!(event.step, Step::Set { value, wrote, .. }
+                        if value == read && [Wrote::Done(version), Wrote::Unknown].contains(&wrote))
+                })
+            };
+            let is_allowed = |event: &Event| match event.step {
+                Step::Get(found) => {
+                    found.is_none_or(|(value, version)| was_written(value, version))
+                }
+                step => step.is_unknown(),
+            };
+            if let Some(event) = events.iter().find(|event| !is_allowed(event)) {
+                return Err(format!("key {key} of the follower: {event:?}"));
+            }
+        }
+        Ok(())
     }
 
     /// Checks every key.

@@ -158,6 +158,8 @@ async fn under_faults(seed: u64) -> Vec<String> {
     violations.extend(settled(&follower.cluster).await.err());
     let (tokens, written) = (source.fencing_tokens(1).await, source.write(0).await);
     violations.extend(differences(&written, &follower.copy().await, CLOCK_FAULTS_MS));
+    let while_following = std::mem::take(&mut its_book.era.lock().history);
+    violations.extend(while_following.check_as_copy_of(&book.era.lock().history).err());
     follower.promote().await;
     if follower.fencing_tokens(2).await.iter().min() <= tokens.iter().max() {
         violations.push("a fencing token did not grow at the promotion".to_owned());
