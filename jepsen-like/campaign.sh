@@ -24,6 +24,7 @@ entry at-once "$short" --nemesis "$mixed,slow-disk,damage" --at-once 2
 entry foreign "$short" --nemesis all --redis-py --grpcio
 entry queues "$short" --nemesis shards,kill,partition --workload queue,list --processes 12
 entry watches "$short" --nemesis shards,kill,partition,pause --workload watch --processes 8
+entry tier "$short" --nemesis shards,kill,partition,pause,disk,damage --tier
 entry capacity "$short" --nemesis shards --workload capacity
 entry capacity-faults "$short" --nemesis shards,kill,partition,pause --workload capacity
 for strategy in coalesce replicate limit all; do

@@ -154,6 +154,7 @@ pub async fn run(binary: PathBuf) -> anyhow::Result<ExitCode> {
         durability,
         own_clocks: false,
         tls: false,
+        tier: false,
     };
     println!("three nodes start");
     let mut cluster = Cluster::Processes(Processes::launch(shape).await?);

@@ -8,6 +8,7 @@
 //! upgrade/     from an old release to the new build and the next level
 //! near_limit   fills a small cluster before the faults, and restores its backup after them
 //! strategy     turns a strategy for hot keys on, and checks that it was used
+//! spilling     turns compression and a disk tier on, and checks that both were used
 //! demo         the same to look at
 //! cluster/     nodes as processes with a proxy between them, containers of Compose, or just addresses
 //! workloads/   what clients do; one file a workload: its operations, its clients, its rule
@@ -33,6 +34,7 @@ pub mod nodes;
 pub mod report;
 pub mod run;
 mod shards;
+pub mod spilling;
 pub mod strategy;
 pub mod upgrade;
 pub mod wire;

@@ -120,6 +120,9 @@ struct RunArgs {
     #[arg(long, value_name = "STRATEGY", value_parser = STRATEGIES.map(|(name, _)| name))]
     #[arg(conflicts_with_all = ["addr", "compose_project", "old_binary"])]
     hot_keys: Option<String>,
+    /// Gives the new processes compression and a tiny disk tier, and writes large values. The run fails unless both are used.
+    #[arg(long, conflicts_with_all = ["addr", "compose_project", "old_binary"])]
+    tier: bool,
     /// redis-py does the workload `counter` too, on keys of its own.
     #[arg(long)]
     redis_py: bool,
@@ -259,6 +262,9 @@ impl RunArgs {
     /// The keys of `capacity` are sized for one shape of cluster, and must not meet anybody's data.
     fn check_capacity(&self, nemeses: &[Nemesis]) -> Result<(), String> {
         let ClusterArgs { addr, compose_project, nodes, shards, .. } = &self.cluster;
+        if self.tier {
+            return Err("--tier: compressed values do not fill the cluster of capacity".to_owned());
+        }
         if self.workload.0.len() > 1 || self.redis_py || self.grpcio {
             return Err("--workload: capacity goes alone".to_owned());
         }
@@ -345,6 +351,7 @@ impl RunArgs {
             retries: !self.no_retries,
             scripts: !at_level_one,
             hot_keys: self.hot_keys.clone(),
+            tier: self.tier,
             foreign: [(self.redis_py, Library::RedisPy), (self.grpcio, Library::Grpcio)]
                 .into_iter()
                 .filter_map(|(asked, library)| asked.then_some(library))
@@ -403,6 +410,7 @@ impl ClusterArgs {
             durability: self.durability.clone(),
             own_clocks: nemeses.contains(&Nemesis::Clock),
             tls: self.security.tls,
+            tier: plan.tier,
         };
         Ok(Cluster::Processes(Processes::launch(shape).await?))
     }

@@ -20,6 +20,7 @@ use crate::foreign::{Foreign, Library};
 use crate::history::{FAILED, Facts, History, Line, Protocol, SCRIPT_WORKLOADS, WORK_UNTIL_US};
 use crate::near_limit::{self, Pass};
 use crate::nemesis::{self, Nemesis, Timing};
+use crate::spilling;
 use crate::strategy;
 use crate::upgrade;
 use crate::wire::{Grpc, Http, Resp, Wire};
@@ -53,6 +54,8 @@ pub struct Plan {
     pub scripts: bool,
     /// The strategy for hot keys that is turned on.
     pub hot_keys: Option<String>,
+    /// The nodes have compression and a disk tier, and the workloads must use both.
+    pub tier: bool,
     /// Client libraries of others that work beside them.
     pub foreign: Vec<Library>,
     /// At least `resp.readonly_staleness` of the nodes.
@@ -105,6 +108,7 @@ pub async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Ended> {
             false => work(plan, cluster, target, &client, &book).await,
         }
     });
+    let working = Box::pin(spilling::exercise(plan.tier, &nodes, &book, working));
     let worked = strategy::exercise(plan.hot_keys.as_deref(), &nodes, &book, working).await;
     // What clients saw until then is checked all the same: it may show why.
     if let Err(error) = worked {
@@ -180,7 +184,8 @@ async fn work(
     let processes = (plan.workloads.len() * plan.processes).max(1);
     let pause = Duration::from_secs_f64(processes as f64 / plan.rate);
     let together = plan.hot_keys.is_some();
-    let pace = Pace { ends, pause, together, staleness: plan.staleness, scripts: plan.scripts };
+    let Plan { staleness, scripts, tier: large_values, .. } = *plan;
+    let pace = Pace { ends, pause, together, staleness, scripts, large_values };
     let healed = watch::Sender::new(false);
     let mut working = Vec::new();
     let mut process = 0;
@@ -245,6 +250,7 @@ async fn work_near_limit(
         together: false,
         staleness: plan.staleness,
         scripts: false,
+        large_values: false,
     };
     // Their numbers follow those of the processes of `work`.
     let mut process = u32::try_from(plan.processes)?;

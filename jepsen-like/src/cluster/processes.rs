@@ -16,6 +16,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
 use super::proxy::Proxy;
 use super::{ClientSettings, Cuts, Impairment, Node, SlowDisk};
+use crate::spilling;
 
 /// Shape of a cluster.
 #[derive(Clone, Debug)]
@@ -38,6 +39,8 @@ pub struct Shape {
     pub own_clocks: bool,
     /// TLS on all ports, mutual TLS between the nodes, and a password.
     pub tls: bool,
+    /// Compression and a tiny disk tier.
+    pub tier: bool,
 }
 
 /// Which of the two servers of a [`Shape`] a node runs.
@@ -211,12 +214,13 @@ impl Processes {
             let advertised = proxy.addresses[at].to_string();
             let limit = shape.shard_bytes.map(|bytes| format!("shard_size_max = \"{bytes}B\"\n"));
             let limit = limit.unwrap_or_default();
+            let tier = if shape.tier { spilling::settings(at, &data) } else { String::new() };
             let text = format!(
                 "durability = {:?}\n[node]\nid = {id}\nzone = \"zone{id}\"\ndata_dir = {data:?}\n\
                  [listen]\ngrpc = {grpc:?}\nhttp = {http:?}\nresp = {resp:?}\npeer = {peer:?}\n\
                  [advertise]\npeer = {advertised:?}\n\
                  [cluster]\nseeds = {seeds:?}\nexpected_nodes = {}\nshards = {}\n\
-                 replace_after = {REPLACE_AFTER:?}\n{limit}{security}",
+                 replace_after = {REPLACE_AFTER:?}\n{limit}{security}\n{tier}",
                 shape.durability, shape.nodes, shape.shards
             );
             std::fs::write(&config, text)?;

@@ -63,7 +63,7 @@ impl Clients {
         let call = caller.begin(group, &ops);
         let lists = match self.kind {
             Kind::List => on_lists(&mut caller.wire, group, ops).await,
-            _ => on_strings(&mut caller.wire, group, ops).await,
+            _ => on_strings(caller, group, ops).await,
         };
         let seen = |(op, list): (&Op, Vec<i64>)| matches!(op, Op::Read(_)).then_some(list);
         call.end(&lists.map(|lists| ops.iter().zip(lists).map(seen).collect::<Vec<_>>()));
@@ -74,14 +74,14 @@ fn key(group: &str, list: u32) -> String {
     format!("{{{group}}}:{list}")
 }
 
-async fn on_strings(wire: &mut Wire, group: &str, ops: &[Op]) -> Answered<Vec<Vec<i64>>> {
+async fn on_strings(caller: &mut Caller, group: &str, ops: &[Op]) -> Answered<Vec<Vec<i64>>> {
     let command = |op: &Op| match *op {
-        Op::Append(at, element) => Command::Append(key(group, at), format!("{element},")),
+        Op::Append(at, element) => Command::Append(key(group, at), caller.element(element)),
         Op::Read(at) => Command::Get(key(group, at)),
     };
     let commands: Vec<Command> = ops.iter().map(command).collect();
     let list = |reply: Reply| elements(reply.text().as_deref());
-    Ok(wire.atomic(&commands).await?.into_iter().map(list).collect())
+    Ok(caller.wire.atomic(&commands).await?.into_iter().map(list).collect())
 }
 
 async fn on_lists(wire: &mut Wire, group: &str, ops: &[Op]) -> Answered<Vec<Vec<i64>>> {

@@ -34,7 +34,9 @@ impl Clients {
 
     async fn all(&self, caller: &mut Caller, ops: &[(String, Op)]) {
         let command = |(key, op): &(String, Op)| match op {
-            Op::Write(value) | Op::Swap(_, value) => Command::Set(key.clone(), value.to_string()),
+            Op::Write(value) | Op::Swap(_, value) => {
+                Command::Set(key.clone(), caller.value(*value))
+            }
             Op::Read => Command::Get(key.clone()),
             Op::Delete | Op::DeleteIf(_) => Command::Delete(key.clone()),
         };

@@ -139,7 +139,7 @@ impl Workload for Clients {
             let value = self.value.fetch_add(1, Ordering::Relaxed) + 1;
             let name = format!("{}:{key}", self.name);
             let call = caller.begin(&name, &Op::Write(value));
-            let written = caller.wire.set(&name, &value.to_string(), None).await;
+            let written = caller.wire.set(&name, &caller.value(value), None).await;
             if written.as_ref().is_err_and(|failure| failure.unknown) || value % 200 == 0 {
                 self.key.fetch_add(1, Ordering::Relaxed);
             }

@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::Kind;
 use crate::history::{Fault, Line, Operation, Outcome, WORK_UNTIL_US};
+use crate::spilling::large_value;
 use crate::wire::{Answered, Failure, Grpc, Script, ScriptMode, Wire};
 
 /// Writes a history as it happens, so that what is known survives whatever happens to the run.
@@ -118,6 +119,8 @@ pub struct Pace {
     pub staleness: Duration,
     /// Whether Redis clients send some operations as Lua scripts.
     pub scripts: bool,
+    /// Whether values are large enough to be compressed and spilled.
+    pub large_values: bool,
 }
 
 /// One process. It does one thing at a time.
@@ -211,6 +214,16 @@ impl Caller {
     /// See [`Pace`].
     pub fn staleness(&self) -> Duration {
         self.pace.staleness
+    }
+
+    /// The value that stands for a number. [`super::number`] reads it.
+    pub fn value(&self, number: i64) -> String {
+        if self.pace.large_values { large_value(number) } else { number.to_string() }
+    }
+
+    /// An element of a list in a string. Only some are large, because every read returns the whole list.
+    pub fn element(&self, number: i64) -> String {
+        if number % 16 == 0 { format!("{},", self.value(number)) } else { format!("{number},") }
     }
 
     /// True so often of 100 times.

@@ -134,7 +134,7 @@ impl Clients {
         let value = self.values.next();
         let call = caller.begin_grpc(key, &Op::Fill { token, value });
         let filled =
-            caller.client.fill(key, token, value.to_string(), FillOptions::default()).await;
+            caller.client.fill(key, token, caller.value(value), FillOptions::default()).await;
         call.end(&filled.map(|_| ()).map_err(Failure::from));
     }
 

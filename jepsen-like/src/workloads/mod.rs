@@ -281,7 +281,7 @@ pub const FOREIGN: i64 = i64::MIN;
 
 /// A value as a number.
 pub fn number(text: &str) -> i64 {
-    text.parse().unwrap_or(FOREIGN)
+    text.parse().ok().or_else(|| crate::spilling::large_number(text)).unwrap_or(FOREIGN)
 }
 
 /// A list as a value has it: each element with a comma behind it.

@@ -76,7 +76,7 @@ impl Clients {
         let read = self.read(caller, &key).await.unwrap_or(0);
         let value = read.saturating_sub(i64::from(caller.chance(30)));
         let call = caller.begin_script(&key, &Op::DeleteIf(value));
-        let (keys, args) = (vec![key], vec![value.to_string()]);
+        let (keys, args) = (vec![key], vec![caller.value(value)]);
         let script = Script { text: DELETE_IF, keys, args, read_only: false };
         call.end(&caller.script::<1>(&script).await.map(|[deleted]| deleted > 0));
     }
@@ -103,11 +103,13 @@ impl Workload for Clients {
         match before {
             Some(before) => {
                 let call = caller.begin(&key, &Op::Swap(before, value));
-                call.end(&caller.wire.swap(&key, &before.to_string(), &value.to_string()).await);
+                call.end(
+                    &caller.wire.swap(&key, &caller.value(before), &caller.value(value)).await,
+                );
             }
             None => {
                 let call = caller.begin(&key, &Op::Write(value));
-                call.end(&caller.wire.set(&key, &value.to_string(), None).await);
+                call.end(&caller.wire.set(&key, &caller.value(value), None).await);
             }
         }
     }

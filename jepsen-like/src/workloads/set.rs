@@ -133,7 +133,8 @@ impl Workload for Clients {
         }
         let member = self.values.next();
         let call = caller.begin(&key, &Op::Add(member));
-        let add = |value: Option<String>| format!("{}{member},", value.unwrap_or_default());
+        let element = caller.element(member);
+        let add = |value: Option<String>| value.unwrap_or_default() + &element;
         for _ in 0..ATTEMPTS {
             match caller.wire.update(&key, add).await {
                 Ok(true) => return call.end(&Ok(())),

@@ -150,7 +150,7 @@ impl Workload for Clients {
         let ttl_ms = [500, 2_000, 4_000, 8_000][caller.random.random_range(0..4)];
         let call = caller.begin(&key, &Op::Write { value, ttl_ms });
         let ttl = Some(Duration::from_millis(ttl_ms));
-        call.end(&caller.wire.set(&key, &value.to_string(), ttl).await);
+        call.end(&caller.wire.set(&key, &caller.value(value), ttl).await);
     }
 
     async fn last(&self, caller: &mut Caller) {

@@ -192,8 +192,9 @@ impl Clients {
 
     async fn write(&self, caller: &mut Caller, tag: u32) -> Option<i64> {
         let id = self.ids.next();
-        let commands = commands(&self.prefix, tag, id)
-            .map(|line| line.split(' ').map(str::to_owned).collect());
+        let word = |word: &str| word.parse().map_or_else(|_| word.to_owned(), |n| caller.value(n));
+        let commands =
+            commands(&self.prefix, tag, id).map(|line| line.split(' ').map(word).collect());
         let call = caller.begin(&self.prefix, &Op::Write { tag, id });
         let replies = caller.wire.atomic_calls(&commands).await;
         let count = replies.map(|all| all.concat().first().map_or(FOREIGN, |text| number(text)));
