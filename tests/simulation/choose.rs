@@ -12,7 +12,10 @@ const STALENESS_MS_MAX: u64 = 1_000;
 
 impl Client {
     pub(crate) fn value(&self) -> u64 {
-        u64::from(self.id) << 32 | self.writes
+        let is_large = self.cluster.plan.tier && !self.writes.is_multiple_of(5);
+        u64::from(self.id) << 32
+            | self.writes
+            | if is_large { crate::value_bytes::LARGE } else { 0 }
     }
 
     /// A key and what to do with it.

@@ -349,7 +349,7 @@ impl Client {
     /// Sets a plain key. True if that was acknowledged.
     pub(crate) async fn overwrite(&mut self, slot: usize) -> bool {
         self.writes += 1;
-        let value = u64::from(self.id) << 32 | self.writes;
+        let value = self.value();
         let before = self.seen[slot];
         let set = Intent::Set { value, ttl_ms: None, condition: If::Always };
         self.one(&format!("key-{slot}"), set).await;

@@ -317,6 +317,9 @@ impl Cluster {
         config.tracing.endpoint = "simulated".to_owned();
         config.tracing.sample_ratio = raftcache::trace::Ratio::percent(5);
         config.memory.verify_every = Duration::from_secs(10);
+        if self.plan.tier {
+            crate::tiered::configure(&mut config, self.plan.seed);
+        }
         config
     }
 
@@ -370,9 +373,13 @@ impl Cluster {
         self.lost.lock().insert(id);
     }
 
+    pub fn files(&self, id: u64) -> Arc<SimFiles> {
+        Arc::clone(&self.stores.lock()[&id].files)
+    }
+
     /// Changes the bytes of each snapshot of a shard on a node's disk.
     pub fn damage_snapshots(&self, id: u64, change: fn(&mut Vec<u8>)) {
-        let files = Arc::clone(&self.stores.lock()[&id].files);
+        let files = self.files(id);
         let mut snapshots = files.paths();
         snapshots.retain(|path| path.starts_with(SNAPSHOTS));
         assert!(!snapshots.is_empty(), "n{id} has no snapshot");
@@ -548,7 +555,12 @@ impl Cluster {
 
     /// INV-3 at run time: replicas that differed from their leader, over all lives.
     pub fn digest_mismatches(&self) -> u64 {
-        self.metrics.lock().iter().map(|metrics| metrics.digest_mismatches.get()).sum()
+        self.counted(|metrics| metrics.digest_mismatches.get())
+    }
+
+    /// The sum of a counter over all lives of all nodes.
+    pub fn counted(&self, counter: impl Fn(&Metrics) -> u64) -> u64 {
+        self.metrics.lock().iter().map(|metrics| counter(metrics)).sum()
     }
 
     pub fn mitigations(&self, strategy: &str) -> u64 {

@@ -44,7 +44,7 @@ fn simulate<F: Future<Output = ()>>(durable: bool, test: impl FnOnce(Arc<Cluster
     });
 }
 
-async fn until(what: &str, met: impl Fn() -> bool) {
+pub async fn until(what: &str, met: impl Fn() -> bool) {
     let began = now();
     while !met() {
         assert!(now() - began < TIMEOUT, "not within {TIMEOUT:?}: {what}");

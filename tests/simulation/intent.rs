@@ -99,7 +99,7 @@ fn bytes(text: &str) -> Bytes {
 }
 
 fn number(value: u64) -> Value {
-    Value { data: Bytes::copy_from_slice(&value.to_be_bytes()), kind: ValueKind::Bytes }
+    Value { data: crate::value_bytes::encode(value), kind: ValueKind::Bytes }
 }
 
 /// The two keys of a pair: one shard has both.

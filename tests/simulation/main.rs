@@ -45,9 +45,11 @@ mod slots_model;
 mod source_link;
 mod spans;
 mod steps;
+mod tiered;
 mod trace;
 mod upgrades;
 mod users;
+mod value_bytes;
 mod watches;
 
 use std::sync::Mutex;

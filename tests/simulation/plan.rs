@@ -38,6 +38,8 @@ pub struct Plan {
     pub flush: Duration,
     pub snapshot_log_size: u64,
     pub feed_ring_size: usize,
+    /// Nodes have compression and a tiny disk tier, and most values need both.
+    pub tier: bool,
     /// Wall clocks differ by up to this many milliseconds from the true time, each way.
     pub clocks_differ_ms: u64,
     /// Slots go from shard to shard. Each shard has a log time of its own.
@@ -102,6 +104,7 @@ impl Plan {
             }),
             snapshot_log_size: if compacts { 2 * 1024 } else { 8 << 20 },
             feed_ring_size: RaftSettings::default().feed_ring_size,
+            tier: false,
             clocks_differ_ms: if far_apart && leaps { 3_600_000 } else { 10_000 },
             reshards: bug == Bug::OwnedSlots || bug == Bug::None && seed % 3 == 1,
             clients: 4,

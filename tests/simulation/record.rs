@@ -18,8 +18,7 @@ use crate::model::{If, Step, Wrote};
 const LOCKS_KNOWN_MAX: usize = 4;
 
 fn number(found: &Found) -> u64 {
-    let bytes: [u8; 8] = found.value.data[..].try_into().expect("values are numbers");
-    u64::from_be_bytes(bytes)
+    crate::value_bytes::decode(&found.value.data)
 }
 
 /// The value of a counter; 0 if it is absent.

@@ -26,6 +26,7 @@ use crate::model::{If, Step, Wrote};
 use crate::plan::{Bug, Plan};
 use crate::record::{found, sum_of};
 use crate::run::{beside_faults, first_seeds, in_virtual_time, started, try_all};
+use crate::value_bytes::{decode, encode};
 
 /// Or `SCRIPT_SEEDS`.
 const SEEDS: u64 = 4;
@@ -140,7 +141,7 @@ impl Scripted {
         Operation::from(match self {
             Scripted::Add => eval("eval", ADD, &[key], &[]),
             Scripted::DeleteIf { value, .. } => {
-                eval("eval", DELETE_IF, &[key], &[value.to_be_bytes().as_slice()])
+                eval("eval", DELETE_IF, &[key], &[&encode(value)[..]])
             }
             Scripted::Transfer => eval("eval", TRANSFER, &both, &[]),
             Scripted::TransferUndeclared => eval("eval", TRANSFER, &both[..1], &[to.as_bytes()]),
@@ -274,13 +275,11 @@ impl Client {
         let step = match response.map(reply) {
             None => delete(Wrote::Unknown),
             Some(RespValue::Null) => Step::Get(None),
-            Some(RespValue::Bulk(bytes)) if bytes[..] == value.to_be_bytes() => {
+            Some(RespValue::Bulk(bytes)) if decode(&bytes) == value => {
                 self.book.counts.lock().script_deletes += 1;
                 delete(Wrote::Done(version))
             }
-            Some(RespValue::Bulk(bytes)) => {
-                Step::Value(u64::from_be_bytes(bytes[..].try_into().expect("values are numbers")))
-            }
+            Some(RespValue::Bulk(bytes)) => Step::Value(decode(&bytes)),
             Some(other) => panic!("a script replied with no value: {other:?}"),
         };
         self.push(key, step, span);

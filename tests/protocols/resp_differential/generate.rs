@@ -9,6 +9,7 @@ mod lua_scripts;
 use raftcache::runtime::random::Random;
 use raftcache_core::redis::command_table;
 use raftcache_core::types::limits::KEY_BYTES_MAX;
+use raftcache_jepsen::spilling::large_value;
 
 use crate::resp_differential::client::Words;
 
@@ -57,11 +58,31 @@ const PATTERNS: [&str; 9] = ["*", "{t}*", "k*", "*a*", "?", "[k1]*", "{t}[^a-c]"
 /// Draws commands. The same seed draws the same ones.
 pub struct Generator {
     random: Random,
+    has_large_values: bool,
 }
 
 impl Generator {
     pub fn new(seed: u64) -> Self {
-        Generator { random: Random::new(seed) }
+        Generator { random: Random::new(seed), has_large_values: false }
+    }
+
+    /// Half of its values are large enough to spill.
+    pub fn of_large_values(seed: u64) -> Self {
+        Generator { has_large_values: true, ..Generator::new(seed) }
+    }
+
+    /// Gives every key a large value.
+    pub fn set_all_keys(&mut self) -> Words {
+        let pairs = KEYS.iter().flat_map(|key| [key.to_vec(), self.large_value()]);
+        std::iter::once(b"mset".to_vec()).chain(pairs).collect()
+    }
+
+    /// One in four does not shrink.
+    fn large_value(&mut self) -> Vec<u8> {
+        match self.below(4) {
+            0 => (0..512 + self.below(512)).map(|_| self.random.bits() as u8).collect(),
+            _ => large_value(self.below(100) as i64).into_bytes(),
+        }
     }
 
     fn below(&mut self, n: usize) -> usize {
@@ -137,6 +158,9 @@ impl Generator {
     }
 
     fn value(&mut self) -> Vec<u8> {
+        if self.has_large_values && self.chance(50) {
+            return self.large_value();
+        }
         match self.below(12) {
             0..=3 => self.pick(&NUMBERS).as_bytes().to_vec(),
             4 => self.pick(&["9223372036854775806", "-9223372036854775807"]).as_bytes().to_vec(),

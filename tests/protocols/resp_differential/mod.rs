@@ -7,6 +7,7 @@ mod blocked;
 mod both;
 mod client;
 mod clients;
+mod cold_strings;
 mod commands;
 mod exempt;
 mod families;
