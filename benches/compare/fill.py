@@ -13,11 +13,11 @@ TIMEOUT_S = 60
 ATTEMPTS_MAX = 100
 
 
-def _bulk(word: bytes) -> bytes:
+def bulk(word: bytes) -> bytes:
     return b"$%d\r\n%s\r\n" % (len(word), word)
 
 
-def _leaders(ports: Sequence[int]) -> list[int]:
+def slot_leaders(ports: Sequence[int]) -> list[int]:
     """The port for each slot."""
     leaders = [ports[0]] * SLOTS
     if len(ports) > 1:
@@ -28,24 +28,24 @@ def _leaders(ports: Sequence[int]) -> list[int]:
 
 def write_keys(ports: Sequence[int], pattern: bytes, keys: int, value_bytes: int, options: Sequence[bytes] = ()) -> None:
     """Sets `pattern % n` for each n below `keys`. `options` are those of SET. Refused writes are sent again."""
-    head = b"*%d\r\n" % (3 + len(options)) + _bulk(b"SET")
-    tail = b"".join(map(_bulk, [b"v" * value_bytes, *options]))
+    head = b"*%d\r\n" % (3 + len(options)) + bulk(b"SET")
+    tail = b"".join(map(bulk, [b"v" * value_bytes, *options]))
     with ExitStack() as held:
         sockets = {port: held.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT_S)) for port in ports}
         replies = {port: held.enter_context(sockets[port].makefile("rb")) for port in ports}
-        leaders = _leaders(ports)
+        leaders = slot_leaders(ports)
         for first in range(0, keys, IN_FLIGHT):
             for _ in range(ATTEMPTS_MAX):
                 batches: dict[int, list[bytes]] = {port: [] for port in ports}
                 for number in range(first, min(first + IN_FLIGHT, keys)):
                     key = pattern % number
-                    batches[leaders[binascii.crc_hqx(key, 0) % SLOTS]].append(head + _bulk(key) + tail)
+                    batches[leaders[binascii.crc_hqx(key, 0) % SLOTS]].append(head + bulk(key) + tail)
                 for port, batch in batches.items():
                     sockets[port].sendall(b"".join(batch))
                 errors = {replies[port].readline() for port, batch in batches.items() for _ in batch} - {b"+OK\r\n"}
                 if not errors:
                     break
-                leaders = _leaders(ports)
+                leaders = slot_leaders(ports)
             else:
                 raise RuntimeError(f"SET failed {ATTEMPTS_MAX} times: {errors.pop()!r}")
     if (found := resp(ports[0], "DBSIZE")) != keys:
