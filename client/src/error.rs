@@ -16,7 +16,7 @@ pub struct Error {
     /// Whether the operation may have been applied, now or later (INV-5). A failed read never was.
     pub outcome: Outcome,
     /// Short stable name: one of `docs/reference/errors.md`, or `deadline`, `unreachable`, `lost`, `tls`,
-    /// `bad_answer`, `command_error` or `too_many_in_flight` of the client itself.
+    /// `bad_answer`, `command_error`, `serialize`, `deserialize` or `too_many_in_flight` of the client itself.
     pub reason: String,
     /// A description for people.
     pub message: String,

@@ -27,6 +27,7 @@
 //!
 //! The client needs a tokio runtime. [`Options`] sets the deadline, the retries and the connections. For calls that the
 //! client lacks, use the generated gRPC types in [`pb`]. [`Security`] sets the user and, with the feature `tls`, TLS.
+//! The features `json` and `msgpack` add calls for serde types, such as `get_json` and `set_json`.
 //!
 //! In the source, `attempts` has the retry rules, `lane` the shared stream, and `table` and `router` the routing.
 #![forbid(unsafe_code)]
@@ -52,6 +53,8 @@ pub mod pb;
 mod requests;
 mod router;
 mod security;
+#[cfg(any(feature = "json", feature = "msgpack"))]
+mod serialization;
 mod sessions;
 #[doc(hidden)]
 pub mod shared;
@@ -85,6 +88,8 @@ pub use requests::{
 #[doc(hidden)]
 pub use router::Router;
 pub use security::{Security, SecurityBuilder};
+#[cfg(any(feature = "json", feature = "msgpack"))]
+pub use serialization::Deserialized;
 pub use shared::outcome::Outcome;
 pub use watching::local_cache::{LocalCache, LocalCacheOptions, LocalCacheStats};
 pub use watching::watch_options::WatchOptions;

@@ -1,6 +1,7 @@
 //! Values in and out, by this front end and by others; times to live; freshness.
 
 use raftcache::pb;
+use raftcache_client::{Client, Options};
 use serde_json::{Value, json};
 
 use crate::http::caller::JSON;
@@ -10,6 +11,7 @@ pub async fn all(node: &OneNode) {
     any_json_comes_back(node).await;
     raw_bytes_come_back(node).await;
     other_front_ends_see_what_one_expects(node).await;
+    the_rust_client_shares_serde_types(node).await;
     keys_are_any_bytes(node).await;
     times_to_live(node).await;
     reads_say_how_fresh(node).await;
@@ -232,4 +234,30 @@ async fn reads_say_how_fresh(node: &OneNode) {
     ] {
         http.get(&format!("/cache/fresh?{query}")).await.names(field);
     }
+}
+
+async fn the_rust_client_shares_serde_types(node: &OneNode) {
+    #[derive(PartialEq, Debug, serde::Serialize, serde::Deserialize)]
+    struct Person {
+        name: String,
+    }
+    let nodes = node.http.get("/admin/nodes").await.json();
+    let options = Options::new([nodes["nodes"][0]["grpc_addr"].as_str().unwrap()]);
+    let client = Client::connect(options).await.unwrap();
+    assert_eq!(client.get_json::<Person>("serde").await, Ok(None));
+    let values = json!([null, 5, "5", " 5", "", "plain", "\"quoted\"", { "a": [1.5, u64::MAX] }]);
+    for value in values.as_array().unwrap() {
+        node.http.call("PUT", "/cache/serde", &[JSON], json!({ "value": value }).to_string()).await;
+        assert_eq!(client.get_json::<Value>("serde").await.unwrap().unwrap().value, *value);
+        client.set_json("serde", value).await.unwrap();
+        assert_eq!(node.http.get("/cache/serde").await.json()["value"], *value);
+    }
+    let ada = Person { name: "Ada".to_owned() };
+    let written = client.set_msgpack("serde", &ada).await.unwrap();
+    let found = client.get_msgpack::<Person>("serde").await.unwrap().unwrap();
+    assert_eq!((found.value, found.version), (ada, written.version));
+    let untyped = client.get_msgpack::<Value>("serde").await.unwrap().unwrap();
+    assert_eq!(untyped.value, json!({ "name": "Ada" }));
+    assert_eq!(client.get_json::<Person>("serde").await.unwrap_err().reason, "deserialize");
+    client.delete("serde").await.unwrap();
 }
