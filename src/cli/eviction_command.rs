@@ -3,10 +3,12 @@
 use std::io::stdout;
 use std::process::ExitCode;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
+use raftcache_core::types::units::size;
 
 use super::target::{Target, TargetArgs, json, refused};
 use super::{block_on, render};
+use crate::front::eviction_page::SHARD_MEMORY_METADATA;
 use crate::front::http::page::StatusPage;
 use crate::pb;
 
@@ -24,7 +26,7 @@ pub(super) enum Command {
 #[derive(Debug, clap::Args)]
 pub(super) struct EvictionArgs {
     /// lru, lfu, arc, s3-fifo, ttl, size, random, noeviction, or a maxmemory-policy of Redis
-    #[arg(required_unless_present_any = ["entries", "size", "shard_size"])]
+    #[arg(required_unless_present_any = ["entries", "size", "shard_size", "shard_memory"])]
     policy: Option<String>,
     /// Most entries of the whole cache; 0 for no limit
     #[arg(long, value_name = "COUNT")]
@@ -35,24 +37,29 @@ pub(super) struct EvictionArgs {
     /// Average size of a shard, as cluster.shard_size_max
     #[arg(long, value_name = "SIZE", conflicts_with = "size")]
     shard_size: Option<String>,
+    /// Most data of a shard that cannot spill to the disk tier; 0 for no limit
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    shard_memory: Option<u64>,
     #[command(flatten)]
     target: TargetArgs,
 }
 
 pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let (target, change) = match command {
-        Command::Show(target) => (target, None),
-        Command::Set(EvictionArgs { policy, entries, size, shard_size, target }) => (
+    let (target, change, shard_memory) = match command {
+        Command::Show(target) => (target, None, None),
+        Command::Set(EvictionArgs { policy, entries, size, shard_size, shard_memory, target }) => (
             target,
             Some(pb::EvictionSetRequest { policy, entries_max: entries, size, shard_size }),
+            shard_memory,
         ),
     };
-    block_on(show_or_set(&target.try_into()?, change))
+    block_on(show_or_set(&target.try_into()?, change, shard_memory))
 }
 
 async fn show_or_set(
     target: &Target,
     change: Option<pb::EvictionSetRequest>,
+    shard_memory: Option<u64>,
 ) -> anyhow::Result<ExitCode> {
     let fits = |page: &StatusPage| match &page.table.eviction {
         None => Err(OLD_BUILD),
@@ -63,10 +70,18 @@ async fn show_or_set(
     let page = match change {
         None => status.table.eviction.context(OLD_BUILD)?,
         Some(change) => {
-            let answer = admin.eviction_set(target.request(change)).await;
+            let mut request = target.request(change);
+            if let Some(bytes) = shard_memory {
+                request.metadata_mut().insert(SHARD_MEMORY_METADATA, format!("{bytes}B").parse()?);
+            }
+            let answer = admin.eviction_set(request).await;
             json(&answer.map_err(|status| refused(&status, "changed"))?.into_inner().json)?
         }
     };
+    ensure!(
+        shard_memory.is_none_or(|bytes| bytes == page.shard_memory_max),
+        "--shard-memory is not in force: the node has an older build, or another change followed"
+    );
     target.show(&page, render::eviction, &mut stdout())?;
     Ok(ExitCode::SUCCESS)
 }

@@ -30,7 +30,10 @@ pub fn cluster(status: &ClusterStatus) -> String {
     text.push('\n');
     text.push_str(&shards(status));
     let is_notable = |page: &&EvictionPage| {
-        page.policy != "lru" || page.entries_max > 0 || !page.pending_shards.is_empty()
+        page.policy != "lru"
+            || page.entries_max > 0
+            || page.shard_memory_max > 0
+            || !page.pending_shards.is_empty()
     };
     if let Some(page) = table.eviction.as_ref().filter(is_notable) {
         text.push('\n');
@@ -51,8 +54,13 @@ pub fn cluster(status: &ClusterStatus) -> String {
 pub fn eviction(page: &EvictionPage) -> String {
     let entries = if page.entries_max == 0 { "-".to_owned() } else { page.entries_max.to_string() };
     let [all, each] = [page.bytes_max, page.shard_bytes_max].map(size::print_rounded);
-    let row = vec![page.policy.clone(), entries, all, each];
-    let mut text = aligned(&["POLICY", "ENTRIES", "SIZE", "SHARD SIZE"], vec![row]);
+    let mut head = vec!["POLICY", "ENTRIES", "SIZE", "SHARD SIZE"];
+    let mut row = vec![page.policy.clone(), entries, all, each];
+    if page.shard_memory_max > 0 {
+        head.push("SHARD MEMORY");
+        row.push(size::print_rounded(page.shard_memory_max));
+    }
+    let mut text = aligned(&head, vec![row]);
     if !page.pending_shards.is_empty() {
         let shards = page.pending_shards.iter().map(|shard| GroupId::of_shard(*shard)).collect();
         text += &format!("not yet applied by {}\n", names(&shards));

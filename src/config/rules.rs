@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 
+use raftcache_core::cluster::eviction_config::SHARD_MEMORY_MIN;
 use raftcache_core::types::units::{size, time};
 use toml::Value;
 use tracing_subscriber::EnvFilter;
@@ -11,6 +12,7 @@ use tracing_subscriber::EnvFilter;
 use super::addresses::is_host_port;
 use super::keys::{Values, plain};
 use super::{Config, Durability, Wal};
+use crate::tier::TierSettings;
 
 /// Longest zone name, bytes.
 const ZONE_BYTES_MAX: usize = 64;
@@ -238,6 +240,15 @@ impl Config {
             let item = size::print(item as u64);
             format!("not above limits.key_max + limits.value_max ({item})")
         });
+        let process = self.memory.process_max;
+        let keys = ["tier.memory_max", "memory.process_max"];
+        check.require(process == 0 || self.tier.memory_max < process, &keys, || {
+            format!("not below memory.process_max ({})", size::print(process))
+        });
+        let is_too_small = (1..SHARD_MEMORY_MIN).contains(&self.cluster.shard_memory_max);
+        check.require(!is_too_small, &["cluster.shard_memory_max"], || {
+            format!("less than {}, and not 0B", size::print(SHARD_MEMORY_MIN))
+        });
         let (stall, abort) = (self.runtime.watchdog_stall, self.runtime.watchdog_abort);
         let keys = ["runtime.watchdog_abort", "runtime.watchdog_stall"];
         check.require(abort.is_zero() || abort >= stall, &keys, || {
@@ -271,6 +282,9 @@ impl Config {
                 size::print(shard),
                 size::print(shard / 64)
             ));
+        }
+        if !self.tier.is_on() && self.tier != TierSettings::default() {
+            warnings.push("tier.size_max and tier.memory_max count only with tier.dir".to_owned());
         }
         let interval = Wal::default().flush_interval;
         if self.durability != Durability::WalAsync && self.wal.flush_interval != interval {

@@ -23,14 +23,16 @@ const MISTAKEN_FOR: [(&str, &[&str]); 3] = [
     ("RAFTCACHE_TLS", &["tls.cert"]),
 ];
 /// Earlier releases start with a misspelled variable for these keys, so it stays a warning.
-const LATER_KEYS: [&str; 17] = [
+const LATER_KEYS: [&str; 20] = [
     "admission.address_",
     "admission.burst",
     "admission.cpu_",
     "admission.rate",
     "admission.user_",
+    "cache.compression",
     "cluster.entries_max",
     "cluster.eviction",
+    "cluster.shard_memory_max",
     "cluster.spread_by_load",
     "auth.",
     "debug.",
@@ -40,6 +42,7 @@ const LATER_KEYS: [&str; 17] = [
     "cluster.secret",
     "resp.pubsub_",
     "slowlog.",
+    "tier.",
     "tracing.",
 ];
 

@@ -103,7 +103,10 @@ impl Controller {
         applied: SetEviction,
     ) -> Result<bool, Error> {
         // The nodes may no longer have the memory for the size.
-        for applied in [applied, SetEviction { shard_bytes: 0, ..applied }] {
+        for applied in [
+            applied,
+            SetEviction { shard_bytes: 0, shard_memory: table.eviction.shard_memory, ..applied },
+        ] {
             let Some(change) = table.forgotten_eviction(applied) else { return Ok(false) };
             let command = Order::SetEviction(change).command(table);
             match self.propose(&command, now() + REPORT_TIMEOUT).await? {

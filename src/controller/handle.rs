@@ -39,6 +39,8 @@ pub struct ControllerSettings {
     pub node: NodeId,
     /// The node's store id, addresses and zone. The store id must change when any of its logs is lost.
     pub info: NodeInfo,
+    /// See `Cluster::shard_memory`.
+    pub shard_memory: u64,
     /// The node's restart count: it grows with every start.
     pub incarnation: u64,
     /// Shard replicas that ran here in earlier incarnations and whose logs are gone.

@@ -212,7 +212,7 @@ impl Controller {
             reads: settings.cluster.linearizable_reads,
             on_majority_loss: settings.cluster.on_majority_loss,
             seed: settings.seed,
-            eviction: settings.cluster.eviction_config(),
+            eviction: settings.cluster.eviction_config(settings.shard_memory),
             level: Level::ONE,
         })
     }

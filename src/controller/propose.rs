@@ -17,8 +17,18 @@ use crate::runtime::clock::{Instant, now};
 use crate::transport::{self, FrameKind};
 
 /// The field names that an `Invalid` reply of the state machine can start with.
-const FIELDS: [&str; 9] =
-    ["from", "cluster", "credentials", "entries_max", "ids", "node", "shard", "shards", "size"];
+const FIELDS: [&str; 10] = [
+    "from",
+    "cluster",
+    "credentials",
+    "entries_max",
+    "ids",
+    "node",
+    "shard",
+    "shard_memory",
+    "shards",
+    "size",
+];
 
 /// The reply to a proposal, and the leader that gave it.
 pub(super) struct Proposed<R = ClusterReply> {

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raftcache_core::cluster::eviction_config::{ENTRIES_MAX, EvictionConfig, SHARD_BYTES_MAX};
+use raftcache_core::cluster::eviction_config::{
+    ENTRIES_MAX, EvictionConfig, SHARD_BYTES_MAX, SHARD_MEMORY_MIN,
+};
 use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
 use raftcache_core::section;
 use raftcache_core::types::units::{size, time};
@@ -11,6 +13,9 @@ use raftcache_core::types::{EvictionPolicy, limits};
 use serde::{Deserialize, Deserializer};
 
 use crate::runtime::secret::Secret;
+
+/// Beside a disk tier, data that cannot spill gets one part in this many of the memory.
+const UNSPILLABLE_SHARE: u64 = 3;
 
 section! {
     /// Section `cluster`. Most keys apply only when the cluster is formed.
@@ -25,10 +30,14 @@ section! {
         shards: u16 = limits::SHARDS_DEFAULT, 1..=limits::SHARDS_MAX;
         /// Replicas of each shard: 1, 3 or 5, at most `expected_nodes`.
         replicas: u16 = 3, 1..=5;
-        /// Logical bytes a shard may hold when it is created. Every replica needs that much memory.
-        /// `raftcache eviction set` changes it later, and the next two keys.
+        /// Logical bytes a shard may hold when it is created. Every replica needs that much memory or disk tier.
+        /// `raftcache eviction set` changes it later, and the next three keys.
         #[serde(with = "size")]
         shard_size_max: u64 = limits::SHARD_BYTES_MAX_DEFAULT, limits::SHARD_BYTES_MAX_FLOOR..=SHARD_BYTES_MAX;
+        /// Logical bytes of a shard that cannot spill to the disk tier. 0 for no limit, or with a tier for a share of the
+        /// founding node's memory.
+        #[serde(with = "size")]
+        shard_memory_max: u64 = 0, 0..=SHARD_BYTES_MAX;
         /// Most cache entries of the whole cluster; 0 for no limit.
         entries_max: u64 = 0, 0..=ENTRIES_MAX;
         /// Decides which keys a full shard evicts.
@@ -55,10 +64,22 @@ section! {
 }
 
 impl Cluster {
-    pub fn eviction_config(&self) -> EvictionConfig {
+    /// The `shard_memory` of a cluster that this node founds. `memory_limit` is 0 if it is unknown.
+    pub fn shard_memory(&self, has_tier: bool, memory_limit: u64) -> u64 {
+        if self.shard_memory_max > 0 || !has_tier || memory_limit == 0 {
+            return self.shard_memory_max;
+        }
+        let replicas =
+            (u64::from(self.shards) * u64::from(self.replicas)).div_ceil(self.expected() as u64);
+        let bytes = memory_limit / UNSPILLABLE_SHARE / replicas.max(1);
+        (bytes - bytes % SHARD_MEMORY_MIN).clamp(SHARD_MEMORY_MIN, SHARD_BYTES_MAX)
+    }
+
+    pub fn eviction_config(&self, shard_memory: u64) -> EvictionConfig {
         EvictionConfig {
             policy: self.eviction,
             entries_max: self.entries_max,
+            shard_memory,
             ..EvictionConfig::default()
         }
     }

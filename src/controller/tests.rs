@@ -152,6 +152,8 @@ impl World {
         let raft = RaftSettings::default();
         let beat = raft.heartbeat;
         let deps = ReplicaDeps {
+            log_tier: None,
+            residency: None,
             transport: self.network.transport(node),
             wal: Some(SimWal::new(Arc::clone(&store.disk), Duration::from_millis(1))),
             files: Arc::new(SnapshotFiles::new(store.files.clone(), "/snapshots").unwrap()),
@@ -178,6 +180,7 @@ impl World {
             incarnation: store.incarnation,
             lost: Vec::new(),
             last_replica: ReplicaId(0),
+            shard_memory: 0,
             cluster: Cluster {
                 seeds: self.seeds.clone(),
                 expected_nodes: 0,

@@ -77,8 +77,11 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
             formed.on_majority_loss.to_string(),
         ),
     ];
+    let own_memory =
+        if own.shard_memory_max == 0 { eviction.shard_memory } else { own.shard_memory_max };
     let changeable = [
         ("cluster.shard_size_max", own_size, formed_size),
+        ("cluster.shard_memory_max", size::print(own_memory), size::print(eviction.shard_memory)),
         ("cluster.entries_max", own.entries_max.to_string(), eviction.entries_max.to_string()),
         ("cluster.eviction", own.eviction.to_string(), eviction.policy.to_string()),
     ];

@@ -10,6 +10,9 @@ use super::validate::invalid;
 use crate::runtime::clock::Instant;
 use crate::service::Execute;
 
+/// The gRPC metadata for `EvictionOrder::shard_memory`. A new field would break struct literals of the request.
+pub const SHARD_MEMORY_METADATA: &str = "raftcache-shard-memory";
+
 /// Answer of `/admin/eviction`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EvictionPage {
@@ -19,6 +22,9 @@ pub struct EvictionPage {
     /// Logical bytes of the whole cache, each key counted once.
     pub bytes_max: u64,
     pub shard_bytes_max: u64,
+    /// Logical bytes of a shard that cannot spill to the disk tier; 0 for no limit.
+    #[serde(default)]
+    pub shard_memory_max: u64,
     /// Shards that have not applied these settings yet.
     pub pending_shards: Vec<ShardId>,
 }
@@ -32,6 +38,7 @@ pub struct EvictionOrder {
     /// Of the whole cache, for example `2GiB`.
     pub size: Option<String>,
     pub shard_size: Option<String>,
+    pub shard_memory: Option<String>,
 }
 
 fn staying_shards(table: &RoutingTable) -> u64 {
@@ -45,6 +52,7 @@ impl EvictionPage {
             entries_max: table.eviction.entries_max,
             bytes_max: table.formed.bytes_max.saturating_mul(staying_shards(table)),
             shard_bytes_max: table.formed.bytes_max,
+            shard_memory_max: table.eviction.shard_memory,
             pending_shards: table.shards_before_eviction(table.eviction.epoch).collect(),
         }
     }
@@ -71,8 +79,9 @@ impl EvictionOrder {
             (None, Some(each)) => Some(bytes("shard_size", each)?),
             (None, None) => None,
         };
+        let shard_memory = self.shard_memory.map(|text| bytes("shard_memory", text)).transpose()?;
         let policy = self.policy.map(|name| name.parse::<EvictionPolicy>()).transpose();
         let policy = policy.map_err(|why| invalid("policy", why))?;
-        Ok(EvictionChange { policy, entries_max: self.entries_max, shard_bytes })
+        Ok(EvictionChange { policy, entries_max: self.entries_max, shard_bytes, shard_memory })
     }
 }

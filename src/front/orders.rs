@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use raftcache_core::cluster::capacity::removal_shortage;
 use raftcache_core::cluster::machine::preview::{SlotsPlan, plan_slots};
 use raftcache_core::cluster::machine::{
     ChangeNode, ChangeShards, NODE_ID_MAX, NodeChange, Order, TransferLeader,
@@ -264,7 +263,7 @@ impl SlotsOrder {
         if let Some(Order::ChangeShards(ChangeShards::Remove(shard))) = order
             && !self.allow_eviction
             && table.shards.get(&shard).is_some_and(|placement| !placement.leaves)
-            && let Some(shortage) = removal_shortage(&table, &service.usage().await.bytes(), shard)
+            && let Some(shortage) = service.usage().await.removal_shortage(&table, shard)
         {
             return Err(capacity_error(&shortage));
         }

@@ -12,6 +12,7 @@ pub mod peer_metrics;
 pub mod process;
 pub mod pubsub_metrics;
 pub mod table_metrics;
+pub mod tier_metrics;
 
 use std::sync::Arc;
 
@@ -114,8 +115,10 @@ pub struct Metrics {
     pub scripts_cached_bytes: IntGauge,
     /// Logical bytes held, by shard.
     pub shard_bytes: IntGaugeVec,
+    pub shard_plain_bytes: IntGaugeVec,
     /// Quota of logical bytes, by shard.
     pub shard_max_bytes: IntGaugeVec,
+    pub shard_unspillable: IntGaugeVec,
     /// 1 if this node's replica votes, by shard.
     pub shard_voter: IntGaugeVec,
     /// Entries that the slowest replica lacks, by shard that this node leads.
@@ -124,6 +127,7 @@ pub struct Metrics {
     pub table: TableMetrics,
     pub hot_keys: hot_key_metrics::HotKeyMetrics,
     pub feed: feed_metrics::FeedMetrics,
+    pub tier: tier_metrics::TierMetrics,
     pub pubsub: pubsub_metrics::PubSubMetrics,
     pub follow: follow_metrics::FollowMetrics,
     pub peers: PeerMetrics,
@@ -299,7 +303,7 @@ impl Registrar {
             term: self.gauges(&name("term"), "Raft term", labels),
             applied: self.gauges(&name("applied_index"), "Last applied log index", labels),
             lag: self.gauges(&name("apply_lag"), "Log entries not yet applied", labels),
-            log_bytes: self.gauges(&name("log_bytes"), "Bytes of log kept in memory", labels),
+            log_bytes: self.gauges(&name("log_bytes"), "Bytes of log in memory or tier", labels),
         }
     }
 }
@@ -415,6 +419,8 @@ impl Metrics {
             scripts_cached: r.gauge("scripts_cached", "Scripts in this node's cache"),
             scripts_cached_bytes: r.gauge("scripts_cached_bytes", "Bytes of cached script texts"),
             shard_bytes: r.gauges("shard_bytes", "Logical bytes held", shard),
+            shard_plain_bytes: r.gauges("shard_plain_bytes", "Bytes before compression", shard),
+            shard_unspillable: r.gauges("shard_unspillable_bytes", "Bytes that never spill", shard),
             shard_max_bytes: r.gauges("shard_max_bytes", "Quota of logical bytes", shard),
             shard_voter: r.gauges("shard_voter", "1 if the replica of this node votes", shard),
             shard_follower_lag: r.gauges(
@@ -427,6 +433,7 @@ impl Metrics {
             table: TableMetrics::new(&mut r),
             hot_keys: hot_key_metrics::HotKeyMetrics::new(&mut r),
             feed: feed_metrics::FeedMetrics::new(&mut r),
+            tier: tier_metrics::TierMetrics::new(&mut r),
             pubsub: pubsub_metrics::PubSubMetrics::new(&mut r),
             follow: follow_metrics::FollowMetrics::new(&mut r),
             peers: PeerMetrics::new(&mut r),
@@ -490,7 +497,7 @@ impl Metrics {
     /// `rate()` misses the first event of a series that does not start at 0, and these events are rare.
     fn export_zeros(&self) {
         for (counters, values) in [
-            (&self.storage_errors, &["log", "snapshot", "files"][..]),
+            (&self.storage_errors, &["log", "snapshot", "tier", "files"][..]),
             (&self.connections_closed, &["handshake", "idle", "stalled", "reclaimed"]),
             (&self.hot_key_mitigations, &["coalesce", "replicate", "limit"]),
             (&self.fill_answers, &["hit", "stale", "fill", "busy"]),

@@ -18,6 +18,7 @@ pub struct TableMetrics {
     slots_to_move: IntGauge,
     eviction: IntGaugeVec,
     entries_max: IntGauge,
+    shard_memory: IntGauge,
     slots: IntGaugeVec,
     replicas_wanted: IntGaugeVec,
     replica_moving: IntGaugeVec,
@@ -34,6 +35,10 @@ impl TableMetrics {
             slots_to_move: r.gauge("cluster_slots_to_move", "Slots that still have to migrate"),
             eviction: r.gauges("cluster_eviction_info", "1 for the eviction policy", &["policy"]),
             entries_max: r.gauge("cluster_max_entries", "The limit in entries; 0 for none"),
+            shard_memory: r.gauge(
+                "cluster_shard_memory_max_bytes",
+                "Limit of a shard's unspillable bytes; 0 for none",
+            ),
             slots: r.gauges("shard_slots", "Slots that the shard owns", shard),
             replicas_wanted: r.gauges("shard_replicas_wanted", "Configured replicas", shard),
             replica_moving: r.gauges("shard_replica_moving", "1 while a replica moves", shard),
@@ -55,6 +60,7 @@ impl TableMetrics {
         self.eviction.reset();
         self.eviction.with_label_values(&[table.eviction.policy.name()]).set(1);
         self.entries_max.set(i64::try_from(table.eviction.entries_max).unwrap_or(i64::MAX));
+        self.shard_memory.set(i64::try_from(table.eviction.shard_memory).unwrap_or(i64::MAX));
         let mut slots = BTreeMap::new();
         for owner in &table.slots {
             *slots.entry(owner).or_insert(0) += 1;

@@ -1,9 +1,11 @@
-//! Warns of shards that migrations have left above their quotas (docs/adr/0016-quotas.md).
+//! Warns of shards that migrations have left above their quotas (docs/adr/0016-quotas.md), and of quotas that
+//! this node cannot hold.
 
+use raftcache_core::cluster::capacity::{memory_shortage, tier_shortage};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::GroupId;
 use raftcache_core::types::units::size::print_rounded;
+use raftcache_core::types::{GroupId, NodeId};
 
 use crate::raft::shard_group::ShardGroup;
 use crate::service::Registry;
@@ -23,4 +25,22 @@ pub(super) fn warnings(table: &RoutingTable, registry: &Registry<ShardGroup>) ->
         })
     };
     registry.all().into_iter().filter_map(warning).collect()
+}
+
+/// Reports a cluster whose limits do not suit this node's disk tier, or its lack of one.
+pub(super) fn tier_warning(
+    table: &RoutingTable,
+    node: NodeId,
+    tier_bytes: Option<u64>,
+) -> Option<String> {
+    let size = table.formed.bytes_max;
+    if table.eviction.shard_memory == 0 {
+        // Without the limit, all of a shard may be data that cannot spill.
+        return tier_bytes.and(memory_shortage(table, node, size)).map(|figures| {
+            format!("with small values, {figures}; run raftcache eviction set --shard-memory")
+        });
+    }
+    tier_shortage(table, node, size, tier_bytes)
+        .or_else(|| memory_shortage(table, node, table.eviction.memory_bytes_of(size)))
+        .map(|figures| format!("with full shards, {figures}"))
 }

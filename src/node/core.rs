@@ -16,11 +16,12 @@ use super::environment::Environment;
 use super::handler::PeerHandler;
 use super::host::Host;
 use super::host_roles::ControlHost;
+use super::memory_shares::MemoryShares;
 use super::node_control::NodeControl;
 use super::shard_tasks::balance_shards;
 use super::{
     above_quota, clock_guard, host_lost, last_majority, leftovers, local_users, memory_check,
-    memory_guard, quorum_guard, storage_guard,
+    memory_guard, page_cache, quorum_guard, storage_guard,
 };
 use crate::auth::KnownUsers;
 use crate::config::Config;
@@ -29,7 +30,9 @@ use crate::diagnostics::finding::Finding;
 use crate::front::front_handle::Shutdown;
 use crate::metrics::Metrics;
 use crate::raft::heartbeat::Heartbeats;
+use crate::raft::log_spill::LogTier;
 use crate::raft::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
+use crate::raft::residency::Residency;
 use crate::raft::send_rate::SendRate;
 use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::{Instant, now};
@@ -42,6 +45,7 @@ use crate::service::{
 use crate::storage::replicas_started::ReplicasStarted;
 use crate::storage::shortened_replicas::ShortenedReplicas;
 use crate::storage::snapshot_files::SnapshotFiles;
+use crate::tier::ValueLog;
 use crate::transport::cluster_clock::ClusterClock;
 use crate::transport::{Handler, SharedTransport};
 
@@ -56,6 +60,7 @@ struct NodeStatusSource {
     stops: Arc<Mutex<ShutdownPhase>>,
     move_alarm: MoveAlarm,
     feeders: Arc<Feeders>,
+    tier_bytes_max: Option<u64>,
 }
 
 impl StatusSource for NodeStatusSource {
@@ -89,12 +94,17 @@ impl StatusSource for NodeStatusSource {
         self.host.peers()
     }
 
+    fn tier_bytes_max(&self) -> Option<u64> {
+        self.tier_bytes_max
+    }
+
     fn warnings(&self) -> Vec<String> {
         let mut warnings = self.host.warnings();
         warnings.extend(self.controller.ignored_settings());
         warnings.extend(self.move_stalled());
         let table = Arc::clone(&self.controller.table().borrow());
         warnings.extend(above_quota::warnings(&table, &self.host.registry));
+        warnings.extend(above_quota::tier_warning(&table, self.host.node, self.tier_bytes_max));
         let levels = self.levels();
         if levels.upgrade_pending {
             warnings.push(format!("all nodes are upgraded, and the cluster is still at {}: run raftcache upgrade finish", levels.level));
@@ -193,6 +203,7 @@ impl Node {
                 stops: Arc::clone(&stops),
                 move_alarm: move_alarm.clone(),
                 feeders: Arc::clone(&feeders),
+                tier_bytes_max: config.tier.is_on().then_some(config.tier.size_max),
             }),
             control,
             session_seed: environment.session_seed,
@@ -315,6 +326,9 @@ impl Node {
         self.cancel.cancel();
         let _ = self.controller_task.await;
         let _ = self.clocks.await;
+        if let Some(tier) = &self.host.tier {
+            tier.close().await;
+        }
     }
 }
 
@@ -358,13 +372,18 @@ fn spawn_guards(
 ) -> Vec<JoinHandle<Option<()>>> {
     let (host, cancel) = (|| Arc::clone(host), || cancel.clone());
     let check = memory_check::run(host(), controller.clone(), config.memory.verify_every, cancel());
-    vec![
+    let mut guards = vec![
         task::spawn("storage guard", storage_guard::run(host(), cancel())),
         task::spawn("lost replicas", host_lost::run(host(), cancel())),
         task::spawn("quorum guard", quorum_guard::run(host(), cancel())),
         task::spawn("clock guard", clock_guard::run(host(), cancel())),
         task::spawn("memory check", check),
-    ]
+    ];
+    let storage = Arc::clone(&host().storage);
+    if config.tier.is_on() && !storage.disk.simulated() {
+        guards.push(task::spawn("page cache", page_cache::run(storage, cancel())));
+    }
+    guards
 }
 
 /// Spawns the task that polls the clocks of the nodes in the routing table.
@@ -409,6 +428,18 @@ fn service_options(config: &Config) -> Options {
     }
 }
 
+async fn open_tier(
+    config: &Config,
+    environment: &Environment,
+    cancel: &CancellationToken,
+) -> anyhow::Result<Option<ValueLog>> {
+    if !config.tier.is_on() {
+        return Ok(None);
+    }
+    let (disk, metrics) = (Arc::clone(&environment.storage.disk), environment.metrics.tier.clone());
+    Ok(Some(ValueLog::open(disk, &config.tier, metrics, cancel.clone()).await?))
+}
+
 async fn make_host(
     config: &Config,
     environment: &Environment,
@@ -431,6 +462,7 @@ async fn make_host(
         anyhow::Ok((shards, control, started, shortened_on_disk))
     });
     let (shard_files, control_files, started, shortened_on_disk) = opened.await?;
+    let tier = open_tier(config, environment, cancel).await?;
     let shortened = LostReplicas::default();
     for key in shortened_on_disk.keys() {
         shortened.report(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
@@ -454,7 +486,7 @@ async fn make_host(
         closed: tokio::sync::Mutex::new(false),
         stalled: std::sync::atomic::AtomicUsize::new(0),
         leaving: parking_lot::Mutex::default(),
-        recovering: Arc::default(),
+        recovering: Default::default(),
         lost: parking_lot::Mutex::default(),
         shortened,
         shortened_on_disk: Arc::new(parking_lot::Mutex::new(shortened_on_disk)),
@@ -462,6 +494,14 @@ async fn make_host(
         unreachable_since: parking_lot::Mutex::default(),
         table: std::sync::OnceLock::new(),
         join_state: std::sync::OnceLock::new(),
+        log_tier: tier.clone().map(|values| {
+            LogTier::new(values, MemoryShares::of(config).logs, config.tier.size_max)
+        }),
+        residency: tier.clone().map(|log| {
+            let metrics = environment.metrics.tier.clone();
+            Residency::start(log, MemoryShares::of(config).values, metrics, cancel.clone())
+        }),
+        tier,
     })
 }
 
@@ -501,6 +541,7 @@ fn controller_settings(
         lost: host.lost_before(),
         last_replica: host.last_replica(),
         cluster: config.cluster.clone(),
+        shard_memory: config.cluster.shard_memory(config.tier.is_on(), memory),
         seed: environment.seed,
         level_max: environment.level_max,
         directory: Arc::clone(&environment.directory),

@@ -89,6 +89,8 @@ fn replica_status<M: StateMachine>(replica: &Replica<M>) -> ReplicaStatus {
         ttl_average_ms: 0,
         databases: Vec::new(),
         bytes: 0,
+        unspillable_bytes: 0,
+        saved_bytes: 0,
         bytes_max: 0,
         evictions: 0,
         expirations: 0,
@@ -190,6 +192,8 @@ impl StatusSource for Host {
                 ttl_average_ms: stats.ttl_average_ms,
                 databases: group.replica().with_machine(Machine::database_stats),
                 bytes: stats.bytes,
+                unspillable_bytes: group.replica().with_machine(Machine::unspillable_bytes),
+                saved_bytes: stats.saved_bytes,
                 bytes_max: stats.bytes_max,
                 evictions: stats.evictions,
                 expirations: stats.expirations,
@@ -277,6 +281,7 @@ impl StatusSource for Host {
         if let Some(deviation) = self.cluster_clock.deviation() {
             warnings.push(format!("clock of {}: {}", self.node, describe(deviation)));
         }
+        warnings.extend(self.tier.as_ref().and_then(|tier| tier.write_problem()));
         warnings.extend(self.controller_warning());
         warnings
     }

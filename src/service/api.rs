@@ -266,6 +266,9 @@ pub struct NodeStatus {
     /// Rate limit of snapshot transfers, bytes per second.
     #[serde(default)]
     pub snapshot_rate_max: u64,
+    /// `tier.size_max`, if the node has a disk tier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tier_bytes_max: Option<u64>,
     #[serde(flatten)]
     pub levels: NodeLevels,
     /// Replicas running here.
@@ -279,6 +282,14 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// Adds the counters, with the sizes of this node's replicas.
+    pub fn with_counters(self, counters: Option<NodeCounters>) -> Self {
+        let stored_bytes = self.replicas.iter().map(|replica| replica.bytes).sum();
+        let plain_bytes = self.replicas.iter().map(|of| of.bytes + of.saved_bytes).sum();
+        let counters = counters.map(|read| NodeCounters { stored_bytes, plain_bytes, ..read });
+        NodeStatus { counters, ..self }
+    }
+
     /// The payload of a status frame that asks for `counters`. A build of level 1 ignores it.
     pub const WITH_COUNTERS: &[u8] = b"counters";
 }
@@ -345,6 +356,9 @@ pub struct ReplicaStatus {
     pub databases: Vec<DatabaseStats>,
     /// Logical bytes held.
     pub bytes: u64,
+    /// The part of `bytes` that cannot spill to the disk tier.
+    #[serde(default)]
+    pub unspillable_bytes: u64,
     /// Limit of logical bytes.
     pub bytes_max: u64,
     /// Cache entries evicted since this replica started.
@@ -362,6 +376,9 @@ pub struct ReplicaStatus {
     /// At a leader, the log entries that its slowest replica lacks. Only for this node's metrics.
     #[serde(skip)]
     pub follower_lag: Option<u64>,
+    /// Bytes that compression saves. Only for this node's metrics.
+    #[serde(skip)]
+    pub saved_bytes: u64,
 }
 
 /// The result of verifying one replica's memory.

@@ -22,6 +22,7 @@ use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
+use raftcache_core::types::compression::Codec;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{
     Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RequestId,
@@ -33,7 +34,7 @@ use super::admin_api::Admin as _;
 use super::admission::{Admission, Permit};
 use super::api::{Execute, NodeStatus, Operation, Request, Response};
 use super::blocking::Waiters;
-use super::check::{check, choose_read_mode, stamp};
+use super::check::{check, choose_read_mode, compress, stamp};
 use super::cluster_control::ClusterControl;
 use super::feed::{FeedHub, FeedWatch, WatchOptions};
 use super::forward::{Forwarder, Links};
@@ -257,7 +258,16 @@ impl<G: LocalGroup> Execute for Service<G> {
         // A scrape reads the status first, so its gauges show a flush.
         self.inner.scripts.follow_table();
         let shards = &self.inner.shards;
-        status::assemble(shards.node, self.inner.not_ready_because(), shards.status.as_ref())
+        let mut status =
+            status::assemble(shards.node, self.inner.not_ready_because(), shards.status.as_ref());
+        if shards.options.cache.compression != Codec::Off
+            && status.ready
+            && self.level() == Level::ONE
+        {
+            let warning = "cache.compression has no effect until `raftcache upgrade finish`";
+            status.warnings.push(warning.to_owned());
+        }
+        status
     }
 
     fn is_ready(&self) -> bool {
@@ -352,6 +362,7 @@ impl<G: LocalGroup> Execute for Service<G> {
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
         self.inner.wait_for_level(Level::TWO, deadline).await?;
+        self.inner.check_tiers(change, deadline).await?;
         self.order(Order::SetEviction(change), deadline).await
     }
 
@@ -443,9 +454,10 @@ impl<G: LocalGroup> Inner<G> {
         } else {
             Box::pin(self.confirm_users(request.arrived, request.deadline)).await?;
         }
-        let Request { operation, request_id, deadline, trace, budget, .. } = request;
+        let Request { mut operation, request_id, deadline, trace, budget, .. } = request;
         let caller = Caller { request_id, part: 0, deadline, trace, budget };
         let sampled = self.hot_keys.sampler.sample(&operation);
+        compress(cache, || shards.router.table().level, &mut operation);
         let result = match operation {
             Operation::Shard(ShardOp::Write(Write {
                 command: Command::Script(script), ..

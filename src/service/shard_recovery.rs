@@ -3,6 +3,7 @@
 //! The keys are imported (`import`) through the log of the group that serves the shard now. Keys written since the
 //! loss are kept.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,28 +15,35 @@ use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::units::time::millis;
 use raftcache_core::types::{Error, Generation, Reason, ReplicaId, SLOTS, ShardId, SlotSet};
 use serde::{Deserialize, Serialize};
-use tokio::sync::OwnedMutexGuard;
 
 use super::execute::Inner;
 use super::import::{Import, Imported};
 use super::local_group::LocalGroup;
+use super::survivor_cache::SurvivorPermit;
 use super::usage::capacity_error;
 use crate::runtime::clock::{Instant, now};
+use crate::tier;
 
 /// A batch starts only if at least this much time is left, which is more than a batch takes.
 const PORTION_TIME: Duration = Duration::from_secs(2);
 /// Entries that are imported together.
 const PORTION: ExportLimits = ExportLimits { writes_max: 1_024, bytes_max: 512 * 1024 };
 
-/// The state of a replica that was set aside.
+/// A replica that was set aside.
 #[derive(Debug)]
 pub struct Survivor {
-    /// A node loads one survivor at a time: each takes the memory of a replica.
-    pub permit: OwnedMutexGuard<()>,
+    pub permit: SurvivorPermit,
     pub replica: ReplicaId,
     /// When it was set aside, milliseconds since 1970.
     pub set_aside_unix_ms: u64,
-    pub machine: Machine,
+    /// `None` if it could not be loaded within this request.
+    pub state: Option<SurvivorState>,
+}
+
+/// The contents of a `Survivor`.
+#[derive(Debug)]
+pub struct SurvivorState {
+    pub machine: Arc<Machine>,
     /// What log time would be now if it had gone on, milliseconds.
     pub log_time_ms: u64,
 }
@@ -93,13 +101,15 @@ impl<G: LocalGroup> Inner<G> {
             // Any set-aside replica is older than the shard's current state.
             return Err(refused("there was no loss of majority in shard"));
         }
-        let survivor = self.control.survivor(shard, replica, deadline).await?;
+        let mut survivor = self.control.survivor(shard, replica, deadline).await?;
         // Slots that had migrated by then live elsewhere, and their keys may have been deleted there.
         let lost = table.shards.get(&shard).map(|placement| placement.genesis.slots.clone());
         let lost = lost.ok_or_else(|| refused("there is no more shard"))?;
         let recovery = self.write_back(&survivor, (recover, lost), deadline).await;
-        // Dropping is slow. It is awaited, because the next call would be refused until then.
-        drop(tokio::task::spawn_blocking(move || drop(survivor)).await);
+        if !recovery.as_ref().is_ok_and(|recovery| recovery.next.is_some()) {
+            survivor.state = None;
+            survivor.permit.free().await;
+        }
         recovery.inspect_err(|error| {
             tracing::warn!(%error, shard = shard.0, next, "shard recovery did not finish");
         })
@@ -111,14 +121,6 @@ impl<G: LocalGroup> Inner<G> {
         (RecoverShard { shard, next, allow_eviction, .. }, lost): (RecoverShard, SlotSet),
         deadline: Instant,
     ) -> Result<ShardRecovery, Error> {
-        let read_at = now();
-        if next == 0 && !allow_eviction {
-            self.check_capacity_for(survivor, &lost, deadline).await?;
-        }
-        let before = self.usage().await;
-        // The last portion needs time to wait for a shard that refuses writes for a while.
-        let reserve = PORTION_TIME.max(deadline.saturating_duration_since(read_at) / 3);
-        let (machine, taken_ms) = (&survivor.machine, survivor.set_aside_unix_ms);
         let mut recovery = ShardRecovery {
             shard,
             replica: survivor.replica,
@@ -129,10 +131,23 @@ impl<G: LocalGroup> Inner<G> {
             evicted: 0,
             next: Some(next),
         };
+        let Some(state) = &survivor.state else { return Ok(recovery) };
+        let read_at = now();
+        if next == 0 && !allow_eviction {
+            self.check_capacity_for(state, &lost, deadline).await?;
+        }
+        let before = self.usage().await;
+        // The last portion needs time to wait for a shard that refuses writes for a while.
+        let reserve = PORTION_TIME.max(deadline.saturating_duration_since(read_at) / 3);
+        let (machine, taken_ms) = (&state.machine, survivor.set_aside_unix_ms);
         let mut places = (next..machine.places()).peekable();
         while recovery.next.is_some() {
-            let at_ms = survivor.log_time_ms + millis(now() - read_at);
-            let mut entries = machine.export(&mut places, at_ms, taken_ms, PORTION);
+            let at_ms = state.log_time_ms + millis(now() - read_at);
+            let exported = machine.export(&mut places, at_ms, taken_ms, PORTION);
+            let stored = tier::read_bulk(exported.cold()).await;
+            let stored =
+                stored.map_err(|error| Reason::StorageFailed { detail: error.to_string() })?;
+            let mut entries = exported.fill(stored);
             entries.retain(|entry| lost.contains(slot_of(&entry.key)));
             let now_unix_ms = machine.wall_time_at(at_ms, taken_ms);
             let import = Import { entries, now_unix_ms };
@@ -184,7 +199,7 @@ impl<G: LocalGroup> Inner<G> {
     /// Refuses a recovery that would evict.
     async fn check_capacity_for(
         &self,
-        survivor: &Survivor,
+        survivor: &SurvivorState,
         lost: &SlotSet,
         deadline: Instant,
     ) -> Result<(), Error> {
@@ -194,28 +209,36 @@ impl<G: LocalGroup> Inner<G> {
                 && lost.contains(slot_of(entry.key()))
         };
         let restored = survivor.machine.entries().filter(is_restored);
-        let entries: Vec<(&[u8], u64)> =
-            restored.map(|entry| (entry.key(), entry.bytes())).collect();
+        let entries: Vec<(&[u8], [u64; 2])> = restored
+            .map(|entry| (entry.key(), [entry.bytes(), entry.unspillable_bytes()]))
+            .collect();
         let mut slot_bytes = vec![0; usize::from(SLOTS)];
         let mut slot_keys = slot_bytes.clone();
-        for (key, bytes) in &entries {
+        let mut slot_unspillable = slot_bytes.clone();
+        for (key, [bytes, unspillable]) in &entries {
             slot_bytes[usize::from(slot_of(key).0)] += *bytes;
             slot_keys[usize::from(slot_of(key).0)] += 1;
+            slot_unspillable[usize::from(slot_of(key).0)] += unspillable;
         }
-        if self.check_import(&slot_bytes, &slot_keys).await.shortage.is_none() {
+        let check = self.check_import(&slot_bytes, &slot_keys).await;
+        if check.with_unspillable(&slot_unspillable).shortage.is_none() {
             return Ok(());
         }
         // Keys written since the loss need no further capacity.
         for entries in entries.chunks(PORTION.writes_max) {
             let keys: Vec<Bytes> =
                 entries.iter().map(|(key, _)| Bytes::copy_from_slice(key)).collect();
-            for ((key, bytes), exists) in entries.iter().zip(self.exist(&keys, deadline).await?) {
+            for ((key, [bytes, unspillable]), exists) in
+                entries.iter().zip(self.exist(&keys, deadline).await?)
+            {
                 slot_bytes[usize::from(slot_of(key).0)] -= u64::from(exists) * *bytes;
                 slot_keys[usize::from(slot_of(key).0)] -= u64::from(exists);
+                slot_unspillable[usize::from(slot_of(key).0)] -= u64::from(exists) * unspillable;
             }
         }
         self.check_import(&slot_bytes, &slot_keys)
             .await
+            .with_unspillable(&slot_unspillable)
             .shortage
             .map_or(Ok(()), |shortage| Err(capacity_error(&shortage)))
     }

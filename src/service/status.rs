@@ -58,6 +58,11 @@ pub trait StatusSource: Send + Sync + 'static {
         0
     }
 
+    /// See `NodeStatus::tier_bytes_max`.
+    fn tier_bytes_max(&self) -> Option<u64> {
+        None
+    }
+
     /// The cluster knows this node with another store: its logs are gone, and so are its replicas.
     fn has_lost_store(&self) -> bool {
         false
@@ -144,6 +149,7 @@ pub(super) fn assemble(
         peers,
         peers_connected,
         snapshot_rate_max: source.snapshot_rate_max(),
+        tier_bytes_max: source.tier_bytes_max(),
         levels: source.levels(),
         replicas: source.replicas(),
         counters: None,

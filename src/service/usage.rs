@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raftcache_core::cluster::capacity::{entries_shortage, import_shortage, removal_shortage};
+use raftcache_core::cluster::capacity::{
+    ShardMemoryUse, entries_shortage, import_shortage, removal_shortage, tier_shortage,
+};
+use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::limits::collection_share_of;
@@ -31,6 +34,8 @@ struct ReplicaUsage {
     /// Older builds do not send it.
     #[serde(default)]
     keys: u64,
+    #[serde(default)]
+    unspillable_bytes: u64,
     /// Keys evicted since the replica started.
     evictions: u64,
 }
@@ -55,6 +60,7 @@ impl ShardUsage {
                 replica: of.replica,
                 bytes: of.bytes,
                 keys: of.keys,
+                unspillable_bytes: of.unspillable_bytes,
                 evictions: of.evictions,
             };
             if let Some(shard) = of.group.shard() {
@@ -71,6 +77,20 @@ impl ShardUsage {
 
     fn keys(&self) -> BTreeMap<ShardId, u64> {
         self.shards.iter().filter_map(|(shard, of)| Some((*shard, of.first()?.keys))).collect()
+    }
+
+    fn memory(&self, table: &RoutingTable) -> Option<ShardMemoryUse> {
+        let held = self
+            .shards
+            .iter()
+            .filter_map(|(shard, of)| Some((*shard, of.first()?.unspillable_bytes)));
+        ShardMemoryUse::new(table, held.collect())
+    }
+
+    /// The figures, if the other shards cannot hold the keys of `shard`.
+    pub fn removal_shortage(&self, table: &RoutingTable, shard: ShardId) -> Option<String> {
+        removal_shortage(table, &self.bytes(), shard)
+            .or_else(|| self.memory(table)?.removal_shortage(table, shard))
     }
 
     /// Keys evicted since `before`, of each shard that evicted any.
@@ -96,6 +116,17 @@ pub struct ImportCheck {
     /// Logical bytes of the largest entry that holds a collection. Older builds do not send it.
     #[serde(default)]
     pub collection_bytes_max: Option<u64>,
+    /// For `with_unspillable`, if the cluster has that limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    memory: Option<ShardMemoryUse>,
+}
+
+impl ImportCheck {
+    /// Also checks the bytes of each slot that cannot spill. The request has no field for them.
+    pub fn with_unspillable(mut self, slot_bytes: &[u64]) -> Self {
+        self.shortage = self.shortage.or_else(|| self.memory.as_ref()?.import_shortage(slot_bytes));
+        self
+    }
 }
 
 /// The refusal of a command that would evict.
@@ -127,8 +158,44 @@ impl<G: LocalGroup> Inner<G> {
         let table = self.shards.router.table();
         let shortage = import_shortage(&table, &usage.bytes(), slot_bytes)
             .or_else(|| entries_shortage(&table, &usage.keys(), slot_keys));
-        let share = collection_share_of(table.formed.bytes_max);
-        ImportCheck { shortage, usage, collection_bytes_max: Some(share) }
+        let share = collection_share_of(table.eviction.memory_bytes_of(table.formed.bytes_max));
+        ImportCheck {
+            shortage,
+            memory: usage.memory(&table),
+            usage,
+            collection_bytes_max: Some(share),
+        }
+    }
+
+    /// Refuses a larger size that a node's disk tier cannot hold. The controller knows only the nodes' memory.
+    pub(super) async fn check_tiers(
+        &self,
+        change: EvictionChange,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let (router, until) = (&self.shards.router, deadline.min(now() + STATUS_TIMEOUT));
+        let table = router.table();
+        let bytes = change.shard_bytes.unwrap_or(0);
+        if bytes <= table.formed.bytes_max
+            || change.shard_memory.unwrap_or(table.eviction.shard_memory) == 0
+        {
+            return Ok(());
+        }
+        let nodes =
+            Vec::from_iter(table.nodes.keys().copied().filter(|node| *node != self.shards.node));
+        let answers =
+            join_all(nodes.iter().map(|node| router.peer_status(*node, &[], until))).await;
+        let shortage = |node, tier_bytes| tier_shortage(&table, node, bytes, tier_bytes);
+        let of_peers = nodes.into_iter().zip(answers).find_map(|(node, answer)| match answer {
+            Ok(status) => shortage(node, status.tier_bytes_max),
+            Err(why) => {
+                shortage(node, None).map(|_| format!("cannot check the disk tier of {node}: {why}"))
+            }
+        });
+        let problem = shortage(self.shards.node, self.shards.status.tier_bytes_max()).or(of_peers);
+        problem.map_or(Ok(()), |problem| {
+            Err(Reason::InvalidArgument { field: "size", problem }.into())
+        })
     }
 
     /// See `Admin::remove_shard`.
@@ -138,18 +205,18 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
         let order = |change| self.control.order(Order::ChangeShards(change), deadline);
-        let held = self.usage().await.bytes();
+        let usage = self.usage().await;
         let table = self.shards.router.table();
         if table.shards.get(&shard).is_none_or(|placement| placement.leaves) {
             // Ordered before: a refusal would say that nothing happens.
             return order(ChangeShards::Remove(shard)).await;
         }
-        if let Some(shortage) = removal_shortage(&table, &held, shard) {
+        if let Some(shortage) = usage.removal_shortage(&table, shard) {
             return Err(capacity_error(&shortage));
         }
         let table = order(ChangeShards::Remove(shard)).await?;
         // Another removal may have been ordered since the check.
-        let Some(shortage) = removal_shortage(&table, &held, shard) else { return Ok(table) };
+        let Some(shortage) = usage.removal_shortage(&table, shard) else { return Ok(table) };
         Err(match order(ChangeShards::Stop).await {
             Ok(_) => capacity_error(&format!(
                 "{shortage}; another shard was being removed too, and all moves are cancelled"
@@ -200,6 +267,7 @@ mod tests {
             replica: ReplicaId(*id),
             bytes: 0,
             keys: 0,
+            unspillable_bytes: 0,
             evictions: *evictions,
         };
         ShardUsage {

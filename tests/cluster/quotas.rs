@@ -298,6 +298,19 @@ async fn noeviction_keeps_all_keys_through_lower_limits_and_a_move() {
     for wrong in [&["eviction", "set", "newest"][..], &["eviction", "set", "--size", "1KiB"]] {
         assert!(!ask(&cluster, 0, wrong).status.success(), "{wrong:?}");
     }
+    // The handles of all pages fit two shards, and not one.
+    assert!(
+        raftcache(
+            &cluster,
+            0,
+            &["eviction", "set", "--shard-size", "16MiB", "--shard-memory", "256KiB"]
+        )
+        .contains("256KiB")
+    );
+    let refused = ask(&cluster, 0, &["shard", "remove", "1"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("cannot spill"), "{refused:?}");
+    raftcache(&cluster, 0, &["backup", "restore", dir]);
+    raftcache(&cluster, 0, &["eviction", "set", "--shard-memory", "0"]);
     raftcache(&cluster, 0, &["eviction", "set", "noeviction", "--entries", "100"]);
     assert!(raftcache(&cluster, 0, &["eviction", "show"]).contains("noeviction"));
     let (_, metrics) = cluster.page(0, "/metrics").await;

@@ -3,10 +3,17 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::table::RoutingTable;
 use crate::types::limits::QUOTA_FACTOR_MAX;
 use crate::types::units::size::print_rounded;
 use crate::types::{NodeId, ShardId};
+
+/// A node needs at least this many times its data as memory, for the logs and indexes. The manual advises more.
+const MEMORY_FACTOR_MIN: u64 = 2;
+/// A disk tier needs this many times its data, for dead records and old log entries.
+const TIER_FACTOR_MIN: u64 = 2;
 
 /// Logical bytes of each shard. A shard that owns slots and is missing in `held` counts as full.
 fn bytes_by_shard(table: &RoutingTable, held: &BTreeMap<ShardId, u64>) -> BTreeMap<ShardId, u64> {
@@ -121,4 +128,87 @@ fn quota_shortage(
         })
     };
     growing.iter().flat_map(|shard| table.shards[shard].nodes()).find_map(on_node)
+}
+
+/// Whether a node can keep `shard_bytes` of each of its replicas in memory.
+pub fn memory_shortage(table: &RoutingTable, node: NodeId, shard_bytes: u64) -> Option<String> {
+    // A weight is the memory limit in MiB, or 1 if that is unknown.
+    let memory = u64::from(table.nodes.get(&node).filter(|info| info.weight > 1)?.weight) << 20;
+    let data = shard_bytes.saturating_mul(table.held_by(node) as u64);
+    let needs = data.saturating_mul(MEMORY_FACTOR_MIN);
+    (needs > memory).then(|| {
+        let [data, needs, has] = [data, needs, memory].map(print_rounded);
+        format!("{node} would hold {data} and need {needs} of memory, but has about {has}")
+    })
+}
+
+/// Whether a node can hold replicas of `shard_bytes`: in its tier of `tier_bytes`, or without one in memory.
+pub fn tier_shortage(
+    table: &RoutingTable,
+    node: NodeId,
+    shard_bytes: u64,
+    tier_bytes: Option<u64>,
+) -> Option<String> {
+    let Some(tier_bytes) = tier_bytes else {
+        return memory_shortage(table, node, shard_bytes)
+            .map(|figures| format!("{figures}; set its tier.dir"));
+    };
+    let data = shard_bytes.saturating_mul(table.held_by(node) as u64);
+    let needs = data.saturating_mul(TIER_FACTOR_MIN);
+    (needs > tier_bytes).then(|| {
+        let [data, needs, has] = [data, needs, tier_bytes].map(print_rounded);
+        format!(
+            "{node} would hold {data} and need a tier of {needs}, but its tier.size_max is {has}"
+        )
+    })
+}
+
+/// How much of `EvictionConfig::shard_memory` each shard uses.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ShardMemoryUse {
+    /// Owner of each slot.
+    slots: Vec<ShardId>,
+    held: BTreeMap<ShardId, u64>,
+    bytes_max: u64,
+}
+
+impl ShardMemoryUse {
+    /// `held` has the unspillable bytes of each shard that answered; the others count as full. `None` without a limit.
+    pub fn new(table: &RoutingTable, held: BTreeMap<ShardId, u64>) -> Option<Self> {
+        let bytes_max = table.eviction.shard_memory;
+        (bytes_max > 0).then(|| ShardMemoryUse { slots: table.slots.clone(), held, bytes_max })
+    }
+
+    fn held_by(&self, shard: ShardId) -> u64 {
+        let unknown = || if self.slots.contains(&shard) { self.bytes_max } else { 0 };
+        self.held.get(&shard).copied().unwrap_or_else(unknown)
+    }
+
+    fn shortage(&self, shard: ShardId, added: u64) -> Option<String> {
+        let bytes = self.held_by(shard).saturating_add(added);
+        (added > 0 && bytes > self.bytes_max).then(|| {
+            let [bytes, most] = [bytes, self.bytes_max].map(print_rounded);
+            format!(
+                "{shard} could get {bytes} that cannot spill, and its limit is {most} (raftcache eviction set --shard-memory)"
+            )
+        })
+    }
+
+    /// Whether `slot_bytes` more unspillable bytes per slot fit.
+    pub fn import_shortage(&self, slot_bytes: &[u64]) -> Option<String> {
+        let mut added: BTreeMap<ShardId, u64> = BTreeMap::new();
+        for (owner, bytes) in self.slots.iter().zip(slot_bytes) {
+            *added.entry(*owner).or_default() += bytes;
+        }
+        added.into_iter().find_map(|(shard, added)| self.shortage(shard, added))
+    }
+
+    /// Whether each shard that stays can take all keys of those that leave: one slot may hold them all.
+    pub fn removal_shortage(&self, table: &RoutingTable, shard: ShardId) -> Option<String> {
+        let (leave, stay): (Vec<_>, Vec<_>) =
+            table.shards.iter().partition(|(id, of)| of.leaves || **id == shard);
+        let moved = leave.into_iter().map(|(id, _)| self.held_by(*id)).sum();
+        let shortage = stay.into_iter().find_map(|(id, _)| self.shortage(*id, moved));
+        shortage.map(|figures| with_silent(table, &self.held, figures))
+    }
 }

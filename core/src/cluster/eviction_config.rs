@@ -2,6 +2,8 @@
 //!
 //! The controller records a change (`machine::reconfigure`). Each shard's leader then logs `SetEviction` and reports it.
 
+mod settings_encoding;
+
 use serde::{Deserialize, Serialize};
 
 use super::table::{RoutingTable, ShardPlacement};
@@ -13,28 +15,34 @@ use crate::types::{
 pub const ENTRIES_MAX: u64 = 1_000_000_000_000;
 /// Largest average quota of a shard, logical bytes.
 pub const SHARD_BYTES_MAX: u64 = 1 << 40;
+/// Smallest `shard_memory` other than 0.
+pub const SHARD_MEMORY_MIN: u64 = 256 * 1024;
 /// Keys that one log entry may evict for a lower limit: the group does nothing else meanwhile.
 const EVICTED_MAX: u64 = 4096;
 /// Most `LostLimits` of a shard.
 const LOST_LIMITS_MAX: usize = 8;
 
 /// The settings of the whole cache, or in `Genesis` of one shard. The size is `Formed::bytes_max`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EvictionConfig {
     pub policy: EvictionPolicy,
     /// 0 for no limit.
     pub entries_max: u64,
+    /// See `SetEviction::shard_memory`. Every shard has the same: it is not lent as a quota is.
+    pub shard_memory: u64,
     /// The routing epoch of the last change, also of the size; 0 if there was none. Invariant: at most the table's.
     pub epoch: RoutingEpoch,
 }
 
 /// An operator's change. `None` keeps a setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "settings_encoding::ChangeRecord", into = "settings_encoding::ChangeRecord")]
 pub struct EvictionChange {
     pub policy: Option<EvictionPolicy>,
     pub entries_max: Option<u64>,
     /// The average quota, logical bytes.
     pub shard_bytes: Option<u64>,
+    pub shard_memory: Option<u64>,
 }
 
 /// The limits that lost generations of a shard began with.
@@ -67,6 +75,11 @@ impl EvictionConfig {
         level > Level::ONE || !self.policy.protects_keys()
     }
 
+    /// The logical bytes that a full shard of this size must keep in memory.
+    pub fn memory_bytes_of(self, shard_bytes: u64) -> u64 {
+        if self.shard_memory == 0 { shard_bytes } else { shard_bytes.min(self.shard_memory) }
+    }
+
     /// The part of a shard with so many slots. One without slots has no limit, so that its first keys are not evicted.
     pub fn share(self, slots: usize) -> Self {
         let scaled = self.entries_max.saturating_mul(slots as u64);
@@ -75,8 +88,8 @@ impl EvictionConfig {
 }
 
 impl From<EvictionConfig> for SetEviction {
-    fn from(EvictionConfig { policy, entries_max, epoch }: EvictionConfig) -> Self {
-        SetEviction { policy, entries_max, epoch, shard_bytes: 0 }
+    fn from(EvictionConfig { policy, entries_max, shard_memory, epoch }: EvictionConfig) -> Self {
+        SetEviction { policy, entries_max, shard_memory, epoch, shard_bytes: 0 }
     }
 }
 
@@ -113,6 +126,7 @@ impl RoutingTable {
         // Equal settings of an older epoch are logged again: a later leader may still have a table from in between.
         let is_done = applied.epoch >= self.eviction.epoch
             && (applied.policy, applied.entries_max) == (wanted.policy, wanted.entries_max)
+            && applied.shard_memory == wanted.shard_memory
             && [0, wanted.shard_bytes].contains(&applied.shard_bytes);
         if is_done || applied.epoch > wanted.epoch {
             return None;
@@ -135,6 +149,8 @@ impl RoutingTable {
             policy: (applied.policy != self.eviction.policy).then_some(applied.policy),
             entries_max: None,
             shard_bytes: is_other_size.then_some(applied.shard_bytes),
+            shard_memory: Some(applied.shard_memory)
+                .filter(|bytes| *bytes != self.eviction.shard_memory),
         };
         (self.lineage() > 0 && is_later && change != EvictionChange::default()).then_some(change)
     }

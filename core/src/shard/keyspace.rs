@@ -6,10 +6,13 @@
 //! The second has the keys in an order that is the same on every replica: by slot, then by the highest bits of the
 //! hash. Scans walk it, and slots find their keys (docs/adr/0008).
 
+use std::sync::Arc;
+
 use super::bucket_set::BucketSet;
 use super::cache_entry::hash_key;
 pub use super::cache_entry::{Entry, EntryParts, EntryRef, NEVER};
-use super::entry_data::EntryData;
+pub use super::entry_data::ValueBytes;
+use super::entry_data::{EntryData, SplitData};
 use super::eviction::{Link, Links};
 use super::key_index::KeyIndex;
 use super::packed;
@@ -17,6 +20,7 @@ pub use super::shape::{Refill, Shape};
 pub use super::slab::EntryId;
 use super::slab::{CellClass, Slab};
 use super::snapshot_record::EntryRecord;
+use super::tiered::{SPILLED_BYTES_MIN, TierLink, TierUsage, TieredValue, WeakValue};
 use crate::collection::Large;
 use crate::types::database::DATABASES;
 pub use crate::types::limits::{ENTRY_OVERHEAD_BYTES, logical_bytes};
@@ -92,10 +96,15 @@ struct KeyspaceTotals {
     bytes: u64,
     /// How many entries are locks, and their logical bytes.
     locks: (usize, u64),
-    /// Entries with more than `LARGE_BYTES` of key and value.
+    /// Entries with more than `LARGE_BYTES` of key and plain value.
     large: usize,
+    /// The sum of `EntryRef::saved_bytes`.
+    saved_bytes: u64,
     /// Logical bytes of the entries with a deadline, other than locks.
     volatile_bytes: u64,
+    /// The parts of `bytes` and `volatile_bytes` that can spill to the disk tier.
+    spillable_bytes: u64,
+    volatile_spillable_bytes: u64,
     databases: Box<[DatabaseTotals; DATABASES]>,
 }
 
@@ -112,8 +121,21 @@ impl KeyspaceTotals {
             add(&mut self.locks.0);
             self.locks.1 = self.locks.1.strict_add_signed(bytes);
         }
-        if client_bytes > LARGE_BYTES {
+        let saved_bytes = entry.saved_bytes();
+        if saved_bytes > 0 {
+            let change = (saved_bytes as u64).cast_signed() * i64::from(sign);
+            self.saved_bytes = self.saved_bytes.strict_add_signed(change);
+        }
+        if client_bytes + saved_bytes > LARGE_BYTES {
             add(&mut self.large);
+        }
+        if client_bytes >= SPILLED_BYTES_MIN {
+            let spillable = bytes - entry.unspillable_bytes().cast_signed() * i64::from(sign);
+            self.spillable_bytes = self.spillable_bytes.strict_add_signed(spillable);
+            if entry.deadline_ms != NEVER {
+                self.volatile_spillable_bytes =
+                    self.volatile_spillable_bytes.strict_add_signed(spillable);
+            }
         }
         let database = &mut self.databases[usize::from(entry.database().number())];
         add(&mut database.keys);
@@ -139,6 +161,7 @@ pub struct Keyspace {
     totals: KeyspaceTotals,
     /// Cells freed since `take_freed`.
     freed: usize,
+    tier: Option<Box<TierLink>>,
 }
 
 #[inline(always)]
@@ -156,7 +179,34 @@ impl Keyspace {
             places: BucketSet::default(),
             totals: KeyspaceTotals::default(),
             freed: 0,
+            tier: None,
         }
+    }
+
+    /// Makes the spillable values that are stored from now on tiered.
+    pub fn set_tier(&mut self, usage: Arc<TierUsage>) {
+        self.tier = Some(Box::new(TierLink::new(usage)));
+    }
+
+    #[inline]
+    pub(super) fn tier(&self) -> Option<&TierLink> {
+        self.tier.as_deref()
+    }
+
+    /// The tiered values that were created since the last call.
+    pub fn take_new_values(&mut self) -> Vec<WeakValue> {
+        self.tier().map_or_else(Vec::new, TierLink::take_new_values)
+    }
+
+    /// Moves all entries out. The seed and the tier stay.
+    pub fn take_entries(&mut self) -> Keyspace {
+        let empty = Keyspace { tier: self.tier.take(), ..Keyspace::new(self.seed) };
+        std::mem::replace(self, empty)
+    }
+
+    /// The bytes that compression saves.
+    pub fn saved_bytes(&self) -> u64 {
+        self.totals.saved_bytes
     }
 
     /// Seed of the key hash.
@@ -190,6 +240,17 @@ impl Keyspace {
     /// Logical bytes that a volatile policy may evict.
     pub fn volatile_bytes(&self) -> u64 {
         self.totals.volatile_bytes
+    }
+
+    /// The sum of `EntryRef::unspillable_bytes`.
+    #[inline]
+    pub fn unspillable_bytes(&self) -> u64 {
+        self.totals.bytes - self.totals.spillable_bytes
+    }
+
+    /// The same for the entries that a volatile policy may evict.
+    pub fn volatile_unspillable_bytes(&self) -> u64 {
+        self.totals.volatile_bytes - self.totals.volatile_spillable_bytes
     }
 
     /// Entries of more than `LARGE_BYTES`.
@@ -292,7 +353,8 @@ impl Keyspace {
     pub fn make_from_record(&self, record: &EntryRecord) -> Entry {
         let refill = record.refill.map(|refill| refill.to_bytes());
         let rest = refill.as_ref().map_or(&[][..], |refill| &refill[..]);
-        self.make_joined(record.parts(), &[rest]).with_shape(record.shape)
+        let entry = self.make_joined(record.parts(), &[rest]).with_shape(record.shape);
+        self.tier().and_then(|tier| entry.view().to_tiered(tier)).unwrap_or(entry)
     }
 
     /// Copies key and value into an entry that does not keep the batch's buffer alive.
@@ -335,7 +397,9 @@ impl Keyspace {
                     return Ok(Some(VerifyCursor { entry: id, within }));
                 }
             }
-            bytes += entry.data.len() + entry.tree_bytes();
+            let resident = entry.tiered().and_then(TieredValue::resident);
+            bytes +=
+                entry.data.len() + entry.tree_bytes() + resident.map_or(0, |stored| stored.len());
         }
         Ok(None)
     }
@@ -344,7 +408,7 @@ impl Keyspace {
     #[cfg(any(test, feature = "testing"))]
     pub fn damage(&mut self, id: EntryId, bits: u8) {
         let entry = self.get(id).to_entry();
-        let mut data = entry.view().data.to_vec();
+        let mut data = entry.view().joined(&entry.view().stored_bytes(), None);
         if let Some(last) = data.last_mut() {
             *last ^= bits;
         }
@@ -360,13 +424,28 @@ impl Keyspace {
         if self.slab.is_short_of_ids() { packed::WITH_HANDLE } else { packed::class_for(entry) }
     }
 
+    #[inline(always)]
+    fn write_cell(&mut self, id: EntryId, entry: &EntryRef<'_>) {
+        packed::write(self.slab.cell_mut(id), entry);
+        if self.tier.is_some() {
+            self.make_tiered(id);
+        }
+    }
+
+    #[inline(never)]
+    fn make_tiered(&mut self, id: EntryId) {
+        if let Some(entry) = self.tier().and_then(|tier| self.get(id).to_tiered(tier)) {
+            packed::write(self.slab.cell_mut(id), &entry.view());
+        }
+    }
+
     /// The key must be absent. The entry's link is the default.
     pub fn insert(&mut self, entry: &EntryRef<'_>) -> EntryId {
         let hash = entry.hash();
         debug_assert!(self.find(hash, entry.key()).is_none(), "key is held already");
         self.totals.count(entry, 1);
         let id = self.slab.allocate(self.class_for(entry));
-        packed::write(self.slab.cell_mut(id), entry);
+        self.write_cell(id, entry);
         self.update_link(id, |link| *link = Link::default());
         self.places.insert(placed(position(entry.key(), hash), id));
         self.index.insert(hash, id, |id| entry_at(&self.slab, self.seed, id).hash());
@@ -379,17 +458,17 @@ impl Keyspace {
     pub fn replace(&mut self, id: EntryId, entry: &EntryRef<'_>) -> EntryId {
         let old = entry_at(&self.slab, self.seed, id);
         let counted = |entry: &EntryRef<'_>| (entry.data.len(), entry.deadline_ms, entry.shape());
-        if counted(&old) != counted(entry) || entry.shape() == Shape::Tree {
+        if counted(&old) != counted(entry) || !old.is_plain_inline() || !entry.is_plain_inline() {
             self.totals.count(&old, -1);
             self.totals.count(entry, 1);
         }
         let class = self.class_for(entry);
         if packed::fits(class, self.slab.class_of(id)) {
-            packed::write(self.slab.cell_mut(id), entry);
+            self.write_cell(id, entry);
             return id;
         }
         let (to, old_link) = (self.slab.allocate(class), self.link(id));
-        packed::write(self.slab.cell_mut(to), entry);
+        self.write_cell(to, entry);
         self.update_link(to, |link| *link = old_link);
         self.slab.free(id);
         self.freed += 1;
@@ -407,7 +486,8 @@ impl Keyspace {
         let old = entry_at(&self.slab, self.seed, id);
         let deadline_ms = old.deadline_ms;
         self.totals.count(&old, -1);
-        let Some(EntryData::Tree { key, tree }) = self.slab.cell_mut(id).1.map(std::mem::take)
+        let Some(EntryData::Split(SplitData::Tree { key, tree })) =
+            self.slab.cell_mut(id).1.map(std::mem::take)
         else {
             unreachable!("the caller found a tree")
         };

@@ -10,6 +10,7 @@ mod evict;
 mod export;
 mod feed_hooks;
 mod feed_reads;
+mod late_answer;
 mod outgoing;
 mod overlay;
 mod pop_replies;
@@ -23,6 +24,7 @@ mod script_batch;
 mod script_host;
 mod script_results;
 mod store;
+mod value_pins;
 mod walk;
 mod work;
 
@@ -32,6 +34,7 @@ use std::sync::Arc;
 pub use commands::{Garbage, decimal_sum};
 pub use export::{ExportLimits, ExportedEntry, ExportedForm};
 pub use feed_hooks::FeedStats;
+pub use late_answer::LateAnswer;
 pub use outgoing::MigrationLag;
 pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX};
 pub use refill::{Refillable, Refilled};
@@ -323,13 +326,15 @@ impl Machine {
         let before_ms = self.log_time_ms;
         self.log_time_ms = before_ms.max(batch.stamp_ms);
         self.retries.advance_age(self.log_time_ms - before_ms);
-        let ClockUpdate { wall_offset_unknown, wall_offset_ms, counted_ms } = batch.clock;
-        if let Some(counted_ms) = counted_ms {
+        if let Some(counted_ms) = batch.clock.counted_ms {
             let guessed_ms = self.log_time_ms.saturating_sub(before_ms.max(counted_ms));
             self.extend_locks(before_ms, guessed_ms);
         }
-        let known_ms = self.wall_offset_ms.filter(|_| !wall_offset_unknown);
-        self.wall_offset_ms = wall_offset_ms.or(known_ms);
+        self.wall_offset_ms = self.wall_offset_after(&batch.clock);
+    }
+
+    fn wall_offset_after(&self, clock: &ClockUpdate) -> Option<i64> {
+        clock.wall_offset_ms.or(self.wall_offset_ms.filter(|_| !clock.wall_offset_unknown))
     }
 
     fn write(&mut self, write: &Write, version: u64) -> Reply {
@@ -433,13 +438,13 @@ impl Machine {
     /// quota was lowered must be able to fill it, and so to ask for more.
     pub fn collection_bytes_max(&self) -> u64 {
         self.budget.shard_collection_bytes_max.unwrap_or_else(|| {
-            let beside_locks = self.bytes_max.saturating_sub(self.keyspace.locks().1);
+            let beside_locks = self.memory_bytes_max().saturating_sub(self.keyspace.locks().1);
             self.collection_share().min(beside_locks)
         })
     }
 
     fn collection_share(&self) -> u64 {
-        collection_share_of(self.first_bytes_max)
+        collection_share_of(self.first_bytes_max.min(self.unspillable_max()))
     }
 
     /// Commands on strings refuse a key that holds a lock or a collection.
@@ -511,10 +516,10 @@ fn condition_holds(condition: &Condition, current: Option<EntryRef<'_>>) -> bool
         Condition::IfValue(value) => current.is_some_and(|e| e.value_bytes() == value),
         Condition::IfNotValue(value) => current.is_none_or(|e| e.value_bytes() != value),
         Condition::IfDigest(digest) => {
-            current.is_some_and(|e| value_digest(e.value_bytes()) == *digest)
+            current.is_some_and(|e| value_digest(&e.value_bytes()) == *digest)
         }
         Condition::IfNotDigest(digest) => {
-            current.is_none_or(|e| value_digest(e.value_bytes()) != *digest)
+            current.is_none_or(|e| value_digest(&e.value_bytes()) != *digest)
         }
     }
 }

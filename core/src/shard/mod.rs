@@ -30,6 +30,9 @@ pub mod snapshot;
 pub mod snapshot_record;
 pub mod staging;
 pub mod stored_reply;
+pub mod tiered;
+pub mod unfilled;
+mod unspillable;
 pub mod uploads;
 pub mod watcher;
 

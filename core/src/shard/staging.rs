@@ -34,8 +34,6 @@ pub type StagedSession = (Origin, u128, Session);
 /// The complete data of a migration.
 pub struct SealedStaging {
     pub manifest: Manifest,
-    /// This group's log time at the seal.
-    pub sealed_ms: u64,
     /// Least recently used first.
     pub entries: Vec<StagedEntry>,
     pub sessions: Vec<StagedSession>,
@@ -48,6 +46,35 @@ pub fn to_target_time(then_ms: u64, manifest: &Manifest, sealed_ms: u64) -> u64 
         NEVER => NEVER,
         then_ms if then_ms <= manifest.log_time_ms => 0,
         then_ms => sealed_ms.saturating_add(then_ms - manifest.log_time_ms).min(NEVER - 1),
+    }
+}
+
+/// Converts the times of a sealed migration to the target's log time.
+#[derive(Clone, Copy, Debug)]
+pub struct ArrivalClock {
+    pub manifest: Manifest,
+    pub sealed_ms: u64,
+    /// In a follower cluster, the source's wall offset less the target's.
+    pub shift_ms: Option<i64>,
+}
+
+impl ArrivalClock {
+    pub fn deadline_ms(&self, then_ms: u64) -> u64 {
+        match self.shift_ms.filter(|_| then_ms != NEVER) {
+            Some(shift_ms) => then_ms.saturating_add_signed(shift_ms),
+            None => to_target_time(then_ms, &self.manifest, self.sealed_ms),
+        }
+    }
+
+    /// The new `Refill::soft_ms` of an entry, if it changes. Callers see how long ago a value became stale, so that age
+    /// is preserved.
+    pub fn soft_ms(&self, entry: &EntryRef<'_>) -> Option<u64> {
+        let then_ms = entry.refill()?.soft_ms;
+        let soft_ms = match self.manifest.log_time_ms.checked_sub(then_ms) {
+            Some(ago_ms) => self.sealed_ms.saturating_sub(ago_ms),
+            None => self.deadline_ms(then_ms),
+        };
+        (soft_ms != then_ms).then_some(soft_ms)
     }
 }
 
@@ -68,6 +95,8 @@ pub struct Staging {
     bytes: u64,
     /// Invariant: that of the locks among them.
     lock_bytes: u64,
+    /// Invariant: the sum of their `unspillable_bytes`.
+    unspillable_bytes: u64,
     /// Invariant: the wrapping sum of `of_entry` over them.
     digest: u64,
     /// Hash of all parts received, in order.
@@ -160,6 +189,10 @@ impl Staging {
         self.bytes
     }
 
+    pub fn unspillable_bytes(&self) -> u64 {
+        self.unspillable_bytes
+    }
+
     /// Logical bytes of the locks among them.
     pub fn lock_bytes(&self) -> u64 {
         self.lock_bytes
@@ -208,6 +241,7 @@ impl Staging {
     fn on_insert(&mut self, entry: &EntryRef<'_>) {
         self.keys += 1;
         self.bytes += entry.bytes();
+        self.unspillable_bytes += entry.unspillable_bytes();
         self.lock_bytes += if entry.is_lock() { entry.bytes() } else { 0 };
         self.digest = self.digest.wrapping_add(of_entry(entry));
     }
@@ -215,6 +249,7 @@ impl Staging {
     fn on_remove(&mut self, entry: &EntryRef<'_>) {
         self.keys -= 1;
         self.bytes -= entry.bytes();
+        self.unspillable_bytes -= entry.unspillable_bytes();
         self.lock_bytes -= if entry.is_lock() { entry.bytes() } else { 0 };
         self.digest = self.digest.wrapping_sub(of_entry(entry));
     }
@@ -252,14 +287,29 @@ impl Staging {
         }
     }
 
+    /// For a target with this wall offset. `None` if it is not sealed.
+    pub fn arrival_clock(&self, wall_offset_ms: Option<i64>) -> Option<ArrivalClock> {
+        let (manifest, sealed_ms) = self.sealed?;
+        let source_ms = self.cursor.as_ref().and_then(|moved| moved.wall_offset_ms);
+        let shift_ms =
+            source_ms.zip(wall_offset_ms).map(|(source, own)| source.saturating_sub(own));
+        Some(ArrivalClock { manifest, sealed_ms, shift_ms })
+    }
+
+    /// The entry of a key at its position, unless it is a large collection.
+    pub fn entry(&self, position: u32, key: &[u8]) -> Option<EntryRef<'_>> {
+        let mut entries = self.entries.get(&position)?.iter().map(|staged| staged.entry.view());
+        entries.find(|entry| entry.key() == key)
+    }
+
     /// `None` if it is not sealed.
     pub fn into_sealed(self) -> Option<SealedStaging> {
         let mut entries: Vec<StagedEntry> =
             self.entries.into_values().flatten().chain(self.trees.into_values()).collect();
         // Locks have no mark: their versions tell them apart.
         entries.sort_by_key(|staged| (tick_of(staged.mark), staged.entry.version));
-        let (manifest, sealed_ms) = self.sealed?;
-        Some(SealedStaging { manifest, sealed_ms, entries, sessions: self.sessions })
+        let (manifest, _) = self.sealed?;
+        Some(SealedStaging { manifest, entries, sessions: self.sessions })
     }
 
     pub fn digest(&self) -> u64 {

@@ -58,7 +58,9 @@ pub(super) async fn check_backup(
     inventory: &Inventory,
 ) -> anyhow::Result<ImportCheck> {
     let with_all_keys =
-        check_limits(node, inventory.slot_bytes.clone(), inventory.slot_keys.clone()).await?;
+        check_limits(node, inventory.slot_bytes.clone(), inventory.slot_keys.clone())
+            .await?
+            .with_unspillable(&inventory.slot_unspillable);
     if with_all_keys.shortage.is_none()
         || with_all_keys.usage.bytes().values().all(|bytes| *bytes == 0)
     {
@@ -66,6 +68,7 @@ pub(super) async fn check_backup(
     }
     let mut slot_bytes = vec![0; inventory.slot_bytes.len()];
     let mut slot_keys = slot_bytes.clone();
+    let mut slot_unspillable = slot_bytes.clone();
     for part in &directory.manifest().parts {
         let machine = directory.read(part).await?;
         let now_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
@@ -73,8 +76,9 @@ pub(super) async fn check_backup(
             !entry.is_lock() && entry.is_alive(now_ms) && part.slots.contains(slot_of(entry.key()))
         };
         let restored = machine.entries().filter(is_restored);
-        let mut all: Vec<(&[u8], u64)> =
-            restored.map(|entry| (entry.key(), entry.bytes())).collect();
+        let mut all: Vec<(&[u8], [u64; 2])> = restored
+            .map(|entry| (entry.key(), [entry.bytes(), entry.unspillable_bytes()]))
+            .collect();
         all.sort_by_key(|(key, _)| Database::of(key));
         let databases = all.chunk_by(|a, b| Database::of(a.0) == Database::of(b.0));
         let batches =
@@ -86,14 +90,15 @@ pub(super) async fn check_backup(
                 let message =
                     pb::RestoreCheckRequest { keys: keys.collect(), ..Default::default() };
                 let answer = restore_check(node, Database::of(entries[0].0), message).await?;
-                for ((key, bytes), _) in
+                for ((key, [bytes, unspillable]), _) in
                     entries.iter().zip(answer.exist).filter(|(_, exists)| !exists)
                 {
                     slot_bytes[usize::from(slot_of(key).0)] += bytes;
                     slot_keys[usize::from(slot_of(key).0)] += 1;
+                    slot_unspillable[usize::from(slot_of(key).0)] += unspillable;
                 }
             }
         }
     }
-    check_limits(node, slot_bytes, slot_keys).await
+    Ok(check_limits(node, slot_bytes, slot_keys).await?.with_unspillable(&slot_unspillable))
 }

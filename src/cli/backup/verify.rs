@@ -26,6 +26,8 @@ pub struct Inventory {
     pub slot_bytes: Vec<u64>,
     /// By slot, the number of these keys.
     pub slot_keys: Vec<u64>,
+    /// By slot, their bytes that cannot spill to a disk tier.
+    pub slot_unspillable: Vec<u64>,
     /// The highest version that any shard had assigned.
     pub version: Version,
     /// The highest database that a restore would write to.
@@ -34,6 +36,8 @@ pub struct Inventory {
     pub collections: u64,
     /// Logical bytes of the largest of them.
     pub largest_collection_bytes: u64,
+    /// The compressed values that a restore would write.
+    pub compressed: u64,
 }
 
 impl Inventory {
@@ -42,15 +46,17 @@ impl Inventory {
         Inventory {
             counts: KeyCounts::default(),
             slot_keys: slot_bytes.clone(),
+            slot_unspillable: slot_bytes.clone(),
             slot_bytes,
             version: Version(0),
             database_max: Database::ZERO,
             collections: 0,
             largest_collection_bytes: 0,
+            compressed: 0,
         }
     }
 
-    /// Verifies a whole backup, one part in memory at a time.
+    /// Verifies a whole backup, one part at a time.
     ///
     /// # Errors
     /// If a part is damaged, or a slot is not in exactly one part.
@@ -72,10 +78,14 @@ impl Inventory {
 
     /// Refuses a cluster whose level lacks a type or a database of the backup.
     pub(super) fn check_level(&self, level: Level) -> Result<(), Error> {
-        if let (count @ 1.., Err(error)) = (self.collections, level.allows(Level::TWO)) {
-            return Err(Error::Usage(format!(
-                "the backup has {count} collections: {error} (not restored)"
-            )));
+        for (count, what) in
+            [(self.collections, "collections"), (self.compressed, "compressed values")]
+        {
+            if let (1.., Err(error)) = (count, level.allows(Level::TWO)) {
+                return Err(Error::Usage(format!(
+                    "the backup has {count} {what}: {error} (not restored)"
+                )));
+            }
         }
         let database = self.database_max;
         level.allows(database.level()).map_err(|error| {
@@ -93,7 +103,8 @@ impl Inventory {
         }
         Err(Error::Usage(format!(
             "the backup has a collection of {bytes} bytes, and the limit is {bytes_max}. Raise the shard size \
-             (cluster.shard_size_max), or pass --allow-eviction to restore the other keys (not restored)"
+             (cluster.shard_size_max) and any cluster.shard_memory_max, \
+             or pass --allow-eviction to restore the other keys (not restored)"
         )))
     }
 
@@ -116,7 +127,9 @@ impl Inventory {
             if !entry.is_lock() && entry.is_alive(now_ms) {
                 self.slot_bytes[usize::from(slot.0)] += entry.bytes();
                 self.slot_keys[usize::from(slot.0)] += 1;
+                self.slot_unspillable[usize::from(slot.0)] += entry.unspillable_bytes();
                 self.database_max = self.database_max.max(entry.database());
+                self.compressed += u64::from(entry.kind.is_compressed());
                 if entry.is_collection() {
                     self.collections += 1;
                     self.largest_collection_bytes =

@@ -30,6 +30,8 @@ fn replica(shard: u16, replica: u64, role: &str, term: u64, applied: u64) -> Rep
         log_bytes: 10,
         snapshot_index: 0,
         follower_lag: None,
+        unspillable_bytes: 0,
+        saved_bytes: 0,
     }
 }
 
@@ -46,6 +48,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         move_stalled: None,
         peers_connected: 2,
         snapshot_rate_max: 0,
+        tier_bytes_max: None,
         levels: Default::default(),
         counters: None,
         feeders: Vec::new(),

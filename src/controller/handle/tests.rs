@@ -140,6 +140,7 @@ fn settings(node: u64) -> ControllerSettings {
         incarnation: 1,
         lost: Vec::new(),
         last_replica: ReplicaId(0),
+        shard_memory: 0,
         cluster: Cluster {
             seeds: vec!["1".to_owned(), "2".to_owned(), "3".to_owned()],
             shards: 4,

@@ -19,7 +19,7 @@ use super::{error_status, import};
 use crate::front::access::Category;
 use crate::front::alarm_ack::Ack;
 use crate::front::diagnosis::{DoctorPage, LogLevelOrder};
-use crate::front::eviction_page::EvictionOrder;
+use crate::front::eviction_page::{EvictionOrder, SHARD_MEMORY_METADATA};
 use crate::front::follow_page::{FollowPage, FollowStartOrder, FollowStopOrder, PromoteOrder};
 use crate::front::front_end::FrontEnd;
 use crate::front::hot_keys_page::{HotKeyOrder, HotKeysPage};
@@ -245,10 +245,15 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         request: Request<pb::EvictionSetRequest>,
     ) -> Result<Response<pb::EvictionSetResponse>, Status> {
-        self.audit(&request, None).await?;
+        let shard_memory = request.metadata().get(SHARD_MEMORY_METADATA);
+        let shard_memory =
+            shard_memory.map(|text| String::from_utf8_lossy(text.as_bytes()).into_owned());
+        let more =
+            shard_memory.as_ref().map_or(String::new(), |text| format!(", shard_memory: {text:?}"));
+        self.audit_as(&request, None, format!("{:?}{more}", request.get_ref())).await?;
         let deadline = deadline(&self.front, request.extensions());
         let pb::EvictionSetRequest { policy, entries_max, size, shard_size } = request.into_inner();
-        let order = EvictionOrder { policy, entries_max, size, shard_size };
+        let order = EvictionOrder { policy, entries_max, size, shard_size, shard_memory };
         let json = self.json(order.perform(&*self.front.service, deadline).await)?;
         Ok(self.answer(pb::EvictionSetResponse { json }))
     }

@@ -63,6 +63,8 @@ impl Scrape {
         metrics.reset_groups();
         for counted in [
             &metrics.shard_bytes,
+            &metrics.shard_unspillable,
+            &metrics.shard_plain_bytes,
             &metrics.shard_max_bytes,
             &metrics.shard_keys,
             &metrics.shard_voter,
@@ -135,6 +137,8 @@ fn refresh(metrics: &Metrics, replica: &ReplicaStatus) {
     }
     if replica.group.shard().is_some() {
         set(&metrics.shard_bytes, replica.bytes);
+        set(&metrics.shard_unspillable, replica.unspillable_bytes);
+        set(&metrics.shard_plain_bytes, replica.bytes + replica.saved_bytes);
         set(&metrics.shard_keys, replica.keys);
         set(&metrics.shard_max_bytes, replica.bytes_max);
         set(&metrics.shard_voter, u64::from(!matches!(&*replica.role, "learner" | "stopped")));

@@ -210,6 +210,8 @@ impl Execute for Fake {
             log_bytes: 40,
             snapshot_index: 0,
             follower_lag: None,
+            unspillable_bytes: 0,
+            saved_bytes: 0,
         };
         NodeStatus {
             node: NodeId(1),
@@ -223,6 +225,7 @@ impl Execute for Fake {
             move_stalled: None,
             peers_connected: 1,
             snapshot_rate_max: 0,
+            tier_bytes_max: None,
             levels: Default::default(),
             counters: None,
             feeders: Vec::new(),

@@ -21,6 +21,9 @@ async fn eviction(node: &OneNode) {
     http.post(PATH, &json!({ "policy": "newest" })).await.names("policy");
     http.post(PATH, &json!({ "size": "1KiB" })).await.names("size");
     http.post(PATH, &json!({ "shard_size": "1TiB" })).await.names("size");
+    http.post(PATH, &json!({ "shard_memory": "1KiB" })).await.names("shard_memory");
+    // This node has no disk tier.
+    http.post(PATH, &json!({ "shard_size": "1TiB", "shard_memory": "1MiB" })).await.names("size");
     assert_eq!(http.post(PATH, &json!({ "policy": "lru" })).await.json(), before);
 }
 

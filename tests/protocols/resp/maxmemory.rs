@@ -1,5 +1,7 @@
 //! The limit in entries, and `CONFIG SET` of the policy and the size.
 
+use raftcache::service::Execute as _;
+
 use crate::resp::client::{bulk, error, ok};
 use crate::resp::nodes::Nodes;
 
@@ -30,6 +32,22 @@ async fn a_change_is_in_force_when_it_is_acknowledged() {
     let settings = ["maxmemory", "8388608", "maxmemory-policy", "noeviction"].map(bulk);
     assert_eq!(client.ask("CONFIG GET maxmemory*").await.items(), settings);
     assert!(client.ask("INFO memory").await.text().contains("maxmemory_policy:noeviction"));
+    drop(client);
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_a_tier_the_cache_may_outgrow_the_memory_but_not_the_tier() {
+    let nodes = Nodes::start(1, |config| {
+        (config.cluster.shards, config.memory.process_max) = (2, 48 << 30);
+        (config.tier.dir, config.tier.size_max) =
+            (config.node.data_dir.with_extension("tier"), 200 << 30);
+    })
+    .await;
+    assert_eq!(nodes.served[0].node().service().table().eviction.shard_memory, 8 << 30);
+    let mut client = nodes.client(0).await;
+    assert!(client.ask("CONFIG SET maxmemory 101gb").await.text().contains("tier.size_max"));
+    assert_eq!(client.ask("CONFIG SET maxmemory 100gb").await, ok());
     drop(client);
     nodes.stop().await;
 }

@@ -77,7 +77,8 @@ async fn change_under_faults(
             let policy = Some(draw(&mut random, among));
             let entries_max = Some(draw(&mut random, &[0, 0, dataset.len() as u64 / 2]));
             let shard_bytes = Some(draw(&mut random, &[MIB, MIB, MIB + 123_457]));
-            set(cluster, EvictionChange { policy, entries_max, shard_bytes }).await?;
+            set(cluster, EvictionChange { policy, entries_max, shard_bytes, shard_memory: None })
+                .await?;
             drawn.extend(policy);
         }
         Ok::<(), String>(())
@@ -89,7 +90,12 @@ async fn change_under_faults(
     // The check of liveness writes to every shard.
     set(
         cluster,
-        EvictionChange { policy: None, entries_max: Some(0), shard_bytes: Some(16 * MIB) },
+        EvictionChange {
+            policy: None,
+            entries_max: Some(0),
+            shard_bytes: Some(16 * MIB),
+            shard_memory: None,
+        },
     )
     .await?;
     heals(cluster, book).await.into_iter().for_each(|problem| book.violated(problem));

@@ -49,6 +49,8 @@ impl StatusSource for ShardStatus {
             log_bytes: 0,
             snapshot_index: 0,
             follower_lag: None,
+            unspillable_bytes: 0,
+            saved_bytes: 0,
         }]
     }
 

@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterMachine, ClusterReply, LeaderShift};
+use crate::cluster::capacity::memory_shortage;
 use crate::cluster::eviction_config::{
-    ENTRIES_MAX, EvictionChange, EvictionConfig, SHARD_BYTES_MAX,
+    ENTRIES_MAX, EvictionChange, EvictionConfig, SHARD_BYTES_MAX, SHARD_MEMORY_MIN,
 };
 use crate::cluster::hot_key_config::HotKeyConfig;
 use crate::cluster::keyspace_events::KeyspaceEvents;
@@ -12,9 +13,6 @@ use crate::cluster::table::RoutingTable;
 use crate::types::limits::SHARD_BYTES_MAX_FLOOR;
 use crate::types::units::size::print_rounded;
 use crate::types::{Generation, Level, RoutingEpoch, ShardId};
-
-/// A node needs at least this many times its data as memory, for the logs and indexes. The manual advises more.
-const MEMORY_FACTOR_MIN: u64 = 2;
 
 /// Encoded by postcard: append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -65,6 +63,14 @@ impl ClusterMachine {
     }
 }
 
+fn check_range(field: &str, bytes: u64, least: u64) -> Result<(), String> {
+    if (least..=SHARD_BYTES_MAX).contains(&bytes) {
+        return Ok(());
+    }
+    let [bytes, least, most] = [bytes, least, SHARD_BYTES_MAX].map(print_rounded);
+    Err(format!("{field}: a shard would have {bytes}; {least} to {most} is allowed"))
+}
+
 impl RoutingTable {
     fn change_eviction(&mut self, change: EvictionChange) -> Result<(), String> {
         let policy = change.policy.unwrap_or(self.eviction.policy);
@@ -72,36 +78,36 @@ impl RoutingTable {
         if entries_max > ENTRIES_MAX {
             return Err(format!("entries_max: {entries_max} is more than {ENTRIES_MAX}"));
         }
-        if let Some(bytes) = change.shard_bytes.filter(|bytes| *bytes != self.formed.bytes_max) {
-            self.check_shard_bytes(bytes)?;
+        let shard_memory = change.shard_memory.unwrap_or(self.eviction.shard_memory);
+        let eviction = EvictionConfig { policy, entries_max, shard_memory, ..self.eviction };
+        let resized = change.shard_bytes.filter(|bytes| *bytes != self.formed.bytes_max);
+        if shard_memory > 0 {
+            check_range("shard_memory", shard_memory, SHARD_MEMORY_MIN)?;
+        }
+        resized.map_or(Ok(()), |bytes| check_range("size", bytes, SHARD_BYTES_MAX_FLOOR))?;
+        let field =
+            if shard_memory == self.eviction.shard_memory { "size" } else { "shard_memory" };
+        self.check_memory(
+            field,
+            eviction.memory_bytes_of(resized.unwrap_or(self.formed.bytes_max)),
+        )?;
+        if let Some(bytes) = resized {
             self.scale_quotas(bytes);
-        } else if (policy, entries_max) == (self.eviction.policy, self.eviction.entries_max) {
+        } else if eviction == self.eviction {
             return Ok(());
         }
         // The epoch that `apply` gives to the changed table.
-        self.eviction =
-            EvictionConfig { policy, entries_max, epoch: RoutingEpoch(self.epoch.0 + 1) };
+        self.eviction = EvictionConfig { epoch: RoutingEpoch(self.epoch.0 + 1), ..eviction };
         Ok(())
     }
 
-    fn check_shard_bytes(&self, bytes: u64) -> Result<(), String> {
-        if !(SHARD_BYTES_MAX_FLOOR..=SHARD_BYTES_MAX).contains(&bytes) {
-            let [bytes, least, most] =
-                [bytes, SHARD_BYTES_MAX_FLOOR, SHARD_BYTES_MAX].map(print_rounded);
-            return Err(format!("size: a shard would have {bytes}; {least} to {most} is allowed"));
+    /// Checks that every node can keep `bytes` of each replica in memory. A cache that is too large may always shrink.
+    fn check_memory(&self, field: &str, bytes: u64) -> Result<(), String> {
+        let grows = bytes > self.eviction.memory_bytes_of(self.formed.bytes_max);
+        match self.nodes.keys().find_map(|node| memory_shortage(self, *node, bytes)) {
+            Some(shortage) if grows => Err(format!("{field}: {shortage}; add memory or nodes")),
+            _ => Ok(()),
         }
-        // A weight is the memory limit in MiB, or 1 if that is unknown. A cache that is too large may always shrink.
-        for (node, info) in self.nodes.iter().filter(|(_, info)| info.weight > 1) {
-            let (data, memory) = (self.held_by(*node) as u64 * bytes, u64::from(info.weight) << 20);
-            if bytes > self.formed.bytes_max && MEMORY_FACTOR_MIN * data > memory {
-                let [data, needs, has] =
-                    [data, MEMORY_FACTOR_MIN * data, memory].map(print_rounded);
-                return Err(format!(
-                    "size: {node} would hold {data} and need {needs} of memory, but has about {has}; add memory or nodes"
-                ));
-            }
-        }
-        Ok(())
     }
 
     /// Each quota stays as many steps from the average as it is, so the quotas of a node still add up to its budget.
@@ -130,7 +136,7 @@ mod tests {
     use crate::types::{EvictionPolicy, NodeId, SLOTS, SetEviction};
 
     const KEEP: EvictionChange =
-        EvictionChange { policy: None, entries_max: None, shard_bytes: None };
+        EvictionChange { policy: None, entries_max: None, shard_bytes: None, shard_memory: None };
     const PROTECT: EvictionChange =
         EvictionChange { policy: Some(EvictionPolicy::NoEviction), ..KEEP };
 
@@ -194,7 +200,8 @@ mod tests {
     fn a_forced_controller_learns_a_forgotten_change_from_a_shard() {
         let mut cluster = two_shards();
         let table = cluster.machine.table().recovered(NodeId(1), 0);
-        let grow = EvictionChange { shard_bytes: Some(2 << 20), ..PROTECT };
+        let grow =
+            EvictionChange { shard_bytes: Some(2 << 20), shard_memory: Some(1 << 20), ..PROTECT };
         assert!(change(&mut cluster, grow));
         let applied = cluster.machine.table().eviction_of(ShardId(0));
         let mut forced = Cluster::default();
@@ -272,8 +279,12 @@ mod tests {
 
     #[test]
     fn a_cluster_forms_with_its_policy_only_above_level_1() {
-        let eviction =
-            EvictionConfig { policy: EvictionPolicy::Arc, entries_max: 9, epoch: RoutingEpoch(0) };
+        let eviction = EvictionConfig {
+            policy: EvictionPolicy::Arc,
+            entries_max: 9,
+            shard_memory: 1 << 20,
+            epoch: RoutingEpoch(0),
+        };
         for (level, expected) in [(Level::ONE, EvictionConfig::default()), (Level::TWO, eviction)] {
             let (mut cluster, form) =
                 (Cluster::default(), Form { level, eviction, ..form(1, 1, 1) });
@@ -305,6 +316,27 @@ mod tests {
         assert_eq!(quotas_kib(&cluster), [4 * 1_088, 4 * 960], "the larger shard cannot evict");
         assert!(change(&mut cluster, EvictionChange { policy: Some(EvictionPolicy::Lfu), ..KEEP }));
         assert_eq!(quotas_kib(&cluster)[0], 4 * 1_024);
+    }
+
+    #[test]
+    fn with_shard_memory_the_size_may_exceed_the_nodes_memory() {
+        let mut cluster = two_shards();
+        cluster.machine.state.table.nodes.values_mut().for_each(|node| node.weight = 16);
+        let to = |bytes| EvictionChange {
+            shard_bytes: Some(1 << 30),
+            shard_memory: Some(bytes),
+            ..KEEP
+        };
+        assert!(change(&mut cluster, to(4 << 20)));
+        let table = cluster.machine.table();
+        for bytes in [0, 1, 5 << 20, u64::MAX] {
+            assert!(!change(&mut cluster, to(bytes)), "{bytes}");
+        }
+        assert_eq!(cluster.machine.table(), table);
+        assert_eq!(table.eviction_of(ShardId(0)).shard_memory, 4 << 20);
+        lose_majorities(&mut cluster);
+        let restored = ClusterMachine::decode_snapshot(&cluster.machine.encode_snapshot()).unwrap();
+        assert_eq!(restored.table().shards[&ShardId(0)].genesis.eviction.shard_memory, 4 << 20);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Keeps a shard within its limits in bytes and entries.
+//! Keeps a shard within its limits: bytes, entries, and bytes that cannot spill to the disk tier.
 //!
 //! Protected keys or a lowered limit can leave a shard far above them. So a write must free only as much as it adds,
 //! and the excess goes in bounded steps.
@@ -15,29 +15,56 @@ const EVICT_AHEAD_MAX: usize = 16;
 const EXCESS_STEP: usize = if cfg!(test) { 64 } else { 4096 };
 const NEARLY_FULL_PERCENT: u64 = 85;
 
-/// An amount in the units of both limits.
+/// An amount in the units of all limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Footprint {
     /// Logical bytes.
     pub(super) bytes: u64,
     /// Locks have a limit of their own, and do not count here.
     pub(super) keys: u64,
+    /// The part of `bytes` that cannot spill.
+    pub(super) unspillable: u64,
 }
 
 impl Footprint {
     #[inline]
     pub(super) fn of(entry: &EntryRef<'_>) -> Self {
-        Footprint { bytes: entry.bytes(), keys: u64::from(!entry.is_lock()) }
+        Footprint {
+            bytes: entry.bytes(),
+            keys: u64::from(!entry.is_lock()),
+            unspillable: entry.unspillable_bytes(),
+        }
+    }
+
+    /// Of data that cannot spill; an upper bound for any other.
+    pub(super) fn in_memory(bytes: u64, keys: u64) -> Self {
+        Footprint { bytes, keys, unspillable: bytes }
+    }
+
+    /// Combines two amounts, unit by unit.
+    #[inline]
+    pub(super) fn zip(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
+        Footprint {
+            bytes: with(self.bytes, other.bytes),
+            keys: with(self.keys, other.keys),
+            unspillable: with(self.unspillable, other.unspillable),
+        }
+    }
+
+    pub(super) fn saturating_sub(self, other: Self) -> Self {
+        self.zip(other, u64::saturating_sub)
     }
 
     #[inline]
     pub(super) fn plus(self, other: Self) -> Self {
-        Footprint { bytes: self.bytes + other.bytes, keys: self.keys + other.keys }
+        self.zip(other, |a, b| a + b)
     }
 
     #[inline]
     pub(super) fn fits(self, limit: Self) -> bool {
-        self.bytes <= limit.bytes && self.keys <= limit.keys
+        self.bytes <= limit.bytes
+            && self.keys <= limit.keys
+            && self.unspillable <= limit.unspillable
     }
 }
 
@@ -59,6 +86,34 @@ impl Machine {
         self.order.keys()
     }
 
+    /// The logical bytes that `shard_memory` counts.
+    #[inline]
+    pub fn unspillable_bytes(&self) -> u64 {
+        self.keyspace.unspillable_bytes()
+    }
+
+    #[inline]
+    pub(super) fn unspillable_max(&self) -> u64 {
+        let bytes = self.order.settings().shard_memory;
+        if bytes == 0 { u64::MAX } else { bytes }
+    }
+
+    /// The limit for locks and collections, which count fully against both limits in bytes.
+    pub(super) fn memory_bytes_max(&self) -> u64 {
+        self.bytes_max.min(self.unspillable_max())
+    }
+
+    /// Of incoming migrations and uploads. Their keys do not count yet.
+    pub(super) fn staged_footprint(&self) -> Footprint {
+        let migrating: u64 =
+            self.stagings.values().map(|staging| staging.unspillable_bytes()).sum();
+        Footprint {
+            bytes: self.staged_bytes(),
+            keys: 0,
+            unspillable: migrating + self.uploads.bytes(),
+        }
+    }
+
     pub(super) fn set_eviction(&mut self, settings: SetEviction) -> Reply {
         if settings.epoch >= self.eviction().epoch {
             if settings.shard_bytes > 0 {
@@ -72,13 +127,21 @@ impl Machine {
 
     #[inline]
     pub(super) fn footprint(&self) -> Footprint {
-        Footprint { bytes: self.keyspace.bytes(), keys: self.order.keys() }
+        Footprint {
+            bytes: self.keyspace.bytes(),
+            keys: self.order.keys(),
+            unspillable: self.unspillable_bytes(),
+        }
     }
 
     #[inline]
     pub(super) fn footprint_max(&self) -> Footprint {
         let keys = self.order.settings().entries_max;
-        Footprint { bytes: self.bytes_max, keys: if keys == 0 { u64::MAX } else { keys } }
+        Footprint {
+            bytes: self.bytes_max,
+            keys: if keys == 0 { u64::MAX } else { keys },
+            unspillable: self.unspillable_max(),
+        }
     }
 
     /// Whether touches are worth more log: the shard is nearly full, or its policy counts reads.
@@ -87,6 +150,7 @@ impl Machine {
         self.eviction().policy.is_lfu()
             || 100 * held.bytes > limit.bytes.saturating_mul(NEARLY_FULL_PERCENT)
             || 100 * held.keys > limit.keys.saturating_mul(NEARLY_FULL_PERCENT)
+            || 100 * held.unspillable > limit.unspillable.saturating_mul(NEARLY_FULL_PERCENT)
     }
 
     /// Whether the shard is above a limit, and a tick would evict.
@@ -117,8 +181,7 @@ impl Machine {
 
     fn evict_for(&mut self, before: Footprint, added: Footprint, spared: Option<EntryId>) {
         let limit = self.footprint_max();
-        let needed =
-            Footprint { bytes: limit.bytes.max(before.bytes), keys: limit.keys.max(before.keys) };
+        let needed = limit.zip(before, u64::max);
         let target = Footprint { bytes: limit.bytes - limit.bytes / 200, ..limit };
         let mut ahead = 0;
         while !self.footprint().plus(added).fits(target) && ahead < EVICT_AHEAD_MAX {
@@ -127,6 +190,9 @@ impl Machine {
                 break;
             }
         }
+        // Locks may fill a lowered `shard_memory`, and leave no room for the spared entry.
+        let needed =
+            if self.keys() > 1 { needed } else { Footprint { unspillable: u64::MAX, ..needed } };
         // A value that migrates here may be larger than the whole limit.
         assert!(
             self.footprint().plus(added).fits(needed)

@@ -48,16 +48,15 @@ impl ProtectedBudget {
             }
         }
         // Saturating: the shard may change under the scripts of a deposed leader.
-        let others = Footprint {
-            bytes: self.used.bytes.saturating_sub(protected[0].bytes),
-            keys: self.used.keys.saturating_sub(protected[0].keys),
-        };
+        let others = self.used.saturating_sub(protected[0]);
         let ([before, after], needed) = (all, others.plus(all[1]));
         let allowed = |limit: u64| {
             limit.saturating_add(if drains { limit.div_ceil(DRAIN_RESERVE_SHARE) } else { 0 })
         };
         if (after.bytes > before.bytes && needed.bytes > allowed(self.limit.bytes))
             || (after.keys > before.keys && needed.keys > allowed(self.limit.keys))
+            || (after.unspillable > before.unspillable
+                && needed.unspillable > allowed(self.limit.unspillable))
         {
             return Err(Refusal::OutOfMemory);
         }
@@ -98,8 +97,9 @@ impl Machine {
             policy if policy.is_volatile() => Footprint {
                 bytes: held.bytes - self.keyspace.volatile_bytes(),
                 keys: held.keys - self.deadlines.values_len() as u64,
+                unspillable: held.unspillable - self.keyspace.volatile_unspillable_bytes(),
             },
-            _ => Footprint { bytes: self.keyspace.locks().1, keys: 0 },
+            _ => Footprint::in_memory(self.keyspace.locks().1, 0),
         }
     }
 
@@ -110,7 +110,7 @@ impl Machine {
     }
 
     pub(super) fn protected_budget(&self) -> ProtectedBudget {
-        let used = self.protected().plus(Footprint { bytes: self.staged_bytes(), keys: 0 });
+        let used = self.protected().plus(self.staged_footprint());
         ProtectedBudget { policy: self.eviction().policy, used, limit: self.footprint_max() }
     }
 
@@ -146,14 +146,14 @@ impl Machine {
         if copies_own_result(&write.command) {
             return false;
         }
-        let growth = Footprint { bytes: self.growth(std::slice::from_ref(write)), keys: 0 };
+        let growth = Footprint::in_memory(self.growth(std::slice::from_ref(write)), 0);
         let ProtectedBudget { used, limit, .. } = self.protected_budget();
         // `used` has the protected entries already.
         let is_volatile = self.eviction().policy.is_volatile();
         let of_key = |key: &Bytes| {
             let entry = is_volatile.then(|| self.entry(key)).flatten();
             let evictable = entry.filter(|entry| entry.deadline_ms != NEVER);
-            Footprint { bytes: evictable.map_or(0, |entry| entry.bytes()), keys: 1 }
+            Footprint::in_memory(evictable.map_or(0, |entry| entry.bytes()), 1)
         };
         growth.bytes == 0
             || keys_of(&write.command)

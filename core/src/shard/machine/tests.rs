@@ -4,6 +4,7 @@ mod bit_commands;
 pub(crate) mod call_rows;
 mod collection_keys;
 mod collection_limits;
+mod compressed_values;
 mod databases;
 mod element_commands;
 mod feed;
@@ -16,8 +17,10 @@ pub(crate) mod policies;
 pub(crate) mod recency;
 pub(crate) mod retries;
 mod script_rules;
+mod shard_memory;
 pub(crate) mod snapshots;
 mod sorted_commands;
+mod spilled_values;
 mod transfers;
 
 use std::collections::BTreeSet;

@@ -14,7 +14,7 @@ pub struct SetLimit {
     pub bytes_max: u64,
 }
 
-/// Change the group's eviction policy and its limit in entries.
+/// Change the group's eviction policy, and its limits other than the quota.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SetEviction {
     pub policy: EvictionPolicy,
@@ -22,15 +22,26 @@ pub struct SetEviction {
     pub entries_max: u64,
     /// The size of a shard before quotas, logical bytes; 0 keeps it. It bounds new values and staged data.
     pub shard_bytes: u64,
+    /// Most logical bytes of this shard that cannot spill to the disk tier; 0 for no limit.
+    pub shard_memory: u64,
     /// The routing table that asks for it. Apply ignores an older one: a leader with a stale table must not undo
     /// `noeviction`.
     pub epoch: RoutingEpoch,
 }
 
+/// Set in the policy's tag if `SetEviction::shard_memory` follows the other fields.
+const HAS_SHARD_MEMORY: u64 = 0x40;
+
 impl SetEviction {
     /// The fields, as logs, snapshots and digests hold them.
-    pub fn numbers(&self) -> [u64; 4] {
-        [self.policy.tag().into(), self.entries_max, self.shard_bytes, self.epoch.0]
+    pub fn numbers(&self) -> Vec<u64> {
+        let mut numbers =
+            vec![self.policy.tag().into(), self.entries_max, self.shard_bytes, self.epoch.0];
+        if self.shard_memory > 0 {
+            numbers[0] |= HAS_SHARD_MEMORY;
+            numbers.push(self.shard_memory);
+        }
+        numbers
     }
 
     /// Reads `numbers` as varints.
@@ -40,12 +51,18 @@ impl SetEviction {
     pub fn read(input: &mut Bytes) -> Result<Self, wire::Error> {
         let what = "eviction policy";
         let tag = get_varint(input, what)?;
-        let policy = u8::try_from(tag).ok().and_then(EvictionPolicy::from_tag);
+        let policy = u8::try_from(tag & !HAS_SHARD_MEMORY).ok().and_then(EvictionPolicy::from_tag);
         Ok(SetEviction {
             policy: policy.ok_or(wire::Error::Tag { what, tag })?,
             entries_max: get_varint(input, what)?,
             shard_bytes: get_varint(input, what)?,
             epoch: RoutingEpoch(get_varint(input, what)?),
+            shard_memory: match tag & HAS_SHARD_MEMORY {
+                0 => 0,
+                _ => Some(get_varint(input, what)?)
+                    .filter(|bytes| *bytes > 0)
+                    .ok_or(wire::Error::Malformed { what })?,
+            },
         })
     }
 }

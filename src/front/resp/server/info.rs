@@ -255,6 +255,8 @@ mod tests {
             log_bytes: 0,
             snapshot_index: 0,
             follower_lag: None,
+            unspillable_bytes: 0,
+            saved_bytes: 0,
         }
     }
 

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::capacity::{entries_shortage, import_shortage, removal_shortage};
+use crate::cluster::capacity::{
+    ShardMemoryUse, entries_shortage, import_shortage, removal_shortage, tier_shortage,
+};
 use crate::cluster::machine::tests::Cluster;
 use crate::cluster::machine::{ChangeShards, ClusterCommand};
 use crate::cluster::table::RoutingTable;
-use crate::types::{SLOTS, ShardId};
+use crate::types::{NodeId, SLOTS, ShardId};
 
 const MIB: u64 = 1 << 20;
 
@@ -70,4 +72,27 @@ fn imported_keys_must_fit_the_limit_in_entries() {
     assert_eq!(entries_shortage(&table, &held(&[40]), &[0]), None, "nothing is added");
     assert!(entries_shortage(&table, &held(&[5]), &[3, 3]).is_some());
     assert!(entries_shortage(&table, &held(&[]), &[1]).is_some());
+}
+
+#[test]
+fn imports_and_removals_must_fit_the_shard_memory() {
+    let mut table = RoutingTable::clone(&Cluster::formed(3, 3).machine.table());
+    assert_eq!(ShardMemoryUse::new(&table, held(&[])), None);
+    table.eviction.shard_memory = 10;
+    let used = |bytes: &[u64]| ShardMemoryUse::new(&table, held(bytes)).unwrap();
+    assert_eq!(used(&[4, 11]).import_shortage(&slot_bytes(&table, &[6])), None);
+    assert!(used(&[4]).import_shortage(&slot_bytes(&table, &[7])).is_some());
+    assert_eq!(used(&[4, 6, 0]).removal_shortage(&table, ShardId(0)), None);
+    assert!(used(&[4, 7, 0]).removal_shortage(&table, ShardId(0)).is_some());
+    assert!(used(&[1, 1]).removal_shortage(&table, ShardId(0)).unwrap().contains("did not answer"));
+}
+
+#[test]
+fn a_node_needs_a_tier_or_the_memory_for_its_shards() {
+    let mut table = RoutingTable::clone(&Cluster::formed(3, 2).machine.table());
+    table.nodes.values_mut().for_each(|node| node.weight = 16);
+    let shortage = |mib, tier| tier_shortage(&table, NodeId(1), mib * MIB, tier);
+    assert_eq!((shortage(4, None), shortage(100, Some(400 * MIB))), (None, None));
+    assert!(shortage(5, None).unwrap().ends_with("set its tier.dir"));
+    assert!(shortage(101, Some(400 * MIB)).unwrap().ends_with("tier.size_max is 400MiB"));
 }

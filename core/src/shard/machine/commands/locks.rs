@@ -65,7 +65,7 @@ impl Machine {
     /// The limit that one more lock of `added` bytes would exceed, if any.
     fn exceeded_lock_limit(&self, lock: &Lock, added: u64) -> Option<u64> {
         let (locks, bytes) = self.keyspace.locks();
-        let bytes_max = self.bytes_max / LOCKS_BYTES_SHARE;
+        let bytes_max = self.memory_bytes_max() / LOCKS_BYTES_SHARE;
         if locks >= lock.locks_max as usize {
             return Some(lock.locks_max.into());
         }

@@ -105,10 +105,9 @@ impl Machine {
         if bytes > bytes_max {
             return Err(Refusal::TooLarge { bytes, bytes_max });
         }
-        let added = Footprint {
-            bytes: bytes + self.staged_bytes() - self.charged_upload_bytes(key),
-            keys: 1,
-        };
+        let added = Footprint::in_memory(bytes, 1)
+            .plus(self.staged_footprint())
+            .saturating_sub(Footprint::in_memory(self.charged_upload_bytes(key), 0));
         if self.eviction().policy.protects_keys()
             && !self.protected().plus(added).fits(self.footprint_max())
         {

@@ -15,6 +15,7 @@ use crate::shard::machine::evict::Footprint;
 use crate::shard::machine::{Machine, versions_from};
 use crate::shard::ownership::SlotState;
 use crate::shard::pieces::NumberedPage;
+use crate::shard::unspillable;
 use crate::shard::uploads::Upload;
 use crate::types::limits::{QUOTA_FACTOR_MAX, UPLOAD_IDLE_MS_MAX};
 use crate::types::slot::slot_of;
@@ -25,8 +26,16 @@ fn upload_key(digest: u64) -> Bytes {
     format!("{digest:016x}").into()
 }
 
-fn footprint_of(bytes: u64) -> Footprint {
-    Footprint { bytes, keys: u64::from(bytes > 0) }
+/// Upper bound for a key after an effect, if it had `before` logical bytes.
+fn footprint_of(effect: &KeyEffect, before: u64) -> Footprint {
+    let bytes = stored_bytes(effect, before);
+    let unspillable = match &effect.content {
+        Content::String(value) => {
+            unspillable::of_string(&effect.key, value.data.len()).unwrap_or(bytes)
+        }
+        _ => bytes,
+    };
+    Footprint { bytes, keys: u64::from(bytes > 0), unspillable }
 }
 
 impl Machine {
@@ -51,7 +60,9 @@ impl Machine {
 
     fn stage_source_page(&mut self, numbered: &NumberedPage) -> Result<(), UpdateError> {
         let NumberedPage { digest, logical_bytes, number, ref page } = *numbered;
-        if logical_bytes > self.first_bytes_max.saturating_mul(QUOTA_FACTOR_MAX) {
+        if logical_bytes
+            > self.first_bytes_max.saturating_mul(QUOTA_FACTOR_MAX).min(self.unspillable_max())
+        {
             return Err(UpdateError::Full);
         }
         let key = upload_key(digest);
@@ -71,7 +82,7 @@ impl Machine {
         }
         let deadline_ms = self.log_time_ms.saturating_add(UPLOAD_IDLE_MS_MAX);
         let upload = Upload { key, tree, digest, next: number.saturating_add(1), deadline_ms };
-        self.uploads.push(upload, self.bytes_max, &mut self.garbage.trees);
+        self.uploads.push(upload, self.memory_bytes_max(), &mut self.garbage.trees);
         Ok(())
     }
 
@@ -124,30 +135,29 @@ impl Machine {
             {
                 return Err(UpdateError::NoWallTime);
             }
-            added = added.plus(footprint_of(stored_bytes(effect, 0)));
+            added = added.plus(footprint_of(effect, 0));
         }
-        let staged = Footprint { bytes: self.staged_bytes() - self.uploads.bytes(), keys: 0 };
+        let staged =
+            self.staged_footprint().saturating_sub(Footprint::in_memory(self.uploads.bytes(), 0));
         let (held, limit) = (self.footprint().plus(staged), self.footprint_max());
         if held.plus(added).fits(limit) {
             return Ok(());
         }
         let (added, freed) = self.net_change(&step.events);
-        let fits = |of: fn(Footprint) -> u64| {
-            of(added).saturating_sub(of(freed)) <= of(limit).saturating_sub(of(held))
-        };
-        if fits(|it| it.bytes) && fits(|it| it.keys) { Ok(()) } else { Err(UpdateError::Full) }
+        let fits = added.saturating_sub(freed).fits(limit.saturating_sub(held));
+        if fits { Ok(()) } else { Err(UpdateError::Full) }
     }
 
     /// What the events store, and what they replace or remove.
     fn net_change(&self, events: &[FeedEvent]) -> (Footprint, Footprint) {
-        let mut after: BTreeMap<&[u8], u64> = BTreeMap::new();
+        let mut after: BTreeMap<&[u8], Footprint> = BTreeMap::new();
         let (mut begun, mut gone) = (SlotSet::empty(), Vec::new());
         for event in events {
             if let Some(effect) = key_effect(event) {
                 let found = self.keyspace.find(self.keyspace.hash_of(&effect.key), &effect.key);
                 let before = found.map_or(0, |id| self.keyspace.get(id).bytes());
-                let bytes = after.entry(&effect.key).or_insert(before);
-                *bytes = stored_bytes(effect, *bytes);
+                let stored = after.entry(&effect.key).or_insert(Footprint::in_memory(before, 0));
+                *stored = footprint_of(effect, stored.bytes);
                 gone.extend(found);
             }
             match event {
@@ -173,7 +183,7 @@ impl Machine {
         gone.sort_unstable();
         gone.dedup();
         let freed = gone.into_iter().map(|id| Footprint::of(&self.keyspace.get(id)));
-        let added = after.into_values().map(footprint_of);
+        let added = after.into_values();
         (
             added.fold(Footprint::default(), Footprint::plus),
             freed.fold(Footprint::default(), Footprint::plus),

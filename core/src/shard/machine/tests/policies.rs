@@ -29,12 +29,12 @@ pub(super) fn limited(policy: EvictionPolicy, entries_max: u64) -> Machine {
     machine_of(1 << 24).with_eviction(settings(policy, entries_max))
 }
 
-fn one(machine: &mut Machine, write: Write) -> Reply {
+pub(super) fn one(machine: &mut Machine, write: Write) -> Reply {
     apply(machine, &at(0, vec![write])).remove(0)
 }
 
 /// Runs Redis commands with `;` between them, and returns the last reply.
-fn redis(machine: &mut Machine, lines: &str) -> RespValue {
+pub(super) fn redis(machine: &mut Machine, lines: &str) -> RespValue {
     lines.split("; ").fold(RespValue::Null, |_, line| {
         run_at(machine, 0, &Vec::from_iter(line.split(' ').map(str::as_bytes)))
     })
@@ -229,7 +229,7 @@ fn object_freq_rises_slowly_and_falls() {
 }
 
 /// INV-3: takes a snapshot at `point` while the log goes on, and applies the rest to the restored replica.
-fn check_restored(mut machine: Machine, log: &[Batch], point: usize) {
+pub(super) fn check_restored(mut machine: Machine, log: &[Batch], point: usize) {
     log[..point].iter().for_each(|batch| _ = apply(&mut machine, batch));
     machine.snapshot_begin();
     let (mut restorer, mut results) = (MachineRestorer::new(), Vec::new());

@@ -1,9 +1,12 @@
 //! From a source machine, through the feed's reader and the packer, to the machines of a follower.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 
 use super::super::script_rules::{eval, script};
 use super::super::{apply, at, write};
+use super::cold_streams::{filled, spill_new_values};
 use super::*;
 use crate::feed::{
     Content, Cursor, Detail, FeedEvent, FeedReply, Filter, Reader, ReaderOptions, Topology,
@@ -12,6 +15,7 @@ use crate::feed::{
 use crate::shard::follower::{UpdateError, UpdatePacker, key_effect};
 use crate::shard::machine::commands::tests::{get, put, version};
 use crate::shard::machine::versions_from;
+use crate::shard::tiered::TierUsage;
 use crate::types::slot::slot_of;
 use crate::types::*;
 
@@ -117,7 +121,8 @@ impl SourceShard {
         while let Some(request) =
             reader.shards(self).pop().and_then(|shard| reader.request(shard, self))
         {
-            let step = reader.absorb(&request, self.machine.read_feed(&request));
+            let reply = filled(self.machine.read_feed_where(&request, &mut |_| true));
+            let step = reader.absorb(&request, reply);
             let mut commands = self.pages(&step.events, &mut packer);
             commands.extend(packer.step(step.events, &reader.cursor(), 0).unwrap());
             steps.push(commands);
@@ -326,6 +331,18 @@ fn an_aborted_move_leaves_no_gap() {
 }
 
 #[test]
+fn a_follower_counts_large_strings_as_handles_against_its_shard_memory() {
+    let mut source = SourceShard::with_keys(5);
+    let mut follower = source.synced();
+    let shard_memory = follower.unspillable_bytes() + 300;
+    run(&mut follower, Command::SetEviction(SetEviction { shard_memory, ..Default::default() }));
+    source.must(&format!("set large {}", "v".repeat(2000)));
+    source.sync(&mut follower);
+    source.must(&format!("set small {}", "v".repeat(100)));
+    assert_eq!((source.send(&mut follower), follower.keys()), (Err(UpdateError::Full), 6));
+}
+
+#[test]
 fn a_full_follower_evicts_nothing_and_goes_on_with_a_higher_limit() {
     let mut source = SourceShard::with_keys(50);
     let mut follower = source.synced();
@@ -428,4 +445,24 @@ fn a_log_is_replayed_without_its_genesis() {
     machines.iter_mut().for_each(|machine| set_role(machine, role(3)));
     let commands = SourceShard::with_keys(3).steps(&machines[0]).concat();
     assert_eq!((feed(&mut machines[1], &commands), machines[1].keys()), (Ok(()), 3));
+}
+
+#[test]
+fn cold_values_are_listed_replaced_and_swept_without_a_blocking_read() {
+    let (mut source, mut follower) = (SourceShard::with_keys(0), follower());
+    let usage = Arc::<TierUsage>::default();
+    source.machine.set_tier(Arc::clone(&usage));
+    follower.set_tier(Arc::clone(&usage));
+    (0..20).for_each(|n| source.must(&format!("set {{t}}{n} {n:0900}")));
+    // The first listing, changes from the ring, and a listing after the ring has overflowed.
+    for (n, ring_bytes) in [1 << 20, 1 << 20, 1].into_iter().enumerate() {
+        source.machine.set_feed_bytes_max(ring_bytes);
+        source.must(&format!("set {{t}}{n} {n:x<800}"));
+        source.must(&format!("del {{t}}1{n}"));
+        spill_new_values(&mut source.machine);
+        source.send(&mut follower).unwrap();
+        spill_new_values(&mut follower);
+    }
+    assert_eq!((usage.resident_bytes(), usage.backstop_loads()), (0, 0));
+    assert!(copied(&follower) == copied(&source.machine));
 }

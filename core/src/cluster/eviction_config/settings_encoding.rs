@@ -1,0 +1,113 @@
+//! The postcard encoding of the eviction settings. Postcard has no optional fields, and `shard_memory` must add no
+//! bytes while it is unused.
+
+use std::fmt;
+
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::{EvictionChange, EvictionConfig};
+use crate::types::EvictionPolicy;
+
+/// Stands in the place of the policy's name, and announces `shard_memory` before the other fields.
+const WITH_SHARD_MEMORY: &str = "";
+const FIELDS_MAX: usize = 5;
+
+impl Serialize for EvictionConfig {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let EvictionConfig { policy, entries_max, shard_memory, epoch } = *self;
+        match shard_memory {
+            0 => (policy, entries_max, epoch).serialize(out),
+            _ => (WITH_SHARD_MEMORY, shard_memory, policy, entries_max, epoch).serialize(out),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for EvictionConfig {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        input.deserialize_tuple(FIELDS_MAX, ConfigVisitor)
+    }
+}
+
+struct ConfigVisitor;
+
+impl<'de> Visitor<'de> for ConfigVisitor {
+    type Value = EvictionConfig;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("eviction settings")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<EvictionConfig, A::Error> {
+        let first: String = next(&mut fields)?;
+        let (shard_memory, policy) = match first.as_str() {
+            WITH_SHARD_MEMORY => (next(&mut fields)?, next(&mut fields)?),
+            name => (0, name.parse::<EvictionPolicy>().map_err(A::Error::custom)?),
+        };
+        let (entries_max, epoch) = (next(&mut fields)?, next(&mut fields)?);
+        Ok(EvictionConfig { policy, entries_max, shard_memory, epoch })
+    }
+}
+
+fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(fields: &mut A) -> Result<T, A::Error> {
+    fields.next_element()?.ok_or_else(|| A::Error::custom("too few eviction settings"))
+}
+
+/// `entries_max` and `shard_bytes`.
+type ChangedLimits = (Option<u64>, Option<u64>);
+
+/// The first two variants have the bytes of an optional policy before the limits.
+#[derive(Serialize, Deserialize)]
+pub(super) enum ChangeRecord {
+    Limits(ChangedLimits),
+    Policy(EvictionPolicy, ChangedLimits),
+    ShardMemory(u64, Option<EvictionPolicy>, ChangedLimits),
+}
+
+impl From<EvictionChange> for ChangeRecord {
+    fn from(change: EvictionChange) -> Self {
+        let limits = (change.entries_max, change.shard_bytes);
+        match (change.shard_memory, change.policy) {
+            (None, None) => ChangeRecord::Limits(limits),
+            (None, Some(policy)) => ChangeRecord::Policy(policy, limits),
+            (Some(bytes), policy) => ChangeRecord::ShardMemory(bytes, policy, limits),
+        }
+    }
+}
+
+impl From<ChangeRecord> for EvictionChange {
+    fn from(record: ChangeRecord) -> Self {
+        let (shard_memory, policy, (entries_max, shard_bytes)) = match record {
+            ChangeRecord::Limits(limits) => (None, None, limits),
+            ChangeRecord::Policy(policy, limits) => (None, Some(policy), limits),
+            ChangeRecord::ShardMemory(bytes, policy, limits) => (Some(bytes), policy, limits),
+        };
+        EvictionChange { policy, entries_max, shard_bytes, shard_memory }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::RoutingEpoch;
+
+    fn check<T: Serialize + Deserialize<'static> + PartialEq + fmt::Debug>(
+        value: T,
+        bytes: &'static [u8],
+    ) {
+        assert_eq!(postcard::to_stdvec(&value).unwrap(), bytes);
+        assert_eq!(postcard::from_bytes(bytes), Ok(value));
+    }
+
+    #[test]
+    fn golden_bytes_with_and_without_shard_memory() {
+        let config =
+            EvictionConfig { entries_max: 1, epoch: RoutingEpoch(2), ..Default::default() };
+        check((config, 9u8), b"\x03lru\x01\x02\x09");
+        check(EvictionConfig { shard_memory: 7, ..config }, b"\0\x07\x03lru\x01\x02");
+        let change = EvictionChange { shard_bytes: Some(4), ..Default::default() };
+        check(change, b"\0\0\x01\x04");
+        check(EvictionChange { policy: Some(config.policy), ..change }, b"\x01\x03lru\0\x01\x04");
+        check(EvictionChange { shard_memory: Some(7), ..change }, b"\x02\x07\0\0\x01\x04");
+    }
+}
