@@ -1,16 +1,20 @@
 //! A cache entry, owned (`Entry`) and borrowed (`EntryRef`), and its hashes.
+//!
+//! A value has stored bytes, which may be compressed, and plain bytes, which clients see. Lengths, hashes and
+//! `stored_value` never read the disk tier. The other accessors block on it, unless the value is pinned and loaded.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::entry_data::EntryData;
+use super::entry_data::{EntryData, SplitData, ValueBytes};
 use super::shape::{Refill, Shape};
+use super::tiered::{SPILLED_BYTES_MIN, StoredValue, TierLink, TieredValue, ValueSource};
 use crate::collection::{CollectionRef, Large};
 use crate::types::database::{client_key, split_stored_key};
 use crate::types::limits::logical_bytes;
-use crate::types::{Database, ValueKind};
+use crate::types::{Database, ValueKind, compression};
 
 /// Deadline of an entry that never expires.
 pub const NEVER: u64 = u64::MAX;
@@ -76,14 +80,14 @@ impl Entry {
             key_len: u16::try_from(key.len()).expect("key length was checked at the front end"),
             kind: ValueKind::Bytes,
             shape: Shape::Tree,
-            data: EntryData::Tree { key, tree },
+            data: EntryData::Split(SplitData::Tree { key, tree }),
         }
     }
 
     pub fn into_tree(self) -> Option<Large> {
         match self.data {
-            EntryData::Flat(_) => None,
-            EntryData::Tree { tree, .. } => Some(tree),
+            EntryData::Split(SplitData::Tree { tree, .. }) => Some(tree),
+            _ => None,
         }
     }
 
@@ -101,6 +105,16 @@ impl Entry {
 
     pub fn with_deadline(self, deadline_ms: u64) -> Self {
         Entry { deadline_ms, ..self }
+    }
+
+    /// A filled entry with another `Refill::soft_ms`. `data_hash` must be its `hash_with_soft_ms`.
+    pub(super) fn with_soft_ms(self, soft_ms: u64, data_hash: u64) -> Self {
+        let view = self.view();
+        let data = match view.tiered() {
+            Some(value) => EntryData::Split(SplitData::Tiered { value: value.clone(), soft_ms }),
+            None => EntryData::Flat(view.joined(view.inline_value(), Some(soft_ms)).into()),
+        };
+        Entry { data, hashes: Hashes::Known { key: view.hash(), data: data_hash }, ..self }
     }
 }
 
@@ -121,7 +135,7 @@ pub(super) enum Hashes {
 /// A view of a cache entry.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryRef<'a> {
-    /// The stored key, the value, and the `Refill` of a filled entry.
+    /// The stored key, the value unless it is tiered, and the `Refill` of a filled entry.
     pub(super) data: &'a [u8],
     /// A handle on `data`, if that has an allocation of its own.
     pub(super) shared: Option<&'a EntryData>,
@@ -187,7 +201,7 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub fn collection(&self) -> Option<CollectionRef<'a>> {
         match self.shape {
-            Shape::Collection => Some(CollectionRef::Small(self.value_bytes())),
+            Shape::Collection => Some(CollectionRef::Small(self.inline_value())),
             Shape::Tree => self.tree().map(CollectionRef::Large),
             Shape::Plain | Shape::Lock | Shape::Filled => None,
         }
@@ -196,9 +210,58 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub fn tree(&self) -> Option<&'a Large> {
         match self.shared? {
-            EntryData::Flat(_) => None,
-            EntryData::Tree { tree, .. } => Some(tree),
+            EntryData::Split(SplitData::Tree { tree, .. }) => Some(tree),
+            _ => None,
         }
+    }
+
+    #[inline]
+    pub fn tiered(&self) -> Option<&'a TieredValue> {
+        match self.shared? {
+            EntryData::Split(SplitData::Tiered { value, .. }) => Some(value),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub fn is_compressed(&self) -> bool {
+        self.kind.is_compressed()
+    }
+
+    /// Whether a replica with a tier may move the value there. The same on every replica.
+    #[inline]
+    pub fn is_spillable(&self) -> bool {
+        self.stored_len() >= SPILLED_BYTES_MIN && self.is_string()
+    }
+
+    /// Whether `data` holds the plain value.
+    #[inline]
+    pub(super) fn is_plain_inline(&self) -> bool {
+        !self.kind.is_compressed() && !matches!(self.shared, Some(EntryData::Split(_)))
+    }
+
+    /// The entry with a tiered value, which shares its bytes. `None` if it has one, or cannot spill.
+    pub(super) fn to_tiered(self, tier: &TierLink) -> Option<Entry> {
+        if !matches!(self.shared, Some(EntryData::Flat(_))) || !self.is_spillable() {
+            return None;
+        }
+        let (head, stored) = (self.joined(&[], None), self.stored_value().into_stored());
+        let value = tier.create(head.into(), stored, self.value_len());
+        let soft_ms = self.refill().map_or(NEVER, |refill| refill.soft_ms);
+        let data = EntryData::Split(SplitData::Tiered { value, soft_ms });
+        Some(Entry { data, ..self.to_entry() })
+    }
+
+    /// The key, `stored`, and the `Refill` of a filled entry, optionally with another `soft_ms`.
+    pub(super) fn joined(&self, stored: &[u8], soft_ms: Option<u64>) -> Vec<u8> {
+        let Some(refill) = self.refill() else { return [self.key(), stored].concat() };
+        let refill = Refill { soft_ms: soft_ms.unwrap_or(refill.soft_ms), ..refill };
+        [self.key(), stored, &refill.to_bytes()].concat()
+    }
+
+    /// The data hash that a filled entry has with another `Refill::soft_ms`.
+    pub(super) fn hash_with_soft_ms(&self, soft_ms: u64, seed: u64) -> u64 {
+        hash_data(&self.joined(&self.stored_bytes(), Some(soft_ms)), self.key_len.into(), seed)
     }
 
     /// Logical bytes of its large collection; 0 for any other entry.
@@ -246,9 +309,14 @@ impl<'a> EntryRef<'a> {
         hashes.find(|hash| *hash as u32 == data_low).expect("memory holds what was written to it")
     }
 
-    /// Whether key and value are still those that were written. The pages of a tree have their own check.
+    /// Whether key and value are still those that were written. The pages of a tree and the records of the tier have
+    /// their own checks.
     pub(super) fn is_intact(&self, seed: u64) -> bool {
-        let now = hash_data(self.data, self.key_len.into(), seed);
+        let now = match self.tiered().map(TieredValue::resident) {
+            None => hash_data(self.data, self.key_len.into(), seed),
+            Some(Some(stored)) => hash_data(&self.joined(&stored, None), self.key_len.into(), seed),
+            Some(None) => return hash_key(self.key(), seed) == self.hash(),
+        };
         match self.hashes {
             Hashes::Known { data, .. } => now ^ self.tree().map_or(0, Large::digest) == data,
             Hashes::Packed { data_low, .. } => now as u32 == data_low,
@@ -257,7 +325,13 @@ impl<'a> EntryRef<'a> {
 
     /// The fill metadata, if the entry was written by a fill.
     pub fn refill(&self) -> Option<Refill> {
-        Refill::from_bytes(&self.data[self.value_end()..])
+        let refill = Refill::from_bytes(&self.data[self.value_end()..])?;
+        Some(match self.shared {
+            Some(&EntryData::Split(SplitData::Tiered { soft_ms, .. })) => {
+                Refill { soft_ms, ..refill }
+            }
+            _ => refill,
+        })
     }
 
     #[inline]
@@ -279,30 +353,82 @@ impl<'a> EntryRef<'a> {
         Database::of(self.key())
     }
 
-    /// A copy of a small value, or a handle on a large one.
+    /// The stored bytes within `data`: none of a tree or a tiered value.
     #[inline]
-    pub fn value(&self) -> Bytes {
-        self.shared_value().unwrap_or_else(|| Bytes::copy_from_slice(self.value_bytes()))
-    }
-
-    /// A handle on the value, if it has an allocation of its own.
-    #[inline]
-    pub fn shared_value(&self) -> Option<Bytes> {
-        match self.shared? {
-            EntryData::Flat(data) => Some(data.slice(usize::from(self.key_len)..self.value_end())),
-            EntryData::Tree { .. } => None,
-        }
-    }
-
-    /// The value, borrowed.
-    #[inline]
-    pub fn value_bytes(&self) -> &'a [u8] {
+    pub(super) fn inline_value(&self) -> &'a [u8] {
         &self.data[usize::from(self.key_len)..self.value_end()]
     }
 
+    /// A copy of a small value, or a handle on a large one.
+    #[inline]
+    pub fn stored_value(&self) -> StoredValue {
+        let source = match self.shared {
+            Some(EntryData::Flat(data)) => {
+                ValueSource::Memory(data.slice(usize::from(self.key_len)..self.value_end()))
+            }
+            Some(EntryData::Split(SplitData::Tiered { value, .. })) => value
+                .resident()
+                .map_or_else(|| ValueSource::Cold(value.clone()), ValueSource::Memory),
+            _ => ValueSource::Memory(Bytes::copy_from_slice(self.inline_value())),
+        };
+        StoredValue { source, kind: self.kind }
+    }
+
+    /// As `stored_value`, for a client's read, which counts towards promotion.
+    #[inline]
+    pub(super) fn read_value(&self) -> StoredValue {
+        if let Some(value) = self.tiered() {
+            value.note_read();
+        }
+        self.stored_value()
+    }
+
+    #[inline]
+    pub fn stored_bytes(&self) -> ValueBytes<'a> {
+        match self.tiered() {
+            Some(value) => ValueBytes::Shared(value.stored()),
+            None => ValueBytes::Borrowed(self.inline_value()),
+        }
+    }
+
+    #[inline]
+    pub fn stored_len(&self) -> usize {
+        self.value_end() - usize::from(self.key_len) + self.tiered_len()
+    }
+
+    #[inline]
+    fn tiered_len(&self) -> usize {
+        self.tiered().map_or(0, TieredValue::stored_len)
+    }
+
+    /// The plain bytes: a copy of a small value, or a handle on a large one.
+    #[inline]
+    pub fn value(&self) -> Bytes {
+        self.stored_value().into_plain()
+    }
+
+    /// The plain bytes, borrowed if possible.
+    #[inline]
+    pub fn value_bytes(&self) -> ValueBytes<'a> {
+        match self.is_plain_inline() {
+            true => ValueBytes::Borrowed(self.inline_value()),
+            false => ValueBytes::Shared(self.value()),
+        }
+    }
+
+    /// The length of the plain bytes.
     #[inline]
     pub fn value_len(&self) -> usize {
-        self.value_end() - usize::from(self.key_len)
+        match self.tiered() {
+            Some(value) => value.plain_len(),
+            None => compression::plain_len(self.kind, self.inline_value()),
+        }
+    }
+
+    /// How much shorter the stored value is than the plain one.
+    #[inline]
+    pub fn saved_bytes(&self) -> usize {
+        if self.kind.is_compressed() { self.value_len() - self.stored_len() } else { 0 }
     }
 
     /// Logical bytes, as the shard's limit counts them.
@@ -311,10 +437,11 @@ impl<'a> EntryRef<'a> {
         logical_bytes(self.client_bytes() + self.tree_bytes())
     }
 
-    /// Bytes of `data` without the prefix of the stored key.
+    /// Bytes of key, stored value and `Refill`, without the prefix of the stored key.
     #[inline]
     pub(super) fn client_bytes(&self) -> usize {
-        self.data.len() - usize::from(self.key_len) + client_key(self.key()).len()
+        self.data.len() + self.tiered_len() - usize::from(self.key_len)
+            + client_key(self.key()).len()
     }
 
     /// Whether it is alive at this log time (INV-4: at its deadline it is gone).

@@ -26,10 +26,11 @@ const HEADER: usize = CELL_BYTES_MIN;
 const FINE_BYTES_MAX: usize = 256;
 
 const USED: u8 = 1;
-const TEXT: u8 = 1 << 1;
-const EXPIRES: u8 = 1 << 2;
+/// The next two bits hold the tag of the kind.
+const KIND_SHIFT: u32 = 1;
+const EXPIRES: u8 = 1 << 3;
 /// The highest bits of the flags hold the shape.
-const SHAPE_SHIFT: u32 = 3;
+const SHAPE_SHIFT: u32 = 4;
 
 /// The class of entries whose data has an allocation of its own.
 pub const WITH_HANDLE: CellClass = CellClass { bytes: HEADER as u16 + 16, has_handle: true };
@@ -37,7 +38,7 @@ pub const WITH_HANDLE: CellClass = CellClass { bytes: HEADER as u16 + 16, has_ha
 /// The smallest class that holds the entry.
 #[inline]
 pub fn class_for(entry: &EntryRef<'_>) -> CellClass {
-    if entry.data.len() > PACKED_BYTES_MAX || entry.shape == Shape::Tree {
+    if entry.data.len() > PACKED_BYTES_MAX || matches!(entry.shared, Some(EntryData::Split(_))) {
         return WITH_HANDLE;
     }
     let bytes = HEADER + entry.data.len() + if entry.deadline_ms == NEVER { 0 } else { 8 };
@@ -66,10 +67,6 @@ fn put<const N: usize>(cell: &mut [u8], at: usize, field: [u8; N]) {
 /// Writes all but the link.
 #[inline]
 pub fn write((cell, handle): (&mut [u8], Option<&mut EntryData>), entry: &EntryRef<'_>) {
-    let of_kind = match entry.kind {
-        ValueKind::Bytes => 0,
-        ValueKind::Text => TEXT,
-    };
     let of_shape = match entry.shape {
         Shape::Plain => 0,
         Shape::Lock => 1,
@@ -78,7 +75,7 @@ pub fn write((cell, handle): (&mut [u8], Option<&mut EntryData>), entry: &EntryR
         Shape::Tree => 4,
     };
     let data_hash = entry.data_hash();
-    cell[0] = USED | of_kind | of_shape << SHAPE_SHIFT;
+    cell[0] = USED | entry.kind.tag() << KIND_SHIFT | of_shape << SHAPE_SHIFT;
     put(cell, 2, entry.key_len.to_le_bytes());
     put(cell, 4, (data_hash as u32).to_le_bytes());
     put(cell, 8, entry.version.to_le_bytes());
@@ -118,7 +115,12 @@ pub fn read<'a>((cell, shared): (&'a [u8], Option<&'a EntryData>), seed: u64) ->
         version: u64::from_le_bytes(get(cell, 8)),
         hashes,
         key_len: u16::from_le_bytes(get(cell, 2)),
-        kind: if flags & TEXT == 0 { ValueKind::Bytes } else { ValueKind::Text },
+        kind: match flags >> KIND_SHIFT & 3 {
+            0 => ValueKind::Bytes,
+            1 => ValueKind::Text,
+            2 => ValueKind::CompressedBytes,
+            _ => ValueKind::CompressedText,
+        },
         shape: match flags >> SHAPE_SHIFT {
             0 => Shape::Plain,
             1 => Shape::Lock,

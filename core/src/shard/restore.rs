@@ -2,6 +2,7 @@
 //! finally the digest must match the header.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -14,6 +15,7 @@ use super::removals::Removals;
 use super::retry_memory::RetryMemory;
 use super::snapshot_record::{Chunk, Header, PageRecord, Record, get_record};
 use super::staging::{StagedEntry, Staging};
+use super::tiered::{TierUsage, TieredValue, WeakValue};
 use super::uploads::Uploads;
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::Error;
@@ -25,6 +27,7 @@ pub struct MachineRestorer {
     sequence: u32,
     state: Option<PartialMachine>,
     complete: bool,
+    tier: Option<Arc<TierUsage>>,
 }
 
 #[derive(Debug)]
@@ -50,11 +53,45 @@ impl MachineRestorer {
         Self::default()
     }
 
+    /// As `Machine::set_tier`, before the first chunk. The machine keeps the tier.
+    pub fn set_tier(&mut self, usage: Arc<TierUsage>) {
+        self.tier = Some(usage);
+    }
+
+    /// The tiered values of the chunks since the last call.
+    pub fn take_new_values(&mut self) -> Vec<WeakValue> {
+        self.state.as_mut().map_or_else(Vec::new, |state| state.keyspace.take_new_values())
+    }
+
     /// Adds the next chunk.
     ///
     /// # Errors
     /// If it is damaged, out of order, or of another snapshot. The restorer cannot be used afterwards.
     pub fn push(&mut self, chunk: Bytes) -> Result<(), Error> {
+        self.push_with(chunk, PartialMachine::add)
+    }
+
+    /// As `push` and `take_new_values`. Returns each value with the offset of its stored bytes in the chunk.
+    ///
+    /// # Errors
+    /// As `push`.
+    pub fn push_located(&mut self, chunk: Bytes) -> Result<Vec<(usize, TieredValue)>, Error> {
+        let (start, mut located) = (chunk.as_ptr().addr(), Vec::new());
+        self.push_with(chunk, |state, record| {
+            let address = value_address(&record);
+            state.add(record)?;
+            let value = state.keyspace.take_new_values().iter().find_map(WeakValue::upgrade);
+            located.extend(address.zip(value).map(|(address, value)| (address - start, value)));
+            Ok(())
+        })?;
+        Ok(located)
+    }
+
+    fn push_with(
+        &mut self,
+        chunk: Bytes,
+        mut add: impl FnMut(&mut PartialMachine, Record) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let Chunk { level, tag, sequence, last, mut records } = Chunk::open(chunk)?;
         if self.complete || sequence != self.sequence {
             return Err(Error::Malformed { what: "snapshot chunk order" });
@@ -64,11 +101,14 @@ impl MachineRestorer {
             Some(state) => state,
             none => none.insert(PartialMachine::new(Header::decode(&mut records, level)?, tag)),
         };
+        if let Some(usage) = self.tier.take() {
+            state.keyspace.set_tier(usage);
+        }
         if tag != state.tag || level != state.header.level {
             return Err(Error::Malformed { what: "snapshot tag" });
         }
         while !records.is_empty() {
-            state.add(get_record(&mut records)?)?;
+            add(state, get_record(&mut records)?)?;
         }
         self.complete = last;
         Ok(())
@@ -83,6 +123,15 @@ impl MachineRestorer {
             Some(state) if self.complete => state.finish(),
             _ => Err(Error::Short { what: "snapshot" }),
         }
+    }
+}
+
+/// The address of an entry's value, which is a slice of its chunk.
+fn value_address(record: &Record) -> Option<usize> {
+    match record {
+        Record::Entry(entry) => Some(entry.parts().value.as_ptr().addr()),
+        Record::Staged(_, record) => value_address(record),
+        _ => None,
     }
 }
 

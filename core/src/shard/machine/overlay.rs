@@ -9,9 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::script_batch::ScriptShell;
+use super::value_pins::ValuePins;
 use super::{Machine, MachineConfig};
 use crate::shard::keyspace::{Entry, EntryRef, logical_bytes};
 use crate::shard::ownership::SlotState;
+use crate::shard::tiered::PinnedValue;
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::slot::slot_of;
 use crate::types::{Batch, MigrationId, Refusal, Slot, SlotSet, Watch};
@@ -29,6 +31,8 @@ pub(super) struct Overlay {
     undo: BTreeMap<Bytes, Option<Entry>>,
     /// Recency hints for the loaded keys.
     pub(super) touches: Vec<u32>,
+    /// Whether a loaded key has a tiered value.
+    has_tiered: bool,
 }
 
 impl Overlay {
@@ -53,6 +57,7 @@ impl Overlay {
             loaded_bytes: 0,
             undo: BTreeMap::new(),
             touches: Vec::new(),
+            has_tiered: false,
         }
     }
 
@@ -89,10 +94,33 @@ impl Overlay {
         self.loaded_bytes += logical_bytes(key.len());
         self.touches.extend(touch);
         if let Some(entry) = entry {
+            self.has_tiered |= entry.view().tiered().is_some();
             // Also one that has expired: a watch must learn of its removal.
             self.machine.insert(&entry.view());
         }
         Ok(())
+    }
+
+    /// Pins and loads the values that `add` names among the loaded keys.
+    ///
+    /// # Errors
+    /// The shell cannot load one now.
+    #[inline]
+    pub(super) fn pin_values(
+        &self,
+        shell: &impl ScriptShell,
+        add: impl FnOnce(&mut ValuePins<'_>),
+    ) -> Result<Vec<PinnedValue>, Refusal> {
+        if !self.has_tiered {
+            return Ok(Vec::new());
+        }
+        let mut needed = ValuePins::new(&self.machine);
+        add(&mut needed);
+        needed.note_reads();
+        for pin in needed.pins.iter().filter(|pin| !pin.is_loaded()) {
+            pin.fill(shell.load_value(pin.value()).ok_or(Refusal::RunAgain { growth: 0 })?);
+        }
+        Ok(needed.pins)
     }
 
     /// Whether a key that was watched as absent may have existed in the shard since.

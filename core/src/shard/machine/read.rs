@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::Machine;
+use super::late_answer::{LateAnswer, LateSink, part_of};
 use super::prefetch::GROUP;
 use crate::shard::digest::fold;
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER, VerifyCursor};
@@ -70,6 +71,8 @@ pub struct MachineStats {
     pub ttl_average_ms: u64,
     /// Logical bytes held.
     pub bytes: u64,
+    /// Bytes by which compressed values are shorter than their plain form.
+    pub saved_bytes: u64,
     /// Limit of logical bytes.
     pub bytes_max: u64,
     /// Cache entries evicted since this replica started; not replicated.
@@ -114,7 +117,7 @@ impl Machine {
     /// `Due` if a deadline that decides the answer lies between log time and the leader's clock.
     pub fn read(&self, query: &Query, leader_now_ms: u64) -> Result<Answer, Due> {
         let id = query.key().and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
-        self.answer_query(query, id, leader_now_ms, EntryRef::value)
+        self.answer_query(query, id, leader_now_ms, |entry, range| part_of(entry.value(), range))
     }
 
     /// Answers each query as `read` does. The small values of up to 16 neighbours share one buffer. `touch` gets the
@@ -127,8 +130,27 @@ impl Machine {
         &self,
         queries: &[Query],
         leader_now_ms: u64,
-        mut touch: impl FnMut(&[(u32, &[u8])]),
+        touch: impl FnMut(&[(u32, &[u8])]),
     ) -> Result<Vec<Answer>, Due> {
+        let mut late = Vec::new();
+        let mut answers = self.read_all_lazily(queries, leader_now_ms, touch, &mut late)?;
+        late.into_iter().for_each(|late| late.finish(&mut answers));
+        Ok(answers)
+    }
+
+    /// As `read_all`, but cold and compressed values are left out. `late` is set to the answers that the caller must
+    /// finish.
+    ///
+    /// # Errors
+    /// As for `read`.
+    pub fn read_all_lazily(
+        &self,
+        queries: &[Query],
+        leader_now_ms: u64,
+        mut touch: impl FnMut(&[(u32, &[u8])]),
+        late: &mut Vec<LateAnswer>,
+    ) -> Result<Vec<Answer>, Due> {
+        late.clear();
         let (mut answers, mut work) = (Vec::with_capacity(queries.len()), 0);
         for group in queries.chunks(GROUP) {
             let mut hashes = [0; GROUP];
@@ -141,6 +163,7 @@ impl Machine {
             let (mut to_copy, first) = ([&[][..]; GROUP], answers.len());
             let (mut touches, mut touched) = ([(0, &[][..]); GROUP], 0);
             for ((query, hash), to_copy) in group.iter().zip(hashes).zip(&mut to_copy) {
+                let sink = LateSink { index: answers.len(), late };
                 if let Query::Call(call) = query
                     && self.serves(query)
                 {
@@ -149,15 +172,17 @@ impl Machine {
                         leader_now_ms,
                         &mut work,
                         &mut touch,
+                        sink,
                     )?);
                     continue;
                 }
                 let id = query.key().and_then(|key| self.keyspace.find(hash, key));
-                let answer = self.answer_query(query, id, leader_now_ms, |entry| {
-                    entry.shared_value().unwrap_or_else(|| {
-                        *to_copy = entry.value_bytes();
-                        Bytes::new()
-                    })
+                let answer = self.answer_query(query, id, leader_now_ms, |entry, range| {
+                    if range.is_some() || entry.shared.is_some() || entry.kind.is_compressed() {
+                        return sink.value_of(entry, range);
+                    }
+                    *to_copy = entry.inline_value();
+                    Bytes::new()
                 })?;
                 if let (Some(id), Some(key), Some(true)) = (id, query.key(), answer.hit())
                     && self.entry_wants_touch(id)
@@ -175,14 +200,14 @@ impl Machine {
         Ok(answers)
     }
 
-    /// `id` is the entry of the query's key, dead or alive. `value_of` gives the data for a `Get`.
+    /// `id` is the entry of the query's key, dead or alive. `value_of` gives the plain value, or a range of it.
     #[inline]
     fn answer_query<'a>(
         &'a self,
         query: &Query,
         id: Option<EntryId>,
         leader_now_ms: u64,
-        value_of: impl FnOnce(&EntryRef<'a>) -> Bytes,
+        value_of: impl FnOnce(&EntryRef<'a>, Option<Range<usize>>) -> Bytes,
     ) -> Result<Answer, Due> {
         if !self.serves(query) {
             return Ok(Answer::NotOwner(self.ownership.epoch()));
@@ -193,7 +218,9 @@ impl Machine {
                 if entry.is_some_and(|entry| !entry.is_string()) {
                     return Ok(Answer::WrongKind);
                 }
-                Ok(Answer::Value(entry.map(|e| self.to_found(&e, value_of(&e), leader_now_ms))))
+                Ok(Answer::Value(
+                    entry.map(|e| self.to_found(&e, value_of(&e, None), leader_now_ms)),
+                ))
             }
             Query::GetRange(GetRange { start, end, .. }) => {
                 let entry = self.entry_if_alive(id, leader_now_ms)?;
@@ -202,7 +229,7 @@ impl Machine {
                 }
                 Ok(Answer::Value(entry.map(|entry| {
                     let range = byte_range(entry.value_len(), *start, *end);
-                    self.to_found(&entry, entry.value().slice(range), leader_now_ms)
+                    self.to_found(&entry, value_of(&entry, Some(range)), leader_now_ms)
                 })))
             }
             Query::Inspect(_) => {
@@ -217,10 +244,11 @@ impl Machine {
                     collection: entry.collection().map(|value| {
                         CollectionMeta::new(value.collection_type(), value.encoding())
                     }),
-                    kind: entry.kind,
+                    kind: entry.kind.plain(),
                     ttl_ms: self.ttl_ms(&entry, 0),
                     deadline: Deadline::new(entry.deadline_ms, self.wall_offset_ms),
                     frequency: id.and_then(|id| self.order.frequency(&self.keyspace, id)),
+                    saved_bytes: entry.saved_bytes() as u32,
                 })))
             }
             Query::Scan(scan) => self.scan(scan, leader_now_ms).map(Answer::Keys),
@@ -268,7 +296,7 @@ impl Machine {
     #[inline]
     pub(super) fn to_found(&self, entry: &EntryRef<'_>, data: Bytes, leader_now_ms: u64) -> Found {
         Found {
-            value: Value { data, kind: entry.kind },
+            value: Value { data, kind: entry.kind.plain() },
             version: Version(entry.version),
             ttl_ms: self.ttl_ms(entry, leader_now_ms),
         }
@@ -456,6 +484,7 @@ impl Machine {
             keys_with_deadline: self.deadlines.len() as u64,
             ttl_average_ms: self.deadlines.average_ttl_ms(self.log_time_ms),
             bytes: self.keyspace.bytes(),
+            saved_bytes: self.keyspace.saved_bytes(),
             bytes_max: self.bytes_max,
             evictions: self.evictions,
             expirations: self.expirations,

@@ -1,7 +1,10 @@
 //! Look-ups for a caller that may fill a key.
 
+use bytes::Bytes;
+
 use super::{Due, Machine};
-use crate::shard::keyspace::{NEVER, Refill};
+use crate::shard::keyspace::{EntryRef, NEVER, Refill};
+use crate::shard::tiered::StoredValue;
 use crate::types::Found;
 
 /// The result of such a look-up.
@@ -36,6 +39,36 @@ impl Machine {
     /// # Errors
     /// As `read`.
     pub fn refillable(&self, key: &[u8], leader_now_ms: u64) -> Result<Refillable, Due> {
+        self.refillable_with(key, leader_now_ms, |entry| entry.value())
+    }
+
+    /// As `refillable`, but a cold or compressed value is returned separately, and its data is left empty.
+    ///
+    /// # Errors
+    /// As `read`.
+    pub fn refillable_lazily(
+        &self,
+        key: &[u8],
+        leader_now_ms: u64,
+    ) -> Result<(Refillable, Option<StoredValue>), Due> {
+        let mut late = None;
+        let refillable = self.refillable_with(key, leader_now_ms, |entry| {
+            let value = entry.read_value();
+            if value.is_ready() {
+                return value.into_stored();
+            }
+            late = Some(value);
+            Bytes::new()
+        })?;
+        Ok((refillable, late))
+    }
+
+    fn refillable_with(
+        &self,
+        key: &[u8],
+        leader_now_ms: u64,
+        value_of: impl FnOnce(&EntryRef<'_>) -> Bytes,
+    ) -> Result<Refillable, Due> {
         let Some(entry) = self.lookup(key, leader_now_ms)? else { return Ok(Refillable::Absent) };
         if !entry.is_string() {
             return Ok(Refillable::WrongKind);
@@ -44,7 +77,7 @@ impl Machine {
         let plain = Refill { soft_ms: entry.deadline_ms, cost_ms: 0 };
         let Refill { soft_ms, cost_ms } = entry.refill().unwrap_or(plain);
         Ok(Refillable::Value(Refilled {
-            found: self.to_found(&entry, entry.value(), leader_now_ms),
+            found: self.to_found(&entry, value_of(&entry), leader_now_ms),
             stale_ms: (soft_ms <= at_ms).then(|| at_ms - soft_ms),
             fresh_ms: (soft_ms != NEVER).then(|| soft_ms.saturating_sub(at_ms)),
             cost_ms,

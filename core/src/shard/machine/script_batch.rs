@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use super::Machine;
 use super::overlay::Overlay;
 use super::protected_keys::ProtectedBudget;
@@ -11,6 +13,7 @@ use crate::acl::Denial;
 use crate::redis::pubsub::without_messages;
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::session::Slots;
+use crate::shard::tiered::TieredValue;
 use crate::types::commands::StopCause;
 use crate::types::limits::{
     BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX, BATCH_WRITES_MAX, SCRIPT_BUSY_MS,
@@ -22,6 +25,11 @@ use crate::types::{Batch, Command, Origin, Refusal, Reply, Script, ScriptResult,
 pub trait ScriptShell {
     /// Reads the shard's applied state. If it changes meanwhile, apply refuses the results.
     fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T;
+
+    /// Reads the stored bytes of a cold value, outside the machine's lock. With `None`, the script is run again later.
+    fn load_value(&self, value: &TieredValue) -> Option<Bytes> {
+        Some(value.read_record())
+    }
 
     /// A monotonic clock, microseconds.
     fn now_us(&self) -> u64;

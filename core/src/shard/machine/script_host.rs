@@ -47,7 +47,7 @@ pub(super) struct ScriptRun<'a, S> {
     /// Why the host ended the script.
     halt: Option<Refusal>,
     pub(super) writes: Vec<Command>,
-    /// Encoded bytes of `writes`.
+    /// Encoded bytes of `writes` before compression.
     pub(super) bytes: usize,
     /// Bytes of large values that `writes` touch.
     pub(super) work: usize,
@@ -147,6 +147,8 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
                 });
             }
         }
+        let _pins =
+            self.overlay.pin_values(self.shell, |pins| pins.add_watches(&transaction.watches))?;
         if let Some(reply) = self.overlay.machine.check_transaction(transaction) {
             return Ok(reply);
         }
@@ -223,11 +225,12 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         reply_bytes: &mut usize,
     ) -> Result<Reply, Refusal> {
         step.keys().try_for_each(|key| self.load(key))?;
+        let _pins = self.overlay.pin_values(self.shell, |pins| pins.add_step(&step))?;
         if let Some(call) = step.call_mut() {
             let seed = fold(&[self.began_us, self.overlay.machine.extra_version()]) as u32;
             call.origin = CallOrigin::Script { seed };
         }
-        let TransactionStep::Write(command) = &step else {
+        let TransactionStep::Write(command) = &mut step else {
             // Only the leader runs a read, within the script's time.
             self.overlay.machine.budget.request_work = 0;
             let reply = within_limits(&step, self.overlay.machine.step(&step, 0, reply_bytes))?;
@@ -236,6 +239,8 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             }
             return Ok(reply);
         };
+        let plain_bytes = command.encoded_bytes();
+        self.settings.cache.compress(command);
         let mut work = ApplyWork::default();
         self.overlay.machine.add_work(command, &mut work);
         self.work += work.bytes;
@@ -258,7 +263,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             _ => true,
         };
         if let (TransactionStep::Write(command), true) = (step, has_effect) {
-            self.bytes += command.encoded_bytes();
+            self.bytes += plain_bytes;
             self.writes.push(command);
         }
         match (self.writes.len(), self.settings.limits.script_writes_max) {
@@ -316,6 +321,8 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
     ) -> Result<Result<Response, Error>, Refusal> {
         let transaction = Transaction { watches, steps };
         transaction.keys().try_for_each(|key| self.load(key))?;
+        let _pins =
+            self.overlay.pin_values(self.shell, |pins| pins.add_watches(&transaction.watches))?;
         if let Some(reply) = self.overlay.machine.check_transaction(&transaction) {
             return Ok(ShardAnswer::Written(reply).into_result().map(Response::Shard));
         }

@@ -253,7 +253,7 @@ impl Machine {
     pub(super) fn found(&self, id: EntryId) -> Found {
         let entry = self.keyspace.get(id);
         Found {
-            value: Value { data: entry.value(), kind: entry.kind },
+            value: Value { data: entry.value(), kind: entry.kind.plain() },
             version: Version(entry.version),
             ttl_ms: (entry.deadline_ms != NEVER).then(|| entry.deadline_ms - self.log_time_ms),
         }

@@ -1,11 +1,13 @@
 //! Runs the call rows of the command table against the machine.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::redis::call::{CallFn, WriteFn};
 use crate::redis::command_table;
 use crate::shard::machine::call_budget::{CallMeter, check_reply, limit_error};
 use crate::shard::machine::call_scope::CallScope;
+use crate::shard::machine::late_answer::LateSink;
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Due, Machine};
 use crate::types::limits::{BATCH_WORK_BYTES_MAX, KEY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX};
@@ -102,6 +104,19 @@ impl Machine {
         }
     }
 
+    #[inline]
+    pub(in crate::shard::machine) fn finds_any_key(
+        &self,
+        call: &Call,
+        leader_now_ms: u64,
+    ) -> Result<bool, Due> {
+        let mut is_hit = false;
+        for key in &call.keys {
+            is_hit |= self.lookup(key, leader_now_ms)?.is_some();
+        }
+        Ok(is_hit)
+    }
+
     /// Answers a call outside the log, and adds its work to `work`. Its random choices follow from `seed`.
     pub(in crate::shard::machine) fn read_call(
         &self,
@@ -110,10 +125,7 @@ impl Machine {
         seed: u64,
         work: &mut usize,
     ) -> Result<Answer, Due> {
-        let mut is_hit = false;
-        for key in &call.keys {
-            is_hit |= self.lookup(key, leader_now_ms)?.is_some();
-        }
+        let is_hit = self.finds_any_key(call, leader_now_ms)?;
         let meter = CallMeter::new(0, 0);
         let packed = match self.too_much_work(call) {
             Some(refusal) => Err(refusal),
@@ -132,20 +144,26 @@ impl Machine {
     #[inline(never)]
     pub(in crate::shard::machine) fn read_call_among(
         &self,
-        call: &Call,
+        call: &Arc<Call>,
         leader_now_ms: u64,
         work: &mut usize,
         touch: &mut impl FnMut(&[(u32, &[u8])]),
+        sink: LateSink<'_>,
     ) -> Result<Answer, Due> {
         if *work > BATCH_WORK_BYTES_MAX {
             return Ok(Answer::Deferred);
         }
         for key in &call.keys {
+            *work += self.saved_bytes(key) as usize;
             if let Some(hash) = self.wants_touch(key) {
                 touch(&[(hash, key)]);
             }
         }
-        self.read_call(call, leader_now_ms, self.budget.reads.fetch_add(1, Ordering::Relaxed), work)
+        let seed = self.budget.reads.fetch_add(1, Ordering::Relaxed);
+        match self.keyspace.tier() {
+            Some(_) => self.read_call_lazily(call, leader_now_ms, seed, work, sink),
+            None => self.read_call(call, leader_now_ms, seed, work),
+        }
     }
 
     /// Any key of a call on strings may get the greatest length.

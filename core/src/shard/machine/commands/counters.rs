@@ -18,7 +18,7 @@ impl Machine {
         }
         let (old, kind, deadline_ms) = match found.map(|id| self.keyspace.get(id)) {
             None => (Some(0), ValueKind::Text, self.deadline_after(increment.new_ttl_ms)),
-            Some(entry) => (parse_i64(entry.value_bytes()), entry.kind, entry.deadline_ms),
+            Some(entry) => (parse_i64(&entry.value_bytes()), entry.kind.plain(), entry.deadline_ms),
         };
         let Some(old) = old else { return Reply::Refused(Refusal::NotInteger) };
         let Some(value) = old.checked_add(increment.delta) else {
@@ -65,7 +65,7 @@ impl Machine {
                 (sum(b"0", &increment.delta), ValueKind::Text, deadline_ms)
             }
             Some(entry) => {
-                (sum(entry.value_bytes(), &increment.delta), entry.kind, entry.deadline_ms)
+                (sum(&entry.value_bytes(), &increment.delta), entry.kind.plain(), entry.deadline_ms)
             }
         };
         let text = match sum {

@@ -4,19 +4,18 @@
 
 use crate::shard::keyspace::{EntryId, NEVER};
 use crate::shard::machine::Machine;
-use crate::types::{Deadline, Expire, ExpireCondition, Expiry, Found, Refusal, Reply, Version};
+use crate::types::{Deadline, Expire, ExpireCondition, Expiry, Refusal, Reply, Version};
 
 enum ExpireOutcome {
     Alive(EntryId),
-    /// The new deadline has passed, so the key was deleted. Holds its last value.
-    Deleted(Found),
+    /// The new deadline has passed, so the key was deleted. Holds the reply.
+    Deleted(Reply),
 }
 
 impl Machine {
     pub(super) fn expire(&mut self, expire: &Expire, version: u64) -> Reply {
         match self.change_deadline(expire, version, false) {
-            Err(reply) => reply,
-            Ok(ExpireOutcome::Deleted(found)) => Reply::Deleted { version: found.version },
+            Err(reply) | Ok(ExpireOutcome::Deleted(reply)) => reply,
             Ok(ExpireOutcome::Alive(id)) => {
                 let entry = self.keyspace.get(id);
                 let deadline = Deadline::new(entry.deadline_ms, self.wall_offset_ms);
@@ -27,8 +26,7 @@ impl Machine {
 
     pub(super) fn get_expire(&mut self, expire: &Expire, version: u64) -> Reply {
         match self.change_deadline(expire, version, true) {
-            Err(reply) => reply,
-            Ok(ExpireOutcome::Deleted(found)) => Reply::DeletedWithValue(Box::new(found)),
+            Err(reply) | Ok(ExpireOutcome::Deleted(reply)) => reply,
             Ok(ExpireOutcome::Alive(id)) => Reply::ExpiresWithValue(Box::new(self.found(id))),
         }
     }
@@ -53,10 +51,13 @@ impl Machine {
             return Err(Reply::ConditionFailed { current: Some(Version(old_version)) });
         }
         if deadline_ms <= self.log_time_ms {
-            let found = self.found(id);
+            let reply = match returns_value {
+                true => Reply::DeletedWithValue(Box::new(self.found(id))),
+                false => Reply::Deleted { version: Version(old_version) },
+            };
             self.remove(id);
             self.note_removal(&expire.key, version);
-            return Ok(ExpireOutcome::Deleted(found));
+            return Ok(ExpireOutcome::Deleted(reply));
         }
         let persists = expire.expiry == Expiry::Never && kept_ms == NEVER;
         if matches!(expire.expiry, Expiry::Keep | Expiry::KeepOrAfterMs(_)) || persists {

@@ -84,8 +84,7 @@ impl Machine {
         if let Some(outgoing) = &mut self.outgoing {
             outgoing.restart();
         }
-        let keyspace = Keyspace::new(self.keyspace.seed());
-        let source = std::mem::replace(&mut self.keyspace, keyspace);
+        let source = self.keyspace.take_entries();
         self.garbage.histories.push(self.order.clear());
         self.garbage.deadlines.push(std::mem::take(&mut self.deadlines));
         (self.content_digest, self.order_digest) = (0, 0);

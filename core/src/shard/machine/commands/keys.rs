@@ -91,9 +91,8 @@ impl Machine {
         if let Some(refusal) = too_large {
             return Reply::Refused(refusal);
         }
-        let (kind, deadline_ms) = (entry.kind, entry.deadline_ms);
-        let parts =
-            EntryParts { key: &copy.to, value: entry.value_bytes(), kind, deadline_ms, version };
+        let (stored, kind, deadline_ms) = (entry.stored_bytes(), entry.kind, entry.deadline_ms);
+        let parts = EntryParts { key: &copy.to, value: &stored, kind, deadline_ms, version };
         let entry = match entry.tree() {
             Some(tree) => {
                 Entry::of_tree(self.keyspace.seed(), &copy.to, tree.clone(), deadline_ms, version)

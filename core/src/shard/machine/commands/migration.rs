@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use crate::shard::eviction::Grade;
-use crate::shard::keyspace::{
-    Entry, EntryId, EntryParts, EntryRef, NEVER, Refill, Shape, slot_position, slot_position_last,
-};
+use crate::shard::keyspace::{Entry, EntryId, slot_position, slot_position_last};
 use crate::shard::machine::{Machine, entry_bytes_max};
 use crate::shard::ownership::SlotState;
 use crate::shard::recording::recorder::Unrecorded;
-use crate::shard::staging::{DecodedPart, SealedStaging, StagedEntry, Staging, to_target_time};
+use crate::shard::staging::{DecodedPart, SealedStaging, StagedEntry, Staging};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::QUOTA_FACTOR_MAX;
 use crate::types::{Level, Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
@@ -134,40 +132,30 @@ impl Machine {
             return self.ownership.own(migration, slots, 0);
         }
         let staging = self.stagings.remove(&migration).map(Arc::unwrap_or_clone);
-        let shift_ms =
-            staging.as_ref().and_then(|staged| self.adopt_cursor(staged.cursor.as_ref()?));
-        let sealed = staging.and_then(Staging::into_sealed);
-        let SealedStaging { manifest, sealed_ms, entries, sessions } =
-            sealed.expect("what is sealed is staged");
+        if let Some(moved) = staging.as_ref().and_then(|staged| staged.cursor.as_ref()) {
+            self.adopt_cursor(moved);
+        }
+        let clock = staging.as_ref().and_then(|staged| staged.arrival_clock(self.wall_offset_ms));
+        let (clock, SealedStaging { manifest, entries, sessions }) =
+            clock.zip(staging.and_then(Staging::into_sealed)).expect("what is sealed is staged");
         self.version = self.version.max(manifest.version);
         let owned = self.ownership.own(migration, slots, self.version);
         assert!(owned, "sealed slots are owned next");
         reached(Probe::SlotsCame);
         self.if_recording(|recorder| recorder.owned(migration));
-        let to_target_time = |then_ms: u64| match shift_ms.filter(|_| then_ms != NEVER) {
-            Some(shift_ms) => then_ms.saturating_add_signed(shift_ms),
-            None => to_target_time(then_ms, &manifest, sealed_ms),
-        };
-        // Callers see how long ago a value became stale, so that age is preserved.
-        let stale_at = |then_ms: u64| match manifest.log_time_ms.checked_sub(then_ms) {
-            Some(ago_ms) => sealed_ms.saturating_sub(ago_ms),
-            None => to_target_time(then_ms),
-        };
         for StagedEntry { entry, mark } in entries {
-            let deadline_ms = to_target_time(entry.deadline_ms);
+            let deadline_ms = clock.deadline_ms(entry.deadline_ms);
+            let entry = match clock.soft_ms(&entry.view()) {
+                Some(soft_ms) => self.with_soft_ms(entry, soft_ms),
+                None => entry,
+            };
             if self.ends_on_arrival(&entry.view(), deadline_ms) {
                 self.expirations += 1;
                 self.record_expired_arrival(&entry.view());
                 self.garbage.trees.extend(entry.into_tree());
                 continue;
             }
-            let entry = match entry.view().refill() {
-                Some(refill) => {
-                    let refill = Refill { soft_ms: stale_at(refill.soft_ms), ..refill };
-                    self.with_refill(entry.view(), refill, deadline_ms)
-                }
-                None => entry.with_deadline(deadline_ms),
-            };
+            let entry = entry.with_deadline(deadline_ms);
             let id = self.insert(&entry.view());
             if !self.order.is_lru()
                 && !entry.view().is_lock()
@@ -175,6 +163,10 @@ impl Machine {
             {
                 self.requeue(id, Grade::of(mark));
             }
+        }
+        if let Some(tier) = self.keyspace.tier().filter(|_| self.stagings.is_empty()) {
+            // A prefetch may have assumed another wall offset.
+            tier.arrival_hashes().clear();
         }
         let version = &mut self.version;
         let next_version = || {
@@ -185,12 +177,14 @@ impl Machine {
         true
     }
 
-    /// Copies a filled entry with other fill metadata and another deadline.
-    fn with_refill(&self, entry: EntryRef<'_>, refill: Refill, deadline_ms: u64) -> Entry {
-        let (kind, version) = (entry.kind, entry.version);
-        let value = entry.value_bytes();
-        let parts = EntryParts { key: entry.key(), value, kind, deadline_ms, version };
-        self.keyspace.make_joined(parts, &[&refill.to_bytes()]).with_shape(Shape::Filled)
+    /// Changes when a filled entry becomes stale. For a tiered value, `pin_values` has computed the new hash.
+    fn with_soft_ms(&self, entry: Entry, soft_ms: u64) -> Entry {
+        let view = entry.view();
+        let arriving = (view.version, view.data_hash(), soft_ms);
+        let known = self.keyspace.tier().and_then(|tier| tier.arrival_hashes().remove(&arriving));
+        let data_hash =
+            known.unwrap_or_else(|| view.hash_with_soft_ms(soft_ms, self.keyspace.seed()));
+        entry.with_soft_ms(soft_ms, data_hash)
     }
 
     /// Removes some entries of slots that have left. The slots become absent when no entry remains.

@@ -148,14 +148,13 @@ impl Machine {
         Some(follower_record(&MovedCursor { cursor, wall_offset_ms }.encode()))
     }
 
-    /// Takes the cursor of arriving slots. Returns what to add to their deadlines, if both shards know the wall time.
-    pub(super) fn adopt_cursor(&mut self, moved: &MovedCursor) -> Option<i64> {
+    /// Takes the cursor of arriving slots.
+    pub(super) fn adopt_cursor(&mut self, moved: &MovedCursor) {
         if self.is_follower() && moved.cursor.cluster_id() == self.copy.cursor.cluster_id() {
             self.copy.cursor.merge(&moved.cursor);
             // A feeder may have read these slots before they left and came back.
             self.copy.fence_feeders();
         }
-        Some(moved.wall_offset_ms?.saturating_sub(self.wall_offset_ms?))
     }
 
     /// Whether an entry of arriving slots is dropped. A follower keeps due entries, unless a faulty source has given two

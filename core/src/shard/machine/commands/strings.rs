@@ -1,6 +1,6 @@
 //! String commands: set, append and set a range.
 
-use crate::shard::keyspace::{EntryId, EntryParts, NEVER};
+use crate::shard::keyspace::{EntryId, EntryParts, NEVER, ValueBytes};
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds, is_wrong_kind_for};
 use crate::types::limits::VALUE_BYTES_MAX;
@@ -16,7 +16,7 @@ impl Machine {
 
     /// As `set`, for a key whose slot is known to be owned.
     pub(in crate::shard::machine) fn set_owned(&mut self, set: &Set, version: u64) -> Reply {
-        if let Some(refusal) = self.too_large(&set.key, set.value.data.len()) {
+        if let Some(refusal) = self.too_large(&set.key, set.value.plain_len()) {
             return Reply::Refused(refusal);
         }
         let hash = self.keyspace.hash_of(&set.key);
@@ -36,7 +36,7 @@ impl Machine {
 
     /// A large old value is a handle on its allocation, not a copy.
     pub(super) fn get_set(&mut self, set: &Set, version: u64) -> Reply {
-        if let Some(refusal) = self.check_put(&set.key, set.value.data.len()) {
+        if let Some(refusal) = self.check_put(&set.key, set.value.plain_len()) {
             return Reply::Refused(refusal);
         }
         let hash = self.keyspace.hash_of(&set.key);
@@ -91,7 +91,8 @@ impl Machine {
     }
 
     pub(super) fn work_of_set<'a>(&self, set: &'a Set, work: &mut ApplyWork<'a>) {
-        self.add_put(&set.key, set.value.data.len(), &set.condition, work);
+        work.has_compressed |= set.value.kind.is_compressed();
+        self.add_put(&set.key, set.value.plain_len(), &set.condition, work);
     }
 
     /// Copies the old value: it takes time in proportion to it, which `VALUE_BYTES_MAX` bounds.
@@ -104,8 +105,8 @@ impl Machine {
             return Reply::Refused(Refusal::WrongKind);
         }
         let (old, old_kind, deadline_ms) = match found.map(|id| self.keyspace.get(id)) {
-            None => (&[][..], append.value.kind, self.deadline_after(append.new_ttl_ms)),
-            Some(entry) => (entry.value_bytes(), entry.kind, entry.deadline_ms),
+            None => (ValueBytes::EMPTY, append.value.kind, self.deadline_after(append.new_ttl_ms)),
+            Some(entry) => (entry.value_bytes(), entry.kind.plain(), entry.deadline_ms),
         };
         let value_len = old.len() + append.value.data.len();
         if let Some(refusal) = self.too_large(&append.key, value_len) {
@@ -113,7 +114,7 @@ impl Machine {
         }
         let both_text = (old_kind, append.value.kind) == (ValueKind::Text, ValueKind::Text);
         let kind = if both_text { ValueKind::Text } else { ValueKind::Bytes };
-        let parts = EntryParts { key: &append.key, value: old, kind, deadline_ms, version };
+        let parts = EntryParts { key: &append.key, value: &old, kind, deadline_ms, version };
         let entry = self.keyspace.make_joined(parts, &[&append.value.data]);
         self.put(found, &entry.view());
         Reply::Length { version: Version(version), value_bytes: value_len as u64 }
@@ -144,8 +145,8 @@ impl Machine {
             });
         }
         let (old, old_kind, deadline_ms) = match entry {
-            None => (&[][..], range.value.kind, self.deadline_after(range.new_ttl_ms)),
-            Some(entry) => (entry.value_bytes(), entry.kind, entry.deadline_ms),
+            None => (ValueBytes::EMPTY, range.value.kind, self.deadline_after(range.new_ttl_ms)),
+            Some(entry) => (entry.value_bytes(), entry.kind.plain(), entry.deadline_ms),
         };
         let offset = usize::try_from(range.offset).unwrap_or(usize::MAX);
         let value_len = offset.saturating_add(data.len()).max(old.len());
@@ -165,7 +166,7 @@ impl Machine {
         };
         let mut entry = self.keyspace.make_joined(parts, &[&zeros, data, behind]);
         // An end of the range may have cut a character in two.
-        if both_text && std::str::from_utf8(entry.view().value_bytes()).is_ok() {
+        if both_text && std::str::from_utf8(&entry.view().value_bytes()).is_ok() {
             entry.kind = ValueKind::Text;
         }
         self.put(found, &entry.view());

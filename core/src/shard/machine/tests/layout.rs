@@ -104,7 +104,7 @@ fn a_flipped_bit_stays_visible_when_the_entry_moves_or_is_copied() {
         let id = machine.replace(0, &expiring.view());
         assert_eq!(machine.verify(0, usize::MAX), Err(id));
         let held = machine.keyspace.get(id);
-        let (value, kind) = (held.value_bytes(), held.kind);
+        let (value, kind) = (&held.value()[..], held.kind);
         let parts = crate::shard::keyspace::EntryParts {
             key: b"k",
             value,

@@ -62,7 +62,7 @@ impl ScriptShell for TestShell<'_> {
     }
 }
 
-const INDEX: u64 = 7;
+pub(super) const INDEX: u64 = 7;
 const RUN_AGAIN: Reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
 
 fn shard() -> Machine {
@@ -95,7 +95,7 @@ fn entry_at(machine: &Machine, stamp_ms: u64, writes: Vec<Write>) -> Batch {
     batch
 }
 
-fn entry(machine: &Machine, writes: Vec<Write>) -> Batch {
+pub(super) fn entry(machine: &Machine, writes: Vec<Write>) -> Batch {
     entry_at(machine, 0, writes)
 }
 

@@ -87,7 +87,7 @@ impl Replay {
                     assert_eq!(*value, Value { data: entry.value(), kind: entry.kind });
                 }
                 Content::Small(packed) => {
-                    assert!(entry.is_collection() && packed == entry.value_bytes())
+                    assert!(entry.is_collection() && entry.value_bytes() == packed)
                 }
                 Content::Patch(_) | Content::Tree { .. } => {}
             }

@@ -1,0 +1,137 @@
+//! Answers whose values are loaded or decompressed outside the machine's lock.
+//!
+//! The read takes effect under the lock, where it takes handles on immutable values. Later writes cannot change its
+//! answer, so it is linearizable without a retry.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::overlay::Overlay;
+use super::value_pins::ValuePins;
+use super::{Due, Machine};
+use crate::shard::keyspace::EntryRef;
+use crate::shard::tiered::{PinnedValue, StoredValue, TieredValue};
+use crate::types::{Answer, Call, PackedResp, RespValue};
+
+/// The missing part of one answer of `Machine::read_all_lazily`.
+#[derive(Debug)]
+pub struct LateAnswer {
+    index: usize,
+    pins: Vec<PinnedValue>,
+    read: LateRead,
+}
+
+#[derive(Debug)]
+enum LateRead {
+    /// A range of the plain bytes.
+    Value(StoredValue, Range<usize>),
+    /// A call, with a machine that holds only its keys.
+    Call { call: Arc<Call>, keys: Box<Machine>, seed: u64 },
+}
+
+impl LateAnswer {
+    /// The place of its query.
+    pub fn index(&self) -> usize {
+        self.index
+    }
+
+    /// Bytes of the value that `finish` adds to the answer. A call on strings returns only numbers.
+    pub fn reply_bytes(&self) -> usize {
+        match &self.read {
+            LateRead::Value(_, range) => range.len(),
+            LateRead::Call { .. } => 0,
+        }
+    }
+
+    /// Plain bytes of all values that `finish` reads.
+    pub fn work_bytes(&self) -> usize {
+        match &self.read {
+            LateRead::Value(value, _) => value.plain_len(),
+            LateRead::Call { keys, .. } => keys.entries().map(|entry| entry.value_len()).sum(),
+        }
+    }
+
+    /// Fill those that are not loaded before `finish`.
+    pub fn pins(&self) -> &[PinnedValue] {
+        &self.pins
+    }
+
+    /// Completes its answer.
+    ///
+    /// # Panics
+    /// If `answers` are not those of its read.
+    pub fn finish(self, answers: &mut [Answer]) {
+        match (self.read, &mut answers[self.index]) {
+            (LateRead::Value(value, range), Answer::Value(Some(found))) => {
+                let plain = value.into_plain();
+                // A slice would keep the whole value in memory, beyond the reply's budget.
+                let is_part = range.len() < plain.len();
+                found.value.data =
+                    if is_part { Bytes::copy_from_slice(&plain[range]) } else { plain };
+            }
+            (LateRead::Value(..), _) => unreachable!("only a hit has a value"),
+            (LateRead::Call { call, keys, seed }, answer) => {
+                *answer = keys
+                    .read_call(&call, 0, seed, &mut 0)
+                    .expect("nothing is due before log time 0");
+            }
+        }
+    }
+}
+
+/// Where the query at `index` leaves its late answer.
+pub(super) struct LateSink<'a> {
+    pub(super) index: usize,
+    pub(super) late: &'a mut Vec<LateAnswer>,
+}
+
+impl LateSink<'_> {
+    /// The plain value or a range of it; empty if it comes late.
+    #[inline(never)]
+    pub(super) fn value_of(self, entry: &EntryRef<'_>, range: Option<Range<usize>>) -> Bytes {
+        let value = entry.read_value();
+        if value.is_ready() {
+            return part_of(value.into_stored(), range);
+        }
+        let range = range.unwrap_or(0..value.plain_len());
+        let pins = Vec::from_iter(value.cold().map(TieredValue::pin));
+        self.late.push(LateAnswer { index: self.index, pins, read: LateRead::Value(value, range) });
+        Bytes::new()
+    }
+}
+
+/// Without a range, the whole value.
+#[inline]
+pub(super) fn part_of(value: Bytes, range: Option<Range<usize>>) -> Bytes {
+    match range {
+        Some(range) => value.slice(range),
+        None => value,
+    }
+}
+
+impl Machine {
+    /// As `read_call`. If a value is cold, the reply is a placeholder.
+    pub(super) fn read_call_lazily(
+        &self,
+        call: &Arc<Call>,
+        leader_now_ms: u64,
+        seed: u64,
+        work: &mut usize,
+        sink: LateSink<'_>,
+    ) -> Result<Answer, Due> {
+        let mut needed = ValuePins::new(self);
+        needed.add_call(call);
+        needed.note_reads();
+        if needed.are_loaded() {
+            return self.read_call(call, leader_now_ms, seed, work);
+        }
+        let is_hit = self.finds_any_key(call, leader_now_ms)?;
+        *work += needed.bytes;
+        let keys = Box::new(Overlay::for_trial(self, call.keys.iter()).machine);
+        let read = LateRead::Call { call: Arc::clone(call), keys, seed };
+        sink.late.push(LateAnswer { index: sink.index, pins: needed.pins, read });
+        Ok(Answer::Resp(PackedResp::new(&RespValue::Null), is_hit))
+    }
+}
