@@ -138,6 +138,10 @@ fn respelled(key: &str, default: &Value, given: &Value) -> Option<Value> {
     let word = |text: &str| unquoted(text).to_ascii_lowercase().replace(['_', ' '], "-").into();
     match (default, given) {
         (Value::Boolean(_), _) => switch(&plain(given)).map(Value::Boolean),
+        // YAML turns `off` into `false`.
+        _ if key == "cache.compression" && switch(&plain(given)) == Some(false) => {
+            Some("off".into())
+        }
         // `node.id` may be a word.
         (Value::Integer(_), _) => {
             to_integer(given).map(Value::Integer).or_else(|| given.as_str().map(word))

@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures_util::stream::{self, BoxStream};
 use raftcache_core::acl::{Access, Denial, Rights};
 use raftcache_core::feed::{
-    Cursor, Detail, Effect, FeedEvent, Filter, KeyEffect, KeyMatch, ResyncReason,
+    Content, Cursor, Detail, Effect, FeedEvent, Filter, KeyEffect, KeyMatch, ResyncReason,
 };
 use raftcache_core::types::database::{DATABASES, client_key};
-use raftcache_core::types::{Database, Error, SlotSet};
+use raftcache_core::types::{Database, Error, Reason, SlotSet};
 use tokio::time::{sleep, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -60,6 +60,18 @@ pub(super) enum WatchItem {
 }
 
 impl WatchItem {
+    /// The feed carries values as they are stored.
+    fn decompress(&mut self) -> Result<(), Error> {
+        if let WatchItem::Changed(effect) | WatchItem::Listed(effect) = self
+            && let Content::String(value) = &mut effect.content
+            && value.kind.is_compressed()
+        {
+            let plain = value.clone().into_plain();
+            *value = plain.map_err(|error| Reason::ReadFailed { detail: error.to_string() })?;
+        }
+        Ok(())
+    }
+
     fn effect(&self) -> Option<&KeyEffect> {
         match self {
             WatchItem::Changed(effect) | WatchItem::Listed(effect) => Some(effect),
@@ -258,9 +270,10 @@ struct WatchSession<S> {
 impl<S: Execute> WatchSession<S> {
     async fn next(&mut self) -> Result<(WatchMessage, String), Error> {
         loop {
-            if let Some(next) = self.queue.pop_front() {
-                if let WatchMessage::Events(items) = &next.0 {
+            if let Some(mut next) = self.queue.pop_front() {
+                if let WatchMessage::Events(items) = &mut next.0 {
                     self.caller.wait_for_budget(items).await;
+                    items.iter_mut().try_for_each(WatchItem::decompress)?;
                 }
                 return Ok(next);
             }

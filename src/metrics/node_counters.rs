@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Metrics, process};
 use crate::runtime::clock::{Clock, SystemClock};
 
-/// Totals since the process started, and two gauges.
+/// Totals since the process started, and a few gauges.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeCounters {
@@ -28,6 +28,9 @@ pub struct NodeCounters {
     pub evictions: u64,
     pub connections: u64,
     pub resident_bytes: Option<u64>,
+    /// Logical bytes of the node's replicas, and the same before compression. `NodeStatus::with_counters` sets both.
+    pub stored_bytes: u64,
+    pub plain_bytes: u64,
 }
 
 impl NodeCounters {
@@ -62,6 +65,7 @@ impl NodeCounters {
             evictions: metrics.leader_evictions.get(),
             connections: connections.sum(),
             resident_bytes: process::used().map(|used| used.resident_bytes),
+            ..NodeCounters::default()
         }
     }
 }

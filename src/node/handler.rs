@@ -72,7 +72,7 @@ impl Handler for PeerHandler {
             FrameKind::Status => {
                 let counters = (payload == NodeStatus::WITH_COUNTERS)
                     .then(|| NodeCounters::read(&self.host.metrics));
-                let status = serde_json::to_vec(&NodeStatus { counters, ..self.service.status() });
+                let status = serde_json::to_vec(&self.service.status().with_counters(counters));
                 Box::pin(async move {
                     status.map(Bytes::from).map_err(|error| PeerRefusal(error.to_string()))
                 })

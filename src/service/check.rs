@@ -4,7 +4,8 @@ use raftcache_core::cluster::table::LinearizableReads;
 use raftcache_core::shard::keyspace::slot_of_position;
 use raftcache_core::types::commands::check_scan;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits, invalid};
-use raftcache_core::types::{Command, Consistency, Error, Query, ShardOp, TransactionStep};
+use raftcache_core::types::compression::Codec;
+use raftcache_core::types::{Command, Consistency, Error, Level, Query, ShardOp, TransactionStep};
 
 use super::api::{Multi, Operation};
 
@@ -39,6 +40,23 @@ pub(super) fn stamp(limits: &Limits, cache: &CacheSettings, operation: &mut Oper
         | Operation::Size { .. }
         | Operation::Flush { .. }
         | Operation::KillScripts => {}
+    }
+}
+
+/// Compresses the values of a checked operation, if the cluster's level allows it.
+#[inline]
+pub(super) fn compress(
+    cache: &CacheSettings,
+    level: impl Fn() -> Level,
+    operation: &mut Operation,
+) {
+    if cache.compression == Codec::Off || level() < Level::TWO {
+        return;
+    }
+    match operation {
+        Operation::Shard(ShardOp::Write(write)) => cache.compress(&mut write.command),
+        Operation::Multi(multi) => cache.compress_steps(&mut multi.steps),
+        _ => {}
     }
 }
 
@@ -118,6 +136,17 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn compression_begins_at_level_2() {
+        let cache = CacheSettings { compression: Codec::Lz4, ..CacheSettings::default() };
+        for level in [Level::ONE, Level::TWO] {
+            let mut operation = set(1, vec![0; 1_000], ValueKind::Bytes, Expiry::Never);
+            compress(&cache, || level, &mut operation);
+            assert_eq!(operation.level(), level);
+            assert_eq!(operation.payload_bytes() < 1_000, level == Level::TWO);
+        }
+    }
+
     fn set(key: usize, value: Vec<u8>, kind: ValueKind, expiry: Expiry) -> Operation {
         let value = Value { data: value.into(), kind };
         let key = Bytes::from(vec![b'k'; key]);
@@ -165,8 +194,10 @@ mod tests {
             (Command::Increment(increment(None)), Command::Increment(increment(Some(5)))),
             (Command::Expire(persist.clone()), Command::Expire(persist)),
         ];
-        let of =
-            |default_ttl_ms| CacheSettings { default_ttl: Duration::from_millis(default_ttl_ms) };
+        let of = |default_ttl_ms| CacheSettings {
+            default_ttl: Duration::from_millis(default_ttl_ms),
+            ..CacheSettings::default()
+        };
         for (asked, logged) in cases {
             assert_eq!(stamped(&asked, &of(0)), [asked.clone(), asked.clone()], "0 is none");
             assert_eq!(stamped(&asked, &of(5)), [logged.clone(), logged]);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
+use raftcache_core::types::limits::TRANSACTION_BYTES_MAX;
 use raftcache_core::types::units::time::millis;
 use raftcache_core::types::{
     Answer, Command, Condition, Consistency, Error, Expiry, Fill, FillAnswer, GetOrFill, Inspect,
@@ -223,16 +224,19 @@ impl<G: LocalGroup> Inner<G> {
         let options = &self.shards.options;
         let batch_max =
             options.limits.transaction_operations_max.min(options.admission.requests_max);
-        let (mut attempts, mut batch) = (Vec::new(), Vec::new());
+        let (mut attempts, mut batch, mut plain_bytes) = (Vec::new(), Vec::new(), 0);
         for entry in pending {
             if entry.needs_fill() {
                 attempts.push(self.attempt_fill(entry, now_unix_ms, deadline).boxed());
             } else if entry.alone {
                 attempts.push(self.attempt_sets(vec![entry], now_unix_ms, deadline).boxed());
             } else {
+                plain_bytes += entry.entry.value.plain_len();
                 batch.push(entry);
             }
-            if batch.len() == batch_max {
+            // The check of a batch decompresses its values without a pause.
+            if batch.len() == batch_max || plain_bytes >= TRANSACTION_BYTES_MAX {
+                plain_bytes = 0;
                 let batch = std::mem::take(&mut batch);
                 attempts.push(self.attempt_sets(batch, now_unix_ms, deadline).boxed());
             }
@@ -320,14 +324,14 @@ impl<G: LocalGroup> Inner<G> {
         }
     }
 
-    /// Executes an operation without the node's defaults, and under no limits but those of the log's format.
+    /// Executes an operation without the node's default TTL, and under no limits but those of the log's format.
     pub(super) async fn execute_unchanged(
         &self,
         operation: Operation,
         deadline: Instant,
     ) -> Result<Response, Error> {
         let limits = Limits { ttl_max: Duration::MAX, ..Limits::default() };
-        let cache = CacheSettings { default_ttl: Duration::ZERO };
+        let cache = CacheSettings { default_ttl: Duration::ZERO, ..self.shards.options.cache };
         let (arrived, budget) = (now(), ReplyBudget::default());
         let request = Request { operation, request_id: None, arrived, deadline, trace: 0, budget };
         self.execute_with(request, (&limits, &cache), None).await

@@ -48,7 +48,7 @@ async fn events(watch: &mut WatchStream) -> Vec<WatchEvent> {
 }
 
 /// The next updates are these, with commas between their events.
-async fn expect(watch: &mut WatchStream, expected: &str) {
+pub async fn expect(watch: &mut WatchStream, expected: &str) {
     let describe = |event: WatchEvent| {
         let value = event.value.as_ref().map_or("", |value| value.as_str().unwrap());
         format!("{} {} {value}", event.kind.name(), event.key.escape_ascii()).trim().to_owned()

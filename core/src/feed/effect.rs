@@ -98,11 +98,11 @@ pub enum Content {
 }
 
 impl Content {
-    /// The bytes that travel with the effect.
+    /// The bytes that travel with the effect. A compressed string counts as plain, because its receiver decompresses it.
     pub fn inline_bytes(&self) -> usize {
         match self {
             Content::None | Content::Tree { .. } => 0,
-            Content::String(value) => value.data.len(),
+            Content::String(value) => value.plain_len(),
             Content::Small(packed) => packed.len(),
             Content::Patch(pages) => pages.iter().map(Bytes::len).sum(),
         }

@@ -256,6 +256,7 @@ mod tests {
             ttl_ms: None,
             deadline: Deadline::NEVER,
             frequency: None,
+            saved_bytes: 0,
             collection: None,
         };
         let invalid = RespValue::error("ERR invalid expire time in 'getex' command");
@@ -293,6 +294,7 @@ mod tests {
             ttl_ms: None,
             deadline: Deadline::NEVER,
             frequency: None,
+            saved_bytes: 0,
             collection: None,
         };
         let deadline = Deadline::new(2_000, Some(500));

@@ -299,7 +299,8 @@ fn memory(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Resul
         render::meta(result, |meta| match meta {
             None => RespValue::Null,
             Some(meta) => {
-                let value_len = usize::try_from(meta.value_bytes).unwrap_or(usize::MAX / 2);
+                let stored_bytes = meta.value_bytes.saturating_sub(meta.saved_bytes.into());
+                let value_len = usize::try_from(stored_bytes).unwrap_or(usize::MAX / 2);
                 render::integer(logical_bytes(key_len + value_len))
             }
         })
@@ -340,6 +341,7 @@ mod tests {
             ttl_ms: None,
             deadline: Deadline::NEVER,
             frequency: None,
+            saved_bytes: 0,
             collection: None,
         }
     }
@@ -474,6 +476,7 @@ mod tests {
             ttl_ms: None,
             deadline: Deadline::NEVER,
             frequency: None,
+            saved_bytes: 0,
             collection: None,
         };
         let of = |words: &[&str]| read(words, Answer::Meta(Some(meta)));

@@ -20,12 +20,13 @@ use super::retry_memory::Ages;
 use super::session::Session;
 use super::session_record::{get_session, put_session};
 use super::staging::Staging;
+use super::unfilled::{Unfilled, ValueHoles};
 use crate::collection::{Large, Pages, validate_small};
 use crate::types::commands::fields::{get_key, put_key};
 use crate::types::wire::{
     Error, get_bytes, get_u8, get_u32, get_u64, get_varint, put_bytes, put_varint,
 };
-use crate::types::{Level, MigrationId, Origin, SetEviction, ValueKind};
+use crate::types::{Level, MigrationId, Origin, SetEviction, ValueKind, compression};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"RCSN");
 /// Version of the layout at level 1.
@@ -177,6 +178,7 @@ pub struct ChunkWriter {
     out: BytesMut,
     /// Where the records begin, after frame and header.
     records_at: usize,
+    holes: ValueHoles,
 }
 
 impl ChunkWriter {
@@ -191,7 +193,7 @@ impl ChunkWriter {
         if sequence == 0 {
             header.encode(&mut out);
         }
-        ChunkWriter { records_at: out.len(), out }
+        ChunkWriter { records_at: out.len(), out, holes: ValueHoles::default() }
     }
 
     /// Bytes of records so far. Frame and header do not count: a chunk of any size makes progress.
@@ -201,7 +203,7 @@ impl ChunkWriter {
 
     /// Appends a cache entry and its mark in the eviction order (0 for a lock, which has none).
     pub fn entry(&mut self, entry: &EntryRef<'_>, mark: u64) {
-        put_entry(&mut self.out, entry, mark);
+        put_entry(&mut self.out, &mut self.holes, entry, mark);
     }
 
     /// Appends the staged data of a migration, without its entries and sessions.
@@ -256,11 +258,13 @@ impl ChunkWriter {
     }
 
     /// Ends the chunk.
-    pub fn seal(mut self, last: bool) -> Bytes {
+    pub fn seal(mut self, last: bool) -> Unfilled<Bytes> {
         self.out[FRAME_BYTES - 1] = u8::from(last);
-        let crc = crc32c::crc32c(&self.out);
-        self.out.put_u32_le(crc);
-        self.out.freeze()
+        self.holes.in_buffer(self.out, |mut out| {
+            let crc = crc32c::crc32c(&out);
+            out.put_u32_le(crc);
+            out.freeze()
+        })
     }
 }
 
@@ -268,7 +272,12 @@ impl ChunkWriter {
 ///
 /// # Panics
 /// If it holds a large collection, which needs `TreeRecords`.
-pub fn put_entry(out: &mut BytesMut, entry: &EntryRef<'_>, mark: u64) {
+pub(super) fn put_entry(
+    out: &mut BytesMut,
+    holes: &mut ValueHoles,
+    entry: &EntryRef<'_>,
+    mark: u64,
+) {
     out.put_u8(match entry.shape() {
         Shape::Plain => RECORD_ENTRY,
         Shape::Lock => RECORD_LOCK,
@@ -277,7 +286,7 @@ pub fn put_entry(out: &mut BytesMut, entry: &EntryRef<'_>, mark: u64) {
         Shape::Tree => unreachable!("a large collection is written in pages"),
     });
     put_entry_head(out, entry, mark);
-    put_bytes(out, entry.value_bytes());
+    holes.put_stored(out, entry);
     if let Some(refill) = entry.refill() {
         out.put_slice(&refill.to_bytes());
     }
@@ -418,9 +427,8 @@ impl Record {
     pub fn level(&self) -> Level {
         match self {
             Record::Entry(entry) if entry.shape == Shape::Collection => Level::TWO,
-            Record::Entry(_) | Record::Session(..) | Record::Removals(_) | Record::Staging(..) => {
-                Level::ONE
-            }
+            Record::Entry(entry) => entry.kind.level(),
+            Record::Session(..) | Record::Removals(_) | Record::Staging(..) => Level::ONE,
             Record::Staged(_, record) => record.level(),
             Record::Eviction(_)
             | Record::FeedLease(_)
@@ -571,7 +579,7 @@ fn get_entry(input: &mut Bytes, shape: Shape) -> Result<EntryRecord, Error> {
     let tag = get_u8(input, "value kind")?;
     let kind =
         ValueKind::from_tag(tag).ok_or(Error::Tag { what: "value kind", tag: u64::from(tag) })?;
-    Ok(EntryRecord {
+    let entry = EntryRecord {
         kind,
         deadline_ms: get_u64(input, "deadline")?,
         version: get_varint(input, "version")?,
@@ -580,7 +588,12 @@ fn get_entry(input: &mut Bytes, shape: Shape) -> Result<EntryRecord, Error> {
         value: get_bytes(input, "value")?,
         shape,
         refill: None,
-    })
+    };
+    match shape {
+        _ if !kind.is_compressed() => Ok(entry),
+        Shape::Plain | Shape::Filled => compression::header(&entry.value).map(|_| entry),
+        _ => Err(Error::Tag { what: "value kind", tag: u64::from(tag) }),
+    }
 }
 
 #[cfg(test)]
@@ -621,7 +634,7 @@ mod tests {
     #[test]
     fn golden_bytes_of_a_header() {
         let writer = ChunkWriter::new(0x0102, 0, &header());
-        let bytes = writer.seal(true);
+        let bytes = writer.seal(true).fill_blocking();
         let (head, ownership) = bytes.split_at(FRAME_BYTES + 16 * 8 + 9);
         let numbers: String =
             (1..=16).map(|number| format!("{number:02x}00000000000000")).collect();
@@ -651,7 +664,7 @@ mod tests {
         let filled = keyspace.make_joined(parts, &[&refill.to_bytes()]).with_shape(Shape::Filled);
         writer.entry(&filled.view(), 8);
         writer.removals(&removals);
-        let bytes = writer.seal(false);
+        let bytes = writer.seal(false).fill_blocking();
         let golden = "5243534e 06 0201000000000000 01000000 00 \
                       01 01 0500000000000000 ac02 08 016b 0176 \
                       03 01 0500000000000000 ac02 00 016b 0176 \

@@ -3,6 +3,7 @@
 pub mod cause;
 pub mod collection_type;
 pub mod commands;
+pub mod compression;
 pub mod database;
 pub mod deadline;
 pub mod decimal;

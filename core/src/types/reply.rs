@@ -325,6 +325,8 @@ pub enum Answer {
     Resp(PackedResp, bool),
     /// Of `Call`: the reads before it have used up the work limit, so it must be sent again.
     Deferred,
+    /// Between nodes, from level 2 on: the value is on the disk, so the query must be sent again in a frame that may wait.
+    Cold,
 }
 
 impl Answer {
@@ -339,6 +341,7 @@ impl Answer {
             | Answer::Size(_)
             | Answer::WrongKind
             | Answer::Deferred
+            | Answer::Cold
             | Answer::NotOwner(_) => 0,
         }
     }
@@ -358,6 +361,7 @@ impl Answer {
             | Answer::Size(_)
             | Answer::WrongKind
             | Answer::Deferred
+            | Answer::Cold
             | Answer::Resp(..)
             | Answer::NotOwner(_) => {}
         }
@@ -372,6 +376,7 @@ impl Answer {
             | Answer::Size(_)
             | Answer::WrongKind
             | Answer::Deferred
+            | Answer::Cold
             | Answer::Resp(..)
             | Answer::NotOwner(_) => None,
         }
@@ -387,6 +392,7 @@ impl Answer {
             | Answer::Size(_)
             | Answer::WrongKind
             | Answer::Deferred
+            | Answer::Cold
             | Answer::NotOwner(_) => None,
         }
     }
@@ -414,6 +420,8 @@ pub struct Meta {
     pub version: Version,
     /// Bytes of the value; the logical size of a collection.
     pub value_bytes: u64,
+    /// How many of these compression saves.
+    pub saved_bytes: u32,
     pub kind: ValueKind,
     /// Milliseconds until the key expires, by log time; `None` if never.
     pub ttl_ms: Option<u64>,

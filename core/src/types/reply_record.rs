@@ -315,7 +315,7 @@ fn get_some(input: &mut Bytes) -> Result<Found, Error> {
 fn get_kind(input: &mut Bytes) -> Result<Option<ValueKind>, Error> {
     match wire::get_u8(input, WHAT)? {
         0 => Ok(None),
-        tag => match ValueKind::from_tag(tag - 1) {
+        tag => match ValueKind::from_tag(tag - 1).filter(|kind| !kind.is_compressed()) {
             Some(kind) => Ok(Some(kind)),
             None => Err(Error::Tag { what: WHAT, tag: tag.into() }),
         },
@@ -350,6 +350,7 @@ pub fn put_answer(out: &mut BytesMut, answer: &Answer) {
             wire::put_varint(out, *keys);
         }
         Answer::Deferred => out.put_u8(9),
+        Answer::Cold => out.put_u8(12),
         Answer::WrongKind => out.put_u8(5),
         Answer::NotOwner(epoch) => {
             out.put_u8(6);
@@ -371,6 +372,7 @@ pub fn get_answer(input: &mut Bytes) -> Result<Answer, Error> {
         4 => Answer::Size(wire::get_varint(input, WHAT)?),
         5 => Answer::WrongKind,
         9 => Answer::Deferred,
+        12 => Answer::Cold,
         6 => Answer::NotOwner(RoutingEpoch(wire::get_varint(input, WHAT)?)),
         tag @ (7 | 10) => Answer::Resp(PackedResp::decode(input)?, tag == 7),
         8 => {
@@ -413,12 +415,17 @@ fn get_deadline(input: &mut Bytes) -> Result<Deadline, Error> {
 
 /// Begins the metadata of a collection. No kind of value has this tag.
 const COLLECTION_META: u8 = 0x80;
+/// The same for a compressed string.
+const COMPRESSED_META: u8 = 0x81;
 
 fn put_meta(out: &mut BytesMut, meta: Option<&Meta>) {
     let Some(meta) = meta else { return out.put_u8(0) };
     if let Some(collection) = meta.collection {
         out.put_u8(COLLECTION_META);
         out.put_slice(&collection.to_bytes());
+    } else if meta.saved_bytes > 0 {
+        out.put_u8(COMPRESSED_META);
+        out.put_u32_le(meta.saved_bytes);
     }
     out.put_u8(1 + meta.kind.tag());
     wire::put_varint(out, meta.version.0);
@@ -428,15 +435,19 @@ fn put_meta(out: &mut BytesMut, meta: Option<&Meta>) {
 }
 
 fn get_meta(input: &mut Bytes) -> Result<Option<Meta>, Error> {
-    let mut collection = None;
+    let (mut collection, mut saved_bytes) = (None, 0);
     if let [COLLECTION_META, of, encoding, 1..=u8::MAX, ..] = input[..] {
         let known = super::CollectionMeta::from_bytes([of, encoding]);
         collection = Some(known.ok_or(Error::Malformed { what: WHAT })?);
         *input = input.slice(3..);
+    } else if let [COMPRESSED_META, _, _, _, _, 1..=u8::MAX, ..] = input[..] {
+        *input = input.slice(1..);
+        saved_bytes = wire::get_u32(input, WHAT)?;
     }
     let Some(kind) = get_kind(input)? else { return Ok(None) };
     Ok(Some(Meta {
         collection,
+        saved_bytes,
         kind,
         version: Version(wire::get_varint(input, WHAT)?),
         value_bytes: wire::get_varint(input, WHAT)?,

@@ -20,6 +20,7 @@ use tonic::{Code, Request, Status};
 use super::connections::{Connections, NodeConnection, describe};
 use super::directory::{BackupDirectory, BackupPart};
 use super::fit;
+use super::part_values::fill_from_part;
 use super::verify::Inventory;
 use crate::cli::exit::{Error, after_output};
 use crate::cli::progress::Progress;
@@ -178,7 +179,11 @@ pub async fn run_restore(
         let left = parts.len() + 1 - at;
         importer.progress.show(left, format!("part {at} of {}", parts.len()))?;
         let machine = directory.read(part).await?;
-        importer.import_part(batches(part, &machine), left).await?;
+        let mut read_error = None;
+        importer.import_part(batches(part, &machine, &mut read_error), left).await?;
+        if let Some(error) = read_error {
+            anyhow::bail!("stopped after {} keys: {error}", importer.restored.written);
+        }
     }
     let Importer { mut restored, progress, connections, .. } = importer;
     drop(progress);
@@ -345,18 +350,27 @@ async fn send(
     (node.addr, entries, answer)
 }
 
-/// The entry's database, and whether it is a string. The entries of a request agree in both.
+/// The entry's database, and whether it is a plain string. The entries of a request agree in both.
 fn request_kind(entry: &ExportedEntry) -> (Database, bool) {
-    (Database::of(&entry.key), entry.form == ExportedForm::String)
+    (
+        Database::of(&entry.key),
+        entry.form == ExportedForm::String && !entry.value.kind.is_compressed(),
+    )
 }
 
-/// The keys of a part that are still alive, the next to be evicted first.
-fn batches(part: &BackupPart, machine: &Machine) -> impl Iterator<Item = Entries> {
+/// The keys of a part that are still alive, the next to be evicted first. A value that cannot be read ends them, and
+/// sets `read_error`.
+pub(super) fn batches(
+    part: &BackupPart,
+    machine: &Machine,
+    read_error: &mut Option<String>,
+) -> impl Iterator<Item = Entries> {
     let mut places = machine.ids_in_eviction_order().into_iter().peekable();
     let batches = std::iter::from_fn(move || {
         places.peek()?;
         let at_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
-        let mut entries = machine.export(&mut places, at_ms, part.taken_unix_ms, BATCH);
+        let read = fill_from_part(machine.export(&mut places, at_ms, part.taken_unix_ms, BATCH));
+        let mut entries = read.map_err(|error| *read_error = Some(error)).ok()?;
         entries.retain(|entry| part.slots.contains(slot_of(&entry.key)));
         let mut by_kind = BTreeMap::<_, Entries>::new();
         for entry in entries {
@@ -364,13 +378,13 @@ fn batches(part: &BackupPart, machine: &Machine) -> impl Iterator<Item = Entries
         }
         Some(by_kind.into_values())
     });
-    batches.flatten()
+    batches.fuse().flatten()
 }
 
 fn message(entry: &ExportedEntry) -> pb::RestoreEntry {
     pb::RestoreEntry {
         key: entry.key.slice_ref(client_key(&entry.key)),
-        text: entry.value.kind == ValueKind::Text,
+        text: entry.value.kind.plain() == ValueKind::Text,
         value: entry.value.data.clone(),
         expire_at_ms: entry.expire_at_ms.unwrap_or(0),
         stale_at_ms: entry.stale_at_ms.unwrap_or(0),

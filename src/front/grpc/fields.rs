@@ -143,6 +143,7 @@ pub(super) fn value_form(value: Value) -> pb::get_response::ValueForm {
     use pb::get_response::ValueForm;
     match value.kind {
         ValueKind::Bytes => ValueForm::ValueBytes(value.data),
+        ValueKind::CompressedBytes | ValueKind::CompressedText => unreachable!("replies are plain"),
         // The front end that took it checked that it is UTF-8; bytes are the honest answer if not.
         ValueKind::Text => match String::from_utf8(Vec::from(value.data)) {
             Ok(text) => ValueForm::Value(text),

@@ -4,7 +4,7 @@ use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::CollectionPiece;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
-use raftcache_core::types::{Database, Error, Level, SLOTS, Value, ValueKind};
+use raftcache_core::types::{Database, Error, Level, SLOTS, Value, ValueKind, compression};
 use tonic::metadata::MetadataMap;
 
 use crate::front::validate::invalid;
@@ -67,7 +67,7 @@ pub(super) fn check_counts(request: &pb::RestoreCheckRequest) -> Result<(), Erro
     }
 }
 
-/// As `check`, for a request whose values are pieces of collections.
+/// As `check`, for a request whose values are pieces of collections, or compressed strings.
 ///
 /// # Errors
 /// Also `InvalidArgument` for a malformed piece, and `LevelTooLow` at level 1.
@@ -79,6 +79,11 @@ pub(super) fn check_pieces(
     level.allows(Level::TWO)?;
     let mut import = check(request, database(metadata, level)?)?;
     for (at, entry) in import.entries.iter_mut().enumerate() {
+        // The service checks the payload.
+        if compression::header(&entry.value.data).is_ok() {
+            entry.value.kind = entry.value.kind.compressed();
+            continue;
+        }
         CollectionPiece::decode(entry.value.data.clone())
             .and_then(|piece| piece.validate())
             .map_err(|error| invalid("entries", format!("value {at} is no piece: {error}")))?;

@@ -172,6 +172,7 @@ fn raw(found: &Found) -> Response {
     let kind = match found.value.kind {
         ValueKind::Text => "text/plain; charset=utf-8",
         ValueKind::Bytes => "application/octet-stream",
+        ValueKind::CompressedBytes | ValueKind::CompressedText => unreachable!("replies are plain"),
     };
     ([(header::CONTENT_TYPE, kind)], found.value.data.clone()).into_response()
 }

@@ -121,7 +121,7 @@ impl<S: Admin> Http<S> {
         let _permit = self.admit_gather().map_err(|error| self.problem(&error))?;
         let service = &self.front.service;
         let mut own = StatusPage::new(service.status(), &service.table());
-        own.status.counters = Some(self.scrape.counters());
+        own.status = own.status.with_counters(Some(self.scrape.counters()));
         let answered_by = own.status.node;
         let (table, deadline) = (&own.table.clone(), now() + NODE_TIMEOUT);
         // Over the peer connections. The advertised HTTP addresses are for clients: from inside a container

@@ -89,7 +89,11 @@ fn is_valid(effect: &KeyEffect) -> bool {
     effect.version.0 >> VERSION_EPOCH_BITS <= SOURCE_VERSION_EPOCH_MAX.into()
         && match &effect.content {
             Content::None => !is_stored,
-            Content::String(value) => is_stored && value.data.len() <= VALUE_BYTES_MAX,
+            Content::String(value) => {
+                is_stored
+                    && value.data.len() <= VALUE_BYTES_MAX
+                    && value.clone().into_plain().is_ok()
+            }
             Content::Small(packed) => is_stored && validate_small(packed).is_ok(),
             Content::Patch(_) | Content::Tree { .. } => is_stored,
         }
@@ -109,7 +113,8 @@ pub fn stored_bytes(effect: &KeyEffect, before: u64) -> u64 {
     let with = |value_bytes: usize| logical_bytes(client_key(&effect.key).len() + value_bytes);
     match &effect.content {
         Content::None => 0,
-        Content::String(_) | Content::Small(_) => with(effect.content.inline_bytes()),
+        Content::String(value) => with(value.data.len()),
+        Content::Small(packed) => with(packed.len()),
         Content::Tree { logical_bytes, .. } => with(STATED_BYTES_MAX.min(*logical_bytes) as usize),
         Content::Patch(pages) => {
             pages.iter().filter_map(|page| validate_page(page).ok()).fold(before, |bytes, page| {

@@ -16,7 +16,7 @@ use super::script_batch::expected_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::types::limits::{FLOAT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{
-    Call, CallEffect, Command, Condition, Query, Transaction, TransactionStep, Write,
+    Call, CallEffect, Command, Condition, Fill, Query, Set, Transaction, TransactionStep, Write,
 };
 
 /// Most bytes that an entry holds beside the key and the value of its command: a counter's digits, the times of a
@@ -31,6 +31,8 @@ pub(super) struct ApplyWork<'a> {
     /// The value lengths after the writes so far, where they differ from the machine's. An upper bound where a
     /// write may be refused.
     made: BTreeMap<&'a Bytes, usize>,
+    /// One of the writes so far sets a compressed value.
+    pub(super) has_compressed: bool,
 }
 
 impl<'a> ApplyWork<'a> {
@@ -60,7 +62,32 @@ impl<'a> ApplyWork<'a> {
     }
 }
 
+/// Whether a command computes a plain string from the values of its keys.
+fn stores_plain(command: &Command) -> bool {
+    match command {
+        Command::Append(_) | Command::SetRange(_) => true,
+        Command::Call(call) => call.effect == CallEffect::Strings,
+        _ => false,
+    }
+}
+
 impl Machine {
+    /// The bytes that compression saves of a key's value.
+    pub(super) fn saved_bytes(&self, key: &[u8]) -> u64 {
+        match self.keyspace.saved_bytes() {
+            0 => 0,
+            _ => self.live_entry(key).map_or(0, |entry| entry.saved_bytes() as u64),
+        }
+    }
+
+    /// Adds a read that decompresses a whole value, and that the size of its reply does not bound.
+    fn add_decompression(&self, key: &Bytes, work: &mut ApplyWork<'_>) {
+        let has_compressed = work.has_compressed || self.keyspace.saved_bytes() > 0;
+        if has_compressed && (work.made.contains_key(key) || self.saved_bytes(key) > 0) {
+            work.touch(self.length(key, work));
+        }
+    }
+
     /// How many of these units fit into `bytes_max` of work together. A first unit that exceeds it alone counts as
     /// fitting.
     pub fn units_within<'a>(
@@ -87,9 +114,22 @@ impl Machine {
             return Self::replicated_growth(writes);
         }
         // A copy may be of a value that an earlier one of these writes makes.
-        let mut largest = 0;
+        let (mut largest, mut saved) = (0, 0);
         let mut add = |command: &Command| {
-            let bytes = self.growth_of(command, largest);
+            let mut bytes = self.growth_of(command, largest);
+            // Likewise, a write may store an earlier one's compressed value plain.
+            match command {
+                Command::Set(Set { value, .. })
+                | Command::GetSet(Set { value, .. })
+                | Command::Fill(Fill { value, .. }) => {
+                    saved = saved.max((value.plain_len() - value.data.len()) as u64);
+                }
+                Command::Copy(copy) | Command::Rename(copy) => {
+                    saved = saved.max(self.saved_bytes(&copy.key));
+                }
+                _ if stores_plain(command) => bytes += saved,
+                _ => {}
+            }
             largest = largest.max(bytes);
             bytes
         };
@@ -107,7 +147,11 @@ impl Machine {
     }
 
     pub(super) fn growth_of(&self, command: &Command, largest: u64) -> u64 {
-        let with = |more: usize| logical_bytes(command.payload_bytes() + more);
+        let inflation = match self.keyspace.saved_bytes() > 0 && stores_plain(command) {
+            true => command.keys().map(|key| self.saved_bytes(key)).max().unwrap_or(0),
+            false => 0,
+        };
+        let with = |more: usize| logical_bytes(command.payload_bytes() + more) + inflation;
         match command {
             Command::Copy(copy) => {
                 let found = self.keyspace.find(self.keyspace.hash_of(&copy.key), &copy.key);
@@ -167,10 +211,20 @@ impl Machine {
     }
 
     pub(super) fn add_steps<'a>(&self, transaction: &'a Transaction, work: &mut ApplyWork<'a>) {
+        for watch in &transaction.watches {
+            use Condition::{IfDigest, IfNotDigest, IfNotValue, IfValue};
+            if matches!(watch.condition, IfValue(_) | IfNotValue(_) | IfDigest(_) | IfNotDigest(_))
+            {
+                self.add_decompression(&watch.key, work);
+            }
+        }
         for step in &transaction.steps {
             match step {
                 TransactionStep::Write(command) => self.add_work(command, work),
                 TransactionStep::Read(Query::Call(call)) => _ = self.work_of_reading(call, work),
+                TransactionStep::Read(Query::GetRange(range)) => {
+                    self.add_decompression(&range.key, work)
+                }
                 TransactionStep::Read(_) => {}
             }
         }

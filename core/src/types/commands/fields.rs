@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::section;
 use crate::types::Level;
+use crate::types::compression::{self, Codec};
 use crate::types::database::{client_key, split_stored_key};
 use crate::types::limits::{
     KEY_BYTES_MAX, LOCKS_MAX, READS_REPLY_BYTES_MAX, SCAN_KEYS_MAX, SCRIPT_BYTES_MAX,
@@ -25,13 +26,16 @@ pub struct Value {
     pub kind: ValueKind,
 }
 
-/// Whether the client wrote bytes or text.
+/// Whether the client wrote bytes or text, and whether the data is in the form of `types::compression`. Replies have only
+/// the plain kinds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ValueKind {
     /// Arbitrary bytes.
     Bytes,
     /// UTF-8 text (checked by the front end).
     Text,
+    CompressedBytes,
+    CompressedText,
 }
 
 /// When a value expires.
@@ -127,6 +131,11 @@ section! {
         /// Time to live of a key that is written without one. With 0 such keys never expire.
         #[serde(with = "time")]
         default_ttl: Duration = time::ms(0), time::ms(0)..=time::ms(TTL_MS_MAX);
+        /// The codec for new string values, from level 2 on.
+        compression: Codec = Codec::Off;
+        /// Shorter values are stored plain.
+        #[serde(with = "size")]
+        compression_size_min: usize = 256, 32..=VALUE_BYTES_MAX;
     }
 }
 
@@ -166,11 +175,23 @@ impl Limits {
     }
 
     pub(super) fn check_value(&self, value: &Value) -> Result<(), Error> {
+        if value.kind.is_compressed() {
+            return self.check_compressed(value);
+        }
         self.check_value_bytes("value", value.data.len() as u64)?;
         if value.kind == ValueKind::Text && std::str::from_utf8(&value.data).is_err() {
             return invalid("value", "text that is not UTF-8".to_owned());
         }
         Ok(())
+    }
+
+    /// Only an import brings values that are compressed before their check.
+    #[cold]
+    fn check_compressed(&self, value: &Value) -> Result<(), Error> {
+        match value.clone().into_plain() {
+            Ok(plain) => self.check_value(&plain),
+            Err(error) => invalid("value", error.to_string()),
+        }
     }
 
     pub(super) fn check_value_bytes(&self, field: &'static str, len: u64) -> Result<(), Error> {
@@ -226,6 +247,8 @@ impl ValueKind {
         match self {
             ValueKind::Bytes => 0,
             ValueKind::Text => 1,
+            ValueKind::CompressedBytes => 2,
+            ValueKind::CompressedText => 3,
         }
     }
 
@@ -233,8 +256,38 @@ impl ValueKind {
         match tag {
             0 => Some(ValueKind::Bytes),
             1 => Some(ValueKind::Text),
+            2 => Some(ValueKind::CompressedBytes),
+            3 => Some(ValueKind::CompressedText),
             _ => None,
         }
+    }
+
+    #[inline]
+    pub fn is_compressed(self) -> bool {
+        matches!(self, ValueKind::CompressedBytes | ValueKind::CompressedText)
+    }
+
+    /// The kind after decompression.
+    #[inline]
+    pub fn plain(self) -> Self {
+        match self {
+            ValueKind::Bytes | ValueKind::CompressedBytes => ValueKind::Bytes,
+            ValueKind::Text | ValueKind::CompressedText => ValueKind::Text,
+        }
+    }
+
+    /// The kind after compression.
+    pub fn compressed(self) -> Self {
+        match self {
+            ValueKind::Bytes | ValueKind::CompressedBytes => ValueKind::CompressedBytes,
+            ValueKind::Text | ValueKind::CompressedText => ValueKind::CompressedText,
+        }
+    }
+
+    /// The lowest level that has the kind.
+    #[inline]
+    pub fn level(self) -> Level {
+        if self.is_compressed() { Level::TWO } else { Level::ONE }
     }
 }
 
@@ -248,7 +301,20 @@ impl Value {
         let tag = get_u8(input, "value kind")?;
         let kind = ValueKind::from_tag(tag);
         let kind = kind.ok_or(wire::Error::Tag { what: "value kind", tag: u64::from(tag) })?;
-        Ok(Value { data: get_bounded(input, "value", VALUE_BYTES_MAX)?, kind })
+        let data = get_bounded(input, "value", VALUE_BYTES_MAX)?;
+        if kind.is_compressed() {
+            compression::header(&data)?;
+        }
+        Ok(Value { data, kind })
+    }
+
+    /// Decodes a part of a value, which is never compressed.
+    pub(super) fn decode_part(input: &mut Bytes) -> Result<Self, wire::Error> {
+        let value = Value::decode(input)?;
+        match value.kind.is_compressed() {
+            true => Err(wire::Error::Tag { what: "value kind", tag: value.kind.tag().into() }),
+            false => Ok(value),
+        }
     }
 }
 

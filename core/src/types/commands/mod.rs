@@ -50,6 +50,7 @@ use self::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use self::fields::{CacheSettings, Limits, invalid};
 use self::scripts::RESULT_TAG as SCRIPT_RESULT;
 use self::transaction::TAG as TRANSACTION;
+use crate::types::compression::Codec;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
 use crate::types::{Database, Error, Level};
 
@@ -310,9 +311,11 @@ impl Command {
     #[inline]
     pub fn level(&self) -> Level {
         match self {
-            Command::Set(Set { key, condition, .. })
-            | Command::GetSet(Set { key, condition, .. })
-            | Command::Delete(Delete { key, condition })
+            Command::Set(set) | Command::GetSet(set) => {
+                set.condition.level().max(key_level(&set.key)).max(set.value.kind.level())
+            }
+            Command::Fill(fill) => key_level(&fill.key).max(fill.value.kind.level()),
+            Command::Delete(Delete { key, condition })
             | Command::GetDelete(Delete { key, condition }) => {
                 condition.level().max(key_level(key))
             }
@@ -338,8 +341,7 @@ impl Command {
             | Command::SetRange(SetRange { key, .. })
             | Command::Lock(Lock { key, .. })
             | Command::Renew(Renew { key, .. })
-            | Command::Unlock(Unlock { key, .. })
-            | Command::Fill(Fill { key, .. }) => key_level(key),
+            | Command::Unlock(Unlock { key, .. }) => key_level(key),
             Command::Flush(flush) => flush.target.level(),
             Command::Migrate(_)
             | Command::SetLimit(_)
@@ -426,6 +428,32 @@ impl Command {
         match self {
             Command::Transaction(transaction) => transaction.steps.len().max(1),
             _ => 1,
+        }
+    }
+}
+
+impl CacheSettings {
+    /// Compresses the whole values that a checked command stores. The cluster must have level 2.
+    pub fn compress(&self, command: &mut Command) {
+        match command {
+            _ if self.compression == Codec::Off => {}
+            Command::Set(Set { value, .. })
+            | Command::GetSet(Set { value, .. })
+            | Command::Fill(Fill { value, .. })
+                if value.data.len() >= self.compression_size_min =>
+            {
+                value.compress(self.compression);
+            }
+            Command::Transaction(transaction) => self.compress_steps(&mut transaction.steps),
+            _ => {}
+        }
+    }
+
+    pub fn compress_steps(&self, steps: &mut [TransactionStep]) {
+        for step in steps {
+            if let TransactionStep::Write(command) = step {
+                self.compress(command);
+            }
         }
     }
 }

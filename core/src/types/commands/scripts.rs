@@ -12,6 +12,7 @@ use super::fields::{
     CacheSettings, Limits, get_bool, get_bounded, get_count, invalid, put_bounded,
 };
 use super::transaction::decode_unnested;
+use crate::types::compression::Codec;
 use crate::types::limits::{
     KEY_BYTES_MAX, RIGHTS_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPT_WRITES_MAX,
     TRANSACTION_OPERATIONS_MAX, USER_NAME_BYTES_MAX, VALUE_BYTES_MAX,
@@ -74,6 +75,11 @@ impl ScriptSettings {
         for duration in [limits.ttl_max, limits.script_time_max, self.cache.default_ttl] {
             put_varint(out, time::millis(duration));
         }
+        // Absent while it is off: HTTP's request ids hash this encoding. A boolean follows, which is no codec's tag.
+        if self.cache.compression != Codec::Off {
+            out.put_u8(self.cache.compression.tag());
+            put_varint(out, self.cache.compression_size_min as u64);
+        }
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
@@ -88,7 +94,13 @@ impl ScriptSettings {
             script_time_max: duration(input)?,
             ..Limits::default()
         };
-        Ok(ScriptSettings { limits, cache: CacheSettings { default_ttl: duration(input)? } })
+        let mut cache = CacheSettings { default_ttl: duration(input)?, ..CacheSettings::default() };
+        if let Some(codec) = input.first().copied().and_then(Codec::from_tag) {
+            get_u8(input, WHAT)?;
+            cache.compression = codec;
+            cache.compression_size_min = get_count(input, WHAT, VALUE_BYTES_MAX)?;
+        }
+        Ok(ScriptSettings { limits, cache })
     }
 }
 

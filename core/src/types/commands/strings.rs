@@ -152,7 +152,7 @@ impl CommandBody for Append {
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        Ok(Append { key: get_key(input)?, value: Value::decode(input)?, new_ttl_ms: None })
+        Ok(Append { key: get_key(input)?, value: Value::decode_part(input)?, new_ttl_ms: None })
     }
 }
 
@@ -185,7 +185,7 @@ impl CommandBody for SetRange {
         Ok(SetRange {
             key: get_key(input)?,
             offset: get_varint(input, "offset")?,
-            value: Value::decode(input)?,
+            value: Value::decode_part(input)?,
             new_ttl_ms: None,
         })
     }

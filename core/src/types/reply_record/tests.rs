@@ -19,6 +19,7 @@ pub(crate) fn replies() -> Vec<Reply> {
         ttl_ms: Some(3),
         deadline: Deadline::new(4, Some(-1)),
         frequency: None,
+        saved_bytes: 0,
         collection: None,
     };
     let keys =

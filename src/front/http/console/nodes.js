@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { isDrained } from "./findings.js";
-import { bytes, compact, count, duration, integer, micros, UNKNOWN } from "./format.js";
+import { bytes, compact, count, duration, integer, micros, percent, UNKNOWN } from "./format.js";
 import { latency, latest, rate } from "./history.js";
 import { drain, rebalance, rejoin } from "./orders.js";
 import { badge, button, card, table } from "./widgets.js";
@@ -14,6 +14,10 @@ const state = (node) => h("div.row", {},
   node.error !== null ? badge("bad", "No answer") : node.ready ? badge("good", "Ready") : badge("warn", "Not ready"),
   node.state !== "member" && badge("info", isDrained(node) ? "Drained" : STATES[node.state]),
   node.warnings.length > 0 && h("a", { href: "#overview" }, count(node.warnings.length, "warning")));
+
+/** @param {?import("./types.js").Counters} counters */
+const compression = (counters) => !!counters && counters.plain_bytes > counters.stored_bytes &&
+  h("small", {}, `data compressed to ${percent(counters.stored_bytes / counters.plain_bytes)}`);
 
 /** @param {import("./types.js").Status} status */
 export const nodesPage = (status) => card(count(status.nodes.length, "node"), button("Rebalance", rebalance), table(
@@ -30,7 +34,7 @@ export const nodesPage = (status) => card(count(status.nodes.length, "node"), bu
       compact(rate(latest(id), "operations")),
       micros(latency(latest(id), 0.99)),
       integer(counters && counters.connections),
-      bytes(counters && counters.resident_bytes),
+      [bytes(counters && counters.resident_bytes), compression(counters)],
       [duration(counters && counters.time_unix_ms - counters.started_unix_ms), node.version && h("small", {}, `v${node.version}`)],
       isOut ? button("Rejoin", () => rejoin(id), `Rejoin node ${id}`) : button("Drain", () => drain(id), `Drain node ${id}`),
     ] };

@@ -34,7 +34,7 @@
 /**
  * @typedef {"operations" | "requests" | "requests_failed" | "hits" | "misses" | "evictions"} Total
  * @typedef {Record<Total, number> & {started_unix_ms: number, time_unix_ms: number, connections: number,
- *   resident_bytes: ?number, latency_buckets: [number, number][]}} Counters
+ *   resident_bytes: ?number, stored_bytes: number, plain_bytes: number, latency_buckets: [number, number][]}} Counters
  * @typedef {{replica: number, node: number, role: string, lag: ?number}} Replica
  * @typedef {{leader: ?number, term: ?number, keys: ?number, bytes: ?number, bytes_max: ?number, replicas: Replica[]}} Group
  * @typedef {Group & {shard: number, generation: number, slots: number}} Shard

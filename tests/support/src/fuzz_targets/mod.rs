@@ -14,6 +14,7 @@ mod peers;
 mod records;
 mod resp;
 mod resp_commands;
+mod stored_values;
 
 /// Takes an input; true if it understood.
 pub type Take = Box<dyn FnMut(&[u8]) -> bool>;
@@ -73,6 +74,7 @@ targets! {
     feed_messages: feed_formats::messages,
     link_messages: link_messages::link_messages,
     follower_updates: follower_updates::applied,
+    compressed_values: stored_values::compressed,
     acl_rules: access::acl_rules,
     authorization_headers: access::authorization_headers,
     globs: grammars::globs,

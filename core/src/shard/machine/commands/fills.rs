@@ -11,7 +11,7 @@ impl Machine {
     /// The leader vouches that the key did not change from the token up to `since`. Later changes are detected
     /// here, in the same way on every replica: by the version of a present key, by `removals` for an absent one.
     pub(super) fn fill(&mut self, fill: &Fill, version: u64) -> Reply {
-        if let Some(refusal) = self.check_put(&fill.key, fill.value.data.len() + Refill::BYTES) {
+        if let Some(refusal) = self.check_put(&fill.key, fill.value.plain_len() + Refill::BYTES) {
             return Reply::Refused(refusal);
         }
         let found = self.find_alive(&fill.key);
@@ -53,7 +53,7 @@ impl Machine {
 
     pub(super) fn work_of_fill<'a>(&self, fill: &'a Fill, work: &mut ApplyWork<'a>) {
         // An outdated token is refused.
-        self.add_put(&fill.key, fill.value.data.len(), &Condition::IfPresent, work);
+        self.add_put(&fill.key, fill.value.plain_len(), &Condition::IfPresent, work);
     }
 }
 

@@ -68,7 +68,7 @@ impl Machine {
         // A transaction sets all of its keys or none.
         let too_large = |step: &TransactionStep| match step {
             TransactionStep::Write(Command::Set(set) | Command::GetSet(set)) => {
-                self.too_large(&set.key, set.value.data.len())
+                self.too_large(&set.key, set.value.plain_len())
             }
             _ => None,
         };

@@ -161,6 +161,7 @@ impl Model {
                 ttl_ms: ends(e).map(|at| at - self.log_time_ms),
                 deadline: Deadline::new(e.deadline_ms, self.wall_offset_ms),
                 frequency: None,
+                saved_bytes: 0,
                 collection: None,
             })),
             Query::Call(_) => unreachable!("the oracle of calls is Redis"),

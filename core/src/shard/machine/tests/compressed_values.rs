@@ -1,0 +1,114 @@
+//! Compression changes sizes, and no answer.
+
+use bytes::BytesMut;
+
+use super::call_rows::{level_two, redis, restored};
+use super::write;
+use crate::shard::keyspace::logical_bytes;
+use crate::shard::machine::commands::tests::{get, machine, put, run, text};
+use crate::types::commands::fields::{CacheSettings, Limits, value_digest};
+use crate::types::compression::Codec;
+use crate::types::reply_record::{get_answer, put_answer};
+use crate::types::*;
+
+fn compressed_put(key: &str, value: &str, compression: Codec) -> Command {
+    let mut command = put(key, value);
+    CacheSettings { compression, ..CacheSettings::default() }.compress(&mut command);
+    command
+}
+
+fn transaction(steps: impl IntoIterator<Item = TransactionStep>) -> Command {
+    Command::Transaction(Transaction { watches: Vec::new(), steps: steps.into_iter().collect() })
+}
+
+#[test]
+fn commands_answer_as_for_a_plain_value() {
+    // A decimal number that fits a cell when it is compressed, and a text that does not.
+    let long: String = (0..400).map(|n| format!("é-number-{}-", n * n)).collect();
+    for (value, codec) in [(format!("1.{:0300}", 0), Codec::Zstd), (long, Codec::Lz4)] {
+        let digest = value_digest(value.as_bytes());
+        let lines = format!(
+            "get k,strlen k,getrange k 3 -7,append k x,setrange k 1 x,getset k x,getdel k,\
+             getex k px 90,pexpire k 90,incr k,incrbyfloat k 1,copy k to,rename k to,bitcount k,\
+             setbit k 9 1,bitop not to k,digest k,object encoding k,set k x ifeq {value},\
+             set k x ifne {value},set k x ifdeq {digest:016x},delex k ifeq {value}"
+        );
+        for line in lines.split(',') {
+            let [plain, compressed] = [Codec::Off, codec].map(|codec| {
+                let mut machine = level_two(1 << 20);
+                run(&mut machine, compressed_put("k", &value, codec));
+                assert_eq!(machine.stats().saved_bytes > 0, codec != Codec::Off);
+                let reply = redis(&mut machine, line);
+                let copy = restored(&mut machine);
+                assert_eq!(copy.stats().saved_bytes, machine.stats().saved_bytes);
+                (reply, get(&copy, "k"), get(&copy, "to"))
+            });
+            assert_eq!(plain, compressed, "{line:.30}");
+        }
+    }
+}
+
+#[test]
+fn the_stored_length_is_the_logical_size() {
+    let mut machine = level_two(1 << 20);
+    let set = compressed_put("k", &"v".repeat(9_000), Codec::Zstd);
+    let stored = set.payload_bytes();
+    run(&mut machine, set);
+    redis(&mut machine, "copy k c");
+    let (bytes, stats) = (logical_bytes(stored), machine.stats());
+    assert_eq!((stats.bytes, stats.saved_bytes), (2 * bytes, 2 * (9_001 - stored as u64)));
+    assert_eq!(redis(&mut machine, "memory usage c"), RespValue::Integer(bytes.cast_signed()));
+    let answer = machine.read(&Query::Inspect(Inspect { key: "k".into() }), 0).unwrap();
+    let mut out = BytesMut::new();
+    put_answer(&mut out, &answer);
+    assert_eq!(get_answer(&mut out.freeze()), Ok(answer));
+    redis(&mut machine, "del k c");
+    assert_eq!(machine.stats().saved_bytes, 0);
+}
+
+#[test]
+fn level_1_and_short_values_have_no_compression() {
+    let set = |bytes| compressed_put("k", &"v".repeat(bytes), Codec::Lz4);
+    assert_eq!(set(255), put("k", &"v".repeat(255)));
+    assert!(matches!(run(&mut machine(), set(256)), Reply::Refused(Refusal::LevelTooLow { .. })));
+}
+
+#[test]
+fn limits_count_plain_bytes() {
+    let set = compressed_put("k", &"v".repeat(100_000), Codec::Zstd);
+    assert!(set.check(&Limits { value_max: 99_999, ..Limits::default() }).is_err());
+    let reply = run(&mut level_two(1 << 20), set.clone());
+    assert!(matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), "{reply:?}");
+    let mut machine = level_two(64 << 20);
+    run(&mut machine, set);
+    let range = Query::GetRange(GetRange { key: "k".into(), start: 0, end: 0 });
+    let reply = run(&mut machine, transaction(vec![TransactionStep::Read(range); 1_000]));
+    assert!(matches!(reply, Reply::Refused(Refusal::TooMuchWork { .. })));
+}
+
+#[test]
+fn predicted_growth_covers_a_value_that_turns_plain() {
+    let set = compressed_put("k", &"v".repeat(9_000), Codec::Zstd);
+    let append = Command::Append(Append { key: "k".into(), value: text("x"), new_ttl_ms: None });
+    let both = transaction([set.clone(), append.clone()].map(TransactionStep::Write));
+    let mut machine = level_two(1 << 20);
+    for command in [both, set, append] {
+        let predicted = machine.bytes() + machine.growth(&[write(command.clone())]);
+        run(&mut machine, command);
+        assert!(machine.bytes() <= predicted);
+    }
+}
+
+#[test]
+fn a_damaged_value_or_a_compressed_part_is_refused() {
+    let Command::Set(mut set) = compressed_put("k", &"v".repeat(900), Codec::Zstd) else {
+        panic!()
+    };
+    let mut out = BytesMut::new();
+    let (key, value) = (set.key.clone(), set.value.clone());
+    Command::Append(Append { key, value, new_ttl_ms: None }).encode(&mut out);
+    assert!(Command::decode(&mut out.freeze()).is_err());
+    set.value.data.truncate(12);
+    let error = Command::Set(set).check(&Limits::default()).unwrap_err();
+    assert!(error.to_string().contains("compressed value"), "{error}");
+}
