@@ -15,7 +15,8 @@
 //! L5  service                 the one entry of all front ends: route, forward, admit
 //! L4  raft                    every openraft type: replica, batcher, read barrier
 //!     pubsub                  subscriptions, and messages from node to node
-//! L3  storage, transport      write-ahead log and snapshot files; connections to peers
+//! L3  tier                    the value log: cold values on disk
+//!     storage, transport      write-ahead log and snapshot files; connections to peers
 //! L2  auth, tls, reply_budget users; certificates; the memory that unsent replies may hold
 //!     trace                   the stages of a request: spans and the slow log
 //!     diagnostics             CPU profiles, threads, the log filter at run time
@@ -58,6 +59,7 @@ pub mod runtime;
 pub mod service;
 pub mod storage;
 pub mod telemetry;
+pub mod tier;
 pub mod tls;
 pub mod trace;
 pub mod transport;

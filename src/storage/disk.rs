@@ -6,6 +6,9 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
+
+use super::scratch_file::{RealScratchFile, ScratchFile};
 
 /// A file being written, from its beginning.
 pub trait FileWriter: Send + Debug {
@@ -42,6 +45,14 @@ pub trait Disk: Send + Sync + Debug + 'static {
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn FileReader>>;
+
+    /// Creates a new file that only its owner may read.
+    fn create_scratch(&self, path: &Path) -> io::Result<Box<dyn ScratchFile>>;
+
+    /// The virtual time to wait before each access to a scratch file, if the disk is simulated and slow.
+    fn scratch_latency(&self) -> Option<Duration> {
+        None
+    }
 
     /// Renames a file, replacing `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
@@ -244,6 +255,10 @@ impl Disk for RealDisk {
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn FileReader>> {
         Ok(Box::new(RealReader(with_path(path, File::open(path))?)))
+    }
+
+    fn create_scratch(&self, path: &Path) -> io::Result<Box<dyn ScratchFile>> {
+        Ok(Box::new(with_path(path, RealScratchFile::create(path))?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

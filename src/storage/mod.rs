@@ -23,6 +23,7 @@ mod raft_engine_files;
 pub mod raft_engine_wal;
 mod reclaimer;
 pub mod replicas_started;
+pub mod scratch_file;
 pub mod set_aside;
 pub mod shortened_replicas;
 #[cfg(feature = "testing")]

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::disk::{Disk, FileReader, FileWriter};
+use super::scratch_file::ScratchFile;
 use super::sim_wal::next_random;
 
 /// A node's simulated file system: outlives the node's crashes.
@@ -15,6 +18,15 @@ use super::sim_wal::next_random;
 pub struct SimFiles {
     /// Held briefly, never across an await.
     state: Mutex<FilesState>,
+    scratch_faults: Arc<Mutex<ScratchFaults>>,
+}
+
+/// Faults of the scratch files alone, as if they had their own device.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ScratchFaults {
+    pub writes: Option<io::ErrorKind>,
+    pub reads: Option<io::ErrorKind>,
+    pub latency: Duration,
 }
 
 /// A copy of the files of a directory.
@@ -59,12 +71,17 @@ impl SimFiles {
             failing: Arc::default(),
             free_bytes: None,
         };
-        Arc::new(SimFiles { state: Mutex::new(state) })
+        Arc::new(SimFiles { state: Mutex::new(state), scratch_faults: Arc::default() })
     }
 
     /// Makes every change fail with this error, also after a crash, until it is set to `None`.
     pub fn set_failing(&self, failing: Option<io::ErrorKind>) {
         *self.state.lock().failing.lock() = failing;
+    }
+
+    /// The faults stay after a crash.
+    pub fn set_scratch_faults(&self, faults: ScratchFaults) {
+        *self.scratch_faults.lock() = faults;
     }
 
     /// Sets the result of `free_bytes`.
@@ -134,6 +151,20 @@ impl SimFiles {
         change(Arc::make_mut(&mut content.bytes));
         content.synced = content.bytes.len();
         Ok(())
+    }
+
+    fn new_writer(&self, path: &Path) -> io::Result<SimWriter> {
+        let mut state = self.state.lock();
+        check(&state.failing)?;
+        if path.parent().is_none_or(|dir| !state.dirs.contains(dir)) {
+            return Err(not_found(path));
+        }
+        let content: Arc<Mutex<Content>> = Arc::default();
+        state.names.insert(path.to_owned(), Arc::clone(&content));
+        let epoch = Arc::clone(&state.epoch);
+        let opened_epoch = *epoch.lock();
+        let failing = Arc::clone(&state.failing);
+        Ok(SimWriter { content, epoch, opened_epoch, failing })
     }
 
     fn find(&self, path: &Path) -> io::Result<Arc<Mutex<Content>>> {
@@ -208,24 +239,58 @@ impl FileReader for SimReader {
     }
 }
 
+#[derive(Debug)]
+struct SimScratchFile {
+    writer: SimWriter,
+    faults: Arc<Mutex<ScratchFaults>>,
+}
+
+impl ScratchFile for SimScratchFile {
+    fn block_bytes(&self) -> u64 {
+        1
+    }
+
+    fn write_at(&self, offset: u64, parts: &[Bytes], _buffer: &mut Vec<u8>) -> io::Result<()> {
+        self.writer.alive()?;
+        self.faults.lock().writes.map_or(Ok(()), Err)?;
+        let (written, mut content) = (parts.concat(), self.writer.content.lock());
+        let (bytes, end) = (Arc::make_mut(&mut content.bytes), offset as usize + written.len());
+        bytes.resize(bytes.len().max(end), 0);
+        bytes[offset as usize..end].copy_from_slice(&written);
+        Ok(())
+    }
+
+    fn read_at<'a>(
+        &self,
+        offset: u64,
+        len: usize,
+        buffer: &'a mut Vec<u8>,
+    ) -> io::Result<&'a [u8]> {
+        self.faults.lock().reads.map_or(Ok(()), Err)?;
+        let content = self.writer.content.lock();
+        let found = content.bytes.get(offset as usize..offset as usize + len);
+        found.ok_or(io::ErrorKind::UnexpectedEof)?.clone_into(buffer);
+        Ok(buffer)
+    }
+}
+
 impl Disk for SimFiles {
     fn create(&self, path: &Path) -> io::Result<Box<dyn FileWriter>> {
-        let mut state = self.state.lock();
-        check(&state.failing)?;
-        if path.parent().is_none_or(|dir| !state.dirs.contains(dir)) {
-            return Err(not_found(path));
-        }
-        let content: Arc<Mutex<Content>> = Arc::default();
-        state.names.insert(path.to_owned(), Arc::clone(&content));
-        let epoch = Arc::clone(&state.epoch);
-        let opened_epoch = *epoch.lock();
-        let failing = Arc::clone(&state.failing);
-        Ok(Box::new(SimWriter { content, epoch, opened_epoch, failing }))
+        Ok(Box::new(self.new_writer(path)?))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn FileReader>> {
         let bytes = Arc::clone(&self.find(path)?.lock().bytes);
         Ok(Box::new(SimReader { bytes, at: 0 }))
+    }
+
+    fn create_scratch(&self, path: &Path) -> io::Result<Box<dyn ScratchFile>> {
+        let faults = Arc::clone(&self.scratch_faults);
+        Ok(Box::new(SimScratchFile { writer: self.new_writer(path)?, faults }))
+    }
+
+    fn scratch_latency(&self) -> Option<Duration> {
+        Some(self.scratch_faults.lock().latency).filter(|latency| !latency.is_zero())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

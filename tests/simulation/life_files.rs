@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use raftcache::storage::disk::{Disk, FileReader, FileWriter};
+use raftcache::storage::scratch_file::ScratchFile;
 use raftcache::storage::sim_files::SimFiles;
 
 /// The plain files of one life of a node: when it dies, what it left running cannot touch them.
@@ -29,6 +30,12 @@ impl Disk for LifeFiles {
     }
     fn open(&self, path: &Path) -> std::io::Result<Box<dyn FileReader>> {
         self.alive()?.open(path)
+    }
+    fn create_scratch(&self, path: &Path) -> std::io::Result<Box<dyn ScratchFile>> {
+        self.alive()?.create_scratch(path)
+    }
+    fn scratch_latency(&self) -> Option<std::time::Duration> {
+        self.files.scratch_latency()
     }
     fn rename(&self, from: &Path, to: &Path) -> std::io::Result<()> {
         self.alive()?.rename(from, to)

@@ -7,7 +7,7 @@ use crate::source::{Source, repository, sources};
 
 /// Layers from the bottom up; a module may use those of lower layers and itself. Those of L8
 /// (80 and above) build on each other in this order.
-const LAYERS: [(&str, u32); 20] = [
+const LAYERS: [(&str, u32); 21] = [
     ("allocator", 0),
     ("runtime", 0),
     ("metrics", 10),
@@ -19,6 +19,7 @@ const LAYERS: [(&str, u32); 20] = [
     ("trace", 20),
     ("storage", 30),
     ("transport", 30),
+    ("tier", 31),
     ("raft", 40),
     ("pubsub", 40),
     ("service", 50),
