@@ -51,6 +51,9 @@ pub struct Args {
     /// Deprecated name of --shard-size-max
     #[arg(long, value_name = "BYTES", value_parser = size::parse, hide = true)]
     shard_bytes_max: Option<u64>,
+    /// Turn the disk tier on, and keep values of this total size in the memory of each node
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    tier_memory: Option<u64>,
     /// With durability memory, move existing logs to the subdirectory set-aside and start without them
     #[arg(long)]
     discard_logs: bool,
@@ -124,6 +127,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         peer_port: args.peer_port,
         shard_size_max: shard_size_max(args.shard_size_max, args.shard_bytes_max)?,
         discard_logs: args.discard_logs,
+        tier_memory: args.tier_memory,
     };
     let mut configs = options.configs()?;
     if options.resp_cluster_port.is_none() {

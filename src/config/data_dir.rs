@@ -58,7 +58,8 @@ pub(super) fn resolve(
     switched.is_ok()
 }
 
-fn expand(text: &str, home: Option<&str>) -> PathBuf {
+/// The path without quotes and space around it, and with `home` for a leading `~`.
+pub(super) fn expand(text: &str, home: Option<&str>) -> PathBuf {
     let path = Path::new(unquoted(text));
     match (path.strip_prefix("~"), home) {
         (Ok(rest), Some(home)) => Path::new(home).join(rest),

@@ -8,6 +8,7 @@ use raftcache_core::types::limits;
 use super::{Config, Durability, Listen, Node, Problem, Wal};
 use crate::controller::Cluster;
 use crate::diagnostics::DebugOptions;
+use crate::tier::TierSettings;
 
 /// How far a node's default cluster port is above its Redis port. More than the 64 nodes that there can be.
 const RESP_CLUSTER_OFFSET: u16 = 100;
@@ -37,6 +38,8 @@ pub struct DevOptions {
     pub shard_size_max: u64,
     /// Whether logs that `durability` would not use are moved aside.
     pub discard_logs: bool,
+    /// `tier.memory_max` of a tier in each node's directory; `None` for no tier.
+    pub tier_memory: Option<u64>,
 }
 
 impl DevOptions {
@@ -54,6 +57,7 @@ impl DevOptions {
             peer_port: 9001,
             shard_size_max: limits::SHARD_BYTES_MAX_DEFAULT,
             discard_logs: false,
+            tier_memory: None,
         }
     }
 
@@ -133,6 +137,11 @@ impl DevOptions {
             },
             durability: self.durability,
             wal: Wal { discard_logs: self.discard_logs, ..Wal::default() },
+            tier: self.tier_memory.map_or_else(TierSettings::default, |memory_max| TierSettings {
+                dir: self.data_dir.join(format!("node{id}/tier")),
+                memory_max,
+                ..TierSettings::default()
+            }),
             debug: DebugOptions { profiling: true },
             ..Config::default()
         }

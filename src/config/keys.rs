@@ -114,6 +114,7 @@ impl Config {
             bounds("resp", &self.resp),
             bounds("resp.command", &self.resp.command),
             bounds("memory", &self.memory),
+            bounds("tier", &self.tier),
             bounds("runtime", &self.runtime),
             bounds("shutdown", &self.shutdown),
             bounds("slowlog", &self.slowlog),

@@ -166,6 +166,8 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
         return Err(Error(problems));
     }
     warnings.extend(ignored.iter().map(Problem::to_string));
+    let home = variables::value(&sources.env, "HOME");
+    config.tier.dir = data_dir::expand(&config.tier.dir.to_string_lossy(), home);
     let is_given = value_sources.contains_key(data_dir::KEY);
     if data_dir::resolve(&mut config.node, is_given, &sources.env, &mut warnings) {
         value_sources

@@ -23,6 +23,7 @@ use crate::raft::settings::RaftSettings;
 use crate::runtime::watchdog;
 use crate::service::feed::FeedLimits;
 use crate::service::{AdmissionLimits, ForwardLimits};
+use crate::tier::TierSettings;
 use crate::tls::TlsSettings;
 use crate::trace::{SlowLogSettings, TraceSettings};
 use crate::transport::transport_options::PeerOptions;
@@ -62,6 +63,8 @@ pub struct Config {
     pub resp: RespOptions,
     /// Memory limit and memory verification.
     pub memory: Memory,
+    /// Cold values on disk.
+    pub tier: TierSettings,
     pub metrics: MetricsOptions,
     pub tracing: TraceSettings,
     pub slowlog: SlowLogSettings,

@@ -8,7 +8,8 @@ use raftcache_core::types::units::size;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::Mutex;
 
-use super::{disk_checkup, memory_guard, open_files};
+use super::memory_shares::MemoryShares;
+use super::{disk_checkup, memory_guard, open_files, tier_checkup};
 use crate::config::Config;
 use crate::diagnostics::finding::Finding;
 use crate::runtime::clock::{Clock as _, SystemClock};
@@ -17,6 +18,8 @@ use crate::tls::{Certificates, ClientProtocol, PortTls};
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The manual asks for four times the data, and `memory.process_max` is at least 80 % of that.
 const MEMORY_PERCENT_OF_DATA: u64 = 320;
+/// With a tier, logs and buffers need a third of the limit beside the data in memory.
+const MEMORY_PERCENT_OF_RESIDENT: u64 = 150;
 /// 2025-01-01. An earlier clock was never set.
 const WALL_MS_MIN: u64 = 1_735_689_600_000;
 
@@ -53,13 +56,15 @@ impl Checkup {
 fn examine(config: &Config, data_bytes: u64) -> Vec<Finding> {
     let cluster = &config.cluster;
     let replicas = u64::from(cluster.shards) * u64::from(cluster.replicas);
-    let estimate = replicas.div_ceil(cluster.expected_nodes.into()) * cluster.shard_size_max;
+    let replicas = replicas.div_ceil(cluster.expected_nodes.into());
+    let estimate = replicas * cluster.shard_size_max;
     let data_bytes = if data_bytes == 0 { estimate } else { data_bytes };
     let mut findings = vec![files(config)];
     findings.extend(backlog());
-    findings.extend(memory(config, data_bytes));
+    findings.extend(memory(config, replicas, data_bytes));
     findings.push(clock());
     findings.extend(disk_checkup::examine(config, data_bytes));
+    findings.extend(tier_checkup::examine(&config.tier, data_bytes));
     match config.load_security().map(|security| security.certificates) {
         Ok(Some(loaded)) => findings.extend(certificates(config, &loaded)),
         Ok(None) => findings.push(Finding::ok("certificates", "TLS is off")),
@@ -93,17 +98,22 @@ fn backlog() -> Option<Finding> {
 }
 
 /// `None` if the machine's memory is unknown.
-fn memory(config: &Config, data_bytes: u64) -> Option<Finding> {
+fn memory(config: &Config, replicas: u64, data_bytes: u64) -> Option<Finding> {
     let limit = Some(memory_guard::limit(config.memory.process_max)).filter(|limit| *limit > 0)?;
-    let wanted = data_bytes.saturating_mul(MEMORY_PERCENT_OF_DATA) / 100;
+    let (wanted, action) = if config.tier.is_on() {
+        let unspillable = replicas * config.cluster.shard_memory(true, limit);
+        let resident = data_bytes.min(unspillable + MemoryShares::of(config).values);
+        let action = "Add memory or nodes, or lower tier.memory_max or cluster.shard_memory_max.";
+        (resident.saturating_mul(MEMORY_PERCENT_OF_RESIDENT) / 100, action)
+    } else {
+        let action = "Add memory or nodes, or shrink the cache with raftcache eviction set --size.";
+        (data_bytes.saturating_mul(MEMORY_PERCENT_OF_DATA) / 100, action)
+    };
     let [has, needs] = [limit, wanted].map(|bytes| size::print(bytes >> 20 << 20));
     // The automatic limit is at least 80 % of the memory.
     let exceeds_machine = (1..limit).contains(&(memory_guard::limit(0) / 4 * 5));
     let finding = Finding::ok("memory", format!("the limit is {has}; full shards need {needs}"))
-        .warn_if(
-            limit < wanted,
-            "Add memory or nodes, or shrink the cache with raftcache eviction set --size.",
-        )
+        .warn_if(limit < wanted, action)
         .warn_if(
             exceeds_machine,
             "Set memory.process_max below the machine's or container's memory.",
@@ -154,4 +164,22 @@ fn certificates(config: &Config, loaded: &Certificates) -> Vec<Finding> {
         }
     }
     findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn with_a_tier_only_resident_data_must_fit_in_memory() {
+        let mut config = Config::default();
+        config.memory.process_max = 400 << 20;
+        (config.cluster.shards, config.cluster.replicas, config.cluster.expected_nodes) = (6, 3, 3);
+        let fits = |config: &Config| memory(config, 6, 4 << 30).unwrap().action.is_none();
+        assert!(!fits(&config));
+        config.tier.dir = "/tier".into();
+        assert!(fits(&config));
+        config.tier.memory_max = 300 << 20;
+        assert!(!fits(&config));
+    }
 }

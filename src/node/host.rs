@@ -14,8 +14,10 @@ use crate::controller::{HostError, JoinState};
 use crate::metrics::Metrics;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::heartbeat::Heartbeats;
+use crate::raft::log_spill::LogTier;
 use crate::raft::lost_replicas::LostReplicas;
 use crate::raft::replica::{Replica, ReplicaDeps, StartError};
+use crate::raft::residency::Residency;
 use crate::raft::send_rate::SendRate;
 use crate::raft::settings::RaftSettings;
 use crate::raft::shard_group::ShardGroup;
@@ -28,6 +30,7 @@ use crate::storage::replicas_started::ReplicasStarted;
 use crate::storage::shortened_replicas::ShortenedReplicas;
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::storage::wal_slot::WalSlot;
+use crate::tier::ValueLog;
 use crate::transport::SharedTransport;
 use crate::transport::cluster_clock::ClusterClock;
 
@@ -41,10 +44,15 @@ pub struct Host {
     pub(super) metrics: Arc<Metrics>,
     /// Write-ahead logs, which may be closed and reopened.
     pub(super) storage: Arc<NodeStorage>,
+    /// `None` without `tier.dir`.
+    pub(super) tier: Option<ValueLog>,
+    pub(super) log_tier: Option<LogTier>,
     /// Snapshots of the shards' replicas.
     pub(super) shard_files: Arc<SnapshotFiles>,
     /// Snapshots of the controller's replica.
     pub(super) control_files: Arc<SnapshotFiles>,
+    /// Set if the node has a disk tier.
+    pub(super) residency: Option<Arc<Residency>>,
     pub(super) clock: SharedClock,
     /// The node's clocks, compared with those of its peers.
     pub(super) cluster_clock: Arc<ClusterClock>,
@@ -62,8 +70,8 @@ pub struct Host {
     pub(super) stalled: std::sync::atomic::AtomicUsize,
     /// Stopped replicas that are not set aside or deleted yet; keeps their in-memory state until then. Held briefly.
     pub(super) leaving: Mutex<BTreeMap<LogKey, ShardGroup>>,
-    /// Held while a set-aside replica is loaded, which takes as much memory as the replica did.
-    pub(super) recovering: Arc<tokio::sync::Mutex<()>>,
+    /// The set-aside replica that `shard recover` reads.
+    pub(super) recovering: crate::service::SurvivorCache,
     /// Replicas that must not run any more, with the reason. Held briefly.
     pub(super) lost: Mutex<BTreeMap<LogKey, String>>,
     /// Replicas whose log is shorter than what they acknowledged: those here, and those of peers that
@@ -100,6 +108,8 @@ impl Host {
             transport: Arc::clone(&self.transport),
             wal: wal.map_err(|error| disk_failed(&error))?,
             files: Arc::clone(files),
+            residency: None,
+            log_tier: None,
             storage: self.storage.health.reporter(),
             lost: self.shortened.clone(),
             clock: Arc::clone(&self.cluster_clock),
@@ -173,6 +183,11 @@ impl Host {
             return Err(HostError::Failed(disk_failed(&stall.why)));
         }
         let deps = self.deps(self.storage.shard_wal.as_deref(), &self.shard_files)?;
+        let deps = ReplicaDeps {
+            residency: self.residency.clone(),
+            log_tier: self.log_tier.clone(),
+            ..deps
+        };
         let storage = deps.storage.clone();
         let ran_before = self.ran_before(key).await;
         if ran_before && !durable {

@@ -22,15 +22,18 @@ mod leftovers;
 mod local_users;
 mod memory_check;
 mod memory_guard;
+mod memory_shares;
 mod newer_data;
 mod node_control;
 pub mod open_files;
+mod page_cache;
 mod quorum_guard;
 pub mod serve;
 mod shard_tasks;
 mod storage_guard;
 pub mod store_list;
 mod survivor;
+mod tier_checkup;
 
 pub use environment::Environment;
 
