@@ -450,3 +450,34 @@ groups:
           summary: The source of a follower cluster may have lost data.
           description: 'Shards of {{ $labels.job }} that have halted slots: {{ $value }}.'
           runbook_url: docs/operate/runbook.md#raftcachesourcelost
+
+  - name: raftcache-tier
+    rules:
+      - alert: RaftcacheTierWritesFailing
+        expr: increase(raftcache_tier_write_errors_total{job=~".*raftcache.*"}[2m]) > 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: A disk tier is full or cannot be written.
+          description: '{{ $labels.instance }} of {{ $labels.job }} keeps its values in memory, and may refuse writes.'
+          runbook_url: docs/operate/runbook.md#raftcachetierwritesfailing
+
+      - alert: RaftcacheTierReadFailed
+        expr: increase(raftcache_tier_read_errors_total{job=~".*raftcache.*"}[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A disk tier is damaged or cannot be read.
+          description: '{{ $labels.instance }} of {{ $labels.job }} could not read a value from tier.dir.'
+          runbook_url: docs/operate/runbook.md#raftcachetierreadfailed
+
+      - alert: RaftcacheTierNearlyFull
+        expr: raftcache_tier_live_bytes{job=~".*raftcache.*"} / raftcache_tier_file_max_bytes{job=~".*raftcache.*"} > 0.75
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A disk tier is nearly full.
+          description: '{{ $labels.instance }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of tier.size_max.'
+          runbook_url: docs/operate/runbook.md#raftcachetiernearlyfull

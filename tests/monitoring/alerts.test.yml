@@ -394,3 +394,22 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftcacheFollowerNotCaughtUp", job="raftcache-a"}', value: 1}
           - {labels: '{alertname="RaftcacheSourceLost", job="raftcache-a"}', value: 1}
+
+  - name: a tier fills and fails; one failed write and a node without a tier are quiet
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_tier_live_bytes{job="raftcache-a", instance="a1"}', values: 80x20}
+      - {series: 'raftcache_tier_file_max_bytes{job="raftcache-a", instance="a1"}', values: 100x20}
+      - {series: 'raftcache_tier_write_errors_total{job="raftcache-a", instance="a1"}', values: 0x5 600+600x14}
+      - {series: 'raftcache_tier_read_errors_total{job="raftcache-a", instance="a1"}', values: 0x9 1x10}
+      - {series: 'raftcache_tier_write_errors_total{job="raftcache-a", instance="a2"}', values: 0 1x19}
+      - {series: 'raftcache_tier_live_bytes{job="raftcache-a", instance="a3"}', values: 0x20}
+      - {series: 'raftcache_tier_file_max_bytes{job="raftcache-a", instance="a3"}', values: 0x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheTierNearlyFull", job="raftcache-a", instance="a1"}', value: 1}
+          - {labels: '{alertname="RaftcacheTierReadFailed", job="raftcache-a", instance="a1"}', value: 1}
+          - {labels: '{alertname="RaftcacheTierWritesFailing", job="raftcache-a", instance="a1"}', value: 1}

@@ -21,7 +21,7 @@ cluster:
   # Replicas of each shard: 1, 3 or 5.
   replicas: 3
   shards: 6
-  # Empty: derived from the memory limit.
+  # Empty: derived from tier.size, or else from the memory limit.
   shardSize: ""
 
 resources:
@@ -35,10 +35,14 @@ resources:
 persistence:
   # false needs durability memory. Then a cluster whose pods are all deleted starts empty, without an alarm.
   enabled: true
-  # Empty: twice the memory limit, plus 1Gi.
+  # Empty: four times tier.size, or else twice the memory limit; plus 1Gi.
   size: ""
   # Empty: the default class.
   storageClass: ""
+
+tier:
+  # Space for cold values on the volume of each pod, such as 64Gi. Empty: no disk tier.
+  size: ""
 
 # How long a stopping pod may drain, or wait for the replicas of other pods.
 stopTimeoutSeconds: 900

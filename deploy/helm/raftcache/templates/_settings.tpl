@@ -28,6 +28,9 @@
   {{- $_ := set $own (print "listen." (snakecase $name)) (printf "%s:%v" (ternary "[::]" "0.0.0.0" $.Values.ipv6) $port) -}}
   {{- $_ = set $own (print "advertise." (snakecase $name)) (printf "$(POD_NAME).%s:%v" $domain $port) -}}
 {{- end -}}
+{{- with include "raftcache.tierMib" . | int -}}
+  {{- $own = merge $own (dict "tier.dir" "/var/lib/raftcache/tier" "tier.size_max" (printf "%dMi" .)) -}}
+{{- end -}}
 {{- if .Values.tls.existingSecret -}}
   {{- range $key, $file := dict "cert" "tls.crt" "key" "tls.key" "ca" "ca.crt" -}}
     {{- $_ := set $own (print "tls." $key) (print "/etc/raftcache/tls/" $file) -}}
