@@ -87,7 +87,7 @@ async fn check_space(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
     }
 }
 
-/// Reports the disk pressure to the durable replicas. In-memory replicas do not depend on the disk.
+/// Reports the disk pressure to the durable replicas. In-memory replicas depend only on the tier.
 async fn report_pressure(host: &Host, low: Option<LowSpace>, shed: bool) {
     let reserve = low.map(|low| low.reserve_bytes);
     let deadline = now() + TRANSFER_TIMEOUT;
@@ -100,6 +100,8 @@ async fn report_pressure(host: &Host, low: Option<LowSpace>, shed: bool) {
     if let Some(replica) = host.controller_replica() {
         replica.see_disk_pressure(reserve, shed, deadline).await;
     }
+    let groups = host.registry.all();
+    join_all(groups.iter().map(|(_, group)| group.replica().see_tier_pressure(deadline))).await;
 }
 
 /// Stops everything durable, waits until the disk can be used, and opens the logs again. The driver

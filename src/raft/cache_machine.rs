@@ -1,9 +1,13 @@
 //! The cache's machine behind a shard's group: decode, apply, snapshot.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use raftcache_core::codec::log_record::{check_batch_format, decode_batch};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::shard::tiered::{PinnedValue, TierUsage, WeakValue};
+use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::wire;
 
 use super::state_machine::{Applied, Removed, Restorer, StateMachine};
@@ -36,6 +40,15 @@ impl StateMachine for Machine {
         Ok(Applied::Replies(replies))
     }
 
+    fn pin_values(&self, payload: &Bytes) -> Vec<PinnedValue> {
+        // `apply` reports a payload that cannot be decoded.
+        decode_batch(payload.clone()).map_or(Vec::new(), |batch| Machine::pin_values(self, &batch))
+    }
+
+    fn take_new_values(&mut self) -> Vec<WeakValue> {
+        Machine::take_new_values(self)
+    }
+
     fn skip_to(&mut self, index: u64) {
         self.feed_applied(index);
     }
@@ -52,8 +65,8 @@ impl StateMachine for Machine {
         Machine::snapshot_begin(self);
     }
 
-    fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
-        Machine::snapshot_chunk(self, bytes_max)
+    fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Unfilled<Bytes>> {
+        self.snapshot_chunk_lazily(bytes_max)
     }
 
     fn snapshot_end(&mut self) {
@@ -96,6 +109,14 @@ impl Restorer for MachineRestorer {
 
     fn push(&mut self, chunk: Bytes) -> Result<(), wire::Error> {
         MachineRestorer::push(self, chunk)
+    }
+
+    fn set_tier(&mut self, usage: Arc<TierUsage>) {
+        MachineRestorer::set_tier(self, usage);
+    }
+
+    fn take_new_values(&mut self) -> Vec<WeakValue> {
+        MachineRestorer::take_new_values(self)
     }
 
     fn finish(self) -> Result<Machine, wire::Error> {

@@ -22,6 +22,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use openraft::Raft;
 use openraft::errors::{InitializeError, RaftError};
+use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::units::time::millis;
 use raftcache_core::types::{Error, LogKey, NodeId, Reason, ReplicaId};
@@ -36,15 +37,19 @@ pub(super) use self::leader_view::LeaderView;
 use self::leader_view::publish_leader_view;
 pub use self::observe::{Leader, Progress};
 use super::applied_machine::SharedMachine;
+use super::cold_streams;
 use super::compactor;
 use super::digests::Digests;
 use super::entry_timer::EntryTimer;
 use super::freshness::FreshnessTracker;
 use super::heartbeat::{Beat, Heartbeats};
 use super::log_clock::{AppliedTime, LogClock};
+use super::log_spill::{LogSpill, LogTier};
 use super::log_store::LogStore;
 use super::lost_replicas::LostReplicas;
 use super::network::{NetworkContext, NetworkFactory};
+use super::replica_tier::ReplicaTier;
+use super::residency::Residency;
 use super::send_rate::SendRate;
 use super::settings::RaftSettings;
 use super::snapshot_build::BuildStatus;
@@ -71,7 +76,11 @@ pub struct ReplicaDeps {
     pub transport: SharedTransport,
     /// The node's write-ahead log; `None` in `memory` durability.
     pub wal: Option<Arc<dyn Wal>>,
+    /// `None` without a tier, and for the controller.
+    pub log_tier: Option<LogTier>,
     pub files: Arc<SnapshotFiles>,
+    /// Set for the shards of a node with a disk tier.
+    pub residency: Option<Arc<Residency>>,
     /// Takes reports of disk failures.
     pub storage: Reporter,
     /// Lists replicas whose log is shorter than what they acknowledged.
@@ -157,6 +166,7 @@ struct Inner<M: StateMachine> {
     cancel: CancellationToken,
     /// See `StateStore::broken`. It is the parent of `cancel`.
     broken: CancellationToken,
+    tier: ReplicaTier,
     /// See `take_suspicion`.
     is_suspect: AtomicBool,
     tasks: TaskTracker,
@@ -176,14 +186,15 @@ impl<M: StateMachine> Replica<M> {
         ran_before: bool,
         deps: ReplicaDeps,
     ) -> Result<Self, StartError> {
-        let log = open_log::<M>(key, ran_before, &deps).await?;
+        let tier = ReplicaTier::new(key, node, &deps);
+        let log = open_log::<M>(key, ran_before, &deps, &tier).await?;
         let guard_until = guard_until(&log, &deps.settings);
         let digests = Arc::new(Digests::default());
         let (files, storage) = (Arc::clone(&deps.files), deps.storage.clone());
-        let store = StateStore::new(key, machine, files, Arc::clone(&digests), storage.clone());
+        let store = StateStore::new(key, machine, files, Arc::clone(&digests), storage);
         let store = store.counting(&deps.metrics).timed(log.timer()).on_demand(deps.wal.is_none());
         let (machine, builds, life) = (store.shared(), store.builds(), store.life());
-        let broken = store.broken.clone();
+        let store = store.with_tier(&tier);
         let clock = log_clock(key.replica, &machine, &deps);
         let context = NetworkContext::new(
             key,
@@ -205,8 +216,7 @@ impl<M: StateMachine> Replica<M> {
             context.quorum.start_at(until);
         }
         let (leader_view_tx, leader_view) = watch::channel(LeaderView::default());
-        let receiver =
-            SnapshotReceiver::new((key, life), deps.files, machine.clone(), log.clone(), storage);
+        let receiver = SnapshotReceiver::new((key, life), &deps, machine.clone(), log.clone());
         let inner = Arc::new(Inner {
             key,
             node,
@@ -229,15 +239,20 @@ impl<M: StateMachine> Replica<M> {
             shortened: AtomicBool::new(false),
             lost: deps.lost,
             metrics: deps.metrics,
-            cancel: broken.child_token(),
-            broken,
+            cancel: tier.stopped.clone(),
+            broken: tier.broken.clone(),
+            tier,
             is_suspect: AtomicBool::new(false),
             tasks: TaskTracker::new(),
         });
-        deps.heartbeats.join(Arc::downgrade(&inner) as std::sync::Weak<dyn Beat>);
-        let replica = Replica { inner };
-        replica.spawn_tasks(leader_view_tx);
-        Ok(replica)
+        Ok(Replica { inner }.run(&deps.heartbeats, leader_view_tx))
+    }
+
+    fn run(self, heartbeats: &Heartbeats, leader_view: watch::Sender<LeaderView>) -> Self {
+        self.inner.tier.on_started();
+        heartbeats.join(Arc::downgrade(&self.inner) as std::sync::Weak<dyn Beat>);
+        self.spawn_tasks(leader_view);
+        self
     }
 
     fn spawn_tasks(&self, leader_view: watch::Sender<LeaderView>) {
@@ -279,6 +294,13 @@ impl<M: StateMachine> Replica<M> {
             };
             cancel.run_until_cancelled(task::restarted("compactor", compact)).await;
         }));
+        if inner.log.has_tier() {
+            let (log, cancel) = (inner.log.clone(), inner.cancel.clone());
+            inner.tasks.spawn(task::inherited("log spiller", async move {
+                let spiller = task::restarted("log spiller", || log.run_spiller());
+                cancel.run_until_cancelled(spiller).await;
+            }));
+        }
     }
 
     pub fn key(&self) -> LogKey {
@@ -292,6 +314,18 @@ impl<M: StateMachine> Replica<M> {
 
     pub(in crate::raft) fn timer(&self) -> &EntryTimer {
         self.inner.log.timer()
+    }
+
+    pub fn tier(&self) -> &ReplicaTier {
+        &self.inner.tier
+    }
+
+    /// Reads the cold values of a migration's part or of a listing.
+    ///
+    /// # Errors
+    /// A value cannot be read. The replica logs why, and stops.
+    pub async fn fill_stream<T>(&self, output: Unfilled<T>) -> Result<T, Error> {
+        cold_streams::fill(&self.inner.tier, output).await.map_err(|_| Reason::Stopping.into())
     }
 
     pub fn settings(&self) -> &RaftSettings {
@@ -387,19 +421,14 @@ async fn open_log<M: StateMachine>(
     key: LogKey,
     ran_before: bool,
     deps: &ReplicaDeps,
+    tier: &ReplicaTier,
 ) -> Result<LogStore, StartError> {
-    let recovered = match &deps.wal {
-        Some(wal) => {
-            let wal = Arc::clone(wal);
-            deps.files.offload(move || wal.open(key)).await?
-        }
-        None => wal::Recovered { fresh: true, ..wal::Recovered::default() },
-    };
-    if ran_before && recovered.fresh {
+    let spill = deps.log_tier.clone().map(|logs| LogSpill::new(logs, tier.clone()));
+    let (log, is_fresh) = LogStore::recover(key, deps.wal.clone(), &deps.files, spill).await?;
+    if ran_before && is_fresh {
         // A blank restart loses acknowledged writes (INV-2).
         return Err(StartError::LogLost(key));
     }
-    let log = LogStore::open(key, deps.wal.clone(), recovered)?;
     log.mark_begun().await?;
     if deps.wal.is_some() {
         match snapshot_on_disk::<M>(&deps.files, key).await {

@@ -8,11 +8,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, mpsc};
 
+use bytes::Bytes;
 use prometheus::{Histogram, IntCounter, IntCounterVec};
 use raftcache_core::acl::Denial;
 use raftcache_core::shard::machine::{
     Machine, ScriptBatch, ScriptOutcome, ScriptShell, ScriptsRun,
 };
+use raftcache_core::shard::tiered::TieredValue;
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::{Error, Reason};
 use raftcache_script::{LuaVm, STACK_BYTES};
@@ -127,6 +129,10 @@ impl Shell {
 impl ScriptShell for Shell {
     fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
         self.replica.with_machine(read)
+    }
+
+    fn load_value(&self, value: &TieredValue) -> Option<Bytes> {
+        self.replica.tier().load_blocking(value)
     }
 
     fn now_us(&self) -> u64 {

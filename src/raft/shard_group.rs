@@ -1,5 +1,6 @@
 //! A shard's group on this node: batcher, read barrier, touches, fill tokens and log time around a replica.
 
+mod cold_values;
 mod fills;
 mod leaving;
 mod recording;
@@ -29,6 +30,7 @@ pub use super::batcher::limit::{LimitPlan, QuotaLink};
 use super::batcher::{BatchQueue, Batcher};
 use super::fill_tokens::FillTokens;
 use super::key_watches::{ChangedKeys, KeyWatch, KeyWatches, ShardWatchers};
+use super::late_answers::LateAnswers;
 use super::replica::{Chunks, Replica, ReplicaDeps, StartError};
 use super::script_runner::{KillSwitch, ScriptRunner};
 use super::touches::{ReadReports, Touches};
@@ -94,6 +96,9 @@ impl ShardGroup {
         let is_simulated = deps.files.is_simulated();
         let mut machine = Machine::new(machine).with_eviction(eviction).with_role(role);
         machine.set_feed_bytes_max(deps.settings.feed_ring_size);
+        if let Some(residency) = &deps.residency {
+            machine.set_tier(Arc::clone(residency.usage()));
+        }
         let key_watches = Arc::<KeyWatches>::default();
         machine.watch(Arc::new(ShardWatchers(Arc::clone(&fill_tokens), Arc::clone(&key_watches))));
         // Boxed: about 20 kB, which every caller would carry.
@@ -193,6 +198,10 @@ impl ShardGroup {
             // Boxed: every write would carry its size.
             Box::pin(self.pass_throttle(&writes, deadline)).await?;
         }
+        let _pinned = match self.inner.replica.tier().residency() {
+            Some(tier) => Some(Box::pin(self.prepare_writes(tier, &mut writes, deadline)).await?),
+            None => None,
+        };
         let term = self.check_leader()?;
         self.inner.replica.check_disk_pressure()?;
         let needed = writes.iter().map(|write| write.command.level()).max().unwrap_or_default();
@@ -234,14 +243,32 @@ impl ShardGroup {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<(Vec<Answer>, Freshness), Error> {
-        let (inner, queries) = (&self.inner, queries.as_ref());
+        let mut late = LateAnswers::default();
+        let mut found =
+            self.read_lazily(queries.as_ref(), consistency, deadline, &mut late).await?;
+        if !late.is_empty() {
+            // Boxed: every read would carry its size.
+            Box::pin(late.finish(&mut found.0, deadline)).await?;
+        }
+        Ok(found)
+    }
+
+    /// As `read`, but leaves cold and compressed values to `late`.
+    pub async fn read_lazily(
+        &self,
+        queries: &[Query],
+        consistency: Consistency,
+        deadline: Instant,
+        late: &mut LateAnswers,
+    ) -> Result<(Vec<Answer>, Freshness), Error> {
+        let inner = &self.inner;
         let found = match consistency {
             Consistency::Linearizable | Consistency::Quorum => {
-                self.read_at_leader(queries, deadline).await?
+                self.read_at_leader(queries, late, deadline).await?
             }
-            Consistency::Lease => match self.read_leased(queries) {
+            Consistency::Lease => match self.read_leased(queries, late) {
                 Some(found) => found,
-                None => self.read_at_leader(queries, deadline).await?,
+                None => self.read_at_leader(queries, late, deadline).await?,
             },
             Consistency::Stale => {
                 inner.replica.check_running()?;
@@ -251,7 +278,7 @@ impl ShardGroup {
                         Reason::TooStale { age_ms: u64::MAX, staleness_ms_max: u64::MAX }.into()
                     );
                 }
-                self.read_here(queries, inner.replica.age_ms().unwrap_or(u64::MAX))
+                self.read_here(queries, late, inner.replica.age_ms().unwrap_or(u64::MAX))
             }
             Consistency::Bounded { staleness_ms_max } => {
                 inner.replica.check_running()?;
@@ -260,11 +287,14 @@ impl ShardGroup {
                     reached(Probe::TooStale);
                     return Err(Reason::TooStale { age_ms, staleness_ms_max }.into());
                 }
-                self.read_here(queries, age_ms)
+                self.read_here(queries, late, age_ms)
             }
         };
         // Checked after the read: a stopped replica may hold uncommitted entries (`Replica::leave_snapshot`).
         inner.replica.check_running()?;
+        if !late.is_empty() && inner.replica.tier().residency().is_some() {
+            late.tier = Some(inner.replica.tier().clone());
+        }
         Ok(found)
     }
 
@@ -281,12 +311,16 @@ impl ShardGroup {
     }
 
     /// Reads by the lease, in the caller's task; `None` if there is none, or something must be waited for.
-    fn read_leased(&self, queries: &[Query]) -> Option<(Vec<Answer>, Freshness)> {
+    fn read_leased(
+        &self,
+        queries: &[Query],
+        late: &mut LateAnswers,
+    ) -> Option<(Vec<Answer>, Freshness)> {
         let replica = &self.inner.replica;
         let term = replica.leader_term()?;
         let began_ms = replica.clock().now_ms(term)?;
         let announced = replica.announced_commit();
-        let (answers, freshness) = self.read_machine(queries, began_ms).ok()?;
+        let (answers, freshness) = self.read_machine(queries, late, began_ms).ok()?;
         if freshness.index < announced && replica.with_machine(Machine::is_recording) {
             return None;
         }
@@ -301,11 +335,12 @@ impl ShardGroup {
     async fn read_at_leader(
         &self,
         queries: &[Query],
+        late: &mut LateAnswers,
         deadline: Instant,
     ) -> Result<(Vec<Answer>, Freshness), Error> {
         self.check_leader()?;
         self.inner.barrier.pass(deadline).await?;
-        self.read_applied(queries, deadline).await
+        self.read_applied(queries, late, deadline).await
     }
 
     /// Reads after a barrier. A key that is due by the leader's clock but not yet by log time is decided by a tick, so
@@ -314,11 +349,12 @@ impl ShardGroup {
     async fn read_applied(
         &self,
         queries: &[Query],
+        late: &mut LateAnswers,
         deadline: Instant,
     ) -> Result<(Vec<Answer>, Freshness), Error> {
         let began_ms = self.log_time_ms(deadline).await?;
         loop {
-            match self.read_machine(queries, began_ms) {
+            match self.read_machine(queries, late, began_ms) {
                 Ok(found) => return Ok(found),
                 // Boxed: every read would carry its size.
                 Err(Due(due_ms)) => Box::pin(self.tick(due_ms, deadline)).await?,
@@ -330,11 +366,13 @@ impl ShardGroup {
     fn read_machine(
         &self,
         queries: &[Query],
+        late: &mut LateAnswers,
         began_ms: u64,
     ) -> Result<(Vec<Answer>, Freshness), Due> {
         let inner = &self.inner;
         inner.replica.with_applied(|machine, term, index| {
-            let answers = machine.read_all(queries, began_ms, |keys| self.touch(keys))?;
+            let answers =
+                machine.read_all_lazily(queries, began_ms, |keys| self.touch(keys), &mut late.list)?;
             let shows_time = |answer: &Answer| matches!(answer, Answer::Meta(Some(meta)) if meta.ttl_ms.is_some());
             if machine.log_time_ms() + TIME_SHOWN_BEHIND_MS < began_ms && answers.iter().any(shows_time) {
                 // Before a read has to wait for it.
@@ -391,13 +429,19 @@ impl ShardGroup {
 
     /// The caller took `age_ms` before the read, so the state can only be fresher. A second sample could exceed the
     /// bound that the caller checked.
-    fn read_here(&self, queries: &[Query], age_ms: u64) -> (Vec<Answer>, Freshness) {
+    fn read_here(
+        &self,
+        queries: &[Query],
+        late: &mut LateAnswers,
+        age_ms: u64,
+    ) -> (Vec<Answer>, Freshness) {
         let (inner, leads) = (&self.inner, self.inner.replica.is_leader());
         inner.replica.with_applied(|machine, term, index| {
-            let answers = machine.read_all(queries, 0, |keys| match leads {
+            let touch = |keys: &[(u32, &[u8])]| match leads {
                 true => self.touch(keys),
                 false => keys.iter().for_each(|(hash, key)| inner.read_reports.push(*hash, key)),
-            });
+            };
+            let answers = machine.read_all_lazily(queries, 0, touch, &mut late.list);
             let freshness = Freshness { term, index, age_ms, version: machine.version() };
             (answers.expect("nothing is due before the beginning of time"), freshness)
         })

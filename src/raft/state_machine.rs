@@ -1,6 +1,10 @@
 //! The interface of a state machine to the Raft layer: apply, snapshot in chunks, restore.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use raftcache_core::shard::tiered::{PinnedValue, TierUsage, WeakValue};
+use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::{Reply, wire};
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +36,16 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// that passed its checksum cannot be decoded): the replica stops.
     fn apply(&mut self, index: u64, payload: Bytes) -> Result<Applied, wire::Error>;
 
+    /// Pins the tiered values that `apply` may read for this payload. Load them, and ask again until all are loaded.
+    fn pin_values(&self, _payload: &Bytes) -> Vec<PinnedValue> {
+        Vec::new()
+    }
+
+    /// The tiered values that were created since the last call.
+    fn take_new_values(&mut self) -> Vec<WeakValue> {
+        Vec::new()
+    }
+
     /// The log has reached `index` without `apply`: by an entry without a payload, or by a snapshot.
     fn skip_to(&mut self, _index: u64) {}
 
@@ -50,7 +64,7 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     fn snapshot_begin(&mut self);
 
     /// Next chunk of the walk, of about `bytes_max` bytes; `None` when all has been given.
-    fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes>;
+    fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Unfilled<Bytes>>;
 
     /// Ends the walk, finished or not.
     fn snapshot_end(&mut self);
@@ -94,6 +108,14 @@ pub trait Restorer: Default + Send + 'static {
     type Machine;
 
     fn push(&mut self, chunk: Bytes) -> Result<(), wire::Error>;
+
+    /// Lets the machine's values spill. Call it before the first chunk.
+    fn set_tier(&mut self, _usage: Arc<TierUsage>) {}
+
+    /// The tiered values of the chunks since the last call.
+    fn take_new_values(&mut self) -> Vec<WeakValue> {
+        Vec::new()
+    }
 
     /// Checks completeness and gives the machine.
     fn finish(self) -> Result<Self::Machine, wire::Error>;

@@ -17,6 +17,7 @@ use super::applied_machine::{AppliedMachine, OnPanic, SharedMachine, undecodable
 use super::deferred_drop::drop_elsewhere;
 use super::digests::Digests;
 use super::entry_timer::EntryTimer;
+use super::replica_tier::ReplicaTier;
 use super::snapshot_build::{BuildStatus, SnapshotBuilder};
 use super::snapshot_data::{OnDemandBuild, SnapshotData, SnapshotOf, current_snapshot};
 use super::snapshot_install::{check_install, restore_file};
@@ -41,8 +42,9 @@ pub struct StateStore<M: StateMachine> {
     builds: Arc<BuildStatus>,
     storage: Reporter,
     shared: SharedMachine<M>,
-    /// Cancelled if apply panics: the machine then holds a part of an entry.
-    pub(super) broken: CancellationToken,
+    /// Cancelled if the machine is incomplete: apply has panicked inside an entry, or a cold value cannot be read.
+    broken: CancellationToken,
+    tier: ReplicaTier,
     files: Arc<SnapshotFiles>,
     digests: Arc<Digests>,
     /// Held while the current snapshot file and the machine change together. A tokio lock: held
@@ -86,6 +88,7 @@ impl<M: StateMachine> StateStore<M> {
             digests,
             installing,
             broken: CancellationToken::new(),
+            tier: ReplicaTier::default(),
             counted: None,
             timer: None,
             on_demand: false,
@@ -108,6 +111,10 @@ impl<M: StateMachine> StateStore<M> {
     /// Times the apply of entries that this node proposed.
     pub(super) fn timed(self, timer: &Arc<EntryTimer>) -> Self {
         StateStore { timer: Some(Arc::clone(timer)), ..self }
+    }
+
+    pub(super) fn with_tier(self, tier: &ReplicaTier) -> Self {
+        StateStore { broken: tier.broken.clone(), tier: tier.clone(), ..self }
     }
 
     pub fn builds(&self) -> Arc<BuildStatus> {
@@ -139,9 +146,17 @@ impl<M: StateMachine> StateStore<M> {
                 Err(io::Error::other("no snapshot was built"))
             }
             SnapshotData::File(file) => {
-                let (files, at) = (Arc::clone(&self.files), (self.key, self.life));
-                let meta = encode_meta(meta);
-                self.files.offload(move || restore_file(&files, at, meta, *file)).await
+                let (at, meta) = ((self.key, self.life), encode_meta(meta));
+                let residency = self.tier.residency();
+                let restored =
+                    Box::pin(restore_file(&self.files, residency, at, meta, *file)).await;
+                // The file is intact, so the node starts the replica again when its tier has recovered.
+                restored.map_err(|error| match error.kind() {
+                    io::ErrorKind::Interrupted if residency.is_some() => {
+                        self.tier.stop_unreadable(&error)
+                    }
+                    _ => error,
+                })
             }
         }
     }
@@ -163,6 +178,7 @@ impl<M: StateMachine> StateStore<M> {
             storage: self.storage.clone(),
             shared: Arc::clone(&self.shared),
             files: Arc::clone(&self.files),
+            tier: self.tier.clone(),
             meta,
             installs: state.installs,
             installing: Arc::clone(&self.installing),
@@ -278,12 +294,24 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             // Only an entry that this node proposed has a responder.
-            let applied = self.apply_one(entry, responder.is_some())?;
+            let (own, has_tier) = (responder.is_some(), self.tier.residency().is_some());
+            let pins = match &entry.payload {
+                EntryPayload::Normal(payload) if has_tier => {
+                    self.tier.pin_for_apply(&self.shared, &payload.0).await?
+                }
+                _ => Vec::new(),
+            };
+            let applied = self.apply_one(entry, own)?;
+            drop(pins);
             // Every responder is answered, or the proposer would wait for ever.
             if let Some(responder) = responder
                 && !is_disabled(Safeguard::ApplyAnswer)
             {
                 responder.send(applied);
+            }
+            if has_tier {
+                let values = self.shared.write().machine.take_new_values();
+                self.tier.after_apply(values, own).await?;
             }
             count += 1;
             if count % APPLIED_IN_A_ROW_MAX == 0 {
@@ -319,14 +347,19 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         let mut state = self.shared.write();
         machine.take_over(&state.machine);
         machine.skip_to(meta.last_log_id.map_or(0, |id| id.index));
-        *state = AppliedMachine {
+        let installed = AppliedMachine {
             machine,
             applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
             installs: state.installs + 1,
             stopped: state.stopped,
         };
+        let replaced = std::mem::replace(&mut *state, installed);
         drop(state);
+        if self.tier.residency().is_some() {
+            // Each cold value releases its record.
+            drop_elsewhere(&self.files, Some(Box::new(replaced)));
+        }
         self.on_demand_build = None;
         if let Some(metrics) = &self.counted {
             metrics.snapshots_installed.inc();

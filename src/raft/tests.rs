@@ -1,5 +1,6 @@
 //! Tests that run whole Raft groups under virtual time, and their helpers.
 
+pub(crate) mod cold_snapshots;
 pub(crate) mod commands;
 pub(crate) mod fills;
 pub(crate) mod groups;
@@ -9,5 +10,7 @@ pub(crate) mod lost_quorum;
 pub(crate) mod lua_scripts;
 pub(crate) mod memory_limit;
 pub(crate) mod overload;
+pub(crate) mod spilling;
+pub(crate) mod spilled_logs;
 pub(crate) mod storage_suite;
 pub(crate) mod traps;

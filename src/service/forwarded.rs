@@ -12,13 +12,16 @@ use raftcache_core::codec::forward::{
 use raftcache_core::types::limits::{
     FRAME_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
 };
-use raftcache_core::types::{Error, FillAnswer, GroupId, NodeId, Reason, Reply, Write, reply};
+use raftcache_core::types::{
+    Answer, Error, FillAnswer, GroupId, NodeId, Reason, Reply, Write, reply,
+};
 use tracing::Instrument;
 
 use super::admission::Admission;
 use super::local_group::LocalGroup;
 use super::shards::Shards;
 use super::values;
+use crate::raft::late_answers::LateAnswers;
 use crate::runtime::clock::{Instant, now};
 use crate::trace::{StageTimes, Timeline};
 use crate::transport::PeerRefusal;
@@ -54,6 +57,7 @@ pub(super) async fn serve_frame<G: LocalGroup>(
     }
     let received = now();
     let deadline = received + Duration::from_millis(request.deadline_ms.min(DEADLINE_MS_MAX));
+    let skips_cold = request.timing.is_some() && !request.waits_for_disk;
     let serving = pin!(async {
         let _permit = admission.admit(request.operations.len(), bytes)?;
         // A write that frees memory is served, and so is the rest of its frame.
@@ -64,8 +68,15 @@ pub(super) async fn serve_frame<G: LocalGroup>(
         }
         let budget_bytes =
             usize::try_from(request.reply_budget_bytes).unwrap_or(usize::MAX).min(ANSWER_BYTES_MAX);
-        let served =
-            serve(shards, group, request.operations, received, (deadline, budget_bytes)).await;
+        let served = serve(
+            shards,
+            group,
+            request.operations,
+            received,
+            skips_cold,
+            (deadline, budget_bytes),
+        )
+        .await;
         tracing::debug!(error = served.as_ref().err().map(tracing::field::display), "served");
         served
     });
@@ -86,6 +97,7 @@ async fn serve<G: LocalGroup>(
     group: GroupId,
     operations: Operations,
     received: Instant,
+    skips_cold: bool,
     (deadline, budget_bytes): (Instant, usize),
 ) -> Result<Results, Error> {
     let Some(local) = shards.router.registry().get(group) else {
@@ -103,9 +115,19 @@ async fn serve<G: LocalGroup>(
             serve_writes(shards, &local, writes, (deadline, budget_bytes)).await
         }
         Operations::Reads { consistency, queries } => {
-            let (mut answers, freshness) = local.read(&queries, consistency, deadline).await?;
-            let deferred =
-                Deferred::not_started(truncate_to_fit(&mut answers, answer_bytes, budget_bytes));
+            let mut late = LateAnswers::default();
+            let (mut answers, freshness) =
+                local.read_lazily(&queries, consistency, deadline, &mut late).await?;
+            if skips_cold {
+                // The frame has the reads of many clients.
+                late.skip_cold(&mut answers);
+            }
+            let deferred = Deferred::not_started(match late.is_empty() {
+                true => truncate_to_fit(&mut answers, answer_bytes, budget_bytes),
+                false => {
+                    Box::pin(finish_to_fit(&mut answers, late, (deadline, budget_bytes))).await?
+                }
+            });
             shards.measures.read(&answers);
             Ok(Results::Reads { answers, freshness, deferred })
         }
@@ -121,6 +143,21 @@ async fn serve<G: LocalGroup>(
             Ok(Results::Fill(Box::new(fill_answer)))
         }
     }
+}
+
+/// As `truncate_to_fit`. Loads and decompresses only the values that fit.
+async fn finish_to_fit(
+    answers: &mut Vec<Answer>,
+    late: LateAnswers,
+    (deadline, budget_bytes): (Instant, usize),
+) -> Result<Vec<u64>, Error> {
+    let mut sizes = Vec::from_iter(answers.iter().map(|answer| answer_bytes(answer) as u64));
+    late.reply_bytes().for_each(|(at, bytes)| sizes[at] += bytes as u64);
+    let over_limit = sizes.split_off(late.first_over_limit().unwrap_or(sizes.len()));
+    let over_budget = truncate_to_fit(&mut sizes, |bytes| *bytes as usize, budget_bytes);
+    answers.truncate(sizes.len());
+    late.finish(answers, deadline).await?;
+    Ok([over_budget, over_limit].concat())
 }
 
 /// Why no replica of the group runs here.

@@ -4,6 +4,7 @@
 //! about expiry and ownership, and records the touch.
 
 use std::slice::from_ref;
+use std::time::Duration;
 
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{
@@ -16,6 +17,10 @@ use super::local_group::LocalGroup;
 use super::mitigator::is_shared;
 use super::read_rounds::RoundRole;
 use super::shards::{Caller, Shards, StepResult, Unit};
+use crate::runtime::clock::now;
+
+/// Longest wait for a copy on this node's disk tier. Two loads promote it.
+const COPY_WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// What the reads of one request on one shard have in common.
 #[derive(Clone, Copy)]
@@ -145,11 +150,12 @@ impl<G: LocalGroup> Shards<G> {
         };
         let local = self.router.registry().get(GroupId::of_shard(read.shard)).filter(follows);
         let Some(local) = local else { return copies };
+        let until = read.caller.deadline.min(now() + COPY_WAIT_MAX);
         for (at, query) in queries.iter().enumerate() {
             // A replica that cannot be read leaves the value to the leader.
             if is_shared(read.hot, query, read.consistency)
                 && let Ok((mut answers, _)) =
-                    local.read(from_ref(query), Consistency::Stale, read.caller.deadline).await
+                    local.read(from_ref(query), Consistency::Stale, until).await
                 && let Some(Answer::Value(Some(copy))) = answers.pop()
             {
                 copies.push((at, copy));

@@ -11,6 +11,7 @@ use raftcache_core::types::{
 
 use super::feed::FeedReplica;
 use crate::raft::key_watches::{ChangedKeys, KeyWatch};
+use crate::raft::late_answers::LateAnswers;
 use crate::raft::replica::Chunks;
 use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::Instant;
@@ -31,6 +32,18 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
         consistency: Consistency,
         deadline: Instant,
     ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> + Send;
+
+    /// As `read`, but leaves cold and compressed values to `late`.
+    fn read_lazily(
+        &self,
+        queries: &[Query],
+        consistency: Consistency,
+        deadline: Instant,
+        late: &mut LateAnswers,
+    ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> + Send {
+        let _ = late;
+        self.read(queries, consistency, deadline)
+    }
 
     /// Reads a key, issues its fill token, or waits for the token's holder. Ends by `deadline`.
     fn get_or_fill(
@@ -84,6 +97,16 @@ impl LocalGroup for ShardGroup {
         deadline: Instant,
     ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> {
         ShardGroup::read(self, queries, consistency, deadline)
+    }
+
+    fn read_lazily(
+        &self,
+        queries: &[Query],
+        consistency: Consistency,
+        deadline: Instant,
+        late: &mut LateAnswers,
+    ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> {
+        ShardGroup::read_lazily(self, queries, consistency, deadline, late)
     }
 
     async fn get_or_fill(&self, ask: &GetOrFill, deadline: Instant) -> Result<FillAnswer, Error> {

@@ -6,7 +6,7 @@ use prometheus::{IntCounter, IntCounterVec};
 use raftcache_core::types::limits::{
     WHAT_DISK_SPACE, WHAT_FILL_KEYS_BYTES, WHAT_FILL_TOKENS, WHAT_FILL_WAITERS,
     WHAT_FILL_WAITERS_KEY, WHAT_FORWARD_WAITING, WHAT_LOCKS, WHAT_LOG_WITHOUT_SNAPSHOT,
-    WHAT_MEMORY, WHAT_POP_REPLIES,
+    WHAT_MEMORY, WHAT_POP_REPLIES, WHAT_TIER,
 };
 use raftcache_core::types::{Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer};
 
@@ -15,7 +15,7 @@ use crate::metrics::Metrics;
 use crate::reply_budget::is_over_budget;
 
 /// Each limit's name in errors, and its label in metrics.
-const LIMITS: [(&str, &str); 23] = [
+const LIMITS: [(&str, &str); 24] = [
     ("requests in flight", "requests"),
     ("bytes in flight", "request_bytes"),
     ("milliseconds of waiting at the front end", "admission_delay"),
@@ -39,6 +39,7 @@ const LIMITS: [(&str, &str); 23] = [
     (WHAT_DISK_SPACE, "disk"),
     (WHAT_MEMORY, "memory"),
     (WHAT_LOG_WITHOUT_SNAPSHOT, "log"),
+    (WHAT_TIER, "tier"),
 ];
 
 /// The metric label of a limit; "other" for one that only a newer peer knows.

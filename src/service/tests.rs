@@ -1,6 +1,7 @@
 //! The service over a fake shard and a fake network, under virtual time.
 
 pub(crate) mod breakers;
+pub(crate) mod cold_frames;
 pub(crate) mod fake;
 pub(crate) mod fake_net;
 pub(crate) mod forwarded_reads;
@@ -451,6 +452,7 @@ async fn a_forwarded_operation_is_not_forwarded_again_and_garbage_is_refused() {
         operations: frames::Operations::Writes(vec![Write { request_id: None, command }]),
         traces: Vec::new(),
         timing: None,
+        waits_for_disk: false,
     };
     let serve = |group, payload| {
         let service = cluster.node(2);

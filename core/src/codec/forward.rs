@@ -23,6 +23,8 @@ use crate::types::{
 const FORMAT: u8 = 1;
 /// Tag of the trace ids, which follow the operations if there are any.
 const TRACES: u8 = 1;
+/// Follows the timing if `Request::waits_for_disk` is set.
+const WAITS_FOR_DISK: u8 = 3;
 /// Fewest bytes one item of a list takes; bounds what a length prefix can make us reserve.
 const ITEM_BYTES_MIN: usize = 1;
 
@@ -42,6 +44,8 @@ pub struct Request {
     pub traces: Vec<u128>,
     /// Asks for `Response::times`, and lists the parent span of each sampled operation. `None` below level 2.
     pub timing: Option<Vec<SpanContext>>,
+    /// The reads were answered `Cold` before. Only with `timing`: below level 2 every frame waits for the disk.
+    pub waits_for_disk: bool,
 }
 
 /// The operations of a frame. All have the same kind and consistency, because a frame fails as a whole, and a failed
@@ -220,6 +224,9 @@ impl Request {
             out.put_u8(TIMING);
             wire::put_varint(&mut out, spans.len() as u64);
             spans.iter().for_each(|span| span.encode(&mut out));
+            if self.waits_for_disk {
+                out.put_u8(WAITS_FOR_DISK);
+            }
         }
         out.freeze()
     }
@@ -256,8 +263,19 @@ impl Request {
             }
             _ => None,
         };
+        let waits_for_disk = timing.is_some() && input.first() == Some(&WAITS_FOR_DISK);
+        input.advance(waits_for_disk.into());
         wire::finish(input, "forward.request")?;
-        Ok(Request { epoch, batch, deadline_ms, reply_budget_bytes, operations, traces, timing })
+        Ok(Request {
+            epoch,
+            batch,
+            deadline_ms,
+            reply_budget_bytes,
+            operations,
+            traces,
+            timing,
+            waits_for_disk,
+        })
     }
 
     fn bytes_hint(&self) -> usize {
@@ -363,6 +381,7 @@ pub fn answer_bytes(answer: &Answer) -> usize {
         | Answer::Size(_)
         | Answer::WrongKind
         | Answer::Deferred
+        | Answer::Cold
         | Answer::Resp(..)
         | Answer::NotOwner(_) => 0,
     };

@@ -64,6 +64,7 @@ const NAMES: &[&str] = &[
     crate::types::limits::WHAT_FORWARD_WAITING,
     crate::types::limits::WHAT_FILL_KEYS_BYTES,
     crate::types::limits::WHAT_WAIT_LIST,
+    crate::types::limits::WHAT_TIER,
 ];
 const FIELD_GENERIC: &str = "request";
 const LIMIT_GENERIC: &str = "a limit of the serving node";

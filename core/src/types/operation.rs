@@ -89,7 +89,9 @@ impl ShardAnswer {
         match self {
             ShardAnswer::Written(Reply::Refused(refusal)) => Err(refusal.into()),
             ShardAnswer::Read { answer: Answer::WrongKind, .. } => Err(Reason::WrongKind.into()),
-            ShardAnswer::Read { answer: Answer::Deferred, .. } => Err(Reason::ScriptNotRun.into()),
+            ShardAnswer::Read { answer: Answer::Deferred | Answer::Cold, .. } => {
+                Err(Reason::ScriptNotRun.into())
+            }
             ShardAnswer::Read { answer: Answer::NotOwner(epoch), .. } => {
                 Err(Reason::NotOwner { epoch }.into())
             }

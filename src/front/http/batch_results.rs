@@ -79,6 +79,7 @@ fn done(verb: Verb, answer: &ShardAnswer) -> Result<Success<'_>, Problem> {
             | Answer::Size(_)
             | Answer::WrongKind
             | Answer::Deferred
+            | Answer::Cold
             | Answer::NotOwner(_) => {
                 return Err(mismatch());
             }

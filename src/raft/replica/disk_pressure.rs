@@ -1,4 +1,4 @@
-//! A replica is reluctant to lead while its node's disk has little space, its clock is wrong, or the node stops.
+//! A replica is reluctant to lead while its node's disk or tier is full, its clock is wrong, or the node stops.
 //!
 //! A reluctant replica flags its append responses, refuses leadership transfers, and campaigns only if no other does or
 //! can win. As leader it transfers the leadership to a willing voter. Without one it stays leader, so that reads go on;
@@ -33,6 +33,8 @@ pub(super) struct DiskPressure {
     reserve_bytes: AtomicU64,
     /// The node's clock is wrong.
     wrong_clock: AtomicBool,
+    /// Memory for values is full, and the tier takes no writes.
+    full_tier: AtomicBool,
     /// The node stops.
     leaves: AtomicBool,
     /// The replica leads under disk pressure and has no successor, so it refuses writes.
@@ -78,6 +80,19 @@ impl<M: StateMachine> Replica<M> {
         self.update_campaigning();
     }
 
+    /// To be called about once a second. A leader hands over if its tier is full at two calls in a row: by then its peers
+    /// have reported whether theirs are full too.
+    pub async fn see_tier_pressure(&self, deadline: Instant) {
+        let is_full = self.inner.tier.residency().is_some_and(|residency| residency.is_full());
+        let was_full = self.inner.pressure.full_tier.swap(is_full, Ordering::AcqRel);
+        if was_full && is_full && self.is_leader() {
+            self.shed(deadline).await;
+        }
+        if was_full || is_full {
+            self.update_campaigning();
+        }
+    }
+
     /// The node stops: from now on the replica would rather not lead, and it hands over. To be called again before the
     /// end: a peer that did not know yet may have given a leadership back.
     ///
@@ -107,6 +122,7 @@ impl<M: StateMachine> Replica<M> {
         let pressure = &self.inner.pressure;
         pressure.reserve_bytes.load(Ordering::Acquire) > 0
             || pressure.wrong_clock.load(Ordering::Acquire)
+            || pressure.full_tier.load(Ordering::Acquire)
             || pressure.leaves.load(Ordering::Acquire)
     }
 
@@ -172,7 +188,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if self.inner.builds.failing() && !self.log_has_capacity() {
             let base = self.inner.settings.snapshot_log_size;
-            let limit = compactor::leader_max(base, self.live_bytes());
+            let limit = compactor::leader_max(base, self.budgeted_bytes());
             return Err(exhausted(WHAT_LOG_WITHOUT_SNAPSHOT, limit));
         }
         Ok(())

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use raftcache_core::shard::machine::{Due, Refillable, Refilled};
+use raftcache_core::shard::tiered::StoredValue;
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::{Command, Error, FillAnswer, GetOrFill, Reason, Write};
 use tokio::time::sleep_until;
@@ -65,13 +66,14 @@ impl ShardGroup {
         let until = (began + Duration::from_millis(request.wait_ms)).min(deadline - margin);
         // Excludes 0, which has no logarithm.
         let chance = 1.0 - draw::<f64>();
-        let fill_answer = loop {
+        let (mut fill_answer, late) = loop {
+            let mut late = None;
             let now_ms = self.log_time_ms(deadline).await?;
             let term = self.check_leader()?;
-            match self.try_get_or_fill(request, term, now_ms, chance, now() < until) {
+            match self.try_get_or_fill(request, term, now_ms, chance, now() < until, &mut late) {
                 Err(Due(due_ms)) => self.tick(due_ms, deadline).await?,
                 Ok(Err(error)) => return Err(error),
-                Ok(Ok(FillStep::Answer(fill_answer))) => break fill_answer,
+                Ok(Ok(FillStep::Answer(fill_answer))) => break (fill_answer, late),
                 Ok(Ok(FillStep::Wait(mut waiter, token_end))) => {
                     // If the leadership was lost since the attempt, no fill would wake this waiter.
                     let leader = self.leader();
@@ -88,6 +90,13 @@ impl ShardGroup {
                 }
             }
         };
+        if let Some(value) = late
+            && let FillAnswer::Hit(found)
+            | FillAnswer::Stale { found, .. }
+            | FillAnswer::Fill { found: Some(found), .. } = &mut fill_answer
+        {
+            found.value.data = self.load_plain(value, deadline).await?;
+        }
         let name = match &fill_answer {
             FillAnswer::Hit(_) => "hit",
             FillAnswer::Stale { .. } => "stale",
@@ -100,7 +109,7 @@ impl ShardGroup {
 
     /// One attempt, under the machine's lock, so that no change comes between the read and taking the token or waiting.
     /// After a barrier any later state may be shown too: it holds all writes acknowledged before the call, and only
-    /// committed ones.
+    /// committed ones. A cold or compressed value is left to `late`.
     fn try_get_or_fill(
         &self,
         request: &GetOrFill,
@@ -108,13 +117,16 @@ impl ShardGroup {
         now_ms: u64,
         chance: f64,
         may_wait: bool,
+        late: &mut Option<StoredValue>,
     ) -> Result<Result<FillStep, Error>, Due> {
         let inner = &self.inner;
         inner.replica.with_applied(|machine, _, _| {
             if let Some(refusal) = machine.refuse_key_read(&request.key) {
                 return Ok(Err(refusal.into()));
             }
-            let (value, need) = match machine.refillable(&request.key, now_ms)? {
+            let (refillable, stored) = machine.refillable_lazily(&request.key, now_ms)?;
+            *late = stored;
+            let (value, need) = match refillable {
                 Refillable::WrongKind => return Ok(Err(Reason::WrongKind.into())),
                 Refillable::Absent => (None, RefillNeed::Refill(0)),
                 Refillable::Value(value) => {

@@ -20,8 +20,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::metrics::Metrics;
 use crate::raft::heartbeat::Heartbeats;
+use crate::raft::log_spill::LogTier;
 use crate::raft::lost_replicas::LostReplicas;
 use crate::raft::replica::{ReplicaDeps, StartError};
+use crate::raft::residency::Residency;
 use crate::raft::send_rate::SendRate;
 use crate::raft::settings::RaftSettings;
 use crate::raft::shard_group::ShardGroup;
@@ -33,6 +35,7 @@ use crate::storage::sim_files::SimFiles;
 use crate::storage::sim_wal::{SimDisk, SimWal};
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::storage::wal::Wal;
+use crate::tier::{TierSettings, ValueLog};
 use crate::transport::cluster_clock::ClusterClock;
 use crate::transport::sim::SimNetwork;
 use crate::transport::{self, FrameKind, Handler, PeerRefusal, SharedTransport, Transport};
@@ -231,6 +234,10 @@ pub struct Options {
     pub wal: bool,
     /// How long a flush of that disk takes.
     pub flush_delay: Duration,
+    /// With a disk tier, and this much memory for values.
+    pub tier_memory: Option<u64>,
+    /// Whether log entries use that tier too.
+    pub spills_log: bool,
 }
 
 impl Default for Options {
@@ -241,6 +248,8 @@ impl Default for Options {
             bytes_max: 1 << 20,
             wal: false,
             flush_delay: Duration::from_micros(500),
+            tier_memory: None,
+            spills_log: true,
         }
     }
 }
@@ -251,6 +260,7 @@ pub struct Cluster {
     pub groups: BTreeMap<NodeId, ShardGroup>,
     pub clocks: BTreeMap<NodeId, Arc<SimClock>>,
     pub nodes: BTreeMap<NodeId, Machinery>,
+    pub residencies: BTreeMap<NodeId, Arc<Residency>>,
     /// Frames of each sender.
     pub wires: BTreeMap<NodeId, Wire>,
     pub metrics: Arc<Metrics>,
@@ -273,6 +283,7 @@ impl Cluster {
             groups: BTreeMap::new(),
             clocks: BTreeMap::new(),
             nodes: BTreeMap::new(),
+            residencies: BTreeMap::new(),
             wires: BTreeMap::new(),
             metrics: Metrics::new(),
             lost: LostReplicas::default(),
@@ -317,7 +328,12 @@ impl Cluster {
         let run = Arc::clone(&clock).run(node, peers, all, metrics, self.cancel.clone());
         drop(task::spawn("clocks", run));
         let interval = settings.heartbeat;
+        let residency = self.open_tier(node).await;
+        let tier = residency.as_ref().zip(self.options.tier_memory);
+        let tier = tier.filter(|_| self.options.spills_log);
         let deps = ReplicaDeps {
+            log_tier: tier.map(|(of, bytes)| LogTier::new(of.log().clone(), bytes / 8, 1 << 30)),
+            residency,
             transport: Arc::new(transport),
             wal,
             files: Arc::new(SnapshotFiles::new(machinery.files, "/snapshots").unwrap()),
@@ -344,6 +360,16 @@ impl Cluster {
         *handler.group.write() = Some(group.clone());
         self.groups.insert(node, group);
         Ok(())
+    }
+
+    async fn open_tier(&mut self, node: NodeId) -> Option<Arc<Residency>> {
+        let bytes_max = self.options.tier_memory?;
+        let settings = TierSettings { dir: "/tier".into(), ..TierSettings::default() };
+        let (disk, metrics) = (self.nodes[&node].files.clone(), self.metrics.tier.clone());
+        let log = ValueLog::open(disk, &settings, metrics.clone(), self.cancel.clone()).await;
+        let residency = Residency::start(log.unwrap(), bytes_max, metrics, self.cancel.clone());
+        self.residencies.insert(node, Arc::clone(&residency));
+        Some(residency)
     }
 
     /// The node loses power.

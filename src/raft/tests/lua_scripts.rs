@@ -19,7 +19,7 @@ use crate::raft::settings::RaftSettings;
 use crate::raft::shard_group::ShardGroup;
 use crate::runtime::clock::now;
 
-fn eval(text: &'static str) -> Write {
+pub(super) fn eval(text: &'static str) -> Write {
     let args = ["EVAL", text, "1", "a"].map(Bytes::from);
     let (limits, consistency) = (&Limits::default(), Consistency::Linearizable);
     let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };

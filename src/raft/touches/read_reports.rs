@@ -77,6 +77,7 @@ impl ReadReports {
                 operations: Operations::Reads { consistency: Consistency::Stale, queries },
                 traces: Vec::new(),
                 timing: None,
+                waits_for_disk: false,
             };
             let (group, deadline) = (replica.key().group, now() + IDLE_INTERVAL);
             let sent =

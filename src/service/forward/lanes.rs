@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use super::payload::{Outgoing, Payload, keep_unknown, lost};
+use super::payload::{Outgoing, Payload, is_cold, keep_unknown, lost};
 use crate::raft::delay::DelayWatch;
 use crate::raft::settings::RaftSettings;
 use crate::runtime::clock::{Instant, now};
@@ -68,9 +68,18 @@ impl std::fmt::Debug for Links {
     }
 }
 
-/// The group, `ShardOp::consistency`, and whether the lane is for reads of long values, which must not block other
-/// reads. Each of those holds a reservation, so the reply budget bounds that lane.
-type LaneId = (GroupId, Option<Consistency>, bool);
+/// The group, `ShardOp::consistency`, and the kind.
+type LaneId = (GroupId, Option<Consistency>, LaneKind);
+
+/// Slow operations have their own lanes, so that they block no others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum LaneKind {
+    Usual,
+    /// Reads of long values. Each holds a reservation, so the reply budget bounds the lane.
+    Long,
+    /// Reads that wait for the peer's disk. Each belongs to a running request, so admission bounds the lane.
+    Cold,
+}
 
 #[derive(Debug)]
 struct Lane {
@@ -166,7 +175,12 @@ impl Lanes {
     fn accept(&mut self, outgoing: Outgoing) -> LaneId {
         // `SCRIPT KILL` takes the second lane: the first is full of the writes that wait for the script.
         let is_kill = matches!(&outgoing.payload, Payload::One(one) if one.kind() == OperationKind::KillScript);
-        let id = (outgoing.group, outgoing.payload.consistency(), is_kill);
+        let kind = match (outgoing.is_cold, is_kill) {
+            (true, _) => LaneKind::Cold,
+            (false, true) => LaneKind::Long,
+            (false, false) => LaneKind::Usual,
+        };
+        let id = (outgoing.group, outgoing.payload.consistency(), kind);
         let (links, queue_max) = (&self.links, self.links.limits.queue_operations_max);
         let lane = self.lanes.entry(id).or_insert_with(|| Lane::new(links));
         if lane.queued.len() >= queue_max {
@@ -212,7 +226,8 @@ impl Lanes {
     fn complete(&mut self, completed: CompletedFrame) {
         let CompletedFrame { lane: id, sent, sent_at, answer, .. } = completed;
         let Some(shard) = sent.first().map(|outgoing| outgoing.shard) else { return };
-        if !matches!(answer, Err(transport::Error::Unreachable { .. })) {
+        // A slow disk must not open the breaker for the reads of memory.
+        if id.2 != LaneKind::Cold && !matches!(answer, Err(transport::Error::Unreachable { .. })) {
             let is_answered = !matches!(answer, Err(transport::Error::NoAnswer { .. }));
             self.links.breakers.record(self.to, is_answered);
         }
@@ -239,12 +254,14 @@ impl Lanes {
         lane.answer_bytes = average.max(lane.answer_bytes - lane.answer_bytes / 8);
         let again = deliver(sent, answers, deferred, times);
         // Writes keep their order, and a short read that stood behind a long one goes first.
-        let (long, first): (Vec<_>, Vec<_>) =
-            again.into_iter().partition(|outgoing| outgoing.is_long() && !outgoing.is_write());
+        let (slow, first): (Vec<_>, Vec<_>) = again.into_iter().partition(|outgoing| {
+            outgoing.is_long() && !outgoing.is_write() || outgoing.is_cold && id.2 != LaneKind::Cold
+        });
         first.into_iter().rev().for_each(|outgoing| lane.queued.push_front(outgoing));
-        if !long.is_empty() {
-            let id = (id.0, id.1, true);
-            self.lanes.entry(id).or_insert_with(|| Lane::new(&self.links)).queued.extend(long);
+        for outgoing in slow {
+            let id = (id.0, id.1, if outgoing.is_cold { LaneKind::Cold } else { LaneKind::Long });
+            let lane = self.lanes.entry(id).or_insert_with(|| Lane::new(&self.links));
+            lane.queued.push_back(outgoing);
             self.held_back.insert(id);
         }
     }
@@ -300,7 +317,10 @@ fn deliver(
         if matches!(outgoing.payload, Payload::Reads { .. }) {
             outgoing.answer_reads(&mut answers, times);
         } else if let Some(answer) = answers.next() {
-            outgoing.answer_with(answer, times);
+            match is_cold(&answer) && !outgoing.is_cold {
+                true => again.push(Outgoing { is_cold: true, ..outgoing }),
+                false => outgoing.answer_with(answer, times),
+            }
         } else {
             let at = position - answered;
             again.extend(outgoing.defer(deferred.bytes[at], (at as u64) < deferred.done));
@@ -386,6 +406,7 @@ fn send(
         operations,
         traces: sent.iter().map(|outgoing| outgoing.trace).filter(|id| *id != 0).collect(),
         timing: has_timing.then(|| spans.collect()),
+        waits_for_disk: lane.2 == LaneKind::Cold,
     };
     links.forwarded.inc_by(count as u64);
     let span = tracing::debug_span!(

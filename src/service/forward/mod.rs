@@ -72,9 +72,9 @@ impl Forwarder {
             // Boxed: every operation would carry its size.
             return Box::pin(self.call_alone(to, (group, shard), ask, caller)).await;
         }
-        match self.send(to, (group, shard), Payload::One(operation), caller).await? {
+        match self.send(to, (group, shard), Payload::One(operation), false, caller).await? {
             Delivered::One(answer) => Ok(answer),
-            Delivered::Reads(_) => Err(ShardAnswer::mismatch()),
+            Delivered::Reads(_) | Delivered::Cold => Err(ShardAnswer::mismatch()),
         }
     }
 
@@ -87,11 +87,16 @@ impl Forwarder {
         consistency: Consistency,
         caller: &Caller,
     ) -> Result<Vec<StepResult>, Error> {
-        let reads = Payload::Reads { consistency, queries: queries.to_vec(), count: queries.len() };
-        match self.send(to, (GroupId::of_shard(shard), shard), reads, caller).await? {
-            Delivered::Reads(results) => Ok(results),
-            Delivered::One(_) => Err(ShardAnswer::mismatch()),
+        let (at, count) = ((GroupId::of_shard(shard), shard), queries.len());
+        for is_cold in [false, true] {
+            let reads = Payload::Reads { consistency, queries: queries.to_vec(), count };
+            match self.send(to, at, reads, is_cold, caller).await? {
+                Delivered::Reads(results) => return Ok(results),
+                Delivered::Cold => {}
+                Delivered::One(_) => break,
+            }
         }
+        Err(ShardAnswer::mismatch())
     }
 
     async fn send(
@@ -99,6 +104,7 @@ impl Forwarder {
         to: NodeId,
         (group, shard): (GroupId, ShardId),
         payload: Payload,
+        is_cold: bool,
         caller: &Caller,
     ) -> Result<Delivered, Error> {
         let deadline = caller.deadline;
@@ -119,6 +125,7 @@ impl Forwarder {
             span,
             claim: claimed,
             served: false,
+            is_cold,
             budget: caller.budget.clone(),
             reservation: None,
             reply,
@@ -231,6 +238,7 @@ impl Forwarder {
             operations: Operations::GetOrFill(ask),
             traces: if trace == 0 { Vec::new() } else { vec![trace] },
             timing: has_timing.then(|| span.into_iter().collect()),
+            waits_for_disk: false,
         };
         links.forwarded.inc();
         let call = links.transport.call(to, group, FrameKind::Forward, request.encode(), deadline);

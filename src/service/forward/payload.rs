@@ -37,6 +37,8 @@ pub(super) enum Delivered {
     One(ShardAnswer),
     /// Ends before the first read that did not fit the frame, or whose slot has moved.
     Reads(Vec<StepResult>),
+    /// One of the reads needs the disk. All are to be sent again, so that they see one state.
+    Cold,
 }
 
 impl Payload {
@@ -99,6 +101,8 @@ pub(super) struct Outgoing {
     pub(super) claim: Claim,
     /// The peer served the operation, but its answer did not fit the frame.
     pub(super) served: bool,
+    /// It needs a value from the peer's disk.
+    pub(super) is_cold: bool,
     /// The budget that the answer is charged to.
     pub(super) budget: ReplyBudget,
     /// Reserved for a value that did not fit an earlier frame, at its length then.
@@ -165,10 +169,17 @@ impl Outgoing {
         let is_unanswered = |answer: &ShardAnswer| {
             matches!(
                 answer,
-                ShardAnswer::Read { answer: Answer::NotOwner(_) | Answer::Deferred, .. }
+                ShardAnswer::Read {
+                    answer: Answer::NotOwner(_) | Answer::Deferred | Answer::Cold,
+                    ..
+                }
             )
         };
         let served = own.iter().position(is_unanswered).unwrap_or(own.len());
+        if own.get(served).is_some_and(is_cold) {
+            answers.take(self.payload.count()).for_each(drop);
+            return self.answer(Ok(Delivered::Cold), Some(times));
+        }
         let all_fit = self.budget.reserve_all(own[..served].iter().map(ShardAnswer::payload_bytes));
         let charged = |mut answer: ShardAnswer| {
             if !all_fit {
@@ -231,6 +242,10 @@ impl Drop for CounterGuard {
     fn drop(&mut self) {
         self.count.fetch_sub(self.bytes, Ordering::Relaxed);
     }
+}
+
+pub(super) fn is_cold(answer: &ShardAnswer) -> bool {
+    matches!(answer, ShardAnswer::Read { answer: Answer::Cold, .. })
 }
 
 pub(super) fn lost(consistency: Option<Consistency>, detail: String) -> Error {

@@ -11,7 +11,7 @@ use super::fake_net::Cut;
 use super::machine_fake::Pair;
 use crate::service::*;
 
-fn get_all(keys: &[String]) -> Operation {
+pub(super) fn get_all(keys: &[String]) -> Operation {
     let get = |key: &String| Query::Get(Get { key: key.clone().into() });
     if let [key] = keys {
         return Operation::read(get(key), Consistency::Linearizable);

@@ -126,6 +126,7 @@ fn golden_bytes() {
         },
         traces: Vec::new(),
         timing: None,
+        waits_for_disk: false,
     };
     assert_eq!(hex(&reads.encode()), "01ac0202e8070902030701026162");
     let followed = Request { traces: vec![0x0102 << 64 | 3], ..reads };
@@ -162,6 +163,7 @@ fn golden_bytes() {
         operations: Operations::Reads { consistency: Consistency::Stale, queries: mixed },
         traces: Vec::new(),
         timing: None,
+        waits_for_disk: false,
         ..followed
     };
     assert_eq!(hex(&mixed.encode()), "01ac0202e8070903040201016105010100");
@@ -174,6 +176,7 @@ fn golden_bytes() {
         operations: writes,
         traces: Vec::new(),
         timing: None,
+        waits_for_disk: false,
     };
     let golden =
         "01010203 09 01 1e 0101 01 07000000000000000000000000000000 03 01016b010176 0105 0309";
@@ -239,6 +242,7 @@ fn golden_bytes_of_leases() {
         operations: Operations::GetOrFill(ask),
         traces: Vec::new(),
         timing: None,
+        waits_for_disk: false,
     };
     assert_eq!(hex(&request.encode()), "01010203090401 6bac0201e807".replace(' ', ""));
     let golden = [
@@ -361,6 +365,7 @@ fn timing_is_appended_to_the_bytes_of_level_1() {
         operations,
         traces: vec![9],
         timing: None,
+        waits_for_disk: false,
     };
     let timed =
         Request { timing: Some(vec![SpanContext { trace_id: 3, span_id: 4 }]), ..plain.clone() };
@@ -368,6 +373,9 @@ fn timing_is_appended_to_the_bytes_of_level_1() {
         hex(&timed.encode()),
         format!("{}0201{:0<32}{:0<16}", hex(&plain.encode()), "03", "04")
     );
+    let cold = Request { waits_for_disk: true, ..timed.clone() };
+    assert_eq!(hex(&cold.encode()), format!("{}03", hex(&timed.encode())));
+    assert_eq!(Request::decode(cold.encode()), Ok(cold));
     assert_eq!(Request::decode(timed.encode()), Ok(timed));
     let timed =
         Response { epoch, results: Results::FillDeferred(1), times: Some(ServedTimes([5; 8])) };
@@ -385,6 +393,7 @@ proptest! {
         let epoch = RoutingEpoch(epoch);
         let request = Request {
             epoch, batch, deadline_ms, reply_budget_bytes, operations, traces: Vec::new(), timing: None,
+            waits_for_disk: false,
         };
         let bytes = request.encode();
         prop_assert!(Request::decode(bytes.slice(..cut % bytes.len())).is_err());

@@ -74,8 +74,10 @@ async fn frames_and_moments(one_timer: bool) -> (usize, usize) {
         network.register(node, Arc::new(handler.clone()));
         let wire = if node == NodeId(1) { wire.clone() } else { Wire::default() };
         let mut deps = ReplicaDeps {
+            log_tier: None,
             transport: Arc::new(WiredTransport { inner: network.transport(node), wire }),
             wal: None,
+            residency: None,
             files: Arc::new(SnapshotFiles::new(SimFiles::new(node.0), "/snapshots").unwrap()),
             storage: Reporter::unwatched(Arc::clone(&metrics)),
             lost: LostReplicas::default(),

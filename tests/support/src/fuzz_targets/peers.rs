@@ -45,6 +45,7 @@ pub fn forward_frames() -> Target {
             reply_budget_bytes: 1 << 20,
             operations,
             traces,
+            waits_for_disk: true,
             timing: Some(vec![raftcache_core::codec::forward_timing::SpanContext {
                 trace_id: 1,
                 span_id: 2,
