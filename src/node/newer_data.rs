@@ -18,7 +18,7 @@ use crate::storage::replicas_started::ReplicasStarted;
 use crate::storage::shortened_replicas::ShortenedReplicas;
 use crate::storage::snapshot_files::{self, SnapshotFiles};
 use crate::storage::users_file;
-use crate::storage::wal::{self, Wal};
+use crate::storage::wal::{self, LogAccess, Wal};
 
 /// Checks the small files and the snapshots of `dir`. Only reads.
 pub(super) fn check_files(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
@@ -52,7 +52,7 @@ fn check_snapshots(files: &SnapshotFiles) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks every record and entry of the log store in `path`, one log in memory at a time.
+/// Checks every record and entry of the log store in `path`. No log is held in memory.
 pub(super) fn check_store(
     path: &Path,
     opened: &Result<Arc<dyn Wal>, wal::Error>,
@@ -64,15 +64,19 @@ pub(super) fn check_store(
         Err(_) => return Ok(()),
     };
     for key in store.keys().unwrap_or_default() {
-        let records = match store.read(key) {
-            Ok(log) => log.records,
+        let mut checked = Ok(());
+        let scanned = store.scan(key, LogAccess::Read, &mut |record| {
+            if checked.is_ok() {
+                let index = record.index;
+                checked = check_record(key, record)
+                    .with_context(|| format!("{}: entry {index} of replica {key}", refusal()));
+            }
+            Ok(())
+        });
+        match scanned {
+            Ok(_) => checked?,
             Err(error @ wal::Error::Newer { .. }) => return Err(error).with_context(refusal),
-            Err(_) => continue,
-        };
-        for record in records {
-            let index = record.index;
-            check_record(key, record)
-                .with_context(|| format!("{}: entry {index} of replica {key}", refusal()))?;
+            Err(_) => {}
         }
     }
     Ok(())

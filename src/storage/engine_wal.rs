@@ -20,12 +20,14 @@ use raftcache_core::types::limits::WAL_MANIFEST_FULL_EVERY;
 use super::engine::Engine;
 use super::flush_mark::FlushMark;
 use super::flusher::{Flusher, FlusherShared, Submission};
-use super::log_state::{LogState, Replay};
+use super::log_state::Replay;
 use super::raft_engine_wal::RaftEngine;
 use super::reclaimer::Reclaimer;
 use super::sled_wal::Sled;
 use super::store_record as record;
-use super::wal::{Error, FlushCallback, FlushMode, Recovered, Wal, WalOp};
+use super::wal::{
+    Error, FlushCallback, FlushMode, LogAccess, Recovered, ScannedLog, VisitRecord, Wal, WalOp,
+};
 use crate::metrics::Metrics;
 use crate::runtime::task;
 
@@ -200,36 +202,51 @@ impl<E: Engine> EngineWal<E> {
         self.running.lock().as_ref().map(|r| Arc::clone(&r.engine)).ok_or(Error::Closed)
     }
 
-    fn read_log(&self, engine: &E, key: LogKey) -> Result<(LogState, Recovered), Error> {
-        let mut replay = Replay::new(key);
-        engine.read(key, &mut |stored| replay.visit(stored))?;
+    /// Returns the log and its last index.
+    fn read_log(
+        &self,
+        key: LogKey,
+        access: LogAccess,
+        mut replay: Replay<'_>,
+    ) -> Result<(Recovered, Option<u64>), Error> {
+        let engine = self.engine()?;
+        guarded::<E, _>(&self.path, || engine.read(key, &mut |stored| replay.visit(stored)))?;
         let (state, recovered) = replay.finish();
         let expected = self.expected.lock().get(&key).copied().unwrap_or(0);
         if state.last_seq() < expected {
             let detail = format!("ends at record {}, not at {expected}", state.last_seq());
             return Err(Error::Damaged { log: key, detail });
         }
-        Ok((state, recovered))
+        let last_index = state.last_index();
+        if access == LogAccess::Open {
+            let mut logs = self.shared.logs.lock();
+            if logs.contains_key(&key) {
+                let detail = format!("replica {key} was opened before by this process");
+                return Err(Error::Refused { detail });
+            }
+            logs.insert(key, state);
+        }
+        Ok((recovered, last_index))
     }
 }
 
 impl<E: Engine> Wal for EngineWal<E> {
     fn open(&self, key: LogKey) -> Result<Recovered, Error> {
-        let engine = self.engine()?;
-        let (state, recovered) =
-            guarded::<E, _>(&self.path, || self.read_log(engine.as_ref(), key))?;
-        let mut logs = self.shared.logs.lock();
-        if logs.contains_key(&key) {
-            let detail = format!("replica {key} was opened before by this process");
-            return Err(Error::Refused { detail });
-        }
-        logs.insert(key, state);
-        Ok(recovered)
+        self.read_log(key, LogAccess::Open, Replay::new(key)).map(|(log, _)| log)
     }
 
     fn read(&self, key: LogKey) -> Result<Recovered, Error> {
-        let engine = self.engine()?;
-        guarded::<E, _>(&self.path, || self.read_log(engine.as_ref(), key)).map(|(_, log)| log)
+        self.read_log(key, LogAccess::Read, Replay::new(key)).map(|(log, _)| log)
+    }
+
+    fn scan(
+        &self,
+        key: LogKey,
+        access: LogAccess,
+        visit: VisitRecord<'_>,
+    ) -> Result<ScannedLog, Error> {
+        let (marks, last_index) = self.read_log(key, access, Replay::streaming(key, visit))?;
+        Ok(ScannedLog { marks, last_index })
     }
 
     fn submit(&self, key: LogKey, op: WalOp, done: FlushCallback) {

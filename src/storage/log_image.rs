@@ -46,7 +46,7 @@ impl LogImage {
         self.records.back().map(|r| r.index).or_else(|| self.purge_index())
     }
 
-    fn purge_index(&self) -> Option<u64> {
+    pub(super) fn purge_index(&self) -> Option<u64> {
         self.purged.as_ref().map(|(index, _)| *index)
     }
 

@@ -7,7 +7,7 @@ use raftcache_core::types::LogKey;
 use super::engine::{Change, LogPart};
 use super::log_image::{LogImage, check_append};
 use super::store_record::{self as record, Head};
-use super::wal::{Error, LogRecord, Recovered, WalOp};
+use super::wal::{Error, LogRecord, Recovered, VisitRecord, WalOp};
 
 /// Bytes of entries after which a record is closed and the next begun. Well below sled's segment
 /// of 16 MiB: a larger value becomes a file of its own, with a flush of its own.
@@ -106,6 +106,10 @@ impl LogState {
     /// Sequence number of the last record, 0 if there never was one.
     pub(super) fn last_seq(&self) -> u64 {
         self.next_seq - 1
+    }
+
+    pub(super) fn last_index(&self) -> Option<u64> {
+        self.last_index
     }
 
     pub(super) fn poison(&mut self, error: Error) {
@@ -212,16 +216,34 @@ impl LogState {
 }
 
 /// Rebuilds a log from the parts that `Engine::read` yields.
-#[derive(Debug)]
-pub(super) struct Replay {
+pub(super) struct Replay<'a> {
     state: LogState,
     image: LogImage,
     fresh: bool,
+    /// Takes the entries in place of `image`.
+    sink: Option<VisitRecord<'a>>,
 }
 
-impl Replay {
+impl<'a> Replay<'a> {
     pub(super) fn new(key: LogKey) -> Self {
-        Replay { state: LogState::fresh(key), image: LogImage::default(), fresh: true }
+        Replay { state: LogState::fresh(key), image: LogImage::default(), fresh: true, sink: None }
+    }
+
+    /// Keeps no entries: see `Wal::scan`.
+    pub(super) fn streaming(key: LogKey, sink: VisitRecord<'a>) -> Self {
+        Replay { sink: Some(sink), ..Replay::new(key) }
+    }
+
+    fn apply(&mut self, op: WalOp, damaged: impl Fn(String) -> Error) -> Result<(), Error> {
+        let Some(sink) = &mut self.sink else { return self.image.apply(op).map_err(damaged) };
+        let floor = self.image.purge_index();
+        let last = self.state.last_index.max(floor);
+        if let WalOp::Append(records) = op {
+            self.state.last_index = check_append(last, floor, &records).map_err(damaged)?;
+            return records.into_iter().filter(|r| Some(r.index) > floor).try_for_each(sink);
+        }
+        self.state.last_index = LogState::last_after(last, floor, &op).map_err(&damaged)?;
+        self.image.apply(op).map_err(damaged)
     }
 
     /// Applies the next part; `Damaged` if it is corrupt or out of sequence.
@@ -249,7 +271,7 @@ impl Replay {
                     .map_err(|e| e.of_value(Some(log), &format!("record {seq}"), damaged))?;
                 self.state.push_record(&ops, value);
                 for op in ops {
-                    self.image.apply(op).map_err(|e| damaged(format!("record {seq}: {e}")))?;
+                    self.apply(op, |e| damaged(format!("record {seq}: {e}")))?;
                 }
             }
         }
@@ -258,11 +280,11 @@ impl Replay {
 
     /// Returns the flusher's state and the Raft layer's view of the log.
     pub(super) fn finish(self) -> (LogState, Recovered) {
-        let Replay { mut state, image, fresh } = self;
+        let Replay { mut state, image, fresh, .. } = self;
         state.head.purged.clone_from(&image.purged);
         state.head.vote.clone_from(&image.vote);
         state.head.committed.clone_from(&image.committed);
-        state.last_index = image.last_index();
+        state.last_index = state.last_index.max(image.last_index());
         (state, Recovered { fresh, ..image.into_recovered() })
     }
 }

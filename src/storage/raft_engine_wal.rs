@@ -43,6 +43,8 @@ const HEAD: &[u8] = b"head";
 const SYNCED: &[u8] = b"synced";
 /// Records read at a time.
 const READ_RECORDS: u64 = 64;
+/// Bytes read at a time, or one larger record.
+const READ_BYTES: usize = 2 << 20;
 
 /// Write-ahead log of a node on raft-engine.
 pub type RaftEngineWal = EngineWal<RaftEngine>;
@@ -196,7 +198,7 @@ impl RaftEngine {
             let end = last.saturating_add(1).min(next + READ_RECORDS);
             let fetch = |found: &mut Vec<BytesValue>| {
                 found.clear();
-                self.engine.fetch_entries_to::<Records>(region, next, end, None, found)
+                self.engine.fetch_entries_to::<Records>(region, next, end, Some(READ_BYTES), found)
             };
             if fetch(&mut found).is_err() {
                 // The records may have been rewritten meanwhile. Damage fails a second time.

@@ -40,7 +40,7 @@ pub enum Error {
         asked: &'static str,
     },
     /// A bug in the caller: the change does not continue its log, or the log was not opened exactly once. Nothing
-    /// was written, and the other logs are unaffected.
+    /// was written, and the other logs are unaffected. A visitor also ends a scan with this.
     #[error("write-ahead log refused: {detail}")]
     Refused { detail: String },
     #[error("write-ahead log is closed")]
@@ -127,6 +127,25 @@ pub struct Recovered {
     pub records: Vec<LogRecord>,
 }
 
+/// Whether `Wal::scan` acts as `Wal::open` or as `Wal::read`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogAccess {
+    Open,
+    Read,
+}
+
+/// Takes the entries of a scan. Its error ends the scan, and the log stays unopened.
+pub type VisitRecord<'a> = &'a mut (dyn FnMut(LogRecord) -> Result<(), Error> + Send);
+
+/// The result of `Wal::scan`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScannedLog {
+    /// Has no records.
+    pub marks: Recovered,
+    /// Index of the last entry, or of the purge if there is none.
+    pub last_index: Option<u64>,
+}
+
 /// A write-ahead log engine. One per node; cheap to share.
 pub trait Wal: Send + Sync + Debug + 'static {
     /// Reads the whole log of `key`. Called once per key and process, before any `submit`.
@@ -134,6 +153,27 @@ pub trait Wal: Send + Sync + Debug + 'static {
 
     /// Reads the log of a replica that has stopped, and changes nothing. May be called again.
     fn read(&self, key: LogKey) -> Result<Recovered, Error>;
+
+    /// Reads a log that may not fit in memory. `visit` gets the entries in the order written, possibly with some that
+    /// were truncated or purged later. An entry replaces the earlier ones from its index on.
+    ///
+    /// The default suits an engine that holds its logs in memory.
+    fn scan(
+        &self,
+        key: LogKey,
+        access: LogAccess,
+        visit: VisitRecord<'_>,
+    ) -> Result<ScannedLog, Error> {
+        let mut marks = self.read(key)?;
+        let records = std::mem::take(&mut marks.records);
+        let purged = marks.purged.as_ref().map(|(index, _)| *index);
+        let last_index = records.last().map(|record| record.index).or(purged);
+        records.into_iter().try_for_each(visit)?;
+        if access == LogAccess::Open {
+            self.open(key)?;
+        }
+        Ok(ScannedLog { marks, last_index })
+    }
 
     /// Queues a change. Never blocks on the device; `done` is called after the flush (group commit
     /// over all logs of the node). After an error every later submit of that log fails too.

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use raftcache_core::types::LogKey;
 
 use super::health::{Reporter, StorageHealth};
-use super::wal::{Error, FlushCallback, Recovered, Wal, WalOp};
+use super::wal::{Error, FlushCallback, LogAccess, Recovered, ScannedLog, VisitRecord, Wal, WalOp};
 
 /// Opens the engine on the existing files.
 pub type OpenWal = Box<dyn Fn() -> Result<Arc<dyn Wal>, Error> + Send + Sync>;
@@ -126,6 +126,15 @@ impl Wal for WatchedWal {
 
     fn read(&self, key: LogKey) -> Result<Recovered, Error> {
         self.watched(self.engine.read(key))
+    }
+
+    fn scan(
+        &self,
+        key: LogKey,
+        access: LogAccess,
+        visit: VisitRecord<'_>,
+    ) -> Result<ScannedLog, Error> {
+        self.watched(self.engine.scan(key, access, visit))
     }
 
     fn submit(&self, key: LogKey, op: WalOp, done: FlushCallback) {

@@ -18,7 +18,7 @@ use crate::storage::engine_wal::EngineWal;
 use crate::storage::raft_engine_wal::{RaftEngine, Sizes};
 use crate::storage::sim_wal::{SimDisk, SimWal};
 use crate::storage::sled_wal::Sled;
-use crate::storage::wal::{Error, FlushMode, Wal, WalOp};
+use crate::storage::wal::{Error, FlushMode, LogAccess, LogRecord, Recovered, Wal, WalOp};
 
 pub(crate) type Answer = oneshot::Receiver<Result<(), Error>>;
 
@@ -201,6 +201,19 @@ fn op_of(step: &Step, model: &Model, salt: u64) -> Option<WalOp> {
     })
 }
 
+fn scan(wal: &dyn Wal, key: LogKey) -> Recovered {
+    let mut records: Vec<LogRecord> = Vec::new();
+    let scanned = wal.scan(key, LogAccess::Read, &mut |record| {
+        records.retain(|earlier| earlier.index < record.index);
+        records.push(record);
+        Ok(())
+    });
+    let scanned = scanned.unwrap();
+    let purged = scanned.marks.purged.as_ref().map(|(index, _)| *index);
+    records.retain(|r| purged < Some(r.index) && Some(r.index) <= scanned.last_index);
+    Recovered { records, ..scanned.marks }
+}
+
 /// Random changes of three logs, with restarts and crashes while nothing is unacknowledged: each
 /// time the logs are exactly what was acknowledged (INV-2).
 fn keeps_what_it_acknowledged(engine: &mut dyn Subject, steps: &[(usize, Step)]) {
@@ -208,6 +221,7 @@ fn keeps_what_it_acknowledged(engine: &mut dyn Subject, steps: &[(usize, Step)])
     let mut models = vec![Model::default(); keys.len()];
     let check = |engine: &dyn Subject, models: &[Model]| {
         for (key, model) in keys.iter().zip(models) {
+            assert_eq!(scan(engine.wal().as_ref(), *key), model.recovered(), "scan of {key}");
             assert_eq!(engine.wal().open(*key).unwrap(), model.recovered(), "{key}");
         }
         let present: Vec<LogKey> =
