@@ -15,8 +15,9 @@ use openraft::errors::Fatal;
 
 use super::applied_by_all;
 use super::applied_machine::SharedMachine;
+use super::log_store::LogStore;
 use super::network::NetworkContext;
-use super::snapshot_build::BuildStatus;
+use super::snapshot_build::{BuildStatus, build_allowance};
 use super::state_machine::StateMachine;
 use super::state_store::StateStore;
 use super::types::TypeConfig;
@@ -35,6 +36,10 @@ const TRIM_STEP_PAUSE: Duration = Duration::from_millis(1);
 /// Longest time between two checks of the log's size.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Budgets at which a leader proposes no more, and at which a follower takes no more.
+pub const LEADER_BUDGETS: u64 = 2;
+pub const FOLLOWER_BUDGETS: u64 = 3;
+
 /// Bytes of log that start a snapshot, of a machine that holds `live` bytes.
 pub fn budget(snapshot_log_bytes: u64, live: u64) -> u64 {
     snapshot_log_bytes.max(live / 2)
@@ -43,7 +48,7 @@ pub fn budget(snapshot_log_bytes: u64, live: u64) -> u64 {
 /// Bytes of log at which a leader proposes no more: a snapshot takes its time, and entries come
 /// faster than it is written. Writes wait in their queue, whose callers have deadlines (INV-8).
 pub fn leader_max(snapshot_log_bytes: u64, live: u64) -> u64 {
-    2 * budget(snapshot_log_bytes, live)
+    LEADER_BUDGETS * budget(snapshot_log_bytes, live)
 }
 
 /// Bytes of log up to which a leader retains entries for followers that catch up from a snapshot. Less than
@@ -55,7 +60,17 @@ fn kept_max(snapshot_log_bytes: u64, live: u64) -> u64 {
 /// Bytes of log at which a follower takes no more entries: its own snapshots may be slower than
 /// its leader's. More than a leader's bound, so that equal replicas meet the leader's first.
 pub fn follower_max(snapshot_log_bytes: u64, live: u64) -> u64 {
-    3 * budget(snapshot_log_bytes, live)
+    FOLLOWER_BUDGETS * budget(snapshot_log_bytes, live)
+}
+
+/// The budget and `kept_max` of a log. If it fills its memory while the tier takes no writes, only a purge makes room.
+fn thresholds(log: &LogStore, snapshot_log_bytes: u64, live: u64) -> (u64, u64) {
+    let live = log.budgeted_bytes(live);
+    let threshold = budget(snapshot_log_bytes, live);
+    match log.budget_without_tier().filter(|_| log.exceeds_memory(LEADER_BUDGETS)) {
+        Some(in_memory) => (threshold.min(in_memory), 0),
+        None => (threshold, kept_max(snapshot_log_bytes, live)),
+    }
 }
 
 /// Bytes of log that stay when it is purged, for followers that are a little behind. A log in memory alone is purged in
@@ -104,7 +119,7 @@ async fn trim<M: StateMachine>(
     if covered < Some(index) {
         raft.trigger().snapshot().await?;
         // openraft never purges past its snapshot, should none come.
-        snapshot_past(raft, Some(index), builds).await;
+        snapshot_past(raft, Some(index), builds, Duration::ZERO).await;
     }
     for step in (purged..index).step_by(TRIM_STEP_ENTRIES).skip(1) {
         raft.trigger().purge_log(step).await?;
@@ -129,10 +144,11 @@ pub async fn run<M: StateMachine>(
     let mut trim_points = std::pin::pin!(trim_points(&raft, &context, reserve(log_bytes)));
     loop {
         let live = machine.read().machine.live_bytes();
+        let due = budget(log_bytes, log.budgeted_bytes(live));
         // Polls too: a full log grows no more, and its entries may be applied only later.
         let trim_point = tokio::select! {
             biased;
-            () = log.grown_over(budget(log_bytes, live).max(next_check)) => None,
+            () = log.grown_over(due.max(next_check)) => None,
             Some(point) = trim_points.next() => point,
             // A member that does not answer must not delay the check.
             () = tokio::time::sleep(POLL_INTERVAL) => None,
@@ -147,12 +163,12 @@ pub async fn run<M: StateMachine>(
             let state = machine.read();
             (state.machine.live_bytes(), state.applied.map(|id| id.index))
         };
-        let (threshold, bytes) = (budget(log_bytes, live), log.bytes());
+        let ((threshold, kept_max), bytes) = (thresholds(&log, log_bytes, live), log.bytes());
         next_check = 0;
         if bytes <= threshold {
             continue;
         }
-        if bytes > kept_max(log_bytes, live) {
+        if bytes > kept_max {
             context.cut_off_followers();
         }
         if context.purge_limit().is_some_and(|index| index <= log.purged_index()) {
@@ -175,7 +191,7 @@ pub async fn run<M: StateMachine>(
         if trigger.snapshot().await.is_err() {
             return;
         }
-        let snapshot = snapshot_past(&raft, applied, &builds).await;
+        let snapshot = snapshot_past(&raft, applied, &builds, build_allowance(live)).await;
         if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(kept))
             && purge(candidate.min(snapshot)).await.is_err()
         {
@@ -184,13 +200,17 @@ pub async fn run<M: StateMachine>(
     }
 }
 
-/// Waits for a snapshot that covers `applied`, and answers its index; `None` if none comes.
+/// Waits for a snapshot that covers `applied`, or the next one, and answers its index; `None` if none comes.
 async fn snapshot_past<M: StateMachine>(
     raft: &Raft<TypeConfig, StateStore<M>>,
     applied: Option<u64>,
     builds: &BuildStatus,
+    allowance: Duration,
 ) -> Option<u64> {
-    let wait = raft.wait(Some(SNAPSHOT_TIMEOUT));
+    // openraft drops a trigger while it builds. So any newer snapshot ends the wait: no other may follow it.
+    let next = raft.metrics().borrow_watched().snapshot.map_or(0, |id| id.index + 1);
+    let applied = applied.min(Some(next));
+    let wait = raft.wait(Some(SNAPSHOT_TIMEOUT + allowance));
     let covered =
         wait.metrics(|m| m.snapshot.map(|id| id.index) >= applied, "snapshot for compaction");
     let covered = tokio::select! {

@@ -1,14 +1,15 @@
 //! openraft's log storage: entries in memory, mirrored into the node's write-ahead log.
 //!
-//! Every entry that is not purged stays in memory (bounded by the compactor), so replication and
-//! apply never read the device; the write-ahead log is read once, at start.
+//! The write-ahead log is read once, at start. Without a tier, every entry that is not purged stays in memory (bounded
+//! by the compactor), so replication and apply never read the device. With one, old entries spill (`log_spill`).
 
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
@@ -17,11 +18,15 @@ use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::APPEND_BYTES_MAX;
 use tokio::sync::Notify;
 
-use super::entry_codec::{encode_log_id, encode_vote, entry_bytes, payload_parts};
+use super::entry_codec::{encode_log_id, encode_vote, payload_parts};
 use super::entry_timer::EntryTimer;
-use super::log_state::{MemoryLog, restore};
+use super::log_recovery::{restore, restore_spilling};
+use super::log_spill::LogSpill;
+use super::log_state::MemoryLog;
+use super::spilled_run::SpilledRun;
 use super::types::{Entry, LogId, TypeConfig, Vote, term_of, vote_for_nobody};
 use crate::runtime::clock::now;
+use crate::storage::snapshot_files::SnapshotFiles;
 use crate::storage::wal::{self, LogRecord, Recovered, Wal, WalOp};
 
 /// The log of one replica. Cheap to clone.
@@ -37,13 +42,15 @@ struct LogShared {
     state: Mutex<MemoryLog>,
     /// `None` in `memory` durability.
     wal: Option<Arc<dyn Wal>>,
+    /// `None` without a tier.
+    spill: Option<LogSpill>,
     /// Waited for by the compactor alone.
     grew: Notify,
     /// Bytes of entries above which `grew` is notified.
     grown_bytes: AtomicU64,
     /// Wakes the replication streams, which `grew` with its one waiter does not.
     appended: Notify,
-    shrank: Notify,
+    shrank: Arc<Notify>,
     timer: Arc<EntryTimer>,
 }
 
@@ -54,18 +61,46 @@ impl LogStore {
         wal: Option<Arc<dyn Wal>>,
         recovered: Recovered,
     ) -> Result<Self, wal::Error> {
-        let state = restore(key, recovered)?;
+        Ok(Self::new(key, wal, restore(key, MemoryLog::default(), recovered)?, None))
+    }
+
+    /// Reads the log from the write-ahead log, if there is one. Also returns `Recovered::fresh`.
+    pub(super) async fn recover(
+        key: LogKey,
+        wal: Option<Arc<dyn Wal>>,
+        files: &SnapshotFiles,
+        spill: Option<LogSpill>,
+    ) -> Result<(Self, bool), wal::Error> {
+        let (state, is_fresh) = match (wal.clone(), &spill) {
+            (None, _) => (MemoryLog::default(), true),
+            (Some(wal), Some(spill)) => Box::pin(restore_spilling(key, wal, files, spill)).await?,
+            (Some(reader), None) => {
+                let recovered = files.offload(move || reader.open(key)).await?;
+                let is_fresh = recovered.fresh;
+                return Ok((Self::open(key, wal, recovered)?, is_fresh));
+            }
+        };
+        Ok((Self::new(key, wal, state, spill), is_fresh))
+    }
+
+    fn new(
+        key: LogKey,
+        wal: Option<Arc<dyn Wal>>,
+        state: MemoryLog,
+        spill: Option<LogSpill>,
+    ) -> Self {
         let shared = LogShared {
             key,
             state: Mutex::new(state),
             timer: Arc::new(EntryTimer::new(wal.is_some())),
             wal,
+            spill,
             grew: Notify::new(),
             grown_bytes: AtomicU64::new(0),
             appended: Notify::new(),
-            shrank: Notify::new(),
+            shrank: Arc::default(),
         };
-        Ok(LogStore { shared: Arc::new(shared) })
+        LogStore { shared: Arc::new(shared) }
     }
 
     /// Makes a durable log known to the device before anything depends on it: from now on an empty
@@ -88,8 +123,7 @@ impl LogStore {
         tracing::debug!(replica = %self.shared.key, snapshot = %last, "log begins after the snapshot");
         {
             let mut state = self.shared.state.lock();
-            state.entries.clear();
-            state.bytes = 0;
+            state.truncate_from(0);
             state.purged = Some(last);
         }
         self.submit_awaited(WalOp::TruncateAfter(None)).await?;
@@ -104,7 +138,7 @@ impl LogStore {
     /// True if the replica has never voted nor stored an entry.
     pub fn is_pristine(&self) -> bool {
         let state = self.shared.state.lock();
-        state.vote.is_none() && state.entries.is_empty() && state.purged.is_none()
+        state.vote.is_none() && state.last().is_none()
     }
 
     /// False in `memory` durability.
@@ -116,13 +150,45 @@ impl LogStore {
         &self.shared.timer
     }
 
-    /// Bytes of entries in memory.
+    /// Bytes of entries, spilled ones included.
     pub fn bytes(&self) -> u64 {
-        self.shared.state.lock().bytes
+        self.shared.state.lock().bytes()
+    }
+
+    pub(super) fn has_tier(&self) -> bool {
+        self.shared.spill.is_some()
+    }
+
+    /// The part of a machine's `live` bytes that counts for `compactor::budget`, which is half of it.
+    pub(super) fn budgeted_bytes(&self, live: u64) -> u64 {
+        let Some(spill) = &self.shared.spill else { return live };
+        live.min(2 * spill.budget_max(&self.shared.state.lock(), self.is_durable()))
+    }
+
+    /// True if entries take so many memory budgets, because the tier or the write-ahead log lags.
+    pub(super) fn exceeds_memory(&self, budgets: u64) -> bool {
+        let Some(spill) = &self.shared.spill else { return false };
+        let state = self.shared.state.lock();
+        // The share shrinks without an append when another replica starts.
+        spill.wake_if_due(&state);
+        let held = state.resident_bytes().max(spill.unflushed_bytes.load(Ordering::Relaxed));
+        held >= budgets * spill.memory_budget()
+    }
+
+    /// The memory budget, while the tier takes no writes.
+    pub(super) fn budget_without_tier(&self) -> Option<u64> {
+        self.shared.spill.as_ref().filter(|spill| spill.is_failing()).map(LogSpill::memory_budget)
+    }
+
+    /// With a tier, spills entries until dropped.
+    pub(super) async fn run_spiller(&self) {
+        if let Some(spill) = &self.shared.spill {
+            spill.run(&self.shared.state, &self.shared.shrank).await;
+        }
     }
 
     /// Waits until an append after this call, or since the last such wait, that leaves more than
-    /// `bytes` bytes of entries in memory. For one waiter.
+    /// `bytes` bytes of entries. For one waiter.
     pub async fn grown_over(&self, bytes: u64) {
         self.shared.grown_bytes.store(bytes, Ordering::Release);
         self.shared.grew.notified().await;
@@ -133,9 +199,9 @@ impl LogStore {
         self.shared.state.lock().next_index().saturating_sub(1)
     }
 
-    /// The oldest entry that is not purged.
+    /// The oldest entry that is not purged, unless it has spilled.
     pub fn oldest(&self) -> Option<Entry> {
-        self.shared.state.lock().entries.front().cloned()
+        self.shared.state.lock().oldest().cloned()
     }
 
     /// Index of the last entry that was purged; 0 if none was.
@@ -146,11 +212,7 @@ impl LogStore {
     /// True if the log holds the entry, or held it and purged it.
     pub fn holds(&self, id: LogId) -> bool {
         let state = self.shared.state.lock();
-        if state.purged.is_some_and(|purged| purged.index >= id.index) {
-            return true;
-        }
-        let entry = state.entries.get(state.position(id.index));
-        entry.is_some_and(|entry| entry.log_id == id)
+        state.purged.is_some_and(|purged| purged.index >= id.index) || state.contains(id)
     }
 
     /// True if this replica promised more than `vote`: that leader's record of this log is out of date.
@@ -190,23 +252,60 @@ impl LogStore {
     /// because a log can hold millions of entries and appends wait for the lock.
     pub fn purge_candidate(&self, bytes_max: u64) -> Option<u64> {
         let state = self.shared.state.lock();
-        if bytes_max < state.bytes / 2 {
+        if bytes_max < state.bytes() / 2 {
             let mut kept = 0;
-            let last = state.entries.iter().rfind(|entry| {
-                kept += entry_bytes(entry);
+            let last = state.sizes().rfind(|(_, bytes)| {
+                kept += bytes;
                 kept > bytes_max
             });
-            return last.map(|entry| entry.log_id.index);
+            return last.map(|(index, _)| index);
         }
-        let (mut kept, mut last) = (state.bytes, None);
-        for entry in &state.entries {
+        let (mut kept, mut last) = (state.bytes(), None);
+        for (index, bytes) in state.sizes() {
             if kept <= bytes_max {
                 break;
             }
-            kept -= entry_bytes(entry);
-            last = Some(entry.log_id.index);
+            kept -= bytes;
+            last = Some(index);
         }
         last
+    }
+
+    /// The entries of `runs`, one run in memory at a time, and then `resident`.
+    fn read_runs(
+        &self,
+        runs: Vec<SpilledRun>,
+        resident: Vec<Entry>,
+    ) -> stream::BoxStream<'_, io::Result<Entry>> {
+        let spill = self.shared.spill.as_ref().expect("only a log with a tier has runs");
+        let read = stream::iter(runs).then(move |run| async move { spill.read(&run).await });
+        read.map_ok(stream_of).try_flatten().chain(stream_of(resident)).boxed()
+    }
+
+    async fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
+        let (runs, resident) = self.shared.state.lock().slice(range, bytes_max);
+        if runs.is_empty() {
+            return Ok(resident);
+        }
+        self.read_runs(runs, resident).try_collect().await
+    }
+
+    /// Counts `records` as memory until they are flushed. A leader commits without its own disk, so a slow one would
+    /// queue the whole log.
+    fn count_unflushed(
+        &self,
+        records: &[LogRecord],
+        done: wal::FlushCallback,
+    ) -> wal::FlushCallback {
+        let Some(spill) = &self.shared.spill else { return done };
+        let bytes = records.iter().map(|record| record.payload.len() as u64).sum();
+        let (count, shrank) = (Arc::clone(&spill.unflushed_bytes), Arc::clone(&self.shared.shrank));
+        count.fetch_add(bytes, Ordering::Relaxed);
+        Box::new(move |result| {
+            count.fetch_sub(bytes, Ordering::Relaxed);
+            shrank.notify_one();
+            done(result);
+        })
     }
 
     fn submit(&self, op: WalOp, done: wal::FlushCallback) {
@@ -253,24 +352,42 @@ fn io_error(error: wal::Error) -> io::Error {
     }
 }
 
+fn stream_of(entries: Vec<Entry>) -> impl Stream<Item = io::Result<Entry>> + Send {
+    stream::iter(entries.into_iter().map(Ok))
+}
+
+fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(i) => *i,
+        Bound::Excluded(i) => i + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(i) => i + 1,
+        Bound::Excluded(i) => *i,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
+}
+
 impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let start = match range.start_bound() {
-            Bound::Included(i) => *i,
-            Bound::Excluded(i) => i + 1,
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(i) => i + 1,
-            Bound::Excluded(i) => *i,
-            Bound::Unbounded => u64::MAX,
-        };
-        let state = self.shared.state.lock();
-        let (from, to) = (state.position(start), state.position(end));
-        Ok(state.entries.range(from..to.max(from)).cloned().collect())
+        self.read(indexes(&range), u64::MAX).await
+    }
+
+    /// Apply may lag by more entries than fit in memory.
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+        let (runs, resident) = self.shared.state.lock().slice(indexes(&range), u64::MAX);
+        if runs.is_empty() {
+            return stream_of(resident).left_stream();
+        }
+        self.read_runs(runs, resident).right_stream()
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -282,18 +399,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let state = self.shared.state.lock();
-        let (from, to) = (state.position(start), state.position(end));
-        let mut bytes = 0;
-        let mut entries = Vec::new();
-        for entry in state.entries.range(from..to.max(from)) {
-            bytes += usize::try_from(entry_bytes(entry)).unwrap_or(APPEND_BYTES_MAX);
-            if bytes > APPEND_BYTES_MAX && !entries.is_empty() {
-                break;
-            }
-            entries.push(entry.clone());
-        }
-        Ok(entries)
+        self.read(start..end, APPEND_BYTES_MAX as u64).await
     }
 }
 
@@ -302,8 +408,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let state = self.shared.state.lock();
-        let last = state.entries.back().map(|e| e.log_id).or(state.purged);
-        Ok(LogState { last_purged_log_id: state.purged, last_log_id: last })
+        Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last() })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -349,16 +454,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let mut state = self.shared.state.lock();
             for entry in entries {
                 let index = entry.log_id.index;
-                let starts = state.entries.is_empty() && state.purged.is_none();
-                assert!(starts || index == state.next_index(), "openraft appends without holes");
                 if durable {
                     let (tag, payload) = payload_parts(&entry);
                     records.push(LogRecord { term: term_of(&entry.log_id), index, tag, payload });
                 }
-                state.bytes += entry_bytes(&entry);
-                state.entries.push_back(entry);
+                state.push(entry);
             }
-            state.bytes
+            if let Some(spill) = &self.shared.spill {
+                spill.wake_if_due(&state);
+            }
+            state.bytes()
         };
         if bytes > self.shared.grown_bytes.load(Ordering::Acquire) {
             self.shared.grew.notify_one();
@@ -380,18 +485,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             callback.io_completed(result.map_err(io_error));
         });
+        let done = self.count_unflushed(&records, done);
         self.submit(WalOp::Append(records), done);
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        {
-            let mut state = self.shared.state.lock();
-            let keep = last.map_or(0, |id| state.position(id.index + 1));
-            let dropped: u64 = state.entries.range(keep..).map(entry_bytes).sum();
-            state.entries.truncate(keep);
-            state.bytes -= dropped;
-        }
+        self.shared.state.lock().truncate_from(last.map_or(0, |id| id.index + 1));
         self.shared.shrank.notify_one();
         let op = WalOp::TruncateAfter(last.map(|id| id.index));
         if is_disabled(Safeguard::TruncateFirst) || is_disabled(Safeguard::FollowSnapshot) {
@@ -404,20 +504,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
-        {
-            let mut state = self.shared.state.lock();
-            let drop = state.position(id.index + 1);
-            let dropped: u64 = state.entries.range(..drop).map(entry_bytes).sum();
-            state.entries.drain(..drop);
-            let len = state.entries.len();
-            if len < state.entries.capacity() / 16 {
-                state.entries.shrink_to(4 * len);
-            }
-            state.bytes -= dropped;
-            if state.purged.is_none_or(|purged| purged.index < id.index) {
-                state.purged = Some(id);
-            }
-        }
+        self.shared.state.lock().purge(id);
         self.shared.shrank.notify_one();
         // Not awaited: entries that a crash brings back are covered by the snapshot, which is on the disk.
         self.submit_unawaited(purge_to(id));
@@ -431,6 +518,7 @@ mod tests {
     use raftcache_core::types::{GroupId, ReplicaId};
 
     use super::*;
+    use crate::raft::entry_codec::entry_bytes;
     use crate::raft::types::log_id;
 
     #[tokio::test]

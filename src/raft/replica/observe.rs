@@ -136,7 +136,8 @@ impl<M: StateMachine> Replica<M> {
     /// True while this replica may propose: its log is within the leader's bound (INV-8).
     pub fn log_has_capacity(&self) -> bool {
         self.inner.log.bytes()
-            < compactor::leader_max(self.inner.settings.snapshot_log_size, self.live_bytes())
+            < compactor::leader_max(self.inner.settings.snapshot_log_size, self.budgeted_bytes())
+            && !self.inner.log.exceeds_memory(compactor::LEADER_BUDGETS)
     }
 
     /// Waits until entries were dropped from the log since the last such wait. For one waiter.
@@ -144,8 +145,8 @@ impl<M: StateMachine> Replica<M> {
         self.inner.log.shrunk().await;
     }
 
-    pub(super) fn live_bytes(&self) -> u64 {
-        self.with_machine(M::live_bytes)
+    pub(super) fn budgeted_bytes(&self) -> u64 {
+        self.inner.log.budgeted_bytes(self.with_machine(M::live_bytes))
     }
 
     /// Waits until more than `index` entries are applied; returns the applied index.

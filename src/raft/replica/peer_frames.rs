@@ -98,11 +98,14 @@ impl<M: StateMachine> Replica<M> {
     fn check_log_bound(&self) -> Result<(), PeerRefusal> {
         let (log, settings) = (&self.inner.log, &self.inner.settings);
         let held = log.bytes();
-        let bytes_max = compactor::follower_max(settings.snapshot_log_size, self.live_bytes());
+        let bytes_max = compactor::follower_max(settings.snapshot_log_size, self.budgeted_bytes());
         let can_shrink = || {
             log.committed().is_some_and(|id| id.index > log.purged_index())
                 || is_disabled(Safeguard::UncommittedLog)
         };
+        if log.exceeds_memory(compactor::FOLLOWER_BUDGETS) && can_shrink() {
+            return Err(PeerRefusal("the log fills its memory: the disk lags".to_owned()));
+        }
         if held < bytes_max || !can_shrink() {
             return Ok(());
         }

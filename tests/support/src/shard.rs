@@ -123,6 +123,8 @@ impl Cluster {
         let clock: Arc<dyn Clock> =
             if plan.dir.is_some() { Arc::new(SystemClock) } else { sim.clone() };
         let deps = ReplicaDeps {
+            residency: None,
+            log_tier: None,
             transport: self.network.transport(node),
             wal: plan.wals.get(self.groups.len()).cloned(),
             files: Arc::new(files),
