@@ -145,7 +145,7 @@ impl Environment {
 }
 
 /// Subdirectory of the shards' log store.
-const SHARD_LOGS: &str = "wal";
+pub(super) const SHARD_LOGS: &str = "wal";
 
 /// Number of shard replicas whose logs or snapshots `dir` holds.
 fn logs_held(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<usize> {

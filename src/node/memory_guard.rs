@@ -67,13 +67,15 @@ pub(super) fn fitted(config: &Config) -> Config {
             *bytes = most;
         }
     };
-    fit("clients.replies_size_max", &mut config.clients.replies_size_max, 4);
+    // With a tier, the values always fill their share.
+    let (replies_share, rings_share) = if config.tier.is_on() { (8, 32) } else { (4, 8) };
+    fit("clients.replies_size_max", &mut config.clients.replies_size_max, replies_share);
     fit("clients.http_bodies_size_max", &mut config.clients.http_bodies_size_max, 16);
     fit("resp.buffers_size_max", &mut config.resp.buffers_size_max, 16);
     fit("resp.pubsub_size_max", &mut config.resp.pubsub_size_max, 16);
     fit("feed.buffers_size_max", &mut config.feed.buffers_size_max, 16);
     let rings = u64::from(config.cluster.shards).max(1);
-    fit("raft.feed_ring_size", &mut config.raft.feed_ring_size, 8 * rings);
+    fit("raft.feed_ring_size", &mut config.raft.feed_ring_size, rings_share * rings);
     fit("admission.requests_size_max", &mut config.admission.requests_size_max, 8);
     config
 }
@@ -149,6 +151,10 @@ mod tests {
         let fitted = fitted(&config);
         assert_eq!(fitted.clients.replies_size_max, 100 << 20);
         assert_eq!(fitted.resp.buffers_size_max, 25 << 20);
+        (config.tier.dir, config.cluster.shards) = ("/tier".into(), 5);
+        let tiered = super::fitted(&config);
+        assert_eq!(tiered.clients.replies_size_max, 50 << 20);
+        assert_eq!(tiered.raft.feed_ring_size, 2560 << 10);
     }
 
     #[test]
